@@ -179,7 +179,7 @@ export function decodeMembership(bytes: Uint8Array): Membership {
   const readIds = (): readonly ReplicaId[] => {
     const ids = Array.from({ length: readCount() }, () => replicaId(readUint32()));
     if (ids.some((id, n) => n > 0 && id <= (ids[n - 1] ?? 0))) {
-      throw new RangeError('membership lists ascend without duplicates');
+      throw new RangeError('membership lists must be ascending and without duplicates');
     }
     return ids;
   };
@@ -197,7 +197,7 @@ export function decodeMembership(bytes: Uint8Array): Membership {
     throw new RangeError('membership has a voter that is a learner');
   }
   if (learnersNext.some((id) => incoming.includes(id) || !outgoing.includes(id))) {
-    throw new RangeError('membership has a learner to be that does not leave the voters');
+    throw new RangeError('membership has a future learner that is not an outgoing voter');
   }
   // An empty membership is valid: a newly added replica has one until it receives the log or a snapshot.
   if (incoming.length === 0 && members.length > 0) throw new RangeError('membership has no voters');

@@ -202,7 +202,7 @@ export class RawNode {
   reportMissedTicks(ticks: number): void {
     assert(
       Number.isInteger(ticks) && ticks >= 0,
-      () => `elapsed ticks must be a count, got ${ticks}`,
+      () => `missed ticks must be a non-negative integer, got ${ticks}`,
     );
     this.replica.missedTicks += ticks;
   }
@@ -569,7 +569,7 @@ function checkOptions(options: RaftOptions): void {
   assert(leaseTicks === 0 || options.checkQuorum, () => 'a lease needs check-quorum');
   assert(
     options.messageBytesMax >= 1 && options.inflightMessagesMax >= 1,
-    () => 'windows hold at least one message',
+    () => 'messageBytesMax and inflightMessagesMax must be at least 1',
   );
   assert((options.busyAfter ?? 1) >= 1, () => 'busyAfter must be at least 1');
   assert(options.stalledTicksMax >= 1, () => 'stalledTicksMax must be at least 1');

@@ -30,9 +30,9 @@ export function forceRecovery(
 ): ForcedRecovery {
   assert(
     generation > state.generation,
-    () => `a recovery raises the generation: ${generation} after ${state.generation}`,
+    () => `a recovery must raise the generation: ${generation} after ${state.generation}`,
   );
-  assert(!state.restoring, () => 'the survivor has a usable state machine');
+  assert(!state.restoring, () => 'the survivor must have a usable state machine');
   const lastTerm = state.termRuns[state.termRuns.length - 1]?.term ?? 0;
   // Use a fresh term, which no other member of this generation has used or will use.
   const term = Math.max(state.hardState.term, lastTerm) + 1;

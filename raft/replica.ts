@@ -101,7 +101,7 @@ export class Replica {
     this.random = new Random(options.seed);
     this.hardState = state.hardState;
     this.memberships = [...state.memberships];
-    assert(this.memberships.length > 0, () => 'a member knows the membership of its group');
+    assert(this.memberships.length > 0, () => 'a replica must have a membership');
     this.needsSnapshot = state.restoring;
     this.log = new RaftLog(
       {
@@ -139,7 +139,7 @@ export class Replica {
   /** The current membership and its log index, which membership changes use for compare-and-swap (D06). */
   get membershipAt(): MembershipAt {
     const last = this.memberships[this.memberships.length - 1];
-    assert(last !== undefined, () => 'a member knows the membership of its group');
+    assert(last !== undefined, () => 'a replica must have a membership');
     return last;
   }
 
@@ -182,7 +182,7 @@ export class Replica {
 
   /** Advances the term and clears the vote and the known leader, which belong to the old term. */
   enterTerm(term: Term): void {
-    assert(term > this.term, () => `terms rise: ${term} after ${this.term}`);
+    assert(term > this.term, () => `the term must increase: ${term} after ${this.term}`);
     this.term = term;
     this.vote = noReplica;
     this.leader = noReplica;

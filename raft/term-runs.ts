@@ -16,7 +16,7 @@ export class TermRuns {
 
   /** Copies `runs`, which must be ascending. Throws RaftInvariantError if it is empty. */
   constructor(runs: readonly TermRun[]) {
-    assert(runs.length > 0, () => 'term runs: at least the run of the snapshot index');
+    assert(runs.length > 0, () => 'term runs: the run of the snapshot index is missing');
     this.runs = [...runs];
   }
 
@@ -49,7 +49,10 @@ export class TermRuns {
   /** Records the term of a newly appended entry. Only a change of term adds a run. */
   append(index: LogIndex, term: Term): void {
     const last = this.lastRun();
-    assert(term >= last.term, () => `terms never fall along a log: ${term} after ${last.term}`);
+    assert(
+      term >= last.term,
+      () => `terms must not decrease along a log: ${term} after ${last.term}`,
+    );
     if (term > last.term) this.runs.push({ from: index, term });
   }
 
@@ -77,7 +80,7 @@ export class TermRuns {
 
   private lastRun(): TermRun {
     const run = this.runs[this.runs.length - 1];
-    assert(run !== undefined, () => 'term runs are never empty');
+    assert(run !== undefined, () => 'term runs must not be empty');
     return run;
   }
 }

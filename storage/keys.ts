@@ -245,5 +245,5 @@ export function prefixUpperBound(prefix: Uint8Array): Uint8Array {
     end[at] = byte + 1;
     return end.subarray(0, at + 1);
   }
-  throw new RangeError('no key lies behind a prefix of FF bytes only');
+  throw new RangeError('a prefix of only FF bytes has no upper bound');
 }

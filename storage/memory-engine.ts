@@ -177,7 +177,8 @@ export class MemoryEngine implements Engine {
 
   async write(batch: EngineBatch, { sync }: { readonly sync: boolean }): Promise<void> {
     this.assertUsable();
-    if (!(batch instanceof OperationList)) throw new TypeError('the batch is of another engine');
+    if (!(batch instanceof OperationList))
+      throw new TypeError('the batch belongs to another engine');
     this.throwInjectedFailure();
     // Copy the bytes, because scratch buffers would keep their whole blocks alive.
     const operations = batch.operations.map(({ key, value }) => ({
@@ -289,7 +290,7 @@ class MemorySnapshot implements EngineSnapshot {
 
   private checkOpen(): void {
     this.engine.check();
-    if (this.isClosed) throw new EngineClosed('the view is closed');
+    if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
   }
 }
 

@@ -33,13 +33,13 @@ function writeUint64(bytes: Buffer, value: number, at: number): void {
 function readUint64(bytes: Buffer, at: number): number {
   const value = joinUint64(bytes.readUInt32BE(at), bytes.readUInt32BE(at + 4));
   if (!Number.isSafeInteger(value))
-    throw new RangeError(`replica mark holds ${value}, no safe integer`);
+    throw new RangeError(`replica marker holds ${value}, which is not a safe integer`);
   return value;
 }
 
 function checkVersion(bytes: Buffer, name: string): void {
   if (bytes[0] !== version)
-    throw new RangeError(`${name} mark has version ${bytes[0]}, this program knows ${version}`);
+    throw new RangeError(`${name} marker has version ${bytes[0]}, this binary supports ${version}`);
 }
 
 /** Adds the applied marker to a batch. Its layout is version u8, index u64, term u64. */

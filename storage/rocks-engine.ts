@@ -189,7 +189,7 @@ export class RocksEngine implements Engine {
   ): readonly LookupResult[] {
     const values = this.db._getManySync(keys, options);
     if (values.length !== keys.length || (keys.length > 0 && values.every((v) => v === null)))
-      throw new Error(`a look at ${keys.length} keys gave no answer`);
+      throw new Error(`a read of ${keys.length} keys returned no result`);
     keys.forEach((key, n) => {
       const value = values[n];
       if (value !== null) this.cache?.add(key, value);
@@ -253,7 +253,8 @@ export class RocksEngine implements Engine {
 
   write(batch: EngineBatch, options: { readonly sync: boolean }): Promise<void> {
     return this.runAsPromise('write', () => {
-      if (!(batch instanceof OperationList)) throw new TypeError('the batch is of another engine');
+      if (!(batch instanceof OperationList))
+        throw new TypeError('the batch belongs to another engine');
       this.pinSnapshots();
       const nativeBatch = (this.nativeBatch ??= this.db.batch());
       // Otherwise the database would retain each batch until it is closed asynchronously.
@@ -516,7 +517,7 @@ class RocksSnapshot implements EngineSnapshot {
 
   private runRead<T>(read: () => T): T {
     // Check first, because the binding would throw and break the engine permanently.
-    if (this.isClosed) throw new EngineClosed('the view is closed');
+    if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
     return this.engine.runSync('read', read);
   }
 }
@@ -553,7 +554,8 @@ class RocksEngineIterator implements EngineIterator {
       const { rows, finished } = this.nativeIterator._nextvSync(size, noOptions);
       this.finished = finished;
       // The caller would mistake an empty page for the end of the range.
-      if (rows.length === 0 && !finished) throw new Error('a page ended before its first pair');
+      if (rows.length === 0 && !finished)
+        throw new Error('the iterator returned an empty page before its end');
       return rowsToPairs(rows);
     });
   }

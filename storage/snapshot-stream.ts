@@ -95,7 +95,9 @@ function decodeChunk(bytes: Uint8Array, sequence: number): Chunk {
     throw new SnapshotDamaged(`snapshot chunk ${sequence}: checksum does not match`);
   }
   if (chunk[0] !== version)
-    throw new SnapshotDamaged(`snapshot chunk version ${chunk[0]}, this program knows ${version}`);
+    throw new SnapshotDamaged(
+      `snapshot chunk version ${chunk[0]}, this binary supports ${version}`,
+    );
   if (chunk.readUInt32BE(2) !== sequence) {
     throw new SnapshotDamaged(`snapshot chunk ${chunk.readUInt32BE(2)} where ${sequence} was due`);
   }
@@ -114,7 +116,7 @@ function decodePairs(body: Buffer, sequence: number): readonly Pair[] {
   const readField = (): Buffer => {
     const length = at + 4 <= body.length ? body.readUInt32BE(at) : Infinity;
     if (at + 4 + length > body.length)
-      throw new SnapshotDamaged(`snapshot chunk ${sequence}: a length passes its end`);
+      throw new SnapshotDamaged(`snapshot chunk ${sequence}: a field extends beyond the chunk`);
     at += 4 + length;
     return body.subarray(at - length, at);
   };

@@ -218,7 +218,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/rocks-engine.ts',
     find: 'return values.map((value) => (value === null ? rest[next++] : value));',
     replace: 'next += rest.length;\n    return values.map((value) => value ?? undefined);',
-    checks: [tests('storage/engine/rocks-binding', 'may end a read')],
+    checks: [tests('storage/engine/rocks-binding', 'may stop a large multi-get')],
   },
   {
     name: 'batches-stay-attached',

@@ -82,7 +82,7 @@ export class UserPermissions {
     if (this.globalPermissions.has(permission)) return;
     if (permission === 'node') {
       this.onDenied(this.user, 'a call between nodes');
-      throw forbidden('only nodes may make this call, by their certificate');
+      throw forbidden('this RPC requires a node certificate');
     }
     const action = permission === 'backup' ? 'make backups' : 'change the cluster';
     throw this.deny(action, `--${permission}`);
@@ -92,7 +92,7 @@ export class UserPermissions {
     this.onDenied(this.user, action);
     return forbidden(
       `user '${this.user}' may not ${action}: one of the user's roles needs ${option} ` +
-        '(quorate auth role set; name its other rights, too, as it replaces the whole role)',
+        '(quorate auth role set; it replaces the whole role, so list the other permissions too)',
     );
   }
 }
@@ -148,7 +148,7 @@ class AccessRules {
     if (identity === undefined) {
       this.assertUpToDate();
       this.options.onDenied('', 'a call without a token or certificate');
-      throw unauthenticated('this cluster wants to know who calls: send a token or a certificate');
+      throw unauthenticated('authentication required: send a token or a client certificate');
     }
     if (identity.kind === 'rejected') {
       this.assertUpToDate();
@@ -205,7 +205,7 @@ class AccessRules {
    */
   private assertUpToDate(): void {
     if (this.permissions !== undefined && this.options.isCurrent()) return;
-    throw new KvError('this node does not know the newest rights of users yet: try again', {
+    throw new KvError('this node has not loaded the latest permissions yet: try again', {
       code: 'KV_UNAVAILABLE',
       outcome: 'notApplied',
       retryAfterMs: 200,

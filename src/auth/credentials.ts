@@ -22,7 +22,7 @@ export interface PemFiles {
 
 const files = { ca: 'ca.crt', cert: 'tls.crt', key: 'tls.key' } as const;
 const remedy =
-  'make the folder with `quorate cert node` or `quorate cert user`, or name another one with --tls';
+  'create the directory with `quorate cert node` or `quorate cert user`, or name another one with --tls';
 const reloadEveryMs = 10_000;
 
 /** Thrown for unusable certificate files. The message names the file and the remedy. */
@@ -157,7 +157,7 @@ function validateFiles(
     );
   if (nodeName !== undefined && parseIdentity(own, nodeName)?.kind !== 'node')
     throw new CertificateError(
-      `${path('cert')} is for ${own.subjectAltName ?? 'no name'}, and not for ${nodeName}: make the folder with ` +
+      `${path('cert')} is for ${own.subjectAltName ?? 'no name'}, and not for ${nodeName}: create the directory with ` +
         '`quorate cert node`, or name the cluster with --tls-name',
     );
   const [fromMs, endsMs] = [Date.parse(own.validFrom), Date.parse(own.validTo)];

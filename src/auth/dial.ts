@@ -46,7 +46,7 @@ function dialTls(
       if (parseIdentity(certificate, nodeName)?.kind === 'node') return undefined;
       const names = certificate.subjectAltName ?? 'no name';
       const error = new Error(
-        `its certificate is for ${names}, and not for ${nodeName}: give it that of a node, or name the cluster ` +
+        `its certificate is for ${names}, and not for ${nodeName}: give it a node certificate, or name the cluster ` +
           'with --tls-name',
       );
       return Object.assign(error, { code: 'ERR_TLS_CERT_ALTNAME_INVALID' });

@@ -131,7 +131,7 @@ async function readCa(directory: string): Promise<Ca> {
   for (const name of ['ca.crt', 'ca.key'])
     if (!existsSync(join(directory, name)))
       throw new Error(
-        `${join(directory, name)} is missing: name the folder of the CA with --ca, or make one with ` +
+        `${join(directory, name)} is missing: name the directory of the CA with --ca, or make one with ` +
           '`quorate cert ca`',
       );
   const trusted = normalizePem(readFileSync(join(directory, 'ca.crt'), 'utf8'));
@@ -165,7 +165,7 @@ function checkAbsent(
 ): void {
   const found = names.map((name) => join(directory, name)).find((path) => existsSync(path));
   if (found !== undefined && !force)
-    throw new Error(`${found} exists: name another folder, or replace it with --force`);
+    throw new Error(`${found} exists: name another directory, or replace it with --force`);
 }
 
 /** Writes the files in order, key first. A node that reloads meanwhile rejects the mismatched pair. */

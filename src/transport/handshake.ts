@@ -160,8 +160,8 @@ function validateLevel(
   return {
     code: 'TOO_OLD',
     message:
-      `the program of node ${node} knows cluster level ${supportedLevel}, and this cluster has level ${requiredLevel}: ` +
-      'install the program of the other nodes there',
+      `the binary of node ${node} supports cluster level ${supportedLevel}, and this cluster has level ${requiredLevel}: ` +
+      'install the same version as on the other nodes',
   };
 }
 

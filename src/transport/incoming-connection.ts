@@ -240,7 +240,7 @@ export class IncomingConnection {
   private onPing(rest: Buffer): void {
     if (rest.length !== pingBytes) throw new MalformedMessage('a ping of the wrong length');
     if (this.socket.writableLength > unsentPongBytesMax)
-      throw new MalformedMessage('too many pings whose answers the peer does not read');
+      throw new MalformedMessage('the peer does not read the replies to its pings');
     const writer = new ByteWriter();
     writer.raw(rest);
     writer.u64(Math.floor(this.options.clock.wallMs()));

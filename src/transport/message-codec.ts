@@ -169,7 +169,7 @@ export function decodeMessage(reader: ByteReader): GroupMessage {
 function decode(reader: ByteReader): GroupMessage {
   const found = reader.u8();
   if (found !== version)
-    throw new MalformedMessage(`message version ${found}, this program knows ${version}`);
+    throw new MalformedMessage(`message version ${found}, this binary supports ${version}`);
   const code = reader.u8();
   const type = typeByCode.get(code);
   if (type === undefined) throw new MalformedMessage(`message type ${code}`);

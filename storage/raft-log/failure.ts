@@ -57,7 +57,7 @@ function describeRemedy(code: string | undefined, directory: string): string {
   if (code === 'ENOSPC' || code === 'EDQUOT') {
     return (
       `The disk (or quota) of ${directory} is full. Remedy: free space there, then start the node ` +
-      'again; the unfinished write was never acknowledged and is cut at the start.'
+      'again; the unfinished write was never acknowledged and is discarded at startup.'
     );
   }
   return (

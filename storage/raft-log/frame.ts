@@ -98,14 +98,15 @@ export function readFrame(
   const at = position.offset - position.base;
   const left = bytes.length - at;
   if (left < frameHeaderBytes) return `${left} bytes are too few for a frame`;
-  if (bytes.readUInt32LE(at + offsetAt) !== position.offset) return 'no frame was written for here';
+  if (bytes.readUInt32LE(at + offsetAt) !== position.offset)
+    return 'the frame header has the wrong offset';
   const length = frameHeaderBytes + bytes.readUInt32LE(at + lengthAt);
   if (length > left) return `a frame of ${length} bytes, but ${left} are left`;
   const checksum = crc32(bytes.subarray(at + lengthAt, at + length), position.seed);
   if (checksum !== bytes.readUInt32LE(at + checksumAt)) return 'checksum mismatch';
   const version = bytes.readUInt8(at + versionAt);
   if (version !== formatVersion) {
-    throw new RangeError(`format version ${version}; this program reads ${formatVersion}`);
+    throw new RangeError(`format version ${version}; this binary reads ${formatVersion}`);
   }
   return {
     kind: bytes.readUInt8(at + kindAt),

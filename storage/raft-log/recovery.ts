@@ -132,7 +132,7 @@ class Recovery {
     if (scan.problem === undefined) return;
     const { offset, reason, laterFrame } = scan.problem;
     if (laterFrame !== undefined) {
-      const later = `a valid frame of a later write stands at ${laterFrame}`;
+      const later = `a valid frame of a later write is at ${laterFrame}`;
       throw this.createDamageError(id, offset, `${reason}, and ${later}`);
     }
     if (!isLast) throw this.createDamageError(id, offset, `${reason}, in a sealed segment`);
@@ -174,7 +174,7 @@ class Recovery {
     const sink = new ByteSink(payload.length);
     encodeRecord(this.state.checkpoint(), sink);
     const same = sink.written().equals(payload);
-    assert(same, 'the checkpoint does not say what the segments before it say');
+    assert(same, 'the checkpoint does not match the preceding segments');
   }
 
   /** Checks that every entry of every group was found in some segment. */

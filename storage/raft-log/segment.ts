@@ -61,13 +61,14 @@ export function encodeSegmentHeader(id: number): Buffer {
  * another version or another segment, because a renamed or copied file is not a torn write.
  */
 export function findHeaderProblem(bytes: Buffer, id: number): string | undefined {
-  if (bytes.length < segmentHeaderBytes) return `${bytes.length} bytes are no segment header`;
+  if (bytes.length < segmentHeaderBytes)
+    return `${bytes.length} bytes are too few for a segment header`;
   if (!bytes.subarray(0, magic.length).equals(magic)) return 'not a Raft log segment';
   const checksum = crc32(bytes.subarray(0, checksumAt));
   if (checksum !== bytes.readUInt32LE(checksumAt)) return 'checksum mismatch in the header';
   const version = bytes.readUInt8(versionAt);
   if (version !== formatVersion) {
-    throw new RangeError(`format version ${version}; this program reads ${formatVersion}`);
+    throw new RangeError(`format version ${version}; this binary reads ${formatVersion}`);
   }
   const found = bytes.readUInt32LE(idAt);
   if (found !== id) throw new RangeError(`the header says segment ${found}, the name ${id}`);

@@ -64,7 +64,7 @@ export class WriteValidator {
 
   private acceptGeneration(generation: Generation): void {
     const before = this.generation;
-    assert(generation > before, `generations rise: ${generation} after ${before}`);
+    assert(generation > before, `the generation must increase: ${generation} after ${before}`);
     this.generation = generation;
   }
 

@@ -15,7 +15,7 @@ import { silentLog } from '../../src/observe/log.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { Certificates, pemOf } from './certificates.js';
 
-/** Turns of the event loop pass when a test says so. */
+/** A manual clock whose event-loop ticks advance only when the test says so. */
 class SteppedClock extends ManualClock {
   turn: (() => void) | undefined;
 
@@ -24,7 +24,7 @@ class SteppedClock extends ManualClock {
   }
 }
 
-describe('taking connections with TLS', () => {
+describe('accepting TLS connections', () => {
   let certificates: Certificates;
   let credentials: Credentials;
   let clock: SteppedClock;
@@ -80,7 +80,7 @@ describe('taking connections with TLS', () => {
     }
   }
 
-  it('begins 8 handshakes of clients in a turn of the event loop', async () => {
+  it('starts at most 8 client handshakes per event-loop tick', async () => {
     await listen('anyone');
     for (let n = 0; n < 20; n++) dial();
     await until(() => ports.handshakesWaiting === 20);
@@ -93,14 +93,14 @@ describe('taking connections with TLS', () => {
     }
   });
 
-  it('lets no node wait for a turn', async () => {
+  it('starts the handshakes of nodes without queueing them', async () => {
     await listen('nodes');
     for (let n = 0; n < 20; n++) dial();
     await until(() => taken.length === 20);
     assert.equal(clock.turn, undefined);
   });
 
-  it('ends connections on which no handshake begins', async () => {
+  it('closes connections that never start a handshake', async () => {
     await listen('nodes');
     const { port } = front.address() as AddressInfo;
     const silent = connectPlain(port, '127.0.0.1');
@@ -134,7 +134,7 @@ describe('taking connections with TLS', () => {
     assert.equal(again.isSessionReused(), false);
   });
 
-  it('shows a new certificate to new connections, and leaves the open ones alone', async () => {
+  it('presents a new certificate to new connections, and keeps existing connections open', async () => {
     await listen('nodes');
     const before = dial();
     await once(before, 'secureConnect');

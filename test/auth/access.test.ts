@@ -20,7 +20,7 @@ function errorOf(work: () => unknown): KvError {
 }
 
 describe('a set of prefixes', () => {
-  it('covers the keys that begin with one of them', () => {
+  it('covers exactly the keys that start with one of its prefixes', () => {
     const bytes = fc.uint8Array({ max: 2, maxLength: 4 });
     fc.assert(
       fc.property(fc.array(bytes, { maxLength: 6 }), bytes, (prefixes, name) => {
@@ -49,7 +49,7 @@ describe('access control', () => {
     return access;
   };
 
-  it('gives users the rights of their roles, and names a missing one with its remedy', () => {
+  it('grants users the permissions of their roles, and names a missing permission and its remedy', () => {
     const ann = accessOf('ann');
     ann.requireKey('read', key('b/1'));
     ann.requireKey('write', key('a/'));
@@ -60,7 +60,7 @@ describe('access control', () => {
     expect(missing.message)
       .to.include("user 'ann' may not write 'b/1'")
       .and.include('--write PREFIX (quorate auth role set;');
-    // All keys, and those of which only some are covered.
+    // These prefixes match some keys that the user may not read.
     for (const prefix of ['', 'a', 'c/']) expect(ann.covers('read', key(prefix))).to.equal(false);
     accessOf('all').requireKey('read', key(''));
     accessOf('boss').require('operate');
@@ -68,7 +68,7 @@ describe('access control', () => {
       expect(errorOf(() => accessOf('all').require(right)).code).to.equal('KV_FORBIDDEN');
   });
 
-  it('knows users by token or certificate, and nodes by certificate alone', () => {
+  it('authenticates users by token or certificate, and nodes only by certificate', () => {
     const control = new TestControl({ rights: rightsOf(users) });
     const by = (identity: Identity | undefined, header?: string): string | undefined => {
       try {
@@ -83,7 +83,7 @@ describe('access control', () => {
       by(undefined, `Basic ${basic}`),
       by({ kind: 'user', name: 'ann' }),
       by({ kind: 'node' }),
-      // To try a token with the certificate of a node.
+      // A token takes precedence over a node certificate.
       by({ kind: 'node' }, `Bearer ${tokenOf('ann')}`),
     ]).to.deep.equal(['ann', 'ann', 'ann', 'node', 'ann']);
     const unknown = 'KV_UNAUTHENTICATED';
@@ -98,7 +98,7 @@ describe('access control', () => {
     expect(control.refusals[0]).to.equal(': a call without a token or certificate');
   });
 
-  it('follows each change, and the end of a token', () => {
+  it('applies permission changes and token expiry to existing callers', () => {
     const state = { rights: rightsOf(users, 1000), nowMs: 0 };
     const control = new TestControl(state);
     const caller = new Caller(control, noOne);
@@ -118,7 +118,7 @@ describe('access control', () => {
     expect(user()).to.equal(undefined);
   });
 
-  it('lets a new user or token try again while a change is on its way', () => {
+  it('returns a retryable error for an unknown user or token while a permission update is pending', () => {
     const control = new TestControl({ rights: rightsOf(users), isOld: true });
     const codeOf = (identity: Identity | undefined, token?: string): string =>
       errorOf(() => new Caller(control, () => identity).access(token)).code;
@@ -129,9 +129,9 @@ describe('access control', () => {
     expect(new Caller(control, noOne).access(tokenOf('ann'))?.user).to.equal('ann');
   });
 
-  it('refuses users, but no nodes, until the rights are known', () => {
+  it('denies users but admits nodes until the permissions are loaded', () => {
     const control = new TestControl({ rights: undefined });
-    // Rights may turn out to be off: then nobody needs a token.
+    // The error is retryable, because access control may turn out to be off.
     for (const token of [tokenOf('ann'), undefined])
       expect(errorOf(() => new Caller(control, noOne).access(token)).code).to.equal(
         'KV_UNAVAILABLE',

@@ -1,4 +1,4 @@
-/** Folders of certificates for tests, made by one CA. */
+/** Creates certificate directories for tests, all issued by one CA. */
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -9,7 +9,7 @@ type Validity = Readonly<{ days?: number; fromMs?: number }>;
 export class Certificates {
   readonly directory = mkdtempSync(join(tmpdir(), 'quorate-certificates-'));
 
-  /** Folder of a node. */
+  /** The directory of a default node certificate. */
   anyNode = '';
 
   static async make(): Promise<Certificates> {
@@ -19,7 +19,7 @@ export class Certificates {
     return made;
   }
 
-  /** Returns the folder. */
+  /** Issues a node certificate and returns its directory. */
   async node(tlsName = 'node.quorate', hosts: readonly string[] = [], validity: Validity = {}) {
     const directory = mkdtempSync(join(this.directory, 'node-'));
     await createNode({ ca: this.directory, directory, tlsName, hosts, ...validity });
@@ -37,7 +37,7 @@ export class Certificates {
   }
 }
 
-/** What `node:tls` needs of such a folder. */
+/** Reads a certificate directory into options for `node:tls`. */
 export function pemOf(directory: string): Readonly<Record<'ca' | 'cert' | 'key', string>> {
   const read = (name: string): string => readFileSync(join(directory, name), 'utf8');
   return { ca: read('ca.crt'), cert: read('tls.crt'), key: read('tls.key') };

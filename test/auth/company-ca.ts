@@ -14,14 +14,14 @@ export interface Signed {
 }
 
 interface Terms {
-  /** Absent: the certificate signs itself. */
+  /** The issuer. Without it, the certificate is self-signed. */
   readonly by?: Signed;
   readonly days: number;
-  /** Absent: the certificate is that of a CA. */
+  /** The extended key usages of a leaf. Without them, the certificate is a CA. */
   readonly usages?: readonly ('serverAuth' | 'clientAuth')[];
 }
 
-/** `name` is the subject, and the DNS name of a leaf. */
+/** Issues a certificate. `name` is its subject, and for a leaf also its DNS name. */
 export async function sign(name: string, { by, days, usages }: Terms): Promise<Signed> {
   const keys = await webcrypto.subtle.generateKey(algorithm, true, ['sign', 'verify']);
   const certificate = await x509.X509CertificateGenerator.create({
@@ -43,7 +43,10 @@ export async function sign(name: string, { by, days, usages }: Terms): Promise<S
   return { certificate, keys };
 }
 
-/** Writes a directory for `--tls` and returns it. As after `cat` of files without a last newline, certificates share a line. */
+/**
+ * Writes a directory for `--tls` and returns it. The PEM blocks have no newline between them, as
+ * after a careless `cat`.
+ */
 export function writeCredentials(
   directory: string,
   chain: readonly [Signed, ...Signed[]],

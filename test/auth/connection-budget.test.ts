@@ -34,7 +34,7 @@ describe('the connection budget of a node (D76)', () => {
     for (const port of ports) budget.watch(port);
   }
 
-  /** Connects to the ports in turn. */
+  /** Opens `count` connections, distributed over the ports. */
   function connect(count: number, address = 'a'): Socket[] {
     return Array.from({ length: count }, (_, n) => {
       const socket = new FakeSocket(address);
@@ -49,7 +49,7 @@ describe('the connection budget of a node (D76)', () => {
     limitFiles(16);
   });
 
-  it('gives all ports together half of the descriptors, and closes the oldest anonymous connections', () => {
+  it('limits all ports together to half of the file descriptors, and evicts the oldest anonymous connections', () => {
     const users = connect(3);
     for (const user of users) assert.ok(budget.admit(user, 'client'));
     const idle = connect(100);
@@ -64,7 +64,7 @@ describe('the connection budget of a node (D76)', () => {
     assert.deepEqual(new Set(evicted), new Set('a'));
   });
 
-  it('keeps a quarter from clients, for nodes', () => {
+  it('reserves a quarter of the connections for nodes', () => {
     const clients = connect(7);
     const admitted = clients.map((client) => budget.admit(client, 'client'));
     assert.deepEqual(admitted, [true, true, true, true, true, true, false]);
@@ -73,7 +73,7 @@ describe('the connection budget of a node (D76)', () => {
     assert.deepEqual(open(connect(1)), []);
   });
 
-  it('gets back the places of closed connections', () => {
+  it('frees the capacity of closed connections', () => {
     for (let round = 0; round < 3; round++) {
       const sockets = connect(8);
       for (const socket of sockets.slice(0, 6)) assert.ok(budget.admit(socket, 'client'));
@@ -82,7 +82,7 @@ describe('the connection budget of a node (D76)', () => {
     assert.deepEqual([evicted, budget.queues().map(({ length }) => length)], [[], [0, 0]]);
   });
 
-  it('bounds anonymous connections without a descriptor limit, where a login is needed', () => {
+  it('limits anonymous connections when logins are required, even without a descriptor limit', () => {
     limitFiles(Infinity);
     const pool = connect(3000);
     assert.equal(open(pool).length, 3000);

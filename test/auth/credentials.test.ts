@@ -7,7 +7,7 @@ import { Certificates } from './certificates.js';
 
 const dayMs = 86_400_000;
 
-describe('credentials', () => {
+describe('TLS credentials', () => {
   let certificates: Certificates;
   let directory: string;
 
@@ -24,7 +24,7 @@ describe('credentials', () => {
     for (const name of names) cpSync(join(from, name), join(directory, name));
   };
 
-  it('name the file that is wrong, and the remedy', async () => {
+  it('report an invalid file by name, with the remedy', async () => {
     assert.throws(
       () => new Credentials('/none', () => 0),
       /cannot read \/none\/ca.crt.*quorate cert/,
@@ -42,7 +42,7 @@ describe('credentials', () => {
     assert.throws(open, /cannot read .*tls.crt/);
   });
 
-  it('are refused if others would refuse them: expired, too early, of a foreign CA', async () => {
+  it('are rejected if they are expired, not yet valid, or issued by an untrusted CA', async () => {
     const old = await certificates.node(undefined, [], { fromMs: Date.now() - 2 * dayMs, days: 1 });
     assert.throws(() => new Credentials(old, () => Date.now()), /tls.crt expired on \d+-\d+-\d+: /);
     const early = await certificates.node(undefined, [], { fromMs: Date.now() + dayMs, days: 1 });
@@ -53,7 +53,7 @@ describe('credentials', () => {
     assert.throws(open, /not issued by a CA in .*ca.crt: add/);
   });
 
-  it('of a node stay in use if the new ones are those of a user, or of another cluster', async () => {
+  it('of a node are not replaced by those of a user or of another cluster', async () => {
     const openNode = (): Credentials =>
       new Credentials(directory, () => Date.now(), 'node.quorate');
     const credentials = openNode();
@@ -62,13 +62,13 @@ describe('credentials', () => {
       copy(other, 'tls.crt', 'tls.key');
       assert.throws(() => {
         credentials.refresh();
-      }, /tls.crt is for DNS:[\w.]+, and not for node.quorate: make .*`quorate cert node`/);
+      }, /tls.crt is for DNS:[\w.]+, and not for node.quorate: create .*`quorate cert node`/);
       assert.throws(openNode, /not for node.quorate/);
       assert.equal(credentials.context, context);
     }
   });
 
-  it('are replaced while the program runs, and kept as long as the new ones are incomplete', async () => {
+  it('are reloaded at run time, but only once the new files are complete', async () => {
     const clock = new ManualClock();
     const lines: string[] = [];
     const credentials = open();
@@ -101,7 +101,7 @@ describe('credentials', () => {
     stop();
   });
 
-  it('may trust two CAs, so that a cluster can change from one to the other', async () => {
+  it('may trust two CAs, so that a cluster can rotate its CA', async () => {
     const next = await Certificates.make();
     const both = [certificates, next].map((ca) =>
       readFileSync(join(ca.directory, 'ca.crt'), 'utf8'),

@@ -5,7 +5,7 @@ import { createSecureContext, createServer, TLSSocket } from 'node:tls';
 import { onceConnected, createTlsDialer, type TlsDialOptions } from '../../src/auth/dial.js';
 import { Certificates, pemOf } from './certificates.js';
 
-describe('dialling', () => {
+describe('dialling a node with TLS', () => {
   let certificates: Certificates;
   let options: TlsDialOptions;
   let servers: Server[];
@@ -34,7 +34,7 @@ describe('dialling', () => {
   const withTls = (directory: string): Server =>
     createServer(pemOf(directory), (socket) => socket.on('error', () => undefined));
 
-  /** As a node without TLS does it with a handshake. */
+  /** Creates a server that drops TLS handshakes, as a node without TLS does. */
   const refusing = (): Server =>
     createPlain((socket) => socket.once('data', () => socket.destroy()));
 
@@ -49,14 +49,14 @@ describe('dialling', () => {
     });
   }
 
-  it('reaches a node at any address, by the name in its certificate', async () => {
+  it('verifies a node by the name in its certificate, whatever its address', async () => {
     const address = await listen(withTls(await certificates.node()));
     const socket = createTlsDialer(options)(address);
     assert.equal(await outcome(socket), 'TLS');
     socket.destroy();
   });
 
-  it('refuses a user, a wildcard and a foreign CA at the address of a node, also if it prefers TLS', async () => {
+  it('rejects a server with a user, wildcard or untrusted certificate, even in prefer mode', async () => {
     const foreign = await Certificates.make();
     try {
       const cases = [
@@ -78,7 +78,7 @@ describe('dialling', () => {
     }
   });
 
-  it('dials without TLS after a refusal if it prefers TLS, and with TLS again after that', async () => {
+  it('falls back to plaintext in prefer mode when TLS is rejected, and then tries TLS again', async () => {
     const plain = refusing();
     const address = await listen(plain);
     const dial = createTlsDialer({ ...options, mode: 'prefer' });
@@ -95,7 +95,7 @@ describe('dialling', () => {
     next.destroy();
   });
 
-  it('never dials without TLS if it requires TLS', async () => {
+  it('never falls back to plaintext in require mode', async () => {
     const address = await listen(refusing());
     const dial = createTlsDialer(options);
     for (let turn = 0; turn < 3; turn++)

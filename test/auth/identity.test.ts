@@ -14,7 +14,7 @@ import { Certificates, pemOf } from './certificates.js';
 const node: Identity = { kind: 'node' };
 const alice: Identity = { kind: 'user', name: 'alice' };
 
-describe('identity', () => {
+describe('certificate identities', () => {
   let certificates: Certificates;
   let foreign: Certificates;
   let server: Server;
@@ -48,13 +48,13 @@ describe('identity', () => {
   ];
   for (const [names, identity] of table) {
     const who = identity?.kind ?? 'nobody';
-    it(`a certificate for ${names.join(' and ')} is that of ${who}`, async () => {
+    it(`a certificate for ${names.join(' and ')} identifies ${who}`, async () => {
       const { cert } = pemOf(await certificates.node(names[0], names.slice(1)));
       assert.deepEqual(parseIdentity(new X509Certificate(cert)), identity);
     });
   }
 
-  it('a cluster with a name of its own takes only that for its nodes', async () => {
+  it('a cluster with a custom TLS name accepts only that name for its nodes', async () => {
     const certificate = new X509Certificate(pemOf(await certificates.node('node.orders')).cert);
     assert.deepEqual(parseIdentity(certificate, 'node.orders'), node);
     assert.equal(parseIdentity(certificate), undefined);
@@ -62,7 +62,7 @@ describe('identity', () => {
     assert.equal(parseIdentity(wildcard, 'node.orders.example'), undefined);
   });
 
-  /** Connects, and returns what the server makes of that. */
+  /** Connects to the server, and returns the identity that the server sees. */
   async function meet(own: { cert?: string; key?: string }, session?: Buffer) {
     const { port } = server.address() as AddressInfo;
     const { ca } = pemOf(await certificates.node());
@@ -80,7 +80,7 @@ describe('identity', () => {
     return met;
   }
 
-  it('a connection has the identity of its certificate, also when it resumes its session', async () => {
+  it('a connection has the identity of its certificate, even when it resumes a TLS session', async () => {
     const own = pemOf(await certificates.user('alice'));
     const { identity, session } = await meet(own);
     const expiresAtMs = Date.parse(new X509Certificate(own.cert).validTo);
@@ -90,7 +90,7 @@ describe('identity', () => {
     assert.deepEqual(resumed.identity, identity);
   });
 
-  it('a resumed session without a certificate counts as authorized, and has no identity', async () => {
+  it('a resumed TLS session without a certificate has no identity, although it counts as authorized', async () => {
     const { identity, session } = await meet({});
     assert.equal(identity, undefined);
     const resumed = await meet({}, session);
@@ -98,14 +98,14 @@ describe('identity', () => {
     assert.equal(resumed.identity, undefined);
   });
 
-  it('a certificate of another CA gives no identity, nor does one that has expired', async () => {
+  it('an expired certificate, or one from another CA, gives no identity', async () => {
     const { cert, key } = pemOf(await foreign.node());
     assert.match(JSON.stringify((await meet({ cert, key })).identity), /rejected.*root CA/);
     const old = await certificates.user('alice', { fromMs: Date.now() - 2 * 86_400_000, days: 1 });
     assert.match(JSON.stringify((await meet(pemOf(old))).identity), /rejected.*has expired/);
   });
 
-  it('the socket of an HTTP/2 session has the identity, too', async () => {
+  it('the identity can be read from the socket of an HTTP/2 session', async () => {
     const http2 = createSecureHttp2({
       ...pemOf(certificates.anyNode),
       requestCert: true,

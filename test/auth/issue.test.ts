@@ -24,7 +24,7 @@ describe('the certificates of a cluster', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('name a node, not its address', async () => {
+  it('identify a node by its TLS name and not by its address', async () => {
     await createNode({ directory: at('node'), ca });
     const node = certificate(at('node'));
     expect(node.checkHost('node.quorate', byName)).to.equal('node.quorate');
@@ -34,7 +34,7 @@ describe('the certificates of a cluster', () => {
     expect(Date.parse(node.validTo) - Date.now()).to.be.within(364 * 86_400_000, 365 * 86_400_000);
   });
 
-  it('name addresses and another cluster when told to', async () => {
+  it('include extra host names and a custom cluster name on request', async () => {
     const hosts = ['db.example.com', '10.0.0.1', '::1'];
     await createNode({ directory: at('hosts'), ca, tlsName: 'node.sales', hosts });
     const node = certificate(at('hosts'));
@@ -45,19 +45,19 @@ describe('the certificates of a cluster', () => {
     expect(node.checkIP('::1')).to.equal('::1');
   });
 
-  it('name a user', async () => {
+  it('identify a user by name', async () => {
     await createUser({ directory: at('ann'), ca, name: 'ann' });
     expect(certificate(at('ann')).subjectAltName).to.equal('DNS:ann.user.quorate');
   });
 
-  it('come with a key that only its owner can read', async () => {
+  it('have a private key file that only its owner can read', async () => {
     await createNode({ directory: at('key'), ca });
     expect(readdirSync(at('key')).sort()).to.deep.equal(['ca.crt', 'tls.crt', 'tls.key']);
     for (const path of [join(ca, 'ca.key'), join(at('key'), 'tls.key')])
       expect(statSync(path).mode & 0o777, path).to.equal(0o600);
   });
 
-  it('replace others only by force', async () => {
+  it('overwrite existing files only with the force option', async () => {
     const asked = { directory: at('again'), ca };
     await createNode(asked);
     const first = certificate(at('again')).serialNumber;
@@ -69,7 +69,7 @@ describe('the certificates of a cluster', () => {
     expect(certificate(at('again')).serialNumber).not.to.equal(first);
   });
 
-  it('do not outlive their CA', async () => {
+  it('expire no later than their CA', async () => {
     const old = { directory: at('old-ca'), days: 10 };
     await createCa(old);
     await createNode({ directory: at('short'), ca: at('old-ca') });
@@ -79,12 +79,12 @@ describe('the certificates of a cluster', () => {
     expect(await messageOf(createNode({ directory: at('late'), ca: at('old-ca') }))).to.match(
       /has expired: make a new one/,
     );
-    // What a test of expired certificates needs.
+    // Tests can still issue an already expired certificate.
     await createNode({ directory: at('expired'), ca: at('old-ca'), fromMs, days: 1 });
     expect(Date.parse(certificate(at('expired')).validTo)).to.be.below(Date.now());
   });
 
-  it('need the key of their CA', async () => {
+  it('cannot be issued without the private key of their CA', async () => {
     await createCa({ directory: at('lost') });
     unlinkSync(join(at('lost'), 'ca.key'));
     expect(await messageOf(createNode({ directory: at('none'), ca: at('lost') }))).to.match(

@@ -1,4 +1,4 @@
-/** All ports of one node, and who gets an answer there. */
+/** Tests which clients each port of a node accepts, with and without TLS. */
 import assert from 'node:assert/strict';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { connect as connectPlain, type Socket } from 'node:net';
@@ -26,7 +26,7 @@ const own = {
   level: supportedClusterLevel,
 };
 
-/** What a client says first. */
+/** The first bytes that a client sends on each port. */
 const greetings: Readonly<Record<PortName, string | Uint8Array>> = {
   client: Buffer.concat([preface, settingsFrame([])]),
   redis: 'PING\r\n',
@@ -34,7 +34,10 @@ const greetings: Readonly<Record<PortName, string | Uint8Array>> = {
   peer: encodeHelloFrame({ own, node: nodeId(1), clock: systemClock }, 'raft'),
 };
 
-/** Begin of the answers: an HTTP/2 SETTINGS frame, and a frame of the peer protocol. */
+/**
+ * The expected start of each port's reply, such as an HTTP/2 SETTINGS frame or a peer protocol
+ * frame.
+ */
 const answers: Readonly<Record<PortName, RegExp>> = {
   client: /^\0\0[^]\x04\0\0\0\0\0/,
   redis: /^\+PONG/,
@@ -93,7 +96,10 @@ describe('the ports of a node', () => {
     });
   }
 
-  /** First piece that the port sends; empty if it ends the connection without a word. */
+  /**
+   * Returns the first data that the port sends, or an empty string if it closes the connection
+   * silently.
+   */
   function answerTo(socket: Socket, name: PortName): Promise<string> {
     return new Promise((resolve) => {
       socket.on('error', () => undefined);
@@ -119,7 +125,7 @@ describe('the ports of a node', () => {
     answerTo(connectPlain(ports[name], '127.0.0.1'), name);
 
   for (const http2 of ['node', 'lean'])
-    it(`answer over TLS, the one for peers only to nodes (--http2 ${http2})`, async () => {
+    it(`serve clients over TLS, and the peer port serves only nodes (--http2 ${http2})`, async () => {
       await open({ tls: certificates.anyNode, http2 });
       const oldDays = { fromMs: Date.now() - 2 * 86_400_000, days: 1 };
       const foreignPair = pemOf(await foreign.node());
@@ -139,7 +145,7 @@ describe('the ports of a node', () => {
         }
     });
 
-  it('refuse plain connections with a word about TLS, where the protocol has one', async () => {
+  it('reject plaintext connections, with an error about TLS if the protocol allows one', async () => {
     await open({ tls: certificates.anyNode });
     assert.match(await plain('client'), /takes only connections with TLS/);
     assert.match(await plain('redis'), /^-ERR .*TLS\r\n$/);
@@ -148,7 +154,7 @@ describe('the ports of a node', () => {
   });
 
   for (const http2 of ['node', 'lean'])
-    it(`answer both with and without TLS while a cluster changes to it (--http2 ${http2})`, async () => {
+    it(`serve both TLS and plaintext while a cluster migrates to TLS (--http2 ${http2})`, async () => {
       await open({ tls: certificates.anyNode, tlsMode: 'prefer', http2 });
       for (const name of portNames) {
         assert.match(await plain(name), answers[name]);
@@ -156,7 +162,7 @@ describe('the ports of a node', () => {
       }
     });
 
-  it('close at once, whatever is open there', async () => {
+  it('close immediately even with open connections', async () => {
     await open({ tls: certificates.anyNode });
     const silent = portNames.map((name) => connectPlain(ports[name], '127.0.0.1'));
     const ended = silent.map(

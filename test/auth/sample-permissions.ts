@@ -1,4 +1,4 @@
-/** Access control for tests: what each user may do, and a token for each. */
+/** Builds permissions for tests, with one role and one token per user. */
 import { AccessControl, hashToken } from '../../src/auth/access.js';
 import type { Identity } from '../../src/auth/identity.js';
 import { emptyPermissions, type Permissions, type Role } from '../../src/auth/permissions.js';
@@ -7,7 +7,7 @@ type Allowed = Partial<Pick<Role, 'read' | 'write' | 'backup' | 'operate'>>;
 
 const base64 = (text: string): string => Buffer.from(text).toString('base64');
 
-/** Their users have roles and tokens of their own names. */
+/** Creates permissions in which each user has a role and a token of the same name. */
 export function rightsOf(allowed: Readonly<Record<string, Allowed>>, expiresAtMs = 0): Permissions {
   const entries = Object.entries(allowed);
   return {

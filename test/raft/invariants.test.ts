@@ -1,4 +1,4 @@
-/** Every invariant holds of a sound history, and each of them can fail. */
+/** Checks that each invariant accepts a correct history and detects a violation. */
 import { expect } from 'chai';
 import { EntryKind, nodeId, replicaId } from '../../raft/index.js';
 import type { Entry, Membership, Message, RaftStatus, ReplicaId, Term } from '../../raft/index.js';
@@ -64,7 +64,7 @@ function progress(id: number, match: number, next = match + 1): RaftStatus['prog
   return { ...of, state: 'replicate', learner: false, recentlyActive: true };
 }
 
-/** A log given by the terms of its entries, from index 1. */
+/** Builds a log from the terms of its entries, starting at index 1. */
 function log(...terms: Term[]): LogTerms {
   return { termAt: (index) => (index === 0 ? 0 : terms[index - 1]) };
 }
@@ -83,8 +83,8 @@ function violation(act: () => void): Invariant | undefined {
   return undefined;
 }
 
-describe('the invariants of one member', () => {
-  it('hold for a working follower, candidate and leader', () => {
+describe('the invariant checks for one member', () => {
+  it('accept a healthy follower, candidate and leader', () => {
     checkMember(status(), undefined);
     checkMember(status({ commitIndex: 8, appliedIndex: 7, lastIndex: 10 }), status());
     const candidate = {
@@ -98,7 +98,7 @@ describe('the invariants of one member', () => {
     checkMember(status(leader), status(leader));
   });
 
-  it('allow a restoring member to be below the start of its log', () => {
+  it('allow the applied index of a restoring member to be below the start of its log', () => {
     const damaged = { firstIndex: 5, appliedIndex: 2, restoring: true };
     checkMember(status(damaged), undefined);
     expect(
@@ -130,7 +130,7 @@ describe('the invariants of one member', () => {
     ],
   ];
   for (const [name, invariant, changes] of wrongAlone) {
-    it(`refuse ${name}`, () => {
+    it(`reject ${name}`, () => {
       expect(violation(() => checkMember(status(changes), undefined))).to.equal(invariant);
     });
   }
@@ -161,12 +161,12 @@ describe('the invariants of one member', () => {
     ],
   ];
   for (const [name, invariant, before, now] of wrongAfter) {
-    it(`refuse ${name}`, () => {
+    it(`reject ${name}`, () => {
       expect(violation(() => checkMember(status(now), status(before)))).to.equal(invariant);
     });
   }
 
-  it('allow a new vote in a new term, a truncated log of a follower, and a change after a committed one', () => {
+  it('allow a new vote in a new term, log truncation on a follower, and a membership change after a committed one', () => {
     checkMember(status({ term: 4, vote: replicaId(3) }), status());
     checkMember(status({ lastIndex: 8 }), status());
     const older = { ...leading, membership: { index: 7, membership: membership({}) } };
@@ -174,7 +174,7 @@ describe('the invariants of one member', () => {
     checkMember(status(newer), status(older));
   });
 
-  it('refuse a membership that is unsorted, has a member twice, or has one without a node', () => {
+  it("reject a membership that is unsorted, lists a member twice, or lacks a member's node", () => {
     checkMembershipForm(membership({ incoming: [1, 2], outgoing: [1, 3], learners: [4] }));
     const wrong = [
       membership({ incoming: [2, 1] }),
@@ -190,7 +190,7 @@ describe('the invariants of one member', () => {
     }
   });
 
-  it('refuse a restart with a lost term, vote, commit index or applied index', () => {
+  it('reject a restart that lost the term, vote, commit index or applied index', () => {
     const durable = { hardState: { term: 3, vote: replicaId(2), commit: 7 }, appliedIndex: 6 };
     checkRestart(status(), durable);
     checkRestart(status({ term: 4, vote: 0 as ReplicaId }), durable);
@@ -207,19 +207,19 @@ describe('the invariants of one member', () => {
   });
 });
 
-describe('the invariants of a message', () => {
+describe('the invariant checks for a message', () => {
   const limits = { messageBytesMax: 10, entryBytesMax: 100 };
   const head = { from: replicaId(1), to: replicaId(2), term: 3 };
   const append = (entries: Entry[]): Message => {
     return { type: 'append', ...head, prevIndex: 4, prevTerm: 2, commit: 4, entries };
   };
 
-  it('hold for an append within its limit, and for a single large entry', () => {
+  it('accept an append within the size limit, and a single oversized entry', () => {
     checkMessage(append([entry(5, 2, 'abcd'), entry(6, 3, 'efgh')]), limits);
     checkMessage(append([entry(5, 3, 'more than ten bytes')]), limits);
   });
 
-  it('refuse an append that is too large, has a gap, or has falling terms', () => {
+  it('reject an append that is too large, has an index gap, or has decreasing terms', () => {
     const refused = (entries: Entry[]): Invariant | undefined =>
       violation(() => checkMessage(append(entries), limits));
     expect(refused([entry(5, 3, 'abcdef'), entry(6, 3, 'ghijkl')])).to.equal('bounded message');
@@ -229,7 +229,7 @@ describe('the invariants of a message', () => {
     expect(refused([entry(5, 1)])).to.equal('message form');
   });
 
-  it('refuse a message to its own sender', () => {
+  it('reject a message addressed to its own sender', () => {
     const message: Message = {
       type: 'heartbeat',
       ...head,
@@ -242,7 +242,7 @@ describe('the invariants of a message', () => {
   });
 });
 
-describe('the promises of a member', () => {
+describe('the check that messages are durable before they are sent', () => {
   const durable = (term: number, vote: number, lastIndex: number): DurableState => ({
     hardState: { term, vote: vote as ReplicaId, commit: 0 },
     lastIndex,
@@ -262,33 +262,33 @@ describe('the promises of a member', () => {
   const broken = (message: Message, disk: DurableState): Invariant | undefined =>
     violation(() => checkDurableBeforeSend(message, disk));
 
-  it('R01 unsynced-vote: include a vote only when it is durable', () => {
+  it('R01 unsynced-vote: allows a granted vote only when the vote is durable', () => {
     expect(broken(granted, durable(3, 2, 9))).to.equal(undefined);
     expect(broken(granted, durable(3, 0, 9))).to.equal('durable promise');
     expect(broken(granted, durable(2, 2, 9))).to.equal('durable promise');
     expect(broken({ ...granted, granted: false }, durable(2, 0, 9))).to.equal(undefined);
   });
 
-  it('D02: include a request for votes only when the own vote is durable', () => {
+  it("D02: allows a vote request only when the candidate's own vote is durable", () => {
     expect(broken(asked, durable(3, 1, 9))).to.equal(undefined);
     expect(broken(asked, durable(2, 1, 9))).to.equal('durable promise');
     expect(broken(asked, durable(3, 0, 9))).to.equal('durable promise');
   });
 
-  it('R02 ack-before-fsync: include an acknowledgement only when the entry is durable', () => {
+  it('R02 ack-before-fsync: allows an acknowledgement only when the entry is durable', () => {
     expect(broken(acknowledged, durable(3, 0, 5))).to.equal(undefined);
     expect(broken(acknowledged, durable(3, 0, 4))).to.equal('durable promise');
     expect(broken(acknowledged, durable(2, 0, 5))).to.equal('durable promise');
     expect(broken({ ...acknowledged, rejected: true }, durable(3, 0, 4))).to.equal(undefined);
   });
 
-  it('end with their term, once a later term is durable', () => {
+  it('exempts messages of an old term once a later term is durable', () => {
     expect(broken(granted, durable(4, 0, 0))).to.equal(undefined);
     expect(broken(acknowledged, durable(4, 0, 0))).to.equal(undefined);
   });
 });
 
-describe('the invariants of a group', () => {
+describe('the invariant checks for a group', () => {
   const everywhere = (): boolean => true;
   const nowhere = (): boolean => false;
   const leader = (id: number, changes: Partial<RaftStatus> = {}): RaftStatus =>
@@ -306,7 +306,7 @@ describe('the invariants of a group', () => {
     durable: (id: ReplicaId) => boolean = everywhere,
   ): void => group.checkCommitAdvance(by, terms, by.membership.membership, durable);
 
-  it('election safety: refuse two leaders in a term', () => {
+  it('election safety: reject two leaders in one term', () => {
     const group = new GroupInvariants();
     group.checkLeader(leader(1), log());
     group.checkLeader(leader(1), log());
@@ -314,7 +314,7 @@ describe('the invariants of a group', () => {
     expect(violation(() => group.checkLeader(leader(2), log()))).to.equal('election safety');
   });
 
-  it('log matching: refuse a different entry or predecessor at the same index and term', () => {
+  it('log matching: reject a different entry or predecessor at the same index and term', () => {
     const group = new GroupInvariants();
     group.checkAppended(entry(5, 3, 'x'), 2);
     group.checkAppended(entry(5, 3, 'x'), 2);
@@ -323,7 +323,7 @@ describe('the invariants of a group', () => {
     expect(violation(() => group.checkAppended(entry(5, 3, 'x'), 1))).to.equal('log matching');
   });
 
-  it('leader completeness: refuse a leader without the committed entries of earlier terms', () => {
+  it('leader completeness: reject a leader that lacks committed entries of earlier terms', () => {
     const group = new GroupInvariants();
     commit(group, leader(1, { commitIndex: 2 }), log(3, 3));
     group.checkLeader(leader(2, { term: 5 }), log(3, 3, 5));
@@ -333,14 +333,14 @@ describe('the invariants of a group', () => {
     expect(violation(other)).to.equal('leader completeness');
   });
 
-  it('leader completeness: require only entries of earlier terms that are not compacted', () => {
+  it('leader completeness: require only uncompacted entries of earlier terms', () => {
     const group = new GroupInvariants();
     commit(group, leader(1, { term: 5, commitIndex: 2 }), log(3, 5));
     group.checkLeader(leader(2, { term: 4 }), log(3, 4));
     group.checkLeader(leader(3, { term: 6, firstIndex: 4 }), log());
   });
 
-  it('durable quorum: refuse a commit without a majority on both sides', () => {
+  it('durable quorum: reject a commit without a majority of both the incoming and the outgoing voters', () => {
     const joint = membership({ incoming: [1, 2, 3], outgoing: [3, 4, 5] });
     const by = leader(1, { commitIndex: 1, membership: { index: 0, membership: joint } });
     const has =
@@ -355,7 +355,7 @@ describe('the invariants of a group', () => {
     expect(attempt(nowhere)).to.equal('durable quorum');
   });
 
-  it('R07 commit-past-verified: refuse a commit that no leader made, or that has another entry', () => {
+  it('R07 commit-past-verified: reject a follower commit that no leader made, or that covers a different entry', () => {
     const group = new GroupInvariants();
     commit(group, leader(1, { commitIndex: 2 }), log(3, 3));
     group.checkApplied(replicaId(1), entry(1, 3));
@@ -369,7 +369,7 @@ describe('the invariants of a group', () => {
     expect(violation(none)).to.equal('index order');
   });
 
-  it('state machine safety: refuse a different entry at an applied index, or an uncommitted one', () => {
+  it('state machine safety: reject applying an uncommitted entry, or different entries at one index', () => {
     const group = new GroupInvariants();
     commit(group, leader(1, { commitIndex: 1 }), log(3));
     group.checkApplied(replicaId(1), entry(1, 3, 'x'));
@@ -383,7 +383,7 @@ describe('the invariants of a group', () => {
     expect(group.applied).to.have.length(1);
   });
 
-  it('define a quorum as a majority on each side', () => {
+  it('define a quorum as a majority of both the incoming and the outgoing voters', () => {
     const of = (form: Membership, ...having: number[]): boolean =>
       holdsForQuorum(form, (id) => having.includes(id));
     expect(of(membership({ incoming: [1, 2] }), 1)).to.equal(false);

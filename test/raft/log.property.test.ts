@@ -1,4 +1,7 @@
-/** The log of a member against an array of entries and a list of what a disk holds. */
+/**
+ * Property tests that compare the in-memory Raft log with a simple model: an array of entries and a
+ * disk.
+ */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { RaftInvariantError } from '../../raft/index.js';
@@ -31,12 +34,14 @@ const emptyLog = (windowBytesMax: number): RaftLog =>
     windowBytesMax,
   );
 
-/** The obvious log: an array, and what the disk would hold after a crash. */
+/**
+ * A reference model of the log: an array of entries, and the entries that would survive a crash.
+ */
 class Model {
   base = 0;
   baseTerm = 0;
   entries: Entry[] = [];
-  /** Entries durable on the disk, which may have older ones behind those it shares with the log. */
+  /** The durable entries. After the prefix shared with the log, they may include truncated ones. */
   disk: Entry[] = [];
   diskBase = 0;
   writing: Entry[] | undefined;
@@ -50,7 +55,7 @@ class Model {
     return this.entries.at(-1)?.term ?? this.baseTerm;
   }
 
-  /** A write removes what the disk has from its first index on (ready.ts, `entries`). */
+  /** Completes the write in flight, which replaces the stored entries from its first index on. */
   sync(): void {
     for (const written of this.writing ?? []) {
       this.disk = this.disk.filter(({ index }) => index < written.index);
@@ -59,7 +64,7 @@ class Model {
     this.writing = undefined;
   }
 
-  /** Up to here the disk holds what the log says. */
+  /** The last index up to which the disk matches the log. */
   get durable(): number {
     let index = this.base;
     while (this.disk.some((held) => held === this.entries[index - this.base])) index++;
@@ -68,7 +73,7 @@ class Model {
 }
 
 describe('the Raft log in memory', () => {
-  it('agrees with an array, and never counts an entry as durable that is not on disk', () => {
+  it('matches an array model, and never reports an entry as durable before it is on disk', () => {
     fc.assert(
       fc.property(
         fc.array(step, { maxLength: 80 }),
@@ -123,7 +128,7 @@ describe('the Raft log in memory', () => {
                 break;
               }
               case 'reset': {
-                // One batch at a time: the reset is written behind what is being written now.
+                // Only one batch is in flight at a time, so the reset waits for the current write.
                 if (model.writing !== undefined) break;
                 term++;
                 const index = model.last + taken.ahead;
@@ -164,7 +169,7 @@ describe('the Raft log in memory', () => {
     }
   }
 
-  it("is more up to date than another by its last entry's term, then by its length (§5.4.1)", () => {
+  it('compares logs by the term of the last entry, then by length (§5.4.1)', () => {
     const place = fc.tuple(fc.nat(5), fc.nat(5));
     fc.assert(
       fc.property(
@@ -202,7 +207,7 @@ describe('the Raft log in memory', () => {
     expect(() => log.skipTo(4)).to.throw(RaftInvariantError);
   });
 
-  it('D15: restarts after a snapshot, but never below the commit index', () => {
+  it('D15: can be reset to a snapshot, but never below the commit index', () => {
     const log = emptyLog(1000);
     log.append([entry(1, 1), entry(2, 1), entry(3, 1)]);
     log.commitTo(2);
@@ -216,7 +221,7 @@ describe('the Raft log in memory', () => {
     expect(log.persistedIndex, 'the batch in flight was of the old log').to.equal(2);
   });
 
-  it('returns at least one entry, however small the limit', () => {
+  it('returns at least one entry, however small the byte limit', () => {
     const log = emptyLog(1000);
     log.append([entry(1, 1), entry(2, 1)]);
     expect(log.entries(1, 2, 1)).to.have.length(1);

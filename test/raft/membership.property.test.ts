@@ -1,4 +1,4 @@
-/** Changes of membership: what must hold for any of them, and their bytes. */
+/** Property tests of membership changes and of the membership encoding. */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { decodeMembership, encodeMembership, isJoint, createMembership } from '../../raft/index.js';
@@ -18,7 +18,9 @@ const change = fc.tuple(some(), some(), some()).map(([voters, learners, gone]) =
 
 const changes = fc.array(change, { minLength: 1, maxLength: 12 });
 
-/** All that follow from a start by possible changes, each joint one followed by its leaving. */
+/**
+ * Returns the sequence of memberships that the valid changes produce, including each joint step.
+ */
 function chain(
   start: Membership,
   wanted: readonly Parameters<typeof enterChange>[1][],
@@ -34,25 +36,25 @@ function chain(
   return list;
 }
 
-/** Every set of replicas that decides something, by trying all; bit n stands for replica n + 1. */
+/** Enumerates the minimal quorums of a membership as bit sets, in which bit n is replica n + 1. */
 function quorums(membership: Membership): number[] {
   const found: number[] = [];
   for (let set = 0; set < 1 << numbers.length; set++) {
     const holds = (id: ReplicaId): boolean => ((set >> (id - 1)) & 1) === 1;
     if (holdsForQuorum(membership, holds)) found.push(set);
   }
-  // Only the smallest ones matter: a larger one shares whatever a smaller one shares.
+  // Only minimal quorums matter: a superset intersects every set that its subset does.
   return found.filter((set) => !found.some((other) => other < set && (other & set) === other));
 }
 
 describe('a membership', () => {
-  it('leaves a joint configuration without the voters that were removed', () => {
+  it('drops the removed voters when it leaves a joint configuration', () => {
     const removal = { addVoters: [], addLearners: [], remove: ids(3) };
     const joint = enterChange(createMembership(members(1, 2, 3)), removal);
     expect(joint && leaveJoint(joint)).to.deep.equal(createMembership(members(1, 2)));
   });
 
-  it('always shares a member between any quorum of it and any quorum of the next one', () => {
+  it('has quorums that intersect every quorum of the next membership', () => {
     fc.assert(
       fc.property(some(1), changes, (voters, wanted) => {
         const list = chain(createMembership(members(...voters)), wanted);
@@ -96,7 +98,7 @@ describe('a membership', () => {
     );
   });
 
-  it('has exactly the wanted members after a change', () => {
+  it('has exactly the requested members after a change', () => {
     fc.assert(
       fc.property(some(1), change, (voters, wanted) => {
         const start = createMembership(members(...voters));
@@ -113,7 +115,7 @@ describe('a membership', () => {
     );
   });
 
-  it('is decoded as it was encoded', () => {
+  it('round-trips through encoding and decoding', () => {
     fc.assert(
       fc.property(some(1), changes, (voters, wanted) => {
         for (const one of chain(createMembership(members(...voters)), wanted)) {
@@ -123,12 +125,12 @@ describe('a membership', () => {
     );
   });
 
-  it('is decoded as it was encoded if the replica still waits for its first log', () => {
+  it('round-trips when it is empty, as for a newly added replica', () => {
     const nobody = createMembership([]);
     expect(decodeMembership(encodeMembership(nobody))).to.deep.equal(nobody);
   });
 
-  it('is valid when it is decoded from any bytes, or a RangeError refuses them', () => {
+  it('decodes from arbitrary bytes to a valid membership or throws RangeError', () => {
     const start = encodeMembership(createMembership(members(1, 2, 3), members(4)));
     const damage = fc.array(fc.tuple(fc.nat(start.length - 1), fc.nat(255)), {
       minLength: 1,
@@ -153,7 +155,7 @@ describe('a membership', () => {
     );
   });
 
-  it('begins with a version when it is encoded, and an unknown version is refused (D16)', () => {
+  it('is encoded with a version, and an unknown version is rejected (D16)', () => {
     const bytes = encodeMembership(createMembership(members(1)));
     expect(bytes[0]).to.equal(1);
     bytes[0] = 2;

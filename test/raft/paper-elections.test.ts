@@ -1,4 +1,6 @@
-/** Elections: every rule of paper §5.1, §5.2, §5.4.1 and thesis §4.2.3, §9.6 at one member. */
+/**
+ * Tests the election rules of paper §5.1, §5.2, §5.4.1 and thesis §4.2.3, §9.6 on a single member.
+ */
 import { expect } from 'chai';
 import { noReplica } from '../../raft/index.js';
 import type { HardState } from '../../raft/index.js';
@@ -40,7 +42,7 @@ describe('paper: elections', () => {
       expect(member.node.status()).to.include({ term: 3, vote: noReplica, leader: noReplica });
     });
 
-    it('a new term begins without a vote', () => {
+    it('a member has no vote when it enters a new term', () => {
       const member = new LoneMember();
       member.step(message(2, 1, vote([0, 0])));
       expect(member.node.status().vote).to.equal(2);
@@ -60,7 +62,7 @@ describe('paper: elections', () => {
       { name: 'an empty log against entries', own: [1], last: [0, 0], granted: false },
     ] as const;
     for (const { name, own, last, granted } of rows) {
-      it(`a vote is ${granted ? 'given to' : 'refused to'} ${name} (§5.4.1)`, () => {
+      it(`a vote is ${granted ? 'granted to' : 'denied to'} ${name} (§5.4.1)`, () => {
         const member = new LoneMember({}, stateWith(own));
         member.step(message(2, 5, vote([last[0], last[1]])));
         expect(member.take('voteReply')).to.deep.equal([
@@ -69,7 +71,7 @@ describe('paper: elections', () => {
       });
     }
 
-    it('each member gives one vote in a term, to the first candidate that asks (§5.2)', () => {
+    it('a member grants one vote per term, to the first candidate that asks (§5.2)', () => {
       const member = new LoneMember();
       member.step(message(2, 1, vote([0, 0])));
       member.step(message(3, 1, vote([0, 0])));
@@ -92,7 +94,7 @@ describe('paper: elections', () => {
       expect(member.take('voteReply')).to.have.length(1);
     });
 
-    it('a member that gives a vote delays its own campaign; one that refuses does not (§5.2)', () => {
+    it('granting a vote resets the election timer, and denying one does not (§5.2)', () => {
       const ticksToCampaign = (last: readonly [number, number]): number => {
         const member = new LoneMember({}, stateWith([1], { hardState: inTerm(2) }));
         member.tick(9);
@@ -104,7 +106,7 @@ describe('paper: elections', () => {
       expect(ticksToCampaign([1, 1]) - ticksToCampaign([0, 0])).to.equal(9);
     });
 
-    it('no vote is given in a term that has a leader', () => {
+    it('a member grants no vote in a term that already has a leader', () => {
       const member = new LoneMember();
       member.step(message(2, 1, heartbeat()));
       member.step(message(3, 1, vote([9, 1])));
@@ -112,7 +114,7 @@ describe('paper: elections', () => {
       expect(member.node.status().vote).to.equal(noReplica);
     });
 
-    it('a member that believes to be a learner still votes', () => {
+    it('a member that considers itself a learner still votes', () => {
       const member = new LoneMember({}, stateWith([], { membership: voters(2, 3) }));
       member.step(message(2, 1, vote([0, 0])));
       expect(member.take('voteReply')[0]).to.include({ granted: true });
@@ -136,7 +138,7 @@ describe('paper: elections', () => {
       expect(waits.size, 'different waits, so that votes do not split').to.be.above(5);
     });
 
-    it('a message from the leader delays the campaign', () => {
+    it('a message from the leader resets the election timer', () => {
       const member = new LoneMember();
       for (let round = 1; round <= 20; round++) {
         member.step(message(2, 1, heartbeat(0, round)));
@@ -154,7 +156,7 @@ describe('paper: elections', () => {
       expect(asked[0]).to.include({ term: 2, lastIndex: 2, lastTerm: 1, transfer: false });
     });
 
-    it('D02: a candidate asks for votes when its own term and vote are durable, not before', () => {
+    it('D02: a candidate requests votes only after its term and vote are durable', () => {
       const member = new LoneMember();
       member.holdsPersist = true;
       member.do((node) => node.campaign());
@@ -172,7 +174,7 @@ describe('paper: elections', () => {
       expect(member.node.isLeader).to.equal(true);
     });
 
-    it("D02: one other vote of three is no majority while the candidate's own is not durable", () => {
+    it('D02: one vote from another of three voters does not elect a candidate whose own vote is not durable', () => {
       const member = new LoneMember();
       member.holdsPersist = true;
       member.do((node) => node.campaign());
@@ -194,7 +196,7 @@ describe('paper: elections', () => {
       { size: 5, grants: [2], refusals: [3, 4, 5], role: 'follower' },
     ] as const;
     for (const { size, grants, refusals, role } of rows) {
-      it(`a candidate among ${size} with ${grants.length} votes and ${refusals.length} refusals is a ${role}`, () => {
+      it(`a candidate among ${size} voters with ${grants.length} votes and ${refusals.length} denials ends as ${role}`, () => {
         const all = Array.from({ length: size }, (_, at) => at + 1);
         const member = new LoneMember({}, stateWith([], { membership: voters(...all) }));
         member.do((node) => node.campaign());
@@ -204,7 +206,7 @@ describe('paper: elections', () => {
       });
     }
 
-    it('a repeated vote counts once, and one of an older term does not count', () => {
+    it('a duplicate vote counts once, and a vote of an older term does not count', () => {
       const five = voters(1, 2, 3, 4, 5);
       const member = new LoneMember({}, stateWith([], { membership: five }));
       member.do((node) => node.campaign());
@@ -218,7 +220,7 @@ describe('paper: elections', () => {
       expect(member.node.isLeader).to.equal(true);
     });
 
-    it('only the first answer of a voter counts', () => {
+    it('a candidate counts only the first reply of each voter', () => {
       const member = new LoneMember();
       member.do((node) => node.campaign());
       member.answer(2, { type: 'voteReply', granted: false });
@@ -226,28 +228,28 @@ describe('paper: elections', () => {
       expect(member.node.isLeader).to.equal(false);
     });
 
-    it('a candidate follows a leader of its term', () => {
+    it('a candidate becomes a follower when it hears from a leader of its term', () => {
       const member = new LoneMember();
       member.do((node) => node.campaign());
       member.answer(2, heartbeat());
       expect(member.node.status()).to.include({ role: 'follower', term: 1, leader: 2 });
     });
 
-    it('a candidate without a majority starts another term', () => {
+    it('a candidate without a majority campaigns again in a new term', () => {
       const member = new LoneMember();
       member.do((node) => node.campaign());
       member.tick(20);
       expect(member.node.status()).to.include({ role: 'candidate', term: 2 });
     });
 
-    it('a member that is being installed, or has lost its state, does not campaign (D15)', () => {
+    it('a member that is restoring a snapshot, or has lost its state, does not campaign (D15)', () => {
       const member = new LoneMember({}, stateWith([1], { restoring: true }));
       member.do((node) => node.campaign());
       member.tick(100);
       expect(member.node.status()).to.include({ role: 'follower', term: 1, restoring: true });
     });
 
-    it('a learner and a stranger never campaign', () => {
+    it('learners and non-members never campaign', () => {
       const member = new LoneMember({}, stateWith([], { membership: voters(2, 3) }));
       member.do((node) => node.campaign());
       member.tick(100);
@@ -255,7 +257,7 @@ describe('paper: elections', () => {
       expect(member.node.status()).to.include({ role: 'follower', term: 0 });
     });
 
-    it('a new leader sends messages at once, and then with every heartbeat', () => {
+    it('a new leader contacts its followers at once, and then at every heartbeat interval', () => {
       const member = new LoneMember();
       member.do((node) => node.campaign());
       member.take();
@@ -267,14 +269,14 @@ describe('paper: elections', () => {
   });
 
   describe('pre-vote (thesis §9.6)', () => {
-    it('asks for the next term without entering it', () => {
+    it('requests votes for the next term without raising the current term', () => {
       const member = new LoneMember({ preVote: true }, stateWith([1]));
       member.tick(20);
       expect(member.node.status()).to.include({ role: 'preCandidate', term: 1, vote: noReplica });
       expect(member.take('preVote')[0]).to.include({ term: 2, lastIndex: 1, lastTerm: 1 });
     });
 
-    it('counts pre-votes only in the pre-vote, and votes only in the campaign', () => {
+    it('counts pre-votes only during the pre-vote, and votes only during the election', () => {
       const member = new LoneMember({ preVote: true });
       member.tick(20);
       for (const from of [2, 3]) member.step(message(from, 0, granted));
@@ -286,21 +288,21 @@ describe('paper: elections', () => {
       expect(candidate.node.status()).to.include({ role: 'candidate', term: 1 });
     });
 
-    it('raises no term if a majority refuses', () => {
+    it('does not raise the term if a majority denies it', () => {
       const member = new LoneMember({ preVote: true });
       member.tick(20);
       for (const from of [2, 3]) member.answer(from, { type: 'preVoteReply', granted: false });
       expect(member.node.status()).to.include({ role: 'follower', term: 0, vote: noReplica });
     });
 
-    it('ignores answers to an earlier pre-vote', () => {
+    it('ignores replies to an earlier pre-vote', () => {
       const member = new LoneMember({ preVote: true }, stateWith([], { hardState: inTerm(3) }));
       member.tick(20);
       member.step(message(2, 5, { type: 'preVoteReply', granted: true }));
       expect(member.node.status()).to.include({ role: 'preCandidate', term: 3 });
     });
 
-    it('starts the campaign after a majority of pre-votes', () => {
+    it('starts the election after a majority of pre-votes', () => {
       const member = new LoneMember({ preVote: true });
       member.tick(20);
       member.step(message(2, 1, { type: 'preVoteReply', granted: true }));
@@ -320,7 +322,7 @@ describe('paper: elections', () => {
       expect(member.node.status()).to.include({ term: 0, vote: noReplica });
     });
 
-    it('is refused with the current term, which a member that lags learns from it', () => {
+    it('is denied with the current term, which a lagging member then adopts', () => {
       const member = new LoneMember({ preVote: true }, stateWith([4, 4]));
       member.step(message(2, 2, preVote([1, 1])));
       expect(member.take('preVoteReply')[0]).to.include({ granted: false, term: 4 });
@@ -339,7 +341,7 @@ describe('paper: elections', () => {
       return member;
     };
 
-    it('R22: ignore requests for votes and pre-votes in any term for an election timeout', () => {
+    it('R22: ignore vote and pre-vote requests of any term for an election timeout', () => {
       const member = hearing();
       member.tick(9);
       member.step(message(3, 9, vote([9, 8])));
@@ -351,15 +353,15 @@ describe('paper: elections', () => {
       expect(member.take('voteReply')[0]).to.include({ granted: true });
     });
 
-    it('vote at once if the leader itself asked for the campaign (thesis §3.10)', () => {
+    it('vote at once if the leader requested the campaign for a transfer (thesis §3.10)', () => {
       const member = hearing();
       member.step(message(3, 2, vote([0, 0], true)));
       expect(member.take('voteReply')[0]).to.include({ granted: true });
     });
 
-    it('D03: ignore them also after another member has reported a higher term', () => {
+    it('D03: keep ignoring vote requests after learning of a higher term', () => {
       const member = hearing();
-      // An answer to an old rehearsal comes late and names a higher term.
+      // A delayed reply to an old pre-vote carries a higher term.
       member.step(message(3, 5, { type: 'preVoteReply', granted: false }));
       expect(member.node.status()).to.include({ term: 5, leader: noReplica });
       member.step(message(3, 5, vote([9, 4])));
@@ -385,7 +387,7 @@ describe('paper: elections', () => {
   });
 
   describe('check-quorum (thesis §6.2)', () => {
-    it('R08: a leader that hears no majority steps down within two election timeouts', () => {
+    it('R08: a leader that does not hear from a majority steps down within two election timeouts', () => {
       const member = new LoneMember({ checkQuorum: true });
       member.lead([2, 3]);
       member.tick(20);
@@ -412,7 +414,7 @@ describe('paper: elections', () => {
       });
     }
 
-    it('a leader of three that hears one other member stays', () => {
+    it('a leader of three voters stays leader while it hears from one follower', () => {
       const member = new LoneMember({ checkQuorum: true });
       member.lead([2, 3]);
       for (let round = 1; round <= 30; round++) {
@@ -424,13 +426,13 @@ describe('paper: elections', () => {
   });
 
   describe('D01: identity', () => {
-    it('messages for another replica are dropped in any term', () => {
+    it('messages addressed to another replica are dropped, whatever their term', () => {
       const member = new LoneMember();
       member.step({ ...message(2, 9, heartbeat()), to: ids(7)[0] ?? noReplica });
       expect(member.node.status()).to.deep.include({ term: 0, dropped: { otherReplica: 1 } });
     });
 
-    it('votes and acknowledgements of strangers count for nothing', () => {
+    it('votes and acknowledgements from non-members are not counted', () => {
       const member = new LoneMember();
       member.do((node) => node.campaign());
       for (const from of [8, 9]) member.answer(from, { type: 'voteReply', granted: true });

@@ -1,4 +1,7 @@
-/** Changes of membership: paper §6, thesis chapter 4, Ongaro's correction of 2015; rules D01, D06. */
+/**
+ * Tests membership changes: paper §6, thesis chapter 4, Ongaro's 2015 correction, and rules D01 and
+ * D06.
+ */
 import { expect } from 'chai';
 import {
   RaftInvariantError,
@@ -40,21 +43,21 @@ const inForce = (member: LoneMember): ReturnType<typeof voters> =>
   member.node.status().membership.membership;
 
 describe('paper: a membership change', () => {
-  it('is effective when it is appended, before it is committed (thesis §4.1)', () => {
+  it('takes effect when it is appended, before it is committed (thesis §4.1)', () => {
     const member = leader();
     expect(change(member, { remove: ids(3) }).kind).to.equal('appended');
     expect(inForce(member)).to.deep.include({ incoming: ids(1, 2), outgoing: ids(1, 2, 3) });
     expect(member.node.status().commitIndex).to.equal(1);
   });
 
-  it('is reverted when it is truncated', () => {
+  it('is rolled back when its entry is truncated', () => {
     const member = leader();
     change(member, { remove: ids(3) });
     member.step(message(2, 2, append([1, 1], [entry(2, 2)])));
     expect(inForce(member)).to.deep.equal(voters(1, 2, 3));
   });
 
-  it('commits in a joint configuration only with a majority on both sides', () => {
+  it('commits in a joint configuration only with majorities of both the old and the new voters', () => {
     const member = leader({}, [2, 3, 4, 5]);
     change(member, { remove: ids(4, 5) });
     member.acknowledge(2, 2);
@@ -63,7 +66,7 @@ describe('paper: a membership change', () => {
     expect(member.node.status().commitIndex, 'outgoing 1 2 4').to.equal(2);
   });
 
-  it('ends its joint configuration by itself once that is committed', () => {
+  it('leaves the joint configuration automatically once that is committed', () => {
     const member = leader();
     change(member, { remove: ids(3) });
     member.acknowledge(2, 2);
@@ -71,7 +74,7 @@ describe('paper: a membership change', () => {
     expect(member.node.status().lastIndex).to.equal(3);
   });
 
-  it('does not end its joint configuration when only earlier entries are committed', () => {
+  it('stays in the joint configuration while only earlier entries are committed', () => {
     const member = leader();
     member.do((node) => node.propose(Uint8Array.of(1)));
     change(member, { remove: ids(3) });
@@ -82,7 +85,7 @@ describe('paper: a membership change', () => {
     expect(inForce(member)).to.deep.equal(voters(1, 2));
   });
 
-  it('is completed by a new leader if it was left joint', () => {
+  it('is completed by a new leader that finds a joint configuration', () => {
     const old = leader();
     change(old, { addVoters: members(4), remove: ids(3) });
     const [request] = old.take('append');
@@ -105,7 +108,7 @@ describe('paper: a membership change', () => {
     expect(member.node.isLeader).to.equal(true);
   });
 
-  it("R20: is refused before an entry of the leader's own term is committed", () => {
+  it("R20: is rejected before an entry of the leader's own term is committed", () => {
     const member = new LoneMember();
     member.lead([2, 3], false);
     expect(reasonOf(change(member, { remove: ids(3) }))).to.equal('membershipPending');
@@ -113,7 +116,7 @@ describe('paper: a membership change', () => {
     expect(reasonOf(change(member, { remove: ids(3) }))).to.equal('appended');
   });
 
-  it('R21, R23: is refused while another one is not committed', () => {
+  it('R21, R23: is rejected while another change is uncommitted', () => {
     const member = leader();
     change(member, { remove: ids(3) });
     expect(reasonOf(change(member, { remove: ids(2) }))).to.equal('membershipPending');
@@ -123,7 +126,7 @@ describe('paper: a membership change', () => {
     expect(reasonOf(change(member, { remove: ids(2) }))).to.equal('appended');
   });
 
-  it('D06: is refused if it was computed from another membership', () => {
+  it('D06: is rejected if it was computed from an outdated membership', () => {
     const member = leader();
     for (const basedOn of [1, 99]) {
       expect(reasonOf(change(member, { basedOn, remove: ids(3) }))).to.equal('staleMembership');
@@ -141,7 +144,7 @@ describe('paper: a membership change', () => {
     ['adds a member as voter and as learner', { addVoters: members(4), addLearners: members(4) }],
   ];
   for (const [name, wanted] of impossible) {
-    it(`is refused without a trace if it ${name}`, () => {
+    it(`is rejected and appends nothing if it ${name}`, () => {
       const member = leader();
       expect(reasonOf(change(member, wanted))).to.equal('invalidMembership');
       expect(member.node.status().lastIndex).to.equal(1);
@@ -157,7 +160,7 @@ describe('paper: a membership change', () => {
     expect(reasonOf(change(member, { addVoters: members(3) }))).to.equal('appended');
   });
 
-  it('lets a leader that it removes lead until it is committed (§6)', () => {
+  it('keeps a removed leader in office until the removal is committed (§6)', () => {
     const member = leader();
     change(member, { remove: ids(1) });
     for (const from of [2, 3]) member.acknowledge(from, 2);
@@ -174,7 +177,7 @@ describe('paper: a membership change', () => {
   });
 
   describe('learners (thesis §4.2.1)', () => {
-    it('count neither for commits nor for votes', () => {
+    it('count towards neither commit nor election quorums', () => {
       const membership = createMembership(members(1, 2, 3), members(4, 5));
       const member = new LoneMember({ promoteLagMax: -1 }, stateWith([], { membership }));
       member.do((node) => node.campaign());
@@ -185,7 +188,7 @@ describe('paper: a membership change', () => {
       expect(member.node.status().commitIndex).to.equal(0);
     });
 
-    it('become voters by themselves once they have caught up', () => {
+    it('are promoted to voters automatically once they have caught up', () => {
       const member = leader();
       change(member, { addLearners: members(4) });
       member.acknowledge(2);
@@ -194,19 +197,19 @@ describe('paper: a membership change', () => {
       expect(isVoter(inForce(member), replicaId(4))).to.equal(true);
     });
 
-    it('become voters even if they caught up before the change that added them was committed', () => {
+    it('are promoted even if they caught up before their addition was committed', () => {
       const member = leader();
       change(member, { addLearners: members(4) });
       member.acknowledge(4);
       member.acknowledge(2);
       expect(isVoter(inForce(member), replicaId(4))).to.equal(false);
-      // The group is quiet from here on: nothing new is acknowledged.
+      // From here on the group is idle, and no new entries are acknowledged.
       member.tick(2);
       member.answer(4, { type: 'heartbeatReply', round: 1 });
       expect(isVoter(inForce(member), replicaId(4))).to.equal(true);
     });
 
-    it('never become voters by themselves if that is switched off', () => {
+    it('are never promoted if automatic promotion is disabled', () => {
       const member = leader({ promoteLagMax: -1 });
       change(member, { addLearners: members(4) });
       member.acknowledge(2);
@@ -215,7 +218,7 @@ describe('paper: a membership change', () => {
       expect(reasonOf(change(member, { addVoters: members(4) })), 'by hand').to.equal('appended');
     });
 
-    it('receive entries like followers, but their answers keep no leader in office', () => {
+    it('receive entries like followers, but their replies do not satisfy check-quorum', () => {
       const membership = createMembership(members(1, 2, 3), members(4, 5));
       const options = { promoteLagMax: -1, checkQuorum: true };
       const member = new LoneMember(options, stateWith([], { membership }));
@@ -231,7 +234,7 @@ describe('paper: a membership change', () => {
       expect(member.node.isLeader).to.equal(false);
     });
 
-    it('stay learners while they lag', () => {
+    it('are not promoted while they lag behind', () => {
       const member = leader({ promoteLagMax: 1 });
       change(member, { addLearners: members(4) });
       for (let count = 0; count < 4; count++) member.do((node) => node.propose(Uint8Array.of(1)));
@@ -242,7 +245,7 @@ describe('paper: a membership change', () => {
     });
   });
 
-  it('stops a member whose disk reports more than was written', () => {
+  it('throws an invariant error if the disk reports more entries than were written', () => {
     const member = leader();
     expect(() => member.node.applied(99)).to.throw(RaftInvariantError);
     expect(() => member.node.persisted({ term: 1, index: 99 })).to.throw(RaftInvariantError);

@@ -1,4 +1,7 @@
-/** Reads, leases, transfer and snapshots: thesis §6.4, §3.10, paper §7, §8; rules D03, D08, D13, D15. */
+/**
+ * Tests reads, leases, leadership transfer and snapshots: thesis §6.4, §3.10, paper §7, §8; rules
+ * D03, D08, D13, D15.
+ */
 import { expect } from 'chai';
 import { RaftInvariantError, createMembership, noReplica, replicaId } from '../../raft/index.js';
 import type { Body } from './support/lone-member.js';
@@ -17,7 +20,7 @@ import {
 
 const payload = Uint8Array.of(7);
 
-/** The round of the last heartbeat sent. */
+/** Returns the round number of the last heartbeat that the member sent. */
 function roundOf(member: LoneMember): number {
   return member.take('heartbeat').at(-1)?.round ?? 0;
 }
@@ -32,7 +35,7 @@ function leader(more = {}): LoneMember {
 
 describe('paper: reads', () => {
   describe('read index (thesis §6.4)', () => {
-    it("R04: is given only after an entry of the leader's own term is committed", () => {
+    it("R04: is available only after an entry of the leader's own term is committed", () => {
       const member = new LoneMember();
       member.lead([2, 3], false);
       expect(member.do((node) => node.readIndex('a'))).to.deep.equal({
@@ -43,7 +46,7 @@ describe('paper: reads', () => {
       expect(member.take('readIndexReply')[0]).to.include({ context: 'b', refused: true });
     });
 
-    it('is confirmed by the answers of a majority to its round', () => {
+    it('is confirmed when a majority acknowledges its heartbeat round', () => {
       const member = leader();
       expect(member.do((node) => node.readIndex('a')).kind).to.equal('pending');
       expect(member.reads).to.deep.equal([]);
@@ -51,7 +54,7 @@ describe('paper: reads', () => {
       expect(member.reads).to.deep.equal([{ context: 'a', index: 1 }]);
     });
 
-    it('is confirmed neither by answers to an older round nor by those to a future one', () => {
+    it('is not confirmed by replies to an older or a future heartbeat round', () => {
       const member = leader();
       member.tick(2);
       const older = roundOf(member);
@@ -65,7 +68,7 @@ describe('paper: reads', () => {
       expect(member.reads).to.have.length(1);
     });
 
-    it('is confirmed by a later round if answers to its own were lost', () => {
+    it('is confirmed by a later heartbeat round if the replies to its own were lost', () => {
       const member = leader();
       member.do((node) => node.readIndex('a'));
       member.tick(2);
@@ -73,13 +76,13 @@ describe('paper: reads', () => {
       expect(member.reads).to.deep.equal([{ context: 'a', index: 1 }]);
     });
 
-    it('shares a round with all reads of one turn', () => {
+    it('uses one heartbeat round for all reads of an event-loop tick', () => {
       const member = leader();
       member.do((node) => ['a', 'b', 'c'].map((context) => node.readIndex(context)));
       expect(member.take('heartbeat')).to.have.length(2);
     });
 
-    it('R34: keeps the commit index of its round, even if that is confirmed late', () => {
+    it('R34: is the commit index at the start of its heartbeat round, even if confirmed late', () => {
       const member = leader();
       member.do((node) => node.readIndex('a'));
       const round = roundOf(member);
@@ -90,7 +93,7 @@ describe('paper: reads', () => {
       expect(member.reads).to.deep.equal([{ context: 'a', index: 1 }]);
     });
 
-    it('is answered at once by a single voter', () => {
+    it('is confirmed at once in a group with a single voter', () => {
       const member = new LoneMember({}, stateWith([], { membership: voters(1) }));
       member.lead([]);
       member.do((node) => node.readIndex('a'));
@@ -113,7 +116,7 @@ describe('paper: reads', () => {
       expect(member.reads).to.have.length(1);
     });
 
-    it('is refused by a leader that is deposed meanwhile', () => {
+    it('is rejected if the leader is deposed before confirming it', () => {
       const member = leader();
       member.do((node) => node.readIndex('a'));
       member.step(message(2, 9, heartbeat()));
@@ -130,14 +133,14 @@ describe('paper: reads', () => {
       return member;
     };
 
-    it('comes from the leader under the same context', () => {
+    it('is requested from the leader and returned under the same context', () => {
       const member = asking();
       expect(member.take('readIndex')[0]).to.include({ to: 2, context: 'a' });
       member.answer(2, { type: 'readIndexReply', context: 'a', index: 5, refused: false });
       expect(member.reads).to.deep.equal([{ context: 'a', index: 5 }]);
     });
 
-    it('D08: ignores repeated answers and those to unknown contexts', () => {
+    it('D08: ignores duplicate replies and replies with an unknown context', () => {
       const member = asking();
       for (const context of ['a', 'a', 'x']) {
         member.answer(2, { type: 'readIndexReply', context, index: 5, refused: false });
@@ -146,7 +149,7 @@ describe('paper: reads', () => {
       expect(member.node.status().dropped).to.deep.equal({ unknownReadContext: 2 });
     });
 
-    it('is reported as lost after an election timeout or a change of leader', () => {
+    it('is rejected after an election timeout without a reply, or on a leader change', () => {
       const silent = asking();
       silent.tick(10);
       expect(silent.reads).to.deep.equal([{ context: 'a', index: undefined }]);
@@ -155,7 +158,7 @@ describe('paper: reads', () => {
       expect(changed.reads).to.deep.equal([{ context: 'a', index: undefined }]);
     });
 
-    it('is refused by a member that does not lead', () => {
+    it('is rejected when the request reaches a member that is not leader', () => {
       const member = new LoneMember();
       member.step(message(2, 1, { type: 'readIndex', context: 'a' }));
       expect(member.take('readIndexReply')[0]).to.include({ refused: true, index: 0 });
@@ -171,13 +174,13 @@ describe('paper: reads', () => {
     };
     const isLeased = (member: LoneMember): boolean => member.node.leaseValid(1);
 
-    it('R31: must end before an election timeout does', () => {
+    it('R31: must be shorter than the election timeout', () => {
       expect(() => new LoneMember({ leaseTicks: 10, checkQuorum: true })).to.throw(
         RaftInvariantError,
       );
     });
 
-    it('answers reads without messages until it ends', () => {
+    it('serves reads without messages until it expires', () => {
       const member = leased();
       expect(member.do((node) => node.readIndex('a'))).to.deep.equal({
         kind: 'lease',
@@ -192,7 +195,7 @@ describe('paper: reads', () => {
       expect(member.do((node) => node.readIndex('b')).kind).to.equal('pending');
     });
 
-    it('R32: counts from the send of the round, not from its answer', () => {
+    it('R32: is measured from when the heartbeats were sent, not from their replies', () => {
       const member = leader({ leaseTicks: 6, checkQuorum: true });
       member.tick(2);
       const round = roundOf(member);
@@ -210,7 +213,7 @@ describe('paper: reads', () => {
       expect(isLeased(member)).to.equal(false);
     });
 
-    it('D03: binds followers also after a stalled event loop', () => {
+    it('D03: keeps followers from voting even after their event loop has stalled', () => {
       const member = new LoneMember({ preVote: true, checkQuorum: true });
       member.step(message(2, 1, heartbeat()));
       member.node.reportMissedTicks(100);
@@ -224,7 +227,7 @@ describe('paper: reads', () => {
       expect(member.take('preVoteReply')).to.have.length(1);
     });
 
-    it('D03: leaves the silence after a restart and waiting reads alone after a stalled event loop', () => {
+    it('D03: does not let an event-loop stall shorten the voting pause after a restart or time out reads', () => {
       const member = new LoneMember({ checkQuorum: true, silentTicks: 5 });
       member.node.reportMissedTicks(100);
       member.step(message(3, 1, vote([0, 0])));
@@ -237,7 +240,7 @@ describe('paper: reads', () => {
     });
 
     for (const held of ['disk', 'state machine'] as const) {
-      it(`treats no ${held} as hung after a stalled event loop`, () => {
+      it(`does not treat ${held} as hung after an event-loop stall`, () => {
         const member = leader({ stalledTicksMax: 40 });
         if (held === 'disk') member.holdsPersist = true;
         else member.holdsApply = true;
@@ -252,7 +255,7 @@ describe('paper: reads', () => {
       });
     }
 
-    it('D03: ends with TimeoutNow for the rest of the term, even if the transfer fails', () => {
+    it('D03: is revoked for the rest of the term by TimeoutNow, even if the transfer fails', () => {
       const member = leased();
       expect(member.do((node) => node.transferLeadership(replicaId(2)))).to.equal(true);
       expect(member.take('timeoutNow')).to.have.length(1);
@@ -266,8 +269,8 @@ describe('paper: reads', () => {
     });
   });
 
-  describe('transfer of leadership (thesis §3.10)', () => {
-    it('waits until the target has the whole log, and refuses proposals meanwhile', () => {
+  describe('leadership transfer (thesis §3.10)', () => {
+    it('waits until the target has the whole log, and rejects proposals meanwhile', () => {
       const member = leader();
       member.do((node) => {
         node.propose(payload);
@@ -280,7 +283,7 @@ describe('paper: reads', () => {
       expect(member.take('timeoutNow').map(({ to }) => to)).to.deep.equal([3]);
     });
 
-    it('ends without success after an election timeout, and can be repeated with the same target', () => {
+    it('is aborted after an election timeout, and can be retried with the same target', () => {
       const member = leader();
       member.do((node) => node.transferLeadership(replicaId(3)));
       expect(member.take('timeoutNow')).to.have.length(1);
@@ -293,7 +296,7 @@ describe('paper: reads', () => {
       expect(member.take('timeoutNow')).to.have.length(1);
     });
 
-    it('makes a voter campaign at once by TimeoutNow, without a pre-vote', () => {
+    it('makes a voter that receives TimeoutNow campaign at once, without a pre-vote', () => {
       const member = new LoneMember({ preVote: true, checkQuorum: true });
       member.step(message(2, 1, heartbeat()));
       member.take();
@@ -334,7 +337,7 @@ describe('paper: reads', () => {
       expect(member.node.status().progress[1]).to.include({ state: 'replicate', match: 4 });
     });
 
-    it('is installed, then the log begins after it, then it is acknowledged (D15)', () => {
+    it('is acknowledged only after it is installed and the log is reset (D15)', () => {
       const member = new LoneMember({}, stateWith([1]));
       member.step(message(2, 2, image(5, 2)));
       expect(member.restore).to.include({ index: 5, term: 2, from: 2 });
@@ -355,7 +358,7 @@ describe('paper: reads', () => {
       });
     });
 
-    it('is not installed if the log has all of it, so that no acknowledged entry is lost', () => {
+    it('is not installed if the log already has its last entry, so that no acknowledged entry is lost', () => {
       const member = new LoneMember();
       member.step(message(2, 1, append([0, 0], [entry(1, 1), entry(2, 1), entry(3, 1)])));
       member.take();
@@ -365,7 +368,7 @@ describe('paper: reads', () => {
       expect(member.take('appendReply')[0]).to.include({ rejected: false, index: 2 });
     });
 
-    it('leaves later log entries unchanged when it repairs a damaged member (figure 13, step 6)', () => {
+    it('keeps the later log entries when it repairs a damaged state machine (figure 13, step 6)', () => {
       const member = new LoneMember({}, stateWith([1, 1, 1, 1], { restoring: true }));
       member.step(message(2, 1, image(2, 1)));
       const { restore } = member;
@@ -377,7 +380,7 @@ describe('paper: reads', () => {
       expect(member.take('appendReply')[0]).to.include({ rejected: false, index: 2 });
     });
 
-    it('is answered with the commit index if it is older than that', () => {
+    it('is answered with the commit index if it ends below that index', () => {
       const member = new LoneMember();
       member.step(message(2, 1, append([0, 0], [entry(1, 1), entry(2, 1)], 2)));
       member.take();
@@ -386,7 +389,7 @@ describe('paper: reads', () => {
       expect(member.take('appendReply')[0]).to.include({ index: 2 });
     });
 
-    it('R10: waits until an earlier one is installed, without a campaign meanwhile', () => {
+    it('R10: is not accepted while an earlier one is being installed, and the member does not campaign meanwhile', () => {
       const member = new LoneMember();
       member.step(message(2, 1, image(5, 1)));
       member.restore = undefined;
@@ -408,7 +411,7 @@ describe('paper: reads', () => {
       expect(member.take('appendReply'), 'one is on its way').to.deep.equal([]);
     });
 
-    it('D13: is sent to a member that asks, even if it has acknowledged the whole log', () => {
+    it('D13: is sent to a member that requests it, even if that member has acknowledged the whole log', () => {
       const member = leader();
       member.answer(3, {
         type: 'appendReply',

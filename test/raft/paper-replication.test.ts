@@ -1,4 +1,7 @@
-/** Replication and commitment: paper §5.3, §5.4.2, figure 2 AppendEntries; thesis §10.2.1. */
+/**
+ * Tests log replication and commitment: paper §5.3, §5.4.2, figure 2 (AppendEntries), and thesis
+ * §10.2.1.
+ */
 import { expect } from 'chai';
 import {
   EntryKind,
@@ -20,7 +23,7 @@ import {
 
 const payload = Uint8Array.of(7);
 
-/** The terms of the log from index 1. */
+/** Returns the terms of the member's log entries, starting at index 1. */
 function termsOf(member: LoneMember): number[] {
   const { lastIndex } = member.node.status();
   return Array.from({ length: lastIndex }, (_, at) => member.node.termAt(at + 1) ?? -1);
@@ -28,7 +31,7 @@ function termsOf(member: LoneMember): number[] {
 
 describe('paper: replication', () => {
   describe('a follower (figure 2, AppendEntries)', () => {
-    it('refuses entries after an index that it does not have, and reports the end of its log', () => {
+    it('rejects an append whose previous entry it lacks, and reports the end of its log', () => {
       const member = new LoneMember({}, stateWith([1, 1]));
       member.step(message(2, 1, append([5, 1], [entry(6, 1)])));
       expect(member.take('appendReply')[0]).to.include({
@@ -51,7 +54,7 @@ describe('paper: replication', () => {
       ['(f) led terms 2 and 3', [1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3]],
     ];
     for (const [name, own] of figure7) {
-      it(`figure 7 ${name}: gets the leader's log, in one round for each conflicting term`, () => {
+      it(`figure 7 ${name}: converges to the leader's log in one round trip per conflicting term`, () => {
         const follower = new LoneMember({}, stateWith(own, { membership: voters(1, 2, 3) }));
         const leader = new LoneMember(
           {},
@@ -75,7 +78,7 @@ describe('paper: replication', () => {
       });
     }
 
-    it('R06: removes no entries for an older, shorter or empty append', () => {
+    it('R06: does not truncate its log for an older, shorter or empty append', () => {
       const member = new LoneMember();
       member.step(message(2, 1, append([0, 0], [entry(1, 1), entry(2, 1), entry(3, 1)])));
       member.step(message(2, 1, append([0, 0], [entry(1, 1)])));
@@ -89,7 +92,7 @@ describe('paper: replication', () => {
       expect(member.take('appendReply')[0]).to.include({ rejected: false, index: 1 });
     });
 
-    it('R07: commits only as far as the append has verified its log', () => {
+    it('R07: commits only the entries that the append has verified', () => {
       const member = new LoneMember({}, stateWith([1, 1, 1]));
       member.step(message(2, 2, append([1, 1], [], 3)));
       expect(member.node.status().commitIndex).to.equal(1);
@@ -142,14 +145,14 @@ describe('paper: replication', () => {
       expect(member.applied.map(({ index }) => index)).to.deep.equal([1]);
     });
 
-    it('writes no commit index beyond the durable entries (torn writes)', () => {
+    it('never persists a commit index beyond its durable entries (torn writes)', () => {
       const member = new LoneMember();
       member.holdsPersist = true;
       member.step(message(2, 1, append([0, 0], [entry(1, 1)], 1)));
       expect(member.batch?.hardState?.commit).to.equal(0);
     });
 
-    it('does not count an entry as durable that was truncated and arrived again (ABA)', () => {
+    it('does not count an entry as durable that was truncated and then appended again (ABA)', () => {
       const member = new LoneMember({}, stateWith([1]));
       member.holdsPersist = true;
       member.step(message(2, 2, append([1, 1], [entry(2, 2), entry(3, 2)])));
@@ -163,7 +166,7 @@ describe('paper: replication', () => {
   });
 
   describe('a leader (§5.3)', () => {
-    it('appends a no-op of its term on election (§8)', () => {
+    it('appends a no-op entry when it is elected (§8)', () => {
       const member = new LoneMember({}, stateWith([1]));
       member.do((node) => node.campaign());
       member.answer(2, { type: 'voteReply', granted: true });
@@ -186,7 +189,7 @@ describe('paper: replication', () => {
       expect(member.node.status().commitIndex).to.equal(2);
     });
 
-    it('commits entries on the disks of others before its own has them, but applies them only afterwards', () => {
+    it('commits entries that are durable on the followers before its own sync, but applies them only after it', () => {
       const member = new LoneMember();
       member.lead([2, 3]);
       member.holdsPersist = true;
@@ -199,7 +202,7 @@ describe('paper: replication', () => {
       });
     });
 
-    it('R03, figure 8: commits no entry of an older term by counting', () => {
+    it('R03, figure 8: never commits an entry of an older term by counting replicas', () => {
       const member = new LoneMember({}, stateWith([1, 2]));
       member.do((node) => node.campaign());
       member.answer(2, { type: 'voteReply', granted: true });
@@ -218,7 +221,7 @@ describe('paper: replication', () => {
       expect(member.take('append').map(({ commit }) => commit)).to.deep.equal([2, 2]);
     });
 
-    it("sends in a heartbeat no commit index beyond the follower's known log", () => {
+    it("caps the commit index in a heartbeat at the follower's match index", () => {
       const member = new LoneMember();
       member.lead([2, 3]);
       member.do((node) => node.propose(payload));
@@ -231,7 +234,7 @@ describe('paper: replication', () => {
       ]);
     });
 
-    it('sends a new commit index once, not again with entries that have it', () => {
+    it('sends no separate commit update if an append already carries the commit index', () => {
       const member = new LoneMember();
       member.lead([2, 3]);
       member.do((node) => node.propose(payload));
@@ -254,14 +257,14 @@ describe('paper: replication', () => {
       ]);
     });
 
-    it('never counts an acknowledgement beyond its own log', () => {
+    it('ignores an acknowledgement beyond the end of its own log', () => {
       const member = new LoneMember();
       member.lead([2, 3]);
       member.acknowledge(2, 99);
       expect(member.node.status().commitIndex).to.equal(1);
     });
 
-    it('sends the next append without waiting for the last answer (thesis §10.2.1)', () => {
+    it('pipelines appends without waiting for the previous reply (thesis §10.2.1)', () => {
       const member = new LoneMember({ inflightMessagesMax: 2 });
       member.lead([2, 3]);
       for (let count = 0; count < 4; count++) member.do((node) => node.propose(payload));
@@ -277,14 +280,14 @@ describe('paper: replication', () => {
       expect(next.map(({ prevIndex }) => prevIndex)).to.deep.equal([3]);
     });
 
-    it("sends one append at a time while a follower's log is unknown", () => {
+    it("sends one append at a time while it probes a follower's log", () => {
       const member = new LoneMember();
       member.lead([2], false);
       for (let count = 0; count < 3; count++) member.do((node) => node.propose(payload));
       expect(member.take('append')).to.deep.equal([]);
     });
 
-    it('uses entries read from disk only if they match its log', () => {
+    it('sends entries fetched from disk only if they still match its log', () => {
       const state = stateWith([1, 1, 1], { tail: [] });
       const member = new LoneMember({}, state);
       member.do((node) => node.campaign());
@@ -321,7 +324,7 @@ describe('paper: replication', () => {
       expect(propose()).to.equal('appended');
     });
 
-    it('refuses an entry that is too large, and any entry if it does not lead', () => {
+    it('rejects an oversized entry, and any entry after it has stepped down', () => {
       const member = new LoneMember();
       expect(member.do((node) => node.propose(payload)).kind).to.equal('notLeader');
       member.lead([2, 3]);
@@ -347,7 +350,7 @@ describe('paper: replication', () => {
   });
 
   describe('restart', () => {
-    it('keeps term, vote, log and what was applied', () => {
+    it('keeps the term, vote, log and applied index', () => {
       const membership = voters(1, 2, 3);
       const hardState = { term: 4, vote: replicaId(2), commit: 1 };
       const member = new LoneMember(
@@ -379,7 +382,7 @@ describe('paper: replication', () => {
       expect(member.applied.map(({ index }) => index)).to.deep.equal([2, 3]);
     });
 
-    it('D15: takes the term from a log that is ahead of the hard state', () => {
+    it('D15: adopts the term of the last log entry if the hard state is behind it', () => {
       const hardState = { term: 1, vote: replicaId(1), commit: 0 };
       const member = new LoneMember({}, stateWith([1, 3], { hardState }));
       expect(member.node.status()).to.include({ term: 3, vote: 0 });

@@ -1,4 +1,7 @@
-/** What a leader knows of a follower against a list of what is in flight to it. */
+/**
+ * Property tests that compare the leader's progress tracking with a plain list of appends in
+ * flight.
+ */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { replicaId } from '../../raft/index.js';
@@ -23,7 +26,7 @@ const step = fc.oneof(
 );
 
 describe('the progress of a follower', () => {
-  it('never lowers the matching index, probes above it, and respects its windows', () => {
+  it('never lowers the match index, probes above it, and respects the in-flight limits', () => {
     fc.assert(
       fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
         const peer = new Progress(replicaId(2), 5, false);
@@ -78,7 +81,7 @@ describe('the progress of a follower', () => {
     );
   });
 
-  it('waits for the answer to a probe, and for entries from disk', () => {
+  it('pauses while a probe or a disk fetch is in flight', () => {
     const peer = new Progress(replicaId(2), 5, false);
     peer.recordSent(5, 10);
     expect(peer.isPaused(messagesMax, bytesMax)).to.equal(true);

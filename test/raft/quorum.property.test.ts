@@ -1,4 +1,4 @@
-/** The deciding rules against counting. fast-check prints seed and counterexample on failure. */
+/** Property tests that compare the quorum functions with simple counting. */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { committedIndex, createMembership, voteResult } from '../../raft/index.js';
@@ -16,7 +16,7 @@ const memberships: fc.Arbitrary<Membership> = fc
     members: members(...numbers.filter((id) => incoming.includes(id) || outgoing.includes(id))),
   }));
 
-/** More than half of one side, by counting. */
+/** Returns true if `holds` is true for more than half of one voter set. */
 function isMajority(side: readonly ReplicaId[], holds: (id: ReplicaId) => boolean): boolean {
   return side.filter(holds).length * 2 > side.length;
 }
@@ -26,8 +26,8 @@ function isQuorum(membership: Membership, holds: (id: ReplicaId) => boolean): bo
   return sides.every((side) => isMajority(side, holds));
 }
 
-describe('a quorum', () => {
-  it('commits the highest index that it has, for any match indexes', () => {
+describe('quorum calculation', () => {
+  it('commits the highest index that a majority has, for any match indexes', () => {
     const matches = fc.array(fc.nat(6), { minLength: 10, maxLength: 10 });
     fc.assert(
       fc.property(memberships, matches, (membership, match) => {
@@ -42,7 +42,7 @@ describe('a quorum', () => {
     );
   });
 
-  it('wins a vote by granting it, and the vote is lost when no quorum can', () => {
+  it('wins an election when a quorum grants its vote, and loses when no quorum is possible', () => {
     const answers = fc.array(fc.constantFrom(true, false, undefined), {
       minLength: 10,
       maxLength: 10,
@@ -59,7 +59,7 @@ describe('a quorum', () => {
     );
   });
 
-  it('commits nothing without members', () => {
+  it('commits nothing in a group without members', () => {
     expect(committedIndex(createMembership([]), () => 9)).to.equal(0);
   });
 });

@@ -1,4 +1,6 @@
-/** The only chance in the core: repeatable, within its bounds, and spread over them. */
+/**
+ * Tests that the seeded random generator of the core is repeatable, bounded and well distributed.
+ */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { Random } from '../../raft/random.js';

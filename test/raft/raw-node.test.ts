@@ -1,4 +1,4 @@
-/** The handle: options it refuses, the order of a driver's duties, and what it says of itself. */
+/** Tests the `RawNode` interface: construction, the Ready cycle, completions and status. */
 import { expect } from 'chai';
 import {
   RaftInvariantError,
@@ -64,7 +64,7 @@ describe('a raw node', () => {
       });
     }
 
-    it('D15: keeps its log after a crash during an install, and makes no promise in that term', () => {
+    it('D15: keeps its log after a crash during a snapshot installation, and has no vote in that term', () => {
       const state = stateWith([3, 3], { hardState: { term: 2, vote: replicaId(2), commit: 0 } });
       const { node } = new LoneMember({}, state);
       expect(node.status()).to.include({ term: 3, vote: noReplica, lastIndex: 2 });
@@ -80,7 +80,7 @@ describe('a raw node', () => {
   });
 
   describe('a Ready', () => {
-    it('exists only when there is work, which it hands over', () => {
+    it('is available only when there is work, and hands that work over once', () => {
       const node = new RawNode({ ...usualOptions, id: replicaId(1) }, stateWith([]));
       expect(node.hasReady()).to.equal(false);
       node.campaign();
@@ -90,7 +90,7 @@ describe('a raw node', () => {
       expect(node.hasReady(), 'the batch is out').to.equal(false);
     });
 
-    it('has one write at a time, while everything else continues (thesis §10.2.1)', () => {
+    it('has one persist batch in flight at a time, while other output continues (thesis §10.2.1)', () => {
       const member = leader();
       member.holdsPersist = true;
       member.do((node) => node.propose(payload));
@@ -105,7 +105,7 @@ describe('a raw node', () => {
       expect(member.batch?.entries.map(({ index }) => index)).to.deep.equal([3]);
     });
 
-    it('combines all proposals of a turn in one append and one write', () => {
+    it('combines all proposals of an event-loop tick into one append and one write', () => {
       const member = leader();
       member.holdsPersist = true;
       member.do((node) => {
@@ -115,7 +115,7 @@ describe('a raw node', () => {
       expect(member.batch?.entries).to.have.length(5);
     });
 
-    it('needs no write for a commit index alone', () => {
+    it('does not persist a hard state in which only the commit index has changed', () => {
       const member = new LoneMember();
       member.step(message(2, 1, append([0, 0], [entry(1, 1)])));
       member.holdsPersist = true;
@@ -136,7 +136,7 @@ describe('a raw node', () => {
       expect(member.applied.map(({ index }) => index)).to.deep.equal([1, 2, 3]);
     });
 
-    it('limits these batches to 64 KiB, so that none blocks the event loop for long', () => {
+    it('limits apply batches to 64 KiB, so that none blocks the event loop for long', () => {
       const member = leader();
       member.holdsApply = true;
       for (let round = 0; round < 3; round++) {
@@ -156,7 +156,7 @@ describe('a raw node', () => {
       expect(Math.max(...portions)).to.be.within(32 * 1024, 64 * 1024);
     });
 
-    it('delays a promise until earlier writes are done, even if it needs none itself', () => {
+    it('delays an acknowledgement until earlier writes are durable, even if it needs no write itself', () => {
       const member = new LoneMember();
       member.step(message(2, 1, append([0, 0], [entry(1, 1)])));
       member.take();
@@ -170,7 +170,7 @@ describe('a raw node', () => {
   });
 
   describe('completions', () => {
-    it('are accepted only for work in progress', () => {
+    it('are accepted only for work that was handed out', () => {
       const { node } = leader();
       expect(() => node.persisted(undefined)).to.throw(RaftInvariantError);
       expect(() => node.applied(2)).to.throw(RaftInvariantError);
@@ -179,7 +179,7 @@ describe('a raw node', () => {
       expect(() => node.reportMissedTicks(0.5)).to.throw(RaftInvariantError);
     });
 
-    it('D12: break an invariant if entries to apply are not on disk', () => {
+    it('D12: throw an invariant error if entries to apply are not on disk', () => {
       const hardState = { term: 1, vote: noReplica, commit: 2 };
       const member = new LoneMember({}, stateWith([1, 1], { tail: [], hardState }));
       member.do(() => undefined);
@@ -188,7 +188,7 @@ describe('a raw node', () => {
       expect(() => member.node.entriesFetched(fetch, [])).to.throw(RaftInvariantError);
     });
 
-    it('change nothing if they are late', () => {
+    it('are ignored if they are stale', () => {
       const member = leader();
       const { node } = member;
       const before = node.status();
@@ -201,8 +201,8 @@ describe('a raw node', () => {
     });
   });
 
-  describe('its status and offers', () => {
-    it('include snapshots only while it leads, and only in its own term', () => {
+  describe('its results and status', () => {
+    it('include a snapshot message only while it is leader, and only in its current term', () => {
       const membership = { index: 0, membership: voters(1, 2, 3) };
       const snapshot = { index: 1, term: 1, membership };
       const member = leader();
@@ -214,7 +214,7 @@ describe('a raw node', () => {
       expect(member.node.createSnapshotMessage(replicaId(3), snapshot)).to.equal(undefined);
     });
 
-    it('name the leader when it refuses changes and transfers', () => {
+    it('name the leader when a follower rejects a membership change or transfer', () => {
       const member = new LoneMember();
       member.step(message(2, 1, heartbeat()));
       const change = { basedOn: 0, addVoters: members(4), addLearners: [], remove: [] };
@@ -227,7 +227,7 @@ describe('a raw node', () => {
       expect(member.node.membershipAt(0)).to.deep.equal(member.node.membership);
     });
 
-    it('are copies that do not change with the member', () => {
+    it('are copies that later state changes do not affect', () => {
       const member = leader();
       const before = member.node.status();
       const { lastIndex, dropped } = structuredClone(before);

@@ -1,4 +1,7 @@
-/** Rounds of reads and the lease against lists of what was sent and answered when. */
+/**
+ * Property tests that compare the ReadIndex queue and the lease with a list of sent and confirmed
+ * rounds.
+ */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { replicaId } from '../../raft/index.js';
@@ -69,7 +72,7 @@ describe('the lease (thesis §6.4.1)', () => {
     { maxLength: 40 },
   );
 
-  it('R32: holds until exactly leaseTicks after the newest answered round was sent', () => {
+  it('R32: expires exactly leaseTicks after the newest confirmed heartbeat round was sent', () => {
     fc.assert(
       fc.property(fc.integer({ min: 0, max: 9 }), events, (leaseTicks, taken) => {
         const lease = new Lease(leaseTicks);

@@ -1,6 +1,6 @@
 /**
- * Whatever arrives: lies, leftovers and garbage in any order never stop a member, and never make it
- * break an invariant of its own. fast-check prints seed and counterexample on failure.
+ * Fuzzes a member with false, stale and malformed messages in any order. It must never throw or
+ * violate a local invariant.
  */
 import fc from 'fast-check';
 import { EntryKind, encodeMembership, createMembership, noReplica } from '../../raft/index.js';
@@ -9,12 +9,12 @@ import { describeMessage } from '../../raft/debug/describe.js';
 import { checkMember } from '../../raft/debug/invariants.js';
 import { LoneMember, members, stateWith, voters } from './support/lone-member.js';
 
-/** A message as it could come out of a decoder that checks nothing. */
+/** Casts arbitrary fields to a message, as a decoder without validation would. */
 const asMessage = (fields: object): Message => fields as Message;
 
 const small = fc.nat(7);
 const odd = fc.constantFrom(-1, 0.5, NaN, Infinity, 2 ** 53);
-/** Mostly a number that makes sense, now and then one that does not. */
+/** Generates mostly plausible numbers, and occasionally an invalid one. */
 const number = fc.oneof({ weight: 60, arbitrary: small }, { weight: 1, arbitrary: odd });
 const boolean = fc.boolean();
 const context = fc.constantFrom('a', 'b', '', 'x'.repeat(300));
@@ -28,7 +28,7 @@ const payload = fc.oneof(
 
 const kinds = Object.values(EntryKind);
 
-/** Entries behind `prevIndex`; their terms rise, unless `broken` says otherwise. */
+/** Generates the entries after `prevIndex`. Their terms increase, unless `broken` is set. */
 const content = fc
   .record({
     prevIndex: small,
@@ -85,7 +85,7 @@ const message = fc
 
 type Act = (member: LoneMember) => void;
 
-/** Leads from here on, unless its disk is held or it may not. */
+/** Makes the member leader, unless its disk is held or it may not campaign. */
 function elect(member: LoneMember): void {
   member.do((node) => node.campaign());
   for (const from of [2, 3]) member.answer(from, { type: 'voteReply', granted: true });
@@ -100,7 +100,7 @@ const act: fc.Arbitrary<Act> = fc.oneof(
           member.step(sent),
     ),
   },
-  // In its own term, so that it is not only the term gate that is tried.
+  // Use the member's own term, so that the message gets past the term check.
   {
     weight: 12,
     arbitrary: message.map((sent): Act => (member) => {
@@ -133,7 +133,7 @@ const tickBy =
     member.tick(count);
 
 describe('input from other nodes', () => {
-  it('never throws and breaks no invariant, whatever its kind and order', () => {
+  it('never throws or violates an invariant, whatever the message type and order', () => {
     const options = fc.record({ preVote: boolean, checkQuorum: boolean });
     fc.assert(
       fc.property(options, fc.array(act, { minLength: 5, maxLength: 60 }), (more, acts) => {
@@ -151,7 +151,7 @@ describe('input from other nodes', () => {
     );
   });
 
-  it('can always be described in a log line', () => {
+  it('can always be formatted as a log line', () => {
     fc.assert(
       fc.property(message, (sent) => {
         describeMessage(sent);

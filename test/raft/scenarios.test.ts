@@ -1,6 +1,6 @@
 /**
- * One test per file of `scenarios/`. `REWRITE=1` records what comes out instead of comparing; a
- * changed expectation is reviewed like code, so that is refused where nobody looks.
+ * Runs each file of `scenarios/` as one test. `REWRITE=1` records the actual output instead of
+ * comparing it. That is rejected in CI, because changed expectations must be reviewed.
  */
 import { readFileSync, readdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';

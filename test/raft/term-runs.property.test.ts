@@ -1,4 +1,4 @@
-/** Term runs against a plain list of terms, one per index. */
+/** Property tests that compare `TermRuns` with a plain list of one term per index. */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { RaftInvariantError } from '../../raft/index.js';
@@ -25,8 +25,8 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   },
 );
 
-describe('the ranges of equal terms', () => {
-  it('know the term of every index after any appends, truncations and resets', () => {
+describe('the run-length encoded terms of a log', () => {
+  it('return the term of every index after any appends, truncations and resets', () => {
     fc.assert(
       fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
         const runs = new TermRuns([{ from: 0, term: 0 }]);
@@ -69,7 +69,7 @@ describe('the ranges of equal terms', () => {
     );
   });
 
-  it('refuse a falling term, and a log without a base', () => {
+  it('reject a decreasing term and an empty list of runs', () => {
     expect(() => new TermRuns([])).to.throw(RaftInvariantError);
     expect(() => new TermRuns([{ from: 0, term: 3 }]).append(1, 2)).to.throw(RaftInvariantError);
   });

@@ -6,7 +6,7 @@ import { runCoreSim } from './group/core-sim.js';
 
 const run = promisify(execFile);
 
-/** The command line of the simulator, compiled or not, as this file is. */
+/** The path of the simulator's CLI, with the same extension (.ts or .js) as this file. */
 const command = join(
   import.meta.dirname,
   `../../scripts/sim.${import.meta.filename.endsWith('.ts') ? 'ts' : 'js'}`,
@@ -17,14 +17,14 @@ function simulate(...flags: readonly string[]): Promise<{ stdout: string }> {
 }
 
 describe('the simulation of one group', () => {
-  it('keeps every invariant through 500 seeds of faults and recovery, with every kind of fault', async function () {
+  it('keeps every invariant through 500 seeds that together inject every kind of fault', async function () {
     this.timeout(300_000);
     const { stdout } = await simulate('--seeds', '500', '--workers', '2');
     expect(stdout).to.match(/500 seeds of 20 virtual seconds.*: 500 passed, 0 failed/);
     expect(stdout).to.not.include('never happened');
   });
 
-  it('is deterministic: 100 seeds take the same course in another process', async function () {
+  it('is deterministic: 100 seeds produce the same trace in another process', async function () {
     this.timeout(120_000);
     const here = Array.from({ length: 100 }, (_, seed) => hashOf(seed));
     const { stdout } = await simulate('--seeds', '100', '--seed-from', '0', '--hashes');
@@ -33,7 +33,7 @@ describe('the simulation of one group', () => {
     expect(new Set(here).size).to.equal(100);
   });
 
-  it('refuses invalid arguments with the reason and the usage', async () => {
+  it('rejects invalid arguments with the reason and the usage text', async () => {
     const error = await simulate('--seeds', '1', '--seconds', '0').then(
       () => undefined,
       (reason: unknown) => reason,

@@ -1,6 +1,6 @@
 /**
- * How often each thing happened. A fault that is switched on and never happens tests nothing, so a
- * long run reports those that stayed at 0.
+ * Counts the faults and other events of simulation runs. An enabled fault that never occurs tests
+ * nothing, so a long run reports the events whose count stayed at 0.
  */
 export const covered = [
   'seeds',
@@ -71,7 +71,7 @@ export type Covered = (typeof covered)[number];
 
 export type CoverageCounts<K extends string = Covered> = Readonly<Record<K, number>>;
 
-/** `K`: what there is to be counted. */
+/** Counts the occurrences of each event name in `K`. */
 export class Coverage<K extends string = Covered> {
   private readonly counted: Record<K, number>;
   private readonly names: readonly K[];

@@ -1,10 +1,10 @@
-/** What runs of groups and of whole nodes draw alike. */
+/** Random parameters that the group simulator and the node simulator share. */
 import type { SimRandom } from './random.js';
 
-/** Probability that a run has it at all, and between which bounds its mean time then lies, ms. */
+/** The probability that a run has a fault or operation, and the bounds for its mean interval. */
 export type Frequency = readonly [probability: number, fromMs: number, toMs: number];
 
-/** Mean milliseconds between two of a kind, of those that the run has. */
+/** Chooses the kinds that a run has, and the mean interval of each in milliseconds. */
 export function drawFrequencies<K extends string>(
   random: SimRandom,
   likely: Readonly<Record<K, Frequency>>,
@@ -18,8 +18,9 @@ export function drawFrequencies<K extends string>(
 }
 
 /**
- * How far rates of clocks may lie from 1 without breaking a lease: the fastest follower must not reach
- * its election timeout (one tick less, for rounding) before the slowest leader's lease has ended.
+ * Returns the largest clock rate deviation that keeps leases safe: the fastest follower must not
+ * reach its election timeout (minus one tick for rounding) before the slowest leader's lease
+ * expires.
  */
 export function skewMaxOf(electionTicks: number, leaseTicks: number): number {
   const ratio = (electionTicks - 1) / leaseTicks;

@@ -4,7 +4,10 @@ import { runCoreSim } from './group/core-sim.js';
 import { failureReport } from './failure-report.js';
 import { coreKind } from './kinds.js';
 
-/** A core that acknowledges what is not on disk (R02), until the returned function is called. */
+/**
+ * Makes the core acknowledge entries before they are durable (R02), until the returned function is
+ * called.
+ */
 function breakTheCore(): () => void {
   const { ready } = RawNode.prototype;
   RawNode.prototype.ready = function (this: RawNode) {
@@ -18,7 +21,7 @@ function breakTheCore(): () => void {
 }
 
 describe('the report of a failed seed', () => {
-  it('has the end of its trace, the reason, and the command that repeats it', async () => {
+  it('contains the end of the trace, the reason, and the command that reproduces the failure', async () => {
     const mend = breakTheCore();
     try {
       const result = runCoreSim({ seed: 3, seconds: 20, traceLines: 0 });

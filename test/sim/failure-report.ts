@@ -1,9 +1,11 @@
-/** What a person is told of a seed that failed: how it came to it, and how to see it again. */
+/**
+ * Builds the report for a failed seed: the events that led to the failure, and how to reproduce it.
+ */
 import type { SimKind, SimResult } from './kinds.js';
 
 const traceLinesOnFailure = 60;
 
-/** Runs a failing seed again to show how it came to it; the same seed takes the same course. */
+/** Reruns a failing seed with tracing enabled. Runs are deterministic, so the failure repeats. */
 export async function failureReport(
   kind: SimKind,
   failed: SimResult,

@@ -1,9 +1,11 @@
-/** Files of seeds that once found a bug: run by every `npm test`. */
+/** Reads the regression seeds, which once found a bug and run with every `npm test`. */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../../scripts/project-root.js';
 
-/** Lines of a file in this folder: a seed, and after `#` what it found. */
+/**
+ * Parses a seed file in this directory. Each line has a seed and, after `#`, the bug that it found.
+ */
 export function keptSeeds(
   file: string,
 ): readonly { readonly seed: number; readonly found: string }[] {

@@ -1,4 +1,4 @@
-/** The two levels of simulation, as the command line runs them. */
+/** The two simulators that the CLI can run: one Raft group, or whole nodes. */
 import { runCoreSim } from './group/core-sim.js';
 import { covered } from './coverage.js';
 import { runNodeSim } from './node/node-sim.js';
@@ -6,33 +6,33 @@ import { nodeCovered, nodeRare } from './node/node-coverage.js';
 
 export interface SimOptions {
   readonly seed: number;
-  /** Virtual time of the storm; healing comes after it. */
+  /** The duration of the fault phase in virtual seconds. Healing follows it. */
   readonly seconds: number;
-  /** Lines of text kept, 0 for none. */
+  /** The number of trace lines to keep, or 0 for none. */
   readonly traceLines: number;
   readonly print?: (line: string) => void;
 }
 
 export interface SimResult {
   readonly seed: number;
-  /** Two runs of one seed have the same. */
+  /** The hash of the trace, which is the same for every run of one seed. */
   readonly hash: string;
   readonly coverage: Readonly<Record<string, number>>;
-  /** Why the run failed, with the stack; undefined if it passed. */
+  /** The reason for the failure with its stack, or undefined if the run passed. */
   readonly failure: string | undefined;
   readonly lines: readonly string[];
 }
 
 export interface SimKind {
   readonly name: string;
-  /** Virtual time of a storm, unless said otherwise. */
+  /** The default duration of the fault phase in virtual seconds. */
   readonly seconds: number;
-  /** With fewer seeds something of `covered` may well not have happened by chance. */
+  /** The number of seeds from which every event in `covered` is expected to have occurred. */
   readonly coverageSeedsMin: number;
   readonly covered: readonly string[];
-  /** Events of `covered` that may never happen. */
+  /** The events of `covered` that are too rare to be required. */
   readonly rare: readonly string[];
-  /** Never rejects. */
+  /** Runs one seed. Failures are returned in the result, so this never rejects. */
   run(options: SimOptions): Promise<SimResult>;
 }
 

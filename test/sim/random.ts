@@ -1,6 +1,6 @@
 /**
- * The only source of chance in a simulated run: a seeded generator (xoshiro128**), and streams
- * split from it, so that one part of the world drawing more numbers does not change another part.
+ * The only source of randomness in a simulation: a seeded generator (xoshiro128**). Each component
+ * splits off its own stream, so that extra draws in one do not affect another.
  */
 export class SimRandom {
   private a: number;
@@ -25,7 +25,7 @@ export class SimRandom {
     this.d = next() | 1;
   }
 
-  /** An unsigned 32-bit number. */
+  /** Returns an unsigned 32-bit integer. */
   bits(): number {
     const result = Math.imul(rotateLeft(Math.imul(this.b, 5), 7), 9) >>> 0;
     const t = this.b << 9;
@@ -38,29 +38,29 @@ export class SimRandom {
     return result;
   }
 
-  /** A number in [0, 1). */
+  /** Returns a number in [0, 1). */
   unit(): number {
     return this.bits() / 0x1_0000_0000;
   }
 
-  /** True with the given probability; 0 never, 1 always. Draws nothing for a probability of 0. */
+  /** Returns true with the given probability. A probability of 0 consumes no random number. */
   chance(probability: number): boolean {
     return probability > 0 && this.unit() < probability;
   }
 
-  /** An integer in [min, max]. */
+  /** Returns an integer in [min, max]. */
   integer(min: number, max: number): number {
     return min + Math.floor(this.unit() * (max - min + 1));
   }
 
-  /** A number in [min, max). */
+  /** Returns a number in [min, max). */
   between(min: number, max: number): number {
     return min + this.unit() * (max - min);
   }
 
   /**
-   * A number in [min, max) that is mostly close to `min`: each doubling of the distance is half as
-   * likely. Fits delays and durations whose rare long ones do the damage.
+   * Returns a long-tailed number in [min, max): each doubling of the distance from `min` is half as
+   * likely. This suits delays, where the rare long ones expose bugs.
    */
   tailed(min: number, max: number): number {
     let share = this.unit();
@@ -68,12 +68,12 @@ export class SimRandom {
     return min + share * (max - min);
   }
 
-  /** One of the items, or undefined if there are none. */
+  /** Returns a random item, or undefined if there are none. */
   pick<T>(items: readonly T[]): T | undefined {
     return items.length === 0 ? undefined : items[this.integer(0, items.length - 1)];
   }
 
-  /** One of the items by weight; at least one weight is positive. */
+  /** Returns a random item by weight. At least one weight must be positive. */
   weighted<T>(items: readonly (readonly [T, number])[]): T {
     let left = this.unit() * items.reduce((sum, [, weight]) => sum + weight, 0);
     for (const [item, weight] of items) {
@@ -85,7 +85,7 @@ export class SimRandom {
     return last[0];
   }
 
-  /** The items in another order. */
+  /** Returns the items in random order. */
   shuffled<T>(items: readonly T[]): T[] {
     const left = [...items];
     const result: T[] = [];
@@ -93,7 +93,7 @@ export class SimRandom {
     return result;
   }
 
-  /** A stream of its own. */
+  /** Returns a new, independent random stream. */
   split(): SimRandom {
     return new SimRandom(this.bits());
   }

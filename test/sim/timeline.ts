@@ -1,6 +1,6 @@
 /**
- * Simulated time: one binary heap of events for the whole world. Two events of the same moment
- * happen in the order in which they were scheduled, so that a run is a function of its seed.
+ * Virtual time, as one binary heap of events for the whole simulation. Simultaneous events run in
+ * the order in which they were scheduled, so that a run is deterministic.
  */
 interface Scheduled {
   readonly at: number;
@@ -8,29 +8,31 @@ interface Scheduled {
   readonly act: () => void;
 }
 
-/** A run of some seconds has some 100,000 events; one that has this many will never end. */
+/** A normal run has about 100,000 events, so one with this many is treated as endless. */
 const eventsMax = 3_000_000;
 
 export class Timeline {
-  /** Milliseconds since the beginning of the run. */
+  /** The virtual milliseconds since the start of the run. */
   now = 0;
   private readonly heap: Scheduled[] = [];
   private scheduled = 0;
   private happened = 0;
 
-  /** Lets `act` happen `delayMs` from now; negative delays count as 0. */
+  /** Schedules `act` to run `delayMs` from now. Negative delays count as 0. */
   after(delayMs: number, act: () => void): void {
     const event = { at: this.now + Math.max(0, delayMs), order: this.scheduled++, act };
     this.heap.push(event);
     this.siftUp(this.heap.length - 1);
   }
 
-  /** Runs all events up to `untilMs`, or until `stop` says so; leaves the clock at the last one. */
+  /** Runs all events up to `untilMs`, or until `stop` returns true. */
   run(untilMs: number, stop?: () => boolean): void {
     while (this.step(untilMs)) if (stop?.() === true) return;
   }
 
-  /** Runs the next event; false when none is left up to `untilMs`, which is the time then. */
+  /**
+   * Runs the next event. If there is none up to `untilMs`, advances to that time and returns false.
+   */
   step(untilMs: number): boolean {
     const next = this.heap[0];
     if (next === undefined || next.at > untilMs) {

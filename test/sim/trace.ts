@@ -1,6 +1,6 @@
 /**
- * What happened in a run: always as a hash, which two runs of one seed must share, and as lines of
- * text when somebody looks. Lines are built only then.
+ * The trace of a run. It is always hashed, to check determinism, and is built as text only when
+ * requested.
  */
 export class Trace {
   private high = 0x811c9dc5;
@@ -10,19 +10,19 @@ export class Trace {
   private readonly keep: number;
   private readonly print: ((line: string) => void) | undefined;
 
-  /** `keep` is the number of last lines kept, 0 for none; `print` gets each line at once. */
+  /** `keep` is the number of most recent lines to keep. `print` receives each line immediately. */
   constructor(now: () => number, keep: number, print?: (line: string) => void) {
     this.now = now;
     this.keep = keep;
     this.print = print;
   }
 
-  /** Is anybody reading? Ask before building text. */
+  /** True if trace lines are kept or printed. Check this before building text. */
   get isRead(): boolean {
     return this.keep > 0;
   }
 
-  /** Takes a number into the hash. */
+  /** Mixes a number into the trace hash. */
   mix(value: number): void {
     this.high = Math.imul(this.high ^ (value | 0), 0x01000193);
     this.low = Math.imul(this.low + (value | 0) + (this.high >>> 15), 0x85ebca6b) ^ this.high;
@@ -40,7 +40,7 @@ export class Trace {
     return this.lines.slice(-this.keep);
   }
 
-  /** 16 hexadecimal digits. */
+  /** The trace hash as 16 hexadecimal digits. */
   get hash(): string {
     const part = (value: number): string => (value >>> 0).toString(16).padStart(8, '0');
     return part(this.high) + part(this.low);

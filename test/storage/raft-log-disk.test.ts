@@ -17,7 +17,7 @@ describe('the disk of the Raft log', () => {
       const [, , , length, , done] = args;
       if (typeof length !== 'number' || typeof done !== 'function') throw new TypeError('read');
       lengths.push(length);
-      // Nothing is read: so much memory is only reserved.
+      // Skip the actual read, so that the large buffer is only reserved and never touched.
       done(null, length);
     });
     syncBuiltinESMExports();
@@ -35,7 +35,7 @@ describe('the disk of the Raft log', () => {
     }
   });
 
-  it('gets segments of at most 2 GiB, whatever --segment-mib says', () => {
+  it('limits segments to 2 GiB even if --segment-mib is larger', () => {
     const logKeptMib = 32;
     expect(segmentSizes({ segmentMib: 4096, logKeptMib }).segmentBytes).to.equal(2 ** 31);
     expect(segmentSizes({ segmentMib: 64, logKeptMib }).segmentBytes).to.equal(2 ** 26);

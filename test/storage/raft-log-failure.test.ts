@@ -1,5 +1,5 @@
 /**
- * What the Raft log does when the disk refuses: it stops, says why, and acknowledges nothing more.
+ * Tests that the Raft log stops on a disk error, reports it, and acknowledges nothing afterwards.
  */
 import { expect } from 'chai';
 import { RaftLogFailed } from '../../storage/index.js';
@@ -60,7 +60,7 @@ describe("a failure of the Raft log's disk", () => {
     expect(writes, 'writes after the failed one').to.have.length(1);
   });
 
-  it('R45: makes a restart write the bytes of a failed sync again', async () => {
+  it('R45: makes recovery rewrite the bytes of a failed sync', async () => {
     const disk = new SimulatedDisk();
     const { log, failures } = await openLog(disk);
     await createGroup(log, 1);
@@ -70,7 +70,7 @@ describe("a failure of the Raft log's disk", () => {
       () => failures.length > 0,
       () => 'a failure',
     );
-    // The page cache still shows them, and calls them clean.
+    // The page cache still holds the bytes and considers them clean.
     disk.kill();
     const { log: again } = await openLog(disk);
     expect(again.recovered[0]?.lastIndex).to.equal(9);
@@ -79,7 +79,7 @@ describe("a failure of the Raft log's disk", () => {
     expect(texts(third.recovered[0]?.tail ?? [])).to.deep.equal(texts(commands(1, 9, 1)));
   });
 
-  it('cannot lose a new segment, as its directory is synced before the first acknowledgement', async () => {
+  it('cannot lose a new segment, because its directory is synced before the first acknowledgement', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 300 });
     await createGroup(log, 1);
@@ -212,7 +212,7 @@ describe("a failure of the Raft log's disk", () => {
     await log.close();
   });
 
-  it('R46 disk full: leaves a consistent log, at whatever byte the space ends', async () => {
+  it('R46 disk full: leaves a consistent log, at whichever byte the disk fills up', async () => {
     const need = async (bytesMax: number): Promise<number> => {
       const disk = new SimulatedDisk();
       const options = { segmentBytes: 400 };

@@ -1,4 +1,4 @@
-/** D07: the generation of a replica is as durable as its log. */
+/** Tests that the forced-recovery generation of a replica is stored durably with its log (D07). */
 import { expect } from 'chai';
 import {
   appended,
@@ -12,7 +12,7 @@ import {
 import { SimulatedDisk } from './raft-log/simulated-disk.js';
 
 describe('D07: the generation in the Raft log', () => {
-  it('is kept over a restart, also by the checkpoint of a later segment', async () => {
+  it('survives a restart, even when only the checkpoint of a later segment holds it', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 1_000 });
     await createGroup(log, 1);
@@ -35,7 +35,7 @@ describe('D07: the generation in the Raft log', () => {
     ]);
     expect(() => {
       again.log.append({ group: group(1), generation: 3 }, () => undefined);
-    }).to.throw('generations rise: 3 after 3');
+    }).to.throw('the generation must increase: 3 after 3');
     await again.log.close();
   });
 });

@@ -1,6 +1,4 @@
-/**
- * A real process on a real file system, killed in the middle of its writes.
- */
+/** Kills a real process while it writes a Raft log on a real file system, then checks recovery. */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -21,7 +19,9 @@ const program = join(
   `killed-writer${extname(import.meta.filename)}`,
 );
 
-/** Highest acknowledged index per group, of a writer killed after some acknowledgements. */
+/**
+ * Kills a writer after some acknowledgements, and returns the highest acknowledged index per group.
+ */
 async function killedWriter(path: string, acknowledgements: number): Promise<Map<number, number>> {
   const child = spawn(process.execPath, [...process.execArgv, program, path], {
     stdio: ['ignore', 'pipe', 'inherit'],
@@ -36,7 +36,7 @@ async function killedWriter(path: string, acknowledgements: number): Promise<Map
   const [code, signal] = (await closed) as [number | null, string | null];
   expect({ code, signal }).to.deep.equal({ code: null, signal: 'SIGKILL' });
   const acknowledged = new Map<number, number>();
-  // The last line may be half a line.
+  // The last line may be incomplete.
   for (const line of output.split('\n').slice(0, -1)) {
     const [id = 0, index = 0] = line.split(' ').map(Number);
     acknowledged.set(id, Math.max(index, acknowledged.get(id) ?? 0));
@@ -44,7 +44,7 @@ async function killedWriter(path: string, acknowledgements: number): Promise<Map
   return acknowledged;
 }
 
-/** A killed process may leave old segments behind. Each write makes the log look for them. */
+/** Writes until the log has deleted the old segments that the killed process left behind. */
 async function makesRoom(log: RaftLog): Promise<void> {
   await createGroup(log, 99);
   const isLarge = (): boolean => {
@@ -62,7 +62,7 @@ describe('the Raft log after kill -9', () => {
     rmSync(path, { recursive: true });
   });
 
-  it(`R02 D10: has all acknowledged entries of ${rounds} processes killed during writes, and still frees segments`, async function () {
+  it(`R02 D10: keeps all entries that ${rounds} killed processes acknowledged, and still deletes old segments`, async function () {
     this.timeout(60_000);
     const directory = join(path, 'raft-log');
     let segmentsSeen = 0;

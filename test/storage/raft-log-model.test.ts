@@ -1,9 +1,10 @@
 /**
- * Random operations on the Raft log and on a model, through crashes, power cuts and failed syncs.
+ * Applies random operations to the Raft log and to a model, with crashes, power failures and failed
+ * syncs.
  *
- * After each restart the log must be what the model was after some prefix of the operations: one
- * that holds everything acknowledged. That says it all at once: nothing durable is lost, nothing
- * appears that was never appended, the order is intact.
+ * After each restart, the log must equal the model after some prefix of the operations that
+ * includes all acknowledged ones. So nothing durable is lost, nothing is invented, and the order is
+ * intact.
  */
 import { basename } from 'node:path';
 import { expect } from 'chai';
@@ -22,7 +23,7 @@ const livesPerSeed = 8;
 const seeds = process.env['SEED'] === undefined ? cases(150) : 1;
 const firstSeed = Number(process.env['SEED'] ?? 1);
 
-/** Counts of the events that the histories must survive. */
+/** Counts the faults that occurred, so that the test can check its own coverage. */
 const met = {
   powerCuts: 0,
   kills: 0,
@@ -36,7 +37,7 @@ const met = {
 
 const breath = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
-/** One run of the process: states the log may be in when it ends, oldest first. */
+/** One run of the process, with the states that the log may have when it ends, oldest first. */
 class Life {
   readonly log: OpenLog['log'];
   readonly failures: Error[];
@@ -58,7 +59,7 @@ class Life {
     return last;
   }
 
-  /** Operations not acknowledged yet. */
+  /** The number of operations that are not acknowledged yet. */
   get underWay(): number {
     return this.candidates.length - 1 - this.acknowledged;
   }
@@ -95,7 +96,7 @@ class Life {
     this.acknowledged = Math.max(this.acknowledged, position);
   }
 
-  /** Finds the states that have everything acknowledged. */
+  /** Returns the candidate states that include every acknowledged operation. */
   possible(): readonly Model[] {
     return this.candidates.slice(this.acknowledged);
   }
@@ -104,7 +105,7 @@ class Life {
 async function endLife(life: Life, disk: SimulatedDisk, random: RandomNumber): Promise<void> {
   const choice = random() % 8;
   if (choice > 0 && random() % 2 === 0 && life.failures.length === 0) {
-    // Die in the middle of a write, or of the creation of a segment.
+    // Crash in the middle of a write or of the creation of a segment.
     disk.hook = () => new Promise(() => undefined);
     life.issue(life.model.randomOperation(random, groupCount));
     for (let wait = 4; wait > 0; wait--) await breath();
@@ -112,7 +113,7 @@ async function endLife(life: Life, disk: SimulatedDisk, random: RandomNumber): P
   if (choice === 0 && life.failures.length === 0) {
     met.closes++;
     await life.log.close();
-    // Also what has no completion: close waits for everything.
+    // `close` waits for all operations, including those without a callback.
     life.acknowledge(life.candidates.length - 1);
     disk.kill();
   } else if (choice <= 2) {
@@ -143,7 +144,7 @@ async function live(life: Life, disk: SimulatedDisk, random: RandomNumber): Prom
   if (random() % 3 === 0) await settled(life);
 }
 
-/** Compactions have no completion of their own, so a few operations may stay open. */
+/** Waits for pending operations. Compactions have no callback, so a few may stay unacknowledged. */
 async function settled(life: Life): Promise<void> {
   let breaths = 0;
   await eventually(
@@ -167,7 +168,7 @@ async function run(seed: number): Promise<void> {
   const random = randomFrom(seed);
   const disk = new SimulatedDisk(64);
   const options = {
-    // Zeros are written ahead only in segments that are many times as long as a write.
+    // Preallocation happens only in segments that are much larger than a write.
     segmentBytes: 600 + (random() % (seed % 3 === 0 ? 12_000 : 4_000)),
     aheadBytesMax: 2_000,
     heldSegmentsMax: 1 + (random() % 3),
@@ -216,7 +217,7 @@ describe('the Raft log and its model', () => {
     }
   });
 
-  it('meet every kind of fault often', () => {
+  it('encounter every kind of fault often enough in the random histories', () => {
     if (seeds === 1 || !isFullSize) return;
     for (const [what, times] of Object.entries(met)) expect(times, what).to.be.at.least(10);
   });

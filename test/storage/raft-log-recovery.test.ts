@@ -1,6 +1,4 @@
-/**
- * What a restart makes of a log that a power cut or a broken disk has changed: cut, or refused.
- */
+/** Tests that recovery truncates a torn last write, and rejects any other corruption of the log. */
 import { join } from 'node:path';
 import { crc32 } from 'node:zlib';
 import { expect } from 'chai';
@@ -28,7 +26,7 @@ import { SimulatedDisk, randomFrom } from './raft-log/simulated-disk.js';
 
 const first = join(directory, segmentName(1));
 
-/** A segment with one group and one entry per write; where each write begins, and the end. */
+/** Writes one segment with one entry per write. Returns the offset of each write and of the end. */
 async function oneSegment(count: number): Promise<{ disk: SimulatedDisk; starts: number[] }> {
   const disk = new SimulatedDisk();
   const { log } = await openLog(disk);
@@ -43,7 +41,7 @@ async function oneSegment(count: number): Promise<{ disk: SimulatedDisk; starts:
   return { disk, starts };
 }
 
-/** Segments that hold group 1's entries 1 to `count`, all needed. */
+/** Writes entries 1 to `count` of group 1 across several segments, without compaction. */
 async function manySegments(count: number): Promise<SimulatedDisk> {
   const disk = new SimulatedDisk();
   const { log } = await openLog(disk, { segmentBytes: 500 });
@@ -74,7 +72,7 @@ async function recoveredTexts(disk: SimulatedDisk): Promise<readonly string[]> {
 
 const nothing = { generation: undefined, reset: undefined, hardState: undefined };
 
-/** Adds a record as a write of its own, as a faulty or newer program might have. */
+/** Appends a record as a separate write, as a faulty or newer binary might have. */
 function addWrite(disk: SimulatedDisk, record: LogRecord, version?: number): void {
   const bytes = disk.bytesOf(first);
   const frame = scanSegment(bytes, 1).frames.at(-1);
@@ -94,7 +92,7 @@ function addWrite(disk: SimulatedDisk, record: LogRecord, version?: number): voi
 }
 
 describe('the recovery of the Raft log', () => {
-  it('R43 torn tail: continues from the last whole write after a cut at any byte', async () => {
+  it('R43 torn tail: resumes from the last complete write after a truncation at any byte', async () => {
     const { disk, starts } = await oneSegment(6);
     const bytes = Buffer.from(disk.bytesOf(first));
     for (let length = starts[3] ?? 0; length < bytes.length; length++) {
@@ -111,7 +109,7 @@ describe('the recovery of the Raft log', () => {
     }
   });
 
-  it('R44 damage in the middle: refuses a flipped byte anywhere before the last write', async () => {
+  it('R44 damage in the middle: reports corruption for a flipped byte anywhere before the last write', async () => {
     const { disk, starts } = await oneSegment(5);
     const bytes = Buffer.from(disk.bytesOf(first));
     const { frames } = scanSegment(bytes, 1);
@@ -129,13 +127,13 @@ describe('the recovery of the Raft log', () => {
           offset: hit,
         });
       } else {
-        // Nothing tells the last write from one that a power cut tore.
+        // Corruption of the last write is indistinguishable from a torn write.
         expect(await recoveredTexts(flipped)).to.deep.equal(texts(commands(1, 4, 1)));
       }
     }
   });
 
-  it('refuses damage to the last write after a clean close, too', async () => {
+  it('reports corruption in the last write if the log was closed cleanly', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1);
@@ -146,7 +144,7 @@ describe('the recovery of the Raft log', () => {
     expect((await damageOf(disk)).offset).to.equal(start);
   });
 
-  it('names file, offset, reason and remedy', async () => {
+  it('names the file, offset, reason and remedy when it reports corruption', async () => {
     const { disk, starts } = await oneSegment(3);
     const offset = starts[1] ?? 0;
     disk.bytesOf(first).fill(0xff, offset + 30, offset + 34);
@@ -156,7 +154,7 @@ describe('the recovery of the Raft log', () => {
     expect(error.message).to.match(/Remedy: .*rebuilt from their peers/);
   });
 
-  it('D11: treats a write whose first pages were lost as torn, not as damage', async () => {
+  it('D11: treats a last write whose first pages were lost as torn, not as corrupt', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     for (const id of [1, 2, 3]) await createGroup(log, id);
@@ -178,7 +176,7 @@ describe('the recovery of the Raft log', () => {
     await again.close();
     expect((await openLog(torn)).log.recovered).to.have.length(3);
 
-    // The same bytes with a later write behind them had been synced: that is damage.
+    // If a later write follows, the same bytes had been synced, so they count as corruption.
     const { log: more } = await openLog(disk);
     await appended(more, { group: group(3), entries: [command(2, 1)] });
     disk.kill();
@@ -186,7 +184,7 @@ describe('the recovery of the Raft log', () => {
     expect((await damageOf(disk)).offset).to.equal(start);
   });
 
-  it('D11: keeps the whole frames before a torn one in the same write', async () => {
+  it('D11: keeps the complete frames before a torn one in the same write', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     for (const id of [1, 2]) await createGroup(log, id);
@@ -202,7 +200,7 @@ describe('the recovery of the Raft log', () => {
     expect(texts(last?.tail ?? [])).to.deep.equal(['1:7:1:7.1']);
   });
 
-  it('R44: refuses damage at the end of a sealed segment', async () => {
+  it('R44: reports corruption at the end of a sealed segment', async () => {
     const disk = await manySegments(40);
     const sealed = disk.paths()[1] ?? '';
     const bytes = disk.bytesOf(sealed);
@@ -212,7 +210,7 @@ describe('the recovery of the Raft log', () => {
     expect(error.reason).to.include('sealed segment');
   });
 
-  it('refuses a sealed segment that ends early, even between two frames', async () => {
+  it('rejects a truncated sealed segment, even if it ends between two frames', async () => {
     const disk = await manySegments(40);
     const sealed = disk.paths()[1] ?? '';
     const last = scanSegment(disk.bytesOf(sealed), 2).frames.at(-1)?.offset ?? 0;
@@ -222,7 +220,7 @@ describe('the recovery of the Raft log', () => {
     expect(error.reason).to.match(/write \d+ .*after write \d+/);
   });
 
-  it('refuses a sealed segment that lost a frame in the middle of its last write', async () => {
+  it('rejects a sealed segment that lost a frame in the middle of its last write', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 1_000 });
     for (const id of [1, 2]) await createGroup(log, id);
@@ -236,10 +234,10 @@ describe('the recovery of the Raft log', () => {
     disk.place(first, disk.bytesOf(first).subarray(0, last?.offset));
     const error = await damageOf(disk);
     expect(error.file).to.equal(disk.paths()[1]);
-    expect(error.reason).to.include('the checkpoint does not say what the segments before it say');
+    expect(error.reason).to.include('the checkpoint does not match the preceding segments');
   });
 
-  it('R24: refuses a missing log if the node has run before', async () => {
+  it('R24: rejects a missing log if the node has run before', async () => {
     const failure = await openLog(new SimulatedDisk(), { mustExist: true }).catch(
       (error: unknown) => error,
     );
@@ -247,7 +245,7 @@ describe('the recovery of the Raft log', () => {
     expect(failure).to.have.property('reason').that.includes('the log is missing');
   });
 
-  it('refuses a log with a missing segment, and names it', async () => {
+  it('rejects a log with a missing segment, and names it', async () => {
     const disk = await manySegments(40);
     const without = new SimulatedDisk();
     const missing = disk.paths()[1] ?? '';
@@ -259,7 +257,7 @@ describe('the recovery of the Raft log', () => {
     expect(error.reason).to.include('missing');
   });
 
-  it('R11 gap: refuses a log whose first entries are missing', async () => {
+  it('R11 gap: rejects a log whose first entries are missing', async () => {
     const disk = await manySegments(40);
     const without = new SimulatedDisk();
     for (const path of disk.paths().slice(1)) without.place(path, disk.bytesOf(path));
@@ -268,7 +266,7 @@ describe('the recovery of the Raft log', () => {
     expect(error.reason).to.match(/entries \[1, \d+\] of group 1 are in no segment/);
   });
 
-  it('R11 gap: refuses entries that do not continue the log', async () => {
+  it('R11 gap: rejects entries that leave a gap in the log', async () => {
     const { disk } = await oneSegment(3);
     const owner = { group: group(1), replica: replica(1) };
     const gap = { ...owner, ...nothing, entries: [command(5, 1)] };
@@ -281,7 +279,7 @@ describe('the recovery of the Raft log', () => {
     });
   });
 
-  it('D01: refuses a record of another replica of the group', async () => {
+  it('D01: rejects a record that belongs to another replica of the group', async () => {
     const { disk } = await oneSegment(3);
     const owner = { group: group(1), replica: replica(2) };
     const foreign = { ...owner, ...nothing, entries: [command(4, 1)] };
@@ -289,10 +287,10 @@ describe('the recovery of the Raft log', () => {
     expect((await damageOf(disk)).reason).to.equal('group 1 is replica 1, not 2');
   });
 
-  it('D16: refuses an intact frame of another version instead of cutting it off', async () => {
+  it('D16: rejects a valid frame of another format version instead of truncating it', async () => {
     const { disk } = await oneSegment(3);
     addWrite(disk, { kind: 'closed' }, 1);
-    expect((await damageOf(disk)).reason).to.equal('format version 1; this program reads 3');
+    expect((await damageOf(disk)).reason).to.equal('format version 1; this binary reads 3');
   });
 
   it('removes a last segment that was not completely created, and reuses its number', async () => {
@@ -314,7 +312,7 @@ describe('the recovery of the Raft log', () => {
     }
   });
 
-  it('refuses a renamed segment, and a damaged header with writes after it', async () => {
+  it('rejects a renamed segment, and a corrupt header that is followed by writes', async () => {
     const disk = await manySegments(40);
     const last = disk.paths().at(-1) ?? '';
     const damaged = disk.copy();
@@ -328,7 +326,7 @@ describe('the recovery of the Raft log', () => {
     expect(error.reason).to.include('the header says segment');
   });
 
-  it('R02: syncs what it returns, even if that was never synced before', async () => {
+  it('R02: syncs all recovered data, even if it was never synced before', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1);
@@ -348,7 +346,7 @@ describe('the recovery of the Raft log', () => {
     expect(await recoveredTexts(disk)).to.deep.equal(texts(commands(1, 9, 1)));
   });
 
-  it('R44: never returns bytes that were damaged while the log is open', async () => {
+  it('R44: never returns bytes that were corrupted while the log is open', async () => {
     const disk = new SimulatedDisk();
     const { log, failures } = await openLog(disk);
     await createGroup(log, 1);
@@ -370,7 +368,7 @@ describe('the recovery of the Raft log', () => {
     expect(acknowledged).to.equal(false);
   });
 
-  it('R44: refuses random bit flips in many segments, unless they hit the last write', async () => {
+  it('R44: detects random bit flips in any segment, unless they hit the last write', async () => {
     const disk = await manySegments(60);
     const last = disk.paths().at(-1) ?? '';
     const lastId = disk.paths().length;

@@ -1,5 +1,6 @@
 /**
- * How old segments go: dropped when nobody needs them, emptied when somebody needs too little.
+ * Tests segment cleaning: unused segments are deleted, and the live entries of sparse ones are
+ * relocated.
  */
 import { basename } from 'node:path';
 import { expect } from 'chai';
@@ -23,14 +24,14 @@ import { SimulatedDisk, randomFrom } from './raft-log/simulated-disk.js';
 
 type Log = OpenLog['log'];
 
-/** One entry of 100 bytes per write, from `from` on. */
+/** Appends `count` entries of 100 bytes, one per write, starting at index `from`. */
 async function fill(log: Log, id: number, from: number, count: number): Promise<void> {
   for (let index = from; index < from + count; index++) {
     await appended(log, { group: group(id), entries: [command(index, 1, 'x'.repeat(100))] });
   }
 }
 
-/** The same, compacting all but the last three entries as it goes. */
+/** Like `fill`, but continuously compacts all except the last three entries. */
 async function run(log: Log, id: number, from: number, count: number): Promise<void> {
   for (let index = from; index < from + count; index++) {
     await fill(log, id, index, 1);
@@ -53,7 +54,7 @@ function relocationsOn(disk: SimulatedDisk): number {
 }
 
 describe('the segments of the Raft log', () => {
-  it('are deleted after the compaction, the oldest first, each durably before the next', async () => {
+  it('are deleted after compaction, oldest first, each durably before the next', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 1_000 });
     await createGroup(log, 1);
@@ -78,7 +79,7 @@ describe('the segments of the Raft log', () => {
     expect(again.recovered[0]).to.include({ firstIndex: 58, lastIndex: 60 });
   });
 
-  it('are kept as long as a group needs them', async () => {
+  it('are kept as long as a group needs their entries', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 1_000, heldSegmentsMax: 2 });
     await createGroup(log, 1);
@@ -88,7 +89,7 @@ describe('the segments of the Raft log', () => {
     expect(await openLog(disk).then(({ log: again }) => readAll(again, 1))).to.have.length(60);
   });
 
-  it('are deleted after a reset and after a removal', async () => {
+  it('are deleted after a log reset and after a group is removed', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 1_000 });
     await createGroup(log, 1);
@@ -101,12 +102,13 @@ describe('the segments of the Raft log', () => {
     await segmentsAtMost(log, 2);
   });
 
-  it('D10: are held back in a limited number by a lagging group, which loses nothing', async () => {
+  it('D10: stay limited in number behind a lagging group, which loses no entry', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 2_000, heldSegmentsMax: 3 });
     await createGroup(log, 1);
     await createGroup(log, 2);
-    // Group 1 stops with live entries in the first segment; group 2 goes on and compacts.
+    // Group 1 stops with live entries in the first segment, while group 2 keeps writing and
+    // compacting.
     await appended(log, { group: group(1), entries: commands(1, 8, 1) });
     let most = 0;
     for (let round = 0; round < 30; round++) {
@@ -121,9 +123,9 @@ describe('the segments of the Raft log', () => {
     expect(texts(again.recovered[0]?.tail ?? [])).to.deep.equal(texts(commands(1, 8, 1)));
   });
 
-  it('D10: are few even if one old entry is needed, with the sizes that a node uses', async () => {
+  it('D10: stay few with the default size ratios, even if one old entry is still needed', async () => {
     const disk = new SimulatedDisk();
-    // A segment and what is kept of a group, in the proportion of the defaults.
+    // Scale down the segment size and the retained log size, keeping their default ratio.
     const { log } = await openLog(disk, segmentSizes({ segmentMib: 1 / 256, logKeptMib: 1 / 512 }));
     await createGroup(log, 1);
     await createGroup(log, 2);
@@ -137,7 +139,7 @@ describe('the segments of the Raft log', () => {
     expect(texts(await readAll(log, 1))).to.deep.equal(texts([command(1, 1)]));
   });
 
-  it('D10: can have relocated entries, which do not truncate newer ones', async () => {
+  it('D10: hold relocated entries that do not truncate newer entries on recovery', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 2_000, heldSegmentsMax: 2 });
     await createGroup(log, 1);
@@ -157,14 +159,14 @@ describe('the segments of the Raft log', () => {
     disk.kill();
     const { log: again } = await openLog(disk);
     expect(texts(again.recovered[0]?.tail ?? [])).to.deep.equal(expected);
-    // And on top of the relocated log, life goes on.
+    // The log accepts further appends after the relocation.
     await appended(again, { group: group(1), entries: [command(5, 4)] });
     expect(texts(await readAll(again, 1))).to.deep.equal(
       texts([...commands(1, 4, 1), command(5, 4)]),
     );
   });
 
-  it('D10: lose nothing in a power cut at any step of a relocation', async () => {
+  it('D10: lose no entry in a power failure at any step of a relocation', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 2_000, heldSegmentsMax: 2 });
     await createGroup(log, 1);
@@ -200,7 +202,7 @@ describe('the segments of the Raft log', () => {
     disk.hook = ({ kind, path }) => {
       if (kind !== 'remove') return;
       removals++;
-      // What the disk holds for sure at this moment must do without the segment.
+      // The data that is durable at this moment must be recoverable without the segment.
       const image = disk.copy();
       image.cutPower(randomFrom(removals));
       const without = new SimulatedDisk();
@@ -221,7 +223,7 @@ describe('the segments of the Raft log', () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 4_000, heldSegmentsMax: 1 });
     for (const id of [1, 2]) await createGroup(log, id);
-    // A large live log behind which a busy one turns over ten times its size.
+    // One group keeps a large live log, while a busy group writes and compacts ten times as much.
     await fill(log, 1, 1, 100);
     const appendedBytes = log.statistics().writtenBytes;
     await run(log, 2, 1, 1_000);
@@ -231,7 +233,7 @@ describe('the segments of the Raft log', () => {
     expect(await readAll(log, 1)).to.have.length(100);
   });
 
-  it('can be deleted during a read, which completes', async () => {
+  it('can be deleted during a read without failing that read', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 500 });
     await createGroup(log, 1);

@@ -13,13 +13,13 @@ const options = {
   },
 };
 
-/** As many microtasks later. */
+/** Resolves after the given number of microtasks. */
 async function later(microtasks: number): Promise<void> {
   for (let n = 0; n < microtasks; n++) await Promise.resolve();
 }
 
-describe("the Raft log with the product's scheduling", () => {
-  it('writes what is appended at any moment after a completion', async () => {
+describe('the Raft log with its real scheduler', () => {
+  it('writes an append that arrives any number of microtasks after a completion', async () => {
     const disk = new SimulatedDisk();
     const log = await RaftLog.open(options, { disk: disk.mount(), schedule: queueMicrotask });
     await createGroup(log, 1);

@@ -23,8 +23,8 @@ async function written(disk: SimulatedDisk, count: number): Promise<OpenLog['log
 const bytesOn = (disk: SimulatedDisk): number =>
   disk.paths().reduce((sum, path) => sum + disk.bytesOf(path).length, 0);
 
-describe('zeros ahead of the Raft log', () => {
-  it('make room for the next writes, and are cut off when the log is closed', async () => {
+describe('the preallocated zeros of the Raft log', () => {
+  it('are overwritten by the next writes, and truncated when the log is closed', async () => {
     const disk = new SimulatedDisk(64);
     const log = await written(disk, 80);
     const before = bytesOn(disk);
@@ -34,7 +34,7 @@ describe('zeros ahead of the Raft log', () => {
     expect(bytesOn(disk)).to.be.below(before);
   });
 
-  it('R43: are no damage after a power cut, also not in segments that have filled up', async () => {
+  it('R43: are not reported as corruption after a power failure, even across full segments', async () => {
     for (let count = 30; count < 400; count += 37) {
       const disk = new SimulatedDisk(64);
       await written(disk, count);

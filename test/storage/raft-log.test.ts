@@ -1,6 +1,4 @@
-/**
- * The Raft log's promises on a good disk: what it gives back, while it runs and after a restart.
- */
+/** Tests the Raft log on a healthy disk: reads while it is open, and recovery after a restart. */
 import { expect } from 'chai';
 import { EntryKind, noReplica } from '../../raft/index.js';
 import {
@@ -20,7 +18,7 @@ import {
 import { SimulatedDisk } from './raft-log/simulated-disk.js';
 
 describe('the Raft log', () => {
-  it('has the appended entries after a restart', async () => {
+  it('recovers the appended entries after a restart', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 7);
@@ -72,7 +70,7 @@ describe('the Raft log', () => {
     expect(found?.memberships.map((at) => at.index)).to.deep.equal([0]);
   });
 
-  it('reads ranges within a frame and over many frames, up to a limit of bytes', async () => {
+  it('reads ranges within a frame and across frames, up to a byte limit', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1);
@@ -90,7 +88,7 @@ describe('the Raft log', () => {
     expect(await read(41, 99, 1_000)).to.deep.equal([]);
   });
 
-  it('returns entries that keep no larger buffer in memory', async () => {
+  it('returns entries that do not retain a larger read buffer', async () => {
     const { log } = await openLog(new SimulatedDisk());
     for (let id = 0; id < 64; id++) await createGroup(log, id);
     for (let index = 1; index <= 20; index++) {
@@ -117,7 +115,7 @@ describe('the Raft log', () => {
     expect(again.recovered).to.deep.equal([]);
   });
 
-  it('completes an overlapping write before a read', async () => {
+  it('waits for an overlapping write in flight before it reads', async () => {
     const { log } = await openLog(new SimulatedDisk());
     await createGroup(log, 1);
     log.append({ group: group(1), entries: commands(1, 3, 1) }, () => undefined);
@@ -144,7 +142,7 @@ describe('the Raft log', () => {
     expect(log.statistics().syncs - before).to.equal(1);
   });
 
-  it('combines appends during a write into the next one', async () => {
+  it('batches appends that arrive during a write into the next write', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1);
@@ -233,7 +231,7 @@ describe('the Raft log', () => {
     expect(found?.tail.map((entry) => entry.index)).to.deep.equal([7, 8, 9]);
   });
 
-  it('D15: is empty after a reset, and begins after the snapshot', async () => {
+  it('D15: is empty after a reset, and starts after the snapshot index', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1);
@@ -253,7 +251,7 @@ describe('the Raft log', () => {
     expect(texts(found?.tail ?? [])).to.deep.equal(['101:6:1:6.101']);
   });
 
-  it('D01: never creates a removed replica again, and starts its successor empty', async () => {
+  it('D01: never recreates a removed replica, and starts its successor with an empty log', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1, 5);
@@ -279,7 +277,7 @@ describe('the Raft log', () => {
     expect(found).to.deep.include({ replica: 6, firstIndex: 1, lastIndex: 0 });
   });
 
-  it('refuses invalid calls before they reach the file', async () => {
+  it('rejects invalid writes before they reach the file', async () => {
     const { log } = await openLog(new SimulatedDisk());
     await createGroup(log, 1);
     const at = group(1);

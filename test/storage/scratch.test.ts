@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { MemoryEngine, allocateScratch } from '../../storage/index.js';
 
-describe('scratch bytes', () => {
+describe('scratch buffers', () => {
   it('never overlap, at any size', () => {
     const sizes = Array.from({ length: 250 }, (_, n) => (n * 1237) % 10_000);
     const pieces = sizes.map((size, n) => allocateScratch(size).fill(n));
@@ -9,7 +9,7 @@ describe('scratch bytes', () => {
       expect(pieces[n]?.equals(Buffer.alloc(size, n)), `piece ${n}`).to.equal(true);
   });
 
-  it('are not kept by the memory engine', async () => {
+  it('are copied, not retained, by the memory engine', async () => {
     const [engine, piece] = [new MemoryEngine(), allocateScratch(8).fill(1)];
     const batch = engine.batch();
     batch.put(piece, piece);

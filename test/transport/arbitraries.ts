@@ -1,4 +1,4 @@
-/** Arbitrary messages of every kind, as large and as odd as the types allow. */
+/** Generators for Raft messages of every type, covering the extreme values that the types allow. */
 import fc from 'fast-check';
 import {
   EntryKind,
@@ -31,7 +31,7 @@ const anyMembership: fc.Arbitrary<Membership> = fc
   )
   .map(([chosen, autoLeave]) => {
     const sorted = [...chosen].sort((a, b) => a.id - b.id);
-    // Somebody must be a voter of the incoming side.
+    // A valid membership needs at least one incoming voter.
     const parts = sorted.map((each, n) => (n === 0 ? { ...each, part: 'both' } : each));
     const idsOf = (...wanted: string[]): ReturnType<typeof replicaId>[] =>
       parts.filter((each) => wanted.includes(each.part)).map((each) => each.id);
@@ -62,7 +62,7 @@ const head = { from: replica, to: replica, term: u64 };
 const context = fc.string({ unit: 'grapheme', maxLength: 60 });
 const flag = fc.boolean();
 
-/** One arbitrary for every kind: the type makes a new kind of message be added here. */
+/** One generator per message type. The record type forces a new message type to be added here. */
 const ofType: Readonly<Record<MessageType, fc.Arbitrary<Message>>> = {
   vote: voteOf('vote'),
   preVote: voteOf('preVote'),

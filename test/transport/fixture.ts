@@ -1,6 +1,6 @@
 /**
- * What a transport test needs on its stage: nodes over real sockets on loopback, peers that speak
- * byte by byte, and a wire between two of them that can be cut, silenced and damaged.
+ * Fixtures for transport tests: nodes on loopback sockets, raw peers that a test controls byte by
+ * byte, and a proxy that can cut, blackhole or corrupt a connection.
  */
 import { createServer, connect, type AddressInfo, type Server, type Socket } from 'node:net';
 import type { Dial } from '../../proto/dial.js';
@@ -28,7 +28,7 @@ export const host = '127.0.0.1';
 export const clusterId = 'c1';
 export const directoryOf = (node: number): Buffer => Buffer.alloc(16, node);
 
-/** Short enough for a test, long enough for a machine that is busy with others. */
+/** Timeouts that are short enough for a test, but long enough for a busy machine. */
 export const quickLimits: ConnectionLimits = {
   queueBytesMax: 64 * 1024 * 1024,
   handshakeMsMax: 500,
@@ -39,7 +39,9 @@ export const quickLimits: ConnectionLimits = {
   reconnectMsMax: 80,
 };
 
-/** Waits for a condition; fails with what it is about, and with the state, after ten seconds. */
+/**
+ * Waits up to ten seconds for a condition, and otherwise fails with its description and the state.
+ */
 export async function until(
   what: string,
   condition: () => boolean,
@@ -52,7 +54,7 @@ export async function until(
   }
 }
 
-/** Sockets of this process, at both ends. */
+/** Counts the open sockets of this process, including both ends of each connection. */
 export const openSockets = (): number =>
   process.getActiveResourcesInfo().filter((name) => name === 'TCPSocketWrap').length;
 
@@ -79,13 +81,13 @@ export class TestReceiver implements TransportReceiver {
     return this.frames.flat();
   }
 
-  /** Number of broken connections, over all nodes. */
+  /** The number of lost connections, across all peers. */
   get breaks(): number {
     return this.connections.filter(({ connected }) => !connected).length;
   }
 }
 
-/** Directory ids by node, in memory. */
+/** An in-memory registry of the directory id of each node. */
 export class TestRegistry implements DirectoryRegistry {
   readonly directories = new Map<number, Uint8Array>();
   full = false;
@@ -106,12 +108,15 @@ export interface NodeOptions {
   readonly clock?: Clock;
   readonly clusterId?: string;
   readonly directoryId?: Uint8Array;
-  /** Highest cluster level of its program. */
+  /** The highest cluster level that the node supports. */
   readonly level?: number;
   readonly registry?: TestRegistry;
-  /** Ports of its peers, which are the only known nodes. Port 1: the peer does not exist yet. */
+  /**
+   * The ports of the node's peers, which are its only known nodes. Port 1 means that a peer is not
+   * running.
+   */
   readonly peers?: Readonly<Record<number, number>>;
-  /** Ports of its peers in the start command. */
+  /** The peer ports as given on the command line. */
   readonly startPeers?: Readonly<Record<number, number>>;
   readonly dial?: Dial;
   readonly tls?: TlsPorts;
@@ -123,7 +128,7 @@ export class TestNode {
   readonly registry: TestRegistry;
   readonly lines: { readonly level: string; readonly text: string }[] = [];
   readonly transport: TcpTransport;
-  /** Addresses of peers. A change takes effect with the next connection. */
+  /** The addresses of the peers. A change takes effect with the next connection. */
   readonly addresses: Map<NodeId, PeerAddress>;
 
   constructor(id: number, options: NodeOptions) {
@@ -215,19 +220,19 @@ export class RawPeer {
     this.send(FrameKind.hello, helloCodec.encode(hello));
   }
 
-  /** Waits for the first frame. */
+  /** Waits for the first frame, and decodes it as a handshake reply. */
   async reply(): Promise<HelloReply> {
     await until('a reply to the hello', () => this.frames.length > 0 || this.closed);
     return helloReplyCodec.decode(this.frames[0]?.body ?? Buffer.alloc(0));
   }
 }
 
-/** Listens like node 2, and does what a test wants of a bad peer. */
+/** A server that impersonates node 2 and misbehaves as the test directs. */
 export class FakePeer {
   readonly server: Server;
   readonly peers: RawPeer[] = [];
   reply: Partial<HelloReply> = {};
-  /** Answers hellos, and then probes. */
+  /** If true, the fake peer replies to hellos. The next flag does the same for pings. */
   greets = true;
   answers = true;
 
@@ -261,11 +266,11 @@ export class FakePeer {
   }
 }
 
-/** A wire to a port; what goes towards it passes through `damage`. */
+/** A TCP proxy to a port. Data sent towards that port passes through `damage`. */
 export class Wire {
   readonly server: Server;
   damage: (piece: Buffer) => Buffer = (piece) => piece;
-  /** True: the wire carries nothing in either direction, but no connection is closed. */
+  /** If true, the proxy forwards nothing in either direction but keeps its connections open. */
   silent = false;
   private readonly ends = new Set<Socket>();
 
@@ -281,7 +286,7 @@ export class Wire {
     return (this.server.address() as AddressInfo).port;
   }
 
-  /** Breaks all connections over this wire. */
+  /** Closes all connections through this proxy. */
   cut(): void {
     for (const end of this.ends) end.destroy();
   }
@@ -295,7 +300,7 @@ export class Wire {
     });
     from.on('data', (piece) => {
       if (this.silent) return;
-      // No further than the far end takes it: a wire stores nothing.
+      // Propagate backpressure, so that the proxy buffers nothing.
       if (!to.write(through(piece))) {
         from.pause();
         to.once('drain', () => from.resume());
@@ -304,7 +309,7 @@ export class Wire {
   }
 }
 
-/** Nodes, peers and wires of a test, which are closed together. */
+/** Owns the nodes, peers and proxies of one test, and closes them together. */
 export class Stage {
   private readonly closings: (() => Promise<unknown>)[] = [];
 
@@ -361,13 +366,13 @@ export class Stage {
   }
 }
 
-/** A heartbeat whose commit index tells it from others. */
+/** Creates a heartbeat that is identified by its commit index. */
 export function numbered(commit: number): Message {
   const [from, to] = [replicaId(1), replicaId(2)];
   return { type: 'heartbeat', from, to, term: 1, commit, round: 0, quiet: false };
 }
 
-/** An append of one entry of so many bytes. */
+/** Creates an append with one entry of the given size. */
 export function bulky(bytes: number, index = 1): Message {
   const entry = { index, term: 1, kind: 1, data: Buffer.alloc(bytes, index) } as const;
   const [from, to] = [replicaId(1), replicaId(2)];

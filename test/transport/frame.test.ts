@@ -29,7 +29,7 @@ const anySizes = fc.array(fc.integer({ min: 1, max: 5000 }), { minLength: 1, max
 const streamOf = (frames: readonly Sent[]): Buffer =>
   Buffer.concat(frames.map(({ kind, body }) => encodeFrame(kind, body)));
 
-/** Pieces of the given sizes, over and over, until the stream is used up. */
+/** Splits a stream into chunks, cycling through the given sizes. */
 function* piecesOf(stream: Buffer, sizes: readonly number[]): Generator<Buffer> {
   for (let at = 0, n = 0; at < stream.byteLength; n++) {
     const size = sizes[n % sizes.length] ?? 1;
@@ -44,7 +44,7 @@ const asSent = ({ kind, body }: Frame | Sent): { kind: number; body: string } =>
 });
 
 describe('frames', () => {
-  it('are read as they were written, however the stream is split', () => {
+  it('are parsed as they were written, however the stream is split', () => {
     fc.assert(
       fc.property(anyFrames, anySizes, (frames, sizes) => {
         const parser = new FrameParser();
@@ -57,7 +57,7 @@ describe('frames', () => {
     );
   });
 
-  it('are complete with their last byte if they arrive byte by byte', () => {
+  it('are delivered exactly at their last byte when they arrive byte by byte', () => {
     const parser = new FrameParser();
     const frame = encodeFrame(FrameKind.messages, Buffer.from('abc'));
     let taken = 0;
@@ -68,7 +68,7 @@ describe('frames', () => {
     expect(taken).to.equal(1);
   });
 
-  it('are refused from the first flipped bit on', () => {
+  it('are rejected from the first corrupt frame on', () => {
     fc.assert(
       fc.property(anyFrames, anySizes, fc.nat(), fc.nat(7), (frames, sizes, at, bit) => {
         const stream = streamOf(frames);
@@ -92,7 +92,7 @@ describe('frames', () => {
     );
   });
 
-  it('are refused at their header if they are too long, before their bytes are buffered', () => {
+  it('are rejected by their header if they are too long, before their payload is buffered', () => {
     for (const [length, max] of [
       [0, frameBytesMax],
       [frameBytesMax + 1, frameBytesMax],
@@ -122,7 +122,7 @@ describe('frames', () => {
     expect(kinds).to.deep.equal([FrameKind.hello, FrameKind.messages]);
   });
 
-  it('are the same whether they are built in place or from a payload', () => {
+  it('are identical whether built with FrameWriter or encoded from a payload', () => {
     fc.assert(
       fc.property(anyFrames, (frames) => {
         const writer = new FrameWriter();

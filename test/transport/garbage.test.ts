@@ -6,7 +6,7 @@ import { FrameKind, encodeFrame } from '../../src/transport/frame.js';
 import { SimRandom } from '../sim/random.js';
 import { host, numbered, openSockets, Stage, until, type TestNode } from './fixture.js';
 
-describe('garbage on the peer port', () => {
+describe('invalid data on the peer port', () => {
   let stage = new Stage();
   beforeEach(() => {
     stage = new Stage();
@@ -30,7 +30,7 @@ describe('garbage on the peer port', () => {
       const bytes = Buffer.from(
         Array.from({ length: random.integer(0, 59) }, () => random.integer(0, 255)),
       );
-      // A few say nothing, a few go at once, and the others say something.
+      // Some connections stay silent, some close at once, and the rest send data.
       if (random.integer(0, 9) === 0) socket.once('connect', () => socket.destroy());
       else if (random.integer(0, 99) > 0) socket.end(bytes);
       socket.resume();
@@ -46,7 +46,7 @@ describe('garbage on the peer port', () => {
     expect(one.receiver.breaks + two.receiver.breaks).to.equal(0);
   });
 
-  it('is refused before it is buffered if it claims to be a huge frame', async () => {
+  it('is rejected before it is buffered if it announces a huge frame', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
     const peer = await stage.rawPeer(node.port);
     const head = Buffer.alloc(8);
@@ -57,7 +57,7 @@ describe('garbage on the peer port', () => {
     expect(node.figure('bytesIn')).to.equal(8);
   });
 
-  it('takes at most 256 sockets if it comes from silent strangers, and peers can still connect', async () => {
+  it('holds at most 256 sockets for silent unidentified connections, and peers can still connect', async () => {
     const two = await stage.node(2, { peers: { 1: 1 }, limits: { handshakeMsMax: 60_000 } });
     const strangers = await Promise.all(Array.from({ length: 400 }, () => stage.rawPeer(two.port)));
     const open = (): number => strangers.filter(({ closed }) => !closed).length;
@@ -65,14 +65,14 @@ describe('garbage on the peer port', () => {
     expect(strangers.slice(0, 144).every(({ closed }) => closed)).to.equal(true);
     const one = await stage.node(1, { peers: { 2: two.port } });
     await expectStillServing(one, two);
-    // Who has said who it is, is no stranger: more of them do not push it out.
+    // A peer that has completed the handshake is not evicted by further silent connections.
     const others = await Promise.all(Array.from({ length: 300 }, () => stage.rawPeer(two.port)));
     await until('the oldest are closed', () => others.filter((each) => each.closed).length === 44);
     await expectStillServing(one, two);
     expect(one.receiver.breaks).to.equal(0);
   });
 
-  it('is dropped or closes the connection if it comes in whole frames from a known peer', async () => {
+  it('is dropped or closes the connection if a known peer sends it in valid frames', async () => {
     const seed = 4711;
     const random = new SimRandom(seed);
     const node = await stage.node(1, { peers: { 2: 1 } });
@@ -83,7 +83,7 @@ describe('garbage on the peer port', () => {
       for (let n = 0; n < 5; n++) {
         const kind = random.integer(0, 8) as FrameKind;
         const body = Array.from({ length: random.integer(0, 79) }, () => random.integer(0, 255));
-        // Every other one gets past the version, to a type.
+        // Give every second message a fixed version byte and a random type.
         if (n % 2 === 0) body.splice(0, 2, 1, random.integer(0, 13));
         peer.socket.write(encodeFrame(kind, Buffer.from(body)));
       }

@@ -19,7 +19,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
   });
   afterEach(() => stage.close());
 
-  it('D40: accepts the right node of the right cluster, and sends its own identity', async () => {
+  it('D40: accepts a known node of the same cluster, and replies with its own identity', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
     const peer = await stage.rawPeer(node.port);
     peer.hello();
@@ -102,14 +102,14 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     },
   ];
   for (const { rule, of, hello, code, says } of refusals) {
-    it(`${rule}: refuses ${of}, with ${code} and a message`, async () => {
+    it(`${rule}: rejects ${of}, with ${code} and a message`, async () => {
       const registry = new TestRegistry();
       registry.remember(3, directoryOf(3));
-      // Like the server, it finds itself among the nodes of its cluster.
+      // As in a real server, the list of known nodes may include the node itself.
       const node = await stage.node(1, { registry, peers: { 2: 1, 3: 1 } });
       const peer = await stage.rawPeer(node.port);
       peer.hello(hello);
-      // Whoever was refused may not go on as if it had not been, nor begin anew.
+      // A rejected peer can neither send messages nor repeat the handshake.
       peer.send(FrameKind.messages, Buffer.from([1]));
       peer.hello();
       const reply = await peer.reply();
@@ -123,7 +123,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     });
   }
 
-  it('R24: refuses a new peer if it cannot store its identity, and accepts it once it can', async () => {
+  it('R24: rejects a new peer if it cannot store its identity, and accepts it once it can', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
     node.registry.full = true;
     const first = await stage.rawPeer(node.port);
@@ -135,8 +135,8 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     expect(await second.reply()).to.include({ accepted: true });
   });
 
-  it('R24: refuses a second process with the same directory while the first one is connected', async () => {
-    // Probes come too seldom to take the first one for silent.
+  it('R24: rejects a second process with the same data directory id while the first is connected', async () => {
+    // Ping so rarely that the first connection is never considered silent.
     const node = await stage.node(1, { peers: { 2: 1 }, limits: { pingEveryMs: 60_000 } });
     const connect = async (): Promise<RawPeer> => {
       const peer = await stage.rawPeer(node.port);
@@ -149,11 +149,11 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     expect(reply).to.include({ accepted: false, code: 'RUNS_TWICE' });
     expect(reply.message).to.match(/a copy of its data directory.*stop one of them/);
     first.socket.destroy();
-    // As soon as the node has seen that the first one is gone.
+    // The second process is accepted once the node notices that the first has disconnected.
     while (!(await (await connect()).reply()).accepted);
   });
 
-  it('R24: separates a wiped node from its peers', async () => {
+  it('R24: keeps a node with a wiped data directory from reconnecting to its peers', async () => {
     const knowing = new TestRegistry();
     knowing.remember(2, directoryOf(2));
     const one = await stage.node(1, { registry: knowing, peers: { 2: 1 } });
@@ -202,7 +202,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     },
   ];
   for (const { rule, of, reply, code } of answers) {
-    it(`${rule}: fails if the answer comes from ${of}`, async () => {
+    it(`${rule}: fails if the reply comes from ${of}`, async () => {
       const registry = new TestRegistry();
       registry.remember(2, directoryOf(2));
       const fake = await stage.fakePeer();
@@ -212,18 +212,18 @@ describe('D16, D40, R24: the handshake between nodes', () => {
       expect(node.receiver.connections).to.deep.equal([]);
       const errors = node.lines.filter(({ level }) => level === 'error');
       expect(errors.map(({ text }) => text.includes(code))).to.deep.equal([true]);
-      // What a stranger said has not become what is known of node 3.
+      // The unexpected node's directory id was not recorded for node 3.
       expect([...registry.directories.keys()]).to.deep.equal([2]);
     });
   }
 
-  it('tries the address of the start command, too, as all nodes may have moved at once', async () => {
+  it('also tries the address from the command line, in case all nodes have moved', async () => {
     const fake = await stage.fakePeer();
     const node = await stage.node(1, { peers: { 2: 1 }, startPeers: { 2: fake.port } });
     await until('it is connected', () => node.isConnected(2));
   });
 
-  it('ends at its deadline with a silent stranger', async () => {
+  it('times out if the connecting side stays silent', async () => {
     const clock = new ManualClock();
     const node = await stage.node(1, { clock, limits: { handshakeMsMax: 100 } });
     const timersBefore = clock.timersSet;
@@ -236,7 +236,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     await until('the connection is closed', () => peer.closed);
   });
 
-  it('is tried again with a peer that accepts the connection and says nothing', async () => {
+  it('is retried if the peer accepts the connection but never replies', async () => {
     const fake = await stage.fakePeer();
     fake.greets = false;
     const node = await stage.node(1, { peers: { 2: fake.port }, limits: { handshakeMsMax: 50 } });
@@ -244,7 +244,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     expect(node.receiver.connections).to.deep.equal([]);
   });
 
-  it('begins with a hello, and anything else closes the connection', async () => {
+  it('closes a connection whose first frame is not a hello', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
     const peer = await stage.rawPeer(node.port);
     peer.send(FrameKind.messages, Buffer.from([1]));

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { baseClusterLevel, supportedClusterLevel } from '../../src/config/level.js';
 import { Stage, until, type TestNode } from './fixture.js';
 
-/** Lines of a refusal for an old program, at either end. */
+/** Returns the node's log lines about a TOO_OLD rejection. */
 const tooOld = (node: TestNode): readonly string[] =>
   node.lines.filter(({ text }) => text.includes('TOO_OLD')).map(({ text }) => text);
 
@@ -13,7 +13,7 @@ describe('D16: the cluster level between nodes', () => {
   });
   afterEach(() => stage.close());
 
-  it('is the first one for a program that names none', async () => {
+  it('defaults to the first level for a binary that reports none', async () => {
     const fake = await stage.fakePeer();
     const node = await stage.node(1, { peers: { 2: fake.port } });
     await until('it is connected', () => node.isConnected(2));
@@ -23,7 +23,7 @@ describe('D16: the cluster level between nodes', () => {
     expect(await peer.reply()).to.include({ accepted: true, level: supportedClusterLevel });
   });
 
-  it('excludes a program that does not support it, with TOO_OLD, before its identity is stored', async () => {
+  it('rejects a binary that does not support it with TOO_OLD, before storing its identity', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
     node.transport.updatePeers(node.addresses, 4);
     for (const level of [undefined, 3]) {
@@ -31,7 +31,7 @@ describe('D16: the cluster level between nodes', () => {
       peer.hello(level === undefined ? {} : { level });
       const reply = await peer.reply();
       expect(reply).to.include({ accepted: false, code: 'TOO_OLD' });
-      expect(reply.message).to.contain('knows cluster level 3, and this cluster has level 4');
+      expect(reply.message).to.contain('supports cluster level 3, and this cluster has level 4');
       expect(node.registry.findDirectoryId(2)).to.equal(undefined);
     }
     const peer = await stage.rawPeer(node.port);
@@ -39,7 +39,7 @@ describe('D16: the cluster level between nodes', () => {
     expect(await peer.reply()).to.include({ accepted: true });
   });
 
-  it('ends only the connections with old programs when it rises', async () => {
+  it('disconnects only the peers with old binaries when it is raised', async () => {
     const [one, two] = await stage.pair();
     const old = await stage.fakePeer();
     one.addresses.set(two.id, { host: '127.0.0.1', port: two.port });

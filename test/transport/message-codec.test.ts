@@ -18,14 +18,16 @@ function encoded(...messages: readonly GroupMessage[]): Buffer {
   return writer.take();
 }
 
-/** Every number in it, however deep; bytes are no numbers. */
+/** Collects all numbers in a nested value, except those in byte arrays. */
 function numbersOf(value: unknown): number[] {
   if (typeof value === 'number') return [value];
   if (typeof value !== 'object' || value === null || value instanceof Uint8Array) return [];
   return Object.values(value).flatMap(numbersOf);
 }
 
-/** Decodes what may be anything: a whole message of safe numbers, or the one typed error. */
+/**
+ * Checks that arbitrary bytes decode to a message with safe integers, or throw MalformedMessage.
+ */
 function expectTypedErrorOrSafe(bytes: Uint8Array): void {
   let decoded: GroupMessage;
   try {
@@ -39,9 +41,9 @@ function expectTypedErrorOrSafe(bytes: Uint8Array): void {
   }
 }
 
-describe('a message as bytes', () => {
+describe('an encoded Raft message', () => {
   for (const type of messageTypes) {
-    it(`is read as it was written: ${type}`, () => {
+    it(`round-trips through the codec: ${type}`, () => {
       fc.assert(
         fc.property(anyMessageOf(type), (message) => {
           const reader = new ByteReader(encoded(message));
@@ -52,7 +54,7 @@ describe('a message as bytes', () => {
     });
   }
 
-  it('needs no separator between messages', () => {
+  it('can be concatenated with others without a separator', () => {
     fc.assert(
       fc.property(fc.array(anyMessage, { maxLength: 20 }), (messages) => {
         const reader = new ByteReader(encoded(...messages));
@@ -73,13 +75,13 @@ describe('a message as bytes', () => {
     );
   });
 
-  it('gives the typed error or safe numbers if it is random', () => {
+  it('decodes to safe integers or throws MalformedMessage if it is random bytes', () => {
     fc.assert(fc.property(fc.uint8Array({ maxLength: 200 }), expectTypedErrorOrSafe), {
       numRuns: 500,
     });
   });
 
-  it('gives the typed error or safe numbers if it is random after a known version and type', () => {
+  it('decodes to safe integers or throws MalformedMessage if only its version and type are valid', () => {
     const body = fc.uint8Array({ maxLength: 300 });
     fc.assert(
       fc.property(fc.integer({ min: 0, max: 13 }), body, (type, bytes) => {
@@ -89,7 +91,7 @@ describe('a message as bytes', () => {
     );
   });
 
-  it('gives the typed error or safe numbers if any of them are changed', () => {
+  it('decodes to safe integers or throws MalformedMessage if any bytes are corrupted', () => {
     const change = fc.record({ at: fc.nat(), byte: fc.integer({ min: 0, max: 255 }) });
     fc.assert(
       fc.property(
@@ -105,7 +107,7 @@ describe('a message as bytes', () => {
     );
   });
 
-  it('D16: is refused if its version is another one, and the error names both', () => {
+  it('D16: is rejected if it has another version, and the error names both versions', () => {
     fc.assert(
       fc.property(anyMessage, fc.integer({ min: 0, max: 255 }), (message, version) => {
         fc.pre(version !== 3);
@@ -113,13 +115,13 @@ describe('a message as bytes', () => {
         bytes[0] = version;
         expect(() => decodeMessage(new ByteReader(bytes))).to.throw(
           MalformedMessage,
-          `version ${version}, this program knows 3`,
+          `version ${version}, this binary supports 3`,
         );
       }),
     );
   });
 
-  it('causes no allocation if it claims more entries than it has bytes', () => {
+  it('is rejected before any allocation if it claims more entries than its bytes can hold', () => {
     const writer = new ByteWriter();
     writer.raw(Buffer.from([3, 5]));
     writer.u32(1);
@@ -133,7 +135,7 @@ describe('a message as bytes', () => {
     );
   });
 
-  it('D01: has the replica ids of both ends, which cannot be 0', () => {
+  it('D01: carries the replica ids of sender and receiver, which must not be 0', () => {
     fc.assert(
       fc.property(anyMessage, fc.constantFrom(14, 18), (message, at) => {
         const bytes = encoded(message);
@@ -144,8 +146,8 @@ describe('a message as bytes', () => {
   });
 });
 
-describe('the head of a snapshot as bytes', () => {
-  it('is read as it was written, and malformed if it is truncated', () => {
+describe('encoded snapshot metadata', () => {
+  it('round-trips through the codec, and is malformed if truncated', () => {
     fc.assert(
       fc.property(anySnapshotMeta, fc.double({ min: 0, max: 1, noNaN: true }), (meta, where) => {
         const writer = new ByteWriter();

@@ -39,7 +39,7 @@ const header: SnapshotHeader = {
   snapshot,
 };
 
-/** Chunks made as they are pulled; each is full of its own number. */
+/** Generates snapshot chunks on demand, each filled with its own sequence number. */
 class Source implements AsyncIterable<Uint8Array> {
   pulled = 0;
   private readonly count: number;
@@ -56,7 +56,7 @@ class Source implements AsyncIterable<Uint8Array> {
   }
 }
 
-/** Takes all chunks; `wrong` counts those that are not the ones that were sent. */
+/** Consumes all chunks, and counts in `wrong` those that differ from what was sent. */
 class Taker {
   taken = 0;
   wrong = 0;
@@ -81,7 +81,7 @@ describe('a snapshot over TCP', () => {
   });
   afterEach(() => stage.close());
 
-  /** Node 1, a wire, and node 2 behind it. */
+  /** Starts nodes 1 and 2 with a proxy between them. */
   async function wired(): Promise<readonly [TestNode, TestNode, Wire]> {
     const two = await stage.node(2, { peers: { 1: 1 } });
     const wire = await stage.wire(() => two.port);
@@ -109,7 +109,7 @@ describe('a snapshot over TCP', () => {
     expect(await sending).to.deep.equal({ ok: true, reason: '' });
   });
 
-  it('continues after an empty chunk', async () => {
+  it('is not ended early by an empty chunk', async () => {
     const [one, two] = await stage.pair();
     const taken: number[] = [];
     async function* chunks(): AsyncGenerator<Uint8Array> {
@@ -131,14 +131,14 @@ describe('a snapshot over TCP', () => {
     const source = new Source((50 * MiB) / chunkBytes);
     const sending = one.transport.sendSnapshot(two.id, header, source);
     const incoming = await arrival(two);
-    // The receiver takes nothing until the sender stands still.
+    // The receiver reads nothing until backpressure has stopped the sender.
     let [before, unchanged] = [-1, 0];
     await until('the sender stands still', () => {
       unchanged = source.pulled === before ? unchanged + 1 : 0;
       before = source.pulled;
       return unchanged > 50;
     });
-    // 2 MiB wait here, one chunk there, and a few MiB in the kernel's buffers of both sockets.
+    // The receiver queues 2 MiB, the sender holds one chunk, and the kernel buffers a few MiB.
     expect(source.pulled * chunkBytes).to.be.within(2 * MiB, 24 * MiB);
     const taker = new Taker();
     await taker.take(incoming);
@@ -161,7 +161,7 @@ describe('a snapshot over TCP', () => {
     expect(taker.wrong).to.equal(0);
   });
 
-  it('fails at both ends if a bit flips on the way, and delivers no wrong byte', async () => {
+  it('fails at both ends if a bit flips in transit, and delivers no corrupt byte', async () => {
     const [one, two, wire] = await wired();
     const sending = one.transport.sendSnapshot(two.id, header, new Source(400));
     const taker = new Taker();
@@ -177,11 +177,11 @@ describe('a snapshot over TCP', () => {
     await taking;
     expect(taker.failure).to.be.instanceOf(SnapshotInterrupted);
     expect(taker.wrong).to.equal(0);
-    // The Raft connection runs over the same wire.
+    // The Raft connection uses the same proxy, so it may see corruption too.
     expect(two.figure('malformed')).to.be.within(1, 5);
   });
 
-  it('fails at both ends if the other one falls silent', async () => {
+  it('fails at both ends if the connection stalls', async () => {
     const [one, two, wire] = await wired();
     const sending = one.transport.sendSnapshot(two.id, header, new Source(400));
     const taker = new Taker();
@@ -195,7 +195,7 @@ describe('a snapshot over TCP', () => {
     expect(reason).to.include('no progress for 600 ms');
   });
 
-  it('may take longer than the silence limit to install once it has arrived', async () => {
+  it('may take longer than the stall timeout to install once it has arrived', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
     const peer = await stage.rawPeer(node.port);
     peer.hello({ purpose: 'snapshot' });
@@ -212,13 +212,13 @@ describe('a snapshot over TCP', () => {
     expect(peer.frames.map(({ kind }) => kind)).to.deep.equal([FrameKind.hello, FrameKind.verdict]);
   });
 
-  it('can be refused at any moment, and leaves no socket open', async () => {
+  it('can be rejected at any point, and leaves no socket open', async () => {
     const [one, two] = await stage.pair({ snapshotStallMsMax: 60_000 });
     const before = openSockets();
     const source = new Source(400);
     const sending = one.transport.sendSnapshot(two.id, header, source);
     const incoming = await arrival(two);
-    // So many chunks wait by now that the socket is not read any more.
+    // By now the chunk queue is full and the socket is paused.
     let [last, unchanged] = [-1, 0];
     await until('the sender stands still', () => {
       unchanged = source.pulled === last ? unchanged + 1 : 0;
@@ -231,7 +231,7 @@ describe('a snapshot over TCP', () => {
     await until('its sockets are gone', () => openSockets() <= before, openSockets);
   });
 
-  it('is refused beyond four at a time, until one of them has ended', async () => {
+  it('is rejected while four others are being received, until one of them ends', async () => {
     const [one, two] = await stage.pair();
     const sendings = [1, 2, 3, 4].map(() =>
       one.transport.sendSnapshot(two.id, header, new Source(2)),
@@ -250,7 +250,7 @@ describe('a snapshot over TCP', () => {
     expect(await sixth).to.deep.equal({ ok: false, reason: 'no need' });
   });
 
-  it('ends when either node stops, and the other one is told', async () => {
+  it('fails when either node stops, and the other node is notified', async () => {
     const [one, two] = await stage.pair();
     const toTwo = one.transport.sendSnapshot(two.id, header, new Source(400));
     await arrival(two);
@@ -279,7 +279,7 @@ describe('a snapshot over TCP', () => {
     expect(wrongNode.reason).to.include('OTHER_NODE');
     const fake = await stage.fakePeer();
     one.addresses.set(toTwo, { host, port: fake.port });
-    // R24: the directory of node 2 was another one when it was met first.
+    // Node 2 had a different directory id on first contact (R24).
     one.registry.remember(2, directoryOf(2));
     fake.reply = { directoryId: directoryOf(22) };
     const wiped = await one.transport.sendSnapshot(toTwo, header, source);

@@ -25,7 +25,7 @@ describe('the transport over TCP', () => {
   });
   afterEach(() => stage.close());
 
-  /** Node 1, connected to a peer that does as told. */
+  /** Starts node 1 and connects it to a fake peer that the test controls. */
   async function withFakePeer(
     options: Parameters<Stage['node']>[1] = {},
   ): Promise<readonly [TestNode, FakePeer]> {
@@ -36,7 +36,7 @@ describe('the transport over TCP', () => {
   }
 
   describe('messages', () => {
-    it('form one frame per event-loop turn, in their order, even for 64 groups', async () => {
+    it('are sent in order as one frame per event-loop tick, even for 64 groups', async () => {
       const [one, two] = await stage.pair();
       for (let group = 0; group < 64; group++) one.send(2, group, numbered(1000 + group));
       await until('they are there', () => two.receiver.messages.length >= 64);
@@ -48,7 +48,7 @@ describe('the transport over TCP', () => {
       expect([two.figure('framesIn'), two.figure('messagesIn')]).to.deep.equal([1, 64]);
     });
 
-    it('arrive in order over many turns', async () => {
+    it('arrive in order across many event-loop ticks', async () => {
       const [one, two] = await stage.pair();
       let sent = 0;
       for (let turn = 0; turn < 300; turn++) {
@@ -61,7 +61,7 @@ describe('the transport over TCP', () => {
       expect(two.receiver.frames).to.have.length(300);
     });
 
-    it('are split into several frames if they exceed the limit of one', async () => {
+    it('are split into several frames if they exceed the frame size limit', async () => {
       const [one, two] = await stage.pair({ queueBytesMax: 512 * MiB });
       for (let index = 1; index <= 4; index++) one.send(2, 1, bulky(17 * MiB, index));
       await until('they are there', () => two.receiver.messages.length >= 4);
@@ -83,7 +83,7 @@ describe('the transport over TCP', () => {
       expect(node.figure('framesOut')).to.equal(0);
     });
 
-    it('wait in a limited queue if the peer does not read, and are dropped beyond it', async () => {
+    it('wait in a bounded queue if the peer does not read, and are dropped beyond it', async () => {
       const queueBytesMax = 2 * MiB;
       const [node, fake] = await withFakePeer({
         limits: { queueBytesMax, pingEveryMs: 1000, silenceMsMax: 60_000 },
@@ -102,7 +102,7 @@ describe('the transport over TCP', () => {
       expect(node.figure('messagesDropped') + node.figure('messagesOut')).to.equal(250);
     });
 
-    it('measure the round-trip time and the difference of the clocks', async () => {
+    it('measure the round-trip time and the clock offset of a peer', async () => {
       const ahead: Clock = { ...systemClock, wallMs: () => Date.now() + 5000 };
       const two = await stage.node(2, { clock: ahead, peers: { 1: 1 } });
       const one = await stage.node(1, { peers: { 2: two.port } });
@@ -113,7 +113,7 @@ describe('the transport over TCP', () => {
       expect(state()?.roundTripUs).to.be.within(1, 1_000_000);
     });
 
-    it("D70: tell a peer's clock whatever the own one shows, and only while it is connected", async () => {
+    it("D70: report a peer's wall clock independently of the local one, and only while connected", async () => {
       let offsetMs = 0;
       const clock: Clock = { ...systemClock, wallMs: () => Date.now() + offsetMs };
       const two = await stage.node(2, { peers: { 1: 1 } });
@@ -127,7 +127,7 @@ describe('the transport over TCP', () => {
     });
   });
 
-  it('tells other nodes that its disk is nearly full, and expects space on those that say nothing', async () => {
+  it('report a nearly full disk to peers, and assume free space for peers that report nothing', async () => {
     const [one, two] = await stage.pair();
     two.transport.isDiskFull = true;
     await until('node 1 knows', () => one.transport.isDiskFullAt(two.id));
@@ -139,7 +139,7 @@ describe('the transport over TCP', () => {
     expect(other.transport.isDiskFullAt(two.id)).to.equal(false);
   });
 
-  it('tells other nodes its address for Redis clients, while it has one', async () => {
+  it("report the node's Redis address to its peers while it has one", async () => {
     const [one, two] = await stage.pair();
     const address = (): unknown => one.transport.peers()[0]?.redisAddress;
     two.transport.redisAddress = '[::1]:7379';
@@ -175,7 +175,7 @@ describe('the transport over TCP', () => {
       expect(again.receiver.messages.map(numberOf)).to.deep.equal([7]);
     });
 
-    it('is retried after random pauses that double up to a limit', async () => {
+    it('is retried with randomized exponential backoff up to a limit', async () => {
       const pauses: number[] = [];
       const clock: Clock = {
         ...systemClock,
@@ -194,20 +194,20 @@ describe('the transport over TCP', () => {
       expect(new Set(pauses).size).to.be.above(3);
     });
 
-    it('is closed at a flipped bit, and messages before and after it are correct', async () => {
+    it('is closed on a flipped bit, and delivers no corrupt message before or after', async () => {
       const two = await stage.node(2, { peers: { 1: 1 } });
       const wire = await stage.wire(() => two.port);
       const one = await stage.node(1, { peers: { 2: wire.port } });
       const sent: number[] = [];
       for (let round = 1; round <= 8; round++) {
         await until('it is connected', () => one.isConnected(2));
-        // Before the damage, in its midst, and behind it, until the connection is down.
+        // Keep sending before, during and after the corruption, until the connection is down.
         let next = round * 100_000;
         let pieces = 0;
         wire.damage = (piece) => {
           if (++pieces !== 3) return piece;
           const damaged = Buffer.from(piece);
-          // Head, checksum, kind and body have their turns.
+          // Vary the position, so that the length, checksum, kind and body are each corrupted.
           const at = (round * 5) % piece.byteLength;
           damaged[at] = (damaged[at] ?? 0) ^ (1 << (round % 8));
           return damaged;
@@ -243,7 +243,7 @@ describe('the transport over TCP', () => {
       expect(Date.now() - began).to.be.within(quickLimits.silenceMsMax / 2, 5000);
       wire.silent = false;
       await until('it is connected again', () => one.isConnected(2));
-      // The old socket of node 2 has no other end any more.
+      // The old socket of node 2 is now half open.
       one.send(2, 1, numbered(1));
       await until('messages arrive', () => two.receiver.messages.length === 1);
     });
@@ -258,7 +258,7 @@ describe('the transport over TCP', () => {
       expect(Date.now() - began).to.be.within(quickLimits.silenceMsMax, 8000);
     });
 
-    it('is not blamed for a pause of this process', async () => {
+    it('is not closed merely because this process was paused', async () => {
       const clock = new ManualClock();
       const [node, fake] = await withFakePeer({ clock });
       await until('the first probe is answered', () => fake.peers[0]?.frames.length === 2);
@@ -268,14 +268,14 @@ describe('the transport over TCP', () => {
       }
       expect(node.receiver.breaks).to.equal(0);
       expect(fake.peers).to.have.length(1);
-      // But it is, when probes are not answered, however little or much time they took.
+      // The connection is closed once pings go unanswered, however much time has passed.
       fake.answers = false;
       for (let probe = 0; probe <= quickLimits.silenceMsMax / quickLimits.pingEveryMs; probe++)
         clock.jump(quickLimits.pingEveryMs);
       await until('it is cut', () => node.receiver.breaks === 1);
     });
 
-    it('is not assumed while the peer still receives bytes', async () => {
+    it('is not considered dead while the peer is still receiving bytes', async () => {
       const clock = new ManualClock();
       const [node, fake] = await withFakePeer({ clock });
       fake.answers = false;
@@ -317,11 +317,11 @@ describe('the transport over TCP', () => {
       await new Promise((resolve) => taken.close(resolve));
     });
 
-    it('lets a bug in its receiver end the process', async () => {
+    it('lets an exception from its receiver crash the process', async () => {
       const [one, two] = await stage.pair();
       const bug = new Error('invariant broken');
       two.receiver.onFrame = () => {
-        // Once: whatever comes next would meet the listeners of the test runner again.
+        // Throw only once, because a second exception would reach the test runner.
         two.receiver.onFrame = () => undefined;
         throw bug;
       };
@@ -358,7 +358,7 @@ describe('the transport over TCP', () => {
         peers: { 1: (await closedPort()).port },
         limits: { reconnectMsMin: 60_000, reconnectMsMax: 60_000 },
       });
-      // The timer of the handshake is cancelled by then, and the one of the pause is set.
+      // By then the handshake timer is cancelled and the backoff timer is set.
       await until('it pauses', () => lonely.lines.length > 0 && pending === 1);
       for (const { transport } of [one, two, lonely]) await transport.close();
       expect(pending).to.equal(0);
@@ -366,7 +366,7 @@ describe('the transport over TCP', () => {
       expect(one.isConnected(2)).to.equal(false);
     });
 
-    it('closes the connection of a peer that sends invalid probes or reads no answers', async () => {
+    it('disconnects a peer that sends invalid pings or never reads the pongs', async () => {
       const node = await stage.node(1, { peers: { 2: 1 } });
       const odd = await stage.rawPeer(node.port);
       odd.hello();
@@ -387,7 +387,7 @@ describe('the transport over TCP', () => {
   });
 });
 
-/** A port on which nobody listens. */
+/** Returns a port on which nothing listens. */
 async function closedPort(): Promise<{ readonly port: number }> {
   const server = createServer();
   await new Promise<void>((resolve) => server.listen(0, host, resolve));

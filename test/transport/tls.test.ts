@@ -44,12 +44,12 @@ describe('the transport with TLS', () => {
     }
   }
 
-  it('connects nodes of one CA', async () => {
+  it('connects nodes whose certificates have the same CA', async () => {
     const errors = await meet(withTls(certificates), ([, other]) => other?.isConnected(1) === true);
     expect(errors).to.deep.equal([]);
   });
 
-  it('says once what is wrong if the certificates do not fit', async () => {
+  it('logs the problem once if the certificates are incompatible', async () => {
     const attempts = ([, other]: readonly TestNode[]): boolean =>
       (other?.lines.filter(({ text }) => text.startsWith('peer connection failed')).length ?? 0) >
       3;

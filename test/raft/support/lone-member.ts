@@ -1,7 +1,7 @@
 /**
- * One member alone, for the tests that check a rule of the paper at a single server: messages are
- * written by hand, and everything it says is collected. Its disk and its state machine are done at
- * once unless they are held.
+ * A single Raft member, for testing the rules of the paper on one server. Tests write its incoming
+ * messages by hand and inspect everything that it sends. Its disk writes and applies complete
+ * immediately unless they are held.
  */
 import {
   EntryKind,
@@ -52,12 +52,15 @@ export const members = (...numbers: number[]): Member[] =>
 
 export const voters = (...numbers: number[]): Membership => createMembership(members(...numbers));
 
-/** A command entry; its payload is its own place, so that two different entries differ. */
+/**
+ * Creates a command entry whose payload is its index and term, so that different entries are
+ * distinguishable.
+ */
 export function entry(index: number, term: number): Entry {
   return { index, term, kind: EntryKind.command, data: Uint8Array.of(index, term) };
 }
 
-/** A state with a log of the given terms, one per entry from index 1, all of it durable. */
+/** Creates a durable state whose log has the given terms, one per entry from index 1. */
 export function stateWith(
   logTerms: readonly number[],
   more: Partial<RestoredState> & { readonly membership?: Membership } = {},
@@ -83,7 +86,7 @@ export class LoneMember {
   restore: Ready['restore'];
   holdsPersist = false;
   holdsApply = false;
-  /** The batch that is being written while persisting is held. */
+  /** The persist batch in flight while disk writes are held. */
   batch: Ready | undefined;
   private sent: Message[] = [];
 
@@ -91,7 +94,7 @@ export class LoneMember {
     this.node = new RawNode({ ...usualOptions, id: replicaId(1), ...options }, state);
   }
 
-  /** Runs an input, and everything that follows from it. */
+  /** Calls `act` on the node, then processes all resulting Readys. */
   do<T>(act: (node: RawNode) => T): T {
     const result = act(this.node);
     this.settle();
@@ -106,7 +109,7 @@ export class LoneMember {
     for (let ticked = 0; ticked < count; ticked++) this.do((node) => node.tick());
   }
 
-  /** What was sent since the last call, of one type or of all. */
+  /** Returns and clears the messages sent since the last call, optionally of one type only. */
   take(): Message[];
   take<T extends MessageType>(type: T): OfType<T>[];
   take(type?: MessageType): Message[] {
@@ -115,7 +118,7 @@ export class LoneMember {
     return type === undefined ? taken : taken.filter((message) => message.type === type);
   }
 
-  /** The batch being written is durable now. */
+  /** Completes the persist batch in flight. */
   persist(): void {
     const { batch } = this;
     if (batch === undefined) throw new Error('nothing is being written');
@@ -124,7 +127,9 @@ export class LoneMember {
     this.settle();
   }
 
-  /** Leads: elected by the others, its no-op on disk and acknowledged up to `matched` by them. */
+  /**
+   * Elects this member with the votes of `others`. If `matched`, they also acknowledge its no-op.
+   */
   lead(others: readonly number[], matched = true): void {
     this.do((node) => node.campaign());
     for (const other of others) this.answer(other, { type: 'voteReply', granted: true });
@@ -133,12 +138,12 @@ export class LoneMember {
     this.take();
   }
 
-  /** `from` has everything up to `index`, our last by default. */
+  /** Delivers an acknowledgement from `from` up to `index`, by default the last index. */
   acknowledge(from: number, index = this.node.status().lastIndex): void {
     this.answer(from, { type: 'appendReply', index, rejected: false, hintIndex: 0, hintTerm: 0 });
   }
 
-  /** A message of our own term from `from`. */
+  /** Delivers a message from `from` in the member's current term. */
   answer(from: number, body: Body): void {
     this.step(message(from, this.node.term, body));
   }
@@ -180,7 +185,9 @@ function lastOf({ entries, logReset }: Ready): EntryId | undefined {
   return last === undefined ? undefined : { term: last.term, index: last.index };
 }
 
-/** Votes and pre-votes share an interface, which `Extract` would not find by one of its types. */
+/**
+ * Selects a message by type. `Extract` fails here, because votes and pre-votes share one interface.
+ */
 type OfType<T extends MessageType, M = Message> = M extends { type: infer K }
   ? T extends K
     ? M
@@ -190,7 +197,7 @@ type OfType<T extends MessageType, M = Message> = M extends { type: infer K }
 type WithoutHead<M> = M extends Message ? Omit<M, 'from' | 'to' | 'term'> : never;
 export type Body = WithoutHead<Message>;
 
-/** A message to member 1. */
+/** Creates a message addressed to member 1. */
 export function message(from: number, term: number, body: Body): Message {
   return { from: replicaId(from), to: replicaId(1), term, ...body };
 }

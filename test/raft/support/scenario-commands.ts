@@ -1,6 +1,4 @@
-/**
- * The vocabulary of the scenario files: one function per command. Docs: `scenarios/README.md`.
- */
+/** Implements the commands of the scenario files, which `scenarios/README.md` documents. */
 import { RaftInvariantError, noReplica, replicaId } from '../../../raft/index.js';
 import type { ProposeResult, RaftOptions } from '../../../raft/index.js';
 import {
@@ -26,7 +24,7 @@ function numberAt(words: readonly string[], position: number): number {
   return Number(word);
 }
 
-/** `2` or `1,2` or `all`. */
+/** Parses a list of replica ids: `2`, `1,2` or `all`. */
 function idsOf(group: ScenarioGroup, word: string | undefined): readonly number[] {
   if (word === undefined || word === 'all') {
     return group.ids.filter((id) => !group.member(id).isDown);
@@ -34,7 +32,10 @@ function idsOf(group: ScenarioGroup, word: string | undefined): readonly number[
   return word.split(',').map(Number);
 }
 
-/** `3` (all to 3), `1->3`, `1->*`, `all` or nothing; then a type; then `first N` or `last N`. */
+/**
+ * Parses a message selector: `3` (all to 3), `1->3`, `1->*` or `all`, then a type, then `first N`
+ * or `last N`.
+ */
 function selectorOf(words: readonly string[]): Selector {
   const rest = [...words];
   const isType = /^[a-z]/i.test(rest[0] ?? '') && rest[0] !== 'all';
@@ -82,12 +83,15 @@ function printVerdict(group: ScenarioGroup, id: number, verdict: ProposeResult):
   }
 }
 
-/** Verdicts are printed before what follows from them. */
+/** Proposes an entry, and prints the result before its effects. */
 function propose(group: ScenarioGroup, id: number, payload: Uint8Array): void {
   group.member(id).input((node) => printVerdict(group, id, node.propose(payload)));
 }
 
-/** `+4` a voter, `~5` a learner, `+4/2` on node 2, `-1` a removal, `basedOn=3` the index. */
+/**
+ * Proposes a membership change: `+4` adds a voter, `~5` a learner, `+4/2` a voter on node 2, and
+ * `-1` removes.
+ */
 function change(group: ScenarioGroup, words: readonly string[]): void {
   const id = numberAt(words, 0);
   const listed = (sign: string): readonly string[] =>
@@ -145,7 +149,7 @@ function printDropped(group: ScenarioGroup, id: number): void {
   group.print(`${id} dropped ${text === '' ? 'nothing' : text}`);
 }
 
-/** Who is talking to whom: what is in flight, and what waits for a disk. */
+/** Prints the messages in flight and those that wait for a disk write. */
 function printFlights(group: ScenarioGroup, words: readonly string[]): void {
   const { from, to, type } = selectorOf(words);
   for (const message of group.network.messages) {
@@ -175,7 +179,7 @@ function crash(group: ScenarioGroup, words: readonly string[]): void {
   });
 }
 
-/** `read 1`, `read 1 a b c`: all in one turn of the driver. */
+/** Starts reads in a single driver cycle, as in `read 1` or `read 1 a b c`. */
 function read(group: ScenarioGroup, words: readonly string[]): void {
   const id = numberAt(words, 0);
   const contexts = words.length > 1 ? words.slice(1) : [group.nextReadContext()];
@@ -303,8 +307,8 @@ function isDriverStep(word: string): word is DriverStep {
 }
 
 /**
- * `persist 2`, `hold-persist 2`, `release-persist 2`; false for any other command, which
- * `snapshot 1 3` is, too: it sends an image that the core did not ask for.
+ * Runs `persist 2`, `hold-persist 2`, `release-persist 2` and the like. Returns false for other
+ * commands, including `snapshot 1 3`, which sends an unrequested snapshot.
  */
 function runDriverStep(group: ScenarioGroup, name: string, words: readonly string[]): boolean {
   const [, verb, step = ''] = /^(hold-|release-)?(.*)$/.exec(name) ?? [];
@@ -318,7 +322,7 @@ function runDriverStep(group: ScenarioGroup, name: string, words: readonly strin
   return true;
 }
 
-/** Runs one line; throws for a word that is not in the vocabulary. */
+/** Runs one command line. Throws for an unknown command. */
 export function runCommand(group: ScenarioGroup, line: string): void {
   const [name = '', ...words] = line.split(/\s+/);
   if (name === 'quiet') {
@@ -335,7 +339,7 @@ export function runCommand(group: ScenarioGroup, line: string): void {
   command(group, words);
 }
 
-/** Keeps what was printed before, and forgets what `act` prints unless it throws. */
+/** Runs `act` and discards its output, unless it throws. */
 function quietly(group: ScenarioGroup, act: () => void): void {
   const before = group.takeLines();
   act();
@@ -343,7 +347,9 @@ function quietly(group: ScenarioGroup, act: () => void): void {
   for (const line of before) group.print(line);
 }
 
-/** A broken invariant or an impossible option; any other error is a mistake in the file. */
+/**
+ * Runs a command that must violate an invariant. Any other error is a mistake in the scenario file.
+ */
 function expectPanic(group: ScenarioGroup, line: string): void {
   try {
     runCommand(group, line);

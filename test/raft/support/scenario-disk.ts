@@ -1,6 +1,6 @@
 /**
- * What one member of a scenario keeps across a crash: hard state, log, and the image of its state
- * machine. Everything in here is durable; what a driver has not synced yet does not get in.
+ * The durable state of one scenario member: hard state, log and state machine. Unsynced writes
+ * never reach it.
  */
 import { EntryKind, decodeMembership, forceRecovery, newGroupState } from '../../../raft/index.js';
 import type {
@@ -27,7 +27,7 @@ export type PersistBatch = Pick<
   'hardState' | 'entries' | 'logReset' | 'messagesAfterPersist'
 >;
 
-/** A state machine that only remembers what it was given: the commands, in order. */
+/** The state of a test state machine, which only records its commands in order. */
 export interface Image {
   readonly at: SnapshotMeta;
   readonly commands: readonly string[];
@@ -36,14 +36,14 @@ export interface Image {
 export class ScenarioDisk {
   generation: Generation = 0;
   hardState: HardState;
-  /** The place before the first entry, with the membership in force there. */
+  /** The index, term and membership just before the first log entry. */
   base: SnapshotMeta;
-  /** Entries base.index + 1 and up, without gaps. */
+  /** The log entries from base.index + 1 on, without gaps. */
   entries: Entry[] = [];
   image: Image;
-  /** The images after each applied entry, so that an unsynced engine can lose its end. */
+  /** The state after each applied entry, so that a crash can roll back an unsynced engine. */
   private readonly olderImages: Image[] = [];
-  /** Rule D15: set while an image is being replaced. */
+  /** True while the state machine is being restored from a snapshot (D15). */
   restoring = false;
 
   constructor(membership: Membership) {
@@ -61,7 +61,9 @@ export class ScenarioDisk {
     return this.base.index + this.entries.length;
   }
 
-  /** Memberships of the log, ascending; the first is the one at firstIndex - 1. */
+  /**
+   * Returns the memberships of the log in ascending order, starting with the one at firstIndex - 1.
+   */
   memberships(): readonly MembershipAt[] {
     const found: MembershipAt[] = [this.base.membership];
     for (const entry of this.entries) {
@@ -76,13 +78,13 @@ export class ScenarioDisk {
     return known.at(-1) ?? this.base.membership;
   }
 
-  /** The term of an index of the log or of its base; undefined elsewhere. */
+  /** Returns the term at an index of the log or at its base, and undefined elsewhere. */
   termAt(index: LogIndex): Term | undefined {
     if (index === this.base.index) return this.base.term;
     return this.entries[index - this.firstIndex]?.term;
   }
 
-  /** Writes and syncs one batch; returns what the completion has to name. */
+  /** Writes and syncs one batch. Returns the entry id to pass to `persisted`. */
   write(batch: PersistBatch): EntryId | undefined {
     if (batch.hardState !== undefined) this.hardState = batch.hardState;
     let last: EntryId | undefined;
@@ -107,7 +109,9 @@ export class ScenarioDisk {
     this.entries = [];
   }
 
-  /** Persisted entries of [from, last], at least one if present, else up to `bytesMax` of data. */
+  /**
+   * Reads the persisted entries of [from, last] up to `bytesMax`, but at least one if any exists.
+   */
   read(range: { from: LogIndex; last: LogIndex; bytesMax: number }): readonly Entry[] {
     if (range.from < this.firstIndex) return [];
     const found: Entry[] = [];
@@ -134,7 +138,7 @@ export class ScenarioDisk {
     this.image = { at: { index: entry.index, term: entry.term, membership }, commands };
   }
 
-  /** The engine forgets what it applied after `index`, as after a power cut (rules D12 and D13). */
+  /** Rolls the state machine back to `index`, as a power failure would (D12, D13). */
   rewindImage(index: LogIndex): void {
     while (this.image.at.index > index) {
       const older = this.olderImages.pop();
@@ -149,7 +153,7 @@ export class ScenarioDisk {
     this.restoring = false;
   }
 
-  /** Drops entries up to and with `through`. */
+  /** Drops the entries up to and including `through`. */
   compact(through: LogIndex): void {
     const term = this.termAt(through);
     if (term === undefined) throw new Error(`no entry ${through} to compact through`);
@@ -158,11 +162,11 @@ export class ScenarioDisk {
     this.base = { index: through, term, membership };
   }
 
-  /** What a start finds here. `tailMax` bounds the entries that the core gets into its window. */
+  /** Returns the state that a restart loads. `tailMax` limits the entries preloaded into memory. */
   restored(tailMax: number): RestoredState {
     const { index, term } = this.image.at;
     if (index < this.base.index) {
-      // The engine lost what the compacted log cannot give back: a damaged replica (rule D13).
+      // The engine lost entries that were already compacted, so the replica needs a snapshot (D13).
       this.restoring = true;
     } else if (!this.restoring && this.termAt(index) !== term) {
       // The image was installed, but the crash came before the log was reset (rule D15).
@@ -181,7 +185,7 @@ export class ScenarioDisk {
     };
   }
 
-  /** What `quorate recover apply` does to a replica that does not run (rule D07). */
+  /** Applies a forced recovery to this stopped replica, as `quorate recover apply` does (D07). */
   recover(member: Member, generation: Generation): void {
     const { hardState, entries } = forceRecovery(this.restored(0), member, generation);
     this.generation = generation;

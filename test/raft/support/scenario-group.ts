@@ -1,4 +1,4 @@
-/** All members of a scenario, the network between them, and the laws they must keep. */
+/** The members of a scenario, the network between them, and the invariants that they must keep. */
 import { createMembership, nodeId, replicaId } from '../../../raft/index.js';
 import type {
   Generation,
@@ -14,7 +14,9 @@ import { ScenarioMember } from './scenario-member.js';
 import { ScenarioNetwork } from './scenario-network.js';
 import type { Flight, Selector } from './scenario-network.js';
 
-/** Small numbers, so that a scenario can reach every limit; a file changes them by `options`. */
+/**
+ * The limits are small, so that a scenario can reach them. The `options` command overrides them.
+ */
 export const defaultOptions: RaftOptions = {
   id: replicaId(1),
   electionTicks: 10,
@@ -36,7 +38,7 @@ export const defaultOptions: RaftOptions = {
   seed: 1,
 };
 
-/** More rounds than this mean that the group talks for ever without a tick. */
+/** A group that needs more rounds than this to stabilize is exchanging messages endlessly. */
 const roundsMax = 200;
 
 export class ScenarioGroup {
@@ -67,14 +69,14 @@ export class ScenarioGroup {
     else this.ownOptions.set(only, { ...this.ownOptions.get(only), ...options });
   }
 
-  /** The first members, all started: `voters` and `learners` are numbers of replica and node. */
+  /** Starts the initial members. Each number is both a replica id and a node id. */
   begin(voters: readonly number[], learners: readonly number[]): void {
     const named = (ids: readonly number[]): Member[] => ids.map((id) => member(id, id));
     const membership = createMembership(named(voters), named(learners));
     for (const id of [...voters, ...learners]) this.add(id, membership);
   }
 
-  /** A replica that knows nothing yet, as the host creates it on order of the metadata group. */
+  /** Creates an empty replica, as a node does when the metadata group assigns it one. */
   create(id: number, generation: Generation): void {
     this.add(id, createMembership([]), generation);
   }
@@ -137,7 +139,7 @@ export class ScenarioGroup {
     for (const flight of flights) this.deliverOne(flight);
   }
 
-  /** Loses messages, and tells the sender of a snapshot that its bytes did not arrive. */
+  /** Drops messages, and reports a failed transfer to the sender of a dropped snapshot. */
   drop(flights: readonly Flight[]): void {
     for (const { message } of flights) {
       this.print(`lost ${describeMessage(message)}`);
@@ -151,7 +153,7 @@ export class ScenarioGroup {
     }
   }
 
-  /** Cuts all links between sides, both ways. */
+  /** Cuts all links between the given sides, in both directions. */
   partition(sides: readonly (readonly number[])[]): void {
     for (const side of sides) {
       const others = sides.filter((other) => other !== side).flat();
@@ -159,7 +161,9 @@ export class ScenarioGroup {
     }
   }
 
-  /** Lets members work and messages arrive until nothing is left to do, without a tick. */
+  /**
+   * Runs driver steps and delivers messages until nothing is left to do, without advancing time.
+   */
   stabilize(ids: readonly number[] | undefined): void {
     const among = ids === undefined ? undefined : new Set(ids);
     for (let round = 0; ; round++) {
@@ -172,7 +176,7 @@ export class ScenarioGroup {
     }
   }
 
-  /** Everything a member can do by itself; a member may have crashed or gone. */
+  /** Runs all pending driver steps of a member, unless it has crashed or was destroyed. */
   private work(id: number): boolean {
     const found = this.members.get(id);
     return found !== undefined && !found.isDown && found.work();

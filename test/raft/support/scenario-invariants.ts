@@ -1,7 +1,6 @@
 /**
- * Laws that hold in every scenario whatever its file expects: a recorded expectation can be wrong,
- * these cannot be re-recorded. Breaking one throws. They hold within a generation, not between two
- * (rule D07).
+ * Safety invariants that every scenario checks in addition to its recorded output, which could be
+ * wrong. A violation throws. They hold within one generation, not across a forced recovery (D07).
  */
 import type { Entry, LogIndex, Message, ReplicaId, Term } from '../../../raft/index.js';
 import { describeEntry, describeMessage } from '../../../raft/debug/describe.js';
@@ -14,7 +13,9 @@ export class ScenarioLaws {
   private appliedMax: LogIndex = 0;
   private readonly readFloors = new Map<string, LogIndex>();
 
-  /** Starts the next generation with the entries that its survivor had applied, which must stay true. */
+  /**
+   * Creates the checker for the next generation, keeping the entries that its survivor had applied.
+   */
   after(applied: LogIndex): ScenarioLaws {
     const next = new ScenarioLaws();
     for (const [index, text] of this.appliedEntries) {
@@ -24,14 +25,16 @@ export class ScenarioLaws {
     return next;
   }
 
-  /** Election safety (paper, figure 3): at most one leader in a term. */
+  /** Checks election safety (paper, figure 3): a term has at most one leader. */
   leads(id: ReplicaId, term: Term): void {
     const other = this.leaders.get(term) ?? id;
     if (other !== id) throw new Error(`${other} and ${id} both lead term ${term}`);
     this.leaders.set(term, id);
   }
 
-  /** State machine safety (paper, figure 3): nobody applies another entry at the same index. */
+  /**
+   * Checks state machine safety (paper, figure 3): all members apply the same entry at each index.
+   */
   applied(id: ReplicaId, entry: Entry): void {
     const text = describeEntry(entry);
     const known = this.appliedEntries.get(entry.index) ?? text;
@@ -45,8 +48,8 @@ export class ScenarioLaws {
   }
 
   /**
-   * A promise is about a disk: nothing is acknowledged, voted or asked for that is not durable. One
-   * of a term that the disk has left behind is kept already, because that term cannot come back.
+   * Checks that acknowledgements, votes and vote requests are durable before they are sent.
+   * Messages of a term older than the one on disk are exempt.
    */
   sent(id: ReplicaId, message: Message, disk: ScenarioDisk): void {
     const { hardState, lastIndex } = disk;
@@ -64,7 +67,7 @@ export class ScenarioLaws {
     this.readFloors.set(context, this.appliedMax);
   }
 
-  /** Linearizability: a read sees all that anybody was told before it began. */
+  /** Checks linearizability: a read sees every write that was acknowledged before it began. */
   readAnswered(context: string, applied: LogIndex): void {
     const floor = this.readFloors.get(context);
     if (floor === undefined) throw new Error(`read ${context} was never asked`);

@@ -1,6 +1,6 @@
 /**
- * One member of a scenario: the core, a disk that forgets what was not synced, and a driver whose
- * every step can be held back. The driver does what `ready.ts` asks of it and nothing else.
+ * One member of a scenario: the Raft core, a disk that loses unsynced writes, and a minimal driver
+ * whose steps can each be held back.
  */
 import { RawNode, noReplica } from '../../../raft/index.js';
 import type {
@@ -31,11 +31,11 @@ import { ScenarioDisk } from './scenario-disk.js';
 import type { Image, PersistBatch } from './scenario-disk.js';
 import type { ScenarioLaws } from './scenario-invariants.js';
 
-/** The steps of the driver that `hold-...` stops and that a command of the same name does once. */
+/** The driver steps. `hold-STEP` suspends one, and the command `STEP` runs it once. */
 export const driverSteps = ['persist', 'apply', 'fetch', 'snapshot', 'restore', 'answer'] as const;
 export type DriverStep = (typeof driverSteps)[number];
 
-/** What a member needs from the group around it. */
+/** The services that a member uses from its scenario group. */
 export interface Surroundings {
   /** Adds one line to the output. */
   readonly print: (line: string) => void;
@@ -46,14 +46,17 @@ export interface Surroundings {
 interface WaitingRead {
   readonly context: string;
   readonly index: LogIndex;
-  /** Set for a read by lease: the term in which it has to be valid still. */
+  /** For a lease read, the term in which the lease must still be valid. */
   readonly leaseTerm: Term | undefined;
 }
 
-/** More Readys than this after one input mean that the core asks for the same thing for ever. */
+/** More Readys than this after one input mean that the core repeats a request endlessly. */
 const readyRoundsMax = 100;
 
-/** How a crash hits: what the engine still has, and whether the batch being written is durable. */
+/**
+ * Describes a crash: the applied index that survives, and whether the batch in flight became
+ * durable.
+ */
 export interface Crash {
   readonly written: boolean;
   readonly applied: LogIndex | undefined;
@@ -70,7 +73,7 @@ export class ScenarioMember {
   private fetches: Fetch[] = [];
   private snapshotsWanted: ReplicaId[] = [];
   private restore: Ready['restore'];
-  /** Bytes that came with snapshot messages, by place. */
+  /** The snapshot data received with snapshot messages, keyed by `index@term`. */
   private readonly arrived = new Map<string, Image>();
   private reads: WaitingRead[] = [];
   private seen: RaftStatus | undefined;
@@ -119,7 +122,7 @@ export class ScenarioMember {
     if (crash.applied !== undefined) this.disk.rewindImage(crash.applied);
   }
 
-  /** One input, and everything that follows from it without I/O. */
+  /** Applies one input to the core, and processes all results that need no I/O. */
   input<T>(act: (node: RawNode) => T): T {
     const result = act(this.running);
     this.settle();
@@ -134,7 +137,7 @@ export class ScenarioMember {
     this.input((node) => node.step(message, generation));
   }
 
-  /** Begins reads, all of one turn, and prints the verdicts. */
+  /** Starts several reads in one driver cycle, and prints their results. */
   read(contexts: readonly string[]): void {
     for (const context of contexts) {
       this.print(`${context} ${this.beginRead(context)}`);
@@ -161,7 +164,7 @@ export class ScenarioMember {
     }
   }
 
-  /** Does one step of the driver if there is anything to do; true if it was done. */
+  /** Runs one driver step. Returns false if it had nothing to do. */
   do(step: DriverStep): boolean {
     if (this.node === undefined) return false;
     switch (step) {
@@ -180,7 +183,7 @@ export class ScenarioMember {
     }
   }
 
-  /** Like `do`, but every step that is not held; true if any was done. */
+  /** Runs every driver step that is not held. Returns true if any had work. */
   work(): boolean {
     let worked = false;
     for (const step of driverSteps) {
@@ -189,7 +192,7 @@ export class ScenarioMember {
     return worked;
   }
 
-  /** Ends the restore asked for: with the new image, or with a failure that keeps the old one. */
+  /** Completes the requested restore, or fails it and keeps the old state. */
   install(ok: boolean): boolean {
     const wanted = this.restore;
     if (wanted === undefined) return false;
@@ -211,7 +214,9 @@ export class ScenarioMember {
     return true;
   }
 
-  /** The image of now, as a snapshot message to `to`. False if the core has none to send. */
+  /**
+   * Sends a snapshot of the current state to `to`. Returns false if the core creates no message.
+   */
   sendSnapshot(to: ReplicaId): boolean {
     const image = this.disk.image;
     const message = this.running.createSnapshotMessage(to, image.at);
@@ -220,7 +225,7 @@ export class ScenarioMember {
     return message !== undefined;
   }
 
-  /** What stands on the disk, what is being written, and what the core knows, for `log`. */
+  /** Formats the durable log, the batch in flight and the core's indexes, for the `log` command. */
   logLines(): readonly string[] {
     const { base, entries, hardState, restoring } = this.disk;
     const lines = describePersistBatch({ hardState, entries, logReset: undefined });
@@ -232,7 +237,7 @@ export class ScenarioMember {
     ];
   }
 
-  /** Messages that wait for the batch being written. */
+  /** The messages that wait for the persist batch in flight. */
   get heldMessages(): readonly Message[] {
     return this.batch?.messagesAfterPersist ?? [];
   }
@@ -290,7 +295,7 @@ export class ScenarioMember {
     return sent;
   }
 
-  /** Answers the reads that the applied index allows. */
+  /** Answers the reads whose read index has been applied. */
   private answer(): boolean {
     const applied = this.disk.image.at.index;
     const due = this.reads.filter((read) => read.index <= applied);
@@ -307,7 +312,10 @@ export class ScenarioMember {
     return due.length > 0;
   }
 
-  /** Takes every Ready, shows what changed, and leaves what needs I/O to the steps. */
+  /**
+   * Processes all Readys and prints the changes. Work that needs I/O is queued for the driver
+   * steps.
+   */
   private settle(): void {
     const node = this.running;
     this.printChanges(node.status());

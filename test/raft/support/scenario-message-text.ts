@@ -1,11 +1,11 @@
 /**
- * Messages written by hand: `9->1 append term=5 prev=1@1 commit=1 entries=2@5:x,3@5:y`. Nothing is
- * checked here, because what no honest member sends is just what these are for.
+ * Parses hand-written messages such as `9->1 append term=5 prev=1@1 commit=1 entries=2@5:x,3@5:y`.
+ * They are not validated, because scenarios use them to inject malformed input.
  */
 import { EntryKind } from '../../../raft/index.js';
 import type { Entry, EntryId, Message, ReplicaId } from '../../../raft/index.js';
 
-/** `a=1 b c=x` as a map; a word without `=` has the value `on`. */
+/** Parses `a=1 b c=x` into a map. A name without `=` gets the value `on`. */
 export function fieldsOf(words: readonly string[]): ReadonlyMap<string, string> {
   return new Map(
     words.map((word) => {
@@ -15,18 +15,20 @@ export function fieldsOf(words: readonly string[]): ReadonlyMap<string, string> 
   );
 }
 
-/** Bytes of text, one per character. */
+/** Converts text to bytes, one per character. */
 export function payloadOf(text: string): Uint8Array {
   return Uint8Array.from(text, (character) => character.charCodeAt(0));
 }
 
-/** `7@3`; a missing part is 0. */
+/** Parses `index@term`, such as `7@3`. A missing part is 0. */
 export function placeOf(text: string | undefined): EntryId {
   const [index, term] = (text ?? '').split('@');
   return { index: Number(index ?? 0), term: Number(term ?? 0) };
 }
 
-/** `7@3:x=1` a command, `7@3:noop`, or `7@3:membership:01ff` with the payload in digits. */
+/**
+ * Parses an entry: the command `7@3:x=1`, `7@3:noop`, or `7@3:membership:01ff` with a hex payload.
+ */
 function entryOf(text: string): Entry {
   const [place, content = '', digits = ''] = text.split(':');
   const head = placeOf(place);
@@ -43,7 +45,7 @@ function entryOf(text: string): Entry {
   }
 }
 
-/** Throws for an unknown type or a missing `from->to`, and checks nothing else. */
+/** Parses a message. Throws only for an unknown type or a missing `from->to`. */
 export function messageOf(words: readonly string[]): Message {
   const [ends = '', type = '', ...rest] = words;
   const [from, to] = ends.split('->').map((end) => Number(end) as ReplicaId);

@@ -2,29 +2,29 @@
 import type { Generation, Message, ReplicaId } from '../../../raft/index.js';
 import type { Image } from './scenario-disk.js';
 
-/** A message on its way; a snapshot's bytes travel with it. */
+/** A message in flight. A snapshot message carries its data with it. */
 export interface Flight {
   readonly message: Message;
-  /** The sender's. */
+  /** The forced-recovery generation of the sender. */
   readonly generation: Generation;
   readonly image: Image | undefined;
 }
 
-/** Which messages a command means: any field left out matches everything. */
+/** Selects the messages that a command applies to. An omitted field matches everything. */
 export interface Selector {
   readonly from?: number;
   readonly to?: number;
   readonly type?: string;
-  /** Only the first, or the last, so many of the matching ones. */
+  /** Limits the selection to the first N matching messages, or with `last` to the last N. */
   readonly first?: number;
   readonly last?: number;
 }
 
 export class ScenarioNetwork {
   private inFlight: Flight[] = [];
-  /** Set aside by `delay`; they come back by `release`. */
+  /** The messages that `delay` has set aside until `release`. */
   private delayed: Flight[] = [];
-  /** Links that lose everything, as `from->to`. */
+  /** The cut links, as `from->to`. They lose all messages. */
   private readonly cut = new Set<string>();
 
   send(flight: Flight): void {
@@ -54,7 +54,7 @@ export class ScenarioNetwork {
     return taken;
   }
 
-  /** Puts what was delayed back in flight, behind everything else. */
+  /** Puts the delayed messages back in flight, after all others. */
   release(): readonly Flight[] {
     const released = this.delayed;
     this.delayed = [];
@@ -62,7 +62,7 @@ export class ScenarioNetwork {
     return released;
   }
 
-  /** Removes and returns what is in flight among the given members, or everything. */
+  /** Removes and returns the messages in flight among the given members, or among all. */
   takeAmong(members: ReadonlySet<number> | undefined): readonly Flight[] {
     if (members === undefined) return this.take({});
     const between = ({ message }: Flight): boolean =>

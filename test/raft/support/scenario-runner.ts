@@ -1,15 +1,15 @@
 /**
- * Reads a scenario file, runs its commands and gives back the same file with what really came out.
+ * Runs the commands of a scenario file, and returns the same file with the actual output.
  *
- * A file is blocks parted by blank lines. A block is commands, a line `----`, and the expected
- * output; lines that begin with `#` are for the reader, and the first line of a file is one that
- * says the intent. A block of such lines alone has no `----`.
+ * A file consists of blocks separated by blank lines. A block has commands, a line `----`, and the
+ * expected output. Lines that start with `#` are comments, and the first one is the test title. A
+ * block of only comments has no `----`.
  */
 import { ScenarioGroup } from './scenario-group.js';
 import { runCommand } from './scenario-commands.js';
 
 const separator = '----';
-/** Number of last events shown when a law is broken. */
+/** The number of recent events shown when an invariant is violated. */
 const linesOnFailure = 12;
 
 interface Block {
@@ -29,14 +29,14 @@ function blocksOf(text: string): readonly Block[] {
     });
 }
 
-/** The first line without its `#`: one sentence. Throws if the file does not begin with one. */
+/** Returns the title of a scenario: its first line, which must be a comment with one sentence. */
 export function intentOf(text: string): string {
   const intent = /^# (.+[.?])$/m.exec(text.split('\n', 1)[0] ?? '')?.[1];
   if (intent === undefined) throw new Error('the first line must be "# " and one sentence');
   return intent;
 }
 
-/** Runs a scenario; throws when a law is broken or a command is wrong. */
+/** Runs a scenario. Throws for a violated invariant or an invalid command. */
 export function runScenario(text: string): string {
   const group = new ScenarioGroup();
   const blocks = blocksOf(text).map(({ commands, isRemark }) => {

@@ -1,7 +1,7 @@
 /**
- * What must become true once all faults have ended (liveness): one leader soon, a new write taken,
- * no joint configuration left over, everybody in the group with the same state, and every write
- * that was acknowledged in it exactly once. Without this phase a lost write is a false alarm.
+ * Liveness checks for the end of a run. After all faults are healed, the group must elect a leader,
+ * accept a write, leave any joint configuration, and converge on a state that has every
+ * acknowledged write exactly once.
  */
 import type { RaftStatus } from '../../../raft/index.js';
 import type { GroupChecks } from './group-checks.js';
@@ -10,7 +10,7 @@ import type { BegunWrite } from './history.js';
 import type { SimMember } from './sim-member.js';
 import type { World } from './world.js';
 
-/** A leader has to be there within this time. */
+/** A leader must be elected within this time after healing. */
 const leaderWithinMs = 5000;
 const attemptEveryMs = 100;
 
@@ -25,15 +25,18 @@ export class Convergence {
     this.checks = checks;
   }
 
-  /** Lets time pass until all is well, about `limitMs` at most; throws what is still missing then. */
+  /**
+   * Advances time until the group has converged. Throws the unmet condition after about `limitMs`.
+   */
   require(limitMs: number): void {
     const { timeline } = this.world;
     const end = timeline.now + limitMs;
     const { options, tickMs } = this.world.plan;
-    // Without pre-vote whoever cannot win disturbs those who can: that takes some elections more.
+    // Without pre-vote, members that cannot win disrupt the others, so allow more elections.
     const elections = options.preVote ? 5 : 12;
     const withinMs = Math.max(leaderWithinMs, elections * options.electionTicks * tickMs);
-    // Messages of a leader that is none any more keep others waiting for it as long as they arrive.
+    // Delayed messages from a deposed leader keep resetting election timers until the last one
+    // arrives.
     const heardOut = Math.max(timeline.now, this.world.network.lastArrivalMs);
     timeline.run(Math.min(end, heardOut + withinMs), () => this.world.leader() !== undefined);
     if (this.world.leader() === undefined) {
@@ -47,7 +50,7 @@ export class Convergence {
     this.world.historyOf(generation).check(this.checks.of(generation).invariants.applied);
   }
 
-  /** New writes and reads until one of each was answered. */
+  /** Issues writes and reads until one of each has succeeded. */
   private attempt(): void {
     if (this.newWriteDone && this.newReadDone) return;
     const leader = this.world.leader();
@@ -70,7 +73,7 @@ export class Convergence {
     this.world.timeline.after(attemptEveryMs, () => this.attempt());
   }
 
-  /** What is not well yet, in words. */
+  /** Describes the first convergence condition that is not met, if any. */
   private missing(): string | undefined {
     if (!this.newWriteDone) return 'no new write was acknowledged';
     if (!this.newReadDone) return 'no new read was answered';

@@ -1,6 +1,6 @@
 /**
- * A run of one seed over raft cores: a storm of faults while clients work, then everything heals
- * and the group must become whole again. Every check that fails ends the run with its reason.
+ * Deterministic simulation of one Raft group. Each seed injects faults while clients run, then
+ * heals them and requires the group to converge. The first failed check ends the run.
  */
 import { isMember, createMembership, nodeId, replicaId } from '../../../raft/index.js';
 import type { Generation, Member, Membership, ReplicaId } from '../../../raft/index.js';
@@ -24,27 +24,27 @@ import type { World } from './world.js';
 
 export interface RunOptions {
   readonly seed: number;
-  /** Virtual time of the storm; healing comes after it. */
+  /** The duration of the fault phase in virtual seconds. Healing follows it. */
   readonly seconds: number;
-  /** Lines of text kept, 0 for none. */
+  /** The number of trace lines to keep, or 0 for none. */
   readonly traceLines: number;
   readonly print?: (line: string) => void;
 }
 
 export interface RunResult {
   readonly seed: number;
-  /** Two runs of one seed have the same. */
+  /** The hash of the trace, which is the same for every run of one seed. */
   readonly hash: string;
   readonly coverage: CoverageCounts;
-  /** Reason of a failure, with the stack; undefined: the run passed. */
+  /** The reason for the failure with its stack, or undefined if the run passed. */
   readonly failure: string | undefined;
   readonly lines: readonly string[];
 }
 
-/** Virtual time in which everything must be well again; a run ends as soon as it is. */
+/** The virtual time within which the group must converge after healing. */
 const healMaxMs = 30_000;
 
-/** Runs one seed from the beginning to the end. Does not throw. */
+/** Runs the simulation for one seed. Failures are returned, not thrown. */
 export function runCoreSim(options: RunOptions): RunResult {
   const sim = new CoreSim(drawSwarm(options.seed), options);
   let failure: string | undefined;
@@ -83,7 +83,7 @@ export class CoreSim implements World {
 
     const { timeline, coverage } = this;
     this.trace = new Trace(() => timeline.now, options.traceLines, options.print);
-    // Not the numbers that the plan was drawn from.
+    // Use a different random stream from the one that generated the plan.
     this.random = new SimRandom(options.seed ^ 0x5eed5eed);
     this.network = new SimNetwork(
       { timeline, coverage, trace: this.trace, deliver: (parcel) => this.receive(parcel) },
@@ -176,7 +176,7 @@ export class CoreSim implements World {
     return true;
   }
 
-  /** Ends all faults, so that everything that still exists works. */
+  /** Ends all faults, so that every member that still exists works again. */
   private heal(): void {
     this.isStormy = false;
     this.trace.line('heals');
@@ -197,8 +197,8 @@ export class CoreSim implements World {
   }
 
   /**
-   * Only pre-vote and check-quorum together keep a removed replica from disturbing for ever (R22);
-   * a group without them counts on the operator to destroy it.
+   * Returns the removed replicas. Without both pre-vote and check-quorum they can disrupt the group
+   * indefinitely (R22), so the operator must destroy them.
    */
   private removedReplicas(): ReadonlySet<ReplicaId> {
     const { preVote, checkQuorum } = this.plan.options;
@@ -206,7 +206,8 @@ export class CoreSim implements World {
     if ((preVote && checkQuorum) || status === undefined) return new Set();
     if (status.membership.index > status.commitIndex) return new Set();
     const present = new Set(status.membership.membership.members.map(({ id }) => id));
-    // One that never was a member disturbs nobody, and may be what a paused leader is about to add.
+    // Keep replicas that were never members: they disrupt nothing, and a paused leader may be about
+    // to add them.
     const removed = [...this.members.values()].filter(
       ({ id, disk }) =>
         !present.has(id) && disk.memberships().some(({ membership }) => isMember(membership, id)),
@@ -244,7 +245,7 @@ export class CoreSim implements World {
   }
 }
 
-/** Describes a member, each of which is on its own node. */
+/** Creates a member whose node has the same id as its replica. */
 function memberOf(id: number): Member {
   return { id: replicaId(id), node: nodeId(id) };
 }

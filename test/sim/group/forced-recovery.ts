@@ -1,14 +1,14 @@
 /**
- * A majority is lost for good, and an operator goes on with a survivor (rule D07). Some of the lost are
- * not lost at all: they run on and serve, or come back with their disks, as the operator's manual asks
- * not to happen. And now and then a second operator knows nothing of the first one.
+ * Simulates forced recovery after the loss of a majority (D07). Some supposedly lost members keep
+ * running or return with their disks, and sometimes a second operator recovers the group without
+ * knowing of the first.
  */
 import type { Operator } from './operator.js';
 import type { SimRandom } from '../random.js';
 import type { SimMember } from './sim-member.js';
 import type { World } from './world.js';
 
-/** The topology tells those of an older generation within this time, ms. */
+/** Replicas of an older generation learn of the recovery from the topology within this time. */
 const toldWithinMs = 6000;
 
 interface Surroundings {
@@ -45,7 +45,9 @@ export class ForcedRecovery {
     operator.rebuild();
   }
 
-  /** With the newest log among those that this operator knows of, if its state is of use. */
+  /**
+   * Recovers from the known member with the most up-to-date log, if its state machine is usable.
+   */
   private recover(known: readonly SimMember[]): boolean {
     const { world } = this.around;
     const lastTerm = ({ disk }: SimMember): number => disk.termAt(disk.lastIndex) ?? 0;
@@ -67,7 +69,9 @@ export class ForcedRecovery {
     world.timeline.after(random.tailed(100, 8000), () => member.start());
   }
 
-  /** Their nodes hear of the topology that names another generation, and drop them some time. */
+  /**
+   * Tells outdated replicas about the new generation after a delay, and eventually destroys them.
+   */
   private tell(): void {
     const { world, random } = this.around;
     if (!world.isStormy) return;

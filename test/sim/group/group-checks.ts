@@ -1,6 +1,6 @@
 /**
- * The checks between the members and `raft/debug/invariants.ts`: what to compare after which event, and
- * the few that only a simulation can make, because it knows every disk and every state machine.
+ * Runs the checks of `raft/debug/invariants.ts` after each event, plus those that need the
+ * simulator's knowledge of every disk and state machine.
  */
 import { noReplica } from '../../../raft/index.js';
 import type {
@@ -27,23 +27,23 @@ import type { EngineState, Image, SimEngine } from './sim-engine.js';
 import type { GroupOptions } from './swarm.js';
 import type { Trace } from '../trace.js';
 
-/** What the checks look at in a member. */
+/** The parts of a simulated member that the checks inspect. */
 export interface CheckedMember {
   readonly id: ReplicaId;
   readonly disk: SimDisk;
   readonly engine: SimEngine;
-  /** The running core, undefined while the process is down. */
+  /** The running Raft core, or undefined while the process is down. */
   readonly core: RawNode | undefined;
-  /** The status after the last event of this run of the process; written by the checks. */
+  /** The member's status after its last event since it started. The checks update it. */
   seen: RaftStatus | undefined;
 }
 
 const roleNumbers = { follower: 1, preCandidate: 2, candidate: 3, leader: 4 } as const;
 
-/** What holds among the members of one generation, and not between two (rule D07). */
+/** The checks for one generation. Invariants do not hold across a forced recovery (D07). */
 interface GenerationChecks {
   readonly invariants: GroupInvariants;
-  /** The hash of the state machine after each index, from whoever got there first. */
+  /** The state machine hash after each index, as recorded by the first member to apply it. */
   readonly hashes: number[];
 }
 
@@ -51,7 +51,7 @@ export class GroupChecks {
   private readonly generations = new Map<Generation, GenerationChecks>([
     [0, { invariants: new GroupInvariants(), hashes: [] }],
   ]);
-  /** The last transfer of leadership that was seen under way. */
+  /** The leader's status during the last leadership transfer that was observed. */
   private transfer: RaftStatus | undefined;
   private readonly options: GroupOptions;
   private readonly members: ReadonlyMap<ReplicaId, CheckedMember>;
@@ -77,14 +77,15 @@ export class GroupChecks {
   }
 
   /**
-   * `survivor` was recovered by force, and is of a new generation by now. Gives back its whole log,
-   * also what it had compacted.
+   * Starts checking a new generation after a forced recovery. Returns the survivor's whole log,
+   * including compacted entries.
    */
   generationBegins({ disk, engine }: CheckedMember, before: Generation): readonly Entry[] {
     const { invariants, hashes } = this.of(before);
     const index = Math.max(disk.hardState.commit, engine.state.index);
     const next = invariants.afterRecovery({
-      // The last entry is the recovery's own: the earlier generation may have another one of its term.
+      // Exclude the recovery's own entry, because the old generation may have another with the same
+      // term.
       holds: (place) => place.index < disk.lastIndex && disk.holds(place),
       commit: { index, term: disk.termAt(index) ?? 0 },
       term: disk.hardState.term,
@@ -96,8 +97,8 @@ export class GroupChecks {
   }
 
   /**
-   * A message of another generation came: it may silence its receiver, and changes nothing that
-   * the receiver's own generation rests on.
+   * Checks that a message from another generation at most stopped its receiver, and changed no Raft
+   * state.
    */
   crossed(before: RaftStatus, now: RaftStatus): void {
     this.coverage.count('message of another generation');
@@ -110,7 +111,7 @@ export class GroupChecks {
     if (!same) throw new Error(`generations mix: a message of another one changed ${now.id}`);
   }
 
-  /** A core was built from what its disk and engine gave back. */
+  /** Checks a core that has just started from its disk and engine. */
   started(member: CheckedMember, core: RawNode): void {
     const status = core.status();
     const { hardState } = member.disk;
@@ -120,7 +121,7 @@ export class GroupChecks {
     member.seen = status;
   }
 
-  /** After every event of a member. */
+  /** Checks a member after each of its events. */
   afterEvent(member: CheckedMember, core: RawNode): void {
     const status = core.status();
     const before = member.seen;
@@ -146,7 +147,7 @@ export class GroupChecks {
     this.mix(status);
   }
 
-  /** A message leaves its sender. */
+  /** Checks a message as it is sent. */
   sent(member: CheckedMember, message: Message): void {
     checkMessage(message, this.options);
     checkDurableBeforeSend(message, member.disk);
@@ -154,7 +155,10 @@ export class GroupChecks {
       this.checkAcknowledged(member, message);
   }
 
-  /** What is acknowledged is what this leader has there, not what another one left behind. */
+  /**
+   * Checks that the acknowledged entry is the current leader's, and not one left by an earlier
+   * leader.
+   */
   private checkAcknowledged(member: CheckedMember, message: Message & { index: LogIndex }): void {
     const core = this.members.get(message.to)?.core;
     if (core === undefined || !core.isLeader || core.term !== message.term) return;
@@ -169,7 +173,7 @@ export class GroupChecks {
     }
   }
 
-  /** A batch is handed to the disk. */
+  /** Checks a persist batch as it is handed to the disk. */
   written(member: CheckedMember, batch: PersistBatch): void {
     const first = batch.entries[0];
     if (first === undefined) return;
@@ -198,7 +202,7 @@ export class GroupChecks {
     }
   }
 
-  /** A snapshot is about to replace the state machine. */
+  /** Checks a snapshot before it replaces the state machine. */
   installed(member: CheckedMember, image: Image, meta: SnapshotMeta): void {
     const { state } = image;
     if (this.of(member.disk.generation).hashes[state.index] !== state.hash) {
@@ -211,7 +215,8 @@ export class GroupChecks {
 
   private checkCommit(status: RaftStatus, before: RaftStatus | undefined, core: RawNode): void {
     const membership = (before ?? status).membership.membership;
-    // Whoever led before the event committed as a leader, also if it stepped down by that commit.
+    // A member that led before the event committed as leader, even if that commit made it step
+    // down.
     const led = before?.role === 'leader' && before.term === status.term;
     const judged: RaftStatus = led ? { ...status, role: 'leader' } : status;
     this.of(status.generation).invariants.checkCommitAdvance(

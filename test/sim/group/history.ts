@@ -1,21 +1,22 @@
 /**
- * What clients were told, and whether it can be true.
+ * Records client operations and checks them for linearizability.
  *
- * The state machine is a list that only grows, and every write has a value of its own. So
- * linearizability needs no search: a write stands at its index, a read sees all up to the applied
- * index that it was answered at, and the rule is that nothing may come out below what somebody had
- * been told before it began.
+ * The state machine is an append-only list of unique values, so no search is needed. A write takes
+ * effect at its log index and a read at its applied index. Neither may lie below an index that any
+ * client had seen before the operation began.
  *
- * All of this holds within a generation (rule D07): `after` begins the history of the next one.
+ * This holds within one generation (D07). A forced recovery starts a new history.
  */
 import { EntryKind } from '../../../raft/index.js';
 import type { Entry, LogIndex } from '../../../raft/index.js';
 import type { Coverage } from '../coverage.js';
 
-/** How a write ended, as far as its proposer can know (rule D04). */
+/** The outcome of a write, as far as its proposer can know (D04). */
 export type WriteOutcome = 'ok' | 'notApplied' | 'unknown';
 
-/** An operation that was begun; `floor` is what somebody had been told by then. */
+/**
+ * An operation in progress. `floor` is the highest index that any client had seen when it began.
+ */
 export interface Begun {
   readonly floor: LogIndex;
 }
@@ -26,9 +27,12 @@ export interface BegunWrite extends Begun {
 
 export class History {
   private toldUpTo: LogIndex = 0;
-  /** The last value given out, in all histories of a run. */
+  /** The last value issued, shared by all histories of a run so that values are unique. */
   private readonly values: { last: number };
-  /** Values that may be found: of writes begun in this generation, or kept from an earlier one. */
+  /**
+   * The values that may appear in the log: those written in this generation or kept from an earlier
+   * one.
+   */
   private readonly possible = new Set<number>();
   private readonly acknowledged = new Map<number, LogIndex>();
   private readonly refuted = new Set<number>();
@@ -40,8 +44,8 @@ export class History {
   }
 
   /**
-   * Starts the next generation, which keeps only `kept`, the log of its survivor from index 1 on. Other
-   * acknowledged entries are lost and must never come back.
+   * Starts the history of the next generation, which keeps only the survivor's log `kept`. Other
+   * acknowledged entries are lost and must never reappear.
    */
   after(kept: readonly Entry[]): History {
     const next = new History(this.coverage, this.values);
@@ -72,7 +76,7 @@ export class History {
     return this.acknowledged.size;
   }
 
-  /** A write was applied at `index` as its proposer proposed it, or surely never will be. */
+  /** Records the outcome of a write. `index` is its log index if it was applied. */
   writeEnds(write: BegunWrite, outcome: WriteOutcome, index: LogIndex): void {
     switch (outcome) {
       case 'ok':
@@ -92,7 +96,7 @@ export class History {
     }
   }
 
-  /** A read was answered from the state after `index`. */
+  /** Records a read that was served from the state at `index`. */
   readEnds(read: Begun, index: LogIndex): void {
     if (index < read.floor) {
       throw new Error(`stale read: answered at ${index}, ${read.floor} was told before it began`);
@@ -100,7 +104,7 @@ export class History {
     this.told(index);
   }
 
-  /** The whole list at the end against everything that was told. */
+  /** Checks the final log against all recorded outcomes. */
   check(applied: readonly Entry[]): void {
     const found = new Map<number, LogIndex>();
     for (const entry of applied) {

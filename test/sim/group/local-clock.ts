@@ -1,15 +1,15 @@
 /**
- * The clock of one node: it has an offset and a rate of its own, and it counts ticks.
+ * The tick clock of one simulated node, with its own offset and rate.
  *
- * Its driver asks how many ticks are due before *every* input, not only when its timer fires. A
- * node that was stopped for seconds otherwise answers its first read by a lease that ended long ago
- * (R30), or takes a heartbeat that waited in its queue first and then all missed ticks at once, and
- * campaigns inside the lease it has just confirmed.
+ * The driver collects the due ticks before every input, and not only when its timer fires.
+ * Otherwise a node that was paused could serve a read from an expired lease (R30), or process a
+ * queued heartbeat and then all missed ticks, and campaign during the lease that it has just
+ * confirmed.
  */
 export interface ClockSetting {
   /** Milliseconds by which the clock is ahead at the beginning of the run. */
   readonly offsetMs: number;
-  /** Local milliseconds per true millisecond; 1 is a perfect clock. */
+  /** Local milliseconds per real millisecond. A perfect clock has rate 1. */
   readonly rate: number;
   readonly tickMs: number;
 }
@@ -26,19 +26,23 @@ export class LocalClock {
     this.skipDue();
   }
 
-  /** Ticks that have passed since the last call, at most `max`: the rest is forgotten. */
+  /**
+   * Returns the ticks that have passed since the last call, up to `max`. Any excess is discarded.
+   */
   takeDue(max: number): number {
     const due = this.passed - this.counted;
     this.counted += due;
     return Math.min(due, max);
   }
 
-  /** Forgets all ticks so far, as a process does that has just started. */
+  /** Discards all ticks so far. Called when the process starts. */
   skipDue(): void {
     this.counted = this.passed;
   }
 
-  /** True milliseconds until the next tick, a microsecond more so that rounding cannot miss it. */
+  /**
+   * The real milliseconds until the next tick, plus a microsecond so that rounding cannot miss it.
+   */
   get untilNextMs(): number {
     const { offsetMs, rate, tickMs } = this.setting;
     const next = (this.passed + 1) * tickMs;

@@ -1,6 +1,6 @@
 /**
- * The faults of a run: each kind that the seed has strikes at random moments, at random or at the
- * leader, and ends by itself after a while. Several may be at work at once.
+ * Injects the faults of a run. Each enabled kind strikes at random times, at a random member or the
+ * leader, and ends after a while. Several faults may overlap.
  */
 import type { MessageType, ReplicaId } from '../../../raft/index.js';
 import { ForcedRecovery } from './forced-recovery.js';
@@ -43,7 +43,7 @@ export class Nemesis {
     for (const [kind, everyMs] of this.world.plan.faults) this.repeat(kind, everyMs);
   }
 
-  /** Restarts a member that lost power, after up to some election timeouts. */
+  /** Restarts a crashed member after a random delay of up to a few election timeouts. */
   restartSoon(member: SimMember): void {
     const { plan, timeline, coverage } = this.world;
     const electionMs = plan.options.electionTicks * plan.tickMs;
@@ -116,7 +116,10 @@ export class Nemesis {
     this.ends(() => target.resume());
   }
 
-  /** Two sides, one alone, or two halves that only one member sees both of. */
+  /**
+   * Partitions the group into two sides, isolates one member, or leaves one member bridging two
+   * halves.
+   */
   private partition(target: SimMember): void {
     this.world.coverage.count('partition');
     const ids = this.random.shuffled([...this.world.members.keys()]);
@@ -187,7 +190,7 @@ export class Nemesis {
     target.destroy();
   }
 
-  /** Faults last from some milliseconds to some election timeouts. */
+  /** Schedules the end of a fault, after a few milliseconds to a few election timeouts. */
   private ends(act: () => void): void {
     this.world.timeline.after(this.random.tailed(20, 5000), act);
   }

@@ -1,6 +1,6 @@
 /**
- * The operator: changes of membership, transfers of leadership, campaigns out of turn. It orders
- * what it orders from whoever believes to lead, with what it saw there before.
+ * A simulated operator that requests membership changes, leadership transfers and early campaigns.
+ * It sends them to a member that believes it is leader, based on that member's possibly stale view.
  */
 import { noReplica } from '../../../raft/index.js';
 import type { Member, MembershipChange, RawNode, ReplicaId } from '../../../raft/index.js';
@@ -10,15 +10,15 @@ import type { SimMember } from './sim-member.js';
 import type { OperationKind } from './swarm.js';
 import type { World } from './world.js';
 
-/** More replicas than this ever are more than a run of some seconds can make use of. */
+/** The maximum number of replicas created in one run. A short run cannot use more. */
 const replicasMax = 14;
-/** So many voters a group gets again that was recovered by force. */
+/** The number of voters that a group is restored to after a forced recovery. */
 const rebuiltVoters = 3;
 
 export class Operator {
-  /** Replicas that were created for a change that may not have come about. */
+  /** Replicas that were created for a membership change that may have failed. */
   private readonly spare: Member[] = [];
-  /** Ids that stood in a membership once: when removed, they are never added again (rule D01). */
+  /** The ids that were ever in a membership. Once removed, they are never added again (D01). */
   private readonly everMember = new Set<ReplicaId>();
   private readonly world: World;
   private readonly random: SimRandom;
@@ -32,7 +32,7 @@ export class Operator {
     for (const [kind, everyMs] of this.world.plan.operations) this.repeat(kind, everyMs);
   }
 
-  /** After a forced recovery the survivor is alone, until it is given company. */
+  /** Adds new members to the sole survivor of a forced recovery. */
   rebuild(): void {
     this.world.timeline.after(this.random.between(50, 500), () => {
       if (!this.world.isStormy) return;
@@ -91,7 +91,7 @@ export class Operator {
   ): { readonly change: MembershipChange; readonly intent: Covered } | undefined {
     const { membership, index } = node.status().membership;
     const none = { addVoters: [], addLearners: [], remove: [] };
-    // Now and then an order that rests on an older membership: it has to be refused (rule D06).
+    // Occasionally base the change on an outdated membership, which the leader must reject (D06).
     const basedOn = this.random.chance(0.05) ? Math.max(0, index - 1) : index;
     const voters = membership.incoming;
     const removable = this.removable([...voters, ...membership.learners]);
@@ -116,13 +116,13 @@ export class Operator {
     }
   }
 
-  /** Anybody, but rather one that is dead. */
+  /** Chooses a member to remove, preferring a dead one. */
   private removable(ids: readonly ReplicaId[]): ReplicaId | undefined {
     const dead = ids.filter((id) => this.world.members.get(id)?.isDestroyed === true);
     return dead.length > 0 ? this.random.pick(dead) : this.random.pick(ids);
   }
 
-  /** A replica that is in no membership yet: one made for an order that failed, or a new one. */
+  /** Returns a replica to add: a spare from a failed change, or a new one. */
   private newcomer(present: readonly ReplicaId[]): Member | undefined {
     const free = this.spare.filter(({ id }) => {
       const replica = this.world.members.get(id);
@@ -150,7 +150,7 @@ export class Operator {
     });
   }
 
-  /** Destroys replicas whose removal is committed, sooner or later: they may disturb meanwhile. */
+  /** Destroys removed replicas after a random delay, during which they may disrupt the group. */
   private retire(): void {
     const status = this.world.leader()?.core?.status();
     if (status === undefined || status.membership.index > status.commitIndex) return;
@@ -160,7 +160,10 @@ export class Operator {
     }
   }
 
-  /** Mostly the true leader, sometimes one that has been deposed and does not know. */
+  /**
+   * Returns the real leader in most cases, and sometimes a deposed one that still believes it
+   * leads.
+   */
   private believedLeader(): SimMember | undefined {
     const leaders = [...this.world.members.values()].filter((member) => member.isLeader);
     return this.random.chance(0.8) ? this.world.leader() : this.random.pick(leaders);

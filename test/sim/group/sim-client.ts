@@ -1,6 +1,6 @@
 /**
- * A client: one operation after the other, against the member that it believes to lead or against
- * any. What takes too long is given up, which says nothing about its outcome.
+ * A simulated client that sends one operation at a time, to the presumed leader or to any member.
+ * An operation that times out has an unknown outcome.
  */
 import type { ReplicaId } from '../../../raft/index.js';
 import { noReplica } from '../../../raft/index.js';
@@ -13,7 +13,7 @@ const patienceMs = 1500;
 
 export class SimClient {
   private believed: ReplicaId = noReplica;
-  /** Counts operations, so that the answer to one given up is not taken for the present one. */
+  /** Numbers the operations, so that a late reply to an abandoned one is ignored. */
   private operation = 0;
   private readonly world: World;
   private readonly random: SimRandom;
@@ -82,8 +82,8 @@ export class SimClient {
   }
 
   /**
-   * Reads from whoever leads without knowing that another was elected since. Such moments are short,
-   * and nowhere else can a read be stale: so none goes by in which something was acknowledged.
+   * Reads from a deposed leader that does not know of its successor yet. Stale reads are possible
+   * only in these short periods, so the client tries one after every acknowledged write.
    */
   private readFromDeposed(): void {
     const leader = this.world.leader();

@@ -1,6 +1,6 @@
 /**
- * The Raft log of one replica on its disk: what is durable, and the one batch that is being
- * written. A crash keeps a prefix of that batch, from nothing to all of it.
+ * The simulated Raft log of one replica: its durable state and the one batch being written. A crash
+ * keeps any prefix of that batch.
  */
 import { EntryKind, decodeMembership, forceRecovery, newGroupState } from '../../../raft/index.js';
 import type {
@@ -26,15 +26,15 @@ export type PersistBatch = Pick<
   'hardState' | 'entries' | 'logReset' | 'messagesAfterPersist'
 >;
 
-/** What a crash left of the batch that was being written. */
+/** How much of the batch in flight survived a crash. */
 export type CrashResidue = 'nothing was being written' | 'lost' | 'torn' | 'kept';
 
 export class SimDisk implements DurableState {
   generation: Generation = 0;
   hardState: HardState;
-  /** The place before the first entry, with the membership in force there. */
+  /** The index, term and membership just before the first log entry. */
   private base: SnapshotMeta;
-  /** Entries base.index + 1 and up, without gaps. */
+  /** The log entries from base.index + 1 on, without gaps. */
   private entries: Entry[] = [];
   private writing: PersistBatch | undefined;
 
@@ -51,7 +51,7 @@ export class SimDisk implements DurableState {
     return this.base.index + this.entries.length;
   }
 
-  /** The term of an index of the log or of its base; undefined elsewhere. */
+  /** Returns the term at an index of the log or at its base, and undefined elsewhere. */
   termAt(index: LogIndex): Term | undefined {
     if (index === this.base.index) return this.base.term;
     return this.entries[index - this.firstIndex]?.term;
@@ -72,13 +72,13 @@ export class SimDisk implements DurableState {
     return this.base.membership;
   }
 
-  /** Hands a batch to the disk. Nothing of it is durable yet. */
+  /** Starts writing a batch, which is not durable until `sync`. */
   write(batch: PersistBatch): void {
     if (this.writing !== undefined) throw new Error('two persist batches at once');
     this.writing = batch;
   }
 
-  /** Makes the batch durable, and returns the fields of its completion. */
+  /** Makes the batch durable, and returns the entry id to pass to `persisted`. */
   sync(): EntryId | undefined {
     const batch = this.writing;
     if (batch === undefined) throw new Error('nothing is being written');
@@ -86,7 +86,7 @@ export class SimDisk implements DurableState {
     return this.keep(batch, Infinity);
   }
 
-  /** What `quorate recover apply` does to a replica that does not run (rule D07). */
+  /** Applies a forced recovery to this stopped replica, as `quorate recover apply` does (D07). */
   recover(member: Member, generation: Generation): void {
     const { lastIndex } = this;
     const state = { ...this, lastIndex, termRuns: this.termRuns(), restoring: false };
@@ -96,7 +96,7 @@ export class SimDisk implements DurableState {
     this.sync();
   }
 
-  /** Power is lost while a batch may be on its way. */
+  /** Simulates a power failure, which may tear the batch in flight. */
   crash(random: SimRandom): CrashResidue {
     const batch = this.writing;
     this.writing = undefined;
@@ -113,8 +113,8 @@ export class SimDisk implements DurableState {
   }
 
   /**
-   * Makes the first `records` records of a batch durable. As in the Raft log, hard state and log reset
-   * are one record, which is there or not, and entries come after it.
+   * Makes the first `records` records of a batch durable. As in the real Raft log, hard state and
+   * log reset form one atomic record, which precedes the entries.
    */
   private keep(batch: PersistBatch, records: number): EntryId | undefined {
     let left = records;
@@ -144,13 +144,16 @@ export class SimDisk implements DurableState {
     this.entries.push(entry);
   }
 
-  /** The log begins anew behind a restored state machine (rule D15). */
+  /** Empties the log so that it starts after a restored snapshot (D15). */
   resetLog(at: SnapshotMeta): void {
     this.base = { index: at.index, term: at.term, membership: at.membership };
     this.entries = [];
   }
 
-  /** Drops entries up to and with `through`, which is durable in the state machine (rule D13). */
+  /**
+   * Drops the entries up to and including `through`, which the state machine has applied durably
+   * (D13).
+   */
   compact(through: LogIndex): void {
     const term = this.termAt(through);
     if (term === undefined) throw new Error(`no entry ${through} to compact through`);
@@ -159,7 +162,7 @@ export class SimDisk implements DurableState {
     this.base = { index: through, term, membership };
   }
 
-  /** Durable entries of [from, last], at least one if present, else up to `bytesMax` of data. */
+  /** Reads the durable entries of [from, last] up to `bytesMax`, but at least one if any exists. */
   read(range: { from: LogIndex; last: LogIndex; bytesMax: number }): readonly Entry[] {
     if (range.from < this.firstIndex) return [];
     const found: Entry[] = [];
@@ -174,12 +177,14 @@ export class SimDisk implements DurableState {
     return found;
   }
 
-  /** The last `count` entries. */
+  /** Returns the last `count` entries. */
   tail(count: number): readonly Entry[] {
     return count === 0 ? [] : this.entries.slice(-count);
   }
 
-  /** Memberships of the log, ascending; the first is the one at firstIndex - 1. */
+  /**
+   * Returns the memberships of the log in ascending order, starting with the one at firstIndex - 1.
+   */
   memberships(): readonly MembershipAt[] {
     const found: MembershipAt[] = [this.base.membership];
     for (const entry of this.entries) {

@@ -1,19 +1,19 @@
 /**
- * The state machine of one replica in its engine: a chain of hashes over everything applied, which
- * differs as soon as one entry was skipped, doubled or exchanged. Batches are not synced: a crash
- * takes the engine back to any state between its durable mark and the present.
+ * The simulated state machine of one replica: a hash chain over all applied entries, which diverges
+ * if an entry is skipped, repeated or replaced. Applies are not synced, so a crash rolls it back to
+ * any state since the last flush.
  */
 import type { Entry, LogIndex, MembershipAt, Term } from '../../../raft/index.js';
 import type { SimRandom } from '../random.js';
 
-/** The state machine after one entry. */
+/** The state of the state machine after applying one entry. */
 export interface EngineState {
   readonly index: LogIndex;
   readonly term: Term;
   readonly hash: number;
 }
 
-/** A state machine image as it travels to a lagging replica. */
+/** The snapshot data that is sent to a lagging replica. */
 export interface Image {
   readonly state: EngineState;
   readonly membership: MembershipAt;
@@ -22,20 +22,22 @@ export interface Image {
 const empty: EngineState = { index: 0, term: 0, hash: 0 };
 
 export class SimEngine {
-  /** States since the durable mark, the durable one first, the present one last. */
+  /** The states since the last flush, from the durable one to the current one. */
   private states: EngineState[] = [empty];
-  /** Rule D15: set, durably, while an image is being written over the old state. */
+  /** True, durably, while a snapshot is overwriting the old state (D15). */
   restoringMarker = false;
-  /** Durable states were lost and nothing has replaced them yet. */
+  /** True if durable state was lost and no snapshot has replaced it yet. */
   isDamaged = false;
-  /** The membership that came with the last image, to finish a log reset at start. */
+  /**
+   * The membership of the last installed snapshot, which a restart needs to finish the log reset.
+   */
   imageMembership: MembershipAt | undefined;
 
   get state(): EngineState {
     return this.states.at(-1) ?? empty;
   }
 
-  /** Never lost by a crash. */
+  /** The last applied index that survives a crash. */
   get durableIndex(): LogIndex {
     return this.states[0]?.index ?? 0;
   }
@@ -54,7 +56,7 @@ export class SimEngine {
     this.states = [this.state];
   }
 
-  /** The new image stands, synced, together with its applied index; the marker goes with it. */
+  /** Durably installs a snapshot with its applied index, and clears the restoring marker. */
   install(image: Image): void {
     this.states = [image.state];
     this.imageMembership = image.membership;
@@ -71,7 +73,7 @@ export class SimEngine {
     return rolledBack;
   }
 
-  /** The files of the engine are damaged: durable states are lost as well (rule D13). */
+  /** Simulates corruption of the engine's files, which loses durable state too (D13). */
   damage(): void {
     this.states = [empty];
     this.isDamaged = true;

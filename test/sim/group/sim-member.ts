@@ -1,7 +1,6 @@
 /**
- * One member: the core, its disk, its state machine, its clock, and the driver between them. The
- * driver does what `ready.ts` asks and nothing else, but everything takes time, and between any two
- * of its steps the power can go.
+ * One simulated member: the Raft core with its disk, state machine, clock and driver. The driver
+ * follows `ready.ts`, but each step takes virtual time, and power can fail between any two steps.
  */
 import assert from 'node:assert/strict';
 import { RawNode } from '../../../raft/index.js';
@@ -32,7 +31,7 @@ import type { Timeline } from '../timeline.js';
 import type { Trace } from '../trace.js';
 import { WaitingClients } from './waiting-clients.js';
 
-/** What a member needs from the world around it. */
+/** The services that a member uses from the simulation. */
 export interface Surroundings {
   readonly plan: SwarmPlan;
   readonly timeline: Timeline;
@@ -46,28 +45,34 @@ export interface Surroundings {
   readonly crashed: (member: SimMember) => void;
 }
 
-/** Thrown inside of a step to end it there. */
+/** Thrown inside a driver step to simulate a power failure at that point. */
 class PowerCut extends Error {}
 
-/** More Readys than this after one input mean that the core asks for the same thing for ever. */
+/** More Readys than this after one input mean that the core repeats a request endlessly. */
 const readyRoundsMax = 200;
-/** Messages that a stopped process finds when it goes on; more are lost, as in a full socket. */
+/**
+ * The number of messages that queue up for a paused process. More are lost, as in a full socket
+ * buffer.
+ */
 const queuedMax = 2000;
-/** However slow: a sync or an apply that takes longer belongs to a disk that hangs. */
+/** The longest duration of a slow sync or apply. Anything longer counts as a hung disk. */
 const slowestMs = 2000;
-/** How soon a hung sync notices that its disk works again. */
+/** The interval at which a hung sync checks whether the disk works again. */
 const hungPollMs = 50;
 
 export class SimMember implements CheckedMember {
   readonly disk: SimDisk;
   readonly engine = new SimEngine();
   seen: RaftStatus | undefined;
-  /** Times by which the disk and the apply loop are slower than planned; faults set them. */
+  /**
+   * The factor by which a fault currently slows down the disk. The next field does the same for
+   * applies.
+   */
   diskSlowness = 1;
   applySlowness = 1;
-  /** No sync ends before this moment. */
+  /** No sync completes before this virtual time. */
   diskHungUntil = 0;
-  /** True once machine and disk are lost for good. */
+  /** True once the machine and its disk are permanently lost. */
   isDestroyed = false;
 
   private node: RawNode | undefined;
@@ -143,7 +148,7 @@ export class SimMember implements CheckedMember {
         termRuns: disk.termRuns(),
         memberships: disk.memberships(),
         tail: disk.tail(this.random.integer(0, disk.lastIndex - disk.firstIndex + 1)),
-        // Half overwritten, the state machine stands nowhere.
+        // A half-restored state machine has no meaningful applied index.
         appliedIndex: engine.restoringMarker ? disk.firstIndex - 1 : engine.state.index,
         restoring: engine.restoringMarker,
       },
@@ -162,8 +167,8 @@ export class SimMember implements CheckedMember {
   }
 
   /**
-   * Forced recovery (rule D07) of a member that is down: it becomes the only voter. False: its state
-   * is of no use to anybody, and nothing was done.
+   * Makes this stopped member the only voter by forced recovery (D07). Returns false if its state
+   * is unusable.
    */
   recover(self: Member, generation: Generation): boolean {
     if (this.node !== undefined) throw new Error(`member ${this.id} runs`);
@@ -174,7 +179,7 @@ export class SimMember implements CheckedMember {
     return true;
   }
 
-  /** Power is lost now. `damage`: the engine loses what was durable, too. */
+  /** Simulates an immediate power failure. With `damage`, the engine also loses durable state. */
   crash(damage = false): void {
     if (this.node === undefined) return;
     const { coverage } = this.around;
@@ -224,7 +229,7 @@ export class SimMember implements CheckedMember {
     if (this.node !== undefined) this.paused = true;
   }
 
-  /** Resumes the process, with everything that has arrived meanwhile. */
+  /** Resumes a paused process, and delivers the inputs that arrived meanwhile. */
   resume(): void {
     if (!this.paused) return;
     this.paused = false;
@@ -235,7 +240,7 @@ export class SimMember implements CheckedMember {
 
   /* ---- Inputs --------------------------------------------------------------------------- */
 
-  /** One event: ticks that are due, the input, and everything that follows without I/O. */
+  /** Processes one event: the due ticks, then the input, then all results that need no I/O. */
   input(act: (node: RawNode) => void): void {
     const { node } = this;
     if (node === undefined) return;
@@ -244,7 +249,7 @@ export class SimMember implements CheckedMember {
       return;
     }
     if (this.isStepping) {
-      // What a client does with an answer: a part of the step that brought it, also when power is cut.
+      // A client's reaction to a reply is part of the step that produced the reply.
       act(node);
       return;
     }
@@ -258,7 +263,7 @@ export class SimMember implements CheckedMember {
     } catch (error) {
       if (!(error instanceof PowerCut)) throw error;
       this.around.coverage.count('crash in mid step');
-      // What the core decided in this step is true, though nobody here will know of it.
+      // The core's decisions in this step must be valid, even though the crash discards them.
       this.around.checks.afterEvent(this, node);
       this.crash();
       this.around.crashed(this);
@@ -269,7 +274,7 @@ export class SimMember implements CheckedMember {
     if (this.node === node) this.around.checks.afterEvent(this, node);
   }
 
-  /** Enough for every timeout of the core to pass at once. */
+  /** Enough ticks for every timeout of the core to expire at once. */
   private get ticksMax(): number {
     return 2 * this.around.plan.options.electionTicks;
   }
@@ -282,7 +287,7 @@ export class SimMember implements CheckedMember {
       if (generation === node.generation) {
         if (image !== undefined) this.snapshots.arrived(image);
         node.step(message, generation);
-        // These disks keep what was synced: nobody may be taken for one that has forgotten.
+        // Simulated disks never lose synced data, so the core must never report a lost entry.
         assert.equal(node.lostAcknowledgedIndex, 0);
         return;
       }
@@ -303,7 +308,9 @@ export class SimMember implements CheckedMember {
     });
   }
 
-  /** In a quiet group only the driver can notice that a member may be lost (rule D05). */
+  /**
+   * Wakes a quiet group if another member is unreachable, which only the driver can notice (D05).
+   */
   private watchOthers(node: RawNode): void {
     if (!node.isQuiet) return;
     const away = node.membership.membership.members.some(
@@ -314,7 +321,7 @@ export class SimMember implements CheckedMember {
     node.wake();
   }
 
-  /** Proposes a command; `end` is told how it ended, unless the process never gets to it. */
+  /** Proposes a command and reports its outcome to `end`, unless the process never handles it. */
   propose(command: Uint8Array, end: WriteEnd): void {
     this.input((node) => {
       const verdict = node.propose(command);
@@ -328,7 +335,7 @@ export class SimMember implements CheckedMember {
     });
   }
 
-  /** Reads on this member, by whatever way its core offers. */
+  /** Starts a read on this member, by lease or by ReadIndex. */
   read(end: ReadEnd): void {
     this.input((node) => {
       this.contexts++;
@@ -383,7 +390,7 @@ export class SimMember implements CheckedMember {
       this.persist(node, { hardState, entries, logReset, messagesAfterPersist }, isEmpty);
     }
     if (ready.committed.length > 0) {
-      // The commit itself is judged before anything that follows from it.
+      // Check the commit itself before any of its effects.
       this.around.checks.afterEvent(this, node);
       this.toApply.push(...ready.committed);
       this.applySoon(node);
@@ -401,7 +408,7 @@ export class SimMember implements CheckedMember {
     this.around.send({ ...parcel, generation: this.disk.generation }, arrival);
   }
 
-  /** Between two steps of the driver: the power may go here. */
+  /** Marks a point between two driver steps at which power may fail. */
   private step(): void {
     if (this.stepsToPowerCut > 0 && --this.stepsToPowerCut === 0) throw new PowerCut();
   }
@@ -411,7 +418,7 @@ export class SimMember implements CheckedMember {
     this.around.checks.written(this, batch);
     this.disk.write(batch);
     if (isEmpty) {
-      // Nothing to sync, and nothing unsynced before it: one batch is in flight at a time.
+      // The batch has nothing to sync, and no earlier batch is in flight.
       this.persisted(node, batch);
       return;
     }
@@ -427,7 +434,8 @@ export class SimMember implements CheckedMember {
       this.later(Math.min(hungMs, hungPollMs), () => this.syncEnds(batch));
       return;
     }
-    // The disk works on while the process is stopped: durable now, reported when it goes on.
+    // The disk keeps working while the process is paused. The completion is reported when it
+    // resumes.
     const last = this.disk.sync();
     this.input((node) => this.reportPersisted(node, batch, last));
   }
@@ -466,7 +474,7 @@ export class SimMember implements CheckedMember {
     this.later(Math.min(delayMs, slowestMs), () =>
       this.input((running) => {
         this.isApplying = false;
-        // Installing a snapshot takes the engine away from the apply loop.
+        // Nothing is applied while a snapshot is being installed.
         if (!this.engine.restoringMarker) this.applyNow(running);
       }),
     );
@@ -505,7 +513,7 @@ export class SimMember implements CheckedMember {
 
   /* ---- Small things --------------------------------------------------------------------- */
 
-  /** Does something later, unless the process has died in between. */
+  /** Schedules `act` after a delay. It is cancelled if the process dies first. */
   private later(delayMs: number, act: () => void): void {
     const start = this.starts;
     this.around.timeline.after(delayMs, () => {
@@ -522,7 +530,7 @@ export class SimMember implements CheckedMember {
     });
   }
 
-  /** What the snapshots may do to this member, and nobody else. */
+  /** Returns the restricted interface through which the snapshot code accesses this member. */
   private asOwner(): SnapshotOwner {
     return {
       checked: this,

@@ -1,6 +1,6 @@
 /**
- * The network: messages between replicas, each link in each direction with a fate of its own.
- * A link can lose, duplicate, delay and reorder; it can be cut, slow, or lose one type of message.
+ * The simulated network between replicas. Each directed link can independently lose, duplicate,
+ * delay and reorder messages, be cut or slowed, or lose one type of message.
  */
 import type { Generation, Message, MessageType, ReplicaId } from '../../../raft/index.js';
 import { describeMessage } from '../../../raft/debug/describe.js';
@@ -11,15 +11,15 @@ import type { NetworkPlan } from './swarm.js';
 import type { Timeline } from '../timeline.js';
 import type { Trace } from '../trace.js';
 
-/** What a receiver gets: a message, with a snapshot's bytes beside it. */
+/** A message in transit, with the snapshot data if it is a snapshot message. */
 export interface Parcel {
   readonly message: Message;
-  /** The sender's. */
+  /** The forced-recovery generation of the sender. */
   readonly generation: Generation;
   readonly image: Image | undefined;
 }
 
-/** Told once for each snapshot: did its bytes arrive? */
+/** Called once per snapshot, with whether its data arrived. */
 export type Arrival = (arrived: boolean) => void;
 
 export interface NetworkSurroundings {
@@ -32,13 +32,13 @@ export interface NetworkSurroundings {
 
 interface Link {
   cuts: number;
-  /** Delays are this many times longer. */
+  /** The factor by which this link's delays are multiplied. */
   slowness: number;
-  /** When the last message of an ordered link arrives. */
+  /** The arrival time of the last message on this link, which keeps an ordered link in order. */
   lastArrival: number;
 }
 
-/** A perfect network for the end of a run. */
+/** The fault-free network that is used after healing. */
 const healedPlan: NetworkPlan = {
   delayMinMs: 0.5,
   delayMaxMs: 3,
@@ -48,7 +48,7 @@ const healedPlan: NetworkPlan = {
   longHold: 0,
 };
 
-/** After this long the sender of a lost snapshot knows that it did not arrive. */
+/** The sender learns after this long that a snapshot was lost. */
 const snapshotLossKnownMs = 300;
 
 export class SimNetwork {
@@ -58,7 +58,7 @@ export class SimNetwork {
   private plan: NetworkPlan;
   private readonly random: SimRandom;
 
-  /** When the last message arrives of all that were sent so far. */
+  /** The latest arrival time of all messages sent so far. */
   lastArrivalMs = 0;
 
   constructor(around: NetworkSurroundings, plan: NetworkPlan, random: SimRandom) {
@@ -67,7 +67,7 @@ export class SimNetwork {
     this.random = random;
   }
 
-  /** Cuts one direction; cuts add up, and `mend` takes one away. */
+  /** Cuts one direction of a link. Cuts are counted, and each needs its own restore. */
   cut(from: ReplicaId, to: ReplicaId): void {
     this.link(from, to).cuts++;
   }
@@ -86,7 +86,7 @@ export class SimNetwork {
     this.link(from, to).slowness = times;
   }
 
-  /** From now on messages of this type are lost with the given probability; 0 ends it. */
+  /** Makes the network lose messages of this type with the given probability. 0 ends the fault. */
   loseType(type: MessageType, probability: number): void {
     this.lostTypes.set(type, probability);
   }
@@ -117,7 +117,7 @@ export class SimNetwork {
     this.lastArrivalMs = Math.max(this.lastArrivalMs, this.around.timeline.now + delayMs);
     this.around.timeline.after(delayMs, () => {
       const { from, to } = parcel.message;
-      // A cut also takes what is on its way: else a long delay would reach through a partition.
+      // A cut also drops messages in transit, so that a long delay cannot cross a partition.
       const arrived = this.link(from, to).cuts === 0 && this.around.deliver(parcel);
       if (arrival !== undefined)
         this.around.timeline.after(this.plan.delayMinMs, () => arrival(arrived));

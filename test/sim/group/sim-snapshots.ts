@@ -1,6 +1,6 @@
 /**
- * Images of one member's state machine: sent to others, received and installed, kept for later; and
- * the compaction of the log that makes them necessary. What the driver does for rules D13 to D15.
+ * The snapshot handling of a simulated driver: sending, receiving and installing snapshots, and
+ * compacting the log (D13 to D15).
  */
 import type { LogIndex, RawNode, ReplicaId, SnapshotMeta } from '../../../raft/index.js';
 import type { Coverage } from '../coverage.js';
@@ -11,20 +11,25 @@ import type { Arrival, Parcel } from './sim-network.js';
 import type { SwarmPlan } from './swarm.js';
 import type { Trace } from '../trace.js';
 
-/** Images that have arrived and wait for the core's order; the oldest goes first. */
+/**
+ * The maximum number of received snapshots that wait for a restore request. The oldest is dropped
+ * first.
+ */
 const imagesMax = 3;
 
-/** The member whose images these are, as far as they may touch it. */
+/** The parts of a simulated member that its snapshot handling may use. */
 export interface SnapshotOwner {
   readonly checked: CheckedMember;
   readonly input: (act: (node: RawNode) => void) => void;
-  /** Does something later, unless the process has died in between. */
+  /** Schedules `act` after a delay. It is cancelled if the process dies first. */
   readonly later: (delayMs: number, act: () => void) => void;
-  /** Between two steps of the driver: the power may go here. */
+  /** Marks a point between two driver steps at which power may fail. */
   readonly step: () => void;
   readonly send: (parcel: Omit<Parcel, 'generation'>, arrival?: Arrival) => void;
   readonly syncMs: () => number;
-  /** Tells one run of the process from the next. */
+  /**
+   * Returns the number of process starts, which distinguishes one run of the process from the next.
+   */
   readonly startsSoFar: () => number;
   readonly dropUnapplied: () => void;
   readonly installed: (index: LogIndex) => void;
@@ -32,7 +37,7 @@ export interface SnapshotOwner {
 }
 
 export class SimSnapshots {
-  /** From the core's order to its end, well or not. */
+  /** True from the core's restore request until the restore succeeds or fails. */
   isRestoring = false;
   private images: Image[] = [];
   private cachedImage: Image | undefined;
@@ -59,14 +64,14 @@ export class SimSnapshots {
     this.member = around.member;
   }
 
-  /** The process is gone, and with it everything that was not on its disk. */
+  /** Discards all in-memory state, because the process has died. */
   forget(): void {
     this.isRestoring = false;
     this.images = [];
     this.cachedImage = undefined;
   }
 
-  /** What a start makes of what it finds, before the core sees it (rules D12, D13, D15). */
+  /** Reconciles the engine and the log at startup, before the core is created (D12, D13, D15). */
   recover(): void {
     const { id, disk, engine } = this.member.checked;
     const { index, term } = engine.state;
@@ -85,7 +90,7 @@ export class SimSnapshots {
     this.coverage.count('log reset finished at start');
   }
 
-  /** Bytes that came beside a message. */
+  /** Stores the snapshot data that arrived with a message. */
   arrived(image: Image): void {
     this.images.push(image);
     if (this.images.length > imagesMax) this.images.shift();
@@ -114,7 +119,9 @@ export class SimSnapshots {
     });
   }
 
-  /** The present state, or one kept from before that still reaches the log. */
+  /**
+   * Returns a snapshot of the current state, or an older one from which the log can still continue.
+   */
   private imageToSend(): Image | undefined {
     const { disk, engine } = this.member.checked;
     const cached = this.cachedImage;
@@ -130,7 +137,10 @@ export class SimSnapshots {
 
   /* ---- Installing ----------------------------------------------------------------------- */
 
-  /** Rule D15: marker, data, mark with the new applied index; then the core resets the log. */
+  /**
+   * Restores a snapshot in the order of D15: restoring marker, data, applied index, then the log
+   * reset.
+   */
   beginRestore(wanted: SnapshotMeta): void {
     const { id } = this.member.checked;
     const image = this.images.find(
@@ -147,7 +157,7 @@ export class SimSnapshots {
     );
   }
 
-  /** At any moment from the order to the durable reset of the log. */
+  /** Schedules a crash at a random point between the restore request and the durable log reset. */
   private crashDuringInstall(): void {
     this.member.later(this.random.tailed(0, 400), () => this.member.losePower());
   }
@@ -155,7 +165,7 @@ export class SimSnapshots {
   private overwrite(node: RawNode, image: Image, meta: SnapshotMeta): void {
     const { member } = this;
     if (this.random.chance(0.05)) {
-      // Bytes that do not match their checksum: nothing has been touched yet.
+      // Simulate a checksum mismatch, which is detected before any state is changed.
       this.coverage.count('snapshot refused');
       this.isRestoring = false;
       node.restored(meta, false);
@@ -184,7 +194,7 @@ export class SimSnapshots {
 
   /* ---- The durable mark and log compaction ---------------------------------------------- */
 
-  /** Only what the engine has durably may leave the log (rule D14). */
+  /** Syncs the engine and compacts the log, but only up to the durably applied index (D14). */
   flush(node: RawNode): void {
     const { disk, engine } = this.member.checked;
     if (engine.restoringMarker || this.isRestoring) return;
@@ -201,7 +211,7 @@ export class SimSnapshots {
   private compact(node: RawNode, through: LogIndex): void {
     const { id, disk } = this.member.checked;
     if (through < disk.firstIndex) return;
-    // A log reset that is not durable yet makes the log on disk another one than the core's.
+    // While a log reset is not durable yet, the log on disk differs from the core's.
     const term = disk.termAt(through);
     if (term === undefined || term !== node.termAt(through)) return;
     this.coverage.count('log compacted');

@@ -1,31 +1,33 @@
 /**
- * What a seed draws: the size and options of its group, the faults it has and how strong they are.
- * Each run has a random subset only (swarm testing): a run with every fault at once rarely gets
- * far enough for a rare combination of two, and a fault that is always there hides others.
+ * Generates the plan of a run from its seed: group size, options, and the kinds and rates of
+ * faults. Each run enables only a random subset of faults (swarm testing), because enabling all at
+ * once hides rare combinations.
  */
 import type { RaftOptions } from '../../../raft/index.js';
 import { drawFrequencies, skewMaxOf } from '../draws.js';
 import { SimRandom } from '../random.js';
 
-/** Options that all members of a run share; id and seed are each member's own. */
+/** The options that all members of a run share. Only the id and seed differ. */
 export type GroupOptions = Omit<RaftOptions, 'id' | 'seed'>;
 
-/** Probability of each fate of one message, and how long it travels. */
+/** The delays of the network, and the probability of each kind of message fault. */
 export interface NetworkPlan {
   readonly delayMinMs: number;
   readonly delayMaxMs: number;
-  /** Links that keep the order of their messages, as a connection does while it lasts. */
+  /** If true, links deliver messages in order, like a TCP connection. */
   readonly ordered: boolean;
   readonly loss: number;
   readonly duplication: number;
-  /** A second copy, or the message itself, comes seconds later: terms may have passed. */
+  /**
+   * The probability that a message or its duplicate arrives seconds late, possibly in a later term.
+   */
   readonly longHold: number;
 }
 
 export interface DiskPlan {
   readonly syncMinMs: number;
   readonly syncMaxMs: number;
-  /** One member whose disk is this many times slower, all the time; 1 for none. */
+  /** One member's disk is permanently slower by this factor. 1 means that none is. */
   readonly slowest: number;
 }
 
@@ -33,7 +35,7 @@ export interface ApplyPlan {
   readonly delayMaxMs: number;
   /** Mean time between syncs of the engine. */
   readonly flushEveryMs: number;
-  /** Entries kept in the log behind the durable applied index; Infinity: never compacted. */
+  /** The number of entries kept before the durably applied index. Infinity disables compaction. */
   readonly keepEntries: number;
 }
 
@@ -63,27 +65,27 @@ export interface SwarmPlan {
   readonly learners: number;
   readonly options: GroupOptions;
   readonly tickMs: number;
-  /** Rates of clocks lie in [1 - skew, 1 + skew]. */
+  /** Clock rates lie in [1 - skew, 1 + skew]. */
   readonly clockSkew: number;
   readonly network: NetworkPlan;
   readonly disk: DiskPlan;
   readonly apply: ApplyPlan;
-  /** Mean milliseconds between two of a kind; absent when the run does not have it. */
+  /** The mean interval of each enabled kind of fault, in milliseconds. */
   readonly faults: ReadonlyMap<FaultKind, number>;
   readonly operations: ReadonlyMap<OperationKind, number>;
-  /** Restarts come after 0 to this many election timeouts. */
+  /** A crashed member restarts within this many election timeouts. */
   readonly restartElectionsMax: number;
-  /** How likely power is lost around an installation of a snapshot. */
+  /** The probability of a power failure during a snapshot installation. */
   readonly installCrash: number;
-  /** Commands proposed at once, at most. */
+  /** The maximum number of commands proposed at once. */
   readonly burstMax: number;
-  /** How likely a fault hits the leader rather than anybody. */
+  /** The probability that a fault targets the leader instead of a random member. */
   readonly leaderBias: number;
   readonly clients: number;
   readonly thinkMaxMs: number;
   readonly readShare: number;
   readonly payloadMax: number;
-  /** Message objects are frozen, so that a core that writes to one that it got is found. */
+  /** If true, messages are frozen, so that a core that modifies a received message throws. */
   readonly freezeMessages: boolean;
 }
 
@@ -97,7 +99,8 @@ export function drawSwarm(seed: number): SwarmPlan {
     [5, 26],
     [7, 4],
   ]);
-  // Not drawn, so that the recorded seeds keep their runs.
+  // Derive this from the seed without a random draw, so that recorded seeds still reproduce their
+  // runs.
   const options = { ...drawOptions(random), busyAfter: seed % 4 === 1 ? 1 : undefined };
   const calm = random.chance(0.05);
   return {
@@ -144,7 +147,7 @@ export function drawSwarm(seed: number): SwarmPlan {
       [20, 2],
       [100, 5],
       [400, 2],
-      // Long enough for the group to fall quiet.
+      // This pause is long enough for the group to become quiet.
       [10_000, 1],
     ]),
     readShare: random.between(0.1, 0.7),
@@ -175,7 +178,7 @@ function drawOptions(random: SimRandom): GroupOptions {
     uncommittedBytesMax: small ? random.integer(64, 600) : 65536,
     windowBytesMax: random.chance(0.4) ? random.integer(1, 300) : 65536,
     stalledTicksMax: random.integer(2 * electionTicks, 6 * electionTicks),
-    // Rule D03: a lease may rest on what a member said before it crashed and forgot.
+    // A lease may rely on a reply that a member sent before it crashed (D03).
     silentTicks: lease || random.chance(0.1) ? electionTicks : 0,
     promoteLagMax: random.integer(0, 20),
     quietTicks: random.chance(0.3) ? random.integer(1, 3 * electionTicks) : 0,
@@ -183,8 +186,8 @@ function drawOptions(random: SimRandom): GroupOptions {
 }
 
 /**
- * With a lease the rates must stay inside of its margin: the fastest follower must not reach its
- * election timeout (one tick less, for rounding) before the slowest leader's lease has ended.
+ * Chooses the clock skew. With leases, the fastest follower must not reach its election timeout
+ * (minus one tick for rounding) before the slowest leader's lease expires.
  */
 function drawSkew(random: SimRandom, options: GroupOptions): number {
   if (random.chance(0.4)) return 0;
@@ -212,7 +215,7 @@ function drawNetwork(random: SimRandom): NetworkPlan {
   };
 }
 
-/** Draws from a random stream of its own, so that older seeds keep their meaning. */
+/** Uses a separate random stream, so that recorded seeds still reproduce their runs. */
 function maybeWithRecovery(
   faults: Map<FaultKind, number>,
   seed: number,
@@ -244,7 +247,7 @@ function drawOperations(random: SimRandom, options: GroupOptions): Map<Operation
   const operations = new Map<OperationKind, number>();
   if (random.chance(0.45)) operations.set('membership', random.between(500, 5000));
   if (random.chance(0.35)) operations.set('transfer', random.between(500, 5000));
-  // A campaign by order of nobody votes for itself inside the lease that it confirmed.
+  // A forced campaign would let a follower vote for itself during a lease that it has confirmed.
   const mayCampaign = options.leaseTicks === 0;
   if (mayCampaign && random.chance(0.2)) operations.set('campaign', random.between(500, 5000));
   return operations;

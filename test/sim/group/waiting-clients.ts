@@ -1,19 +1,19 @@
 /**
- * Who waits for an answer from one member: proposals by their place in the log, reads by the index
- * that has to be applied first. A waiter is told exactly once (rules D04 and D08).
+ * The clients that wait for one member: proposals by log index and term, and reads by read index.
+ * Each is notified exactly once (D04, D08).
  */
 import type { EntryId, LogIndex, ReadState, Term } from '../../../raft/index.js';
 import type { WriteOutcome } from './history.js';
 
-/** Told how a write ended, and at which index if it is `ok`. */
+/** Receives the outcome of a write, and its log index if the outcome is `ok`. */
 export type WriteEnd = (outcome: WriteOutcome, index: LogIndex) => void;
 
-/** Told the index that a read was answered at; undefined: refused, nothing was read. */
+/** Receives the index at which a read was served, or undefined if it was rejected. */
 export type ReadEnd = (index: LogIndex | undefined) => void;
 
 interface WaitingRead {
   readonly index: LogIndex;
-  /** Set for a read by lease: the term in which the lease must hold still at the answer. */
+  /** For a lease read, the term in which the lease must still hold at the reply. */
   readonly leaseTerm: Term | undefined;
   readonly end: ReadEnd;
 }
@@ -23,14 +23,16 @@ export class WaitingClients {
   private readonly asked = new Map<string, ReadEnd>();
   private reads: WaitingRead[] = [];
 
-  /** The proposal stands at that place, for now. */
+  /** Registers a proposal that was appended at the given index and term. */
   awaitEntry(place: EntryId, end: WriteEnd): void {
     const others = this.writes.get(place.index);
     if (others === undefined) this.writes.set(place.index, [{ term: place.term, end }]);
     else others.push({ term: place.term, end });
   }
 
-  /** An entry is committed and applied: who proposed another one for its place knows it now. */
+  /**
+   * Resolves the proposals for an applied index, including those that another entry has replaced.
+   */
   applied(place: EntryId): void {
     const waiters = this.writes.get(place.index);
     if (waiters === undefined) return;
@@ -41,7 +43,10 @@ export class WaitingClients {
     }
   }
 
-  /** A snapshot was installed: what happened to proposals up to `index` cannot be known. */
+  /**
+   * Resolves the proposals up to `index` as unknown, because an installed snapshot hides their
+   * outcome.
+   */
   installed(index: LogIndex): void {
     for (const [at, waiters] of this.writes) {
       if (at > index) continue;
@@ -50,7 +55,7 @@ export class WaitingClients {
     }
   }
 
-  /** The core has been asked for a read index under this context. */
+  /** Registers a read whose read index was requested under this context. */
   awaitContext(context: string, end: ReadEnd): void {
     this.asked.set(context, end);
   }
@@ -59,7 +64,7 @@ export class WaitingClients {
     this.reads.push(read);
   }
 
-  /** The core answers a context. */
+  /** Records the read index, or the rejection, that the core returned for a context. */
   released(state: ReadState): void {
     const end = this.asked.get(state.context);
     if (end === undefined) throw new Error(`read ${state.context} answered twice or never asked`);
@@ -68,7 +73,10 @@ export class WaitingClients {
     else this.reads.push({ index: state.index, leaseTerm: undefined, end });
   }
 
-  /** Answers what the applied index allows; returns how many reads had lost their lease. */
+  /**
+   * Serves the reads up to the applied index. Returns how many were rejected because their lease
+   * expired.
+   */
   answer(appliedIndex: LogIndex, leaseValid: (term: Term) => boolean): number {
     if (this.reads.length === 0) return 0;
     const due = this.reads.filter((read) => read.index <= appliedIndex);
@@ -83,7 +91,7 @@ export class WaitingClients {
     return leasesLost;
   }
 
-  /** The process is gone. */
+  /** Abandons all waiting clients, because the process has died. */
   abandon(): void {
     const writes = [...this.writes.entries()];
     const reads = [...this.asked.values(), ...this.reads.map((read) => read.end)];

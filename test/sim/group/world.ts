@@ -1,4 +1,4 @@
-/** What faults, operators and clients see of a run. */
+/** The view of a simulation run that faults, operators and clients use. */
 import type { Generation, Member, ReplicaId } from '../../../raft/index.js';
 import type { Coverage } from '../coverage.js';
 import type { History } from './history.js';
@@ -14,19 +14,19 @@ export interface World {
   readonly network: SimNetwork;
   readonly coverage: Coverage;
   readonly trace: Trace;
-  /** All replicas that ever were, by id; the destroyed ones too. */
+  /** All replicas that ever existed, including destroyed ones, by id. */
   readonly members: ReadonlyMap<ReplicaId, SimMember>;
-  /** Faults and operations happen; false once the run heals. */
+  /** True during the fault phase, and false once the run heals. */
   readonly isStormy: boolean;
-  /** The newest that a member was recovered in; 0: none was (rule D07). */
+  /** The generation of the latest forced recovery, or 0 if there was none (D07). */
   readonly generation: Generation;
-  /** What clients of members of this generation were told. */
+  /** Returns the history of client operations in this generation. */
   historyOf(generation: Generation): History;
-  /** See `SimMember.recover`; the member is down. */
+  /** Force-recovers the group from a stopped member (see `SimMember.recover`). */
   recover(survivor: SimMember, generation: Generation): boolean;
-  /** The leader of the newest generation, and there of the highest term, among the running members. */
+  /** Returns the running leader with the highest generation and term. */
   leader(): SimMember | undefined;
-  /** Creates and starts a replica that knows nothing, under an id that nobody had. */
+  /** Creates and starts an empty replica with an unused id. */
   createReplica(): Member;
   /** Tells whether every configuration in use has a majority without `gone`. */
   isExpendable(gone: ReplicaId): boolean;

@@ -2,8 +2,8 @@ import { expect } from 'chai';
 import { Backups, planOfBackups, type BackupTally } from './backups.js';
 import { runNodeScript } from './node-sim.js';
 
-describe('backups of a cluster that serves', () => {
-  it('have all writes that were acknowledged before one that they have, while slots, pins and leaders move', async function () {
+describe('backups of a live cluster', () => {
+  it('are causally consistent across shards while slots, pins and leaders move', async function () {
     this.timeout(60_000);
     const tally: BackupTally = { taken: 0, refused: 0, writes: 0, pins: 0 };
     const wanted = 12;

@@ -1,6 +1,7 @@
 /**
- * A script for a run of whole nodes: chains of writes, each sent to another shard when the one before was acknowledged,
- * and backups one after the other. A backup that has a write must have all earlier ones of its chain.
+ * A node simulator script that checks that backups are consistent cuts. Each chain of writes sends
+ * its next write to another shard after the previous one is acknowledged. A backup that contains a
+ * write must contain all earlier writes of its chain.
  */
 import { ByteReader } from '../../../src/bytes.js';
 import { takeCut, type ClusterCalls } from '../../../src/backup/cut.js';
@@ -19,7 +20,7 @@ const tags = ['a', 'b', 'c', 'd'];
 const chains = 3;
 const place = 960;
 
-/** Slots, pins and leaders move all the time, and nodes die. */
+/** Returns a plan in which slots, pins and leaders move constantly, and nodes crash. */
 export function planOfBackups(seed: number): NodePlan {
   return {
     ...drawNodePlan(seed),
@@ -59,12 +60,12 @@ export function planOfBackups(seed: number): NodePlan {
   };
 }
 
-/** What the backups of a run have met. */
+/** Statistics about the backups of one run. */
 export interface BackupTally {
   taken: number;
   refused: number;
   writes: number;
-  /** In all backups together. */
+  /** The total number of pins in all backups. */
   pins: number;
 }
 
@@ -97,10 +98,10 @@ export class Backups implements Script {
   }
 
   afterEvent(): void {
-    // All checks are of what backups have.
+    // This script checks only the contents of backups, not individual events.
   }
 
-  /** Each write has a key of its own: one that comes late overwrites nothing. */
+  /** Writes one chain. Each write has its own key, so a delayed one overwrites nothing. */
   private async write(chain: number): Promise<void> {
     const calls = new ClientCalls(this.world, place + 1 + chain, this.random.split());
     for (let n = 0; !this.isOver; n++) {
@@ -117,7 +118,7 @@ export class Backups implements Script {
   }
 
   private async backUp(): Promise<void> {
-    // So the views are opened at different times.
+    // Delay one node, so that the shards open their engine snapshots at different times.
     const far = this.random.pick(this.world.nodes)?.place ?? 1;
     this.world.links.slow(place, far, this.random.pick([30, 100, 300]) ?? 1);
     let cut: Cut;
@@ -137,7 +138,7 @@ export class Backups implements Script {
       this.tally.pins += cut.sources.filter(({ saved }) => saved.pin !== undefined).length;
       for (let chain = 0; chain < chains; chain++) requireChain(chain, keys);
     } catch (error) {
-      // A node was killed while it was read.
+      // The backup may fail because a node was killed while it was being read.
       if (!(error instanceof Unhealthy)) throw error;
       this.world.trace.line(`backup broke off: ${error.message}`);
     } finally {

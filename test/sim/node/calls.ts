@@ -1,7 +1,7 @@
 /**
- * Calls to the client ports of simulated nodes, by other nodes and by clients: bytes in, bytes or an
- * error out, with what a network does to them. A call over a way that is cut hangs until the way is
- * mended, or until its connection breaks; a call to a process that dies breaks.
+ * Simulates RPCs from clients and nodes to the client ports of simulated nodes. An RPC over a cut
+ * link hangs until the link is restored or its connection breaks, and an RPC fails if its target
+ * process dies.
  */
 import type { WatchEvent } from '../../../proto/messages.js';
 import { codecOf, serviceDefinition } from '../../../proto/definitions.js';
@@ -22,7 +22,7 @@ import { retransmitMs, type Links } from './links.js';
 const admin = { ...serviceDefinition('Admin'), ...serviceDefinition('Backup') };
 const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
 
-/** A process that answers at an address. */
+/** The process that currently serves an address. */
 interface Endpoint {
   readonly place: number;
   readonly life: Life;
@@ -46,7 +46,7 @@ export interface CallsOptions {
   readonly count: (what: 'call hung' | 'call broke') => void;
 }
 
-/** All client ports. */
+/** Routes RPCs to the client ports of all simulated nodes. */
 export class Calls {
   private readonly options: CallsOptions;
   private readonly endpoints = new Map<string, Endpoint>();
@@ -56,7 +56,7 @@ export class Calls {
     this.options = options;
   }
 
-  /** Who will answer there, once it runs. */
+  /** Registers the machine that will serve an address once its process runs. */
   know(address: string, place: number): void {
     this.places.set(address, place);
   }
@@ -89,7 +89,7 @@ export class Calls {
     return calls;
   }
 
-  /** Calls `done` once, in the life of the caller, if there is anything to be heard at all. */
+  /** Sends an RPC. `done` is called at most once, and only while the calling process is alive. */
   call(call: SimCall, done: UnaryDone): void {
     let isOpen = true;
     const answer: UnaryDone = (error, reply) => {
@@ -128,7 +128,7 @@ export class Calls {
     );
   }
 
-  /** Tries again while the way is cut; the connection may break meanwhile. */
+  /** Retries the delivery while the link is cut. The connection may break in the meantime. */
   private getThrough(
     from: number,
     { address }: Pick<SimCall, 'address'>,
@@ -174,7 +174,7 @@ export class Calls {
     });
   }
 
-  /** As `watchTopology` does it, over simulated ways. */
+  /** Watches the topology like `watchTopology`, but over simulated links. */
   watch(place: number, life: Life, options: TopologyWatchOptions): () => void {
     const watch = new Watch(options, (event) => eventCodec.decode(event));
     const end = (reason: string): void => {
@@ -221,7 +221,7 @@ export class Calls {
     const { links } = this.options;
     const flush = (event: Uint8Array): Promise<void> =>
       new Promise((resolve) => {
-        // What does not arrive is noticed by its silence at one end, and not at all at the other.
+        // A lost event is noticed only by the watcher, through its timeout.
         links.carry(endpoint.place, place, () => {
           life.enter(() => {
             watch.tell(event);
@@ -243,7 +243,7 @@ export class Calls {
 const firstEventMs = 5000;
 const missedMax = 3;
 
-/** The watching end. */
+/** The client side of a topology watch. */
 class Watch {
   ended = false;
   private stopSilence: () => void = () => undefined;
@@ -286,7 +286,7 @@ function unreachable(address: string): KvError {
   });
 }
 
-/** What the two endpoints of a real port do. */
+/** Serves one RPC as the endpoints of a real client port do. */
 function serve(
   endpoint: Endpoint,
   { path, request, timeoutMs, forwarded }: SimCall,

@@ -1,4 +1,7 @@
-/** The state engine as one process has it: its writes take their time, and after its end nothing answers. */
+/**
+ * Wraps the state engine for one simulated process: writes take virtual time, and calls never
+ * settle after the process has died.
+ */
 import type {
   Engine,
   EngineBatch,
@@ -46,7 +49,7 @@ export class LivedEngine implements Engine {
 
   openSnapshot(range: KeyRange): EngineSnapshot {
     const { life } = this;
-    // A synchronous call cannot stay without an answer. Nothing that comes of it leaves the process.
+    // A synchronous call must return something. The process is dead, so the result has no effect.
     if (life.isOver) return { get: () => undefined, page: () => [], close: () => undefined };
     const view = this.inner.openSnapshot(range);
     return {
@@ -101,7 +104,7 @@ export class LivedEngine implements Engine {
   }
 }
 
-/** What a dead process waits for. */
+/** Returns a promise that never settles, for calls from a dead process. */
 function never(): Promise<never> {
   return new Promise<never>(() => undefined);
 }

@@ -1,6 +1,6 @@
 /**
- * Whether what clients were told can be explained, key by key, by one copy of each key: with the
- * search of `jepsen/`, here bounded by steps alone, so that a run stays a function of its seed.
+ * Checks the client history of each key for linearizability with the checker of `jepsen/`. The
+ * search is bounded by steps and not by time, so that a run stays deterministic.
  */
 import {
   checkLinearizability,
@@ -12,7 +12,7 @@ import { HistoryBroken, type ClientRecord, type Operation } from './record.js';
 
 const limits: SearchLimits = { statesMax: 20_000, msMax: Infinity };
 
-/** Judges each key; throws HistoryBroken, with a small counter-example, if one is not linearizable. */
+/** Checks each key. Throws with a small counterexample if one is not linearizable. */
 export function linearized(record: ClientRecord): readonly ('linearizable' | 'undecided')[] {
   return [...record.byKey()]
     .filter(([key]) => !key.endsWith('ttl'))
@@ -26,7 +26,7 @@ export function linearized(record: ClientRecord): readonly ('linearizable' | 'un
     });
 }
 
-/** In the words of `jepsen/`. */
+/** Converts an operation to the history format of `jepsen/`. */
 function judgedAs(operation: Operation, isCounter: boolean): readonly Judged[] {
   const { client, key, kind, value = null, expected, ending, begunMs, endedMs } = operation;
   if (ending === 'fail') return [];
@@ -44,7 +44,7 @@ function judgedAs(operation: Operation, isCounter: boolean): readonly Judged[] {
     case 'increment':
       return [{ ...common, op: 'add', value: 1, ...(isDone ? { output: numberOf(value) } : {}) }];
     case 'delete':
-      // That there was nothing to delete is as good as a look.
+      // A delete that found nothing counts as a read of an absent key.
       return ending === 'refused'
         ? [{ ...common, op: 'read', output: null }]
         : [{ ...common, op: 'write', value: null }];

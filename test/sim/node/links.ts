@@ -1,12 +1,15 @@
-/** The ways between places (nodes and clients): each in each direction with a fate of its own. */
+/**
+ * The simulated network links between machines (nodes and clients). Each direction fails
+ * independently.
+ */
 import type { SimRandom } from '../random.js';
 import type { Timeline } from '../timeline.js';
 import type { LinkPlan } from './plan.js';
 
-/** A perfect network for the end of a run. */
+/** The fault-free network that is used after healing. */
 const healedPlan: LinkPlan = { delayMinMs: 0.3, delayMaxMs: 2, loss: 0, longHold: 0 };
 
-/** Between two tries to get through. */
+/** The interval between delivery attempts over a cut link. */
 export const retransmitMs = 150;
 
 interface Link {
@@ -55,7 +58,9 @@ export class Links {
     this.plan = healedPlan;
   }
 
-  /** Calls `arrive` some time later, unless it is lost; what is cut meanwhile is lost on its way. */
+  /**
+   * Calls `arrive` after the link's delay, unless the message is lost or the link is cut meanwhile.
+   */
   carry(from: number, to: number, arrive: () => void): void {
     if (this.isCut(from, to)) return;
     if (this.random.chance(this.plan.loss)) {
@@ -67,7 +72,7 @@ export class Links {
     });
   }
 
-  /** As a connection does: what is cut is sent again when the way is mended. */
+  /** Delivers reliably, like TCP: the message is retransmitted until the link is restored. */
   carrySurely(from: number, to: number, arrive: () => void): void {
     const attempt = (): void => {
       if (this.isCut(from, to)) this.timeline.after(retransmitMs, attempt);

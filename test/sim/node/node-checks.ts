@@ -1,4 +1,7 @@
-/** What must hold after every event of every node, of the groups and of the slots. */
+/**
+ * The invariants of Raft groups and slot ownership, which are checked after every event of every
+ * node.
+ */
 import type { GroupId, RaftStatus, ReplicaId } from '../../../raft/index.js';
 import { checkMember, checkMessage, GroupInvariants } from '../../../raft/debug/invariants.js';
 import { Driver } from '../../../src/group/driver.js';
@@ -15,19 +18,19 @@ import type { SimNode } from './sim-node.js';
 import type { NodeWorld } from './sim-node.js';
 
 const roleNumbers = { follower: 1, preCandidate: 2, candidate: 3, leader: 4 } as const;
-/** More waits on no node of a run. */
+/** No node may have more waiting requests than this. */
 const waitingMax = 500;
 
-/** What is known of a group over all its replicas and their lives. */
+/** The history of a group, across all its replicas and their restarts. */
 interface KnownGroup {
   readonly invariants: GroupInvariants;
-  /** Terms of applied entries by index. */
+  /** The term of the applied entry at each index. */
   readonly terms: number[];
-  /** Hashes of states, by index. */
+  /** The state hash at each index at which one was computed. */
   readonly hashes: Map<number, string>;
 }
 
-/** What a replica has said that its disk has. */
+/** The state that a replica has claimed to be durable, by a vote or an acknowledgement. */
 interface Promised {
   readonly group: GroupId;
   term: number;
@@ -45,12 +48,12 @@ export class NodeChecks {
   private readonly world: NodeWorld;
   private readonly groups = new Map<GroupId, KnownGroup>();
   private readonly promises = new Map<string, Promised>();
-  /** By node and group; of the running process. */
+  /** The last observed status of each replica in a running process, by node and group. */
   private readonly seen = new Map<string, Seen>();
-  /** Who serves a slot at an epoch. */
+  /** The shard that serves each slot at each epoch. */
   private readonly owners = new Map<string, number>();
   private readonly slotStates = new Map<string, SlotState>();
-  /** In use, and all pins that were heard of. */
+  /** The slots to check: those in use, and all pins seen so far. */
   private readonly slots: Set<Slot>;
 
   constructor(world: NodeWorld) {
@@ -66,7 +69,7 @@ export class NodeChecks {
     if (size > waitingMax) throw new Error(`node ${node.id}: ${size} calls wait`);
   }
 
-  /** A message leaves a node. */
+  /** Records the durability promises in a message that a node sends. */
   sent(from: SimNode, { group, message }: GroupMessage): void {
     checkMessage(message, { messageBytesMax: 1024 * 1024, entryBytesMax: 8 * 1024 * 1024 });
     const { invariants } = this.groupOf(group);
@@ -94,7 +97,7 @@ export class NodeChecks {
     }
   }
 
-  /** A process has come back with what its disk gave it: nothing that was promised may be gone. */
+  /** Checks that a restarted node still has everything that it promised to be durable. */
   started(node: SimNode): void {
     const parts = node.port?.components;
     if (parts === undefined) return;
@@ -127,7 +130,7 @@ export class NodeChecks {
       if (name.startsWith(`${node.place}/`)) this.slotStates.delete(name);
   }
 
-  /** A replica took the hash of its state at an index. */
+  /** Checks that all replicas compute the same state hash at an index. */
   hashed(group: GroupId, index: number, hash: string): void {
     const { hashes } = this.groupOf(group);
     const known = hashes.get(index);
@@ -185,7 +188,7 @@ export class NodeChecks {
     if (!status.restoring) this.checkApplied(driver, status, before);
   }
 
-  /** The same term at each applied index, on every replica for ever. */
+  /** Checks that all replicas apply an entry of the same term at each index. */
   private checkApplied(
     driver: Driver<unknown>,
     { appliedIndex, id }: RaftStatus,
@@ -213,7 +216,7 @@ export class NodeChecks {
       );
   }
 
-  /** At an epoch a slot is served by one shard alone (R71, R75). */
+  /** Checks that only one shard serves a slot at each epoch (R71, R75). */
   private checkSlots(node: SimNode, group: GroupId): void {
     const { shards, view } = node.port?.components ?? {};
     const shard = shards?.get(group)?.shard;

@@ -1,6 +1,7 @@
 /**
- * What must become true once all faults have ended: leaders soon, equal replicas, the members that the
- * topology names, no migration left and nothing of one, and the same map everywhere.
+ * Liveness checks for the end of a run. After healing, every group must have a leader, equal
+ * replicas and the members that the topology names. All migrations must be finished and cleaned up,
+ * and all nodes must have the same slot map.
  */
 import {
   SlotOwnership,
@@ -34,7 +35,7 @@ export class NodeConvergence {
     this.operator = operator;
   }
 
-  /** Groups that nobody leads, in words. */
+  /** Describes the groups that have no leader, if any. */
   leaderless(): string | undefined {
     const { shards } = this.operator.topology;
     for (const id of [metadataGroup, ...shards.map((shard) => shard.id)])
@@ -42,7 +43,7 @@ export class NodeConvergence {
     return undefined;
   }
 
-  /** What is not well yet, in words. */
+  /** Describes the first convergence condition that is not met, if any. */
   missing(): string | undefined {
     const { topology } = this.operator;
     return (
@@ -55,7 +56,7 @@ export class NodeConvergence {
     );
   }
 
-  /** Equal states at equal indexes, and no key that belongs to nobody. Throws. */
+  /** Throws unless replicas have equal states at equal indexes, and no orphaned keys. */
   async requireEqual(): Promise<void> {
     const hashes = new Map<
       number,
@@ -189,7 +190,7 @@ function groupsOf({ port }: SimNode): readonly HostedGroup[] {
   return port?.components.infrastructure.host.allGroups() ?? [];
 }
 
-/** No key outside of the slots that the shard has (R73). */
+/** Throws if a replica has keys outside the slots that its shard owns (R73). */
 async function requireNoOrphans(node: SimNode, { id, replica }: HostedGroup): Promise<void> {
   const shard = node.port?.components.shards.get(id)?.shard;
   if (shard === undefined) return;

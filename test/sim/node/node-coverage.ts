@@ -1,4 +1,4 @@
-/** What is counted in runs of whole nodes. */
+/** The events that the node simulator counts for its coverage report. */
 import { nodeFaults, nodeOperations } from './plan.js';
 
 const occurrences = [
@@ -56,7 +56,7 @@ const occurrences = [
   'history linearizable',
 ] as const;
 
-/** Counted as well, but nothing is wrong with a run in which it never happens. */
+/** Events that are counted but not required to occur. */
 export const nodeRare = ['history undecided'] as const;
 
 export const nodeCovered = [

@@ -1,11 +1,11 @@
-/** Lets the faults of a plan happen, each about as often as the plan says, and ends them again. */
+/** Injects the faults of a plan at their planned rates, and ends each after a while. */
 import { holdsForQuorum } from '../../../raft/debug/invariants.js';
 import type { SimRandom } from '../random.js';
 import { electionTicks, nodeFaults, type NodeFault } from './plan.js';
 import type { SimNode } from './sim-node.js';
 import type { NodeWorld } from './sim-node.js';
 
-/** Places of clients. */
+/** The machine numbers of the clients, which partitions also affect. */
 export interface ClientPlaces {
   readonly places: readonly number[];
 }
@@ -31,7 +31,7 @@ export class NodeNemesis {
     if (slowest > 1 && slow !== undefined) slow.slowness = slowest;
   }
 
-  /** A process that ended comes back after some election timeouts. */
+  /** Restarts a dead process after up to a few election timeouts. */
   restartSoon(node: SimNode): void {
     const { plan, timeline, coverage } = this.world;
     const ms = this.random.between(0, plan.restartElectionsMax * electionTicks * plan.tickMs);
@@ -53,7 +53,7 @@ export class NodeNemesis {
     });
   }
 
-  /** False: there was nobody whom it could have met. */
+  /** Injects one fault. Returns false if it had no suitable target. */
   private happens(fault: NodeFault): boolean {
     const running = this.world.nodes.filter((node) => node.isRunning);
     const node = this.random.pick(running);
@@ -160,7 +160,7 @@ export class NodeNemesis {
     return true;
   }
 
-  /** Another node takes the place of one that was lost. */
+  /** Schedules a new node to replace one that was lost. */
   replaceSoon(): void {
     this.later(0, 2000, () => {
       this.world.coverage.count('node joined');
@@ -168,14 +168,16 @@ export class NodeNemesis {
     });
   }
 
-  /** Once in a run, and only where the others are a majority of everything. */
+  /**
+   * Returns true if a node may be lost permanently: once per run, and only if all quorums survive.
+   */
   private isLosable(node: SimNode): boolean {
     const { nodes, plan } = this.world;
     if (nodes.some((each) => each.isDestroyed || each.damage !== undefined)) return false;
     return plan.replication >= 3 && nodes.length === plan.nodes && this.isExpendable(node);
   }
 
-  /** Every membership that somebody goes by has a majority without it. */
+  /** Returns true if every membership in use has a majority without this node. */
   private isExpendable(gone: SimNode): boolean {
     for (const { port } of this.world.nodes) {
       for (const group of port?.components.infrastructure.host.allGroups() ?? []) {

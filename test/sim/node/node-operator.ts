@@ -1,6 +1,6 @@
 /**
- * What operators do to a running cluster, by the admin calls of any node. They look at the newest
- * topology that some node has, which may be old; much of what they ask for is refused.
+ * A simulated operator that sends admin RPCs to random nodes. It acts on the newest topology that
+ * any node has, which may be stale, so many of its requests are rejected.
  */
 import { codecOf } from '../../../proto/definitions.js';
 import type {
@@ -23,7 +23,7 @@ import type { NodeWorld } from './sim-node.js';
 
 const place = 900;
 const timeoutMs = 3000;
-/** Splits end there. */
+/** The operator stops splitting shards at this number. */
 const shardsMax = 5;
 const changeRequest = codecOf<ChangeClusterRequest>('quorate.v1.ChangeClusterRequest');
 const changeReply = codecOf<ChangeClusterReply>('quorate.v1.ChangeClusterReply');
@@ -43,7 +43,7 @@ export class NodeOperator {
     this.life = new Life(world.timeline, { offsetMs: 0, rate: 1 });
   }
 
-  /** The newest that a node knows. */
+  /** The newest topology that any node knows. */
   get topology(): Topology {
     let newest = emptyTopology;
     for (const { port } of this.world.nodes) {
@@ -60,7 +60,7 @@ export class NodeOperator {
     }
   }
 
-  /** Makes the cluster; settings as the plan has them. */
+  /** Bootstraps the cluster with the settings of the plan. */
   async init(): Promise<void> {
     const { plan } = this.world;
     const request = initRequest.encode({ shards: plan.shards, replicas: plan.replication });
@@ -80,15 +80,15 @@ export class NodeOperator {
       await this.insist({ kind: 'setSetting', name, value });
   }
 
-  /** Until it is done, or there is nothing to be done about it. */
+  /** Retries a command until it succeeds or is definitely rejected. */
   async insist(command: object): Promise<void> {
     while ((await this.change(command)) === 'failed') await this.pause(100);
   }
 
-  /** Ends what would keep the cluster from coming to rest, once nothing else is asked for any more. */
+  /** Ends the operations that would keep the cluster from converging after the fault phase. */
   async settle(): Promise<void> {
     while (this.underWay > 0) await this.pause(50);
-    // What was given up by its caller may still be on its way to the log.
+    // A request that timed out may still be on its way to the log.
     await this.pause(timeoutMs);
     for (const { id, state } of this.topology.nodes)
       if (state === 'draining') await this.insist({ kind: 'undrain', node: id });
@@ -99,7 +99,10 @@ export class NodeOperator {
     if (lost !== undefined) await this.insist({ kind: 'removeNode', node: lost.id, force: true });
   }
 
-  /** A pin whose way back to its hash slot was cancelled, or failed, goes on when that is said again. */
+  /**
+   * Repeats the unpin request for pins whose migration back to their hash slot was cancelled or
+   * failed.
+   */
   private async endPins(): Promise<void> {
     for (;;) {
       const between = this.topology.pins.filter(isPinInTransition);
@@ -128,7 +131,7 @@ export class NodeOperator {
     });
   }
 
-  /** False: there was nothing to do it to, or it was refused. */
+  /** Runs one operation. Returns false if it had no target or was rejected. */
   private async operate(operation: NodeOperation): Promise<boolean> {
     const command = this.commandOf(operation);
     if (command !== undefined) return (await this.change(command)) === 'done';
@@ -193,7 +196,7 @@ export class NodeOperator {
     }
   }
 
-  /** One of the keys in use, or some of them. */
+  /** Chooses a key or key prefix in use to pin. */
   private keysToPin(): { readonly key: string; readonly isPrefix: boolean } {
     const { random } = this;
     const isPrefix = random.chance(0.4);
@@ -204,7 +207,7 @@ export class NodeOperator {
     return { key: Buffer.from(key).toString('base64'), isPrefix };
   }
 
-  /** Some of the slots in use, and perhaps some around them. */
+  /** Builds a migration command for some slots in use, possibly with their neighbours. */
   private migration(): object | undefined {
     const { random, topology } = this;
     const pin = random.pick(topology.pins);
@@ -247,7 +250,10 @@ export class NodeOperator {
     }
   }
 
-  /** Undefined: nobody could do it just now. Rejects with what was refused. */
+  /**
+   * Sends an admin RPC. Returns undefined on a temporary failure, and rejects if the request is
+   * denied.
+   */
   private ask(method: string, request: Uint8Array, at?: number): Promise<Uint8Array | undefined> {
     const nodes = this.world.nodes.filter((each: SimNode) => each.isWell);
     const target = at ?? this.random.pick(nodes)?.place ?? 1;

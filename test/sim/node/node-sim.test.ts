@@ -5,13 +5,13 @@ import { promisify } from 'node:util';
 
 const run = promisify(execFile);
 
-/** The command line of the simulator, compiled or not, as this file is. */
+/** The path of the simulator's CLI, with the same extension (.ts or .js) as this file. */
 const command = join(
   import.meta.dirname,
   `../../../scripts/sim.${import.meta.filename.endsWith('.ts') ? 'ts' : 'js'}`,
 );
 
-/** Fixed, so that a run of the tests on one machine is one on every machine. */
+/** The number of seeds is fixed, so that every machine runs the same simulations. */
 const seeds = 36;
 
 describe('the simulation of whole nodes', () => {
@@ -37,7 +37,7 @@ describe('the simulation of whole nodes', () => {
     for (const what of [...happened, ...later]) expect(counted(what), what).to.be.greaterThan(0);
   });
 
-  it('is deterministic: 4 seeds take the same course in another process (npm run sim -- --twice: more)', async function () {
+  it('is deterministic: 4 seeds produce the same trace in another process', async function () {
     this.timeout(120_000);
     const flags = ['--kind', 'node', '--seeds', '4', '--twice', '--hashes'];
     const { stdout } = await run(process.execPath, [...process.execArgv, command, ...flags]);

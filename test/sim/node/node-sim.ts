@@ -1,7 +1,7 @@
 /**
- * A run of one seed over whole nodes: a cluster is made, clients work and operators operate while
- * faults happen, then everything heals and the cluster must become whole. Time is virtual; between two
- * events every promise that can be settled is settled, so a run is a function of its seed.
+ * Deterministic simulation of a cluster of whole nodes. Each seed bootstraps a cluster, runs
+ * clients and an operator during faults, then heals the faults and requires convergence. Time is
+ * virtual, and all pending promises settle between two events, so a run is a function of its seed.
  */
 import { Coverage, type CoverageCounts } from '../coverage.js';
 import { SimRandom } from '../random.js';
@@ -24,7 +24,7 @@ import type { NodeWorld } from './sim-node.js';
 
 export interface NodeRunOptions {
   readonly seed: number;
-  /** Virtual time of the storm. */
+  /** The duration of the fault phase in virtual seconds. */
   readonly seconds: number;
   readonly traceLines: number;
   readonly print?: (line: string) => void;
@@ -38,39 +38,39 @@ export interface NodeRunResult {
   readonly lines: readonly string[];
 }
 
-/** What happens in a run instead of a storm. */
+/** A scripted scenario that replaces the random faults of a run. */
 export interface Script {
   play(): Promise<void>;
-  /** Whatever the event has set free is settled. */
+  /** Called after each event, once all promises that it triggered have settled. */
   afterEvent(): void;
 }
 
 export type NewScript = (world: NodeWorld, operator: NodeOperator) => Script;
 
-/** A cluster must have been made within this time, ms; nothing goes wrong meanwhile. */
+/** The cluster must bootstrap within this time. No faults are injected meanwhile. */
 const birthMaxMs = 10_000;
 /**
- * A leader of every group has to be there within this time, ms: whoever was held up by a slow disk or
- * by what was still on its way has come back by then, and elections are decided.
+ * Every group must have a leader within this time after healing. It allows for slow disks, delayed
+ * messages and elections.
  */
 const leadersMaxMs = 8000;
 const healMaxMs = 90_000;
 const concludeMaxMs = 60_000;
 const scriptMaxMs = 600_000;
 
-/** The event loop's own: whatever a run patches or replaces, a turn of it is one. */
+/** The real `setImmediate`, saved in case a run patches the global one. */
 const immediate = setImmediate;
 const turn = (): Promise<void> =>
   new Promise((resolve) => {
     immediate(resolve);
   });
 
-/** Runs one seed from the beginning to the end. Does not reject. */
+/** Runs the simulation for one seed. Failures are returned, so this never rejects. */
 export function runNodeSim(options: NodeRunOptions): Promise<NodeRunResult> {
   return runPlan(drawNodePlan(options.seed), options);
 }
 
-/** Plays a script while clients work; then heals and checks like every run. Does not reject. */
+/** Runs a script while clients work, then heals and checks the cluster. This never rejects. */
 export function runNodeScript(plan: NodePlan, newScript: NewScript): Promise<NodeRunResult> {
   return runPlan(plan, { seed: plan.seed, seconds: 0, traceLines: 100 }, newScript);
 }
@@ -257,7 +257,7 @@ class NodeSim implements NodeWorld {
       node.failNextSync = false;
       node.disk.bytesMax = Infinity;
       node.life?.resume();
-      // Started again, it reads all of its log.
+      // Restart a node with a corrupt log, so that recovery reads all of it.
       if (node.hasDamage) node.crash('kill');
       if (!node.isRunning) node.start();
     }
@@ -285,7 +285,7 @@ class NodeSim implements NodeWorld {
     while (this.timeline.step(end)) await this.settle();
   }
 
-  /** Time passes until there is nothing missing; throws what is when it takes too long. */
+  /** Advances time until `missing` returns undefined. Throws its description after `ms`. */
   private async while(ms: number, what: string, missing: () => string | undefined): Promise<void> {
     const end = this.timeline.now + ms;
     const lookEveryMs = 50;
@@ -310,7 +310,7 @@ class NodeSim implements NodeWorld {
     await this.while(ms, what, () => (isOver ? undefined : 'it is not over'));
   }
 
-  /** Every promise that the event has set free, then the checks. */
+  /** Lets all promises triggered by the last event settle, then runs the checks. */
   private async settle(): Promise<void> {
     await turn();
     for (const node of this.touchedNodes) this.checks.afterEvent(node);

@@ -1,6 +1,6 @@
 /**
- * The transport between simulated nodes: the frames and the codec of the real one, over links that
- * lose, delay and reorder. A broken connection is noticed after a while, as over TCP.
+ * The transport between simulated nodes. It uses the real frames and codec over links that lose,
+ * delay and reorder. As with TCP, a broken connection is noticed only after a while.
  */
 import type { NodeId } from '../../../raft/index.js';
 import { ByteReader } from '../../../src/bytes.js';
@@ -28,14 +28,14 @@ const lookEveryMs = 50;
 export interface PeersOptions {
   readonly timeline: Timeline;
   readonly links: Links;
-  /** A silent connection is given up after this long. */
+  /** A connection is closed after this long without data. */
   readonly silenceMs: number;
-  /** A message leaves a node. */
+  /** Called for every message that a node sends. */
   readonly onSend: (from: NodeId, message: GroupMessage) => void;
   readonly count: (what: 'snapshot sent' | 'snapshot broken') => void;
 }
 
-/** All transports that are open. */
+/** Tracks the open transports of all simulated nodes. */
 export class Peers {
   readonly options: PeersOptions;
   readonly open = new Map<NodeId, SimTransport>();
@@ -54,7 +54,10 @@ export class Peers {
     return transport;
   }
 
-  /** Who is there is connected soon, who is silent not for long any more. */
+  /**
+   * Connects the nodes that can reach each other, and disconnects those that have been silent too
+   * long.
+   */
   private look(): void {
     const { timeline } = this.options;
     for (const each of this.open.values()) each.look(timeline.now);
@@ -80,7 +83,7 @@ class SimTransport implements PeerTransport {
   private readonly onFrame: (bytes: number) => void;
   private addresses: ReadonlyMap<NodeId, unknown>;
   private readonly frames = new Map<NodeId, FrameWriter>();
-  /** When each connected node was last heard of. */
+  /** The time at which each connected node was last heard from. */
   private readonly heardMs = new Map<NodeId, number>();
   private readonly transfers = new Map<(verdict: Verdict) => void, NodeId>();
   private flushScheduled = false;
@@ -116,7 +119,7 @@ class SimTransport implements PeerTransport {
     for (const node of this.heardMs.keys()) if (!this.addresses.has(node)) this.lost(node);
   }
 
-  /** The other end is gone, or was silent for too long. */
+  /** Marks a node as disconnected, because it has died or was silent for too long. */
   lost(node: NodeId): void {
     if (!this.heardMs.delete(node)) return;
     for (const [end, to] of [...this.transfers]) if (to === node) end(broken);
@@ -179,7 +182,7 @@ class SimTransport implements PeerTransport {
     });
   }
 
-  /** The end of a connection, as the receiver of a snapshot hears of it. */
+  /** Returns a promise that rejects when the connection for a snapshot breaks. */
   private breakage(target: SimTransport): {
     readonly promise: Promise<never>;
     readonly happens: () => void;
@@ -189,7 +192,7 @@ class SimTransport implements PeerTransport {
     const promise = new Promise<never>((_, fail) => {
       reject = fail;
     });
-    // Nobody may be reading.
+    // Avoid an unhandled rejection if the receiver is not reading.
     promise.catch(() => undefined);
     const happens = (): void => {
       timeline.after(1, () => {
@@ -248,7 +251,7 @@ class SimTransport implements PeerTransport {
     for (const [to, writer] of frames) {
       const frame = writer.end();
       this.onFrame(frame.byteLength);
-      // The frame belongs to a connection: a node that starts there later does not get it.
+      // Bind the frame to the current connection, so that a restarted node does not receive it.
       const target = this.peersOf.open.get(to);
       if (target === undefined) continue;
       links.carry(this.own, to, () => {
@@ -268,7 +271,7 @@ class SimTransport implements PeerTransport {
     });
   }
 
-  /** As they arrive here; each takes its time. */
+  /** Yields the snapshot chunks as they arrive, each after its network delay. */
   private async *chunksFrom(
     sender: SimTransport,
     chunks: AsyncIterable<Uint8Array>,

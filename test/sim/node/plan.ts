@@ -1,6 +1,6 @@
 /**
- * What a seed draws: the cluster, its options, the faults and operations it has and how often they
- * come. Each run has a random subset only (swarm testing).
+ * Generates the plan of a run from its seed: the cluster, its options, and the kinds and rates of
+ * faults and operations. Each run enables only a random subset (swarm testing).
  */
 import { drawFrequencies, skewMaxOf } from '../draws.js';
 import { SimRandom } from '../random.js';
@@ -8,9 +8,9 @@ import { SimRandom } from '../random.js';
 export interface LinkPlan {
   readonly delayMinMs: number;
   readonly delayMaxMs: number;
-  /** Probability that a frame between nodes is lost, as with its connection. */
+  /** The probability that a frame between nodes is lost, as if its connection broke. */
   readonly loss: number;
-  /** Probability of a delay of seconds. */
+  /** The probability that a frame is delayed by seconds. */
   readonly longHold: number;
 }
 
@@ -59,20 +59,20 @@ export interface NodePlan {
   readonly nodes: number;
   readonly shards: number;
   readonly replication: number;
-  /** Each stands for a slot in use. */
+  /** The hash tags of the keys in use. Each selects one slot. */
   readonly tags: readonly string[];
   readonly clients: number;
   readonly thinkMaxMs: number;
   readonly readShare: number;
-  /** How likely an operation is one of a batch over several slots. */
+  /** The probability that an operation is part of a multi-slot batch. */
   readonly batchShare: number;
-  /** How likely an operation is a command of a Redis client. */
+  /** The probability that an operation is a Redis command. */
   readonly commandShare: number;
   readonly valueBytes: number;
   readonly leases: boolean;
   readonly quietAfterMs: number;
   readonly tickMs: number;
-  /** Largest deviation of each clock's speed. */
+  /** The largest deviation of a clock's rate from 1. */
   readonly skew: number;
   readonly wallOffsetMs: number;
   readonly links: LinkPlan;
@@ -82,17 +82,17 @@ export interface NodePlan {
     readonly syncMaxMs: number;
     readonly slowest: number;
   };
-  /** Longest duration of an engine's write. */
+  /** The longest duration of an engine write. */
   readonly applyMaxMs: number;
   readonly segmentKib: number;
   readonly logKeptKib: number;
   readonly replaceAfterMs: number;
   readonly freezeMsMax: number;
   readonly bytesPerSecond: number;
-  /** Mean time between two of a kind, ms. */
+  /** The mean interval of each enabled kind of fault, in milliseconds. */
   readonly faults: ReadonlyMap<NodeFault, number>;
   readonly operations: ReadonlyMap<NodeOperation, number>;
-  /** In election timeouts, at most. */
+  /** A dead process restarts within this many election timeouts. */
   readonly restartElectionsMax: number;
 }
 
@@ -120,7 +120,7 @@ export function drawNodePlan(seed: number): NodePlan {
   const commands = new SimRandom(seed ^ 0x4e515);
   const commandShare = commands.chance(0.4) ? commands.between(0.1, 0.6) : 0;
   const damage = drawFrequencies(later, { 'flipped bit': [0.12, 1500, 5000] });
-  // With one replica less the loss of a node might be the loss of a majority.
+  // With one replica fewer, losing a node could lose a majority.
   if (faults.has('node lost for good') || damage.size > 0) operations.delete('replica removed');
   const leases = random.chance(0.35);
   const calm = random.chance(0.05);
@@ -252,7 +252,7 @@ function drawOperations(random: SimRandom, shards: number): Map<NodeOperation, n
   });
 }
 
-/** Draws from a random stream of its own, so that older seeds keep their meaning. */
+/** Uses a separate random stream, so that recorded seeds still reproduce their runs. */
 function drawReshaping(random: SimRandom): ReadonlyMap<NodeOperation, number> {
   const pins = random.chance(0.35) ? 1 : 0;
   const shards = random.chance(0.1) ? 1 : 0;
@@ -264,7 +264,7 @@ function drawReshaping(random: SimRandom): ReadonlyMap<NodeOperation, number> {
   });
 }
 
-/** Rates stay inside of the margin that leases leave. */
+/** Chooses a clock rate within the drift that leases tolerate. */
 export function clockRate(plan: NodePlan, random: SimRandom): number {
   const leaseTicks = Math.floor((electionTicks * leasePercent) / 100);
   const max = plan.leases ? Math.min(plan.skew, skewMaxOf(electionTicks, leaseTicks)) : plan.skew;

@@ -1,18 +1,18 @@
 /**
- * One life of a process: its clock, and the gate through which everything reaches it. After its end
- * nothing does; while it is paused, what comes waits in order.
+ * One run of a simulated process: its clock, and the gate through which all its events pass. Events
+ * are queued while it is paused, and dropped after it has died.
  */
 import type { Cancel, Clock } from '../../../src/observe/clock.js';
 import type { Timeline } from '../timeline.js';
 
 export interface ClockSetting {
-  /** Offset of the wall clock, ms. */
+  /** The offset of the wall clock in milliseconds. */
   readonly offsetMs: number;
-  /** Local milliseconds per true millisecond. */
+  /** Local milliseconds per real millisecond. */
   readonly rate: number;
 }
 
-/** 2026-01-01. */
+/** Simulated wall clocks start on 2026-01-01. */
 const wallStartMs = Date.UTC(2026, 0, 1);
 
 export class Life implements Clock {
@@ -25,19 +25,19 @@ export class Life implements Clock {
   private readonly setting: ClockSetting;
   private readonly onEntry: () => void;
 
-  /** `onEntry`: told of everything that has reached the process. */
+  /** `onEntry` is called for every event that reaches the process. */
   constructor(timeline: Timeline, setting: ClockSetting, onEntry: () => void = () => undefined) {
     this.timeline = timeline;
     this.setting = setting;
     this.onEntry = onEntry;
   }
 
-  /** The wall clock is set anew. */
+  /** Steps the wall clock by `ms`. */
   jump(ms: number): void {
     this.jumpedMs += ms;
   }
 
-  /** Something reaches the process. */
+  /** Delivers an event to the process, or queues it while the process is paused. */
   enter(act: () => void): void {
     if (this.isOver) return;
     if (this.isPaused) {
@@ -69,7 +69,7 @@ export class Life implements Clock {
     this.farewells.clear();
   }
 
-  /** Called when the process is gone, unless cancelled before. */
+  /** Registers a listener for the death of the process, and returns a function that removes it. */
   onEnd(farewell: () => void): Cancel {
     this.farewells.add(farewell);
     return () => {
@@ -105,7 +105,7 @@ export class Life implements Clock {
     const again = (): void => {
       cancel = this.after(intervalMs, () => {
         tick();
-        // The tick may have stopped itself.
+        // The callback may have cancelled its own timer.
         if (isOn) again();
       });
     };
@@ -116,7 +116,7 @@ export class Life implements Clock {
     };
   }
 
-  /** Given away as a function by itself. */
+  /** This is an arrow function, because callers pass it around unbound. */
   readonly atEndOfTick = (run: () => void): void => {
     this.timeline.after(0, () => {
       this.enter(run);

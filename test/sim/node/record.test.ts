@@ -3,7 +3,9 @@ import { Timeline } from '../timeline.js';
 import { linearized } from './linearizable.js';
 import { ClientRecord, HistoryBroken, type Ending, type Operation } from './record.js';
 
-/** A history as clients would have told it: one line for each operation, at given times. */
+/**
+ * Builds a client history for tests, one operation at a time, with explicit start and end times.
+ */
 class Told {
   private readonly timeline = new Timeline();
   readonly record = new ClientRecord(this.timeline);
@@ -37,7 +39,7 @@ interface Spoken {
 const counter = '{a}ctr';
 const list = '{a}list';
 
-/** What can be, each with what it takes to be explained. */
+/** Linearizable histories, each named after the behaviour that explains it. */
 const possible: Readonly<Record<string, () => Told>> = {
   'a read during a write that has either value': () =>
     new Told()
@@ -62,7 +64,7 @@ const possible: Readonly<Record<string, () => Told>> = {
       .add('put', { from: 2, to: 9, value: 'x', revision: 1 }),
 };
 
-/** What cannot be, though no revision says so. */
+/** Histories that are not linearizable, although their revisions reveal no violation. */
 const impossible: Readonly<Record<string, () => Told>> = {
   'a counter that was read with a sum that it had before': () =>
     new Told()
@@ -105,7 +107,7 @@ describe('the history check in the simulation of whole nodes', () => {
       expect(() => linearized(told().record)).to.throw(HistoryBroken, 'not linearizable');
     });
 
-  it('reports a stale read, a lost write, and a failed write that took effect, by their revisions', () => {
+  it('detects a stale read, a lost write, and a failed write that took effect, by their revisions', () => {
     const written = new Told()
       .add('put', { from: 0, to: 5, value: 'x', revision: 1 })
       .add('put', { from: 6, to: 9, value: 'y', revision: 2 });
@@ -129,7 +131,7 @@ describe('the history check in the simulation of whole nodes', () => {
 
   it('reports when the search reaches its limit', () => {
     const told = new Told();
-    // Any of them may have been the last; that both were is found only when all orders have been tried.
+    // Any of these writes may have been the last, so the search must try all their orders.
     for (let n = 0; n < 20; n++) {
       told.add('put', { from: 0, to: 100, value: `v${n}`, revision: n + 1 });
       told.add('read', { from: 0, to: 100, value: `v${n}`, revision: n + 1 });

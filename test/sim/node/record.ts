@@ -1,12 +1,15 @@
 /**
- * What clients were told, and whether it can be so. Every write of a slot has a revision of its own, in
- * the order of the slot's log: so whatever is linearizable agrees with the order of the revisions, and
- * that is checked without a search. Whether the values agree, too, is searched for (linearizable.ts).
+ * Records client operations and checks them against their revisions. Every write in a slot has a
+ * unique revision in log order, so a linearizable history must agree with that order, which needs
+ * no search. linearizable.ts checks the values.
  */
 import type { Timeline } from '../timeline.js';
 import { JobLedger } from './clients/job-ledger.js';
 
-/** `refused`: it was applied, and had no effect, since its condition was not met. `fail`: nor was it applied. */
+/**
+ * The outcome of an operation. `refused` was applied but its condition was not met; `fail` was not
+ * applied.
+ */
 export type Ending = 'open' | 'ok' | 'refused' | 'fail' | 'unknown';
 
 export interface Operation {
@@ -16,11 +19,14 @@ export interface Operation {
   readonly begunMs: number;
   endedMs: number;
   ending: Ending;
-  /** Unique value of a put, found value of a read (undefined: none), or sum of an increment. */
+  /**
+   * The unique value of a put, the value that a read found (undefined if none), or the sum of an
+   * increment.
+   */
   value: string | undefined;
-  /** Value that the key of a put must hold; null: none; undefined: any. */
+  /** The condition of a put: the required value, null for an absent key, or undefined for none. */
   readonly expected?: string | null;
-  /** 0: not known, or nothing was found. */
+  /** The revision that the operation wrote or read, or 0 if it is unknown or the key was absent. */
   revision: number;
 }
 
@@ -61,18 +67,18 @@ export class ClientRecord {
   end(operation: Operation, ending: Ending, revision = 0): void {
     operation.ending = ending;
     operation.revision = revision;
-    // What is unknown may still happen.
+    // An operation with an unknown outcome stays open, because it may still take effect.
     if (ending !== 'unknown') operation.endedMs = this.timeline.now;
   }
 
-  /** The pushes and pops of all clients on one job queue. */
+  /** Returns the ledger of all clients' pushes and pops on one job queue. */
   ledger(key: string): JobLedger {
     const ledger = this.ledgers.get(key) ?? new JobLedger();
     this.ledgers.set(key, ledger);
     return ledger;
   }
 
-  /** Throws HistoryBroken. The last read of each key must have been answered. */
+  /** Checks all keys, and throws on a violation. The last read of each key must have completed. */
   checkRevisions(): void {
     for (const operations of this.byKey().values()) new KeyHistory(operations).check();
   }
@@ -109,7 +115,10 @@ class KeyHistory {
     if (this.key.endsWith('list')) this.checkList();
   }
 
-  /** A read shows what somebody wrote, and no write that surely had no effect. */
+  /**
+   * Checks that each read returns a value that was written, and not by a write that definitely
+   * failed.
+   */
   private matchReads(): void {
     const byValue = new Map(this.writes.map((write) => [write.value, write]));
     for (const read of this.reads) {
@@ -118,7 +127,7 @@ class KeyHistory {
       if (write === undefined) this.broken('a value that nobody wrote', read);
       if (isVoid(write.ending)) this.broken('a write that failed was read', write, read);
       if (write.begunMs >= read.endedMs) this.broken('read before it was written', write, read);
-      // Now it is known what became of it, and where.
+      // The read reveals the revision of a write whose outcome was unknown.
       if (write.revision === 0) write.revision = read.revision;
       else if (write.revision !== read.revision)
         this.broken('one write at two revisions', write, read);
@@ -135,7 +144,10 @@ class KeyHistory {
     }
   }
 
-  /** Whoever begins after another one has ended comes behind it in the order of revisions. */
+  /**
+   * Checks real-time order: an operation that starts after another has ended cannot have an older
+   * revision.
+   */
   private checkOrder(): void {
     const known = [...this.writes, ...this.reads].filter(({ revision }) => revision > 0);
     const ends = known
@@ -157,7 +169,10 @@ class KeyHistory {
     }
   }
 
-  /** Nothing was found: then nothing was written before, or it may have been deleted, or expired. */
+  /**
+   * Checks that a key is read as absent only if it was never written, or may have been deleted or
+   * expired.
+   */
   private checkAbsences(): void {
     if (this.key.endsWith('ttl')) return;
     const deletes = this.writes.filter(({ kind, ending }) => kind === 'delete' && !isVoid(ending));
@@ -177,11 +192,14 @@ class KeyHistory {
     }
   }
 
-  /** Each acknowledged increment counts once, and one of unknown outcome at most once. */
+  /**
+   * Checks that each acknowledged increment counts once, and each with an unknown outcome at most
+   * once.
+   */
   private checkCounter(): void {
     const done = this.writes
       .filter(({ ending }) => ending === 'ok')
-      // Redis clients are not told revisions.
+      // Redis replies have no revision, so fall back to the counter value.
       .sort((a, b) => a.revision - b.revision || Number(a.value) - Number(b.value));
     const unknown = this.writes.filter(({ ending }) => ending === 'unknown' || ending === 'open');
     let counted = 0;
@@ -205,7 +223,7 @@ class KeyHistory {
       if (Number(last.value ?? 0) < done.length) this.broken('an increment is lost', last);
   }
 
-  /** Lists only grow, and nothing is in them twice. */
+  /** Checks that lists only grow and contain no element twice. */
   private checkList(): void {
     let before: readonly string[] = [];
     for (const read of this.reads.toSorted((a, b) => a.revision - b.revision)) {
@@ -231,7 +249,7 @@ class KeyHistory {
   }
 }
 
-/** It surely had no effect. */
+/** Returns true if an operation with this outcome definitely had no effect. */
 function isVoid(ending: Ending): boolean {
   return ending === 'fail' || ending === 'refused';
 }

@@ -1,6 +1,6 @@
 /**
- * A node: what survives its processes (disk, engine, identity), and the process that runs just now,
- * a real `QuorateNode` over a machine of simulated parts.
+ * A simulated node: the disk, engine and identity that survive restarts, and its current process,
+ * which is a real `QuorateNode` on simulated I/O.
  */
 import { KiB, MiB } from '../../../src/bytes.js';
 import { MemoryEngine } from '../../../storage/index.js';
@@ -24,7 +24,7 @@ import type { Links } from './links.js';
 import type { NodeCovered } from './node-coverage.js';
 import type { Peers } from './peers.js';
 
-/** What the parts of a run of whole nodes see of it. */
+/** The view of a node simulation that nodes, faults, operators and clients use. */
 export interface NodeWorld {
   readonly plan: NodePlan;
   readonly timeline: Timeline;
@@ -33,15 +33,15 @@ export interface NodeWorld {
   readonly peers: Peers;
   readonly coverage: Coverage<NodeCovered>;
   readonly trace: Trace;
-  /** All that ever were, by place. */
+  /** All nodes that ever existed, in order of machine number. */
   readonly nodes: readonly SimNode[];
-  /** Faults and operations happen; false once the run heals. */
+  /** True during the fault phase, and false once the run heals. */
   readonly isStormy: boolean;
-  /** The run has failed. */
+  /** Fails the run with this error. */
   fail(error: unknown): void;
-  /** Something has reached the process of this node. */
+  /** Called when an event has reached the process of this node. */
   touched(node: SimNode): void;
-  /** A process serves from now on. */
+  /** Called when the process of this node starts serving. */
   started(node: SimNode): void;
   crashed(node: SimNode): void;
   logged(
@@ -50,9 +50,9 @@ export interface NodeWorld {
     fields: Readonly<Record<string, unknown>>,
     message: string,
   ): void;
-  /** A node has noticed that its Raft log is not what it wrote, and is given up for another one. */
+  /** Called when a node has detected corruption in its Raft log and must be replaced. */
   damageFound(): void;
-  /** One more node, that joins the others. */
+  /** Creates a new node that joins the cluster. */
   join(): SimNode;
 }
 
@@ -61,21 +61,21 @@ export function addressOf(place: number): string {
 }
 
 export class SimNode {
-  /** Number of its machine; also its node id, unless it has joined. */
+  /** The machine number. For a founding node, it is also the node id. */
   readonly place: number;
-  /** 0: it has joined nothing yet. */
+  /** The node id, or 0 until the node has joined the cluster. */
   id: number;
   life: Life | undefined;
-  /** What the running process consists of, from the moment it has been put together. */
+  /** The components of the running process, once it has been assembled. */
   port: ClientPortOptions | undefined;
   isDestroyed = false;
-  /** Its disk is so many times slower. */
+  /** The factor by which a fault currently slows down this node's disk. */
   slowness = 1;
-  /** The next write of the Raft log fails. */
+  /** If true, the next write to the Raft log fails. */
   failNextSync = false;
   isNearlyFull = false;
   private hasMetPeers = false;
-  /** Where a bit of its Raft log is not what was written. */
+  /** The location of an injected bit flip in the Raft log. */
   damage: { readonly path: string; readonly at: number; readonly byte: number } | undefined;
   wallOffsetMs: number;
   readonly disk = new SimulatedDisk();
@@ -86,9 +86,9 @@ export class SimNode {
   private readonly world: NodeWorld;
   private readonly random: SimRandom;
   private readonly directoryId: Uint8Array;
-  /** What was damaged before this process began: it may have read later damage in time. */
+  /** The bit flip that existed when this process started, which its recovery must have detected. */
   private damageAtStart: SimNode['damage'];
-  /** What was done to this process on purpose, so that its end is no surprise. */
+  /** True if a fault was injected into this process, so that its failure is expected. */
   private mayFail = false;
 
   constructor(world: NodeWorld, place: number, joins: readonly string[], random: SimRandom) {
@@ -108,7 +108,7 @@ export class SimNode {
     return this.life !== undefined;
   }
 
-  /** A process that answers, or will in a moment. */
+  /** True if the process is serving, or is about to. */
   get isWell(): boolean {
     return this.life !== undefined && !this.life.isPaused;
   }
@@ -167,7 +167,9 @@ export class SimNode {
     }).catch(stop);
   }
 
-  /** `kill`: what was written is there. `power cut`: of what was not synced, any part. */
+  /**
+   * Ends the process. `kill` keeps all written data, and `power cut` may lose any unsynced part.
+   */
   crash(how: 'kill' | 'power cut'): void {
     const { life } = this;
     if (life === undefined) return;
@@ -183,7 +185,7 @@ export class SimNode {
       const kept = this.random.integer(0, unsyncedLength);
       if (kept < unsyncedLength) this.world.coverage.count('engine rolled back');
       this.engine = this.engine.crash(kept);
-      // Written beside and renamed, but not synced.
+      // The topology cache is replaced without a sync, so it may be lost.
       if (this.random.chance(0.3)) this.topology = undefined;
     }
     this.world.crashed(this);
@@ -210,14 +212,14 @@ export class SimNode {
   }
 
   /**
-   * In a segment that is full: there it cannot be taken for the torn end of the last write (rule D11).
-   * False: there is none.
+   * Flips a bit in a sealed segment, where it cannot be mistaken for a torn write (D11). Returns
+   * false if there is none.
    */
   flipBit(): boolean {
     const path = this.random.pick(this.disk.paths().slice(0, -1));
     if (path === undefined) return false;
     const bytes = this.disk.bytesOf(path);
-    // Not the last frame: the next segment's name may not be durable yet.
+    // Avoid the last frame, because the next segment's name may not be durable yet.
     const at = this.random.integer(0, bytes.length >> 1);
     const byte = bytes.readUInt8(at) ^ (1 << this.random.integer(0, 7));
     bytes.writeUInt8(byte, at);
@@ -229,12 +231,12 @@ export class SimNode {
     return this.isThere(this.damage);
   }
 
-  /** It has read damage and serves. */
+  /** True if the node serves although its recovery has read corrupt data. */
   get overlooksDamage(): boolean {
     return this.isThere(this.damageAtStart);
   }
 
-  /** The segment may have been dropped before anybody read it. */
+  /** Returns true if the flipped bit is still on disk. Its segment may have been deleted unread. */
   private isThere(damage: SimNode['damage']): boolean {
     const { disk } = this;
     if (damage === undefined || !disk.paths().includes(damage.path)) return false;
@@ -304,7 +306,7 @@ export class SimNode {
       },
       deleteIfNew: () => undefined,
       retire: () => undefined,
-      // As after the handshakes of the first start.
+      // Behave as if the handshakes of the first start had recorded all directory ids.
       findDirectoryId: (node) => directoryIdOf(node),
       remember: () => undefined,
     };
@@ -344,7 +346,7 @@ export class SimNode {
       electionTicks,
       heartbeatTicks: 2,
       quietAfterMs: plan.quietAfterMs,
-      // The simulated clocks stay wrong, and migrations must end all the same.
+      // Simulated clocks stay skewed, and migrations must finish anyway.
       migrationTimeGapMs: 0,
       leases: plan.leases,
       leasePercent,

@@ -2,10 +2,10 @@ import { expect } from 'chai';
 import { runNodeScript } from './node-sim.js';
 import { planOfKills, StepKills, steps, type Victim } from './step-kills.js';
 
-describe('a kill at each step of a migration', () => {
+describe('killing a leader at each step of a migration', () => {
   const victims: readonly Victim[] = ['source', 'target', 'metadata'];
   for (const [n, victim] of victims.entries())
-    it(`R73 R77 R79: of the leader of the ${victim} lets ${steps.length} migrations end by themselves, with every acknowledged write`, async function () {
+    it(`R73 R77 R79: ${steps.length} migrations end without help and lose no acknowledged write when the ${victim} leader is killed`, async function () {
       this.timeout(120_000);
       const killed: string[] = [];
       const { failure, coverage } = await runNodeScript(

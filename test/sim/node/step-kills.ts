@@ -1,6 +1,6 @@
 /**
- * A script for a run of whole nodes: one migration after the other, and in each, at the moment when a
- * replica has applied one chosen step, the leader of a chosen group is killed.
+ * A node simulator script that runs one migration after another. In each, it kills the leader of a
+ * chosen group as soon as a replica has applied a chosen step.
  */
 import { rpc } from '../../../src/wire/rpc.js';
 import { isEnded } from '../../../src/meta/migrations.js';
@@ -18,7 +18,10 @@ import type { NodeWorld, SimNode } from './sim-node.js';
 
 export type Victim = 'source' | 'target' | 'metadata';
 
-/** What can be seen of a migration: what the metadata group says, and each replica at both ends. */
+/**
+ * The observable state of a migration: in the metadata group, and on each source and target
+ * replica.
+ */
 interface Sight {
   readonly record: MigrationRecord;
   readonly source: readonly SlotState[];
@@ -107,14 +110,14 @@ export const steps: readonly Step[] = [
 
 const tag = 'a';
 const slot = slotOf(Buffer.from(`{${tag}}`));
-/** In two pieces, and at the rate of the plan the second one comes a second later. */
+/** Enough records for two chunks. At the plan's rate limit, the second follows a second later. */
 const fillCount = 600;
 const fillBytes = 100;
 const place = 950;
 const lookEveryMs = 10;
 const waitMaxMs = 60_000;
 
-/** Nothing happens but what the script does. */
+/** Returns a plan without random faults or operations. */
 export function planOfKills(seed: number): NodePlan {
   return {
     ...drawNodePlan(seed),
@@ -159,7 +162,7 @@ export interface StepKillsOptions {
   readonly world: NodeWorld;
   readonly operator: NodeOperator;
   readonly victim: Victim;
-  /** Told the steps at which the leader was killed. */
+  /** Collects the steps at which the leader was killed. */
   readonly killed: string[];
 }
 

@@ -6,7 +6,7 @@ import { RocksEngine } from '../../../storage/index.js';
 import { bytes } from './engine-contract.js';
 
 describe('the backlog of RocksDB', () => {
-  it('R49: counts a full memtable as a fifth of the way to a write stall', async () => {
+  it('R49: reports one full memtable as a fifth of the write-stall limit', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-backlog-'));
     const engine = await RocksEngine.open({ directory, memoryBytesMax: 8 << 20 });
     try {

@@ -1,4 +1,4 @@
-/** What every state engine promises, as tests: run over RocksDB and over memory alike. */
+/** The contract tests of the state engine, which run against both RocksDB and the memory engine. */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { EngineClosed, type Engine, type KeyRange, type Pair } from '../../../storage/index.js';
@@ -27,7 +27,7 @@ export async function get(engine: Engine, key: string): Promise<string | undefin
   return textOf(value);
 }
 
-/** Everything in a range as `key=value`, page by page. */
+/** Reads a range page by page, and returns its pairs as `key=value`. */
 export async function list(
   engine: Engine,
   options: Partial<Parameters<Engine['iterate']>[0]> = {},
@@ -70,7 +70,7 @@ export function engineContract(open: () => Promise<Engine>): void {
       expect(await engine.getMany([])).to.deep.equal([]);
     }));
 
-  it('reads up to a limit of bytes, and reports which keys it has not read', () =>
+  it('stops reading at a byte limit, and reports which keys it has not read', () =>
     using(async (engine) => {
       const keys = Array.from({ length: 100 }, (_, n) => bytes(`k${n}`));
       const batch = engine.batch();
@@ -89,7 +89,7 @@ export function engineContract(open: () => Promise<Engine>): void {
       expect(await engine.getManyWithinBytes([], 1)).to.deep.equal([]);
     }));
 
-  it('writes a batch in order, so that the last write to a key counts', () =>
+  it('applies the operations of a batch in order, so that the last write to a key wins', () =>
     using(async (engine) => {
       const batch = engine.batch();
       batch.put(bytes('a'), bytes('1'));
@@ -113,7 +113,7 @@ export function engineContract(open: () => Promise<Engine>): void {
       expect(await get(engine, 'a')).to.equal('1');
     }));
 
-  it('iterates over keys in byte order, from start up to end, both ways', () =>
+  it('iterates over a key range in byte order, forwards and in reverse', () =>
     using(async (engine) => {
       await put(engine, { '\x00': '0', a: '1', 'a\x00': '2', ab: '3', b: '4', '\xff': '5' });
       const range = { start: bytes('a'), end: bytes('b') };
@@ -156,13 +156,13 @@ export function engineContract(open: () => Promise<Engine>): void {
       expect(Math.max(...pages)).to.be.within(9, 11);
     }));
 
-  it('can return keys alone', () =>
+  it('can iterate over keys without their values', () =>
     using(async (engine) => {
       await put(engine, { a: '1', b: '2' });
       expect(await list(engine, { keysOnly: true })).to.deep.equal(['a=', 'b=']);
     }));
 
-  it('iterates over the state at which the iteration was opened', () =>
+  it('iterates over the data as it was when the iterator was opened', () =>
     using(async (engine) => {
       await put(engine, { a: '1', b: '2', c: '3' });
       const iterator = engine.iterate({ ...everything, pageBytesMax: 1 });
@@ -178,7 +178,7 @@ export function engineContract(open: () => Promise<Engine>): void {
       expect(await list(engine)).to.deep.equal(['a=new', 'aa=new']);
     }));
 
-  it('shows a range at one moment, key by key and in pages from both ends', () =>
+  it('reads a point-in-time snapshot by key and in pages from both ends', () =>
     using(async (engine) => {
       await put(engine, { a: '1', b: '2', c: '3', d: '4', e: '5' });
       const view = engine.openSnapshot({ start: bytes('b'), end: bytes('e') });
@@ -205,7 +205,7 @@ export function engineContract(open: () => Promise<Engine>): void {
       expect(() => view.get(bytes('b'))).to.throw(EngineClosed);
     }));
 
-  it('D26: clears a range at once, and keeps what is written afterwards', () =>
+  it('D26: deletes a key range at once, and keeps later writes to it', () =>
     using(async (engine) => {
       await put(engine, { a: '1', b: '2', bb: '3', c: '4' });
       await engine.clear({ start: bytes('b'), end: bytes('c') });

@@ -1,4 +1,4 @@
-/** Views of an engine that goes on being written, and what is left of it after a power cut. */
+/** Tests engine snapshots and iterators during concurrent writes, and simulated power failures. */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -15,7 +15,7 @@ import {
 import { cases } from '../../support/cases.js';
 import { bytes, everything, list } from './engine-contract.js';
 
-/** Also keys of nothing but FF. */
+/** A range that also covers keys made only of FF bytes. */
 const whole = { start: bytes(''), end: bytes('\xff\xff\xff\xff') };
 
 type Change =
@@ -59,7 +59,7 @@ const viewStep: fc.Arbitrary<ViewStep> = fc.record({
 
 type Model = Map<string, string>;
 
-/** latin1 has one code unit for each byte: the order of texts is the order of bytes. */
+/** Compares latin1 strings, which sort in the same order as their bytes. */
 const isIn = (text: string, { start, end }: { readonly start: string; readonly end: string }) =>
   text >= start && text < end;
 
@@ -134,7 +134,7 @@ async function checkViews(engine: Engine, steps: readonly (Change | ViewStep)[])
 
 const steps = fc.array(fc.oneof(change, viewStep), { maxLength: 30 });
 
-describe('the views of a state engine', function () {
+describe('the iterators of a state engine', function () {
   this.timeout(30_000);
   let base = '';
   let opened = 0;
@@ -156,7 +156,7 @@ describe('the views of a state engine', function () {
   ];
 
   for (const { name, open, numRuns } of engines) {
-    it(`keep their state in any range, order and page size: ${name}`, () =>
+    it(`are unaffected by later writes, for any range, direction and page size: ${name}`, () =>
       fc.assert(
         fc.asyncProperty(steps, async (all) => {
           const engine = await open();
@@ -169,7 +169,7 @@ describe('the views of a state engine', function () {
         { numRuns },
       ));
 
-    it(`fail after they are closed, instead of ending early: ${name}`, async () => {
+    it(`throw after they are closed instead of ending early: ${name}`, async () => {
       const engine = await open();
       const write = { kind: 'write', sync: false } as const;
       await changeEngine(engine, { ...write, writes: [['prefix-08a', 'x'.repeat(300_000)]] });
@@ -179,22 +179,22 @@ describe('the views of a state engine', function () {
       await iterator.close();
       const error = await iterator.next().catch((reason: unknown) => reason);
       expect(error).to.be.instanceOf(EngineClosed);
-      // A stream that ended here in order would be a snapshot with half of the keys.
+      // If the stream ended normally here, the snapshot would silently lack half of its keys.
       const chunks = exportSnapshot(engine, everything);
       const taken = chunks[Symbol.asyncIterator]();
       expect((await taken.next()).done).to.equal(false);
       await chunks.discard();
       const next = await taken.next().catch((reason: unknown) => reason);
       expect(next).to.be.instanceOf(EngineClosed);
-      // Nothing of this is the engine's fault.
+      // Using a closed iterator must not break the engine.
       expect(await list(engine, { keysOnly: true })).to.have.length(2);
       await engine.close();
     });
   }
 });
 
-describe('a simulated power cut of the engine in memory', () => {
-  it('keeps all changes up to the last sync, and a first part of the later ones', () =>
+describe('a simulated power failure of the memory engine', () => {
+  it('keeps all changes up to the last sync, and a prefix of the later ones', () =>
     fc.assert(
       fc.asyncProperty(fc.array(change, { maxLength: 20 }), fc.nat(20), async (all, kept) => {
         const changes = all.filter(ordered);
@@ -209,7 +209,7 @@ describe('a simulated power cut of the engine in memory', () => {
         for (const each of changes.slice(0, synced + kept)) changeModel(model, each);
         const after = engine.crash(kept);
         expect(await list(after, whole)).to.deep.equal(sorted(model));
-        // What was found after one cut is there after the next.
+        // Data that survived one power failure also survives the next.
         expect(await list(after.crash(), whole)).to.deep.equal(sorted(model));
       }),
       { numRuns: cases(300) },

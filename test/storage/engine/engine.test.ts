@@ -6,7 +6,7 @@ import { bytes, engineContract, get, list, put } from './engine-contract.js';
 describe('the state engine in memory', () => {
   engineContract(() => Promise.resolve(new MemoryEngine()));
 
-  it('keeps synced writes through a power cut, and a first part of the others', async () => {
+  it('keeps the synced writes and a prefix of the unsynced ones after a power failure', async () => {
     await fc.assert(
       fc.asyncProperty(
         fc.array(fc.boolean(), { minLength: 1, maxLength: 20 }),
@@ -26,7 +26,7 @@ describe('the state engine in memory', () => {
     );
   });
 
-  it('refuses everything after a failed write, of which it has written nothing', async () => {
+  it('rejects all calls after a failed write, and stores no part of that write', async () => {
     const engine = new MemoryEngine();
     await put(engine, { a: '1' });
     engine.failNextWrite(new Error('no space left on device'));

@@ -27,7 +27,7 @@ interface Parts {
   readonly subkey: Uint8Array;
 }
 
-/** Bytes in which the escaped ones are frequent. */
+/** Generates byte strings in which the bytes that need escaping are frequent. */
 const trickyBytes = fc
   .array(fc.constantFrom(0x00, 0x01, 0x02, 0x61, 0xfe, 0xff), { maxLength: 6 })
   .map((list) => Uint8Array.from(list));
@@ -49,7 +49,7 @@ function encode({ group, replica, slot, instance, kind, userKey, subkey }: Parts
   return slotKey(prefix, { slot, instance }, kind, userKey, subkey);
 }
 
-/** The order that the layout is to have, field by field. */
+/** Compares keys field by field, in the order that their encoding must preserve. */
 function order(a: Parts, b: Parts): number {
   return (
     a.group - b.group ||
@@ -68,7 +68,7 @@ const beginsWith = (key: Uint8Array, prefix: Uint8Array): boolean =>
   Buffer.compare(key.subarray(0, prefix.length), prefix) === 0;
 
 describe('engine keys (D25)', () => {
-  it('gives the rest of a user key behind a prefix, if that has no zeros', () => {
+  it("yield the user key's suffix after a prefix without decoding, if it has no zero byte", () => {
     fc.assert(
       fc.property(trickyBytes, trickyBytes, (head, rest) => {
         const [prefix, place] = [replicaPrefix(groupId(1), replicaId(1)), { slot: 1, instance: 0 }];
@@ -89,7 +89,7 @@ describe('engine keys (D25)', () => {
     );
   });
 
-  it('are decoded as they were encoded', () => {
+  it('round-trip through encoding and decoding', () => {
     fc.assert(
       fc.property(parts, (each) => {
         const { slot, instance, kind, userKey, subkey } = decodeSlotKey(encode(each));
@@ -137,7 +137,7 @@ describe('engine keys (D25)', () => {
     );
   });
 
-  it('are part of snapshots if they belong to the state machine, but not if they are marks of the replica', () => {
+  it('are in the snapshot range if they belong to the state machine, but not if they are replica markers', () => {
     const prefix = replicaPrefix(groupId(3), replicaId(9));
     const machine = stateMachineKey(prefix, 'log-time');
     const mark = replicaMarkerKey(prefix, 'applied');
@@ -149,7 +149,7 @@ describe('engine keys (D25)', () => {
     }
   });
 
-  it('are refused if they are damaged', () => {
+  it('are rejected by the decoder if they are malformed', () => {
     const good = encode({
       group: 1,
       replica: 1,

@@ -1,6 +1,6 @@
 /**
- * A process that writes to an engine until it is killed: `node killed-writer.js DIRECTORY`. Says on
- * standard output how far it has come: `synced N` once everything up to N was synced.
+ * A test process that writes to an engine until it is killed: `node killed-writer.js DIRECTORY`. It
+ * prints `synced N` once all writes up to N are synced.
  */
 import { RocksEngine } from '../../../storage/index.js';
 import { bytes } from './engine-contract.js';

@@ -2,19 +2,20 @@ import { expect } from 'chai';
 import { RecordCache } from '../../../storage/record-cache.js';
 import { bytes } from './engine-contract.js';
 
-describe('the ring of the record cache', () => {
-  it('forgets a record as soon as a newer one overwrites its bytes', () => {
+describe('the ring buffer of the record cache', () => {
+  it('evicts a record as soon as a newer one overwrites its bytes', () => {
     const cache = new RecordCache(8192);
     const [first, second, third] = [1, 2, 3].map((fill) => Buffer.alloc(3000, fill));
     cache.add(bytes('a'), first);
     cache.add(bytes('b'), second);
-    // It does not fit behind the two, so it takes the place of the first.
+    // The third record does not fit after the other two, so it wraps around and overwrites the
+    // first.
     cache.add(bytes('c'), third);
     expect(cache.get(bytes('a'))).to.equal(null);
     expect(cache.get(bytes('c'))).to.deep.equal(third);
   });
 
-  it('never answers with bytes of a newer value that look like the overwritten record', () => {
+  it('never mistakes the bytes of a newer value for the record that they overwrote', () => {
     const cache = new RecordCache(8192);
     cache.add(bytes('p'), Buffer.alloc(100));
     cache.add(bytes('k'), bytes('true'));

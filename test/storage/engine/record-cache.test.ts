@@ -27,7 +27,7 @@ describe('RocksDB with a record cache', () => {
 
   engineContract(open);
 
-  it('answers as a map does while records grow, shrink, go and push each other out', async () => {
+  it('behaves like a map while records grow, shrink, are deleted and are evicted', async () => {
     const [engine, random, model] = [await open(), randomFrom(1), new Map<string, string>()];
     const anyKey = (): string => `k${random() % (random() % 2 === 0 ? 10 : 200)}`;
     for (let step = 0; step < 10_000; step++) {
@@ -57,7 +57,7 @@ describe('RocksDB with a record cache', () => {
     await engine.close();
   });
 
-  it('leaves a value that was read as it is when its key is written', () => {
+  it('does not modify a previously returned value when its key is overwritten', () => {
     const cache = new RecordCache(8192);
     cache.add(bytes('a'), bytes('old'));
     const read = cache.get(bytes('a'));
@@ -65,10 +65,10 @@ describe('RocksDB with a record cache', () => {
     expect([read, cache.get(bytes('a'))]).to.deep.equal([bytes('old'), bytes('new')]);
   });
 
-  it('tells keys with the same hash apart', () => {
+  it('distinguishes keys with the same hash', () => {
     const seen = new Map<number, Uint8Array>();
     let key = bytes('');
-    // Takes some 40,000 keys.
+    // Finding a hash collision takes about 40,000 keys.
     while (!seen.has(hashKey(key))) {
       seen.set(hashKey(key), key);
       key = bytes(String(seen.size).padStart(8, '0'));

@@ -39,15 +39,15 @@ async function written(
   return engine;
 }
 
-describe('the marks of a replica', () => {
-  it('begin at entry 0 of term 0, without a restore in progress', async () => {
+describe('the markers of a replica', () => {
+  it('start at applied index 0 and term 0, with no restore in progress', async () => {
     const engine = new MemoryEngine();
     expect(await readAppliedMarker(engine, prefix)).to.deep.equal({ index: 0, term: 0 });
     expect(await readRestoringMarker(engine, prefix)).to.equal(undefined);
     expect(await readInstalledMarker(engine, prefix)).to.equal(undefined);
   });
 
-  it('are read as they were written, for each replica separately', async () => {
+  it('are read back as written, separately for each replica', async () => {
     const engine = await written((batch) => {
       putAppliedMarker(batch, prefix, { index: Number.MAX_SAFE_INTEGER, term: 5 });
       putRestoringMarker(batch, prefix, snapshot);
@@ -61,7 +61,7 @@ describe('the marks of a replica', () => {
     expect(await readRestoringMarker(engine, other)).to.equal(undefined);
   });
 
-  it('D15: are set in one batch at the end of an install, which removes the restoring mark', async () => {
+  it('D15: are updated in one batch when a snapshot is installed, which removes the restoring marker', async () => {
     const engine = await written((batch) => putRestoringMarker(batch, prefix, snapshot));
     const batch = engine.batch();
     putInstalledMarker(batch, prefix, snapshot);
@@ -74,7 +74,7 @@ describe('the marks of a replica', () => {
     });
   });
 
-  it('D16: stop the node if their version is unknown', async () => {
+  it('D16: cause an error if their format version is unknown', async () => {
     for (const name of ['applied', 'restoring', 'installed']) {
       const engine = await written((batch) => {
         putAppliedMarker(batch, prefix, snapshot);

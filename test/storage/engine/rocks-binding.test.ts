@@ -1,4 +1,4 @@
-/** What the RocksDB binding does not keep by itself, and the engine therefore must. */
+/** Tests the guarantees that the engine must add because the RocksDB binding lacks them. */
 import { expect } from 'chai';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -19,14 +19,14 @@ function levelOf(engine: RocksEngine): RocksLevel {
   return level;
 }
 
-/** Exact below 10,000; then RocksDB rounds. */
+/** Returns RocksDB's counts of WAL writes and syncs, which are exact below 10,000. */
 function logFigures(engine: RocksEngine): { readonly writes: number; readonly syncs: number } {
   const text = levelOf(engine).getProperty('rocksdb.dbstats');
   const [, writes, syncs] = /Cumulative WAL: (\d+) writes, (\d+) syncs/.exec(text) ?? [];
   return { writes: Number(writes), syncs: Number(syncs) };
 }
 
-/** How many batches and iterators the database holds on to until it is closed. */
+/** Returns the number of batches and iterators that the database retains until it is closed. */
 function attachedTo(engine: RocksEngine): number {
   const level = levelOf(engine);
   const resources = Object.getOwnPropertySymbols(level)
@@ -36,7 +36,7 @@ function attachedTo(engine: RocksEngine): number {
   return resources[0].size;
 }
 
-/** Bytes of the JavaScript heap that are in use after a full collection. */
+/** Returns the used JavaScript heap in bytes after a full garbage collection. */
 function heapInUse(): number {
   setFlagsFromString('--expose-gc');
   const collect: unknown = runInNewContext('gc');
@@ -46,7 +46,7 @@ function heapInUse(): number {
   return process.memoryUsage().heapUsed;
 }
 
-describe('the binding of RocksDB', function () {
+describe('the RocksDB binding', function () {
   this.timeout(30_000);
   let base = '';
   let opened = 0;
@@ -61,7 +61,7 @@ describe('the binding of RocksDB', function () {
     rmSync(base, { recursive: true, force: true });
   });
 
-  it('D14: syncs its log only for synced batches, once each', async () => {
+  it('D14: syncs its WAL once per synced batch, and not for other batches', async () => {
     const engine = await open();
     const before = logFigures(engine);
     for (let n = 0; n < 5; n++) await put(engine, { [`unsynced-${n}`]: 'v' });
@@ -74,7 +74,7 @@ describe('the binding of RocksDB', function () {
     await engine.close();
   });
 
-  it('does not compress its log', async () => {
+  it('does not compress its WAL', async () => {
     const path = directory();
     const engine = await open(path);
     const batch = engine.batch();
@@ -105,13 +105,13 @@ describe('the binding of RocksDB', function () {
     await engine.close();
   });
 
-  it('may end a read of many values early: the engine then reads the other keys again', async () => {
+  it('may stop a large multi-get early, and the engine then reads the remaining keys', async () => {
     const engine = await open();
     const count = 200;
     const batch = engine.batch();
     for (let n = 0; n < count; n++) batch.put(bytes(`k${n}`), bytes(`v${n}`.padEnd(100, '.')));
     await engine.write(batch, { sync: false });
-    // As with more than 2 GiB of values, which is the binding's own limit.
+    // Simulate the binding's own limit of 2 GiB of values per call.
     const level = levelOf(engine);
     const look = level._getManySync.bind(level);
     let looks = 0;
@@ -133,11 +133,11 @@ describe('the binding of RocksDB', function () {
     levelOf(engine)._getManySync = (keys) => keys.map(() => null);
     const error = await get(engine, 'a').catch((reason: unknown) => reason);
     expect(error).to.be.instanceOf(EngineFailure);
-    expect(String(error)).to.contain('gave no answer');
+    expect(String(error)).to.contain('returned no result');
     await engine.close();
   });
 
-  it('closes only after operations in progress, and loses none of them', async () => {
+  it('waits for operations in progress when it closes, and loses none of them', async () => {
     const path = directory();
     const engine = await open(path);
     await put(engine, { gone: '1', kept: '2' });
@@ -159,7 +159,7 @@ describe('the binding of RocksDB', function () {
     await again.close();
   });
 
-  it('throws for a closed iterator, which the engine survives', async () => {
+  it('throws for a closed iterator without breaking the engine', async () => {
     const engine = await open();
     await put(engine, { a: '1', b: '2' });
     const iterator = engine.iterate({ ...everything, pageBytesMax: 1 });
@@ -171,7 +171,7 @@ describe('the binding of RocksDB', function () {
     await engine.close();
   });
 
-  it('holds a lock only while its process lives', async () => {
+  it('releases the directory lock when its process dies', async () => {
     const path = directory();
     const child = spawn(process.execPath, [...process.execArgv, writer, path], {
       stdio: ['ignore', 'pipe', 'inherit'],

@@ -27,7 +27,7 @@ async function endOf(
   return { code, out, err };
 }
 
-/** Files of a directory that end so, oldest first. */
+/** Lists the files of a directory with the given suffix, oldest first. */
 function files(directory: string, ending: string): readonly string[] {
   return readdirSync(directory)
     .filter((name) => name.endsWith(ending))
@@ -35,7 +35,7 @@ function files(directory: string, ending: string): readonly string[] {
     .map((name) => join(directory, name));
 }
 
-/** Changes a bit of a byte in every `every` bytes of a file. */
+/** Corrupts a file by flipping one bit every `every` bytes. */
 function damage(path: string, every: number): void {
   const file = openSync(path, 'r+');
   const byte = Buffer.alloc(1);
@@ -74,7 +74,7 @@ describe('the state engine on RocksDB', function () {
 
   engineContract(() => open());
 
-  it('has all writes after a restart, synced or not', async () => {
+  it('keeps all writes across a restart, synced or not', async () => {
     const path = directory();
     const engine = await open(path);
     await put(engine, { a: '1' }, true);
@@ -85,7 +85,7 @@ describe('the state engine on RocksDB', function () {
     await again.close();
   });
 
-  it('R40, D14: has whole batches in order after kill -9, and all synced ones', async () => {
+  it('R40, D14: keeps all synced batches after kill -9, and recovers only whole batches in order', async () => {
     const path = directory();
     for (let round = 0; round < 3; round++) {
       const writer = child('killed-writer', path);
@@ -109,7 +109,7 @@ describe('the state engine on RocksDB', function () {
     }
   });
 
-  it('opens after a power cut has torn its log, with a first part of the writes', async () => {
+  it('recovers a prefix of the writes after a power failure has torn its WAL', async () => {
     const path = directory();
     const writer = child('killed-writer', path);
     await new Promise<void>((resolve) => {
@@ -132,7 +132,7 @@ describe('the state engine on RocksDB', function () {
     await engine.close();
   });
 
-  it('stops the process at a damaged file, and names the directory and the remedy', async () => {
+  it('stops the process on a corrupt file, and names the directory and the remedy', async () => {
     const path = directory();
     await filled(path);
     for (const file of files(path, '.sst')) damage(file, 2000);
@@ -144,7 +144,7 @@ describe('the state engine on RocksDB', function () {
     expect(err).to.match(/orruption|checksum/);
   });
 
-  it('refuses everything after it has read damaged bytes', async () => {
+  it('rejects all calls after it has read corrupt data', async () => {
     const path = directory();
     await filled(path);
     for (const file of files(path, '.sst')) damage(file, 5000);
@@ -165,7 +165,7 @@ describe('the state engine on RocksDB', function () {
     expect(String(errors[0])).to.contain(path);
   });
 
-  it('refuses a directory that another process has open, and names it and the remedy', async () => {
+  it('fails to open a directory that another process has locked, and names it and the remedy', async () => {
     const path = directory();
     const engine = await open(path);
     const error = await open(path).catch((reason: unknown) => reason);
@@ -176,7 +176,7 @@ describe('the state engine on RocksDB', function () {
     await (await open(path)).close();
   });
 
-  it('refuses a path that is not a directory, and names it', async () => {
+  it('fails to open a path that is not a directory, and names it', async () => {
     const path = directory();
     writeFileSync(path, 'a file');
     const error = await open(path).catch((reason: unknown) => reason);
@@ -184,7 +184,7 @@ describe('the state engine on RocksDB', function () {
     expect(String(error)).to.contain(path);
   });
 
-  it('refuses a batch from another engine', async () => {
+  it('rejects a batch from another engine', async () => {
     const engine = await open();
     const foreign = { put: () => undefined, delete: () => undefined, length: 0, bytes: 0 };
     const error = await engine.write(foreign, { sync: false }).catch((reason: unknown) => reason);
@@ -192,7 +192,7 @@ describe('the state engine on RocksDB', function () {
     await engine.close();
   });
 
-  it('R45: refuses every read and write after a failed write', async () => {
+  it('R45: rejects every read and write after a failed write', async () => {
     const engine = await open();
     await put(engine, { a: '1' });
     const foreign = { put: () => undefined, delete: () => undefined, length: 0, bytes: 0 };
@@ -248,13 +248,13 @@ describe('the state engine on RocksDB', function () {
     await engine.close();
   });
 
-  it('has a block cache even if its memory exceeds what the binding can be given', async () => {
+  it("keeps a block cache when the configured size exceeds the binding's 32-bit limit", async () => {
     const engine = await RocksEngine.open({ directory: directory(), memoryBytesMax: 2 ** 33 });
     expect(engine.statistics()['block-cache-capacity']).to.equal(2 ** 32 - 1);
     await engine.close();
   });
 
-  it('has the same data as the engine in memory after the same writes', async () => {
+  it('holds the same data as the memory engine after the same writes', async () => {
     const rocks = await open();
     const memory = new MemoryEngine();
     for (let round = 0; round < 50; round++) {

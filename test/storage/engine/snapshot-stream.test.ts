@@ -22,7 +22,7 @@ import {
 const from = replicaPrefix(groupId(1), replicaId(1));
 const to = replicaPrefix(groupId(1), replicaId(7));
 
-/** Some MiB of a state machine, with the marks of its replica, which must not travel. */
+/** Writes a few MiB of state machine data, plus replica markers, which a snapshot must exclude. */
 async function fill(engine: Engine, prefix: Uint8Array, keys = 3000): Promise<void> {
   const batch = engine.batch();
   for (let i = 0; i < keys; i++) {
@@ -76,7 +76,7 @@ describe('a snapshot stream', function () {
       expect(pairs).to.equal(3001);
       hashes.add(hash);
       for (const target of targets) {
-        // What was there before goes, and the replica's own mark stays.
+        // The import replaces the target's old data, but keeps its replica marker.
         await fill(target, to, 50);
         await install(target, await chunksOf(source, from));
         const copy = await hashReplica(target, stateMachineRange(to));
@@ -89,7 +89,7 @@ describe('a snapshot stream', function () {
     for (const engine of [...sources, ...targets]) await engine.close();
   });
 
-  it('has the state at its start, whatever is written while it is sent', async () => {
+  it('contains the state from when it was opened, despite concurrent writes', async () => {
     const source = new MemoryEngine();
     await fill(source, from);
     const { hash } = await hashReplica(source, stateMachineRange(from));
@@ -108,7 +108,7 @@ describe('a snapshot stream', function () {
     expect((await hashReplica(target, stateMachineRange(to))).pairs).to.equal(0);
   });
 
-  it('is refused if it ends after any chunk but the last', async () => {
+  it('is rejected if it is truncated after any chunk', async () => {
     const source = new MemoryEngine();
     await fill(source, from);
     const chunks = await chunksOf(source, from);
@@ -120,7 +120,7 @@ describe('a snapshot stream', function () {
     }
   });
 
-  it('is refused if any bit is flipped', async () => {
+  it('is rejected if any bit is flipped', async () => {
     const source = new MemoryEngine();
     await fill(source, from, 600);
     const chunks = await chunksOf(source, from);
@@ -135,7 +135,7 @@ describe('a snapshot stream', function () {
     }
   });
 
-  it('is refused if a chunk is missing, repeated, out of order or after the end', async () => {
+  it('is rejected if a chunk is missing, duplicated, out of order or after the end', async () => {
     const source = new MemoryEngine();
     await fill(source, from);
     const chunks = await chunksOf(source, from);
@@ -156,7 +156,7 @@ describe('a snapshot stream', function () {
     }
   });
 
-  it('closes its view if it is cancelled at any chunk', async () => {
+  it('closes its iterator if it is cancelled at any chunk', async () => {
     const directory = join(base, 'given-up');
     const engine = await RocksEngine.open({ directory, memoryBytesMax: 8 << 20 });
     await fill(engine, from);
@@ -168,7 +168,7 @@ describe('a snapshot stream', function () {
     await engine.close();
   });
 
-  it('has another hash if a key, a value, or the border between them differs', async () => {
+  it('has a different state hash if a key, a value, or the boundary between them differs', async () => {
     const hashOf = async (pairs: readonly (readonly [string, string])[]): Promise<string> => {
       const engine = new MemoryEngine();
       const batch = engine.batch();

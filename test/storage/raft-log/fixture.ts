@@ -1,6 +1,4 @@
-/**
- * Shorthand of the Raft log's tests: ids, entries, and a log on a simulated disk.
- */
+/** Helpers for the Raft log tests: ids, entries, and a log on a simulated disk. */
 import {
   EntryKind,
   encodeMembership,
@@ -16,7 +14,7 @@ import type { SimulatedDisk } from './simulated-disk.js';
 
 export const directory = '/disk/raft-log';
 
-/** A membership of these replicas, each on the node of the same number. */
+/** Creates a membership of these replicas, each on the node with the same number. */
 export function membership(...ids: readonly number[]): Membership {
   return createMembership(ids.map((id) => ({ id: replicaId(id), node: nodeId(id) })));
 }
@@ -25,7 +23,7 @@ export function command(index: LogIndex, term: Term, text = `${term}.${index}`):
   return { index, term, kind: EntryKind.command, data: Buffer.from(text) };
 }
 
-/** Commands [from, last] of one term. */
+/** Creates the command entries [from, last] of one term. */
 export function commands(from: LogIndex, last: LogIndex, term: Term): readonly Entry[] {
   return Array.from({ length: last - from + 1 }, (_, i) => command(from + i, term));
 }
@@ -35,7 +33,7 @@ export function membershipEntry(index: LogIndex, term: Term, ...ids: number[]): 
   return { index, term, kind: EntryKind.membership, data };
 }
 
-/** `index:term:payload` of each, to compare. */
+/** Formats entries as `index:term:payload` for comparison. */
 export function texts(entries: readonly Entry[]): readonly string[] {
   return entries.map(
     ({ index, term, kind, data }) =>
@@ -86,7 +84,7 @@ export async function createGroup(log: RaftLog, id: number, replicaNumber = 1): 
   });
 }
 
-/** All entries of a group, as the file has them. */
+/** Reads all entries of a group from the log files. */
 export async function readAll(log: RaftLog, id: number): Promise<readonly Entry[]> {
   const found = log.recovered.find((candidate) => candidate.group === group(id));
   const all: Entry[] = [];
@@ -98,7 +96,9 @@ export async function readAll(log: RaftLog, id: number): Promise<readonly Entry[
   }
 }
 
-/** Waits until `condition` holds, at most `timeoutMs`; fails with `what` and the state. */
+/**
+ * Waits up to `timeoutMs` for `condition`, and otherwise fails with `what` and the current state.
+ */
 export async function eventually(
   condition: () => boolean,
   what: () => string,

@@ -1,6 +1,6 @@
 /**
- * A process that appends to a real Raft log until it is killed: `killed-writer DIRECTORY`. Prints
- * `group index` for every acknowledged entry, one per line, synchronously.
+ * A test process that appends to a real Raft log until it is killed: `killed-writer DIRECTORY`. It
+ * synchronously prints a line `group index` for every acknowledged entry.
  */
 import { writeSync } from 'node:fs';
 import { RaftLog } from '../../../storage/index.js';
@@ -26,18 +26,18 @@ for (let id = 1; id <= groupCount; id++) {
   write(id, (found?.lastIndex ?? 0) + 1);
 }
 
-/** Keeps a number of appends under way; entries depend on group and index only. */
+/** Keeps several appends in flight. The content of an entry depends only on its group and index. */
 function write(id: number, from: number): void {
   let next = from;
   const more = (): void => {
     const index = next++;
     log.append({ group: group(id), entries: [writtenEntry(id, index)] }, () => {
       writeSync(1, `${id} ${index}\n`);
-      // Group 1 lags: its entries are copied forward while the others are compacted.
+      // Group 1 is never compacted, so its entries must be relocated.
       if (id > 1 && index % 64 === 0) {
         log.compact({ group: group(id), firstIndex: index - 20, appliedDurable: index });
       }
-      // It also stops growing early, so that a relocation pays.
+      // Group 1 also stops growing early, so that relocating its entries is worthwhile.
       if (id > 1 || index < 200) more();
     });
   };

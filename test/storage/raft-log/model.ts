@@ -1,5 +1,6 @@
 /**
- * The slow, obvious Raft log: arrays of entries. Random operations go to it and to the real one.
+ * A reference model of the Raft log, made of arrays. Tests apply the same random operations to it
+ * and to the real log.
  */
 import { decodeMembership, EntryKind, noReplica } from '../../../raft/index.js';
 import type { Entry, GroupId, HardState, MembershipAt, ReplicaId } from '../../../raft/index.js';
@@ -13,7 +14,7 @@ interface ModelGroup {
   readonly hardState: HardState;
   readonly firstIndex: number;
   readonly appliedDurable: number;
-  /** Term and membership at firstIndex - 1. */
+  /** The term at firstIndex - 1. The next field is the membership at that index. */
   readonly baseTerm: number;
   readonly baseMembership: MembershipAt;
   readonly entries: readonly Entry[];
@@ -30,7 +31,7 @@ export type Operation =
   | { readonly kind: 'create'; readonly group: GroupId; readonly replica: ReplicaId }
   | { readonly kind: 'remove'; readonly group: GroupId };
 
-/** A state of the whole log. Immutable: `after` gives the next one. */
+/** An immutable state of the whole log. `after` returns the state that follows an operation. */
 export class Model {
   private readonly groups: ReadonlyMap<GroupId, ModelGroup>;
   private readonly floors: ReadonlyMap<GroupId, ReplicaId>;
@@ -72,7 +73,7 @@ export class Model {
     return new Model(groups, floors);
   }
 
-  /** One line per group with all that a restart must give back; to compare and to read. */
+  /** Formats everything that a restart must recover, as one line per group. */
   describe(): string {
     const lines = [...this.groups].map(([id, state]) =>
       describeGroup({
@@ -87,7 +88,7 @@ export class Model {
     return describeAll(lines, this.floors);
   }
 
-  /** A valid operation, chosen by `random`. `groupCount`: groups 1 to that many. */
+  /** Returns a random valid operation on one of the groups 1 to `groupCount`. */
   randomOperation(random: RandomNumber, groupCount: number): Operation {
     const id = group(1 + (random() % groupCount));
     const state = this.groups.get(id);
@@ -107,7 +108,7 @@ export class Model {
   }
 }
 
-/** The same line of what a real log recovered. */
+/** Formats the recovered state of a real log in the same way as `Model.describe`. */
 export function describeRecovered(log: RaftLog, groupCount: number): string {
   const floors = new Map<GroupId, ReplicaId>();
   for (let id = 1; id <= groupCount; id++) {
@@ -223,7 +224,7 @@ function randomWrite(random: RandomNumber, id: GroupId, state: ModelGroup): LogW
     const index = from + i;
     if (random() % 16 === 0) return membershipEntry(index, term, 1 + (random() % 9), 10);
     const size = random() % (random() % 16 === 0 ? 900 : 60);
-    // Each append is told apart from what it replaces.
+    // Random content distinguishes each entry from the one that it replaces.
     return command(index, term, `${random()} `.padEnd(size, 'x'));
   });
   const hardState = random() % 2 === 0 ? undefined : { ...state.hardState, commit: last };

@@ -1,18 +1,18 @@
 /**
- * A disk in memory that does what real ones do. Written bytes survive the death of the process at
- * once, but a power cut only after a sync: until then any of their sectors may be there or not, in
- * any order. Names behave alike, with the sync of their directory.
+ * An in-memory disk with realistic failure modes. Written bytes survive a process crash at once,
+ * but a power failure only after a sync; until then, any of their sectors may be lost. File names
+ * behave likewise until their directory is synced.
  *
- * A failed sync leaves the worst case behind: the file reads back as written and the next sync
- * reports success, but the bytes never reach the disk unless they are written again.
+ * A failed sync simulates the worst case: the file reads back as written and the next sync
+ * succeeds, but the bytes never become durable unless they are written again.
  */
 import { dirname } from 'node:path';
 import type { Disk, DiskFile } from '../../../storage/index.js';
 
-/** Unsigned 32-bit random numbers. */
+/** Returns a random unsigned 32-bit integer. */
 export type RandomNumber = () => number;
 
-/** A generator from a seed (xorshift32), so that a failing run can be repeated. */
+/** Creates a seeded generator (xorshift32), so that a failing run can be repeated. */
 export function randomFrom(seed: number): RandomNumber {
   let state = seed >>> 0 || 1;
   return () => {
@@ -24,7 +24,7 @@ export function randomFrom(seed: number): RandomNumber {
   };
 }
 
-/** What a process asks of the disk. */
+/** A file system call, as passed to the disk's hook. */
 export interface DiskOperation {
   readonly kind:
     | 'makeDirectory'
@@ -38,19 +38,21 @@ export interface DiskOperation {
     | 'syncDirectory'
     | 'close';
   readonly path: string;
-  /** Length of reads and writes. */
+  /** The length of a read or write. */
   readonly bytes?: number;
 }
 
-/** Content of a file, without its names. */
+/** The content of a file, independent of its name (an inode). */
 class Content {
-  /** As the file system shows it; capacity grows by doubling. */
+  /** The bytes as reads see them. The capacity grows by doubling. */
   private bytes: Buffer;
   private size: number;
   private durableSize: number;
-  /** Sectors written since the last sync, as they were before: a power cut may bring that back. */
+  /**
+   * The old contents of the sectors written since the last sync. A power failure may restore them.
+   */
   private readonly unsynced = new Map<number, Buffer>();
-  /** The same for sectors whose sync failed: a power cut will bring that back. */
+  /** The old contents of the sectors whose sync failed. A power failure always restores them. */
   private readonly neverWritten = new Map<number, Buffer>();
 
   private readonly sectorBytes: number;
@@ -113,7 +115,9 @@ class Content {
     this.unsynced.clear();
   }
 
-  /** Each unsynced sector is new, old, or (rarely) a part of each. */
+  /**
+   * Simulates a power failure: each unsynced sector keeps its new or old content, or rarely a mix.
+   */
   cutPower(random: RandomNumber): void {
     const { sectorBytes } = this;
     const survival = random() % 4;
@@ -134,9 +138,9 @@ class Content {
 }
 
 export class SimulatedDisk {
-  /** Called before each operation takes effect; it may throw instead, or wait. */
+  /** Called before each operation takes effect. It may throw to fail the operation, or delay it. */
   hook: (operation: DiskOperation) => void | Promise<void> = () => undefined;
-  /** Bytes all files together may take; writes beyond it fail with ENOSPC, in part. */
+  /** The capacity of the disk. A write beyond it is partial and fails with ENOSPC. */
   bytesMax = Infinity;
   readonly operations: DiskOperation[] = [];
 
@@ -146,12 +150,15 @@ export class SimulatedDisk {
   private life = 0;
   private readonly sectorBytes: number;
 
-  /** `sectorBytes`: what is written whole or not at all; small ones tear small writes too. */
+  /** `sectorBytes` is the unit of atomic writes. Small sectors let even small writes tear. */
   constructor(sectorBytes = 512) {
     this.sectorBytes = sectorBytes;
   }
 
-  /** The disk as one process sees it: after a kill or a power cut it never answers again. */
+  /**
+   * Returns the disk interface for one process. After a kill or power failure, its calls never
+   * settle.
+   */
   mount(): Disk {
     const { life } = this;
     const enter = (kind: DiskOperation['kind'], path: string): Promise<void> =>
@@ -187,13 +194,15 @@ export class SimulatedDisk {
     };
   }
 
-  /** Ends the process like kill -9: everything written stays. */
+  /** Simulates kill -9: the process ends, and all written data stays. */
   kill(): void {
     this.life++;
     this.hook = () => undefined;
   }
 
-  /** Cuts the power. Each unsynced sector and name is kept or lost. */
+  /**
+   * Simulates a power failure, which randomly keeps or loses each unsynced sector and file name.
+   */
   cutPower(random: RandomNumber): void {
     this.kill();
     const survivors = new Map(this.durableNames);
@@ -208,12 +217,12 @@ export class SimulatedDisk {
     this.durableNames = new Map(survivors);
   }
 
-  /** The bytes of a file, to look at or to damage in place. */
+  /** Returns the bytes of a file, which a test may inspect or corrupt in place. */
   bytesOf(path: string): Buffer {
     return this.contentOf(path).visible;
   }
 
-  /** Puts a file there, durably. */
+  /** Creates a durable file with the given content. */
   place(path: string, bytes: Uint8Array): void {
     const content = new Content(bytes, this.sectorBytes);
     this.directories.add(dirname(path));
@@ -221,12 +230,14 @@ export class SimulatedDisk {
     this.durableNames.set(path, content);
   }
 
-  /** Paths of all files, sorted. */
+  /** Returns the sorted paths of all files. */
   paths(): readonly string[] {
     return [...this.names.keys()].sort();
   }
 
-  /** The same disk, with what is synced and what is not, as a test wants to damage it many ways. */
+  /**
+   * Copies the disk, including its unsynced state, so that a test can corrupt it in several ways.
+   */
   copy(): SimulatedDisk {
     const copy = new SimulatedDisk(this.sectorBytes);
     for (const directory of this.directories) copy.directories.add(directory);
@@ -243,7 +254,7 @@ export class SimulatedDisk {
 
   private fileOf(content: Content, path: string, life: number): DiskFile {
     let closed = false;
-    // Also at the end of an operation: nobody may close a file under it.
+    // This is also checked when an operation ends, because a file must not be closed during one.
     const assertOpen = (): void => {
       if (closed) throw systemError('EBADF', path);
     };
@@ -261,7 +272,7 @@ export class SimulatedDisk {
         const fits = bytes.length - Math.max(0, grows - (this.bytesMax - this.used()));
         content.write(bytes.subarray(0, Math.max(0, fits)), position);
         if (fits < bytes.length) throw systemError('ENOSPC', path);
-        // A power cut meets the bytes here: visible and not yet synced.
+        // At this point the bytes are visible but not synced, so a power failure can lose them.
         try {
           await this.enter({ kind: 'write', path, bytes: bytes.length }, life);
           assertOpen();
@@ -320,7 +331,7 @@ export class SimulatedDisk {
   }
 }
 
-/** A promise that never settles, for calls of a dead process. */
+/** Returns a promise that never settles, for calls from a dead process. */
 function forever(): Promise<never> {
   return new Promise<never>(() => undefined);
 }

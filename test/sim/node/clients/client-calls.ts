@@ -1,6 +1,6 @@
 /**
- * How a client of simulated nodes reaches them: routes and attempts are the SDK's, its connections are
- * not. Every request goes through the bytes of its message.
+ * The RPC layer of a simulated client. It uses the real client's routing and retries over simulated
+ * connections, and encodes every request to bytes.
  */
 import type {
   OperationMessage,
@@ -20,7 +20,7 @@ import { Life } from '../process-lifetime.js';
 import { addressOf, type NodeWorld } from '../sim-node.js';
 import { errorOfDetail } from '../../../../src/wire/status.js';
 
-/** A call that may be part of a batch. */
+/** A single-key RPC, which may be sent as part of a batch. */
 export interface KeyCall<Q extends object, R extends object> extends Call<Q, R> {
   readonly wrap: (request: Q) => OperationMessage;
   readonly unwrap: (result: OperationResultMessage) => R | null | undefined;
@@ -41,7 +41,7 @@ export const del = keyCall('delete', rpc.delete);
 export const increment = keyCall('increment', rpc.increment);
 
 export interface CallOptions {
-  /** The key that is asked about, or else the slot where a page begins. */
+  /** The key that routes the request. A scan is routed by the slot of its page instead. */
   readonly key?: Uint8Array;
   readonly slot?: Slot | undefined;
   readonly isRead: boolean;
@@ -69,7 +69,7 @@ export class ClientCalls {
     };
   }
 
-  /** As the SDK's `RetriedCalls`. */
+  /** Sends a request with retries, as the real client does. */
   call<Q extends object, R extends object>(
     called: Call<Q, R>,
     request: Q,
@@ -78,7 +78,7 @@ export class ClientCalls {
     return this.retried(called, request, options);
   }
 
-  /** As the SDK's `Batcher`: the first attempt goes in a batch, each that fails there goes on alone. */
+  /** Sends the first attempt in a batch and retries it individually, as the real client does. */
   callTogether<Q extends object, R extends object>(
     called: KeyCall<Q, R>,
     request: Q,
@@ -113,7 +113,7 @@ export class ClientCalls {
     return replies.map((encoded) => Buffer.from(encoded).toString());
   }
 
-  /** A batch of so many operations, to wherever the key should be. */
+  /** Creates a batch of `length` operations for the node that should have `key`. */
   batch(length: number, key: Uint8Array): Together {
     const endpoint = this.routes.endpointOf(this.routes.slotOf(key));
     return new Together(endpoint, length, async (operations) => {
@@ -172,7 +172,7 @@ export class ClientCalls {
     }
   }
 
-  /** One attempt at one node. */
+  /** Sends one attempt to one node. */
   attempt(
     address: string,
     path: string,
@@ -201,7 +201,7 @@ export class ClientCalls {
       const topology = rpc.getTopology.reply.decode(Buffer.from(reply));
       if (topology.version > 0) this.routes.useTopology(topology);
     } catch (error) {
-      // It will be named again.
+      // Ignore a failed refresh, because a later error will report the outdated topology again.
       if (!(error instanceof KvError)) this.world.fail(error);
     }
   }
@@ -211,7 +211,7 @@ type SendBatch = (
   operations: readonly OperationMessage[],
 ) => Promise<readonly OperationResultMessage[]>;
 
-/** Operations that leave in one message, once all of them are there. */
+/** Collects operations and sends them in one message once all have been added. */
 export class Together {
   readonly endpoint: string;
   private readonly length: number;
@@ -229,7 +229,7 @@ export class Together {
     });
   }
 
-  /** Rejects with what became of the batch as a whole. */
+  /** Adds an operation. Rejects if the whole batch fails. */
   async add(operation: OperationMessage): Promise<OperationResultMessage> {
     const at = this.operations.push(operation) - 1;
     if (this.operations.length === this.length) this.begin(this.send(this.operations));

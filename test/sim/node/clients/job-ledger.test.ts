@@ -12,12 +12,12 @@ describe('the check of a simulated job queue', () => {
     };
   };
 
-  it('accepts what pushes and pops with an unknown outcome can explain', () => {
+  it('accepts a history that pushes and pops with an unknown outcome can explain', () => {
     expect(check(['a'], ['b'])).to.not.throw();
     expect(check(['maybe'], ['b'], 1)).to.not.throw();
   });
 
-  it('rejects a lost job, a duplicate, and the job of a failed push', () => {
+  it('rejects a lost job, a duplicate delivery, and a job whose push failed', () => {
     expect(check([], [], 1)).to.throw('jobs a, b are lost');
     expect(check(['a', 'b'], ['b'])).to.throw('b was delivered twice');
     expect(check(['a', 'failed'], ['b'])).to.throw('no push added it');

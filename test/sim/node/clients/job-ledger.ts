@@ -2,7 +2,7 @@
 
 export type PushOutcome = 'ok' | 'fail' | 'unknown';
 
-/** What the clients know of one queue. Each job has a unique name. */
+/** Records the pushes and pops that clients observed on one queue. Each job has a unique name. */
 export class JobLedger {
   readonly pushes = new Map<string, PushOutcome>();
   /** Jobs that a pop has returned. */

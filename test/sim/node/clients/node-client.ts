@@ -1,4 +1,4 @@
-/** A client of simulated nodes: what it does to a few keys of each slot in use. */
+/** A simulated client that runs random operations on a few keys of each slot in use. */
 import {
   ReadLevel,
   type KeyValueMessage,
@@ -34,7 +34,7 @@ interface Bounds {
 }
 
 const usual: Bounds = { withinMs: 4000 };
-/** Behind the end of a run: everything is well then. */
+/** The limits for operations after healing, which must succeed. */
 const patient: Bounds = { withinMs: 20_000, mustWork: true };
 
 export class NodeClient {
@@ -58,14 +58,14 @@ export class NodeClient {
     this.book = this.newSessions();
   }
 
-  /** As a new client would. */
+  /** Creates fresh session state, as a newly started client has. */
   private newSessions(): SessionBook {
     const clientId = Buffer.alloc(16, this.place);
     clientId.writeUInt32BE(this.begun++);
     return new SessionBook(clientId, () => this.world.timeline.now);
   }
 
-  /** One operation after the other, as long as the storm lasts. */
+  /** Runs one operation after another until the fault phase ends. */
   async work(): Promise<void> {
     const { plan } = this.world;
     while (this.world.isStormy) {
@@ -75,9 +75,9 @@ export class NodeClient {
     }
   }
 
-  /** A write and a read of each key of a tag; throws what fails. */
+  /** Writes and reads each key of a hash tag a last time. Throws on any failure. */
   async conclude(tag: string): Promise<void> {
-    // Clocks may be so far apart that one shard refuses sessions by the time of another.
+    // Clock skew may make one shard reject a session that is based on another shard's time.
     this.book = this.newSessions();
     await this.put(`{${tag}}reg`, {}, patient);
     this.book = this.newSessions();
@@ -103,7 +103,7 @@ export class NodeClient {
     return this.writeOne(tag, which, usual);
   }
 
-  /** Operations over several slots that leave in one batch. */
+  /** Sends operations for several slots in one batch. */
   private async operateTogether(): Promise<void> {
     const { random, world } = this;
     const tags = Array.from(
@@ -111,7 +111,7 @@ export class NodeClient {
       () => random.pick(world.plan.tags) ?? 'a',
     );
     const first = Buffer.from(`{${tags[0] ?? 'a'}}`);
-    // All of them must come to be sent together.
+    // A batch needs all its operations at once, so none may have to wait for the log time first.
     if (!this.book.knowsLogTime) return this.operate(tags[0] ?? 'a');
     const bounds = { ...usual, together: this.calls.batch(tags.length, first) };
     world.coverage.count('batch');
@@ -162,7 +162,7 @@ export class NodeClient {
     if (reply !== undefined) operation.value = String(reply.value);
   }
 
-  /** Read, and write what was read with one element more unless somebody was faster. */
+  /** Appends an element to a list value by read and compare-and-swap. */
   private async append(key: string): Promise<void> {
     const found = await this.read(key, usual);
     if (found === undefined) return;
@@ -192,7 +192,9 @@ export class NodeClient {
     }
   }
 
-  /** All of a slot: as good as a read of each key at some moment, whatever is pinned meanwhile. */
+  /**
+   * Scans a slot, and records the result as one read per key, even if keys are pinned meanwhile.
+   */
   private async scan(tag: string, bounds: Bounds): Promise<void> {
     const keys = ['reg', 'del', 'list', 'ctr'].map((name) => `{${tag}}${name}`);
     const reads = keys.map((key) => this.record.begin(this.place, key, 'read'));
@@ -214,7 +216,7 @@ export class NodeClient {
     }
   }
 
-  /** As the SDK's `scanPages`: a page ends where the keys of a pin begin or end. */
+  /** Reads all pages of a scan like the real client. A page ends at each boundary of a pin. */
   private async scanned(slot: Slot, { withinMs }: Bounds): Promise<readonly KeyValueMessage[]> {
     const { timeline, coverage } = this.world;
     const untilMs = timeline.now + withinMs;
@@ -238,7 +240,7 @@ export class NodeClient {
     rethrow(error, bounds);
   }
 
-  /** Undefined: it failed, or its condition was not met. */
+  /** Sends a write. Returns undefined if it failed or its condition was not met. */
   private async write<Q extends WriteRequest, R extends WriteReply>(
     called: KeyCall<Q, R>,
     request: Q,
@@ -271,7 +273,7 @@ export class NodeClient {
     }
   }
 
-  /** The end of a session's life is said in the server's time. */
+  /** Fetches the shard's log time, in which session expiry is expressed. */
   private async askTime(key: Uint8Array, withinMs: number): Promise<void> {
     const options = { key, isRead: true, withinMs, wantLogTime: true };
     const { header } = await this.calls.call(get, { key }, options);
@@ -308,7 +310,7 @@ interface WriteReply {
   readonly existed?: boolean;
 }
 
-/** What is no answer of a cluster, or must not happen. */
+/** Rethrows an error that is not a KvError, and any error if the operation must succeed. */
 function rethrow(error: unknown, { mustWork = false }: Bounds): void {
   if (mustWork || !(error instanceof KvError)) throw error;
 }

@@ -123,7 +123,10 @@ export class RedisWorkload {
     return `${this.place}-${this.written++}`;
   }
 
-  /** The word `key` in the commands stands for the key. Like a Redis client, it never repeats a write that may have been applied. */
+  /**
+   * Sends commands, in which the argument `key` stands for the key. Like a Redis client, it never
+   * retries a write that may have been applied.
+   */
   private async send(
     key: string,
     commands: readonly string[],
@@ -152,7 +155,8 @@ export class RedisWorkload {
           coverage.count(isUnknown ? 'command unknown' : 'command failed');
           return { outcome: isUnknown ? 'unknown' : 'fail' };
         }
-        // The node has waited for a leader already. Only at the end of a run one must be found.
+        // The node has already waited for a leader. Only after healing is the command retried until
+        // one is found.
         if (isUnknown || timeline.now >= untilMs) throw error;
         await this.calls.pause(50);
       }
