@@ -14,7 +14,7 @@ import { bytes, everything, get, list, put } from './engine-contract.js';
 const writer = join(import.meta.dirname, `killed-writer${extname(import.meta.filename)}`);
 
 function levelOf(engine: RocksEngine): RocksLevel {
-  const level: unknown = Reflect.get(engine, 'level');
+  const level: unknown = Reflect.get(engine, 'db');
   if (!(level instanceof rocksdb.RocksLevel)) throw new Error('the engine has no level');
   return level;
 }
