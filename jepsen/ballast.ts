@@ -1,29 +1,38 @@
-/** Bulk data that no checker reads: it makes a shard large, and keeps its log moving. The catch-up benchmark uses it, too. */
+/**
+ * Writes bulk data that no checker reads, to make a shard large and keep its log growing. The
+ * catch-up benchmark also uses this class.
+ */
 import { randomFillSync } from 'node:crypto';
 import { KvError, type QuorateClient } from '../src/client/index.js';
 import { sleep } from './shell.js';
 
 const MiB = 1024 * 1024;
-/** Large values are cheap to load. Half of each is random, so that tables compress to half. */
+/**
+ * Large values load quickly. Half of each value is random, so that the engine's tables compress to
+ * half their size.
+ */
 export const ballastValueBytes = 32 * 1024;
 const writers = 16;
 const attemptsMax = 5;
 
 export class Ballast {
-  /** Acknowledged bytes, and writes that failed, of `overwrite`. */
+  /** Counts the acknowledged bytes and the failed writes of `overwrite`. */
   readonly steady = { bytes: 0, failures: 0 };
   private readonly client: QuorateClient;
   private readonly prefix: string;
   private readonly keys: number;
 
-  /** All keys begin with `prefix`: a hash tag in it keeps them in one shard. */
+  /** All keys start with `prefix`. A hash tag in the prefix keeps them in one shard. */
   constructor(client: QuorateClient, prefix: string, mib: number) {
     this.client = client;
     this.prefix = prefix;
     this.keys = Math.ceil((mib * MiB) / ballastValueBytes);
   }
 
-  /** Writes every key once, as fast as the cluster allows. Rejects when one write fails again and again. */
+  /**
+   * Writes every key once, as fast as the cluster allows. Rejects if one write fails `attemptsMax`
+   * times.
+   */
   async fill(): Promise<void> {
     let next = 0;
     const write = async (): Promise<void> => {

@@ -1,4 +1,4 @@
-/** Which checkers a history of each workload goes through. */
+/** Assigns the history checkers to each workload. */
 import { checkBank } from './checkers/bank.js';
 import { checkCounter } from './checkers/counter.js';
 import { checkAppend, checkSet } from './checkers/elements.js';
@@ -22,7 +22,7 @@ const checks: Readonly<Record<string, readonly Check[]>> = {
   scan: [(all) => checkLinearizability(readsOfScans(all), registerModel)],
 };
 
-/** Throws for a workload that nothing checks. */
+/** Runs the workload's checkers on a history. Throws if the workload has none. */
 export function judge(workload: string, operations: readonly Operation[]): readonly Verdict[] {
   const own = checks[workload];
   if (own === undefined) throw new RangeError(`the workload '${workload}' has no checker`);
@@ -30,8 +30,9 @@ export function judge(workload: string, operations: readonly Operation[]): reado
 }
 
 /**
- * A scan looks at each key at some moment of its own between its call and its return: it is as many
- * reads as there are keys with its tag, also of those that it did not find.
+ * Expands each scan into one read per key with the scan's hash tag, including the keys that the
+ * scan did not find. A scan is not a snapshot: it may read each key at a different time between its
+ * call and its return.
  */
 export function readsOfScans(operations: readonly Operation[]): readonly Operation[] {
   const keys = new Map<string, Set<string>>();
@@ -50,7 +51,7 @@ export function readsOfScans(operations: readonly Operation[]): readonly Operati
   });
 }
 
-/** What is between braces. */
+/** Returns the text between braces, or the whole key if it has no hash tag. */
 function tagOf(key: string): string {
   return /\{(.*?)\}/.exec(key)?.[1] ?? key;
 }

@@ -1,4 +1,7 @@
-/** The clients of a run: loops that carry out a workload at a steady pace, whatever breaks. */
+/**
+ * Runs the clients of a Jepsen test. Each client executes the workload in a rate-limited loop,
+ * whatever faults are active.
+ */
 import { QuorateClient, ReadLevel } from '../src/client/index.js';
 import type { Random } from './random.js';
 import type { HistoryRecorder } from '../src/testing/history/recorder.js';
@@ -9,17 +12,17 @@ export interface ClientsOptions {
   readonly endpoints: readonly string[];
   readonly redisEndpoints: readonly string[];
   readonly clients: number;
-  /** Operations a second of all clients together, at most. */
+  /** The maximum number of operations per second, for all clients together. */
   readonly rate: number;
   readonly timeoutMs: number;
-  /** Every other client reads on a lease. */
+  /** If true, every second client uses lease reads. */
   readonly leases: boolean;
   readonly random: Random;
   readonly recorder: HistoryRecorder;
   readonly workload: Workload;
 }
 
-/** Actors that share a connection to each node. */
+/** The number of actors that share one QuorateClient, and so one connection to each node. */
 const actorsPerConnection = 4;
 
 export class Clients {
@@ -31,7 +34,8 @@ export class Clients {
     const { endpoints, redisEndpoints, clients, timeoutMs, leases, random, recorder } = options;
     this.options = options;
     const count = Math.ceil(clients / actorsPerConnection);
-    // Calls of their own and batches take different ways through the client and the node.
+    // Half of the clients batch, because unary and batched requests take different paths through
+    // the client and the node.
     this.connections = Array.from(
       { length: count },
       (_, n) => new QuorateClient({ endpoints, timeoutMs, batching: n % 2 === 0 }),
@@ -45,7 +49,10 @@ export class Clients {
     });
   }
 
-  /** Until `signal` says so and everything under way has ended. Rejects for errors of the test. */
+  /**
+   * Runs until `signal` aborts and all operations in flight have finished. Rejects only on a bug in
+   * the test.
+   */
   async run(signal: AbortSignal): Promise<void> {
     await Promise.all(this.actors.map((actor) => this.loop(actor, signal)));
   }
@@ -62,7 +69,8 @@ export class Clients {
       await workload.step(actor);
       const wanted = meanMs * 2 * actor.random.next();
       const left = wanted - (performance.now() - begunAt);
-      // A turn of the event loop at least: an operation that fails at once must not starve the others.
+      // Always yield to the event loop, so that an operation that fails at once cannot starve the
+      // other clients.
       await sleep(Math.max(0, left));
     }
   }

@@ -1,13 +1,16 @@
 /**
- * Was the run worth anything? One whose faults did nothing, or in which hardly an operation succeeded,
- * has shown nothing: it is rejected, whatever its checkers say.
+ * Rejects a run that proves nothing, whatever its checkers say: one whose faults had no effect, or
+ * in which hardly any operation succeeded.
  */
 import type { FaultSpan, Operation } from '../src/testing/history/history.js';
 
 export interface Coverage {
-  /** Why the run is rejected; empty: it counts. */
+  /** The reasons to reject the run. The list is empty if the run counts. */
   readonly problems: readonly string[];
-  /** By nemesis: faults, those of them that had an effect, ok operations while one lasted. */
+  /**
+   * Holds, for each nemesis, the number of faults, of effective faults, and of operations that
+   * succeeded during its faults.
+   */
   readonly nemeses: ReadonlyMap<string, NemesisCoverage>;
 }
 
@@ -17,10 +20,10 @@ export interface NemesisCoverage {
   readonly okOperations: number;
 }
 
-/** By nemesis: so many of its faults must have had an effect; 1 of one that is not named. */
+/** Maps a nemesis to the number of its faults that must have an effect. The default is 1. */
 export type EffectsWanted = Readonly<Record<string, number>>;
 
-/** Nemeses of which too few faults had an effect. */
+/** Returns the nemeses that have had fewer effective faults than required. */
 export function lackingOf(
   names: readonly string[],
   spans: readonly Pick<FaultSpan, 'nemesis' | 'hadEffect'>[],
@@ -32,11 +35,11 @@ export function lackingOf(
   });
 }
 
-/** Operations that must have succeeded: in the whole run, and while any fault lasted. */
+/** The minimum numbers of successful operations: in the whole run, and while a fault was active. */
 const okMin = 100;
 const okDuringFaultsMin = 20;
 
-/** `requested`: nemeses that could run here. */
+/** Evaluates a finished run. `requested` lists the requested nemeses that this machine supports. */
 export function coverageOf(options: {
   readonly operations: readonly Operation[];
   readonly spans: readonly FaultSpan[];

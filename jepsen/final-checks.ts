@@ -1,11 +1,17 @@
-/** After the last fault: everything must come back by itself, and all that was acknowledged be there. */
+/**
+ * Checks the cluster after the last fault has healed. It must recover by itself and still hold
+ * every acknowledged write.
+ */
 import { slotOf, type TopologyReply } from '../src/client/index.js';
 import type { LocalCluster } from '../src/testing/local-cluster.js';
 import type { Verdict } from '../src/testing/history/history.js';
 import { run, within } from './shell.js';
 import { bytes, type Actor, type Workload } from './workloads/workload.js';
 
-/** From the healing of the last fault until leaders are there and every shard takes writes. */
+/**
+ * After the last fault has healed, all groups must have leaders and all shards must accept writes
+ * within this time.
+ */
 const livenessMs = 60_000;
 const migrationsMs = 90_000;
 const readsAtOnce = 16;
@@ -13,7 +19,10 @@ const keysTriedMax = 20_000;
 
 type Step = (problems: string[]) => Promise<number>;
 
-/** Liveness, migrations, final reads, equal replicas: a verdict each. */
+/**
+ * Returns one verdict each for liveness, operator commands, migrations, final reads, replica
+ * equality and process exits.
+ */
 export async function comeBack(options: {
   readonly cluster: LocalCluster;
   readonly workload: Workload;
@@ -46,7 +55,7 @@ async function judge(checker: string, step: Step): Promise<Verdict> {
   return { checker, valid: details.length === 0, checked, ms, details };
 }
 
-/** Every node answers, every group has a leader, every shard takes a write. */
+/** Checks that every node answers, every group has a leader, and every shard accepts a write. */
 async function liveness(cluster: LocalCluster, problems: string[]): Promise<number> {
   const deadline = performance.now() + livenessMs;
   const left = (): number => Math.max(1, deadline - performance.now());
@@ -63,13 +72,13 @@ async function liveness(cluster: LocalCluster, problems: string[]): Promise<numb
       const timeoutMs = Math.min(45_000, left());
       await cluster.admin.put({ key: bytes(key), value: bytes('alive') }, { timeoutMs });
     } catch (error) {
-      problems.push(`shard ${shard} takes no write: ${String(error)}`);
+      problems.push(`shard ${shard} accepts no write: ${String(error)}`);
     }
   }
   return keys.size;
 }
 
-/** A key for each shard that has slots. */
+/** Finds one key for each shard that owns slots. */
 function keyOfEachShard({ slots }: TopologyReply): ReadonlyMap<number, string> {
   const wanted = new Set(slots.map(({ shardId }) => shardId));
   const found = new Map<number, string>();
@@ -81,7 +90,10 @@ function keyOfEachShard({ slots }: TopologyReply): ReadonlyMap<number, string> {
   return found;
 }
 
-/** Finishes what operators left half done while no node answered. */
+/**
+ * Undrains nodes and resumes migrations, in case a nemesis could not do so because the cluster was
+ * unavailable.
+ */
 async function operators({ admin }: LocalCluster, problems: string[]): Promise<number> {
   const { nodes, migrations: all } = await admin.topology();
   const commands = [
@@ -100,7 +112,7 @@ async function operators({ admin }: LocalCluster, problems: string[]): Promise<n
   return commands.length;
 }
 
-/** None may be stuck: each has ended, whatever was broken while it ran. */
+/** Checks that every migration finishes, whatever faults it met. */
 async function migrations(cluster: LocalCluster, problems: string[]): Promise<number> {
   let all: TopologyReply['migrations'] = [];
   const ended = await within(migrationsMs, async () => {
@@ -127,7 +139,9 @@ async function finalReads(
   return workload.keys.length;
 }
 
-/** `quorate cluster check`: the hashes of all replicas at one index. */
+/**
+ * Runs `quorate cluster check`, which compares the hashes of all replicas at the same log index.
+ */
 async function replicas(
   cluster: LocalCluster,
   program: string,
@@ -139,7 +153,7 @@ async function replicas(
     { timeoutMs: 120_000, codes: [0, 3] },
   );
   const check = JSON.parse(out) as { problems?: string[]; groups?: { replicas: unknown[] }[] };
-  // Without a majority of the metadata group there is no check, only the reason.
+  // If the metadata group has no majority, the command prints only an error.
   problems.push(...(check.problems ?? [`could not be compared: ${out.trim()}`]));
   return (check.groups ?? []).reduce((sum, group) => sum + group.replicas.length, 0);
 }

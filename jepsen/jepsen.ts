@@ -1,4 +1,7 @@
-/** `npm run jepsen`: options, one run, its report, and an exit code that says how it went. */
+/**
+ * The entry point of `npm run jepsen`: parses the options, runs one test, writes the report and
+ * sets the exit code.
+ */
 import { existsSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
 import { Command, InvalidArgumentError } from 'commander';
@@ -31,7 +34,10 @@ interface Flags {
   readonly smoke?: boolean;
 }
 
-/** For CI, two to four minutes: faults of every kind that need no luck to do something. */
+/**
+ * The preset for CI, which takes two to four minutes. It uses only faults that reliably have an
+ * effect.
+ */
 const smoke = {
   nodes: 3,
   shards: 2,
@@ -105,7 +111,10 @@ function program(): Command {
       'short run for CI (2 to 4 minutes, 3 nodes, all common faults, 5 power cuts); uses only --seed, --http2 and --report',
     )
     .option('--no-sandbox', 'use proxies on loopback instead of network namespaces')
-    .option('--report <folder>', 'directory of the report (default: .build/jepsen/WORKLOAD-SEED)')
+    .option(
+      '--report <directory>',
+      'directory of the report (default: .build/jepsen/WORKLOAD-SEED)',
+    )
     .addHelpText(
       'after',
       '\nExit codes: 0 passed, 1 anomaly, 2 usage, 3 undecided, 4 rejected (a requested fault had no\n' +
@@ -134,7 +143,7 @@ function planOf(given: Flags): Plan {
   };
 }
 
-/** The compiled command, found by walking up from this file. */
+/** Finds the compiled CLI by searching upwards from this file. */
 function quorateProgram(): string {
   for (let folder = import.meta.dirname; dirname(folder) !== folder; folder = dirname(folder)) {
     const found = join(folder, 'dist', 'src', 'cli', 'quorate.js');
@@ -143,7 +152,7 @@ function quorateProgram(): string {
   throw new Error('dist/src/cli/quorate.js is missing: run npm run build');
 }
 
-/** How the run went, in the word of the report. */
+/** Maps the report's conclusion to the exit code. */
 const codes: Readonly<Record<string, number>> = {
   valid: exitCode.passed,
   invalid: exitCode.anomaly,
@@ -151,7 +160,7 @@ const codes: Readonly<Record<string, number>> = {
   undecided: exitCode.undecided,
 };
 
-/** Writes the report and prints its summary; the last line can be pasted. */
+/** Writes the report, prints its summary, and returns the exit code. */
 function tell(outcome: Outcome): number {
   const { plan, operations, spans, verdicts, coverage, skipped, network } = outcome;
   const rejected = coverage.problems;
@@ -174,7 +183,7 @@ function tell(outcome: Outcome): number {
   return codes[conclusion] ?? exitCode.broken;
 }
 
-/** What repeats the run. */
+/** Builds the command line that repeats the run. */
 function commandOf(plan: Plan): string {
   const endpoint = plan.http2 === undefined ? [] : [`--http2 ${plan.http2}`];
   if (plan.effectsWanted === smoke.effectsWanted)

@@ -1,7 +1,7 @@
 /**
- * Nodes in network namespaces, each with one cable to a bridge. A packet filter of the bridge family
- * drops what goes from one node to another; clients sit on the bridge itself and reach every node.
- * Everything is made inside the run's own namespaces, so nothing has to be taken down.
+ * Puts each node in its own network namespace, connected to a bridge by a veth pair. An nftables
+ * filter on the bridge drops packets between nodes. Clients connect from the bridge itself, so they
+ * reach every node. No cleanup is needed, because all devices live inside the run's sandbox.
  */
 import { missing, run } from './shell.js';
 import type { Link, Network, NodeAddresses } from '../src/testing/network/network.js';
@@ -21,7 +21,7 @@ export class NamespaceNetwork implements Network {
   readonly cannotSlow: string | undefined;
   private readonly nodes: readonly number[];
   private readonly slow = new Set<number>();
-  /** Packets that had to wait on cables that are slow no more. */
+  /** The number of packets delayed by rate limits that have since been removed. */
   private held = 0;
 
   private constructor(
@@ -34,7 +34,7 @@ export class NamespaceNetwork implements Network {
     this.cannotSlow = cannot.slow;
   }
 
-  /** Rejects when namespaces cannot be made: then loopback is left. */
+  /** Creates the bridge and the namespaces. If this rejects, the caller falls back to loopback. */
   static async open(nodes: readonly number[]): Promise<NamespaceNetwork> {
     const absent = missing(['ip', 'iproute2']);
     if (absent !== undefined) throw new Error(absent);
@@ -121,7 +121,10 @@ async function plugIn(node: number): Promise<void> {
   await run('ip', ['-n', inside, '-batch', '-'], { input: inner.join('\n') });
 }
 
-/** Why packets cannot be filtered; undefined: the filter is there, and lets everything through. */
+/**
+ * Installs a packet filter that passes everything at first. Returns the reason if that is
+ * impossible.
+ */
 async function openFilter(): Promise<string | undefined> {
   const absent = missing(['nft', 'nftables']);
   if (absent !== undefined) return absent;
@@ -144,7 +147,7 @@ async function openFilter(): Promise<string | undefined> {
   }
 }
 
-/** Why cables cannot be slowed; undefined: they can. */
+/** Returns the reason why bandwidth cannot be limited on this machine, or undefined if it can. */
 async function probeSlowness(nodes: readonly number[]): Promise<string | undefined> {
   const absent = missing(['tc', 'iproute2']);
   const [first] = nodes;
@@ -158,13 +161,16 @@ async function probeSlowness(nodes: readonly number[]): Promise<string | undefin
   }
 }
 
-/** What is above the rate waits up to 400 ms, and is dropped then. */
+/**
+ * Builds the arguments for a token bucket filter. Packets above the rate wait up to 400 ms and are
+ * then dropped.
+ */
 function slowness(kilobitsPerSecond: number): readonly string[] {
   const rate = `${kilobitsPerSecond}kbit`;
   return ['dev', 'eth0', 'root', 'tbf', 'rate', rate, 'burst', '16kb', 'latency', '400ms'];
 }
 
-/** Packets that had to wait, so far. */
+/** Counts the packets that the node's current rate limit has delayed. */
 async function heldBack(node: number): Promise<number> {
   const shown = await tc(node, ['show', 'dev', 'eth0'], ['-s']);
   return Number(/overlimits (\d+)/.exec(shown)?.[1] ?? 0);
@@ -180,7 +186,7 @@ function replaceSet(name: string, links: readonly Link[]): string {
   return `flush set ${table} ${name}\n${add}\n`;
 }
 
-/** One transaction. */
+/** Applies an nftables script as one transaction. */
 async function nft(script: string): Promise<void> {
   await run('nft', ['-f', '-'], { input: script });
 }

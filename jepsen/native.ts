@@ -1,11 +1,11 @@
-/** Small programs in C, compiled for the machine they run on, into the folder of the run. */
+/** Compiles the small C helpers in native/ into the run's working directory. */
 import { basename, dirname, join } from 'node:path';
 import { findUp } from '../src/config/find-up.js';
 import { missing, run } from './shell.js';
 
 type Source = 'power-cut' | 'bad-disk' | 'suspend';
 
-/** Where the compiled program is to be found. */
+/** Returns the path of the compiled program or shared library. */
 export function nativePath(folder: string, source: Source): string {
   return join(folder, isPreloaded(source) ? `${source}.so` : source);
 }
@@ -19,7 +19,7 @@ function isPreloaded(source: Source): boolean {
   return source !== 'power-cut';
 }
 
-/** Why it cannot be compiled here; undefined: it is. */
+/** Compiles a helper. Returns the reason if that fails, and undefined on success. */
 export async function compile(folder: string, source: Source): Promise<string | undefined> {
   const absent = missing(['cc', 'gcc and libc6-dev']);
   if (process.platform !== 'linux') return 'it needs Linux';
@@ -43,5 +43,5 @@ export async function compile(folder: string, source: Source): Promise<string | 
   }
 }
 
-/** C files stay where they are: they are found from the compiled program as from its source. */
+/** The build does not copy C files to dist/, so this searches upwards for the source directory. */
 const sourceFolder = (): string => dirname(findUp('jepsen/native/power-cut.c'));

@@ -1,4 +1,7 @@
-/** Choices that follow from a seed alone. Each part of a run has a stream of its own, by name. */
+/**
+ * A seeded pseudorandom generator. Each part of a run draws from its own named stream, so that runs
+ * are repeatable.
+ */
 import { createHash } from 'node:crypto';
 
 export class Random {
@@ -10,12 +13,12 @@ export class Random {
     this.state = createHash('sha256').update(seed).digest().readUInt32LE(0);
   }
 
-  /** A stream that does not depend on how much was drawn from this one. */
+  /** Derives a stream that is independent of how many numbers this one has produced. */
   split(name: string): Random {
     return new Random(`${this.seed}/${name}`);
   }
 
-  /** In [0, 1): mulberry32. */
+  /** Returns a number in [0, 1), using the mulberry32 algorithm. */
   next(): number {
     this.state = (this.state + 0x6d2b79f5) >>> 0;
     let mixed = this.state;
@@ -24,7 +27,7 @@ export class Random {
     return ((mixed ^ (mixed >>> 14)) >>> 0) / 2 ** 32;
   }
 
-  /** An integer from `min` to `max`, both included. */
+  /** Returns an integer from `min` to `max`, inclusive. */
   integer(min: number, max: number): number {
     return min + Math.floor(this.next() * (max - min + 1));
   }

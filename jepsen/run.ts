@@ -1,4 +1,7 @@
-/** One run: a cluster, clients, faults; then everything heals, and what happened is judged. */
+/**
+ * Runs one Jepsen test: starts a cluster, injects faults while clients work, heals the faults, and
+ * checks the history.
+ */
 import { cpSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -34,14 +37,14 @@ export interface Plan {
   readonly rate: number;
   readonly timeoutMs: number;
   readonly leases: boolean;
-  /** The nodes' option of that name, if they shall not have their default. */
+  /** Overrides the nodes' --http2 option. */
   readonly http2?: string;
-  /** The quiet between faults is so many times as long as usual. */
+  /** Multiplies the pauses between faults. */
   readonly gapFactor: number;
   readonly effectsWanted: EffectsWanted;
-  /** Made if missing: history, logs, verdicts. */
+  /** The directory for the history, logs and verdicts. It is created if it is missing. */
   readonly report: string;
-  /** The compiled `quorate` program. */
+  /** The path of the compiled `quorate` CLI. */
   readonly program: string;
 }
 
@@ -52,16 +55,16 @@ export interface Outcome {
   readonly spans: readonly FaultSpan[];
   readonly verdicts: readonly Verdict[];
   readonly coverage: Coverage;
-  /** Requested faults that this machine cannot make, with the reason. */
+  /** Maps each requested nemesis that this machine does not support to the reason. */
   readonly skipped: ReadonlyMap<string, string>;
 }
 
-/** Keys in use at one time. */
+/** The number of keys that the clients use at the same time. */
 const keysInUse = 8;
-/** Clients go on for so long after the last fault has healed. */
+/** The clients keep running for this long after the last fault has healed. */
 const calmMs = 2000;
 
-/** Small logs: snapshots and new segments all the time. */
+/** Small log limits make the nodes send snapshots and start new segments frequently. */
 const nodeFlags = {
   'cluster-id': 'jepsen',
   'log-kept-mib': '1',
@@ -70,10 +73,13 @@ const nodeFlags = {
   'disk-reserve-mib': '16',
 };
 
-/** What the option `http2` of a node may be. */
+/** The valid values of the server option --http2. */
 export const http2Kinds: readonly string[] = ['node', 'lean'];
 
-/** Ends early, but whole, when `signal` says so. Rejects when the run could not be made. */
+/**
+ * Runs the test. If `signal` aborts, it stops injecting faults but still heals and checks the
+ * cluster. Rejects if the test could not be run.
+ */
 export async function execute(
   plan: Plan,
   say: (line: string) => void,
@@ -126,14 +132,14 @@ function http2FlagOf({ http2 }: Plan): Readonly<Record<string, string>> {
   return http2 === undefined ? {} : { http2 };
 }
 
-/** Keeps the data of a failed run, which explains as much as the logs. */
+/** Copies the data directories of a failed run into the report, for debugging. */
 async function keepData({ report }: Plan, { cluster, nodes }: Field): Promise<void> {
   await cluster.stop();
   for (const node of nodes)
     cpSync(cluster.node(node).directory, join(report, 'data', `node-${node}`), { recursive: true });
 }
 
-/** What all of these faults need; libraries that are preloaded come together. */
+/** Merges the environment variables of all nemeses, and joins their LD_PRELOAD values. */
 function environmentOf(
   able: readonly Nemesis[],
   folder: string,
@@ -166,7 +172,9 @@ async function openNetwork(
   return new LoopbackNetwork();
 }
 
-/** Which of the requested faults can be made here. */
+/**
+ * Splits the requested nemeses into those that this machine supports and those that are skipped.
+ */
 async function probe(
   plan: Plan,
   surroundings: Surroundings & { readonly folder: string },

@@ -1,19 +1,19 @@
 /**
- * Namespaces of its own for a run: network, mounts and processes. Whatever the run makes (bridge,
- * packet filter, mounts, nodes) is gone with its last process, however that ends. Needs root, or
- * user namespaces; without either the run continues outside, over loopback.
+ * Runs the test in its own network, mount and PID namespaces. The bridge, packet filter, mounts and
+ * nodes then disappear with the last process, however the run ends. This needs root or user
+ * namespaces; otherwise the test runs unsandboxed on loopback.
  */
 import { spawn, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { pathOf, tiedToThis } from './shell.js';
 
-/** Set inside: how it was entered. */
+/** This environment variable is set inside the sandbox, to "root" or "user". */
 const mark = 'QUORATE_JEPSEN_SANDBOX';
 const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const;
 
 export type Sandbox = 'root' | 'user' | 'none';
 
-/** What this process is in. */
+/** Returns the kind of sandbox that this process runs in. */
 export function sandbox(): Sandbox {
   const value = process.env[mark];
   return value === 'root' || value === 'user' ? value : 'none';
@@ -21,7 +21,10 @@ export function sandbox(): Sandbox {
 
 const namespaces = ['--net', '--mount', '--pid', '--fork', '--kill-child', '--mount-proc'];
 
-/** Runs this program again inside; its exit code, or undefined when that cannot be done here. */
+/**
+ * Runs this program again inside a sandbox. Returns its exit code, or undefined if no sandbox can
+ * be entered.
+ */
 export async function rerunInside(): Promise<number | undefined> {
   const unshare = pathOf('unshare');
   if (unshare === undefined || sandbox() !== 'none') return undefined;
@@ -33,19 +36,22 @@ export async function rerunInside(): Promise<number | undefined> {
   });
   if (way === undefined) return undefined;
   const again = [process.execPath, ...process.execArgv, ...process.argv.slice(1)];
-  // The names of network namespaces are files in /run; /dev/shm is where libfaketime leaves some.
+  // Use private mounts for /run, which holds the names of network namespaces, and for /dev/shm,
+  // where libfaketime leaves files.
   const script = 'mount -t tmpfs none /run && mount -t tmpfs none /dev/shm && exec "$@"';
   const inside = [unshare, ...way, ...namespaces, 'sh', '-c', script, 'sh', ...again];
-  // With this process goes the first one inside, and with that all others.
+  // If this process dies, the sandbox's first process is killed, and the kernel then kills all
+  // others in it.
   const [program = '', ...args] = tiedToThis(inside);
   const child = spawn(program, args, {
     stdio: 'inherit',
     env: { ...process.env, [mark]: way.length === 0 ? 'root' : 'user' },
-    // Ctrl-C comes to this process alone, which passes it on to the one that cleans up.
+    // Ctrl-C must reach only this process, which forwards the signal to the sandbox.
     detached: true,
   });
   const pass = (signal: NodeJS.Signals): void => {
-    // The group: unshare itself waits for its child, which is in there.
+    // Signal the whole process group, because `unshare` only waits for its child and forwards
+    // nothing.
     if (child.pid !== undefined) process.kill(-child.pid, signal);
   };
   for (const signal of signals) process.on(signal, pass);

@@ -1,6 +1,6 @@
 /**
- * Faults over time: every nemesis has a rhythm of its own, from the seed, so they overlap. One that
- * must be alone waits for the others to heal, and they wait for it.
+ * Schedules faults. Each nemesis runs on its own seeded timer, so faults overlap. An exclusive
+ * fault waits until all others have healed, and blocks new ones while it is active.
  */
 import { setMaxListeners } from 'node:events';
 import { lackingOf, type EffectsWanted } from './coverage.js';
@@ -13,11 +13,11 @@ export interface ScheduleOptions {
   readonly nemeses: readonly Nemesis[];
   readonly random: Random;
   readonly durationMs: number;
-  /** The quiet between two faults of a nemesis is so many times as long as it says. */
+  /** Multiplies each nemesis's pause between two faults. */
   readonly gapFactor: number;
   readonly effectsWanted: EffectsWanted;
   readonly nowNs: () => number;
-  /** A line for the person who watches. */
+  /** Prints a progress line. */
   readonly say: (line: string) => void;
 }
 
@@ -30,13 +30,14 @@ export class Schedule {
 
   constructor(options: ScheduleOptions) {
     this.options = options;
-    // Every nemesis waits for it.
+    // Every nemesis adds a listener to this signal.
     setMaxListeners(options.nemeses.length + 1, this.stopping.signal);
   }
 
   /**
-   * Resolves when the time is over and every fault is healed. Takes up to twice the time as long as one
-   * of the nemeses has had too few effects yet. Rejects when a fault cannot be healed.
+   * Resolves when the duration has passed and every fault has healed. The run is extended, up to
+   * twice the duration, while a nemesis has had too few effective faults. Rejects if a fault cannot
+   * be healed.
    */
   async run(): Promise<void> {
     const { durationMs } = this.options;
@@ -66,7 +67,7 @@ export class Schedule {
     return lackingOf(names, this.spans, effectsWanted).length === 0;
   }
 
-  /** Heals everything and ends. */
+  /** Heals the active faults and injects no more. */
   stop(): void {
     this.stopping.abort();
   }
@@ -75,7 +76,7 @@ export class Schedule {
     const { signal } = this.stopping;
     const { gapFactor } = this.options;
     const [gapMsMin, gapMsMax] = nemesis.gapMs;
-    // The first one soon: a short run has few.
+    // The first fault comes early, so that even a short run gets some.
     let gapMs = random.integer(0, gapMsMin);
     try {
       while (!signal.aborted) {
@@ -113,7 +114,10 @@ export class Schedule {
   }
 }
 
-/** Many at a time, or one alone; one that wants to be alone is let in before those that come later. */
+/**
+ * A readers-writer lock for faults. A waiting exclusive fault goes before all faults that arrive
+ * later.
+ */
 class Gate {
   private inside = 0;
   private alone: Promise<void> = Promise.resolve();
@@ -137,7 +141,7 @@ class Gate {
   }
 }
 
-/** Ends early when the schedule does. */
+/** Sleeps for `ms`, or until `signal` aborts. */
 function pause(ms: number, signal: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
     const end = (): void => {

@@ -1,4 +1,4 @@
-/** Programs of the system that a run calls: ip, nft, mount, cc. */
+/** Runs the system programs that the suite needs, such as ip, nft, mount and cc. */
 import { execFile } from 'node:child_process';
 import { accessSync, constants } from 'node:fs';
 import { delimiter, join } from 'node:path';
@@ -9,11 +9,11 @@ const folders = [...(process.env['PATH'] ?? '').split(delimiter), '/usr/sbin', '
 export interface RunOptions {
   readonly input?: string;
   readonly timeoutMs?: number;
-  /** Exit codes that are no failure; 0 if absent. */
+  /** The exit codes that count as success. Default: only 0. */
   readonly codes?: readonly number[];
 }
 
-/** Its standard output. Rejects with what it printed when it fails. */
+/** Runs a program and returns its standard output. Rejects with its standard error if it fails. */
 export function run(
   program: string,
   args: readonly string[],
@@ -26,13 +26,14 @@ export function run(
       if (typeof code === 'number' && (options.codes ?? [0]).includes(code)) resolve(out);
       else reject(new Error(`${program} ${args.join(' ')}: ${err.trim() || error?.message}`));
     });
-    // One that ends without reading its input says why by its exit code.
+    // Ignore EPIPE: a program that exits without reading its input reports the problem through its
+    // exit code.
     child.stdin?.on('error', () => undefined);
     child.stdin?.end(options.input ?? '');
   });
 }
 
-/** Where a program is; undefined: it is not installed. */
+/** Returns the path of a program, or undefined if it is not installed. */
 export function pathOf(program: string): string | undefined {
   return folders.map((folder) => join(folder, program)).find(isExecutable);
 }
@@ -46,13 +47,19 @@ function isExecutable(path: string): boolean {
   }
 }
 
-/** The same command, but it is killed when this process ends, however that ends. */
+/**
+ * Wraps a command so that the kernel kills it when this process dies. Without `setpriv`, the
+ * command is unchanged.
+ */
 export function tiedToThis(command: readonly string[]): readonly string[] {
   const setpriv = pathOf('setpriv');
   return setpriv === undefined ? command : [setpriv, '--pdeathsig', 'KILL', ...command];
 }
 
-/** Why these programs cannot be used, with the Debian package that has them; undefined: all are there. */
+/**
+ * Takes pairs of program and Debian package. Returns a message that names the missing ones, or
+ * undefined if all are installed.
+ */
 export function missing(...programs: readonly (readonly [string, string])[]): string | undefined {
   const absent = programs.filter(([program]) => pathOf(program) === undefined);
   if (absent.length === 0) return undefined;
@@ -63,7 +70,7 @@ export function sleep(ms: number): Promise<void> {
   return new Promise((resolve) => setTimeout(resolve, ms));
 }
 
-/** Waits until `done`; false at the deadline. */
+/** Polls until `done` returns true. Returns false if that takes longer than `ms`. */
 export async function within(
   ms: number,
   done: () => boolean | Promise<boolean>,

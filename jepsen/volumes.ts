@@ -1,6 +1,7 @@
 /**
- * Data directories that are file systems of their own: ext4 in a file each, over a loop device. A power
- * cut drops what was not synced, which no kill -9 does: the kernel keeps what a process has written.
+ * Gives each node its own ext4 file system on a loop device, so that a test can simulate a power
+ * cut. A power cut drops unsynced data. SIGKILL does not, because the kernel keeps what a process
+ * has written.
  */
 import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,7 +10,10 @@ import { sandbox } from './sandbox.js';
 import { missing, run } from './shell.js';
 
 const mebibytes = 512;
-/** Made by the power cut itself, just before. */
+/**
+ * The power-cut helper writes this file without syncing it, just before it shuts the file system
+ * down.
+ */
 const marker = 'not-synced';
 
 export class Volumes {
@@ -19,7 +23,10 @@ export class Volumes {
     this.folder = folder;
   }
 
-  /** A sentence that says why there can be none here, or volumes, mounted. */
+  /**
+   * Creates and mounts the volumes. Returns the reason instead if this machine cannot simulate
+   * power cuts.
+   */
   static async open(folder: string, nodes: readonly number[]): Promise<Volumes | string> {
     if (sandbox() !== 'root') return 'mounting a file system needs root';
     const absent = missing(
@@ -45,12 +52,18 @@ export class Volumes {
     return join(this.mountPoint(node), 'data');
   }
 
-  /** Nothing reaches the disk any more. The node may stand still meanwhile, but must not go on. */
+  /**
+   * Stops all writes from reaching the node's disk. The node must be paused or dead, and must not
+   * resume.
+   */
   async cut(node: number): Promise<void> {
     await run(nativePath(this.folder, 'power-cut'), [this.mountPoint(node)]);
   }
 
-  /** What was synced is there again. The node must not run. True: something that was not is gone. */
+  /**
+   * Remounts the volume of a dead node, which leaves only synced data. Returns true if the unsynced
+   * marker file was lost.
+   */
   async restore(node: number): Promise<boolean> {
     await run('umount', [this.mountPoint(node)]);
     await run('mount', ['-o', 'loop', this.image(node), this.mountPoint(node)]);

@@ -1,6 +1,6 @@
 /**
- * Accounts in one slot, and transfers between them: whatever happens, no money is made or lost, every
- * look at all accounts finds the same sum, and none of them below zero.
+ * Checks the bank workload, which transfers money between accounts in one slot. Every read of all
+ * accounts must find the same total, and no negative balance.
  */
 import type { Operation, Verdict } from '../../src/testing/history/history.js';
 import {
@@ -11,7 +11,10 @@ import {
 } from '../../src/testing/history/findings.js';
 import { numberOf } from '../../src/testing/history/models.js';
 
-/** `total`: of the accounts of each key (each bank). Reads and scans show all accounts of a bank. */
+/**
+ * Each key of the history is one bank, whose balances must add up to `total`. Reads and scans
+ * return all accounts of a bank.
+ */
 export function checkBank(
   operations: readonly Operation[],
   { total, accounts }: { readonly total: number; readonly accounts: number },

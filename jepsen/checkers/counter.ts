@@ -1,7 +1,7 @@
 /**
- * Counters: every value that was told lies between what must have been added by then and what can
- * have been. Weaker than the search over all orders and never undecided, however many additions
- * have an unknown outcome.
+ * Checks that every counter value lies between the sum of the additions that must have happened and
+ * the sum of those that may have. This is weaker than linearizability, but it always reaches a
+ * verdict, however many additions have an unknown outcome.
  */
 import type { Operation, Verdict } from '../../src/testing/history/history.js';
 import {
@@ -32,7 +32,7 @@ function checkOneCounter(operations: readonly Operation[], findings: Findings): 
   );
   for (const one of told) {
     const value = numberOf(one.output);
-    // An answer to an addition contains it.
+    // The sum that an addition returns includes that addition.
     const own = one.op === 'add' ? numberOf(one.value) : 0;
     const least = mustRise.before(one.callNs) + canFall.upTo(one.returnNs) + Math.max(0, own);
     const most = canRise.upTo(one.returnNs) + mustFall.before(one.callNs) + Math.min(0, own);
@@ -44,7 +44,7 @@ function checkOneCounter(operations: readonly Operation[], findings: Findings): 
   }
 }
 
-/** The sum of what happened until a time. */
+/** Computes prefix sums of the operations' amounts, ordered by time. */
 class RunningSum {
   private readonly times: readonly number[];
   private readonly sums: readonly number[];
@@ -68,7 +68,10 @@ class RunningSum {
     return this.sums[this.countWhile((time) => time <= ns) - 1] ?? 0;
   }
 
-  /** `holds`: true of a first part of all times. */
+  /**
+   * Counts by binary search. `predicate` must be true for a prefix of the sorted times and false
+   * for the rest.
+   */
   private countWhile(holds: (time: number) => boolean): number {
     let low = 0;
     let high = this.times.length;

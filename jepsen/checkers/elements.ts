@@ -1,6 +1,6 @@
 /**
- * Elements that are put in and read back, each of them once: sets, and lists that only grow. What an
- * element may look like in a read follows from when it was put in and when the read was done.
+ * Checks sets and append-only lists whose elements are unique. The times of an element's insertion
+ * and of a read decide whether that read must, may or must not contain the element.
  */
 import type { Operation, Verdict } from '../../src/testing/history/history.js';
 import {
@@ -13,7 +13,7 @@ import { elementsOf } from '../../src/testing/history/models.js';
 
 const nameOf = (element: unknown): string => JSON.stringify(element);
 
-/** A read with its elements by name, in their order. */
+/** A successful read, with its elements as JSON strings in the order returned. */
 interface Read {
   readonly operation: Operation;
   readonly names: readonly string[];
@@ -21,8 +21,10 @@ interface Read {
 }
 
 /**
- * Each element that was acknowledged is in every read that began later, once; one of an unknown
- * outcome may be, and stays once seen; one that failed, or was not added, or not yet, never is.
+ * Checks the elements of a set:
+ * - An acknowledged element appears exactly once in every read that starts later.
+ * - An element with an unknown outcome may appear, and must stay once it has been read.
+ * - An element whose insertion failed, or has not started, never appears.
  */
 export function checkSet(operations: readonly Operation[]): Verdict {
   return verdict('set', operations, (findings) => {
@@ -30,7 +32,10 @@ export function checkSet(operations: readonly Operation[]): Verdict {
   });
 }
 
-/** As a set, and in one order: each read is a prefix of the longest, and no order of times is broken. */
+/**
+ * Checks a list like a set, and also checks its order: each read is a prefix of the longest read,
+ * and appends respect real-time order.
+ */
 export function checkAppend(operations: readonly Operation[]): Verdict {
   return verdict('append', operations, (findings) => {
     for (const ofKey of byKey(operations).values()) {
@@ -61,7 +66,8 @@ function checkElements(
   const byName = new Map(puts.map((put) => [nameOf(put.value), put]));
   for (const read of reads) checkOrigins(read, byName, findings);
   const acknowledged = puts.filter(({ status }) => status === 'ok');
-  // When each element is surely there: acknowledged, or read by somebody.
+  // Maps each element to the earliest operation that proves its presence: its acknowledged
+  // insertion, or a read.
   const sureFrom = new Map(acknowledged.map((put) => [nameOf(put.value), put]));
   for (const { operation, names } of reads) {
     for (const name of names) {
@@ -73,7 +79,10 @@ function checkElements(
   return reads;
 }
 
-/** No element twice, and each from somebody who had begun to put it in and did not fail. */
+/**
+ * Checks that a read has no duplicates, and that each element's insertion had started and did not
+ * fail.
+ */
 function checkOrigins(
   { operation, names, present }: Read,
   byName: ReadonlyMap<string, Operation>,
@@ -126,7 +135,9 @@ function checkPrefixes(reads: readonly Read[], findings: Findings): void {
   }
 }
 
-/** What was acknowledged before another was begun stands before it. */
+/**
+ * Checks that an append that was acknowledged before another one started comes first in the list.
+ */
 function checkRealTimeOrder(
   operations: readonly Operation[],
   reads: readonly Read[],
@@ -139,7 +150,8 @@ function checkRealTimeOrder(
   const appends = new Map(
     operations.filter(({ op }) => op === 'append').map((one) => [nameOf(one.value), one]),
   );
-  // The latest call so far in list order: whatever comes behind it must not have ended before it.
+  // Tracks the append with the latest call so far. No later element may have been acknowledged
+  // before that call.
   let latest: Operation | undefined;
   for (const name of longest) {
     const append = appends.get(name);

@@ -1,9 +1,14 @@
-/** Lists that get one job and one pop each, and are read at the end. */
+/**
+ * Checks the queue workload, in which each list gets one push and one pop, and is read at the end.
+ */
 import type { Operation, Verdict } from '../../src/testing/history/history.js';
 import { byKey, describeOperation, verdict } from '../../src/testing/history/findings.js';
 import { elementsOf } from '../../src/testing/history/models.js';
 
-/** An acknowledged job was popped or is still there, unless the pop's outcome is unknown. No job is found twice. */
+/**
+ * Checks that an acknowledged job was popped or is still in the list, unless the pop's outcome is
+ * unknown, and that no job appears twice.
+ */
 export function checkQueue(operations: readonly Operation[]): Verdict {
   return verdict('queue', operations, (findings) => {
     for (const [key, ofKey] of byKey(operations)) {

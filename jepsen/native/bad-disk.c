@@ -1,12 +1,12 @@
 /*
- * Preloaded into a node: its disk fails, is full or is slow, as a control file says.
+ * A shim that is preloaded into a node. It makes writes and syncs fail or stall, as a control file says.
  *
- * BAD_DISK_CONTROL names a file of five 32-bit integers, which the test writes at any time:
- *   0  error of writes (an errno; 0: none)      1  error of syncs
- *   2  delay of a sync, microseconds            3  calls that are still to fail; -1: all
- *   4  calls that failed or were delayed so far, counted here
- * BAD_DISK_DATA is the directory that it is about: other files, and RocksDB's own diary (LOG), whose
- * errors nobody needs to notice, are left alone. What failed is told to the file BAD_DISK_DIARY.
+ * BAD_DISK_CONTROL names a file of five 32-bit integers, which the test may change at any time:
+ *   0  the errno of writes, or 0                1  the errno of syncs, or 0
+ *   2  the delay of a sync in microseconds      3  the number of calls still to fail, or -1 for all
+ *   4  the number of calls failed or delayed so far, which this shim counts
+ * Only files below BAD_DISK_DATA are affected, except RocksDB's text log (LOG), whose errors are
+ * harmless. Each failed call is logged to the file BAD_DISK_LOG.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -21,18 +21,18 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-enum { WRITE_ERROR, SYNC_ERROR, SYNC_DELAY, LEFT, TOUCHED, FIELDS };
+enum { WRITE_ERROR, SYNC_ERROR, SYNC_DELAY, LEFT, AFFECTED, FIELDS };
 
 static volatile int32_t *control;
 static const char *data;
-static int diary = -1;
+static int failure_log = -1;
 
 __attribute__((constructor)) static void open_control(void) {
   const char *path = getenv("BAD_DISK_CONTROL");
   int file = path != NULL ? open(path, O_RDWR) : -1;
   data = getenv("BAD_DISK_DATA");
   if (file < 0 || data == NULL) return;
-  diary = open(getenv("BAD_DISK_DIARY"), O_WRONLY | O_APPEND | O_CREAT, 0644);
+  failure_log = open(getenv("BAD_DISK_LOG"), O_WRONLY | O_APPEND | O_CREAT, 0644);
   void *mapped = mmap(NULL, FIELDS * 4, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
   close(file);
   if (mapped != MAP_FAILED) control = mapped;
@@ -48,11 +48,11 @@ static int is_data(int file, char path[4096]) {
   return strncmp(path, data, strlen(data)) == 0 && name != NULL && strcmp(name, "/LOG") != 0;
 }
 
-/* Writes to such a file end when they are on disk: they are syncs too. */
+/* A write to an O_DSYNC file returns only when it is durable, so it also counts as a sync. */
 static int is_synced(int file) { return (fcntl(file, F_GETFL) & O_DSYNC) != 0; }
 
-/* The error that this call is to end with; 0: none. */
-static int verdict(int file, int kind) {
+/* Returns the errno with which this call must fail, or 0 to let it through. */
+static int injected_error(int file, int kind) {
   if (control == NULL) return 0;
   int syncs = kind == SYNC_ERROR || is_synced(file);
   int error = control[kind] != 0 ? control[kind] : syncs ? control[SYNC_ERROR] : 0;
@@ -60,13 +60,13 @@ static int verdict(int file, int kind) {
   char path[4096];
   if ((error == 0 && delay == 0) || !is_data(file, path)) return 0;
   if (delay > 0) {
-    __sync_fetch_and_add(&control[TOUCHED], 1);
+    __sync_fetch_and_add(&control[AFFECTED], 1);
     usleep(delay);
   }
   if (error == 0 || control[LEFT] == 0) return 0;
   if (control[LEFT] > 0) __sync_fetch_and_sub(&control[LEFT], 1);
-  __sync_fetch_and_add(&control[TOUCHED], 1);
-  dprintf(diary, "%s of %s failed\n", kind == SYNC_ERROR ? "sync" : "write", path);
+  __sync_fetch_and_add(&control[AFFECTED], 1);
+  dprintf(failure_log, "%s of %s failed\n", kind == SYNC_ERROR ? "sync" : "write", path);
   return error;
 }
 
@@ -74,7 +74,7 @@ static int verdict(int file, int kind) {
   result name parameters {                                                                         \
     static result(*real) parameters;                                                               \
     if (real == NULL) real = dlsym(RTLD_NEXT, #name);                                              \
-    int error = verdict(file, kind);                                                               \
+    int error = injected_error(file, kind);                                                        \
     if (error != 0) {                                                                              \
       errno = error;                                                                               \
       return -1;                                                                                   \

@@ -1,7 +1,6 @@
 /*
- * Cuts the power of a mounted file system: from now on nothing reaches its disk, and what has not
- * been synced never will. Unmount it and mount it again to see what is left: not the file
- * "not-synced", which is written the moment before.
+ * Simulates a power cut on a mounted file system: no further write reaches the disk, and unsynced data
+ * is lost. The program first writes the file "not-synced", which must be gone after a remount.
  *
  *     power-cut MOUNTPOINT
  */
@@ -11,7 +10,7 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
-/* As ext4, xfs and f2fs have them; no header of the C library does. */
+/* ext4, xfs and f2fs support this ioctl, but no header of the C library defines it. */
 #define FS_IOC_SHUTDOWN _IOR('X', 125, uint32_t)
 #define NOLOGFLUSH 2
 

@@ -1,9 +1,10 @@
 /*
- * Preloaded into a node: its CLOCK_MONOTONIC lacks the time for which its machine was suspended, as
- * Linux has it (clock_gettime(2)).
+ * A shim that is preloaded into a node. It subtracts the suspended time from CLOCK_MONOTONIC, as Linux
+ * does after a real suspend (see clock_gettime(2)).
  *
- * SUSPENDED_CONTROL names a file of two 64-bit integers, nanoseconds:
- *   0  what is missing, written by the test      1  what was missing when the node last asked
+ * SUSPENDED_CONTROL names a file of two 64-bit integers, in nanoseconds:
+ *   0  the total suspended time, written by the test
+ *   1  the suspended time that the node saw when it last read the clock
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -14,7 +15,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { MISSING, TOLD, FIELDS };
+enum { SUSPENDED, OBSERVED, FIELDS };
 static const int64_t second = 1000000000;
 
 static volatile int64_t *control;
@@ -28,7 +29,7 @@ __attribute__((constructor)) static void open_control(void) {
   if (mapped != MAP_FAILED) control = mapped;
 }
 
-static int stands_still(clockid_t clock) {
+static int is_monotonic(clockid_t clock) {
   return clock == CLOCK_MONOTONIC || clock == CLOCK_MONOTONIC_COARSE || clock == CLOCK_MONOTONIC_RAW;
 }
 
@@ -36,10 +37,10 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
   static int (*real)(clockid_t, struct timespec *);
   if (real == NULL) real = dlsym(RTLD_NEXT, "clock_gettime");
   int result = real(clock, time);
-  if (result != 0 || control == NULL || !stands_still(clock)) return result;
-  int64_t missing = control[MISSING];
-  if (control[TOLD] != missing) control[TOLD] = missing;
-  int64_t now = time->tv_sec * second + time->tv_nsec - missing;
+  if (result != 0 || control == NULL || !is_monotonic(clock)) return result;
+  int64_t suspended = control[SUSPENDED];
+  if (control[OBSERVED] != suspended) control[OBSERVED] = suspended;
+  int64_t now = time->tv_sec * second + time->tv_nsec - suspended;
   time->tv_sec = now / second;
   time->tv_nsec = now % second;
   return 0;

@@ -1,4 +1,4 @@
-/** Every nemesis by name. */
+/** Lists every nemesis by name. */
 import { clockMinority, clockRate, clockStep } from './clock.js';
 import { damage } from './damage.js';
 import { diskError, diskFull, slowDisk } from './disk.js';

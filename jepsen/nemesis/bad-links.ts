@@ -1,4 +1,4 @@
-/** Bad links: some packets are lost, or hardly anything goes through. */
+/** Degrades the network with packet loss or very low bandwidth. */
 import { allLinks } from '../../src/testing/network/network.js';
 import { namesOf, type Nemesis } from './nemesis.js';
 

@@ -1,7 +1,7 @@
 /**
- * Clocks of nodes that are wrong, with libfaketime: the wall clock steps, or all time of a node runs
- * slower or faster than that of the others, by less than leases allow for. Never that of the clients,
- * which stamps the history.
+ * Injects clock faults with libfaketime. Either a node's wall clock jumps, or all its clocks drift,
+ * within the bound that leases tolerate. The clients' clock is never changed, because it timestamps
+ * the history.
  */
 import { readdirSync, writeFileSync } from 'node:fs';
 import { get } from 'node:http';
@@ -22,8 +22,8 @@ import { bytes } from '../workloads/workload.js';
 
 const steps = ['+7200', '-7200', '+45', '-45', '+2', '-2'] as const;
 /**
- * A lease lasts 60 % of an election timeout. With the holder at 0.85 and a follower at 1.2 it still ends
- * before anybody else can lead: 0.6 / 0.85 < 1 / 1.2.
+ * A lease lasts 60 % of an election timeout. With the leader's clock rate at 0.85 and a follower's
+ * at 1.2, the lease still expires before another node can be elected: 0.6 / 0.85 < 1 / 1.2.
  */
 const rates = [0.85, 0.9, 1.1, 1.2] as const;
 
@@ -40,7 +40,7 @@ const base = {
       LD_PRELOAD: library() ?? '',
       FAKETIME_TIMESTAMP_FILE: clockFile(folder, node),
       FAKETIME_CACHE_DURATION: '1',
-      // Steps are of the wall clock alone: the kernel sets no other.
+      // Only the wall clock jumps, because the kernel never sets the monotonic clock.
       FAKETIME_DONT_FAKE_MONOTONIC: '1',
       DONT_FAKE_MONOTONIC: '1',
     };
@@ -49,7 +49,10 @@ const base = {
 
 export const clockStep: Nemesis = { ...base, name: 'clock-step', inject: step };
 export const clockRate: Nemesis = { ...base, name: 'clock-rate', inject: skew };
-/** It is alone, because another fault could make a second clock wrong, or leave no majority. */
+/**
+ * This fault runs exclusively, because another fault could make a second clock wrong, or leave no
+ * majority.
+ */
 export const clockMinority: Nemesis = {
   ...base,
   name: 'clock-minority',
@@ -58,10 +61,13 @@ export const clockMinority: Nemesis = {
 };
 
 const aheadSeconds = 7200;
-/** Longer than the fault lasts, and shorter than the error of the clock. */
+/** The TTL is longer than the fault lasts, and shorter than the clock's offset. */
 const ttlMs = 1_800_000;
 
-/** One voter of a shard is down, and another one becomes its leader with a clock that is ahead. No key may expire early. */
+/**
+ * Kills one voter of a shard, and transfers leadership to another voter whose clock is ahead. No
+ * key may expire early.
+ */
 async function outvote(field: Field, random: Random): Promise<Fault | undefined> {
   const { cluster, folder } = field;
   const { admin } = cluster;
@@ -77,7 +83,7 @@ async function outvote(field: Field, random: Random): Promise<Fault | undefined>
     giveBack(field, taken);
     return undefined;
   }
-  // So many keys that every shard has some.
+  // With 64 keys, every shard is likely to get some.
   const keys = Array.from({ length: 64 }, (_, n) => `ttl-${n}`);
   const puts = keys.map((key) =>
     attempt(() => admin.put({ key: bytes(key), value: bytes(''), ttlMs })),
@@ -106,7 +112,10 @@ async function outvote(field: Field, random: Random): Promise<Fault | undefined>
   };
 }
 
-/** Notes a violation if a key is gone. Returns whether there were keys, and all could be read. */
+/**
+ * Records a violation if a key has expired. Returns true if there were keys and all reads
+ * succeeded.
+ */
 async function checkKeys(
   { cluster, violations }: Field,
   keys: readonly string[],
@@ -122,7 +131,9 @@ async function checkKeys(
   return keys.length > 0 && !replies.includes(undefined);
 }
 
-/** Sets the error of a node's clock in seconds, and returns whether the node shows it. */
+/**
+ * Sets the offset of a node's clock in seconds, and returns whether the node reports the new time.
+ */
 function stepClock({ cluster, folder }: Field, node: number, by: string): Promise<boolean> {
   setClock(folder, node, by);
   const isOff = async (): Promise<boolean> => {
@@ -150,7 +161,9 @@ async function step(field: Field, random: Random): Promise<Fault | undefined> {
   };
 }
 
-/** The rate of a process is settled when it starts. */
+/**
+ * Restarts a node with a faster or slower clock, because the rate is fixed when a process starts.
+ */
 async function skew(field: Field, random: Random): Promise<Fault | undefined> {
   const { cluster } = field;
   const [node] = take(field, await candidates(field, random), 1);
@@ -182,7 +195,7 @@ async function skew(field: Field, random: Random): Promise<Fault | undefined> {
   };
 }
 
-/** How fast the node's uptime grows. */
+/** Measures how fast the node's uptime grows relative to this process's clock. */
 async function measuredRate({ cluster }: Field, node: number): Promise<number | undefined> {
   const look = async (): Promise<readonly [number, number] | undefined> => {
     const reply = await cluster.status(node);
@@ -201,7 +214,10 @@ async function candidates(field: Field, random: Random): Promise<readonly number
   return wanted.filter((node) => field.cluster.isRunning(node));
 }
 
-/** From the date in the head of an answer of its HTTP port; undefined: no answer. */
+/**
+ * Reads a node's wall clock from the Date header of an HTTP response. Returns undefined if the node
+ * does not answer.
+ */
 function wallClockOf(address: string): Promise<number | undefined> {
   return new Promise((resolve) => {
     const request = get(
@@ -227,7 +243,7 @@ function setClock(folder: string, node: number, offset: string): void {
   writeFileSync(clockFile(folder, node), `${offset}\n`);
 }
 
-/** Debian has it in a folder of the machine's architecture. */
+/** Finds libfaketime, which Debian installs in an architecture-specific directory. */
 function library(): string | undefined {
   const folders = ['/usr/lib', '/usr/local/lib'].flatMap((root) =>
     readNames(root).map((name) => join(root, name, 'faketime')),

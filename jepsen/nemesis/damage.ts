@@ -1,8 +1,10 @@
 /**
- * Files of one stopped node are damaged: a byte is flipped, a tail cut off. The node must refuse to start,
- * or stop when it meets the damage, or repair itself from the others; never answer wrong. Nothing else is
- * broken meanwhile: a tail that is cut off looks like one that a power cut tore, so what this node had
- * promised must be on the others.
+ * Corrupts a file of one stopped node by flipping a bit or truncating it. The node must then refuse
+ * to start, exit when it reads the damage, or recover from its peers. It must never return wrong
+ * data.
+ *
+ * No other fault runs at the same time. A truncated log looks like a write torn by a power cut, so
+ * the entries that this node had acknowledged must survive on the other nodes.
  */
 import {
   cpSync,
@@ -20,7 +22,10 @@ import { sleep, within } from '../shell.js';
 
 const kinds = ['log flip', 'log tail', 'state flip', 'state flip', 'state tail'] as const;
 type Kind = (typeof kinds)[number];
-/** Until others lead what the node led, so that it is asked for no vote that it has forgotten. */
+/**
+ * The time for other nodes to take over the killed node's leaderships, so that it is not asked for
+ * a vote after losing part of its log.
+ */
 const settleMs = 3000;
 const startMsMax = 20_000;
 
@@ -63,8 +68,9 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
 }
 
 /**
- * A node that stopped gets its files back as they were, and must come level with the others. So does one
- * that continues with a damaged state: what it never reads (dead records, say) a compaction reads, minutes later.
+ * Restores the undamaged files of a node that has exited, and checks that the node catches up. A
+ * node that still runs with damaged engine files is restored too, because a compaction would hit
+ * the damage minutes later.
  */
 async function bringBack(
   field: Field,
@@ -73,12 +79,13 @@ async function bringBack(
   const { cluster, violations } = field;
   if (cluster.isRunning(node) && kind.startsWith('state')) await cluster.kill(node);
   if (!cluster.isRunning(node)) {
-    // What it has logged since must stay; the state is built up again from the log.
+    // Restore only the damaged part. Newer log entries must be kept, and the engine state is
+    // rebuilt from the log.
     const part = kind.startsWith('log') ? 'raft-log' : 'state';
     const place = join(cluster.node(node).directory, part);
     rmSync(place, { recursive: true, force: true });
     cpSync(join(kept, part), place, { recursive: true });
-    // Without the end of its log it may have given that up.
+    // The node may have changed its identity file after it found its log truncated.
     cpSync(join(kept, 'identity.json'), join(cluster.node(node).directory, 'identity.json'));
     cluster.startNode(node);
   }
@@ -88,7 +95,10 @@ async function bringBack(
   if (!isLevel) violations.push(`node ${node} did not catch up with the others after ${kind}`);
 }
 
-/** By group: what is known to be committed. A group that the node has led may have no leader now. */
+/**
+ * Returns each group's highest commit index. All replicas are asked, because a group may have no
+ * leader now.
+ */
 async function commits({ cluster }: Field): Promise<ReadonlyMap<number, number>> {
   const groups = (await cluster.statuses()).flatMap((reply) => reply.groups);
   const rising = groups.toSorted((a, b) => a.commitIndex - b.commitIndex);
@@ -107,7 +117,7 @@ async function hasApplied(
   );
 }
 
-/** Hashes of all its replicas: nothing of its state stays unread. */
+/** Requests the hash of each of the node's replicas, which makes the node read all its data. */
 async function readEverything({ cluster }: Field, node: number): Promise<void> {
   const { clientAddress } = cluster.node(node);
   for (const { groupId } of (await cluster.status(node))?.groups ?? [])
@@ -116,7 +126,7 @@ async function readEverything({ cluster }: Field, node: number): Promise<void> {
     );
 }
 
-/** What was damaged; undefined: there was nothing to damage. */
+/** Damages one file and returns a description of it, or undefined if there is no suitable file. */
 function damageFile(directory: string, kind: Kind, random: Random): string | undefined {
   const folder = kind.startsWith('log') ? 'raft-log' : 'state';
   const wanted = kind.startsWith('log') ? /./ : /\.(sst|log)$|^MANIFEST/;
@@ -127,7 +137,7 @@ function damageFile(directory: string, kind: Kind, random: Random): string | und
   if (files.length === 0) return undefined;
   const { name, path } = random.pick(files);
   const content = readFileSync(path);
-  // Space that was reserved and never written says nothing.
+  // Skip the trailing zeros, which are preallocated space that was never written.
   const end = content.findLastIndex((byte) => byte !== 0) + 1;
   if (end === 0) return undefined;
   if (kind.endsWith('tail')) {

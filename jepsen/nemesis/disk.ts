@@ -1,6 +1,7 @@
 /**
- * Disks that fail, fill up or crawl, through a shim that is preloaded into every node. A node whose write
- * or sync has failed must stop: otherwise it would acknowledge data that is not there.
+ * Injects disk errors, full disks and slow syncs through a shim library that every node preloads. A
+ * node must exit after a failed write or sync, because it could otherwise acknowledge data that is
+ * not stored.
  */
 import { closeSync, existsSync, openSync, readFileSync, writeFileSync, writeSync } from 'node:fs';
 import { constants } from 'node:os';
@@ -18,25 +19,28 @@ import {
 import type { Random } from '../random.js';
 import { within } from '../shell.js';
 
-/** Until a node whose disk has failed must have stopped. */
+/** A node must exit within this time after its disk has failed. */
 const stopMsMax = 10_000;
 
-/** Nothing is acknowledged by these files: a node continues without them (docs/architecture.md, "Failures"). */
+/**
+ * Matches failed writes that a node may survive, because no acknowledgement depends on these files
+ * (docs/architecture.md, "Failures").
+ */
 export const harmless = /\/(topology|identity)\.json\.new failed$/;
 
-/** The fields of the control file, as in native/bad-disk.c. */
+/** The fields of the control file that native/bad-disk.c reads. */
 export interface Badness {
   readonly writeError: number;
   readonly syncError: number;
   readonly syncDelayUs: number;
-  /** Calls that fail; -1: all. */
+  /** The number of calls that will still fail, or -1 for all calls. */
   readonly left: number;
 }
 
 export const well: Badness = { writeError: 0, syncError: 0, syncDelayUs: 0, left: 0 };
 const { EIO, ENOSPC } = constants.errno;
 
-/** Parts that all nemeses of the shim share. */
+/** The setup that all disk nemeses share. */
 export const badDisk = {
   probe: ({ folder }: { readonly folder: string }) => compile(folder, 'bad-disk'),
   environmentOf: (folder: string, node: number, data: string) => {
@@ -45,8 +49,8 @@ export const badDisk = {
       ...preloading(folder, 'bad-disk'),
       BAD_DISK_CONTROL: controlFile(folder, node),
       BAD_DISK_DATA: data,
-      BAD_DISK_DIARY: diaryFile(folder, node),
-      // Calls that go through io_uring are not seen by the shim.
+      BAD_DISK_LOG: diaryFile(folder, node),
+      // The shim cannot intercept I/O that goes through io_uring.
       UV_USE_IO_URING: '0',
     };
   },
@@ -147,7 +151,7 @@ function diaryFile(folder: string, node: number): string {
   return join(folder, `bad-disk-${node}.txt`);
 }
 
-/** Which calls failed, on which files. */
+/** Returns the shim's log lines, each of which names a failed call and its file. */
 export function failuresOf(folder: string, node: number): readonly string[] {
   const diary = diaryFile(folder, node);
   return existsSync(diary) ? readFileSync(diary, 'utf8').split('\n').filter(Boolean) : [];
@@ -157,7 +161,10 @@ function controlFile(folder: string, node: number): string {
   return join(folder, `bad-disk-${node}`);
 }
 
-/** Written in place: the node has it mapped. The count of what was touched stays. */
+/**
+ * Updates the control file in place, because the node has it memory-mapped. The shim's counter of
+ * affected calls is kept.
+ */
 export function steer(folder: string, node: number, badness: Badness): void {
   const path = controlFile(folder, node);
   const { writeError, syncError, syncDelayUs, left } = badness;

@@ -1,4 +1,4 @@
-/** kill -9 of a leader, of any node, of most of them, of all. */
+/** Kills a leader, a random node, a majority or all nodes with SIGKILL. */
 import {
   giveBack,
   namesOf,

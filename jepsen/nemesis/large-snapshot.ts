@@ -1,6 +1,6 @@
 /**
- * A follower misses 256 MiB of one shard, and returns under 4 MiB/s of writes. It must catch up with one snapshot for each
- * term of the shard, and the leader's node must answer all the time.
+ * Makes a follower miss 256 MiB of one shard, and restarts it under 4 MiB/s of writes. The follower
+ * must catch up with at most one snapshot per term, and the leader's node must keep answering.
  */
 import { readFileSync } from 'node:fs';
 import { slotOf, type StatusReply } from '../../src/client/index.js';
@@ -12,7 +12,7 @@ import { giveBack, namesOf, take, type Fault, type Field, type Nemesis } from '.
 const shardMib = 256;
 const writtenMibPerSecond = 4;
 const catchUpMsMax = 300_000;
-/** A hash tag, so that all keys are in one shard. */
+/** The prefix is a hash tag, so that all keys are in one shard. */
 const prefix = '{large}';
 
 export const largeSnapshot: Nemesis = {
@@ -27,7 +27,7 @@ export const largeSnapshot: Nemesis = {
   inject,
 };
 
-/** The shard, and the nodes of its leader and of the follower that is away. */
+/** Identifies the shard, its leader's node, and the node of the follower that is down. */
 interface Parties {
   readonly shard: number;
   readonly leader: number;

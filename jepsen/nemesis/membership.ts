@@ -1,4 +1,4 @@
-/** Replicas come and go: one is added and another removed, or a node is drained and let in again. */
+/** Changes Raft membership: replaces one replica of a shard, or drains and undrains a node. */
 import type { ShardInfo } from '../../src/client/index.js';
 import { attempt, type Fault, type Field, type Nemesis } from './nemesis.js';
 import type { Random } from '../random.js';
@@ -21,15 +21,15 @@ async function drain(field: Field, random: Random): Promise<Fault | undefined> {
     what: 'drain, then undrain',
     target: `node ${node}`,
     heal: async () => {
-      // Sent anyway: it is unknown whether a command holds that was not answered in time. If this one is lost,
-      // too, the node is let in again when all is healed.
+      // Undrain even if the drain timed out, because it may have been applied. If this request is
+      // lost too, the final checks undrain the node.
       await attempt(() => admin.changeCluster({ kind: 'undrain', node }, { timeoutMs }));
     },
     verifyEffect: () => Promise.resolve(said?.changed === true),
   };
 }
 
-/** A replica more, and when it is there another one less. */
+/** Adds a replica to a shard. Healing the fault removes one of the original replicas. */
 async function exchange(field: Field, random: Random): Promise<Fault | undefined> {
   const { admin } = field.cluster;
   const topology = await attempt(() => admin.topology({ timeoutMs }));
@@ -45,7 +45,8 @@ async function exchange(field: Field, random: Random): Promise<Fault | undefined
     what: 'a replica added, another removed',
     target: `shard ${shard}: node ${added}, node ${removed}`,
     heal: async () => {
-      // Refused as long as it would leave too few: then the shard has one more for good.
+      // The cluster rejects a removal that would leave too few replicas. The shard then keeps the
+      // extra one.
       if (came !== undefined) await change('removeReplica', removed);
     },
     verifyEffect: () => Promise.resolve(came?.changed === true),

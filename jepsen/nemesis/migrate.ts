@@ -1,4 +1,7 @@
-/** Slots of keys in use go to another shard; some of these migrations are cancelled or paused on the way. */
+/**
+ * Migrates the slots of active keys to another shard, and cancels or pauses some of these
+ * migrations.
+ */
 import { slotOf, type MigrationInfo, type TopologyReply } from '../../src/client/index.js';
 import { attempt, type Fault, type Field, type Nemesis } from './nemesis.js';
 import type { Random } from '../random.js';
@@ -6,7 +9,7 @@ import { within } from '../shell.js';
 
 const timeoutMs = 5000;
 const kinds = ['whole', 'whole', 'cancelled', 'paused'] as const;
-/** Slots beside the key's that go with it. */
+/** Up to this many slots on each side of the key's slot migrate with it. */
 const neighboursMax = 30;
 
 export const migrate: Nemesis = {
@@ -40,7 +43,8 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
     target: `shard ${move.source} to ${move.target}, ${slotsIn(move)} slots`,
     heal: async () => {
       if (id === undefined) return;
-      // Both are refused when it has ended meanwhile. One that stays paused continues when all is healed.
+      // Both requests are rejected if the migration has finished. The final checks resume a
+      // migration that stays paused.
       if (kind === 'cancelled') await attempt(() => act('cancel'));
       if (kind === 'paused') await attempt(() => act('resume'));
       await within(15_000, async () => {
@@ -58,7 +62,7 @@ interface Move {
   readonly slots: readonly { readonly first: number; readonly last: number }[];
 }
 
-/** The slots of some keys of one shard, and a few beside them. */
+/** Chooses the slot of a random active key, some neighbouring slots, and a target shard. */
 function moveOf(
   { slots, shards }: TopologyReply,
   keys: readonly string[],

@@ -1,63 +1,72 @@
-/** What breaks things: every fault says whether it can be made here, and whether it did anything. */
+/**
+ * Defines a nemesis, Jepsen's term for a source of faults. Each nemesis reports whether this
+ * machine supports it, and whether each of its faults had an effect.
+ */
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { KvError } from '../../src/client/index.js';
 import type { Network } from '../../src/testing/network/network.js';
 import type { Random } from '../random.js';
 import type { Volumes } from '../volumes.js';
 
-/** Where faults are made. */
+/** The cluster and the shared state that a nemesis works with. */
 export interface Field {
   readonly cluster: LocalCluster;
   readonly network: Network;
   readonly nodes: readonly number[];
   /**
-   * Nodes whose process or disk a fault is breaking now: at most one does at a time. Links do
-   * not count: they break beside everything else.
+   * The nodes with an active process or disk fault. A node has at most one such fault, but network
+   * faults may overlap with it.
    */
   readonly taken: Set<number>;
-  /** Keys that clients use now. */
+  /** Returns the keys that the clients are currently using. */
   readonly keys: () => readonly string[];
-  /** A folder of the run, for compiled programs and control files. */
+  /** The run's working directory, which holds compiled helpers and control files. */
   readonly folder: string;
   /** Volumes that can simulate a power cut, or the reason why there are none. */
   readonly volumes: Volumes | string;
-  /** What no node may do, and one did: noticed while a fault was made. */
+  /** Describes each incorrect behaviour of a node that a nemesis has observed. */
   readonly violations: string[];
 }
 
 export interface Fault {
-  /** In words, without the target. */
+  /** Describes the fault for the report, without its target. */
   readonly what: string;
-  /** Nodes, links or groups, in words. */
+  /** Names the affected nodes, links or groups for the report. */
   readonly target: string;
   heal(): Promise<void>;
-  /** Asked after healing. */
+  /** Returns whether the fault had an effect. Called after `heal`. */
   verifyEffect(): Promise<boolean>;
 }
 
 export interface Nemesis {
   readonly name: string;
-  /** How long a fault lasts, ms. */
+  /** The minimum and maximum duration of one fault. */
   readonly holdMs: readonly [number, number];
-  /** How long it is quiet between two of them, ms. */
+  /** The minimum and maximum pause between two faults. */
   readonly gapMs: readonly [number, number];
-  /** True: nothing else may be broken meanwhile. */
+  /** If true, no other fault may be active at the same time. */
   readonly isAlone?: boolean;
-  /** Why it cannot be done on this machine; undefined: it can. Asked once, before the nodes start. */
+  /**
+   * Returns the reason why this machine cannot inject the fault, or undefined if it can. Called
+   * once, before the nodes start.
+   */
   probe(field: Pick<Field, 'folder'> & Surroundings): Promise<string | undefined>;
-  /** What the process of every node needs to have in its environment; LD_PRELOAD is joined. */
+  /**
+   * Returns the environment variables that each node needs for this nemesis. The LD_PRELOAD values
+   * of all nemeses are joined.
+   */
   environmentOf?(folder: string, node: number, data: string): Readonly<Record<string, string>>;
-  /** Undefined: no node is available for it now. */
+  /** Injects one fault. Resolves with undefined if no suitable node is available now. */
   inject(field: Field, random: Random): Promise<Fault | undefined>;
 }
 
-/** What is known before there are nodes. */
+/** The resources that exist before the nodes start. */
 export interface Surroundings {
   readonly network: Network;
   readonly volumes: Volumes | string;
 }
 
-/** Takes `count` nodes without a fault, in the order given; fewer when there are fewer. */
+/** Reserves up to `count` of the candidates that have no active fault, in the given order. */
 export function take(field: Field, candidates: readonly number[], count: number): number[] {
   const free = candidates.filter((node) => !field.taken.has(node)).slice(0, count);
   for (const node of free) field.taken.add(node);
@@ -68,15 +77,15 @@ export function giveBack(field: Field, nodes: readonly number[]): void {
   for (const node of nodes) field.taken.delete(node);
 }
 
-/** A node that leads some group, if any does: mostly the leader of a shard. */
+/** Picks the leader of a random Raft group, or returns undefined if no group has one. */
 export async function someLeader(field: Field, random: Random): Promise<number | undefined> {
   const leaders = [...(await field.cluster.leaders()).values()];
   return leaders.length === 0 ? undefined : random.pick(leaders);
 }
 
 /**
- * Says something to the cluster that it may refuse, or be too broken to hear; undefined then: that is no
- * fault of the run, but the fault has had no effect.
+ * Sends a request that the cluster may reject or be unable to answer, and returns undefined in that
+ * case. Such a failure is not an anomaly, but the fault then has no effect.
  */
 export async function attempt<T>(say: () => Promise<T>): Promise<T | undefined> {
   try {

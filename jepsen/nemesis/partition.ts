@@ -1,4 +1,7 @@
-/** Links that carry nothing: halves, one way only, a ring, a leader on its own. */
+/**
+ * Partitions the network: into two halves, in one direction only, into a ring, or by isolating a
+ * leader.
+ */
 import { someLeader, type Fault, type Field, type Nemesis } from './nemesis.js';
 import { allLinks, type Link } from '../../src/testing/network/network.js';
 import type { Random } from '../random.js';
@@ -16,7 +19,7 @@ export const partition: Nemesis = {
 async function inject(field: Field, random: Random): Promise<Fault | undefined> {
   const { network } = field;
   const drawn = random.pick(kinds);
-  // Among three everybody is a neighbour of everybody.
+  // A ring of three nodes would cut no link.
   const kind = drawn === 'ring' && field.nodes.length < 4 ? 'half' : drawn;
   const leader = kind === 'leader alone' ? await someLeader(field, random) : undefined;
   const order = random.shuffled(field.nodes);
@@ -50,7 +53,7 @@ function linksOf(
       return links.filter(({ from, to }) => (outward ? from : to) === first);
     }
     case 'ring':
-      // Every node sees its two neighbours in the ring, and none sees all others.
+      // Each node reaches only its two neighbours in the ring.
       return links.filter(({ from, to }) => {
         const apart = Math.abs(order.indexOf(from) - order.indexOf(to));
         return apart !== 1 && apart !== order.length - 1;

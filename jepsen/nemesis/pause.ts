@@ -1,4 +1,4 @@
-/** SIGSTOP for 50 ms to 5 s: a process that stops, as in a long garbage collection. */
+/** Pauses a process with SIGSTOP for 50 ms to 5 s, which resembles a long garbage collection. */
 import { readFileSync } from 'node:fs';
 import {
   giveBack,
@@ -44,13 +44,13 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
   };
 }
 
-/** Resolves with false if not all of them stop. */
+/** Pauses the nodes, and returns whether all of them have stopped within a second. */
 export function halt(cluster: Field['cluster'], nodes: readonly number[]): Promise<boolean> {
   for (const node of nodes) cluster.pause(node);
   return within(1000, () => nodes.every((node) => isStopped(cluster.pid(node))), 5);
 }
 
-/** As the kernel says; a system without /proc is taken at its word. */
+/** Reads the process state from /proc. On other systems than Linux, assumes that SIGSTOP worked. */
 function isStopped(pid: number | undefined): boolean {
   try {
     return / T /.test(readFileSync(`/proc/${pid ?? 0}/stat`, 'utf8').replace(/\(.*\)/, ''));

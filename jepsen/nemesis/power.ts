@@ -1,4 +1,6 @@
-/** The power goes: of one node, of most, of all of them at once. What was not synced is gone. */
+/**
+ * Simulates a power failure of one node, a majority or all nodes. Data that was not synced is lost.
+ */
 import {
   giveBack,
   namesOf,
@@ -30,7 +32,7 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
   const count = { leader: 1, any: 1, majority: most, all: others.length }[kind];
   const victims = take(field, leader === undefined ? others : [leader], count);
   if (victims.length === 0) return undefined;
-  // All of them stand still first: no node may go on while its disk, or another's, is gone already.
+  // Pause all victims first, so that none keeps running after any of their disks has lost power.
   for (const node of victims) cluster.pause(node);
   for (const node of victims) await volumes.cut(node);
   await Promise.all(victims.map((node) => cluster.kill(node)));

@@ -1,6 +1,6 @@
 /**
- * A node stays away until the logs of its groups begin behind what it has: it is brought up to date with
- * snapshots when it comes back.
+ * Keeps a node down until the leaders have compacted the log entries that it lacks, so that it must
+ * catch up from snapshots.
  */
 import { randomBytes } from 'node:crypto';
 import {
@@ -15,7 +15,7 @@ import {
 import type { Random } from '../random.js';
 import { within } from '../shell.js';
 
-/** Over the 1 MiB that groups keep in their logs for the slow, for several shards. */
+/** These writes exceed the 1 MiB of log that each of several shards retains for slow followers. */
 const ballastCount = 160;
 const ballastBytes = 64 * 1024;
 const atOnce = 8;
@@ -57,7 +57,7 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
   };
 }
 
-/** Groups whose log, at their leader, begins behind what the node had last. */
+/** Returns the groups whose leader has compacted entries that the stopped node still needs. */
 async function groupsBehind(field: Field, last: ReadonlyMap<number, number>): Promise<number[]> {
   const statuses = await field.cluster.statuses();
   const leading = statuses.flatMap(({ groups }) => groups.filter(({ role }) => role === 'leader'));

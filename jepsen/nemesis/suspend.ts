@@ -1,6 +1,7 @@
 /**
- * Suspends a machine: its node stops, and CLOCK_MONOTONIC does not count that time, while the
- * wall clock does. A lease must not outlast it, nor a stale read pass for a fresh one.
+ * Simulates a suspended machine: the node stops, and its CLOCK_MONOTONIC skips that time while the
+ * wall clock advances. A lease must not survive the suspension, and a stale read must not be served
+ * as fresh.
  */
 import { closeSync, openSync, readFileSync, writeFileSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
@@ -24,7 +25,7 @@ export const suspend: Nemesis = {
   gapMs: [2000, 6000],
   probe: ({ folder }) => compile(folder, 'suspend'),
   environmentOf: (folder, node) => {
-    // Two fields, as native/suspend.c has them.
+    // The control file holds the two 64-bit integers that native/suspend.c maps.
     writeFileSync(controlFile(folder, node), Buffer.alloc(16));
     return {
       ...preloading(folder, 'suspend'),
@@ -48,7 +49,8 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
     what: 'suspend (CLOCK_MONOTONIC stops)',
     target: namesOf([node]),
     heal: async () => {
-      // Only if the node is halted: otherwise its clock would go back.
+      // If the node were still running, subtracting the time would move its monotonic clock
+      // backwards.
       if (isHalted) addMissing(folder, node, performance.now() - haltedAt);
       cluster.resume(node);
       isTold = isHalted && (await within(2000, () => knowsMissing(folder, node), 10));
@@ -62,7 +64,10 @@ function controlFile(folder: string, node: number): string {
   return join(folder, `suspended-${node}`);
 }
 
-/** Written in place: the node has it mapped. */
+/**
+ * Adds to the suspended time in the control file. The write is in place, because the node has the
+ * file memory-mapped.
+ */
 function addMissing(folder: string, node: number, ms: number): void {
   const path = controlFile(folder, node);
   const missing = Buffer.alloc(8);

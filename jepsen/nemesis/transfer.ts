@@ -1,4 +1,4 @@
-/** Leadership goes to another replica, because an operator says so. */
+/** Transfers the leadership of a random group to another replica, as an operator would. */
 import { attempt, type Fault, type Field, type Nemesis } from './nemesis.js';
 import type { Random } from '../random.js';
 

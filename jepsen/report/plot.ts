@@ -1,7 +1,4 @@
-/**
- * One picture of a run, as SVG: how long operations took, how many were answered, and when which
- * fault was in force.
- */
+/** Plots a run as SVG: latency, throughput, and the periods in which each fault was active. */
 import type { FaultSpan, Operation, OperationStatus } from '../../src/testing/history/history.js';
 
 export interface PlotInput {
@@ -13,7 +10,7 @@ export interface PlotInput {
 const width = 1200;
 const left = 70;
 const plotWidth = width - left - 20;
-/** Top and height of a panel, in pixels. */
+/** The vertical position and height of a panel, in pixels. */
 interface Panel {
   readonly top: number;
   readonly height: number;
@@ -36,7 +33,7 @@ const lines = [
 ] as const;
 const shades = ['#d7263d', '#f46036', '#2e294e', '#1b998b', '#6a4c93', '#8a5a00'];
 
-/** Operations that ended within one stretch of time. */
+/** Aggregates the operations that returned within one time interval. */
 interface Bucket {
   /** Latencies of successful operations in milliseconds, ascending. */
   readonly tookMs: number[];
@@ -83,7 +80,7 @@ function bucketsOf(operations: readonly Operation[], endNs: number): readonly Bu
 
 const bucketX = (n: number): number => left + ((n + 0.5) / bucketsMax) * plotWidth;
 
-/** 0.1 ms to 100 s on a scale of powers of ten. */
+/** Draws latency percentiles on a logarithmic scale from 0.1 ms to 100 s. */
 function latencyPanel(buckets: readonly Bucket[]): string[] {
   const decades = 6;
   const yOf = (ms: number): number => {
@@ -105,7 +102,7 @@ function latencyPanel(buckets: readonly Bucket[]): string[] {
   return [...grid, ...curves];
 }
 
-/** Operations a second, by how they ended. */
+/** Draws operations per second, stacked by status. */
 function answersPanel(buckets: readonly Bucket[], endNs: number): string[] {
   const seconds = endNs / 1e9 / bucketsMax;
   const rates = buckets.map(({ counts }) => (counts.ok + counts.fail + counts.info) / seconds);
@@ -134,7 +131,10 @@ function answersPanel(buckets: readonly Bucket[], endNs: number): string[] {
   ];
 }
 
-/** A bar for each fault below, and its shade over both panels; hollow: it had no effect. */
+/**
+ * Draws a bar for each fault, and shades its period in both panels. A hollow bar marks a fault
+ * without effect.
+ */
 function faultShapes(
   faults: readonly FaultSpan[],
   nemeses: readonly string[],

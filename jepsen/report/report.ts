@@ -1,4 +1,4 @@
-/** The folder that a run leaves behind: history, faults, verdicts, picture, and a summary to read. */
+/** Writes a run's report directory: history, faults, verdicts, plot and summary. */
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import {
@@ -12,12 +12,14 @@ import { plotSvg } from './plot.js';
 
 export interface RunReport {
   readonly title: string;
-  /** What repeats the run, to be pasted. */
+  /** The command line that repeats the run. */
   readonly command: string;
   readonly operations: readonly Operation[];
   readonly faults: readonly FaultSpan[];
   readonly verdicts: readonly Verdict[];
-  /** Why the run proves nothing, if so: a fault without effect, too few operations. */
+  /**
+   * The reasons why the run proves nothing, such as a fault without effect or too few operations.
+   */
   readonly rejected: readonly string[];
 }
 
@@ -33,7 +35,7 @@ export function writeReport(folder: string, run: RunReport): string {
   return summary;
 }
 
-/** `undecided` is not a pass, and a rejected run is none either. */
+/** Formats the text summary of a run. */
 export function summaryOf(run: RunReport): string {
   const { title, command, operations, faults, verdicts, rejected } = run;
   const lines = [title, '', ...countLines(operations), ...faultLines(faults), ''];
@@ -47,7 +49,10 @@ export function summaryOf(run: RunReport): string {
   return lines.join('\n');
 }
 
-/** One word for a run: `invalid` before `rejected` before `undecided` before `valid`. */
+/**
+ * Returns the worst result of a run, in the order `invalid`, `rejected`, `undecided`, `valid`. Only
+ * `valid` is a pass.
+ */
 export function conclusionOf({ verdicts, rejected }: RunReport): string {
   if (verdicts.some(({ valid }) => valid === false)) return 'invalid';
   if (rejected.length > 0) return 'rejected';

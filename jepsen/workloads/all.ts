@@ -1,4 +1,4 @@
-/** Every workload by name. */
+/** Lists every workload by name. */
 import type { Random } from '../random.js';
 import { AppendWorkload } from './append.js';
 import { BankWorkload } from './bank.js';
@@ -10,7 +10,7 @@ import { ScanWorkload } from './scan.js';
 import { SetWorkload } from './set.js';
 import type { Workload } from './workload.js';
 
-/** `width`: keys in use at one time. */
+/** `activeKeys` is the number of keys in use at the same time. */
 type Make = (random: Random, width: number) => Workload;
 
 export const workloads: ReadonlyMap<string, Make> = new Map<string, Make>([

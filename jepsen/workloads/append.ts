@@ -1,6 +1,6 @@
 /**
- * Elements are appended to lists, each once: read, and put if nothing changed meanwhile. A list tells
- * of every write that was lost, doubled or undone, which a register that is overwritten does not.
+ * Appends unique elements to lists with read and compare-and-swap. Unlike an overwritten register,
+ * a list reveals every write that was lost, duplicated or rolled back.
  */
 import type { Random } from '../random.js';
 import { NotAppliedError } from '../../src/testing/history/recorder.js';
@@ -8,7 +8,7 @@ import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.
 
 const conflictsMax = 16;
 
-/** How lists are written and read. */
+/** Abstracts how a list is written and read, so that the workload also runs with Redis commands. */
 export interface ListCalls {
   readonly name: string;
   append(actor: Actor, key: string, element: number): Promise<undefined>;
@@ -45,7 +45,10 @@ export class AppendWorkload implements Workload {
   }
 }
 
-/** Each try is a write of its own, and only one that was surely refused is followed by another. */
+/**
+ * Appends by compare-and-swap. It retries only after a conflict, which proves that the write was
+ * not applied.
+ */
 async function append({ kv, level }: Actor, key: string, element: number): Promise<undefined> {
   for (let conflicts = 0; conflicts < conflictsMax; conflicts++) {
     const before = await valueOf({ kv, level }, key);
@@ -67,7 +70,7 @@ async function valueOf(
   try {
     return (await kv.get({ key: bytes(key), level })).kv ?? undefined;
   } catch (error) {
-    // Nothing was written yet.
+    // The read comes before the write, so the append has certainly had no effect.
     throw new NotAppliedError(`could not be read: ${String(error)}`);
   }
 }

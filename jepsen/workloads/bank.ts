@@ -1,6 +1,6 @@
 /**
- * Money goes from one account to another, all of them in one slot: read both, then write both if
- * neither has changed. One transaction looks at all of them.
+ * Transfers money between accounts in one slot: reads the balances, then writes both if neither has
+ * changed. A read fetches all accounts in one transaction.
  */
 import type { OperationMessage } from '../../src/client/index.js';
 import type { Random } from '../random.js';
@@ -19,7 +19,9 @@ interface Balance {
 
 export class BankWorkload implements Workload {
   private readonly supply: KeySupply;
-  /** Banks that are known to have accounts: from then on none may be missing. */
+  /**
+   * The banks whose accounts have been created. None of their accounts may be missing afterwards.
+   */
   private readonly opened = new Set<string>();
 
   constructor(random: Random, width: number) {
@@ -72,7 +74,7 @@ export class BankWorkload implements Workload {
     return succeeded;
   }
 
-  /** All accounts at one moment; they are opened first if needed. */
+  /** Reads all accounts of a bank atomically, and creates them first if necessary. */
   private async look({ kv }: Actor, key: string): Promise<readonly Balance[]> {
     const names = Array.from({ length: bankAccounts }, (_, n) => accountName(key, n));
     const gets = names.map((name): OperationMessage => ({ get: { key: bytes(name) } }));

@@ -1,8 +1,13 @@
-/** Sums: an increment that the client sends again after a failure must count once. */
+/**
+ * Increments counters. An increment that the client retries after a failure must be applied exactly
+ * once.
+ */
 import type { Random } from '../random.js';
 import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
 
-/** How counters are written and read. */
+/**
+ * Abstracts how a counter is written and read, so that the workload also runs with Redis commands.
+ */
 export interface CounterCalls {
   readonly name: string;
   add(actor: Actor, key: string, value: number): Promise<number>;

@@ -1,13 +1,17 @@
 /**
- * Workers wait with BLPOP at the plain port of any node, which mostly does not lead, and stop waiting: they disconnect, or
- * CLIENT UNBLOCK ends the wait. Each list gets one job at about that time, which must reach the worker or stay in the list.
+ * Tests the cancellation of blocking commands. A worker blocks in BLPOP on any node, usually a
+ * follower, and then disconnects or is released by CLIENT UNBLOCK. One job is pushed at about the
+ * same time, and it must either reach the worker or stay in the list.
  */
 import { sleep } from '../shell.js';
 import { RedisConnection, unknown } from './redis-connection.js';
 import { redisLists } from './redis.js';
 import type { Actor, Workload } from './workload.js';
 
-/** A node gives a connection to the leader up after 4 s, and with it the news that a worker has gone. */
+/**
+ * A node drops a silent connection to the leader after 4 s, and the notice of the worker's
+ * disconnect may be lost with it.
+ */
 const undisturbedMsMax = 2000;
 
 interface Round {
@@ -15,7 +19,7 @@ interface Round {
   readonly key: string;
   readonly job: number;
   readonly worker: RedisConnection;
-  /** Another client of the worker's node. */
+  /** A second connection to the worker's node. */
   readonly other: RedisConnection;
 }
 
@@ -43,7 +47,10 @@ export class QueueWorkload implements Workload {
   }
 }
 
-/** The job goes through the worker's node after that node has seen the worker go, so the worker takes nothing. */
+/**
+ * Pushes the job through the worker's node after that node has seen the disconnect, so the worker
+ * must not pop it.
+ */
 async function pushAfterDisconnect({ actor, key, job, worker, other }: Round): Promise<void> {
   await actor.record({ op: 'pop', key }, async () => {
     await worker.expect('PING');
@@ -51,7 +58,8 @@ async function pushAfterDisconnect({ actor, key, job, worker, other }: Round): P
     await sleep(actor.random.integer(0, 30));
     worker.socket.destroy();
     const goneAtMs = performance.now();
-    // The node reads the command in one turn of its event loop, and the end of the connection in the next at the latest.
+    // Two round trips suffice: the node reads BLPOP in one event-loop tick, and the disconnect in
+    // the next at the latest.
     await other.expect('PING');
     await other.expect('PING');
     await actor.record({ op: 'append', key, value: job }, async () => {

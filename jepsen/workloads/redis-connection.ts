@@ -1,8 +1,11 @@
-/** A connection to a node's plain Redis port, with one command at a time and replies that are numbers or short words. */
+/**
+ * A minimal client for a node's plain Redis port. It sends one command at a time, and parses only
+ * short replies.
+ */
 import { connect, type Socket } from 'node:net';
 import { KvError } from '../../src/client/index.js';
 
-/** Longer than a forwarded blocking command waits at the leader. */
+/** This timeout is longer than a forwarded blocking command waits at the leader. */
 const silentMsMax = 8000;
 const wholeReply = /^(\*2\r\n\$\d+\r\n.*\r\n\$\d+\r\n(?<element>.*)|(?<line>[-+:].*|\*-1))\r\n$/;
 
@@ -44,7 +47,7 @@ export class RedisConnection {
     throw new KvError(reply, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
   }
 
-  /** As `ask`, and rejects if there is no reply. */
+  /** Works like `ask`, but rejects if the node closes the connection without a reply. */
   async expect(command: string): Promise<string> {
     const reply = await this.ask(command);
     if (reply === undefined) throw unknown('the node has closed the connection');

@@ -1,13 +1,18 @@
-/** Lists and counters by commands of Redis, which the leader of their slot plans. */
+/**
+ * Implements the list and counter workloads with Redis commands, which the slot's leader executes.
+ */
 import type { ListCalls } from './append.js';
 import type { CounterCalls } from './counter.js';
 import { bytes, type Actor } from './workload.js';
 
-/** The numbers in a reply, as text. Throws for an error of Redis. */
+/**
+ * Executes a Redis command and returns the numbers in its reply as strings. Throws on an error
+ * reply.
+ */
 async function ask({ kv }: Actor, key: string, ...words: readonly string[]): Promise<string[]> {
   const reply = Buffer.from(await kv.command(bytes(key), words)).toString();
   if (reply.startsWith('-')) throw new Error(`${words.join(' ')}: ${reply}`);
-  // Each has a line of its own, behind that of its length.
+  // In RESP, each value is on its own line, after a line with its length.
   const lines = reply.split('\r\n').slice(0, -1);
   return lines.filter((line) => !/^[*$]/.test(line)).map((line) => line.replace(/^:/, ''));
 }

@@ -1,11 +1,14 @@
-/** Values that are written, read, and swapped for another if they are what was expected. */
+/** Writes, reads and compare-and-swaps registers. */
 import type { Random } from '../random.js';
 import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
 
 export class RegisterWorkload implements Workload {
   private readonly supply: KeySupply;
   private next = 1;
-  /** What some client saw last: a swap that expects it has a chance. */
+  /**
+   * The last value seen for each key. A compare-and-swap expects this value, so that it often
+   * succeeds.
+   */
   private readonly seen = new Map<string, number>();
 
   constructor(random: Random, width: number) {

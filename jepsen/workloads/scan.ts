@@ -1,4 +1,4 @@
-/** Keys of one slot are written over and over; scans page through them and must miss none. */
+/** Overwrites keys in one slot while paginated scans read them. A scan must not miss a key. */
 import type { Random } from '../random.js';
 import { scanPrefix } from './scanning.js';
 import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';

@@ -1,10 +1,12 @@
 import { slotOf, type KeyValueMessage } from '../../src/client/index.js';
 import { bytes, type Actor } from './workload.js';
 
-/** Small, so that a scan has several pages, and slots move and leaders change between them. */
+/**
+ * Pages are small, so that slots can migrate and leaders can change between the pages of one scan.
+ */
 const pageBytes = 1000;
 
-/** All keys that begin with a tag in braces: they share a slot. */
+/** Returns all keys with a prefix. The prefix must be a hash tag, so that the keys share a slot. */
 export async function scanPrefix(
   { kv, level }: Pick<Actor, 'kv' | 'level'>,
   prefix: string,

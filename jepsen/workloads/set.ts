@@ -1,4 +1,6 @@
-/** Elements of a set are keys of one slot: put once, never changed, and read back by a scan. */
+/**
+ * Models a set as keys in one slot. Each element is written once, and a scan reads the whole set.
+ */
 import type { Random } from '../random.js';
 import { scanPrefix } from './scanning.js';
 import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';

@@ -1,26 +1,26 @@
-/** What clients do, over and over, and how all of it is read back at the end. */
+/** Defines a workload: the operations that clients repeat, and the final read of each key. */
 import type { QuorateClient } from '../../src/client/index.js';
 import type { Random } from '../random.js';
 import type { Invocation, HistoryRecorder } from '../../src/testing/history/recorder.js';
 
-/** One client: it does one thing at a time. */
+/** One logical client, which runs one operation at a time. */
 export interface Actor {
   readonly client: number;
   readonly kv: QuorateClient;
   /** The plain Redis ports of all nodes, as host:port. */
   readonly redisEndpoints: readonly string[];
   readonly random: Random;
-  /** Kind of read, as in ReadLevel. */
+  /** The ReadLevel of this client's reads. */
   readonly level: number;
   record<T>(what: Omit<Invocation, 'client'>, act: () => Promise<T>): Promise<T | undefined>;
 }
 
 export interface Workload {
-  /** Carries out one operation. */
+  /** Executes and records one operation. */
   step(actor: Actor): Promise<void>;
-  /** Reads everything there is to be known of `key`; false when it could not be read. */
+  /** Reads and records the whole state of `key`. Returns false if the read failed. */
   readBack(actor: Actor, key: string): Promise<boolean>;
-  /** Every key that was used. */
+  /** Lists every key that the workload has used. */
   readonly keys: readonly string[];
 }
 
@@ -36,7 +36,10 @@ export function actorOf(options: {
   return { ...options, record: (what, act) => recorder.record({ client, ...what }, act) };
 }
 
-/** Keys in use: each for 200 to 500 operations, then a fresh one takes its place. */
+/**
+ * Supplies the active keys. Each key is replaced after 200 to 500 operations, which keeps its
+ * history short enough to check.
+ */
 export class KeySupply {
   readonly used: string[] = [];
   private readonly prefix: string;
@@ -49,7 +52,7 @@ export class KeySupply {
     for (let n = 0; n < width; n++) this.current.push(this.fresh());
   }
 
-  /** The key of the next operation. */
+  /** Picks the key for the next operation. */
   take(random: Random): string {
     const at = random.integer(0, this.current.length - 1);
     const chosen = this.current[at] ?? this.fresh();

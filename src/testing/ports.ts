@@ -1,15 +1,18 @@
-/** Free ports for the nodes of a local cluster, also where several processes choose some at the same time. */
+/**
+ * Allocates free loopback ports for local clusters. Several processes can allocate at the same time
+ * without collisions.
+ */
 import { createSocket } from 'node:dgram';
 import { randomInt } from 'node:crypto';
 import { createServer } from 'node:net';
 
 export const host = '127.0.0.1';
-/** Below the ports that the system gives to connections that go out. */
+/** The range lies below the ephemeral ports that the kernel assigns to outgoing connections. */
 const portMin = 10_000;
 const portMax = 32_000;
 const triesMax = 1000;
 
-/** Ports that no other process has been given, although no node listens on them yet. */
+/** Returns free ports, and reserves them against other processes that use this allocator. */
 export async function freePorts(count: number): Promise<number[]> {
   const ports: number[] = [];
   while (ports.length < count) ports.push(await freePortBlock([0]));
@@ -32,7 +35,7 @@ export async function claimAll(ports: readonly number[]): Promise<boolean> {
   return true;
 }
 
-/** Is the port free on loopback at this moment? */
+/** Returns whether a TCP listener can bind this loopback port now. */
 export async function isPortFree(port: number): Promise<boolean> {
   const server = createServer();
   return new Promise((resolve) => {
@@ -48,8 +51,9 @@ export async function isPortFree(port: number): Promise<boolean> {
 }
 
 /**
- * Takes a port until this process ends, or returns false if it is taken. The UDP port of the same number is
- * the sign: nodes listen on TCP only, and the system gives it back whatever becomes of the process.
+ * Reserves a port until this process exits, or returns false if it is already reserved. The lock is
+ * the UDP port with the same number: nodes listen only on TCP, and the kernel releases the lock
+ * however the process ends.
  */
 export async function claim(port: number): Promise<boolean> {
   const sign = createSocket('udp4');

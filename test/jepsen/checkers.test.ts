@@ -46,7 +46,7 @@ function at(ns: number, what: Partial<Operation> & Pick<Operation, 'op'>): Opera
 }
 
 for (const { kind, check } of checkers) {
-  describe(`the checker of a ${kind}`, () => {
+  describe(`the ${kind} checker`, () => {
     it('accepts 30 valid histories with unknown outcomes', () => {
       for (let seed = 1; seed <= 30; seed++) {
         const { valid, details } = check(cleanHistory({ seed, kind, ...plan }));
@@ -71,8 +71,8 @@ for (const { kind, check } of checkers) {
   });
 }
 
-describe('the checker of a list', () => {
-  it('reports an append that ended first but comes last', () => {
+describe('the list checker', () => {
+  it('reports an append that returned first but comes last in the list', () => {
     const history = [
       at(0, { op: 'append', value: 'a' }),
       at(10, { op: 'append', value: 'b' }),
@@ -81,7 +81,7 @@ describe('the checker of a list', () => {
     expect(checkAppend(history).details.join()).to.match(/behind "b", which was begun later/);
   });
 
-  it('reports an element of unknown outcome that appears and disappears', () => {
+  it('reports an element with an unknown outcome that appears and then disappears', () => {
     const history = [
       at(0, { op: 'append', value: 'a', status: 'info' }),
       at(10, { op: 'read', output: ['a'] }),
@@ -91,7 +91,7 @@ describe('the checker of a list', () => {
   });
 });
 
-describe('the checker of a counter', () => {
+describe('the counter checker', () => {
   const adds = [
     at(0, { op: 'add', value: 5 }),
     at(10, { op: 'add', value: 3, status: 'info' }),
@@ -104,7 +104,7 @@ describe('the checker of a counter', () => {
     { output: 9, valid: false },
     { output: null, valid: false },
   ]) {
-    it(`${valid ? 'accepts' : 'rejects'} ${output} after additions of 5, perhaps 3, and a failed 7`, () => {
+    it(`${valid ? 'accepts' : 'rejects'} ${output} after adding 5, adding 3 with an unknown outcome, and failing to add 7`, () => {
       expect(checkCounter([...adds, at(30, { op: 'read', output })]).valid).to.equal(valid);
     });
   }
@@ -118,11 +118,11 @@ describe('the checker of a counter', () => {
   });
 });
 
-describe('the checker of a bank', () => {
+describe('the bank checker', () => {
   const bank = { total: 30, accounts: 3 };
   const look = (output: unknown): Verdict => checkBank([at(0, { op: 'scan', output })], bank);
 
-  it('accepts any distribution of the same sum, as pairs and by name', () => {
+  it('accepts any distribution of the same total, given as pairs or as an object', () => {
     expect(look({ a: 10, b: 0, c: 20 }).valid).to.equal(true);
     expect(
       look([
@@ -150,7 +150,7 @@ describe('the checker of a bank', () => {
     });
   }
 
-  it('ignores operations that failed or had no answer', () => {
+  it('ignores operations that failed or have an unknown outcome', () => {
     const lost = at(0, { op: 'scan', status: 'info' });
     expect(checkBank([lost, at(1, { op: 'transfer', status: 'fail' })], bank).valid).to.equal(true);
   });

@@ -4,7 +4,7 @@ import type { FaultSpan, Operation } from '../../src/testing/history/history.js'
 
 const second = 1e9;
 
-/** One a tenth of a second, from 0 to 30 s. */
+/** The history has one operation every 100 ms, from 0 to 30 s. */
 const operations = Array.from({ length: 300 }, (_, n): Operation => ({
   client: 1,
   op: 'read',

@@ -8,24 +8,40 @@ import { conclusionOf, writeReport, type RunReport } from '../../jepsen/report/r
 import { cleanHistory } from '../testing/support/histories.js';
 
 const operations = cleanHistory({
-  ...{ seed: 5, kind: 'register', operations: 200, clients: 5, lostShare: 0.1 },
+  seed: 5,
+  kind: 'register',
+  operations: 200,
+  clients: 5,
+  lostShare: 0.1,
 });
 
 const faults: readonly FaultSpan[] = [
   {
-    ...{ nemesis: 'kill', what: 'kill -9', target: 'node 1 & <2>' },
-    ...{ fromNs: 10_000, toNs: 20_000, hadEffect: true },
+    nemesis: 'kill',
+    what: 'kill -9',
+    target: 'node 1 & <2>',
+    fromNs: 10_000,
+    toNs: 20_000,
+    hadEffect: true,
   },
   {
-    ...{ nemesis: 'partition', what: 'cut off', target: 'node 3' },
-    ...{ fromNs: 15_000, toNs: 40_000, hadEffect: false },
+    nemesis: 'partition',
+    what: 'cut off',
+    target: 'node 3',
+    fromNs: 15_000,
+    toNs: 40_000,
+    hadEffect: false,
   },
 ];
 
 const passed: Verdict = { checker: 'set', valid: true, checked: 200, ms: 3, details: [] };
 const run: RunReport = {
-  ...{ title: 'register under kill', command: 'npm run jepsen -- --seed 5' },
-  ...{ operations, faults, verdicts: [passed], rejected: [] },
+  title: 'register under kill',
+  command: 'npm run jepsen -- --seed 5',
+  operations,
+  faults,
+  verdicts: [passed],
+  rejected: [],
 };
 
 describe('the report of a run', () => {
@@ -37,7 +53,7 @@ describe('the report of a run', () => {
     rmSync(folder, { recursive: true });
   });
 
-  it('has the whole history, the findings, and the command that repeats the run', async () => {
+  it('contains the whole history, the anomalies, and the command that repeats the run', async () => {
     const found: Verdict = { ...passed, valid: false, details: ['1 is missing'] };
     const summary = writeReport(folder, { ...run, verdicts: [passed, found] });
     expect(readdirSync(folder).sort()).to.deep.equal([
@@ -56,7 +72,7 @@ describe('the report of a run', () => {
     expect(summary).to.match(/\ninvalid\nagain: npm run jepsen -- --seed 5\n$/);
   });
 
-  it('names an invalid line of a history', async () => {
+  it('reports the line number of an invalid operation in a history file', async () => {
     const file = join(folder, 'history.jsonl');
     writeFileSync(file, `${JSON.stringify(operations[0])}\n{"client":1}\n`);
     let message = '';
@@ -80,7 +96,7 @@ describe('the report of a run', () => {
   }
 });
 
-describe('the diagram of a run', () => {
+describe('the plot of a run', () => {
   it('shades each fault, and outlines those without effect', () => {
     const svg = plotSvg(run);
     expect(svg).to.match(/^<svg [^>]+>\n[\s\S]*<\/svg>\n$/);

@@ -15,21 +15,21 @@ const scan = (pairs: readonly (readonly [string, number])[], callNs: number): Op
 const validOf = (operations: readonly Operation[]): readonly unknown[] =>
   judge('scan', operations).map(({ valid }) => valid);
 
-describe('the check of scans', () => {
+describe('the scan checker', () => {
   const history = [write('{tag}1', 1, 0), write('{tag}2', 2, 5), write('{tag}1', 3, 10)];
 
-  it('accepts a scan that shows what was written', () => {
+  it('accepts a scan that returns the written values', () => {
     const pairs = [['{tag}1', 3] as const, ['{tag}2', 2] as const];
     expect(validOf([...history, scan(pairs, 20)])).to.deep.equal([true]);
   });
 
-  it('lets a scan read each key at a different moment', () => {
-    // It began before either write ended.
+  it('lets a scan read each key at a different time', () => {
+    // The scan started before either write returned.
     const pairs = [['{tag}2', 2] as const];
     expect(validOf([...history.slice(0, 2), scan(pairs, 0)])).to.deep.equal([true]);
   });
 
-  it('reports a key that a scan has missed', () => {
+  it('reports a key that a scan missed', () => {
     expect(validOf([...history, scan([['{tag}1', 3]], 20)])).to.deep.equal([false]);
   });
 

@@ -4,7 +4,7 @@ import type { Fault, Field, Nemesis } from '../../jepsen/nemesis/nemesis.js';
 import { Random } from '../../jepsen/random.js';
 import { Schedule } from '../../jepsen/schedule.js';
 
-/** What the faults of these tests do is told to `events`; they need no cluster. */
+/** The faults in these tests only append to `events`, so they need no cluster. */
 const field: Field = {
   cluster: {} as LocalCluster,
   network: {} as Field['network'],
@@ -47,22 +47,22 @@ function scheduleOf(nemeses: readonly Nemesis[], durationMs: number, seed = 1): 
   return new Schedule({ field, nemeses, random, durationMs, ...rest });
 }
 
-describe('the schedule of faults', () => {
-  it('has the same faults for the same seed, and others for another', async () => {
+describe('the fault schedule', () => {
+  it('injects the same faults for the same seed, and different ones for another seed', async () => {
     const targets = async (seed: number): Promise<readonly string[]> => {
       const schedule = scheduleOf([nemesis('a', [])], 200, seed);
       await schedule.run();
       return schedule.spans.map(({ target }) => target);
     };
     const [first, again, other] = [await targets(7), await targets(7), await targets(8)];
-    // How many there is time for is up to the machine.
+    // The number of faults depends on the machine's speed, so compare only the common prefix.
     const both = Math.min(first.length, again.length);
     expect(both).to.be.greaterThan(0);
     expect(again.slice(0, both)).to.deep.equal(first.slice(0, both));
     expect(other[0]).to.not.equal(first[0]);
   });
 
-  it('has no other fault while an exclusive one lasts', async () => {
+  it('injects no other fault while an exclusive fault is active', async () => {
     const events: string[] = [];
     const alone = nemesis('alone', events, { isAlone: true });
     await scheduleOf([nemesis('a', events), nemesis('b', events), alone], 500).run();
@@ -83,7 +83,7 @@ describe('the schedule of faults', () => {
     const slow = nemesis('late', events);
     const late: Nemesis = {
       ...slow,
-      // There is nobody to do it to until the time is over.
+      // This nemesis finds no target until the planned duration has passed.
       inject: (...given) =>
         performance.now() - begunAt > durationMs
           ? slow.inject(...given)
@@ -97,7 +97,7 @@ describe('the schedule of faults', () => {
     expect(schedule.spans).to.have.lengthOf(begun.length);
   });
 
-  it('names a nemesis that could not heal its fault', async () => {
+  it('fails with the name of a nemesis that could not heal its fault', async () => {
     const broken = nemesis('broken', [], {
       inject: () =>
         Promise.resolve({

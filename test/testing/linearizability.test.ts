@@ -21,7 +21,7 @@ import {
   reordersRead,
 } from './support/histories.js';
 
-/** A short way to write `client op value @ from..to`. */
+/** Builds an operation from its client, kind, value and time interval. */
 function operation(
   at: readonly [number, number],
   what: Partial<Operation> & Pick<Operation, 'op'>,
@@ -29,14 +29,17 @@ function operation(
   return { client: 1, key: 'k', callNs: at[0], returnNs: at[1], status: 'ok', ...what };
 }
 
-/** All orders of all subsets that leave out nothing but what has an unknown outcome. */
+/**
+ * Decides linearizability by brute force: tries every order of every subset that omits only
+ * operations with an unknown outcome.
+ */
 function explainedByTrying(operations: readonly Operation[], modelOf: ModelFactory): boolean {
   const relevant = operations.filter(({ status }) => status !== 'fail');
   const model = modelOf(relevant);
   const go = (state: string | number, left: readonly Operation[]): boolean => {
     if (left.every(({ status }) => status === 'info')) return true;
     return left.some((next) => {
-      // Nothing that is left out may have returned before the next one was called.
+      // An operation can come next only if no remaining operation returned before it was called.
       const comesFirst = left.every(
         (other) => other === next || other.status === 'info' || other.returnNs >= next.callNs,
       );
@@ -101,9 +104,9 @@ const models = [
   { name: 'counter', modelOf: counterModel, intent: counterIntent },
 ] as const;
 
-describe('the search for a linearization', () => {
+describe('the linearizability checker', () => {
   for (const { name, modelOf, intent } of models) {
-    it(`agrees with trying all orders on 5,000 small histories: ${name}`, () => {
+    it(`agrees with brute force on 5,000 small histories: ${name}`, () => {
       let explained = 0;
       fc.assert(
         fc.property(smallHistory(intent), (operations) => {
@@ -169,7 +172,7 @@ describe('the search for a linearization', () => {
   }
 
   it('reports most stale reads of a register', () => {
-    // Not all of them: what overlaps, or a deletion, may explain that an old value is back.
+    // Some stale reads are legal, because a concurrent write or a delete can explain the old value.
     let caught = 0;
     let tried = 0;
     for (let seed = 1; tried < 40; seed++) {
@@ -188,14 +191,14 @@ describe('the search for a linearization', () => {
     expect(caught).to.be.at.least(32);
   });
 
-  it('is undecided when a limit ends it', () => {
+  it('is undecided when it reaches a limit', () => {
     const plan = { seed: 7, kind: 'register', operations: 200, clients: 20, lostShare: 0 } as const;
     const verdict = checkLinearizability(cleanHistory(plan), registerModel, { statesMax: 20 });
     expect(verdict.valid).to.equal('unknown');
     expect(verdict.details.join()).to.match(/undecided: key k/);
   });
 
-  it('allows an operation of unknown outcome to take effect much later', () => {
+  it('allows an operation with an unknown outcome to take effect much later', () => {
     const history = [
       operation([0, 10], { op: 'write', value: 1, status: 'info' }),
       operation([20, 30], { op: 'write', value: 2 }),
@@ -216,18 +219,18 @@ describe('the search for a linearization', () => {
   });
 });
 
-/** One sum in the middle is told one too low, where nothing runs at the same time. */
+/** Lowers one returned sum by one, in an operation that overlaps with no other. */
 function offByOne(clean: readonly Operation[]): Operation[] | undefined {
   const alone = clean.filter((one) => one.op === 'read' && one.status === 'ok');
   const read = alone[alone.length >> 1];
   return clean.map((one) => (one === read ? { ...one, output: Number(one.output) - 1000 } : one));
 }
 
-describe('the counter-example of a history that is not linearizable', () => {
+describe('the counterexample of a non-linearizable history', () => {
   const fails = (some: readonly Operation[]): boolean =>
     decide(some, registerModel) === 'notLinearizable';
 
-  it('has only a few operations that contradict each other', function () {
+  it('contains only a few operations, which contradict each other', function () {
     this.timeout(60_000);
     let tried = 0;
     for (let seed = 1; tried < 10; seed++) {
@@ -258,7 +261,7 @@ describe('the counter-example of a history that is not linearizable', () => {
     expect(valid).to.equal(false);
     expect(details).to.deep.equal([
       'key k: not linearizable',
-      'these alone cannot be explained:',
+      'no order of these operations explains their results:',
       '  client 1 write "old": ok  |--|  from 100.0 ms',
       '  client 1 write "new": ok        |--|  from 300.0 ms',
       '  client 1 read: "old"                  |--|  from 500.0 ms',

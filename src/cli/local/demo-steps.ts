@@ -1,4 +1,7 @@
-/** What both demonstrations show: records that go in, and all of them back. */
+/**
+ * The steps that both demos share: loading the sample records, reading them back, and restarting a
+ * node.
+ */
 import { createReadStream, readFileSync, statSync } from 'node:fs';
 import type { SingleBar } from 'cli-progress';
 import type { QuorateClient } from '../../client/index.js';
@@ -95,7 +98,10 @@ export async function restartAndCatchUp(
   console.log(`   caught up after ${Math.round(performance.now() - started)} ms`);
 }
 
-/** The first port of the default ones, or of others in place of them if these are taken; 0: any free ports. */
+/**
+ * Finds a base port for `nodes` nodes, trying 7400, 7500 and so on. Returns 0, meaning any free
+ * ports, if all are taken.
+ */
 export async function freeBase(nodes: number): Promise<number> {
   for (let base = defaultBasePort; base < defaultBasePort + 1000; base += 100) {
     const ports = Array.from({ length: nodes }, (_, n) =>

@@ -1,6 +1,6 @@
 /**
- * `quorate demo` (and `npm start`): a cluster on this machine does its main job in front of your
- * eyes. Real records in, all of them back, the leader killed, nothing lost.
+ * Implements `quorate demo` (and `npm start`). The demo starts a local cluster, loads sample
+ * records, kills a leader, and verifies that no record was lost.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { once } from 'node:events';
@@ -29,14 +29,14 @@ const probeKey = Buffer.from('demo:probe');
 const probeMs = 5;
 
 export interface DemoOptions {
-  /** Keep serving until Ctrl-C instead of ending. */
+  /** If true, the cluster keeps serving after the demo, until Ctrl-C. */
   readonly keep: boolean;
   readonly nodes: number;
-  /** Show how slots move to new nodes and shards, instead of how a leader is lost. */
+  /** If true, the demo shows resharding instead of a leader failure. */
   readonly reshard: boolean;
 }
 
-/** Throws Unhealthy when anything was lost. */
+/** Runs the demo. Throws Unhealthy if a record was lost. */
 export async function runDemo(options: DemoOptions): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-'));
   const basePort = await freeBase(options.nodes);
@@ -60,7 +60,7 @@ export async function runDemo(options: DemoOptions): Promise<void> {
       console.log('\nstopping');
     }
   } finally {
-    // Steps that were interrupted fail when the cluster goes; that is nothing to tell.
+    // After Ctrl-C, the unfinished steps fail when the cluster stops. That error is of no interest.
     steps.catch(() => undefined);
     client.close();
     await cluster.stop();
@@ -103,7 +103,10 @@ function shardOf({ slots }: TopologyReply, key: Uint8Array): number {
   return slots.find(({ first, last }) => first <= slot && slot <= last)?.shardId ?? 0;
 }
 
-/** Writes one key after another around the kill; the longest wait between two successes is the gap. */
+/**
+ * Writes continuously while the leader is killed, and returns the longest time between two
+ * successful writes.
+ */
 async function measureWriteGap(client: QuorateClient, kill: () => Promise<void>): Promise<number> {
   let last = performance.now();
   let gap = 0;
@@ -115,7 +118,7 @@ async function measureWriteGap(client: QuorateClient, kill: () => Promise<void>)
     gap = Math.max(gap, now - last);
     last = now;
     if (n === 20) killed = kill();
-    // The interruption has come and gone once a write has waited far longer than a healthy one.
+    // A write that took far longer than usual shows that the failover is over.
     if (killed !== undefined && gap > 100 && n > 30) break;
     await sleep(probeMs);
   }

@@ -1,4 +1,4 @@
-/** `quorate dev`: a local cluster in one command; its data stays for the next time. */
+/** Implements `quorate dev`, which runs a local cluster and keeps its data between runs. */
 import { mkdirSync, statfsSync } from 'node:fs';
 import { once } from 'node:events';
 import { resolve } from 'node:path';
@@ -25,7 +25,7 @@ import { formatBytes } from '../output.js';
 import { messageOf } from '../../errors.js';
 
 const watchMs = 500;
-/** As the nodes' option disk-reserve-mib has it. */
+/** The default of the server option --disk-reserve-mib. */
 const diskReserveBytes = 256 * 2 ** 20;
 
 interface DevFlags {
@@ -44,7 +44,10 @@ export function devCommand(): Command {
     .option('--shards <n>', 'number of shards of a new cluster', '4')
     .option('--data <directory>', 'directory for the data of the nodes', 'quorate-data')
     .option('--port <n>', 'first client port; each further node adds 10', '7400')
-    .option('--secure', 'TLS and rights, with certificates made here; stays on for this data')
+    .option(
+      '--secure',
+      'enable TLS and access control with generated certificates; stays enabled for this data',
+    )
     .option('--faults', 'inject faults on request: JSON lines on standard input (docs/testing.md)')
     .action(runDev);
 }
@@ -137,7 +140,10 @@ function describeNode(node: LocalNode): string {
   return `node ${node.node}: ${facts.join(', ')}`;
 }
 
-/** What to do about a cluster that did not start; undefined when the error says all. */
+/**
+ * Suggests a remedy for a failed start. Returns undefined if the error needs no further
+ * explanation.
+ */
 export function hintOf(
   error: unknown,
   { directory, freeBytes }: { readonly directory: string; readonly freeBytes: number },
@@ -148,12 +154,12 @@ export function hintOf(
       '--data and --port'
     );
   return freeBytes < diskReserveBytes
-    ? `Only ${formatBytes(freeBytes)} are free in ${directory}, and nodes refuse writes below ` +
-        `${formatBytes(diskReserveBytes)}: make room, or name another folder with --data`
+    ? `Only ${formatBytes(freeBytes)} are free in ${directory}, and nodes reject writes below ` +
+        `${formatBytes(diskReserveBytes)}: free some space, or choose another directory with --data`
     : undefined;
 }
 
-/** Tells of each node that stops while the others serve. Rejects when none is left. */
+/** Reports each node that exits by itself. Rejects when all nodes have exited. */
 async function tellOfStopped(cluster: LocalCluster, signal: AbortSignal): Promise<void> {
   const told = new Set<string>();
   while (!signal.aborted) {

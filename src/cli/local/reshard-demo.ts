@@ -1,6 +1,7 @@
 /**
- * `quorate demo --reshard`: a cluster grows from three nodes to five and from four shards to eight while
- * clients read and write, and a leader is killed in the middle. No request fails, nothing is lost.
+ * Implements `quorate demo --reshard`. The cluster grows from three nodes to five and from four
+ * shards to eight under load, and a leader is killed during the migration. The demo fails if a
+ * request fails or a record is lost.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { MigrationInfo } from '../../../proto/messages.js';
@@ -22,7 +23,7 @@ import { paint } from '../terminal.js';
 const newNodes = 2;
 const newShards = 4;
 const workers = 16;
-/** Share of the moved slots at which the demo kills a leader. */
+/** The demo kills a leader when this fraction of the slots has moved. */
 const killAtShare = 0.3;
 const pollMs = 100;
 const endMsMax = 300_000;
@@ -58,7 +59,7 @@ export async function reshard(cluster: LocalCluster, client: QuorateClient): Pro
   );
 }
 
-/** Clients that read records and count in counters of their own. */
+/** Generates background load: each worker reads sample records and increments its own counters. */
 class Load {
   requests = 0;
   increments = 0;
@@ -94,7 +95,7 @@ class Load {
       );
   }
 
-  /** Each counter holds what was acknowledged, no more and no less. */
+  /** Checks that each counter equals the number of its acknowledged increments. */
   async verify(): Promise<void> {
     for (const [key, count] of this.counts) {
       const { kv } = await this.client.get({ key: Buffer.from(key) });
@@ -156,7 +157,7 @@ async function grow(cluster: LocalCluster, client: QuorateClient): Promise<void>
   }
 }
 
-/** Prints the plan, and begins to carry it out. */
+/** Prints the rebalance plan, starts its migrations, and returns their ids. */
 async function startRebalance(client: QuorateClient): Promise<readonly number[]> {
   const { moves, version } = await client.planRebalance({ weights: [], thresholdPercent: 2 });
   step('rebalancing: each shard gets an eighth of the slots');
@@ -180,7 +181,9 @@ async function startRebalance(client: QuorateClient): Promise<readonly number[]>
   return (JSON.parse(issued) as { migrations?: number[] }).migrations ?? [];
 }
 
-/** Shows how far it is, and kills a leader on the way. Returns the node that was killed. */
+/**
+ * Shows the progress of the migrations, and kills a leader while they run. Returns the killed node.
+ */
 async function watch(
   cluster: LocalCluster,
   client: QuorateClient,
@@ -238,7 +241,7 @@ async function migrations(
       const { migrations: all } = await client.topology();
       return all.filter(({ migrationId }) => ids.includes(migrationId));
     } catch (error) {
-      // The node that was asked is the one that was killed.
+      // Retry, because the request may have gone to the killed node.
       if (!(error instanceof KvError)) throw error;
     }
   }

@@ -1,4 +1,7 @@
-/** A local cluster with TLS and rights: its certificates, its first user, and what to type as that user. */
+/**
+ * Sets up `quorate dev --secure`: the TLS certificates, the first user, and example commands for
+ * that user.
+ */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { QuorateClient } from '../../client/index.js';
@@ -10,22 +13,24 @@ import { shellQuote } from '../../config/shell-quote.js';
 const user = 'admin';
 
 export interface LocalCertificates {
-  /** Folder for the nodes. Its holder may do everything. */
+  /** The certificate directory of the nodes. A node certificate grants all permissions. */
   readonly node: string;
-  /** Folder for the person who tries the cluster. */
+  /** The certificate directory of the user `admin`. */
   readonly user: string;
 }
 
 const folder = (directory: string): string => join(directory, 'certificates');
 
-/** A cluster that had TLS once keeps it. */
+/** Returns whether this data directory was created with --secure, which then stays enabled. */
 export function isSecure(directory: string): boolean {
   return existsSync(folder(directory));
 }
 
-/** Makes new ones at each start, so that they never expire here. The CA stays. */
+/**
+ * Issues new node and user certificates at each start, so that they never expire. The CA is reused.
+ */
 export async function makeCertificates(directory: string): Promise<LocalCertificates> {
-  // Other commands need not wait for the packages that make certificates.
+  // The X.509 libraries are imported lazily to keep startup fast.
   const { createCa, createNode, createUser } = await import('../../auth/issue.js');
   const at = (name: string): string => join(folder(directory), name);
   const [ca, node, ofUser] = [at('ca'), at('node'), at(user)];
@@ -35,7 +40,10 @@ export async function makeCertificates(directory: string): Promise<LocalCertific
   return { node, user: ofUser };
 }
 
-/** Switches rights on; returns a token of the first user. Undefined: they were on already. */
+/**
+ * Enables access control and returns a token for the first user, or undefined if access control was
+ * already enabled.
+ */
 export async function enableRights(
   { endpoints }: LocalCluster,
   { node }: LocalCertificates,
@@ -48,7 +56,7 @@ export async function enableRights(
   }
 }
 
-/** Commands that try the cluster from another terminal. */
+/** Returns example commands to run against the cluster from another terminal. */
 export function commandsFor(
   cluster: LocalCluster,
   certificates: LocalCertificates | undefined,

@@ -1,29 +1,34 @@
 /**
- * Makes a history that is not linearizable small enough to be understood: the shortest stretch of
- * time, and in it only the operations without which it could be explained. All others may still
- * have taken effect or not, whenever that helps; so what remains is impossible by itself.
+ * Shrinks a non-linearizable history to a small counterexample. It finds the shortest failing time
+ * window, and then drops every result that the failure does not need. A dropped operation counts as
+ * having an unknown outcome, so the remaining results contradict each other whatever the other
+ * operations did.
  */
 import type { Operation } from './history.js';
 import { describeOperation } from './findings.js';
 
-/** Whether a history surely has no explanation. */
+/** Returns true if a history is certainly not linearizable. */
 export type Fails = (operations: readonly Operation[]) => boolean;
 
-/** Explains a failure by the fewest operations of a key for which `fails` is true, drawn over time. */
+/** Shrinks the failing history of one key, and draws the remaining operations on a timeline. */
 export function explain(operations: readonly Operation[], fails: Fails): readonly string[] {
-  return ['these alone cannot be explained:', ...draw(shrink(operations, fails))];
+  return [
+    'no order of these operations explains their results:',
+    ...draw(shrink(operations, fails)),
+  ];
 }
 
-/** Looking for a smaller one ends then, and what was found is shown. */
+/** After this time, shrinking stops and the smallest counterexample so far is shown. */
 const shrinkMsMax = 15_000;
 
-/** The operations whose answers contradict one another, by call. */
+/** Returns a small set of operations whose results contradict each other, sorted by call time. */
 export function shrink(operations: readonly Operation[], fails: Fails): readonly Operation[] {
   const deadline = performance.now() + shrinkMsMax;
-  // Each step only takes knowledge away, so what fails behind it failed before it, too; and of what
-  // is cut ever shorter, the shortest that still fails is found by halving.
+  // Each step only removes information. So a shrunk history fails only if the original does, and
+  // binary search can find the shortest failing window.
   let left: readonly Operation[] = operations.filter(({ status }) => status !== 'fail');
-  // Looks that found something else keep every write of the whole history in the game.
+  // Try without failed compare-and-swaps first, because each of them makes every write in the
+  // history relevant.
   const withoutMisses = left.filter(({ op, output }) => op !== 'cas' || output !== false);
   if (fails(withoutMisses)) left = withoutMisses;
   const ends = left.filter(isOk).map(({ returnNs }) => returnNs);
@@ -41,13 +46,13 @@ export function shrink(operations: readonly Operation[], fails: Fails): readonly
 const isOk = ({ status }: Operation): boolean => status === 'ok';
 const ascending = (a: number, b: number): number => a - b;
 
-/** The same operation with nothing known of its outcome. */
+/** Returns a copy of the operation with an unknown outcome. */
 function unknown(operation: Operation): Operation {
   const { output: _, ...rest } = operation;
   return { ...rest, status: 'info' };
 }
 
-/** As it was known at a moment. */
+/** Returns the history as it was known at `endNs`. */
 function until(operations: readonly Operation[], endNs: number): readonly Operation[] {
   return operations
     .filter(({ callNs }) => callNs <= endNs)
@@ -58,7 +63,10 @@ function since(operations: readonly Operation[], beginNs: number): readonly Oper
   return operations.map((one) => (one.returnNs < beginNs && isOk(one) ? unknown(one) : one));
 }
 
-/** By halving: of cuts from the shortest to the longest the first that fails; undefined if none does. */
+/**
+ * Finds by binary search the shortest window that still fails. `boundaries` is ordered from the
+ * shortest window to the longest.
+ */
 function shortest(
   places: readonly number[],
   cut: (place: number) => readonly Operation[],
@@ -80,11 +88,16 @@ function shortest(
   return found;
 }
 
-/** Columns of a drawing between two moments: enough to see an overlap. */
+/**
+ * The number of characters between two timestamps in the drawing, which is enough to show an
+ * overlap.
+ */
 const columnWidth = 3;
 const columnsMax = 90;
 
-/** One line for each operation: what it was, and a bar from its call to its return; not to scale. */
+/**
+ * Draws one line per operation, with a bar from its call to its return. The bars are not to scale.
+ */
 export function draw(operations: readonly Operation[]): readonly string[] {
   const moments = [...new Set(operations.flatMap((one) => [one.callNs, one.returnNs]))];
   moments.sort(ascending);

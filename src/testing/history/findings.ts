@@ -1,7 +1,10 @@
-/** What all checkers share: a verdict with its time and a few findings, and one key at a time. */
+/**
+ * Helpers that all history checkers share: collecting anomalies into a verdict, and grouping
+ * operations by key.
+ */
 import type { Operation, Verdict } from './history.js';
 
-/** A broken cluster breaks everything: the first findings say enough. */
+/** A verdict shows only the first anomalies, because one bug usually causes many. */
 const findingsMax = 5;
 
 export class Findings {
@@ -13,7 +16,7 @@ export class Findings {
     return this.count > 0;
   }
 
-  /** Something that cannot be: its lines belong together. */
+  /** Records one anomaly, described by these lines. */
   found(lines: readonly string[]): void {
     this.count++;
     if (this.count <= findingsMax) this.lines.push(...lines);
@@ -65,7 +68,7 @@ export function byKey(operations: readonly Operation[]): ReadonlyMap<string, rea
 
 const textMax = 72;
 
-/** `client 3 cas 4 -> 5: true`, for findings. */
+/** Formats an operation for a report, for example `client 3 cas 4 -> 5: true`. */
 export function describeOperation(operation: Operation): string {
   const { client, op, value, expected, output, status } = operation;
   const words = [`client ${client}`, op];
@@ -75,7 +78,7 @@ export function describeOperation(operation: Operation): string {
   return `${words.join(' ')}: ${answer}`;
 }
 
-/** The end of a long text: lists grow there. */
+/** Formats a value as JSON. Of a long value it keeps the end, because that is where lists grow. */
 function short(value: unknown): string {
   const text = JSON.stringify(value);
   return text.length <= textMax ? text : `..${text.slice(-textMax)}`;

@@ -1,10 +1,12 @@
 /**
- * What clients did and what they were told: one operation a line, as JSON, in the order of their
- * ends. Every time is from one clock, that of the process that runs all clients.
+ * Defines a history: the operations of all clients with their results, stored as JSON lines in the
+ * order of their returns. All timestamps come from one clock, in the process that runs the clients.
  *
- * `ok`: it took effect, once, between call and return. `fail`: it surely had no effect, and told
- * nothing. `info`: unknown (a timeout, a broken connection): it may take effect at any time
- * after its call, or never.
+ * The statuses are those of Jepsen:
+ * - `ok`: the operation took effect exactly once, between its call and its return.
+ * - `fail`: the operation certainly had no effect and returned no data.
+ * - `info`: the outcome is unknown, as after a timeout. The operation may take effect at any time
+ *   after its call, or never.
  */
 import { createReadStream, writeFileSync } from 'node:fs';
 
@@ -24,16 +26,15 @@ export type OperationName = (typeof operationNames)[number];
 export type OperationStatus = (typeof statuses)[number];
 
 /**
- * | op       | value                | output when ok                                             |
- * |----------|----------------------|------------------------------------------------------------|
- * | read     |                      | what the key held; null: nothing. Lists and sets: an array |
- * | write    | the new value; null: delete |                                                     |
- * | cas      | the new value, `expected` the old one | true: swapped; false: another one was there |
- * | append   | an element, unique   |                                                            |
- * | pop      |                      | the element that it took; null: none                       |
- * | add      | a number to add (counter), an element (set) | the sum after it, if the workload asks |
- * | transfer | {from, to, amount}   | true: done; false: refused                                 |
- * | scan     |                      | [key, value] pairs, or {account: balance}                  |
+ * One operation of a history. The meaning of `value` and `output` depends on `op`:
+ * - read: `output` is the key's value, null if it is absent, or an array for a list or set.
+ * - write: `value` is the new value, or null to delete.
+ * - cas: `value` replaces `expected`, and `output` says whether it did.
+ * - append: `value` is a unique element.
+ * - pop: `output` is the removed element, or null.
+ * - add: `value` is a counter's increment or a set's element, and `output` may be the new sum.
+ * - transfer: `value` is {from, to, amount}, and `output` says whether the transfer was applied.
+ * - scan: `output` holds [key, value] pairs, or {account: balance}.
  */
 export interface Operation {
   readonly client: number;
@@ -42,15 +43,18 @@ export interface Operation {
   readonly value?: unknown;
   readonly expected?: unknown;
   readonly output?: unknown;
-  /** Nanoseconds since the run began. */
+  /** The time of the call, in nanoseconds since recording began. */
   readonly callNs: number;
-  /** Nanoseconds since the run began; of `info` the time when the client gave up. */
+  /**
+   * The time of the return, on the same clock. For the status `info`, this is when the client gave
+   * up.
+   */
   readonly returnNs: number;
   readonly status: OperationStatus;
   readonly error?: string;
 }
 
-/** A fault from its injection to its healing. */
+/** Records one fault, from its injection until it has healed. */
 export interface FaultSpan {
   readonly nemesis: string;
   readonly what: string;
@@ -62,12 +66,17 @@ export interface FaultSpan {
 
 export interface Verdict {
   readonly checker: string;
-  /** `unknown`: a limit of time or memory ended the search. It is not a pass. */
+  /**
+   * The value `unknown` means that the search reached its time or memory limit. That is not a pass.
+   */
   readonly valid: true | false | 'unknown';
-  /** Operations that were looked at. */
+  /** The number of operations that were checked. */
   readonly checked: number;
   readonly ms: number;
-  /** A small counter-example, or why the search ended; none for a pass. */
+  /**
+   * The lines of a counterexample, or the reason why the search gave up. The list is empty for a
+   * pass.
+   */
   readonly details: readonly string[];
 }
 
@@ -79,13 +88,17 @@ export function writeHistory(file: string, operations: Iterable<Operation>): voi
   writeFileSync(file, [...operations].map(historyLine).join(''));
 }
 
-/** Throws a RangeError with the line's number when a line is not an operation. */
+/**
+ * Loads a history from a file of JSON lines. Throws a RangeError with the line number if a line is
+ * not an operation.
+ */
 export async function readHistory(file: string): Promise<readonly Operation[]> {
   const operations: Operation[] = [];
   const take = (line: string): void => {
     if (line !== '') operations.push(parseOperation(line, operations.length + 1));
   };
-  // Not with `node:readline`, which ends lines at U+2028, too, from Node 24 on: values may hold it.
+  // `node:readline` is not used, because from Node 24 on it also splits at U+2028, which values may
+  // contain.
   let rest = '';
   for await (const piece of createReadStream(file, 'utf8')) {
     const lines = `${rest}${String(piece)}`.split('\n');

@@ -1,12 +1,14 @@
 /**
- * Is there an order of the operations, each at one moment between its call and its return, in which
- * a single copy of the object would have given all these answers? (Herlihy and Wing.) Key by key,
- * which is enough, since linearizability is local.
+ * Checks linearizability (Herlihy and Wing). A history is linearizable if each operation can be
+ * placed at one instant between its call and its return, such that a sequential model returns the
+ * same results. For example, after write(1) and then write(2) have returned, a read must not return
+ * 1. Linearizability is a local property, so each key is checked separately.
  *
- * The search of Wing and Gong with Lowe's memory: take any operation that was called before every
- * return still open, step the model, go on; never twice from one (set taken, state). An operation of
- * unknown outcome may be taken at any time after its call, and need not be. It takes exponential
- * time at worst, so it has limits, and "undecided" is an answer of its own and not a pass.
+ * The algorithm is Wing and Gong's backtracking search with Lowe's memoization. It repeatedly
+ * linearizes an operation that was called before the earliest pending return, and never revisits a
+ * pair of linearized set and model state. An operation with an unknown outcome may be linearized at
+ * any time after its call, or never. The worst case is exponential, so the search has limits, and
+ * reaching one yields "undecided", which is not a pass.
  */
 import type { Operation, Verdict } from './history.js';
 import { explain, type Fails } from './counterexample.js';
@@ -14,19 +16,28 @@ import { byKey, verdict } from './findings.js';
 import type { Model, ModelFactory, State } from './models.js';
 
 export interface SearchLimits {
-  /** Pairs of (set, state) that are remembered for one key: some 150 bytes each. */
+  /**
+   * The maximum number of memoized search states per key. Each takes about 150 bytes. Default:
+   * 1,000,000.
+   */
   readonly statesMax?: number | undefined;
-  /** For one key. Infinity where the verdict must depend on nothing but the history. */
+  /**
+   * The time limit per key. Default: 10,000. Use Infinity for a verdict that depends only on the
+   * history.
+   */
   readonly msMax?: number | undefined;
 }
 
 export type Decision = 'linearizable' | 'notLinearizable' | 'undecided';
 
 const defaults = { statesMax: 1_000_000, msMax: 10_000 };
-/** One of the few dozen searches that make a counter-example smaller. */
+/** The time limit for each of the few dozen searches that shrink a counterexample. */
 const shrinkStepMsMax = 1000;
 
-/** All keys of a history. The details show a shrunk counter-example of the first key that has one. */
+/**
+ * Checks every key of a history. The verdict includes a shrunk counterexample for the first key
+ * that fails.
+ */
 export function checkLinearizability(
   operations: readonly Operation[],
   modelOf: ModelFactory,
@@ -35,7 +46,7 @@ export function checkLinearizability(
   return verdict('linearizability', operations, (report) => {
     for (const [key, ofKey] of byKey(operations)) {
       const decision = decide(ofKey, modelOf, limits);
-      if (decision === 'undecided') report.undecided(`key ${key}: the search met its limit`);
+      if (decision === 'undecided') report.undecided(`key ${key}: the search reached its limit`);
       if (decision === 'notLinearizable') {
         const fails: Fails = (some) =>
           decide(some, modelOf, { ...limits, msMax: shrinkStepMsMax }) === 'notLinearizable';
@@ -46,7 +57,7 @@ export function checkLinearizability(
   });
 }
 
-/** One key. */
+/** Decides whether the operations on one key are linearizable. */
 export function decide(
   operations: readonly Operation[],
   modelOf: ModelFactory,
@@ -60,17 +71,17 @@ export function decide(
   return new Search(settle(possible, modelOf), model, { statesMax, msMax }).run();
 }
 
-/** Operation that wrote a value, and whether no other one can have written it. */
+/** The operation that wrote a value, and whether it is the only one that can have written it. */
 interface Origin {
   readonly operation: Operation;
   readonly isOnly: boolean;
 }
 
 /**
- * What the answers of others prove about operations of unknown outcome. If no other operation brings the
- * value: it was seen, so the operation took effect before the first answer that shows it; or no operation
- * saw it, and then leaving it out explains as much as taking it. Without this a few dozen of them
- * would double the work each.
+ * Resolves unknown outcomes from the results of other operations, because each unresolved one can
+ * double the search. This applies to an operation that is the only writer of its value:
+ * - If the value was observed, the operation took effect before the first result that shows it.
+ * - If the value was never observed and cannot affect another result, the operation is dropped.
  */
 function settle(operations: readonly Operation[], modelOf: ModelFactory): readonly Operation[] {
   const model = modelOf(operations);
@@ -81,7 +92,7 @@ function settle(operations: readonly Operation[], modelOf: ModelFactory): readon
     origins.set(value, { operation, isOnly: !origins.has(value) });
   }
   const seenBy = new Map<string, number>();
-  /** A swap of unknown outcome may rest on them. */
+  /** A compare-and-swap with an unknown outcome may depend on one of these values. */
   const wanted = new Set(
     operations.filter(({ status }) => status === 'info').map((one) => JSON.stringify(one.expected)),
   );
@@ -95,7 +106,7 @@ function settle(operations: readonly Operation[], modelOf: ModelFactory): readon
   return operations.flatMap((operation) => {
     const name = JSON.stringify(operation.value ?? null);
     const origin = origins.get(name);
-    // null is there without anybody's doing.
+    // Null is the initial value, so reading it proves nothing about a delete.
     const isJudged = operation.status === 'info' && origin?.isOnly === true && name !== 'null';
     if (!isJudged) return [operation];
     const seenAt = seenBy.get(name);
@@ -105,51 +116,58 @@ function settle(operations: readonly Operation[], modelOf: ModelFactory): readon
   });
 }
 
-/** Changes no state in which it can have been answered so: what fits now need not wait for later. */
+/**
+ * Returns whether an operation never changes the state. Such an operation can be linearized as soon
+ * as its result fits.
+ */
 function isLook({ op, output, status }: Operation): boolean {
   return op === 'read' || (op === 'cas' && output === false && status === 'ok');
 }
 
-/** A choice of the search. */
+/** One step on the search path: the linearized operation and the model state before it. */
 interface Taken {
   readonly n: number;
   readonly before: State;
-  /** A look: nothing else has to be tried in its place. */
+  /** True for a read-only operation, for which backtracking need not try an alternative. */
   readonly isForced: boolean;
 }
 
 /**
- * The calls and returns still open of operations whose outcome is known, in order of time, as a
- * doubly linked list over positions 1..last; 0 is its head. What is taken leaves the list, and comes
- * back at its old place when it is put back. Those of unknown outcome stand beside it: they are tried
- * when nothing else fits, since most of them explain nothing.
+ * The backtracking search for one key. The pending calls and returns of successful operations form
+ * a doubly linked list in time order, over positions 1..last, with 0 as its head. Linearizing an
+ * operation unlinks its two events, and backtracking relinks them. Operations with an unknown
+ * outcome ("optional" ones) are kept outside the list and tried last, because most of them explain
+ * no result.
  */
 class Search {
-  /** By call. */
+  /** The operations, sorted by call time. */
   private readonly operations: readonly Operation[];
   private readonly model: Model;
   private readonly limits: { readonly statesMax: number; readonly msMax: number };
   private readonly next: Int32Array;
   private readonly previous: Int32Array;
-  /** Event at each position: n + 1 for the call of operation n, -(n + 1) for its return, 0 for the head. */
+  /**
+   * The event at each list position: n + 1 for the call of operation n, -(n + 1) for its return,
+   * and 0 for the head.
+   */
   private readonly events: Int32Array;
   private readonly callAt: Int32Array;
   private readonly returnAt: Int32Array;
-  /** Numbers of the operations of unknown outcome, by call. */
+  /** The indexes of the operations with an unknown outcome, sorted by call time. */
   private readonly optional: readonly number[];
-  /** Equal for operations with the same effect and answer. */
+  /** Assigns the same number to operations that have the same effect and result. */
   private readonly kinds: Int32Array;
   /**
-   * Previous operation of the same kind as an optional one, or -1. Which of the two took effect makes no
-   * difference, and the earlier one can take the place of the later one.
+   * For each optional operation, the index of the previous equivalent one, or -1. The earlier one
+   * can always replace the later one, so the search tries them only in order.
    */
   private readonly twin: Int32Array;
-  /** Bit n: operation n is taken. */
+  /** A bit set in which bit n is 1 if operation n has been linearized. */
   private readonly taken: Uint16Array;
   private readonly visited = new Set<string>();
   private readonly path: Taken[] = [];
   private state: State;
-  /** Known outcomes that are not taken yet. */
+  /** The number of successful operations that have not been linearized yet. */
   private owed: number;
 
   constructor(
@@ -200,7 +218,10 @@ class Search {
     return twin;
   }
 
-  /** At one moment calls stand before returns: such operations may have overlapped. */
+  /**
+   * Sorts the events by time. At equal times calls come before returns, because those operations
+   * may have overlapped.
+   */
   private eventsInOrder(): Int32Array {
     const times = this.operations.flatMap(({ callNs, returnNs, status }, n) =>
       status === 'ok'
@@ -222,7 +243,7 @@ class Search {
   run(): Decision {
     const { limits } = this;
     const began = performance.now();
-    /** What was put back last: the next try comes after it. */
+    /** The operation that was undone last. The search resumes with the candidate after it. */
     let after = -1;
     for (let steps = 1; this.owed > 0; steps++) {
       if (this.visited.size > limits.statesMax) return 'undecided';
@@ -231,7 +252,7 @@ class Search {
         after = -1;
         continue;
       }
-      // Something has to be taken before the first return, and nothing fits: a choice was wrong.
+      // No candidate fits before the earliest pending return, so backtrack.
       let last = this.putBack();
       while (last?.isForced === true) last = this.putBack();
       if (last === undefined) return 'notLinearizable';
@@ -240,7 +261,10 @@ class Search {
     return 'linearizable';
   }
 
-  /** The first that fits; first those that owe an answer, then the others. */
+  /**
+   * Linearizes the first candidate after `after` that fits, trying successful operations before
+   * optional ones.
+   */
   private takeOneAfter(after: number): boolean {
     let at = this.next[after >= 0 && this.isOwed(after) ? (this.callAt[after] ?? 0) : 0] ?? 0;
     while ((this.events[at] ?? 0) > 0) {
@@ -257,7 +281,10 @@ class Search {
     return false;
   }
 
-  /** False if it cannot come next, or leads where the search has been. */
+  /**
+   * Linearizes operation n. Returns false if the model rejects it, or if the resulting search state
+   * was already visited.
+   */
   private tryToTake(n: number): boolean {
     const operation = this.operations[n];
     const twin = this.twin[n] ?? -1;
@@ -270,7 +297,8 @@ class Search {
     if (this.makesLastIdle(operation, after)) return false;
     if (isOwed && this.hasUrgentTwin(n)) return false;
     this.flip(n);
-    // What may follow an optional one depends on the state before it, too.
+    // The pruning after an optional operation depends on the previous model state, so the memo key
+    // includes that state.
     const origin = isOwed ? '' : `<${before}`;
     const place = `${String.fromCharCode(...this.taken)}${after}${origin}`;
     if (this.visited.has(place)) {
@@ -289,8 +317,9 @@ class Search {
   }
 
   /**
-   * An optional operation is taken only for the sake of the next one: without it that one does not
-   * fit, or leads elsewhere. Otherwise leaving it out, or taking it behind a look, explains the same.
+   * Returns whether the last step was an optional operation that `operation` does not need. Such a
+   * path is pruned, because omitting the optional operation, or placing it after a read, explains
+   * the same results.
    */
   private makesLastIdle(operation: Operation, after: State): boolean {
     const last = this.path.at(-1);
@@ -299,7 +328,10 @@ class Search {
     return without !== undefined && (isLook(operation) || without === after);
   }
 
-  /** Another one of its kind can be taken as well, and has to be sooner. */
+  /**
+   * Returns whether an equivalent candidate returns earlier than operation n, and so should be
+   * linearized first.
+   */
   private hasUrgentTwin(n: number): boolean {
     const returnAt = this.returnAt[n] ?? 0;
     for (let at = this.next[0] ?? 0; (this.events[at] ?? 0) > 0; at = this.next[at] ?? 0) {
@@ -338,7 +370,10 @@ class Search {
     if (next < this.previous.length) this.previous[next] = previous;
   }
 
-  /** In the opposite order of `unlink`, so that both neighbours are there again. */
+  /**
+   * Reinserts an event. Calls must come in the reverse order of `unlink`, so that both neighbours
+   * are in the list again.
+   */
   private relink(at: number): void {
     const previous = this.previous[at] ?? 0;
     const next = this.next[at] ?? 0;

@@ -1,41 +1,48 @@
 /**
- * What an object does, one operation after the other: the sequential side of linearizability.
+ * The sequential specifications against which linearizability is checked: a register, an
+ * append-only list and a counter.
  *
- * A model is made for one history of one key, since what was read already tells much of the order
- * that writes took effect in; without that the search would try orders that no read allows.
+ * Each model is built for the history of one key. The recorded reads already reveal much of the
+ * order of the writes, and the model uses that to prune orders that no read allows.
  */
 import type { Operation } from './history.js';
 
-/** Equal states must be equal values: the search remembers where it has been. */
+/** A model state is a primitive value, so that the search can compare and memoize it. */
 export type State = string | number;
 
 export interface Model {
   readonly initial: State;
   /**
-   * The state behind `operation`; undefined: in `state` it cannot have been answered so. Of an `info`
-   * operation no answer is known, so every answer is possible.
+   * Returns the state after `operation`, or undefined if its result is impossible in `state`. An
+   * `info` operation has no result, so any result is accepted.
    */
   step(state: State, operation: Operation): State | undefined;
-  /** Whether a state can change the answer of anything but by a value that somebody saw (`settle`). */
+  /**
+   * True if a write whose value was never observed can still affect the result of another
+   * operation.
+   */
   readonly unseenMatters: boolean;
-  /** The values that an `ok` operation proves to have been there. */
+  /** Returns the values whose presence a successful operation proves. */
   sees(operation: Operation): readonly unknown[];
-  /** Operations with equal ones change every state in the same way. */
+  /** Returns a string that is equal for operations that change every state in the same way. */
   effect(operation: Operation): string;
 }
 
-/** `operations`: of one key, without those that surely had no effect. */
+/** Builds a model from the operations on one key, excluding those that certainly had no effect. */
 export type ModelFactory = (operations: readonly Operation[]) => Model;
 
 const text = (value: unknown): string => JSON.stringify(value ?? null);
 
-/** Whether the answer is known, so that it has to be right. */
+/** Returns whether the operation has a result, which the model must then reproduce. */
 const answered = ({ status }: Operation): boolean => status === 'ok';
 
-/** Stands for all values that no answer depends on. */
+/** This one state represents all values on which no result depends. */
 const unseen = '#';
 
-/** A value that is written, deleted (null), compared and swapped; null at first. */
+/**
+ * Models a register with read, write and compare-and-swap. It starts as null, and writing null
+ * deletes the value.
+ */
 export const registerModel: ModelFactory = (operations) => {
   const told = new Set(['null']);
   for (const { op, output, expected } of operations) {
@@ -48,7 +55,7 @@ export const registerModel: ModelFactory = (operations) => {
   };
   return {
     initial: 'null',
-    // "Was not what I expected" is true of many states, also of one that is never read.
+    // A failed compare-and-swap can be explained by a value that no read has observed.
     unseenMatters: operations.some((one) => one.op === 'cas' && one.output === false),
     sees: (operation) => {
       if (operation.op === 'read') return [operation.output];
@@ -67,13 +74,16 @@ export const registerModel: ModelFactory = (operations) => {
           return swaps ? written(operation) : state;
         }
         default:
-          throw new RangeError(`a register knows no ${operation.op}`);
+          throw new RangeError(`registerModel does not support ${operation.op}`);
       }
     },
   };
 };
 
-/** A list that only grows. The state is its length: the longest read says what stands where. */
+/**
+ * Models an append-only list. The state is only the length, because the longest read fixes the
+ * order of the elements.
+ */
 export const listModel: ModelFactory = (operations) => {
   const reads = operations.filter(({ op, status }) => op === 'read' && status === 'ok');
   let order: readonly string[] = [];
@@ -96,11 +106,12 @@ export const listModel: ModelFactory = (operations) => {
       const length = Number(state);
       if (operation.op === 'append') {
         const element = text(operation.value);
-        // What no read has shown can only stand behind everything that one has.
+        // An element that no read has observed can only come after all observed elements.
         const fits = length < order.length ? order[length] === element : !seen.has(element);
         return fits ? length + 1 : undefined;
       }
-      if (operation.op !== 'read') throw new RangeError(`a list knows no ${operation.op}`);
+      if (operation.op !== 'read')
+        throw new RangeError(`listModel does not support ${operation.op}`);
       if (!answered(operation)) return state;
       const fits = listed.get(operation)?.length === length && !contradicts.has(operation);
       return fits ? state : undefined;
@@ -108,7 +119,9 @@ export const listModel: ModelFactory = (operations) => {
   };
 };
 
-/** A sum: `add` may answer with the sum behind it. 0 at first, also when the key is not there. */
+/**
+ * Models a counter that starts at 0. An absent key reads as 0, and `add` may return the new sum.
+ */
 export const counterModel: ModelFactory = () => ({
   initial: 0,
   unseenMatters: true,
@@ -118,23 +131,27 @@ export const counterModel: ModelFactory = () => ({
     const sum = Number(state);
     if (operation.op === 'read')
       return !answered(operation) || sum === numberOf(operation.output) ? sum : undefined;
-    if (operation.op !== 'add') throw new RangeError(`a counter knows no ${operation.op}`);
+    if (operation.op !== 'add')
+      throw new RangeError(`counterModel does not support ${operation.op}`);
     const next = sum + numberOf(operation.value);
     const told = answered(operation) ? operation.output : undefined;
     return told === undefined || numberOf(told) === next ? next : undefined;
   },
 });
 
-/** What a read of a list or a set has shown; null, of a key that is not there, is none. */
+/** Returns the elements that a read of a list or set has observed. An absent key has none. */
 export function elementsOf({ output, key }: Operation): readonly unknown[] {
   if (output === null || output === undefined) return [];
   if (!Array.isArray(output)) throw new RangeError(`key ${key}: a list was expected`);
   return output;
 }
 
-/** Throws a RangeError for what is not a number; null, of a key that is not there, is 0. */
+/**
+ * Converts null (an absent key) to 0, and throws a RangeError for any other value that is not a
+ * number.
+ */
 export function numberOf(value: unknown): number {
   if (value === null) return 0;
-  if (typeof value !== 'number') throw new RangeError(`${JSON.stringify(value)} is no number`);
+  if (typeof value !== 'number') throw new RangeError(`${JSON.stringify(value)} is not a number`);
   return value;
 }

@@ -6,7 +6,10 @@ import type { QuorateClient } from '../../../src/client/index.js';
 import { bytes, withCluster } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 
-/** Writes one key after the other, to different slots, until it is told to stop. Returns how many. */
+/**
+ * Writes numbered keys one at a time, to different slots, until `signal` aborts. Returns the number
+ * of keys written.
+ */
 async function writeChain(client: QuorateClient, signal: AbortSignal): Promise<number> {
   let written = 0;
   for (; !signal.aborted; written++)
@@ -14,7 +17,10 @@ async function writeChain(client: QuorateClient, signal: AbortSignal): Promise<n
   return written;
 }
 
-/** Restores into a cluster with one shard by a command that is killed midway, and by another one. Returns all keys. */
+/**
+ * Restores a backup into a one-shard cluster, kills the restore midway, and repeats it. Returns all
+ * restored keys.
+ */
 async function restoreAfterKill(folder: string, directory: string): Promise<readonly string[]> {
   const flags = { 'cluster-id': 'new' };
   const cluster = await LocalCluster.prepare({ nodes: 1, directory, basePort: 0, flags });
@@ -43,7 +49,7 @@ async function restoreAfterKill(folder: string, directory: string): Promise<read
 describe('quorate backup create', function () {
   this.timeout(60_000);
 
-  it('reads all shards at one moment while clients write, then what has changed; one shard can take it all', () =>
+  it('takes a consistent cut under writes, then an incremental backup, and both restore into one shard', () =>
     withCluster({ nodes: 3, shards: 3 }, async ({ cluster, client, directory }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const folder = join(directory, 'backup');

@@ -18,7 +18,7 @@ import { QuorateCommand, type Ended } from '../support/quorate-command.js';
 const backup = join(projectRoot, 'test/data/backups/format-1');
 const key = bytes('{t}free');
 
-describe('a cluster that is restored on nodes with TLS', function () {
+describe('a backup restored onto nodes with TLS', function () {
   this.timeout(120_000);
   let certificates: Certificates;
   let cluster: LocalCluster;
@@ -31,7 +31,10 @@ describe('a cluster that is restored on nodes with TLS', function () {
     quorate.run([...args, '--tls', tls, '--auth-token', token]);
   const restore = ['backup', 'restore', backup, '--shards', '2', '--replicas', '3'];
 
-  /** Leaves the cluster as a restore does that is killed after creating the first token, before enabling permissions. */
+  /**
+   * Reproduces a restore that was killed after it created the first token, but before it enabled
+   * permissions.
+   */
   async function interruptRestore(): Promise<void> {
     const { endpoints } = cluster;
     const client = new QuorateClient({ endpoints, tls, timeoutMs: 45_000 });
@@ -81,14 +84,14 @@ describe('a cluster that is restored on nodes with TLS', function () {
     }
   });
 
-  it('has data directories that only their owner can read', () => {
+  it('creates data directories that only their owner can read', () => {
     const directory = cluster.nodes[0]?.directory ?? '';
     const names = ['', 'state', 'raft-log', 'identity.json'];
     const modes = names.map((name) => statSync(join(directory, name)).mode & 0o777);
     expect(modes).to.deep.equal([0o700, 0o700, 0o700, 0o600]);
   });
 
-  it('leaves no marker of a backup that SIGTERM has stopped', async () => {
+  it('leaves no marker behind when SIGTERM stops a backup', async () => {
     const directory = join(certificates.directory, 'stopped');
     const files = (): readonly string[] =>
       existsSync(join(directory, 'backups')) ? readdirSync(join(directory, 'backups')) : [];
@@ -107,7 +110,7 @@ describe('a cluster that is restored on nodes with TLS', function () {
     expect(files()).to.deep.equal([]);
   });
 
-  it('warns, and stays healthy, once permissions are switched off', async () => {
+  it('warns but stays healthy when permissions are disabled', async () => {
     const warned = async (): Promise<boolean> =>
       (await cluster.status(1))?.warnings?.join().includes('permissions are off') === true;
     expect(await warned()).to.equal(false);

@@ -13,7 +13,10 @@ const count = 300;
 const large = Array.from({ length: 1000 }, (_, n) => String(n));
 const inTenYears = Date.now() + 10 * 365 * 86_400_000;
 
-/** Commands that write, and questions with their answers. */
+/**
+ * Lists, for each collection, its key, the command that writes it, and a command that reads it
+ * back.
+ */
 const collections: readonly (readonly [key: string, write: string, question: string])[] = [
   ['list', 'RPUSH list b a b', 'LRANGE list 0 -1'],
   ['hash', 'HSET hash f 1 g 2', 'HGETALL hash'],
@@ -36,7 +39,7 @@ async function answers(client: QuorateClient): Promise<readonly string[]> {
 describe('a backup', function () {
   this.timeout(120_000);
 
-  it('is restored into more shards, also after interruptions, and its keys can be loaded', () =>
+  it('can be restored into more shards after an interrupted restore, or loaded with kv load', () =>
     withCluster({ nodes: 1, shards: 2 }, async ({ cluster, client, directory }) => {
       const keys = Array.from({ length: count }, (_, n) => `key-${n}`);
       const puts = keys.map((key) => client.put({ key: bytes(key), value: bytes(`of ${key}`) }));
@@ -81,10 +84,11 @@ describe('a backup', function () {
         const reason: unknown = await interrupted.catch((error: unknown) => error);
         expect(String(reason)).to.equal('Error: interrupted');
         expect(served).to.be.greaterThan(4000);
-        // Its slot is one of the last.
+        // The slot of key "a" is among the last to be restored, so no shard serves it yet.
         const early = second.get({ key: bytes('a') }, { timeoutMs: 500 });
         const refusal: unknown = await early.catch((error: unknown) => error);
-        // Attempts last until the deadline, so the error itself may be that of the deadline.
+        // The client retries until its deadline, so check the first attempt instead of the final
+        // error.
         expect(refusal).to.have.nested.property('fields.attempts.0.code', 'KV_WRONG_SHARD');
         const again = new QuorateCommand(fresh.endpoints);
         const half = argv`backup create ${join(directory, 'half')}`;
@@ -104,11 +108,11 @@ describe('a backup', function () {
           keys.map((key) => (key === 'key-0' ? 'last' : `of ${key}`)),
         );
         expect(await answers(second)).to.deep.equal(before);
-        // A deleted prefix comes back in the same way.
+        // Deleted keys can be recovered by piping `backup cat` into `kv load`.
         for (const [key] of collections) await second.command(bytes(key), ['DEL', key]);
         const { out } = await quorate.run(['backup', 'cat', folder.store.name]);
         expect((await again.run(['kv', 'load'], out)).out).to.equal('310 records loaded\n');
-        // The last answer is a moment, which a load computes anew from the time that is left.
+        // Skip the last reply, an expiry time, because a load recomputes it from the remaining TTL.
         expect((await answers(second)).slice(0, -1)).to.deep.equal(before.slice(0, -1));
         const next = await second.put({ key: bytes('key-0'), value: bytes('new') });
         expect(next.revision).to.be.greaterThan(last.revision + 1e9 - 1);

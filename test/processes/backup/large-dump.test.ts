@@ -44,7 +44,7 @@ describe('a dump of large collections', function () {
     rmSync(directory, { recursive: true });
   });
 
-  it('has short lines, and brings them back whole or not at all', () =>
+  it('splits them into short lines, and loads each collection completely or not at all', () =>
     withCluster({ nodes: 1, redis: true }, async ({ client, cluster }) => {
       const [{ redisPlainAddress = '' } = {}] = cluster.nodes;
       const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));

@@ -18,7 +18,10 @@ interface Shown {
   readonly removed: number | null;
 }
 
-/** Numbered as documented; it ends with 0, and nothing failed. */
+/**
+ * Runs `quorate bench` and returns its JSON report. Asserts that the exit code is 0 and that no
+ * request failed.
+ */
 async function figures(command: QuorateCommand, line: string): Promise<Shown> {
   const { out } = await command.expect(`bench -o json --timeout 45000 ${line}`, 0, /"phases"/);
   const shown = JSON.parse(out) as Shown;
@@ -68,7 +71,7 @@ describe('quorate bench', function () {
       expect(left).to.deep.equal(['theirs']);
     }));
 
-  it('refuses invalid options, and writes to no data but its own', () =>
+  it('rejects invalid options, and writes only to its own keys', () =>
     withCluster({ nodes: 1 }, async ({ cluster, client }) => {
       const command = new QuorateCommand(cluster.endpoints);
       await client.put({ key: bytes('theirs/a'), value: bytes('kept') });
@@ -88,11 +91,11 @@ describe('quorate bench', function () {
       expect(left.sort()).to.deep.equal(['odd/.quorate-bench', 'theirs/a']);
     }));
 
-  it('prints its results so far at Ctrl-C, and exits with 3', () =>
+  it('prints its partial results on Ctrl-C, and exits with code 3', () =>
     withCluster({ nodes: 1 }, async ({ cluster }) => {
       const command = new QuorateCommand(cluster.endpoints);
       const line = ['bench', '--records', '50', '--time', '600', '--clients', '4', '--clean'];
-      // A second Ctrl-C would end it at once.
+      // Press Ctrl-C only once, because a second one would terminate the command immediately.
       let pressed = false;
       const ended = await command.run(line, '', (out, child) => {
         if (pressed || !out.includes('load: 50 operations')) return;

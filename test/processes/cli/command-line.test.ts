@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { withCluster, type Fixture } from '../support/fixture.js';
 import { QuorateCommand, type Ended } from '../support/quorate-command.js';
 
-/** With the addresses of this cluster. */
+/** Returns a function that runs the CLI against this cluster. */
 function commandLine({
   cluster,
 }: Fixture): (args: readonly string[], input?: string) => Promise<Ended> {
@@ -15,7 +15,7 @@ function commandLine({
 describe('the command line', function () {
   this.timeout(120_000);
 
-  it('supports every kv command, with its output and exit code', () =>
+  it('prints the expected output and exit code for every kv command', () =>
     withCluster({}, async (fixture) => {
       const run = commandLine(fixture);
       const expectRun = async (
@@ -59,7 +59,7 @@ describe('the command line', function () {
       await expectRun(['status'], 0, /leader/);
     }));
 
-  it('runs the lines of a script in the shell, and continues after an invalid one', () =>
+  it('runs a script in kv shell, and continues after an invalid line', () =>
     withCluster({ nodes: 1 }, async (fixture) => {
       const { out, err, code } = await commandLine(fixture)(
         ['kv', 'shell'],
@@ -70,7 +70,7 @@ describe('the command line', function () {
       expect(code).to.equal(0);
     }));
 
-  it('dumps what it has loaded, and resumes an interrupted load or dump', () =>
+  it('dumps the records that it loaded, and resumes an interrupted load or dump', () =>
     withCluster({ nodes: 1 }, async (fixture) => {
       const run = commandLine(fixture);
       const at = (name: string): string => join(fixture.directory, name);
@@ -100,7 +100,7 @@ describe('the command line', function () {
       expect(resumed.out).to.equal('100 records loaded\n');
     }));
 
-  it('names the problem and the endpoints if no node answers', async () => {
+  it('reports the error and the endpoints if no node answers', async () => {
     const child = await new QuorateCommand(['127.0.0.1:1']).run([
       'kv',
       'get',

@@ -22,7 +22,7 @@ describe('quorate dev', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('reports that its data or ports are in use, and that a node has died', async () => {
+  it('reports a data directory or port that is in use, and a node that has died', async () => {
     const port = await freeBase(2);
     const dev = (data: string, at: number): readonly string[] =>
       argv`dev --nodes 1 --shards 1 --data ${join(directory, data)} --port ${at}`;
@@ -51,7 +51,7 @@ describe('quorate dev', function () {
     expect(code).to.equal(1);
   });
 
-  it('restarts with its data on other ports, even on those of its other nodes', async () => {
+  it('keeps its data when it restarts on other ports, even on ports that its other nodes used', async () => {
     const port = await freeBase(3);
     const serve = async (at: number, kv: string, shown: RegExp): Promise<void> => {
       let tried: Promise<unknown> | undefined;
@@ -69,7 +69,7 @@ describe('quorate dev', function () {
     await serve(port + 10, 'get a', /^1\n$/);
   });
 
-  it('runs a cluster with TLS and rights, in which the printed commands work', async () => {
+  it('starts a cluster with TLS and permissions, and prints example commands that work', async () => {
     const port = await freeBase(1);
     const dev = argv`dev --secure --nodes 1 --shards 1 --data ${directory} --port ${port}`;
     const env = { ...process.env, NODE: process.execPath, QUORATE: quorate };
@@ -85,11 +85,11 @@ describe('quorate dev', function () {
     expect(code, err).to.equal(0);
     expect((await tried)?.stdout).to.match(/leader[^]*\nOK\n[^]*ready/);
     expect(out).to.match(/its token, shown only now: qt-\w+-\w+\n/);
-    // The next start needs no option.
+    // The directory is marked as secure, so the next start does not need --secure.
     expect(isSecure(directory)).to.equal(true);
   });
 
-  it('prints the ports for Redis clients without cluster mode, and takes one from the environment', async () => {
+  it("prints the plain Redis ports, and takes the first node's from the environment", async () => {
     const port = await freeBase(2);
     const [chosen = 0] = await freePorts(1);
     const args = ['dev', '--nodes', '2', '--shards', '1', '--data', directory, '--port', `${port}`];
@@ -117,7 +117,7 @@ describe('quorate dev', function () {
     }
   });
 
-  it('names an unusable data directory in one line', async () => {
+  it('reports an unusable data directory in one line', async () => {
     const file = join(directory, 'file');
     writeFileSync(file, '');
     const { err } = await command.expect(argv`dev --data ${file}/data`, 1, /^error: ENOTDIR/);

@@ -6,7 +6,10 @@ import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { bytes, followerOf, withCluster, type Fixture } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
-/** Writes until it is stopped; resolves with how many were acknowledged. */
+/**
+ * Starts writing in the background. The returned function stops the writes and resolves with the
+ * number acknowledged.
+ */
 function writing({ client }: Fixture): () => Promise<number> {
   let [stopped, written] = [false, 0];
   const done = (async (): Promise<void> => {
@@ -20,7 +23,7 @@ function writing({ client }: Fixture): () => Promise<number> {
   };
 }
 
-/** Changes one value of a shard in the engine of a node that is stopped, below the state machine. */
+/** Corrupts one value directly in the engine of a stopped node, bypassing the state machine. */
 async function damage(cluster: LocalCluster, node: number, replica: number): Promise<void> {
   const engine = await RocksEngine.open({
     directory: join(cluster.node(node).directory, 'state'),
@@ -30,7 +33,8 @@ async function damage(cluster: LocalCluster, node: number, replica: number): Pro
   const view = engine.iterate({ ...range, pageBytesMax: 1024 * 1024 });
   const pairs = await view.next();
   await view.close();
-  // A user's value ends with its bytes: the longest one is no bookkeeping.
+  // The longest record holds a user's value rather than metadata, and the value's bytes are at its
+  // end.
   const victim = pairs.reduce((a, b) => (b.value.byteLength > a.value.byteLength ? b : a));
   const value = Buffer.from(victim.value);
   value[value.byteLength - 1] = (value[value.byteLength - 1] ?? 0) ^ 1;
@@ -77,7 +81,7 @@ describe('the operator commands', function () {
       expect(await quorate.json('slot map')).to.have.nested.property('ranges[0].first', 0);
     }));
 
-  it('compare all replicas at one index under load, and name one whose data was altered', () =>
+  it('compare all replicas at one log index under load, and identify a corrupted one', () =>
     withCluster({ nodes: 3 }, async (fixture) => {
       const { cluster } = fixture;
       const stop = writing(fixture);
@@ -107,7 +111,7 @@ describe('the operator commands', function () {
       expect(out).to.match(/shard 1 DIFFERS at index \d+: .*node 1 .*node 2 .*node 3 /);
     }));
 
-  it('refuse impossible changes and unknown commands at once, each with its exit code', () =>
+  it('reject impossible changes and unknown commands immediately, each with its exit code', () =>
     withCluster({ nodes: 1 }, async ({ cluster }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       await quorate.expect(
@@ -129,7 +133,7 @@ describe('the operator commands', function () {
       await quorate.expect('server --help', 0, /--initial-cluster/);
     }));
 
-  it('change leaders and replicas, and warn before replicas are given up', () =>
+  it('transfer leaders and change replicas, and warn before the number of replicas is reduced', () =>
     withCluster({ nodes: 3 }, async (fixture) => {
       const { cluster, client } = fixture;
       const quorate = new QuorateCommand(cluster.endpoints);
@@ -159,10 +163,10 @@ describe('the operator commands', function () {
     }));
 });
 
-describe('the replacement of a node by another', function () {
+describe('replacing a node with another', function () {
   this.timeout(120_000);
 
-  it('moves all its replicas, including metadata, so that it can be removed', () =>
+  it('moves all its replicas, including the metadata replica, so that the node can be removed', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       await cluster.addNode();
@@ -180,10 +184,10 @@ describe('the replacement of a node by another', function () {
     }));
 });
 
-describe('bad input at the command line of operators', function () {
+describe('invalid input to the operator commands', function () {
   this.timeout(120_000);
 
-  it('is refused with the limit and the remedy, and changes nothing', () =>
+  it('is rejected with the limit and the remedy, and changes nothing', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const before = await client.topology();
@@ -228,7 +232,7 @@ describe('bad input at the command line of operators', function () {
         ['slot show 16384', 1, /unknown pin 16384: .*quorate slot map/],
         ['slot show 65534', 2, /slot must be/],
       ];
-      // A few at a time: each is a process.
+      // Run only a few commands at a time, because each one is a process.
       const waiting = [...rows];
       const work = async (): Promise<void> => {
         for (let row = waiting.shift(); row !== undefined; row = waiting.shift())

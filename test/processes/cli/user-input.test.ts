@@ -1,4 +1,4 @@
-/** What people and their programs give to `quorate kv`, and get back. */
+/** Tests how `quorate kv` handles unusual input, and what it prints. */
 import { expect } from 'chai';
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -11,7 +11,7 @@ import { argv, QuorateCommand } from '../support/quorate-command.js';
 
 const lineOf = (fields: object): string => `${JSON.stringify(fields)}\n`;
 
-describe('the input of users', function () {
+describe('user data in the kv commands', function () {
   this.timeout(180_000);
 
   const withCommand = (
@@ -21,7 +21,7 @@ describe('the input of users', function () {
       run(new QuorateCommand(fixture.cluster.endpoints), fixture),
     );
 
-  it('is stored unchanged, or refused with line and cause', () =>
+  it('is stored unchanged, or rejected with the line number and the cause', () =>
     withCommand(async (command, { client, directory }) => {
       const file = join(directory, 'in.jsonl');
       const load = async (content: Buffer | string, code: number, shown: RegExp): Promise<void> => {
@@ -46,7 +46,7 @@ describe('the input of users', function () {
       expect(keys.sort()).to.deep.equal(['lock{a}', 'marked']);
     }));
 
-  it('keeps its expiry time through dump and load, without expired keys', () =>
+  it('keeps its expiry time through dump and load, and expired keys are skipped', () =>
     withCommand(async (command, { client, directory }) => {
       const file = join(directory, 'dump.jsonl');
       await command.expect('kv put session x --ttl 600000', 0, /ok/);
@@ -62,12 +62,12 @@ describe('the input of users', function () {
         0,
         /^1 records loaded\n1 expired records were skipped/,
       );
-      // A write takes its time; a new lifetime would be minutes.
+      // The load may shift the expiry slightly, whereas a restarted TTL would add minutes.
       expect(await expiry()).to.be.within(before - 1000, before + 60_000);
       expect((await client.get({ key: bytes('old') })).kv ?? undefined).to.equal(undefined);
     }));
 
-  it('is printed byte for byte, and shortened lists say so', () =>
+  it('is printed byte for byte, and truncated lists are marked as such', () =>
     withCommand(async (command, { cluster, directory }) => {
       const given = join(directory, 'given');
       writeFileSync(given, randomBytes(100_000));
@@ -85,7 +85,7 @@ describe('the input of users', function () {
       expect(whole.err).to.equal('');
     }));
 
-  it('gets a one-line error for a path that cannot be written', () =>
+  it('causes a one-line error if the output path cannot be written', () =>
     withCommand(async (command, { directory }) => {
       for (const path of ['/no/such/x.jsonl', directory]) {
         const { err } = await command.expect(argv`kv dump ${path}`, 1, /^error: E\w+: /);
@@ -97,12 +97,12 @@ describe('the input of users', function () {
       await command.expect('kv dump --resume', 2, /--resume needs the file/);
     }));
 
-  it('leaves the terminal intact, after Ctrl-C and with any bytes in a value', () =>
+  it('leaves the terminal usable after Ctrl-C, and when a value contains control bytes', () =>
     withCommand(async (command, { directory }) => {
       const pipe = join(directory, 'pipe');
       execFileSync('mkfifo', [pipe]);
       const lines = Array.from({ length: 1000 }, (_, n) => lineOf({ key: `key-${n}`, value: 'v' }));
-      // Stays open: the load waits for more when it is interrupted.
+      // The pipe stays open, so the load is waiting for input when it is interrupted.
       const feed = createWriteStream(pipe);
       feed.on('error', () => undefined).write(lines.join(''));
       let isInterrupted = false;
@@ -129,14 +129,15 @@ describe('the input of users', function () {
       expect(missing.err).to.equal('no such key: \\x1b[2J\n');
     }));
 
-  it('gets its answer without delay even if another endpoint is unreachable', () =>
+  it('is returned without delay even if another endpoint is unreachable', () =>
     withCommand(async (_command, { cluster }) => {
       const deaf = await DeafPort.open();
       try {
         const endpoints = [...cluster.endpoints, `127.0.0.1:${deaf.port}`];
         const begun = performance.now();
         await new QuorateCommand(endpoints).expect('kv incr n', 0, /^1\n$/);
-        // The system gives up on the connection after two minutes.
+        // Waiting for the unreachable endpoint would take two minutes, the kernel's connect
+        // timeout.
         expect(performance.now() - begun).to.be.below(60_000);
       } finally {
         deaf.close();
@@ -144,7 +145,10 @@ describe('the input of users', function () {
     }));
 });
 
-/** A port on which nothing is answered, not even by the system: its process is halted and its queue full. */
+/**
+ * A port that does not even complete TCP handshakes, because its process is stopped and its accept
+ * queue is full.
+ */
 class DeafPort {
   readonly port: number;
   private readonly process: ChildProcess;

@@ -9,7 +9,7 @@ import { freePortPrefix } from '../support/page-ports.js';
 
 const section = '## Five nodes on one machine, step by step';
 
-/** All lines of the section that are to be typed. */
+/** Returns all shell commands of the page's section. */
 function linesToType(): string {
   const text = readFileSync(join(projectRoot, 'docs/recovery.md'), 'utf8');
   const from = text.indexOf(section);
@@ -18,14 +18,17 @@ function linesToType(): string {
   return blocks.map(([, lines]) => lines).join('');
 }
 
-/** Its exit code; also null when a signal ended it. */
+/** Resolves with the child's exit code, or null if a signal terminated it. */
 function exitOf(child: ChildProcess): Promise<number | null> {
   return new Promise((resolve) => {
     child.on('exit', resolve);
   });
 }
 
-/** All that it printed has been read: not before the nodes that it left behind have ended too. */
+/**
+ * Resolves when the child's output is closed, which happens only after the nodes that it started
+ * have exited too.
+ */
 function closed(child: ChildProcess): Promise<void> {
   return new Promise((resolve) => {
     child.on('close', () => {
@@ -34,7 +37,7 @@ function closed(child: ChildProcess): Promise<void> {
   });
 }
 
-/** Whatever became of the script, its nodes must not stay. */
+/** Kills the nodes that the script started, whether or not the script succeeded. */
 function killNodes(directory: string): void {
   for (const name of readdirSync(join(directory, 'walk'))) {
     if (!name.endsWith('.pid')) continue;
@@ -42,7 +45,7 @@ function killNodes(directory: string): void {
     try {
       process.kill(pid, 'SIGKILL');
     } catch {
-      // Gone already: the script killed it.
+      // The script has already killed this node.
     }
   }
 }
@@ -50,7 +53,7 @@ function killNodes(directory: string): void {
 describe('the steps of docs/recovery.md', function () {
   this.timeout(600_000);
 
-  it('create five nodes with 16 shards, of which two die and one is replaced, without a lost record', async () => {
+  it('start five nodes with 16 shards, kill two and replace one, without losing a record', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-walk-'));
     // The page's paths are relative to a checkout.
     for (const name of ['dist', 'test'])
@@ -62,7 +65,7 @@ describe('the steps of docs/recovery.md', function () {
     let output = '';
     child.stdout.on('data', (piece: Buffer) => (output += piece.toString()));
     child.stderr.on('data', (piece: Buffer) => (output += piece.toString()));
-    // Bounded: a repair that never ends would be waited for without end.
+    // The script would wait forever for a repair that never finishes.
     const timer = setTimeout(() => child.kill('SIGKILL'), 540_000);
     const whole = closed(child);
     try {

@@ -2,10 +2,10 @@ import { expect } from 'chai';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
 import { bytes, leaderOf, shard, text, withCluster } from '../support/fixture.js';
 
-describe('the batches of a client with real nodes', function () {
+describe('client batches against real nodes', function () {
   this.timeout(120_000);
 
-  it('apply 10,000 puts of one event-loop turn, visible through any node', () =>
+  it('apply 10,000 puts from one event-loop tick, which are then visible through any node', () =>
     withCluster({ shards: 4 }, async ({ client, cluster }) => {
       const keys = Array.from({ length: 10_000 }, (_, n) => `key-${n}`);
       await Promise.all(keys.map((key) => client.put({ key: bytes(key), value: bytes(key) })));
@@ -17,7 +17,7 @@ describe('the batches of a client with real nodes', function () {
       }
     }));
 
-  it('R50: apply every increment once, or report it as unknown, when leaders are killed', () =>
+  it('R50: apply every increment exactly once, or report an unknown outcome, when leaders are killed', () =>
     withCluster({ shards: 3 }, async ({ client, cluster }) => {
       const counters = ['hot', 'hot', 'hot', ...Array.from({ length: 20 }, (_, n) => `n-${n}`)];
       const counts = new Map<string, { acknowledged: number; unknown: number }>();
@@ -60,7 +60,8 @@ describe('the batches of a client with real nodes', function () {
         expect(Number(text(kv?.value)), key).to.be.within(count.acknowledged, most);
         unknown += count.unknown;
       }
-      // Each kept its session over the retries, and its record answered in time.
+      // Every retry reuses its session, so the session record resolves each outcome before the
+      // deadline.
       expect(unknown).to.equal(0);
     }));
 });

@@ -3,7 +3,7 @@ import { KvError, QuorateClient, ReadLevel } from '../../../src/client/index.js'
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, shard, text, withCluster } from '../support/fixture.js';
 
-/** Counts what was acknowledged and what is unknown of one kind of work. */
+/** Counts the acknowledged writes and the unknown outcomes of one kind of request. */
 class Tally {
   acknowledged = 0;
   unknown = 0;
@@ -20,12 +20,13 @@ class Tally {
 
   check(found: number, what: string): void {
     expect(found, what).to.be.within(this.acknowledged, this.acknowledged + this.unknown);
-    // Each kept its session over the retries, and its record answered in time.
+    // Every retry reuses its session, so the session record resolves each outcome before the
+    // deadline.
     expect(this.unknown, `${what} with an unknown outcome`).to.equal(0);
   }
 }
 
-/** In the order of a scan. */
+/** Sorts keys into the order in which a scan returns them. */
 const inOrder = (keys: Iterable<string>): string[] =>
   [...keys].sort((a, b) => slotOf(bytes(a)) - slotOf(bytes(b)) || (a < b ? -1 : 1));
 
@@ -44,7 +45,7 @@ async function scanned(client: QuorateClient, prefix: string, level?: number): P
 describe('a client whose nodes are killed', function () {
   this.timeout(120_000);
 
-  it('R50: loses and doubles no write in single calls, batches and transactions, and can scan all keys', () =>
+  it('R50: neither loses nor duplicates a write in unary RPCs, batches and transactions, and can scan all keys', () =>
     withCluster({ shards: 3 }, async ({ cluster, client }) => {
       const single = new QuorateClient({
         endpoints: cluster.endpoints,
@@ -92,7 +93,7 @@ describe('a client whose nodes are killed', function () {
         puts.size,
         ...[ones, batched, txn].map(({ acknowledged }) => acknowledged),
       ];
-      /** Work of each kind goes on; a failure of it is told at once. */
+      /** Waits until each kind of request has made progress. Rejects as soon as one fails. */
       const goOn = async (): Promise<void> => {
         const before = figures();
         const hasGoneOn = (): boolean =>
@@ -131,7 +132,7 @@ describe('a client whose nodes are killed', function () {
       await client.batch(keys.map((key) => ({ put: { key: bytes(key), value: bytes(key) } })));
       let started = 0;
       let kill: Promise<void> | undefined;
-      /** Both scans are in the middle. */
+      /** Kills the leader once, as soon as both scans have started. */
       const killOnce = (): Promise<void> | undefined => {
         if (started === 2)
           kill ??= cluster.leader(shard).then((leader) => cluster.kill(leader ?? 1));
@@ -153,7 +154,7 @@ describe('a client whose nodes are killed', function () {
       expect(kill).to.not.equal(undefined);
     }));
 
-  it("D21: can write even if a follower's clock is an hour fast", () =>
+  it("D21: can write even if a follower's clock is an hour ahead", () =>
     withCluster({}, async ({ cluster, client }) => {
       const key = bytes('k');
       await client.put({ key, value: bytes('before') });

@@ -1,4 +1,4 @@
-/** The client library and the commands on top of it, against three real nodes. */
+/** Tests the client library, and the commands built on it, against three real nodes. */
 import { expect } from 'chai';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -21,7 +21,7 @@ import { QuorateCommand, type Ended } from '../support/quorate-command.js';
 const connectRedis = (address = ''): RedisClient =>
   new RedisClient(Number(address.split(':').at(-1)));
 
-describe('a client of three nodes', function () {
+describe('a client of a three-node cluster', function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -40,7 +40,7 @@ describe('a client of three nodes', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('scans a prefix that is a string', async () => {
+  it('scans a prefix that is given as a string', async () => {
     for (const key of ['üser:1', 'üser:2', 'other'])
       await client.put({ key: bytes(key), value: bytes('') });
     const keys: unknown[] = [];
@@ -49,7 +49,7 @@ describe('a client of three nodes', function () {
     expect(keys).to.have.members(['üser:1', 'üser:2']);
   });
 
-  it('is told by every node that the retry of a lost compare-and-set wrote nothing', async () => {
+  it('learns from every node that a retried, failed compare-and-swap wrote nothing', async () => {
     const key = bytes('document');
     const { revision } = await client.put({ key, value: Buffer.alloc(5000) });
     const session = { clientId: Buffer.alloc(16, 1), sequence: 1 };
@@ -61,15 +61,19 @@ describe('a client of three nodes', function () {
       const attempts = new Attempts(false);
       attempts.next(endpoint, silentError(endpoint), Infinity);
       expect(attempts.conclude(error).fields).to.include({
-        ...{ code: 'KV_SESSION_FORGOTTEN', outcome: 'notApplied', limit: 0 },
-        ...{ succeeded: false, revision },
+        code: 'KV_SESSION_FORGOTTEN',
+        outcome: 'notApplied',
+        limit: 0,
+        succeeded: false,
+        revision,
       });
     }
   });
 
-  it('uploads for longer than an attempt may take, in a stream and in a single call', async () => {
+  it('completes an upload that outlasts the attempt timeout, in a stream and in a unary RPC', async () => {
     const operations = [{ put: { key: bytes('slow'), value: Buffer.alloc(1_000_000, 'v') } }];
-    // The senders make one attempt each, and do not leave the slow line for the leader's own address.
+    // The senders make a single attempt, so they cannot bypass the slow link by connecting to the
+    // leader directly.
     const upload = async (Kind: new (connections: Connections) => Sender): Promise<unknown> => {
       const target = cluster.node(1).clientAddress;
       const line = await Line.open({ target, upBytesPerSecond: 180_000 });
@@ -90,7 +94,7 @@ describe('a client of three nodes', function () {
     expect(await Promise.all([PipelineSender, UnarySender].map(upload))).to.eql([true, true]);
   });
 
-  it('finds the keys, commands, connections and uptime in INFO', async () => {
+  it('sees the keys, commands, connections and uptime in INFO', async () => {
     for (const key of ['a', 'b', 'c']) await client.put({ key: bytes(key), value: bytes('') });
     const readField = async (redis: RedisClient, name: string): Promise<number> =>
       Number(new RegExp(`^${name}(\\d+)`, 'm').exec(String(await redis.ask('INFO')))?.[1] ?? NaN);
@@ -116,14 +120,14 @@ describe('a client of three nodes', function () {
     }
   });
 
-  it('is sent to redis import by RESTORE of what Redis has dumped', async () => {
+  it('gets an error that suggests quorate redis import when it sends RESTORE with a Redis DUMP payload', async () => {
     // This is the reply of Redis 7.0 to DUMP of the string "v", with zeros as its checksum.
     const payload = Buffer.from([0, 1, 0x76, 10, 0, ...Buffer.alloc(8)]);
     const reply = await client.command(bytes('r'), ['RESTORE', 'r', '0', payload]);
     expect(text(reply)).to.match(/^-ERR DUMP payload version .* quorate redis import/);
   });
 
-  it('is told by redis import what stays behind', async function () {
+  it('gets a report from redis import about the data that was not imported', async function () {
     if (!isInstalled) this.skip();
     const [port, nowhere] = await freePorts(2);
     const redis = await RealRedis.start(['--port', String(port)]);
@@ -132,8 +136,14 @@ describe('a client of three nodes', function () {
     };
     const run = (database: number, ...flags: readonly string[]): Promise<Ended> =>
       new QuorateCommand().run([
-        ...['redis', 'import', `redis://127.0.0.1:${port}/${database}`, '--match', 'db*'],
-        ...['--to', cluster.node(1).redisAddress ?? '', ...flags],
+        'redis',
+        'import',
+        `redis://127.0.0.1:${port}/${database}`,
+        '--match',
+        'db*',
+        '--to',
+        cluster.node(1).redisAddress ?? '',
+        ...flags,
       ]);
     const expectEnd = ({ code, err }: Ended, wanted: number, message: RegExp): void => {
       expect(err).to.match(message);

@@ -23,7 +23,7 @@ function makeItems(prefix: string, values: readonly Uint8Array[]): readonly Item
   return values.map((value, at) => ({ key: Buffer.from([...bytes(prefix), at, 0xff]), value }));
 }
 
-/** Has every edge value, the largest value, and the largest key. */
+/** Builds records with every edge-case value, the largest value, and the largest key. */
 function makeExtremes(prefix: string): readonly Item[] {
   const longest = { key: bytes(prefix.padEnd(4096, 'k')), value: bytes('') };
   return [...makeItems(prefix, [...edgeValues, Buffer.alloc(2 ** 20, 0x80)]), longest];
@@ -39,7 +39,7 @@ const parseLines = (text: string): readonly Item[] =>
   text.split('\n').flatMap((line, at) => (line === '' ? [] : [parseLine(line, at + 1)]));
 const formatLines = (items: readonly Item[]): string => items.map(formatLine).join('\n');
 
-describe('every value', function () {
+describe('an edge-case value', function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -74,7 +74,7 @@ describe('every value', function () {
     return parseLines(text);
   }
 
-  /** Copies each record, as a program does that spreads it. */
+  /** Scans the records and copies each with an object spread, as an application might. */
   async function scanItems(prefix: string): Promise<readonly Item[]> {
     const items: Item[] = [];
     for await (const { kvs = [] } of client.scan({ prefix: bytes(prefix) }))
@@ -82,7 +82,7 @@ describe('every value', function () {
     return items;
   }
 
-  it('comes back from load through dump, scan and get, also in a spread', async () => {
+  it('survives load followed by dump, scan and get, even when the record is copied with a spread', async () => {
     let round = 0;
     const property = fc.asyncProperty(fc.array(anyValue), async (values) => {
       const prefix = `{p${round++}}`;
@@ -97,7 +97,7 @@ describe('every value', function () {
     await fc.assert(property, { numRuns: 15, examples: [[edgeValues]] });
   });
 
-  it('passes the commands load, dump, scan and backup', async () => {
+  it('survives the CLI commands load, dump, scan and backup', async () => {
     const items = makeExtremes('cli');
     const [file, backup] = [join(directory, 'values.jsonl'), join(directory, 'backup')];
     writeFileSync(file, formatLines(items), { mode: 0o600 });
@@ -126,7 +126,7 @@ describe('every value', function () {
     expectSame(await scanItems('imported'), items);
   });
 
-  it('is in no file that looks complete after a failed dump, which --resume finishes', async () => {
+  it('is never left in a failed dump that looks complete, and --resume finishes that dump', async () => {
     const items = makeItems('resumed', edgeValues);
     await loadItems(items);
     const file = join(directory, 'failed.jsonl');
@@ -145,7 +145,7 @@ describe('every value', function () {
     expectSame(parseLines(readFileSync(file, 'utf8')), [begun, ...rest]);
   });
 
-  it('is loaded from a line with more elements or bytes than one command takes', async () => {
+  it('is loaded from a line with more elements or bytes than one command accepts', async () => {
     const numbers = Array.from({ length: 12_000 }, (_, n) => Buffer.from(String(n)));
     const large = Array.from({ length: 6 }, (_, n) => Buffer.alloc(2 ** 20, n));
     for (const [type, words, question, answer] of [
@@ -158,7 +158,7 @@ describe('every value', function () {
     }
   });
 
-  it('is dumped from a list whose elements grow from one byte to the largest size', async () => {
+  it('is dumped from a list whose elements range from one byte to the maximum size', async () => {
     const key = bytes('growing');
     const words = [
       ...Array.from({ length: 3 }, () => Buffer.from('x')),

@@ -7,7 +7,7 @@ import { bytes, withCluster } from '../support/fixture.js';
 const length = 40;
 const value = Buffer.alloc(1_000_000, 'v');
 
-/** A gRPC client of another make: a call each, over one connection. */
+/** A plain gRPC client that sends each request as a unary RPC, over one connection. */
 class PlainClient {
   private readonly client: Client;
 
@@ -52,10 +52,10 @@ describe('large replies', function () {
   this.timeout(90_000);
 
   for (const http2 of ['node', 'lean']) {
-    it(`arrive, however many are requested at once, also through another node, which still serves puts, --http2 ${http2}`, () =>
+    it(`all arrive when many are requested at once, also through a forwarding node, which still serves puts, --http2 ${http2}`, () =>
       withCluster({ nodes: 2, replicas: 1, flags: { http2 } }, async ({ cluster, client }) => {
         await client.put({ key: bytes('large'), value });
-        // One of both has the shard, the other passes everything on.
+        // One of the two nodes hosts the shard, and the other forwards every request.
         for (const { clientAddress } of cluster.nodes) {
           const [reader, stranger] = [
             new PlainClient(clientAddress),

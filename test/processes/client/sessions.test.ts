@@ -27,7 +27,7 @@ const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
 const quorate = join(import.meta.dirname, `../../../src/cli/quorate.${extension}`);
 const key = bytes('k');
 
-/** Runs with a client for each node alone, and one that goes to all. */
+/** Runs a test with one client per node, and one client that uses all nodes. */
 async function withClients(
   { cluster }: Fixture,
   batching: boolean,
@@ -45,7 +45,7 @@ async function withClients(
   }
 }
 
-/** A token with one position made up. */
+/** Builds a session token with a fabricated revision. */
 function tokenAt(clusterId: string, revision: number): SessionToken {
   const position = { slot: slotOf(key), epoch: 1, revision, logTimeMs: 0 };
   const message = codec.encode({ clusterId, positions: [position] });
@@ -68,7 +68,7 @@ async function refusal(work: Promise<unknown>): Promise<KvError> {
 describe('sessions in a cluster', function () {
   this.timeout(120_000);
 
-  it('D24: see on every node what was just written through another one', () =>
+  it('D24: read their own writes on every node, whichever node took the write', () =>
     withCluster({ shards: 2 }, async (fixture) => {
       for (const batching of [true, false])
         await withClients(fixture, batching, async (ones, all) => {
@@ -77,7 +77,7 @@ describe('sessions in a cluster', function () {
             const here = { key: bytes(`k${n % 7}`), value: bytes(`v${n}`) };
             await ones[n % 3]?.put(here, { token });
             for (const one of ones) {
-              // As another process would have it.
+              // Serialize and parse the token, as if it were passed to another process.
               const elsewhere = SessionToken.parse(String(token));
               const { kv } = await one.get({ key: here.key }, { token: elsewhere });
               expect(text(kv?.value)).to.equal(`v${n}`);
@@ -115,7 +115,7 @@ describe('sessions in a cluster', function () {
         });
     }));
 
-  it('D24: apply to all operations of a batch, on whatever shard they run', () =>
+  it('D24: cover all operations of a batch, on every shard', () =>
     withCluster({ shards: 3 }, async ({ cluster }) => {
       const connections = new Connections();
       const batch = (endpoint: string, request: BatchRequest): Promise<BatchReply> =>
@@ -142,7 +142,7 @@ describe('sessions in a cluster', function () {
       connections.close();
     }));
 
-  it('D24: get an answer from an isolated follower only if that has seen enough', () =>
+  it('D24: are served by an isolated follower only if it has reached their token', () =>
     withCluster({}, async (fixture) => {
       const { cluster, client } = fixture;
       const follower = await followerOf(cluster);
@@ -165,7 +165,7 @@ describe('sessions in a cluster', function () {
       one.close();
     }));
 
-  it('D24: are refused, also for writes, if the token is from another cluster or a lost state', () =>
+  it('D24: are rejected, also for writes, if the token comes from another cluster or from lost state', () =>
     withCluster({ nodes: 1 }, async ({ client }) => {
       const own = new SessionToken();
       await client.put({ key, value: bytes('1') }, { token: own });
@@ -179,7 +179,7 @@ describe('sessions in a cluster', function () {
       ];
       for (const attempt of attempts)
         expect((await refusal(attempt())).code).to.equal('KV_TOKEN_MISMATCH');
-      // In one batch: the one that is refused takes nobody along.
+      // The rejected request must not fail the others in the same batch.
       const ahead = { token: tokenAt(clusterOf(own), 1000) };
       const together = [client.get({ key }, ahead), client.get({ key }, { token: own })];
       const [lost, found] = await Promise.allSettled(together);
@@ -187,7 +187,7 @@ describe('sessions in a cluster', function () {
       expect(text((await client.get({ key })).kv?.value)).to.equal('1');
     }));
 
-  it('D24: can be continued by another process on the command line', () =>
+  it('D24: can be continued by another process through the CLI', () =>
     withCluster({ nodes: 1 }, async ({ cluster }) => {
       const run = (...args: string[]): Promise<Record<string, unknown>> =>
         new Promise((resolve, reject) => {

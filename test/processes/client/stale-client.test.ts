@@ -5,7 +5,7 @@ import { bytes, text, withCluster } from '../support/fixture.js';
 describe('a client with a single endpoint', function () {
   this.timeout(120_000);
 
-  it('continues when that node is removed, as does a node that joined through it', () =>
+  it('keeps working after that node is removed, as does a node that joined through it', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       const seeded = new QuorateClient({
         endpoints: [cluster.node(3).clientAddress],

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 
-describe('the creation of a cluster', function () {
+describe('cluster bootstrap', function () {
   this.timeout(120_000);
 
   it('D40: can be requested from a follower before any topology exists', async () => {

@@ -4,13 +4,16 @@ import { Ballast } from '../../../jepsen/ballast.js';
 import { followerOf, leaderOf, shard, withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
-/** A short log, and an election timeout of 3 s: a new leader could need a second snapshot. */
+/**
+ * The retained log is short. The election timeout is 3 s, because a new leader might have to send a
+ * second snapshot.
+ */
 const flags = { 'log-kept-mib': '1', 'election-ticks': '150' };
 
-describe('a node that returns to a shard under writes', function () {
+describe('a node that rejoins a shard under writes', function () {
   this.timeout(180_000);
 
-  it('R47: catches up with one snapshot that outlasts the kept log, and cluster status shows it', () =>
+  it('R47: catches up with a single snapshot even if that outlasts the log retention, and cluster status shows it', () =>
     withCluster({ flags }, async ({ cluster, client }) => {
       const [leader, away] = [await leaderOf(cluster), await followerOf(cluster)];
       const warnings = async (): Promise<string> =>
@@ -21,7 +24,7 @@ describe('a node that returns to a shard under writes', function () {
       await cluster.waitFor('a snapshot is under way', 60_000, async () =>
         /receives a snapshot \([1-9]/.test(await warnings()),
       );
-      // While the node is paused, the leader writes four times the log that it usually keeps.
+      // While the node is paused, the leader writes four times as much log as it normally retains.
       const pid = cluster.pid(away) ?? Number.NaN;
       process.kill(pid, 'SIGSTOP');
       const quorate = new QuorateCommand([cluster.node(leader).clientAddress]);

@@ -8,7 +8,7 @@ import { QuorateCommand } from '../support/quorate-command.js';
 
 const hourMs = 3_600_000;
 
-/** Stops all nodes, and starts them with wall clocks that are off by so much. */
+/** Restarts all nodes with the given offsets on their wall clocks. */
 async function restart(
   { cluster, directory }: Fixture,
   offsetsMs: readonly number[],
@@ -23,7 +23,7 @@ async function restart(
   await cluster.waitUntilReady(30_000);
 }
 
-/** Sends a command to a node that does not lead the shard, and repeats it while it is refused for lack of a leader. */
+/** Sends a command to a follower, and retries while the shard has no leader. */
 async function askFollower({ cluster }: Fixture, command: string): Promise<RedisValue> {
   let reply: RedisValue = null;
   await cluster.waitFor(`an answer to ${command}`, 20_000, async () => {
@@ -42,7 +42,7 @@ async function askFollower({ cluster }: Fixture, command: string): Promise<Redis
 describe('a cluster whose clocks were 8 hours ahead', function () {
   this.timeout(120_000);
 
-  it('D71 D72: takes and tells the right times at a follower, and shows what is wrong', () =>
+  it('D71 D72: sets and reports correct expiry times through a follower, and warns about the clock error', () =>
     withCluster({ redis: true }, async (fixture) => {
       const { cluster } = fixture;
       const ask = (command: string): Promise<RedisValue> => askFollower(fixture, command);
@@ -52,7 +52,7 @@ describe('a cluster whose clocks were 8 hours ahead', function () {
 
       const at = Math.floor(Date.now() / 1000) + 600;
       const quorate = new QuorateCommand(cluster.endpoints);
-      // A leader that has not heard of all three clocks yet cannot know which is right.
+      // The leader cannot tell which clock is right until it has heard from all three nodes.
       await cluster.waitFor('the right time in scripts', 20_000, async () => {
         const seconds = await ask("EVAL_RO return(redis.call('time')[1]) 1 k");
         return Math.abs(Number(seconds) - Date.now() / 1000) < 20;

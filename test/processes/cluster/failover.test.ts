@@ -15,7 +15,9 @@ import {
   withCluster,
 } from '../support/fixture.js';
 
-/** Counts up in a loop until told to stop; what it was told is what must be there. */
+/**
+ * Increments a counter in a loop until it is stopped. Every acknowledged increment must survive.
+ */
 class Counter {
   acknowledged = 0;
   unknown = 0;
@@ -116,7 +118,7 @@ describe('a cluster of real processes', function () {
     });
   });
 
-  it('refuses writes without a majority, reports that nothing was applied, and recovers with the majority', async () => {
+  it('rejects writes as not applied without a majority, and recovers when the majority returns', async () => {
     await withCluster({}, async ({ cluster, client }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       const leader = await leaderOf(cluster);
@@ -138,7 +140,7 @@ describe('a cluster of real processes', function () {
     });
   });
 
-  it('fails no request when the leader is stopped, as that hands leadership over', async () => {
+  it('fails no request when the leader shuts down, because it transfers leadership first', async () => {
     await withCluster({}, async ({ cluster }) => {
       const survivors = await followerOf(cluster);
       const client = new QuorateClient({
@@ -160,7 +162,7 @@ describe('a cluster of real processes', function () {
     });
   });
 
-  it('loads and dumps the sample without a difference', async () => {
+  it('loads the sample records and dumps them unchanged', async () => {
     await withCluster({}, async ({ client, directory }) => {
       const sample = findUp('test/data/packages-1000.jsonl');
       const { records } = await load(client, createReadStream(sample));
@@ -184,7 +186,7 @@ describe('a cluster of real processes', function () {
     });
   });
 
-  it('updates a follower by a snapshot if it was away for longer than the log is kept', async () => {
+  it('sends a snapshot to a follower that was down for longer than the log is retained', async () => {
     const flags = { 'log-kept-mib': '1', 'segment-mib': '1' };
     await withCluster({ flags }, async (fixture) => {
       const { cluster, client } = fixture;

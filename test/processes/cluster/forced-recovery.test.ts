@@ -41,7 +41,7 @@ async function expectRecover(
   return ended.out;
 }
 
-/** Every group, 0 to `last`, has three voters, as its leader says. */
+/** Checks that the leaders of groups 0 to `last` each report three voters. */
 async function isWhole(cluster: LocalCluster, last: number): Promise<boolean> {
   for (let id = 0; id <= last; id++) {
     const leader = await cluster.leader(id);
@@ -55,7 +55,7 @@ async function isWhole(cluster: LocalCluster, last: number): Promise<boolean> {
 describe('a cluster that lost its majority', function () {
   this.timeout(180_000);
 
-  it('D07: continues with one survivor, and the old majority neither serves nor wins when it returns', () =>
+  it('D07: recovers from one survivor, and the old majority neither serves nor wins an election when it returns', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client, directory }) => {
       const keys = Array.from({ length: 40 }, (_, n) => `k${n}`);
       for (const key of keys) await client.put({ key: bytes(key), value: bytes('old') });
@@ -64,7 +64,8 @@ describe('a cluster that lost its majority', function () {
       const at = ['--data-directory', one.directory];
       await expectRecover(['list', ...at], 1, /is in use by another process/);
       await cluster.kill(1);
-      // What only the majority has: it is acknowledged, and will be gone.
+      // Only the majority receives these writes. They are acknowledged, but the forced recovery
+      // discards them.
       for (const key of keys) await client.put({ key: bytes(`lost-${key}`), value: bytes('x') });
       await cluster.kill(2);
       await cluster.kill(3);
@@ -99,7 +100,7 @@ describe('a cluster that lost its majority', function () {
       for (const node of [two, three]) renameSync(`${node.directory}.lost`, node.directory);
       cluster.startNode(2);
       cluster.startNode(3);
-      // They are rebuilt under new ids, with what the survivor has.
+      // The other replicas are rebuilt from the survivor's data, under new ids.
       await cluster.waitFor('three voters of each group', 60_000, () => isWhole(cluster, 2));
       for (const { clientAddress, node } of cluster.nodes) {
         const reader = new QuorateClient({ endpoints: [clientAddress], timeoutMs: 20_000 });

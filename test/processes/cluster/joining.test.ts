@@ -14,7 +14,10 @@ interface Ended {
   readonly output: string;
 }
 
-/** Runs `quorate server` to its end; one that does not end is killed, and has no exit code. */
+/**
+ * Runs `quorate server` until it exits. A server that keeps running is killed, and then has no exit
+ * code.
+ */
 async function server(flags: Readonly<Record<string, string>>): Promise<Ended> {
   const args = Object.entries(flags).flatMap(([name, value]) => [`--${name}`, value]);
   const child = spawn(process.execPath, [...process.execArgv, main, 'server', ...args], {
@@ -33,7 +36,7 @@ async function withJoining(
   run: (
     fixture: Fixture & {
       readonly fresh: string;
-      /** As a node that would be taken, but for what is changed. */
+      /** Tries to join with valid options, except for those in `changed`. */
       readonly join: (changed: Readonly<Record<string, string>>) => Promise<Ended>;
     },
   ) => Promise<void>,
@@ -64,7 +67,7 @@ async function withJoining(
 describe('a node that must not join', function () {
   this.timeout(180_000);
 
-  it('D40: is refused if its address is taken, and its directory stays unused', () =>
+  it('D40: is rejected if its address is taken, and its directory stays unused', () =>
     withJoining(async ({ cluster, join: start, fresh }) => {
       const { clientAddress, peerAddress } = cluster.node(1);
       for (const taken of [{ 'client-address': clientAddress }, { 'peer-address': peerAddress }]) {
@@ -76,7 +79,7 @@ describe('a node that must not join', function () {
       }
     }));
 
-  it('D40: is refused with a wrong cluster id, and can join with the right one afterwards', () =>
+  it('D40: is rejected with a wrong cluster id, and can join with the right one afterwards', () =>
     withJoining(async ({ join: start, fresh }) => {
       const { code, output } = await start({ 'cluster-id': 'another' });
       expect(output).to.contain("this is cluster 'local', not 'another'");
@@ -85,7 +88,7 @@ describe('a node that must not join', function () {
       expect(existsSync(join(fresh, 'identity.json')), 'it is bound to nobody').to.equal(false);
     }));
 
-  it('R24: is refused with the directory of another cluster, which stays unchanged', () =>
+  it("R24: is rejected with another cluster's data directory, which stays unchanged", () =>
     withJoining(async ({ cluster, join: start, fresh }) => {
       cpSync(cluster.node(1).directory, fresh, { recursive: true });
       const identity = readFileSync(join(fresh, 'identity.json'), 'utf8');
@@ -98,7 +101,7 @@ describe('a node that must not join', function () {
       expect(readFileSync(join(fresh, 'identity.json'), 'utf8')).to.equal(identity);
     }));
 
-  it('R24: is refused with the id and address of a running node, whatever its directory', () =>
+  it('R24: is rejected with the id and address of a running node, whatever its directory', () =>
     withJoining(async ({ cluster, fresh }) => {
       const first = cluster.nodes
         .map((n) => `${n.node}=${n.peerAddress}/${n.clientAddress}`)

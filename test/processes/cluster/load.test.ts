@@ -9,7 +9,7 @@ const run = promisify(execFile);
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
 const generator = join(import.meta.dirname, `../../../scripts/bench/load-generator.${extension}`);
 
-/** So many operations, however long they take. */
+/** The load is a fixed number of operations, so that a slow machine runs the same test. */
 const operationsMax = 5000;
 const base = { keys: operationsMax, valueBytes: 256, operationsMax, seconds: 100 };
 const loads: readonly (Omit<LoadSpec, 'endpoints'> & { readonly name: string })[] = [
@@ -42,8 +42,9 @@ const loads: readonly (Omit<LoadSpec, 'endpoints'> & { readonly name: string })[
 describe('a cluster under load', function () {
   this.timeout(400_000);
 
-  // Node's HTTP/2 over streams in memory ended the process here: `src/api/endpoints/socket-pair.ts`.
-  it('answers every request and loses no node', () =>
+  // Under this load, Node's HTTP/2 crashes the process if it runs over in-memory streams (see
+  // socket-pair.ts in src/api).
+  it('answers every request, and no node crashes', () =>
     withCluster({}, async ({ cluster }) => {
       for (const { name, ...load } of loads) {
         const spec: LoadSpec = { ...load, endpoints: cluster.endpoints };

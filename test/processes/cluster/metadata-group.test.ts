@@ -6,7 +6,9 @@ import { bytes, text, withCluster } from '../support/fixture.js';
 
 const quickRepair = { suspectAfterMs: 500, downAfterMs: 1000, replaceAfterMs: 2000 };
 
-/** Nodes with a voter of the metadata group, as its leader says; none while that is changing. */
+/**
+ * Returns the nodes that the metadata leader reports as voters, or none during a membership change.
+ */
 async function metadataVoters(cluster: LocalCluster): Promise<readonly number[]> {
   for (const { node } of cluster.nodes) {
     const reply = cluster.pid(node) === undefined ? undefined : await cluster.status(node);
@@ -43,7 +45,7 @@ async function repairQuickly(client: QuorateClient): Promise<void> {
 describe('the metadata group of a running cluster', function () {
   this.timeout(180_000);
 
-  it('D40: grows from 1 to 3 and 5 nodes by itself, and survives the loss of the first', () =>
+  it('D40: grows automatically from 1 to 3 and 5 voters, and survives the loss of the first node', () =>
     withCluster({ nodes: 1 }, async ({ cluster, client }) => {
       const role = { name: 'reader', read: [''], write: [], backup: false, operate: false };
       await client.changeCluster({ kind: 'setRole', ...role });
@@ -66,7 +68,7 @@ describe('the metadata group of a running cluster', function () {
       others.close();
     }));
 
-  it('replaces a node that stays away, which can return without a replica', () =>
+  it('replaces a voter that stays down, and that node can return without a replica', () =>
     withCluster({ nodes: 3 }, async ({ cluster, client }) => {
       await join(cluster, client, 1);
       await repairQuickly(client);
@@ -86,7 +88,7 @@ describe('the metadata group of a running cluster', function () {
       one.close();
     }));
 
-  it('leaves a drained node, which can then be removed', () =>
+  it('moves off a drained node, which can then be removed', () =>
     withCluster({ nodes: 3 }, async ({ cluster, client }) => {
       await join(cluster, client, 1);
       await client.put({ key: bytes('k'), value: bytes('v') });
@@ -102,7 +104,7 @@ describe('the metadata group of a running cluster', function () {
       expect(text((await client.get({ key: bytes('k') })).kv?.value)).to.equal('v');
     }));
 
-  it('gives a former member the topology again if that has lost its copy', () =>
+  it('sends the topology to a former member that has lost its cached copy', () =>
     withCluster({ nodes: 3 }, async ({ cluster, client }) => {
       await join(cluster, client, 1);
       await client.put({ key: bytes('k'), value: bytes('v') });

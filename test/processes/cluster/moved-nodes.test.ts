@@ -4,7 +4,7 @@ import { withCluster } from '../support/fixture.js';
 describe('a node that restarts with other addresses', function () {
   this.timeout(180_000);
 
-  it('is up under its new addresses', () =>
+  it('is reported as up at its new addresses', () =>
     withCluster({ nodes: 3 }, async ({ cluster, client }) => {
       await cluster.terminate(3);
       const [clients, peers] = ['127.0.0.1:9500', '127.0.0.1:9501'];
@@ -34,11 +34,12 @@ describe('a node that restarts with other addresses', function () {
 describe('a node with --listen-host', function () {
   this.timeout(60_000);
 
-  it('listens on that host, and is known under its configured addresses', () =>
+  it('listens on that host, and advertises its configured addresses', () =>
     withCluster({ nodes: 1 }, async ({ cluster, client }) => {
       await cluster.terminate(1);
       const { clientAddress, peerAddress } = cluster.node(1);
-      // These are loopback addresses too. The node listens there only if it listens on all interfaces.
+      // 127.0.0.2 is also a loopback address, but the node serves it only if it listens on all
+      // interfaces.
       const known = [clientAddress, peerAddress].map((address) =>
         address.replace(/^[^:]+/, '127.0.0.2'),
       );
@@ -50,7 +51,7 @@ describe('a node with --listen-host', function () {
         'initial-cluster': `1=${peers}/${clients}`,
       });
       await cluster.waitFor('it is known at its new addresses', 30_000, async () => {
-        // Asked where it was before.
+        // The node must still answer at its old address.
         if ((await cluster.status(1)) === undefined) return false;
         const [node] = (await client.topology()).nodes;
         return node?.clientAddress === clients && node.peerAddress === peers;

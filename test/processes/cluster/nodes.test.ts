@@ -3,7 +3,7 @@ import { KvError, QuorateClient } from '../../../src/client/index.js';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 
-/** Waits until the node at this address says which id it has. */
+/** Waits until the node at this address reports its id. */
 async function idOf(cluster: LocalCluster, address: string): Promise<number> {
   const client = new QuorateClient({ endpoints: [address] });
   let id = 0;
@@ -49,7 +49,7 @@ describe('a node of a running cluster', function () {
       one.close();
     }));
 
-  it('is refused, without a change, if it belongs to another cluster', () =>
+  it('is rejected, and changes nothing, if it belongs to another cluster', () =>
     withCluster({ nodes: 3 }, async ({ cluster, client }) => {
       const before = await client.topology();
       const added = await cluster.addNode({ 'cluster-id': 'another' });
@@ -62,7 +62,7 @@ describe('a node of a running cluster', function () {
       expect(await client.topology()).to.deep.equal(before);
     }));
 
-  it('refuses invalid changes with the reason', () =>
+  it('rejects invalid cluster changes with the reason', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       const before = await client.topology();
       const refused: readonly (readonly [object, RegExp])[] = [
@@ -91,8 +91,9 @@ describe('a node of a running cluster', function () {
 });
 
 /**
- * Nodes with a voter of the shard, as its leader says; none while that is about to change. In a joint
- * configuration those who leave still count: who kills another one then may stop the shard.
+ * Returns the nodes that the shard's leader reports as voters, or none during a membership change.
+ * In a joint configuration the departing voters still count, so killing another node then could
+ * stall the shard.
  */
 async function votersOf(cluster: LocalCluster, shard: number): Promise<readonly number[]> {
   const leader = await cluster.leader(shard);
@@ -130,7 +131,7 @@ describe('the replicas of a running cluster', function () {
       }
     }));
 
-  it('leave a drained node by themselves, and that can then be removed', () =>
+  it('move off a drained node automatically, so that the node can be removed', () =>
     withCluster({ nodes: 3, shards: 3 }, async ({ cluster, client }) => {
       for (let n = 0; n < 100; n++) await client.put({ key: bytes(`k${n}`), value: bytes(`${n}`) });
       const added = await cluster.addNode();
@@ -150,7 +151,7 @@ describe('the replicas of a running cluster', function () {
       }
     }));
 
-  it('are rebuilt elsewhere after the configured time if their node stays away', () =>
+  it('are rebuilt on another node if their node stays down for the configured time', () =>
     withCluster({ nodes: 3, shards: 3 }, async ({ cluster, client }) => {
       for (let n = 0; n < 100; n++) await client.put({ key: bytes(`k${n}`), value: bytes(`${n}`) });
       const added = await cluster.addNode();

@@ -4,7 +4,7 @@ import { bytes, text, withCluster } from '../support/fixture.js';
 describe('a rolling restart', function () {
   this.timeout(120_000);
 
-  it('of all nodes under load fails no request, and applies every increment once', () =>
+  it('of all nodes under load fails no request, and applies every increment exactly once', () =>
     withCluster({ nodes: 3, shards: 6 }, async ({ cluster, client }) => {
       const counters = Array.from({ length: 6 }, (_, i) => `counter-${i}`);
       const done = new Map<string, number>();

@@ -16,7 +16,7 @@ async function scanned(client: QuorateClient): Promise<Map<string, string>> {
 describe('a cluster of several shards', function () {
   this.timeout(120_000);
 
-  it('puts three replicas of each shard on different nodes', () =>
+  it('places the three replicas of each shard on different nodes', () =>
     withCluster({ nodes: 5, shards: 10 }, async ({ client, cluster }) => {
       const { shards, slots, version } = await client.topology();
       expect(version).to.be.greaterThan(0);
@@ -83,7 +83,7 @@ describe('a cluster of several shards', function () {
           }
         }
       });
-      /** Each counter has gone on by so many. */
+      /** Waits until each counter has advanced by `by`. */
       const goOn = async (by: number): Promise<void> => {
         const before = new Map(acknowledged);
         await cluster.waitFor('every counter goes on', 30_000, () =>
@@ -107,7 +107,7 @@ describe('a cluster of several shards', function () {
       }
     }));
 
-  it('serves shards with a majority while the metadata group has none', () =>
+  it('keeps serving shards that have a majority while the metadata group has none', () =>
     withCluster({ nodes: 5, shards: 10 }, async ({ cluster, client }) => {
       const { shards, slots } = await client.topology();
       const survivors = [4, 5];
@@ -136,7 +136,7 @@ describe('a cluster of several shards', function () {
       rest.close();
     }));
 
-  it('D40: is created once: the same init again changes nothing, and a different one is refused', () =>
+  it('D40: is bootstrapped once: repeating the same init changes nothing, and a different init is rejected', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ client }) => {
       const before = await client.topology();
       const again = await client.initCluster({ shards: 2, replicas: 3 });

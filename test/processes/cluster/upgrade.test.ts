@@ -8,7 +8,7 @@ import { systemClock } from '../../../src/observe/clock.js';
 import { withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
-/** What becomes of a connection with TLS, as a newer node may try it first. */
+/** Attempts a TLS handshake, as a newer node may do first, and returns the result. */
 function secured(address: string): Promise<'connected' | 'refused' | 'silence'> {
   const [host, port] = address.split(':');
   return new Promise((resolve) => {
@@ -23,10 +23,10 @@ function secured(address: string): Promise<'connected' | 'refused' | 'silence'> 
   });
 }
 
-describe('the level of a cluster', function () {
+describe('the cluster level', function () {
   this.timeout(120_000);
 
-  it('is the highest from the start if all nodes run this program, and older programs cannot join', () =>
+  it('starts at the highest level if all nodes run this version, and older versions cannot join', () =>
     withCluster({ nodes: 3 }, async ({ cluster }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const version = await quorate.json('cluster version');
@@ -58,10 +58,10 @@ describe('the level of a cluster', function () {
       await quorate.expect('cluster upgrade --dry-run', 3, /node 3 does not answer .* start it/);
     }));
 
-  it('lets nodes ignore unknown fields in messages of newer programs', () => {
+  it('lets nodes ignore unknown fields in messages from newer versions', () => {
     const codec = codecOf<JoinRequest>('quorate.v1.JoinRequest');
     const known = codec.encode({ clusterId: 'c', weight: 3 } as JoinRequest);
-    // Field 1000, a number: 42.
+    // These bytes encode the protobuf field 1000 with the varint value 42.
     const newer = Buffer.concat([known, Buffer.from([0xc0, 0x3e, 42])]);
     expect(codec.decode(newer)).to.deep.include({ clusterId: 'c', weight: 3 });
   });

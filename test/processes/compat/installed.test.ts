@@ -1,4 +1,4 @@
-/** Quorate as a dependency: what npm makes of it in an empty folder, and whether that runs. */
+/** Installs the packed package into an empty project, and tests that it runs there. */
 import { expect } from 'chai';
 import { execFile, spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
@@ -25,7 +25,7 @@ async function run(folder: string, program: string, ...args: string[]): Promise<
   return stdout;
 }
 
-/** An empty folder, but for our dependencies: so npm has nothing to download. */
+/** Creates a project that contains only our dependencies, so that npm has nothing to download. */
 function emptyProject(folder: string): string {
   const lock = JSON.parse(readFileSync(join(projectRoot, 'package-lock.json'), 'utf8')) as {
     readonly packages: Readonly<Record<string, { readonly dev?: boolean }>>;
@@ -68,7 +68,7 @@ console.log(Buffer.from(value ?? []).toString());
 client.close();
 `;
 
-/** Resolves when the command has printed this. Rejects with what it printed when it ends before. */
+/** Resolves when the child has printed `text`. Rejects with its output if it exits before that. */
 function printed(child: ChildProcess, text: string): Promise<void> {
   return new Promise((resolve, reject) => {
     let output = '';
@@ -85,18 +85,19 @@ function printed(child: ChildProcess, text: string): Promise<void> {
 }
 
 describe('an installed package', function () {
-  // npm and the compiler work for a minute where nothing else does.
+  // npm and the compiler take a minute even on an idle machine.
   this.timeout(900_000);
   const directory = mkdtempSync(join(tmpdir(), 'quorate-installed-'));
   const app = join(directory, 'app');
   let packed = '';
 
   before(async () => {
-    // Without scripts: they would write what other tests are reading.
+    // Skip the pack scripts, because they would rebuild files that other tests are reading.
     const pack = ['pack', '--silent', '--ignore-scripts', '--pack-destination', directory];
     packed = join(directory, (await run(projectRoot, 'npm', ...pack)).trim());
     emptyProject(app);
-    // Nor may it need any script of its dependencies: npm leaves them out unless they are approved.
+    // The package must work without install scripts, because npm may skip those that are not
+    // approved.
     await run(app, 'npm', 'install', '--ignore-scripts', ...quiet, packed);
   });
 
@@ -104,10 +105,10 @@ describe('an installed package', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('is valid for package and type checkers', async () => {
+  it('passes publint and arethetypeswrong', async () => {
     const tools = join(projectRoot, 'node_modules/.bin');
     await run(directory, join(tools, 'publint'), '--strict', packed);
-    // The client is an ES module; a CommonJS program can import() it.
+    // The client is an ES module, which a CommonJS program can load with import().
     await run(directory, join(tools, 'attw'), packed, '--ignore-rules', 'cjs-resolves-to-esm');
   });
 
@@ -129,7 +130,7 @@ describe('an installed package', function () {
       expect(await run(app, 'node', 'program.mjs', `127.0.0.1:${port}`)).to.equal('hello\n');
     } finally {
       const ended = once(dev, 'close');
-      // As a terminal does: to every process of the command.
+      // Signal the whole process group, as Ctrl-C in a terminal does.
       if (dev.exitCode === null && dev.pid !== undefined) process.kill(-dev.pid, 'SIGINT');
       await ended;
     }
@@ -168,7 +169,8 @@ describe('an installed package', function () {
     const repository = join(directory, 'repository');
     const listed = await run(projectRoot, 'git', 'ls-files', '-co', '--exclude-standard');
     for (const file of listed.trim().split('\n')) {
-      // Without the tests, which no package has: npm compiles all that is there.
+      // Leave out tests and scripts. The package does not contain them, and npm would compile them
+      // all.
       const isOurs = /^(test|jepsen|scripts)\/.*\.ts$/.test(file);
       if (!isOurs && existsSync(join(projectRoot, file)))
         cpSync(join(projectRoot, file), join(repository, file));

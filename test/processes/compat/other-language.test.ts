@@ -10,7 +10,7 @@ import { withCluster } from '../support/fixture.js';
 import { buildGo, hasGo } from '../support/go-program.js';
 
 const run = promisify(execFile);
-/** The system's own: others rarely have Debian's packages. */
+/** Use the system's Python, because other installations rarely see Debian's packages. */
 const python = '/usr/bin/python3';
 
 async function isInstalled(): Promise<boolean> {
@@ -40,7 +40,7 @@ describe('a client in Go', function () {
   });
 
   for (const http2 of ['node', 'lean']) {
-    it(`can use every kind of call, cancel calls, and reconnect to a restarted node, --http2 ${http2}`, () =>
+    it(`can use every kind of RPC, cancel RPCs, and reconnect to a restarted node, --http2 ${http2}`, () =>
       withCluster({ nodes: 1, flags: { http2 } }, async ({ cluster }) => {
         const running = run(program, [cluster.endpoints[0] ?? '']);
         const { stdin, stdout } = running.child;
@@ -58,9 +58,9 @@ describe('a client in Python', function () {
   this.timeout(60_000);
 
   for (const http2 of ['node', 'lean']) {
-    it(`can use every kind of call with the code that protoc generates, --http2 ${http2}`, async function () {
-      // Debian: python3-grpcio, python3-protobuf, protobuf-compiler and libprotobuf-dev; `.ci/run`
-      // installs them.
+    it(`can use every kind of RPC with the code that protoc generates, --http2 ${http2}`, async function () {
+      // This test needs the Debian packages python3-grpcio, python3-protobuf, protobuf-compiler and
+      // libprotobuf-dev, which `.ci/run` installs.
       if (!(await isInstalled())) return this.skip();
       return withCluster({ nodes: 1, flags: { http2 } }, async ({ cluster, directory }) => {
         const generated = join(directory, 'generated');

@@ -1,4 +1,7 @@
-/** Clients in Java, C++ and Node. Those in Go and Python are in `other-language.test.ts`. */
+/**
+ * Tests the standard gRPC clients of Java, C++ and Node. Go and Python are in
+ * `other-language.test.ts`.
+ */
 import { execFile } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -18,7 +21,7 @@ const setups = [
   { title: '--http2 lean with TLS and a token', http2: 'lean', isSecure: true },
 ] as const;
 
-describe('the gRPC library of a language', function () {
+describe('a standard gRPC client', function () {
   this.timeout(120_000);
   const commands = new Map<string, Command | undefined>();
   let folder = '';
@@ -59,7 +62,7 @@ describe('the gRPC library of a language', function () {
 
       // Debian builds Netty without ALPN, which grpc-java needs for TLS.
       for (const language of Object.keys(builds).filter((name) => !isSecure || name !== 'Java'))
-        it(`${language}: moves large values, gets errors with details, streams and cancels`, async function () {
+        it(`${language}: transfers large values, receives error details, streams and cancels`, async function () {
           const command = commands.get(language);
           if (command === undefined) return this.skip();
           const [program, ...args] = command;

@@ -5,10 +5,10 @@ import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
-/** Nothing begins to run: what is asked for waits in the queue, so that its state is definite. */
+/** With a limit of 0 running migrations, new ones stay queued, so their state is deterministic. */
 const queued = ['cluster settings migrationsMax 0', 0, /^ok, map version \d+\n$/] as const;
 
-/** Any node is asked, and some hear of a change later than others. */
+/** Waits until every node's topology meets a condition, because any node may answer a command. */
 async function told(
   cluster: LocalCluster,
   holds: (topology: TopologyReply) => boolean,
@@ -25,7 +25,7 @@ async function told(
   }
 }
 
-describe('the commands about migrations', function () {
+describe('the migration commands', function () {
   this.timeout(120_000);
 
   it('start, show, pause, resume, throttle and cancel migrations', () =>
@@ -125,7 +125,7 @@ describe('the commands about migrations', function () {
       });
     }));
 
-  it('D01: move slots with their keys, and merge a shard without leftovers', () =>
+  it('D01: move slots with their keys, and merge a shard without leaving data behind', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const keys = Array.from({ length: 200 }, (_, at) => bytes(`key-${at}`));
@@ -154,7 +154,7 @@ describe('the commands about migrations', function () {
       await quorate.expect('cluster check', 0, /ok: 2 shards, 6 replicas, 200 keys/);
     }));
 
-  it('refuse invalid input with the limit and the remedy, and change nothing', () =>
+  it('reject invalid input with the limit and the remedy, and change nothing', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const before = await client.topology();

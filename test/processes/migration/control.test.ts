@@ -18,7 +18,7 @@ const [first, last] = [0, 8191];
 describe('a migration that operators control', function () {
   this.timeout(180_000);
 
-  it('can be paused, resumed, throttled and cancelled, and each slot is whole on one side', () =>
+  it('can be paused, resumed, throttled and cancelled, and each slot stays complete in one shard', () =>
     withCluster({ shards: 2 }, async (fixture) => {
       const { client } = fixture;
       const filled = await fill(client, { count: 600, size: 500 });
@@ -45,7 +45,7 @@ describe('a migration that operators control', function () {
         );
         const before = writing.acknowledged;
         await migrationTo(fixture, id, 'is written to', () => writing.acknowledged > before + 300);
-        // What was frozen then is handed over still.
+        // Slots that were already frozen at the pause are still handed over.
         expect((await migrationOf(client, id)).moved).to.be.at.most(paused.moved + 256);
         await throttle(1024);
         await set('resume');
@@ -60,7 +60,7 @@ describe('a migration that operators control', function () {
         expect(end.moved).to.be.within(some, last);
         expect(await ownerOf(client, first)).to.equal(2);
         expect(await ownerOf(client, last)).to.equal(1);
-        // Said again, it is so already.
+        // Cancelling is idempotent.
         await set('cancel');
         const { slots } = await client.topology();
         const rest = slots.find(({ shardId }) => shardId === 1) ?? { first, last };

@@ -3,7 +3,7 @@ import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { withCluster, type Fixture } from '../support/fixture.js';
 import { ended, expectWhole, fill, migrate, migrationTo, Writing } from '../support/migrating.js';
 
-/** Slow enough that a migration of what is filled lasts for some seconds. */
+/** At this rate, migrating the test data takes a few seconds. */
 const bytesPerSecond = 65_536;
 const [first, last] = [0, 2047];
 const slots = last - first + 1;
@@ -27,7 +27,9 @@ const leaderOfTarget: Victims = (cluster, { target }) => leading(cluster, target
 const leaderOfMetadata: Victims = (cluster) => leading(cluster, 0);
 const everyNode: Victims = ({ nodes }) => Promise.resolve(nodes.map(({ node }) => node));
 
-/** Kills in the middle of a migration, at moments that nobody chose; it ends as done by itself. */
+/**
+ * Kills and restarts nodes at arbitrary points of a migration, which must still complete by itself.
+ */
 async function killDuring(fixture: Fixture, round: number, choose: Victims): Promise<void> {
   const { client, cluster } = fixture;
   const [source, target] = round % 2 === 0 ? [1, 2] : [2, 1];
@@ -63,9 +65,9 @@ describe('R73, R77: a migration whose nodes are killed', function () {
     });
   }
 
-  it('completes by itself, with every acknowledged write once, after kills of the leaders of source, target and metadata group', () =>
+  it('completes and keeps every acknowledged write exactly once, after kills of the source, target and metadata leaders', () =>
     kills([leaderOfSource, leaderOfTarget, leaderOfMetadata]));
 
-  it('completes by itself, with every acknowledged write once, after a kill of all nodes', () =>
+  it('completes and keeps every acknowledged write exactly once, after a kill of all nodes', () =>
     kills([everyNode, everyNode]));
 });

@@ -6,13 +6,13 @@ import { bytes, withCluster } from '../support/fixture.js';
 import { ended, expectWhole, fill, migrate, migrationTo } from '../support/migrating.js';
 
 const slot = slotOf(bytes('{l}'));
-/** More than gRPC takes by itself. */
+/** These limits exceed gRPC's default message size of 4 MiB. */
 const flags = { 'value-bytes-max': String(6 * MiB), 'request-bytes-max': String(7 * MiB) };
 
-describe('a change of the maximum size in a migrating slot', function () {
+describe('a maximum-size write to a migrating slot', function () {
   this.timeout(180_000);
 
-  it('R70: reaches the target: a transaction of 10,000 records, some later 1 MiB large, and a record of 6 MiB', () =>
+  it('R70: reaches the target, for a transaction of 10,000 records, later overwrites of 1 MiB, and a record of 6 MiB', () =>
     withCluster({ shards: 2, flags }, async (fixture) => {
       const { client } = fixture;
       const expected = new Map<string, string>();

@@ -4,7 +4,7 @@ import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, text, withCluster, type Fixture } from '../support/fixture.js';
 import { ended, expectNoOthers, migrate, prefixOf, Writing } from '../support/migrating.js';
 
-/** One after the other reads one of the keys, which nobody writes, until it is stopped. */
+/** Reads keys that no client writes, one at a time, until it is stopped. */
 class Reading {
   reads = 0;
   slowestMs = 0;
@@ -42,7 +42,7 @@ class Reading {
   }
 }
 
-/** In transactions of at most 1000 records and 1 MiB. */
+/** Writes the records in transactions of at most 1,000 records and 1 MiB. */
 async function load(client: QuorateClient, all: ReadonlyMap<string, string>): Promise<void> {
   let puts: OperationMessage[] = [];
   let size = 0;
@@ -59,7 +59,7 @@ async function load(client: QuorateClient, all: ReadonlyMap<string, string>): Pr
   await flush();
 }
 
-/** Every record is there, and no other one but what was written meanwhile. */
+/** Asserts that a scan of the prefix returns exactly the expected records. */
 async function expectAll(
   client: QuorateClient,
   prefix: string,
@@ -76,7 +76,7 @@ async function expectAll(
   expect(found).to.equal(expected.size);
 }
 
-/** The sizes that are promised take a minute and more: `FULL_SIZES=1`. */
+/** The documented maximum sizes take more than a minute, so they run only with `FULL_SIZES=1`. */
 const isFull = process.env['FULL_SIZES'] === '1';
 const sizes = [
   { records: isFull ? 100 : 30, size: 1_000_000 },

@@ -8,7 +8,7 @@ const keys = Array.from({ length: 500 }, (_, n) => `key-${n}`);
 describe('slots that migrate in a running cluster', function () {
   this.timeout(180_000);
 
-  it('belong to the target afterwards with all their data, and leave nothing at the source', () =>
+  it('end up at the target with all their data, and leave nothing at the source', () =>
     withCluster({ shards: 2 }, async (fixture) => {
       const { client } = fixture;
       for (const key of keys) await client.put({ key: bytes(key), value: bytes(`v ${key}`) });
@@ -26,7 +26,7 @@ describe('slots that migrate in a running cluster', function () {
       }
     }));
 
-  it('accept writes all the time: no request fails, and no acknowledged write is lost or applied twice', () =>
+  it('accept writes throughout: no request fails, and no acknowledged write is lost or applied twice', () =>
     withCluster({ shards: 2 }, async (fixture) => {
       const { client } = fixture;
       const counters = Array.from({ length: 400 }, (_, n) => `counter-${n}`)

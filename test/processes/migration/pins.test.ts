@@ -10,11 +10,11 @@ import { ended, migrate, ownerOf } from '../support/migrating.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
 const teamKeys = ['a', 'b', 'c', 'd', 'e'].map((name) => `{team}${name}`);
-/** Keys in the hash slot of 'busy': they stay. */
+/** These keys share the hash slot of 'busy' but are not pinned, so they must not move. */
 const besideKeys = ['x', 'y'].map((name) => `{busy}${name}`);
 const counters = ['busy', ...teamKeys, ...besideKeys, 'far', '{teams}z'];
 
-/** Increments of every counter, one after the other, until it is stopped; none may fail. */
+/** Increments every counter in turn until it is stopped. No increment may fail. */
 class Counting {
   readonly counts = new Map<string, number>();
   readonly failures: unknown[] = [];
@@ -44,7 +44,7 @@ class Counting {
     await this.running;
   }
 
-  /** Until each of them has been counted up again. */
+  /** Waits until every counter has been incremented again. */
   async goesOn({ cluster }: Fixture): Promise<void> {
     const before = new Map(this.counts);
     await cluster.waitFor('every counter goes on', 60_000, () =>
@@ -85,7 +85,10 @@ async function restartLeader({ cluster }: Fixture, group: number): Promise<void>
   cluster.startNode(leader);
 }
 
-/** What the nodes answer that do not lead the pin's shard, to a client with an old map. */
+/**
+ * Sends a request with an outdated slot map to every node, and returns the errors of those that do
+ * not lead the pin's shard.
+ */
 async function staleAnswers({ cluster }: Fixture, key: string): Promise<readonly KvError[]> {
   const connections = new Connections();
   const errors: KvError[] = [];
@@ -158,7 +161,7 @@ describe('pinned keys', function () {
         await command.expect('slot pin x --shard 99', 1, /no shard 99/);
         await command.expect('slot pin --shard 1', 2, /name a key or a prefix/);
         await command.expect('slot map', 0, /begin with \{team\}/);
-        // A pin is a slot like others: it can migrate.
+        // A pin can migrate like any other slot.
         const { slot } = pin;
         const move = { source: other, target: home, first: slot, last: slot };
         expect(await ended(fixture, await migrate(client, move))).to.include({ state: 'done' });

@@ -7,7 +7,7 @@ import { ended, expectWhole, fill, migrate, migrationTo, Writing } from '../supp
 describe('a migration whose target loses its majority', function () {
   this.timeout(180_000);
 
-  it('D32: fails by itself while the source serves, and leaves nothing at the target when that returns', () =>
+  it('D32: fails automatically while the source keeps serving, and leaves no data at the target when that returns', () =>
     withCluster({ nodes: 5, shards: 2 }, async (fixture) => {
       const { client, cluster } = fixture;
       const set = (name: string, value: number): Promise<unknown> =>
@@ -29,7 +29,7 @@ describe('a migration whose target loses its majority', function () {
       });
       await migrationTo(fixture, id, 'has begun', ({ moved }) => moved > 0);
       await Promise.all(killed.map((node) => cluster.kill(node)));
-      // What the target had not taken over by then is served all the time.
+      // The slots that had not been handed over yet must stay available throughout.
       const served = [...filled.keys()].filter((key) => {
         const slot = slotOf(bytes(key));
         return slot > 7000 && slot <= last;
@@ -65,7 +65,7 @@ describe('a migration whose target loses its majority', function () {
 describe('a migration while the metadata group has no majority', function () {
   this.timeout(180_000);
 
-  it('R79: keeps all slots served, even when nodes of source and target are killed, and completes when the majority returns', () =>
+  it('R79: keeps all slots available, even when source and target nodes are killed, and completes when the majority returns', () =>
     withCluster({ nodes: 5, shards: 2, replicas: 1 }, async (fixture) => {
       const { client, cluster } = fixture;
       const { shards } = await client.topology();

@@ -20,7 +20,7 @@ async function leaderOf(cluster: LocalCluster, group: number): Promise<number> {
   return leader ?? 0;
 }
 
-/** How far the group's replica on that node has come, and where its log begins. */
+/** Returns the applied index and the first log index of the group's replica on this node. */
 async function logOf(
   cluster: LocalCluster,
   node: number,
@@ -36,7 +36,7 @@ const [first, last] = [0, 8191];
 describe('replicas that change while slots migrate', function () {
   this.timeout(240_000);
 
-  it('R43: are equal after one was rebuilt by a snapshot during an import, and one after the handover', () => {
+  it('R43: are equal after one is rebuilt from a snapshot, both during an import and after the handover', () => {
     const flags = { 'log-kept-mib': '1', 'segment-mib': '1' };
     return withCluster({ shards: 2, flags }, async (fixture) => {
       const { client, cluster } = fixture;

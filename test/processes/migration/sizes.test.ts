@@ -2,10 +2,10 @@ import { expect } from 'chai';
 import { bytes, withCluster } from '../support/fixture.js';
 import { ended, expectWhole, migrate, ownerOf, prefixOf, Writing } from '../support/migrating.js';
 
-describe('all kinds of slots', function () {
+describe('a migration', function () {
   this.timeout(180_000);
 
-  it('migrate: the first, the last, empty ones, and those under constant writes', () =>
+  it('moves the first slot, the last slot, empty slots, and slots under constant writes', () =>
     withCluster({ shards: 2 }, async (fixture) => {
       const { client } = fixture;
       const to = async (target: number, slot: number): Promise<void> => {

@@ -8,7 +8,7 @@ import { ended, expectWhole, fill, migrate } from '../support/migrating.js';
 describe('a client without a slot map', function () {
   this.timeout(180_000);
 
-  it('can call any node without a failure while slots move', () =>
+  it('can send requests to any node without a failure while slots migrate', () =>
     withCluster({ shards: 2 }, async (fixture) => {
       const { client, cluster } = fixture;
       const filled = await fill(client, { count: 200, size: 300 });

@@ -33,7 +33,7 @@ const here = extname(import.meta.filename);
 const main = join(import.meta.dirname, `../../../src/main${here}`);
 const cli = join(import.meta.dirname, `../../../src/cli/quorate${here}`);
 
-/** Runs a program of ours to its end. */
+/** Runs the server or the CLI until it exits. */
 async function run(
   program: string,
   args: readonly string[],
@@ -101,7 +101,7 @@ function flagsOf(
 describe('bad input to a running cluster', function () {
   this.timeout(120_000);
 
-  it('is refused with its size and the limit, and nothing is applied', async () => {
+  it('is rejected with its size and the limit, and nothing is applied', async () => {
     await withCluster({ nodes: 1 }, async ({ client, cluster }) => {
       const big = await errorOf(
         client.put({ key: bytes('k'), value: Buffer.alloc(1024 * 1024 + 1) }),
@@ -119,7 +119,8 @@ describe('bad input to a running cluster', function () {
         (await errorOf(client.put({ key: new Uint8Array(), value: bytes('v') }))).message,
       ).to.contain('key is empty');
       const many = Array.from({ length: 10_001 }, () => ({ get: { key: bytes('k') } }));
-      // One call; the client's own batch() would make two of them.
+      // Send a raw RPC, because the client's batch() would split these operations into two
+      // requests.
       const tooMany = await rawBatch(cluster.endpoints[0] ?? '', many);
       expect([tooMany.code, tooMany.fields.limit, tooMany.fields.size]).to.deep.equal([
         'KV_TOO_LARGE',
@@ -145,7 +146,7 @@ describe('bad input to a running cluster', function () {
     });
   });
 
-  it('ends a command with a clear message and the documented exit code', async () => {
+  it('makes a CLI command exit with a clear message and the documented exit code', async () => {
     await withCluster({ nodes: 1 }, async ({ cluster }) => {
       const endpoint = cluster.endpoints.join();
       const quorate = (...args: string[]) => run(cli, [...args, '-e', endpoint]);
@@ -169,7 +170,7 @@ describe('bad input to a running cluster', function () {
 describe('a node that is started incorrectly', function () {
   this.timeout(120_000);
 
-  it('refuses a data directory in use, the directory of another node, and a port in use', async () => {
+  it('rejects a data directory in use, the directory of another node, and a port in use', async () => {
     await withCluster({ nodes: 2 }, async ({ cluster, client }) => {
       const free = {
         'client-address': '127.0.0.1:0',
@@ -203,7 +204,7 @@ describe('a node that is started incorrectly', function () {
     });
   });
 
-  it('prints every mistake in its configuration and exits with 2', async () => {
+  it('prints every error in its configuration and exits with code 2', async () => {
     const folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
     const file = join(folder, 'q.toml');
     writeFileSync(
@@ -228,7 +229,7 @@ describe('a node that is started incorrectly', function () {
       expect(stderr).to.contain(name);
   });
 
-  it('R44: refuses a Raft log with damage in the middle, and names file, offset and remedy', async () => {
+  it('R44: rejects a Raft log that is corrupt in the middle, and names the file, offset and remedy', async () => {
     await withCluster({}, async ({ cluster, client }) => {
       for (let n = 0; n < 50; n++)
         await client.put({ key: bytes(`k${n}`), value: bytes(String(n)) });
@@ -248,7 +249,7 @@ describe('a node that is started incorrectly', function () {
     });
   });
 
-  it('R24: is refused by the others under its old id if its disk was wiped', async () => {
+  it('R24: is rejected by its peers if it returns under its old id with a wiped disk', async () => {
     await withCluster({}, async ({ cluster, client }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       const wiped = await followerOf(cluster);
@@ -269,7 +270,7 @@ describe('a node that is started incorrectly', function () {
 describe('a cluster whose disks fill up', function () {
   this.timeout(120_000);
 
-  it('R46: refuses writes with a clear code, still serves reads and deletes, and loses nothing', async function () {
+  it('R46: rejects writes with a clear error code, still serves reads and deletes, and loses nothing', async function () {
     const mount = mkdtempSync(join(tmpdir(), 'quorate-full-'));
     try {
       execFileSync('mount', ['-t', 'tmpfs', '-o', 'size=192m', 'tmpfs', mount], { stdio: 'pipe' });
@@ -297,7 +298,7 @@ async function fillUp(mount: string): Promise<void> {
   });
   const client = new QuorateClient({ endpoints: cluster.endpoints });
   try {
-    // Nothing that compression could make small.
+    // Random bytes cannot be compressed.
     const value = randomBytes(256 * 1024);
     const written: string[] = [];
     let refusal: KvError | undefined;

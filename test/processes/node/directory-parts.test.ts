@@ -7,7 +7,7 @@ import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { Identity } from '../../../src/config/identity.js';
 import { bytes, expectEqualReplicas, followerOf, text, withCluster } from '../support/fixture.js';
 
-/** The last lines that a node wrote, which must stop by itself. */
+/** Starts a node that is expected to exit by itself, and returns the end of its log. */
 async function refusal(cluster: LocalCluster, node: number): Promise<string> {
   const child = cluster.startNode(node);
   if (child.exitCode === null) await once(child, 'exit');
@@ -19,7 +19,7 @@ async function refusal(cluster: LocalCluster, node: number): Promise<string> {
 describe('a data directory', function () {
   this.timeout(240_000);
 
-  it('R24: is refused without its Raft log or identity, but works without its engine or topology', () =>
+  it('R24: is rejected without its Raft log or identity, but works without its engine or topology', () =>
     withCluster({}, async (fixture) => {
       const { cluster, client } = fixture;
       const { directory } = cluster.node(3);
@@ -33,7 +33,8 @@ describe('a data directory', function () {
         const path = join(directory, part);
         renameSync(path, aside);
         expect(await refusal(cluster, 3)).to.match(message);
-        // The second time, too: the first one has left nothing that looks like a new node.
+        // The second start must fail too: the first attempt must not leave files that look like a
+        // new node's.
         expect(await refusal(cluster, 3)).to.match(message);
         rmSync(path, { recursive: true, force: true });
         renameSync(aside, path);
@@ -47,7 +48,7 @@ describe('a data directory', function () {
       }
     }));
 
-  it('R24: is refused at the first heartbeat if it is an older copy', () =>
+  it('R24: is rejected at the first heartbeat if it is an outdated copy', () =>
     withCluster({}, async (fixture) => {
       const { cluster, client, directory } = fixture;
       const put = (name: string): Promise<unknown> =>
@@ -76,7 +77,7 @@ describe('a data directory', function () {
     const place = cluster.node(1).directory;
     try {
       Identity.open({ directory: place, clusterId: 'local', nodeId: 1 });
-      // A disk of its own may be mounted there.
+      // An empty raft-log directory is normal, because a separate disk may be mounted there.
       mkdirSync(join(place, 'raft-log'));
       cluster.startNode(1);
       await cluster.waitFor(
@@ -91,7 +92,7 @@ describe('a data directory', function () {
   });
 
   for (const engine of ['rocksdb', 'memory']) {
-    it(`is locked under any path while a node with --engine ${engine} runs`, () =>
+    it(`is locked, whichever path names it, while a node with --engine ${engine} runs`, () =>
       withCluster({ nodes: 1, flags: { engine } }, async ({ cluster, client, directory }) => {
         const twins = await LocalCluster.prepare({
           nodes: 1,

@@ -47,10 +47,10 @@ describe('a node whose disk fails', function () {
     }
   });
 
-  it('R45 R46: stops at a single error of any kind, and has every acknowledged write after a restart', async function () {
+  it('R45 R46: exits after a single I/O error of any kind, and has every acknowledged write after a restart', async function () {
     const folder = mkdtempSync(join(tmpdir(), 'quorate-disk-'));
     try {
-      // Made as the faults of jepsen/ are: without their compiler there is none.
+      // The test uses the disk shim of jepsen/, which needs a C compiler.
       if ((await badDisk.probe({ folder })) !== undefined) this.skip();
       await withCluster({}, async (fixture) => {
         const { cluster, client } = fixture;
@@ -72,7 +72,8 @@ describe('a node whose disk fails', function () {
           for (let n = 0; isRunning(node); n++) {
             await put(`${name} ${n}`, 'v'.repeat(1000));
             const failures = failuresOf(folder, 2).slice(seen);
-            // A single error may hit the copy of the topology, which a node can do without. It is then injected again.
+            // The error may hit the cached topology file, which a node survives. In that case,
+            // inject it again.
             if (failures.length > 0 && failures.every((line) => harmless.test(line))) {
               seen += failures.length;
               steer(folder, 2, badness);

@@ -4,10 +4,10 @@ import { tmpdir } from 'node:os';
 import { KvError } from '../../../src/errors.js';
 import { bytes, withCluster, type Fixture } from '../support/fixture.js';
 
-/** The largest reserve, 1 TiB: only on a disk with more than that free there would be room. */
+/** With the maximum reserve of 1 TiB, every disk with less free space counts as nearly full. */
 const nearlyFull = { 'disk-reserve-mib': String(1024 * 1024) };
 
-/** Keys in all shards, written through any node; gives back how they ended. */
+/** Writes keys in all shards, and returns the set of results. */
 async function putMany({ client }: Fixture): Promise<ReadonlySet<string>> {
   const ends = Array.from({ length: 60 }, (_, n) =>
     client.put({ key: bytes(`k${n}`), value: bytes('v') }).then(
@@ -39,7 +39,7 @@ describe('a node whose disk is nearly full', function () {
       await restart(1, nearlyFull);
       for (let round = 0; round < 5; round++)
         expect(await putMany(fixture)).to.deep.equal(new Set(['ok']));
-      // Each node is to lead one shard, and would by now.
+      // Normally each node would lead one shard, but node 1 must lead none.
       await cluster.waitFor('the others lead', 30_000, async () => {
         const found = await leaders();
         return found.every((node) => node !== undefined && node !== 1) && new Set(found).size === 2;

@@ -1,4 +1,7 @@
-/** The client port of real nodes: without a directory for temporary files, with grpcurl, and at a planned stop. */
+/**
+ * Tests the client port of real nodes: without a temporary directory, with grpcurl, and during a
+ * graceful shutdown.
+ */
 import { execFile, spawnSync } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -15,7 +18,10 @@ import { bytes, followerOf, text } from '../support/fixture.js';
 
 const inFlight = 8;
 
-/** Increments a key until the node ends the Pipeline. Returns the number of increments that were confirmed. */
+/**
+ * Increments a key until the node closes the Pipeline stream. Returns the number of acknowledged
+ * increments.
+ */
 async function incrementByPipeline(node: LocalNode, onReply: () => void): Promise<number> {
   const client = new Client(node.clientAddress, credentials.createInsecure());
   const { path, request, reply } = rpc.pipeline;
@@ -39,7 +45,10 @@ async function incrementByPipeline(node: LocalNode, onReply: () => void): Promis
   return confirmed;
 }
 
-/** The same through the plain Redis port. */
+/**
+ * Increments a key through the plain Redis port until the node disconnects. Returns the number of
+ * acknowledged increments.
+ */
 async function incrementByRedis(node: LocalNode, onReply: () => void): Promise<number> {
   const client = new RedisClient(Number(node.redisPlainAddress?.split(':').at(-1)));
   let confirmed = 0;
@@ -56,7 +65,7 @@ async function incrementByRedis(node: LocalNode, onReply: () => void): Promise<n
   return confirmed;
 }
 
-describe('the client port of nodes without a directory for temporary files', function () {
+describe('the client port of nodes without a temporary directory', function () {
   this.timeout(90_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -91,7 +100,7 @@ describe('the client port of nodes without a directory for temporary files', fun
   });
 
   for (const http2 of ['lean', 'node'])
-    it(`serves during --stop-delay-ms, and then answers each write that was applied, --http2 ${http2}`, async () => {
+    it(`keeps serving during --stop-delay-ms, and then replies to every applied write, --http2 ${http2}`, async () => {
       const node = cluster.node(await followerOf(cluster));
       const readiness = (): Promise<number | undefined> =>
         fetch(`http://${node.httpAddress}/readyz`).then(

@@ -18,7 +18,10 @@ async function expectKeys(client: QuorateClient, count: number): Promise<void> {
   expect(replies.map(({ kv }) => text(kv?.value))).to.deep.equal(names);
 }
 
-/** Tells whether there are so many nodes, and each has so many replicas of shards and really leads one. */
+/**
+ * Checks that there are `count` nodes, and that each has `replicas` shard replicas and leads a
+ * shard.
+ */
 async function isSpread(client: QuorateClient, count: number, replicas: number): Promise<boolean> {
   const { nodes, shards, operations } = await client.topology();
   const loads = nodes.map(({ nodeId }) => shards.filter((shard) => shard.nodes.includes(nodeId)));
@@ -45,7 +48,7 @@ describe('quorate server --instances', function () {
     rmSync(root, { recursive: true });
   });
 
-  /** Prepares the first hosts of a cluster, and returns one of them. */
+  /** Prepares the initial hosts of a cluster, and returns one of them with a client. */
   async function founders(count: number, tls?: string): Promise<[HostService, QuorateClient]> {
     const ports = await Promise.all(Array.from({ length: count }, freeHostPort));
     const list = ports.map((port, n) => `${n + 1}=${at(port + 1)}/${at(port)}`).join();
@@ -91,7 +94,7 @@ describe('quorate server --instances', function () {
     }
   });
 
-  it('grows a single node with TLS and rights, and shrinks it through crashes, with the only copy of each key', async () => {
+  it('scales a single node with TLS and permissions up, and down through crashes, without losing the only copy of a key', async () => {
     const [host, client] = await founders(1, (await makeCertificates(root)).node);
     await host.start().logs(/"serving"/);
     await client.initCluster({ shards: 2, replicas: 1 });
@@ -121,7 +124,7 @@ describe('quorate server --instances', function () {
     await expectKeys(client, 40);
   });
 
-  it('ends with exit code 1 when a port is taken, or instance 1 cannot start', async () => {
+  it('exits with code 1 when a port is taken, or instance 1 cannot start', async () => {
     const port = await freeHostPort();
     const args = ['--join', at(port), '--tls', join(root, 'missing')];
     const host = new HostService(port, join(root, 'new'), args);

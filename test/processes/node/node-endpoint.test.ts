@@ -7,7 +7,7 @@ import { defaultHttp2Limits } from '../../../src/api/http2/limits.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, expectEqualReplicas, leaderOf, text, withCluster } from '../support/fixture.js';
 
-/** The names of the services that a node reflects, among other bytes. */
+/** Returns the raw reply of gRPC reflection, which contains the names of the node's services. */
 async function reflected(address: string): Promise<string> {
   const client = new Client(address, credentials.createInsecure());
   const call = client.makeBidiStreamRequest(
@@ -27,7 +27,7 @@ async function reflected(address: string): Promise<string> {
   }
 }
 
-/** What grpc.health.v1 tells a watcher first. */
+/** Returns the first status that a grpc.health.v1 watch receives. */
 async function watchedHealth(address: string): Promise<string> {
   const watch = healthService['Watch'] ?? healthService['watch'];
   if (watch === undefined) throw new Error('no Watch in the health service');
@@ -48,7 +48,7 @@ async function watchedHealth(address: string): Promise<string> {
   }
 }
 
-/** Tells the endpoints apart: only the lean one announces its limit of header fields. */
+/** Detects the lean endpoint, which is the only one that announces a header size limit. */
 async function isLean(address: string): Promise<boolean> {
   const session = connect(`http://${address}`);
   await once(session, 'remoteSettings');
@@ -58,7 +58,7 @@ async function isLean(address: string): Promise<boolean> {
 }
 
 describe('a node without the option --http2', () => {
-  it('has the lean endpoint', () =>
+  it('uses the lean HTTP/2 endpoint', () =>
     withCluster({ nodes: 1 }, async ({ cluster }) => {
       expect(await isLean(cluster.node(1).clientAddress)).to.equal(true);
     }));
@@ -81,7 +81,7 @@ describe('a cluster with --http2 node', function () {
         expect(read.map(({ kv }) => text(kv?.value))).to.deep.equal(
           keys.map((key) => `unary ${key}`),
         );
-        // A million bytes take many frames, both ways, on unary calls and on streams.
+        // A million bytes span many HTTP/2 frames in both directions, in unary RPCs and in streams.
         for (const each of [client, unary]) {
           const value = Buffer.alloc(1_000_000, 'm');
           await each.put({ key: bytes('large'), value });

@@ -15,7 +15,7 @@ async function scrape(cluster: LocalCluster, node: number): Promise<ReadonlyMap<
 const http = async (cluster: LocalCluster, node: number, path: string): Promise<number> =>
   (await fetch(`http://${cluster.node(node).httpAddress}${path}`)).status;
 
-/** What grpc.health.v1 says of a service: its status, or the name of the error. */
+/** Returns a service's status according to grpc.health.v1, or the name of the error. */
 function health(cluster: LocalCluster, node: number, name: string): Promise<string> {
   const client = new Client(cluster.node(node).clientAddress, credentials.createInsecure());
   const check = healthService['Check'] ?? healthService['check'];
@@ -38,7 +38,7 @@ function health(cluster: LocalCluster, node: number, name: string): Promise<stri
 describe('the metrics and health of a node', function () {
   this.timeout(120_000);
 
-  it('follow its activity, and report a shard without a quorum as not healthy', () =>
+  it('reflect its activity, and report a shard without a quorum as unhealthy', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       const leader = await leaderOf(cluster);
       const follower = await followerOf(cluster);
@@ -89,7 +89,7 @@ describe('the metrics and health of a node', function () {
       });
     }));
 
-  it('omit a shard that has left the node, and its log lines name the node', () =>
+  it('omit a shard that has moved off the node, and each log line names the node', () =>
     withCluster({ nodes: 3, shards: 1 }, async ({ cluster, client }) => {
       const added = await cluster.addNode();
       await cluster.waitFor('node 4 is ready', 60_000, async () => {

@@ -5,8 +5,8 @@ import { basename, dirname, join } from 'node:path';
 import { expect } from 'chai';
 import { ownProgram } from '../../../src/testing/local-cluster.js';
 
-describe('the server program', () => {
-  it('starts through a symbolic link to its folder', () => {
+describe('the server entry point', () => {
+  it('starts through a symbolic link to its directory', () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-entry-'));
     try {
       const current = join(directory, 'current');

@@ -4,10 +4,10 @@ import { callUnary } from '../../../src/client/unary-call.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { withCluster } from '../support/fixture.js';
 
-describe('a node that is told to stop', function () {
+describe('a node that receives a stop signal', function () {
   this.timeout(120_000);
 
-  it('stops even while it waits for a cluster change that cannot be made', () =>
+  it('exits even while it waits for a cluster change that cannot commit', () =>
     withCluster({ nodes: 3 }, async ({ cluster }) => {
       const [last, ...others] = cluster.nodes;
       if (last === undefined) throw new Error('three nodes');
@@ -16,7 +16,8 @@ describe('a node that is told to stop', function () {
       const options = { endpoint: last.clientAddress, deadline: Date.now() + 100_000 };
       const request = { command: JSON.stringify({ kind: 'drain', node: 2 }), ifVersion: 0 };
       const change = callUnary(connections, rpc.changeCluster, request, options).catch(String);
-      // The node takes the calls of one connection in order, so with this reply it has begun the change.
+      // The node handles the RPCs of one connection in order, so this reply proves that the change
+      // has started.
       await callUnary(connections, rpc.status, {}, options);
       const pid = cluster.pid(last.node) ?? 0;
       process.kill(pid, 'SIGTERM');

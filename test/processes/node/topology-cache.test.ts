@@ -6,10 +6,10 @@ import { withCluster } from '../support/fixture.js';
 describe('a node that cannot write the topology into its data directory', function () {
   this.timeout(120_000);
 
-  it('R45: continues with the newest topology and logs the failure, as no acknowledgement needs that file', () =>
+  it('R45: keeps running with the newest topology and logs the failure, because no acknowledgement depends on that file', () =>
     withCluster({}, async ({ cluster, client }) => {
       const { node, clientAddress, directory, logFile } = cluster.node(2);
-      // In the place of the file that is written beside the old one.
+      // A directory with the name of the temporary file makes the next write fail.
       mkdirSync(join(directory, 'topology.json.new'));
       await client.changeCluster({ kind: 'setWeight', node: 1, weight: 50 });
       const there = new QuorateClient({ endpoints: [clientAddress] });

@@ -16,14 +16,14 @@ async function askOnce(port: number, command: string): Promise<RedisValue> {
   }
 }
 
-describe('the port for Redis Cluster', function () {
+describe('the Redis Cluster port', function () {
   this.timeout(60_000);
 
-  it('sends each command to the node that leads its slot, and the plain port serves all', () =>
+  it('redirects each command to the leader of its slot, while the plain port serves every slot', () =>
     withCluster({ nodes: 3, shards: 4, redis: true }, async ({ cluster }) => {
       const [first] = cluster.nodes;
       const own = portOf(first?.redisAddress);
-      // Nodes tell each other their addresses while they serve.
+      // Nodes learn each other's Redis addresses only after they have started serving.
       await cluster.waitFor('every node leads', 30_000, async () =>
         String(await askOnce(own, 'CLUSTER INFO')).includes('cluster_size:3'),
       );
@@ -38,7 +38,7 @@ describe('the port for Redis Cluster', function () {
       }
       const ports = cluster.nodes.map(({ redisAddress }) => portOf(redisAddress));
       expect([...places].sort()).to.deep.equal(ports.toSorted());
-      // Clients ask all masters, and add up what they say.
+      // Redis Cluster clients ask every master and merge the replies.
       const listed = await Promise.all(ports.map((port) => askOnce(port, 'KEYS key-*')));
       expect(listed.flat().sort()).to.deep.equal(
         Array.from({ length: 30 }, (_, n) => `key-${n}`).sort(),
@@ -50,7 +50,7 @@ describe('the port for Redis Cluster', function () {
       );
     }));
 
-  it('may be missing at some nodes: others forward for them, and the check names them', () =>
+  it('may be disabled on some nodes: the others forward to them, and cluster check lists them', () =>
     withCluster({ nodes: 3, shards: 3, redis: true }, async ({ cluster }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const { out } = await quorate.expect('cluster check', 0, /^ok: 3 shards/);
@@ -67,7 +67,7 @@ describe('the port for Redis Cluster', function () {
       await quorate.expect('cluster check', 0, checked);
     }));
 
-  it('is 21 below the client port by default, and the node runs without it when that is taken', () =>
+  it('is 21 below the client port by default, and the node runs without it if that port is taken', () =>
     withCluster({ nodes: 1 }, async ({ cluster }) => {
       const port = portOf(cluster.node(1).clientAddress) - 21;
       const restart = async (): Promise<void> => {

@@ -11,7 +11,7 @@ import { QuorateCommand } from '../support/quorate-command.js';
 const portOf = (address = ''): number => Number(address.split(':').at(-1));
 const range = (length: number): number[] => Array.from({ length }, (_, n) => n);
 
-describe('Redis clients of a node that does not lead', function () {
+describe('Redis clients of a follower', function () {
   this.timeout(60_000);
   let directory: string;
   let cluster: LocalCluster | undefined;
@@ -60,7 +60,11 @@ describe('Redis clients of a node that does not lead', function () {
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
     cluster = await LocalCluster.start({
-      ...{ nodes: 3, shards: 1, redis: true, directory, basePort: 0 },
+      nodes: 3,
+      shards: 1,
+      redis: true,
+      directory,
+      basePort: 0,
     });
   });
   beforeEach(async () => {
@@ -75,18 +79,19 @@ describe('Redis clients of a node that does not lead', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('D66: leave the jobs in the list when they have disconnected', async () => {
+  it('D66: do not pop a job after they have disconnected', async () => {
     const workers = await block('gone', 10);
     await redis.set('behind-the-waits', 1);
     for (const worker of workers) worker.close();
-    // The node reads the ends of the connections before these replies leave, and tells the leader before it forwards the push.
+    // The node sees the disconnects before it sends these replies, and notifies the leader before
+    // it forwards the push.
     await redis.ping();
     await redis.ping();
     await redis.rpush('gone', ...range(10));
     expect(await redis.llen('gone')).to.equal(10);
   });
 
-  it('D66: lose no element when CLIENT UNBLOCK meets a push', async () => {
+  it('D66: lose no element when CLIENT UNBLOCK races with a push', async () => {
     const [worker, pusher] = [connect(), connect()];
     const id = await worker.client('ID');
     for (const round of range(15)) {
@@ -101,7 +106,7 @@ describe('Redis clients of a node that does not lead', function () {
     }
   });
 
-  it('D69: find the new value when they hear the message behind its write', async () => {
+  it('D69: read the new value after receiving a message that was published after the write', async () => {
     const [listener, reader] = [connect(), connect()];
     await listener.subscribe('changed');
     for (const price of range(20)) {
@@ -115,7 +120,7 @@ describe('Redis clients of a node that does not lead', function () {
     }
   });
 
-  it('D67: have EXEC aborted by a watched key that came and went, and not by a new leader', async () => {
+  it('D67: have EXEC aborted by a watched key that was created and deleted, but not by a leader change', async () => {
     const [other, unaffected] = [connect(), connect()];
     await redis.watch('{t}lock');
     await unaffected.watch('{t}never');
@@ -127,7 +132,7 @@ describe('Redis clients of a node that does not lead', function () {
     expect(await unaffected.multi().set('{t}stock', 2).exec()).to.deep.equal([[null, 'OK']]);
   });
 
-  it('D68: get all keys from a SCAN that began while the node led', async () => {
+  it('D68: get all keys from a SCAN that started while the node was the leader', async () => {
     const names = range(50).map((n) => `scanned${n}`);
     await Promise.all(names.map((name) => redis.set(name, 1)));
     const master = connect(started().node(await leaderOf(started())).redisAddress);

@@ -8,7 +8,7 @@ import { argv, QuorateCommand } from '../support/quorate-command.js';
 describe('an import from a Redis server', function () {
   this.timeout(60_000);
 
-  it('reaches a cluster with TLS by the folder of a user', async () => {
+  it("connects to a TLS cluster with a user's certificate directory", async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-import-'));
     const certificates = await makeCertificates(directory);
     const start = (name: string, flags: Readonly<Record<string, string>>): Promise<LocalCluster> =>
@@ -21,7 +21,7 @@ describe('an import from a Redis server', function () {
       });
     const clusters: LocalCluster[] = [];
     try {
-      // Any server of this protocol will do as the source.
+      // Any server that speaks the Redis protocol can be the source.
       for (const [name, flags] of [
         ['old', {}],
         ['new', { tls: certificates.node }],

@@ -13,7 +13,7 @@ import { QuorateCommand } from '../support/quorate-command.js';
 
 interface Source {
   readonly url: string;
-  /** Carries out commands of latin1 text, one after the other. */
+  /** Executes the commands in order. Their text is encoded as latin1. */
   readonly ask: (...commands: readonly string[]) => Promise<void>;
 }
 
@@ -46,7 +46,10 @@ async function withRedis(
 }
 
 const inTenYears = Date.now() + 10 * 365 * 86_400_000;
-/** Commands for the source, and questions that Quorate must answer alike after the import. */
+/**
+ * Lists commands that fill the source, and reads that must give the same reply from Quorate after
+ * the import.
+ */
 const values = [
   ['SET text hello', 'GET text', 'hello'],
   [`SET \xff\x00\r\n{\xfe \x80\x00`, `GET \xff\x00\r\n{\xfe`, '\x80\x00'],
@@ -67,7 +70,7 @@ describe('quorate redis import', function () {
     if (!isInstalled) this.skip();
   });
 
-  it('continues after an interruption, and ends with equality', () =>
+  it('resumes after an interruption, and ends with the same data as the source', () =>
     withRedis(({ url, ask }) =>
       withCluster({ nodes: 1, redis: true }, async ({ cluster }) => {
         const [{ redisAddress = '', redisPlainAddress = '' } = {}] = cluster.nodes;
@@ -99,7 +102,7 @@ describe('quorate redis import', function () {
       }),
     ));
 
-  it('copies large collections whole or not at all, also when it is killed and repeated', () =>
+  it('copies each large collection completely or not at all, even when it is killed and repeated', () =>
     withRedis(({ url, ask }) =>
       withCluster({ nodes: 1, redis: true }, async ({ cluster }) => {
         const [{ redisAddress = '', redisPlainAddress = '' } = {}] = cluster.nodes;
@@ -121,27 +124,40 @@ describe('quorate redis import', function () {
           fill(30_000, `'hset','hash','f'..i,i`),
           fill(30_000, `'sadd','set','m'..i`),
           fill(30_000, `'zadd','zset',i/8,'m'..i`),
-          ...['RPUSH few a', 'HSET hash f7 other'],
+          'RPUSH few a',
+          'HSET hash f7 other',
         );
         await quorate.expect(line, 0, /^5 keys copied\n5 keys equal\n$/);
         expect(await target.ask('DBSIZE')).to.equal(5);
         const found = await target.askAll([
-          ...['LLEN list', 'LRANGE list 19999 20000', 'PEXPIRETIME list'],
-          ...['HLEN hash', 'HMGET hash f1 f7 f30000', 'TTL hash'],
-          ...['SCARD set', 'SMISMEMBER set m1 m30000 m0'],
-          ...['ZCARD zset', 'ZMSCORE zset m1 m30000'],
+          'LLEN list',
+          'LRANGE list 19999 20000',
+          'PEXPIRETIME list',
+          'HLEN hash',
+          'HMGET hash f1 f7 f30000',
+          'TTL hash',
+          'SCARD set',
+          'SMISMEMBER set m1 m30000 m0',
+          'ZCARD zset',
+          'ZMSCORE zset m1 m30000',
         ]);
         expect(found).to.deep.equal([
-          ...[30_000, ['20000', '20001'], inTenYears],
-          ...[30_000, ['1', 'other', '30000'], -1],
-          ...[30_000, [1, 1, 0]],
-          ...[30_000, ['0.125', '3750']],
+          30_000,
+          ['20000', '20001'],
+          inTenYears,
+          30_000,
+          ['1', 'other', '30000'],
+          -1,
+          30_000,
+          [1, 1, 0],
+          30_000,
+          ['0.125', '3750'],
         ]);
         target.close();
       }),
     ));
 
-  it('copies a cluster of Redis, names what it leaves out, and changes in Quorate only what it is told to', () =>
+  it('copies a Redis cluster, reports what it skips, and overwrites or deletes only when told to', () =>
     withRedis(
       ({ url, ask }) =>
         withCluster({ nodes: 3, shards: 4, replicas: 1, redis: true }, async ({ cluster }) => {
@@ -187,7 +203,7 @@ describe('quorate redis import', function () {
       { isCluster: true },
     ));
 
-  it('copies again what the source has changed meanwhile', () =>
+  it('copies a key again if the source changed it during the import', () =>
     withRedis((from) =>
       withRedis(async (to) => {
         const open = (url: string): Promise<Connection> => Connection.open(serverOf(url, 10_000));
@@ -206,8 +222,10 @@ describe('quorate redis import', function () {
         expect(await run.copy(true)).to.include({ copied: 0, equal: 3, problems: 0 });
 
         await from.ask(
-          ...[fill(6000, `'rpush','b',i`), fill(6000, `'hset','e','f'..i,i`)],
-          ...[fill(6000, `'sadd','f','m'..i`), fill(6000, `'zadd','g',i,'m'..i`)],
+          fill(6000, `'rpush','b',i`),
+          fill(6000, `'hset','e','f'..i,i`),
+          fill(6000, `'sadd','f','m'..i`),
+          fill(6000, `'zadd','g',i,'m'..i`),
         );
         expect(await run.copy(true)).to.include({ copied: 4, equal: 2, problems: 0 });
         expect(await run.copy(true)).to.include({ copied: 0, equal: 6, problems: 0 });
@@ -225,7 +243,7 @@ describe('quorate redis import', function () {
       }),
     ));
 
-  it('tells a wrong address and a wrong password', () =>
+  it('reports a wrong address and a wrong password', () =>
     withRedis(async ({ url }) => {
       const quorate = new QuorateCommand();
       await quorate.expect('redis import http://old', 2, /the URL must be redis:/);

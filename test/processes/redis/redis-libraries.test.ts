@@ -9,7 +9,7 @@ import { withCluster } from '../support/fixture.js';
 import { migrate, migrationTo } from '../support/migrating.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
-/** Counters of one library, and those that count at the same time. */
+/** The number of counters, and of concurrent writers, for each library. */
 const keysCount = 40;
 const writersCount = 8;
 
@@ -40,7 +40,7 @@ function openIoredis(ports: readonly number[]): Library {
 async function openNodeRedis(ports: readonly number[]): Promise<Library> {
   const rootNodes = ports.map((port) => ({ url: `redis://127.0.0.1:${port}` }));
   const client = createCluster({ rootNodes });
-  // It connects again by itself, and would throw without a listener.
+  // The client reconnects by itself, but would throw without an error listener.
   client.on('error', () => undefined);
   await client.connect();
   return {
@@ -53,7 +53,7 @@ async function openNodeRedis(ports: readonly number[]): Promise<Library> {
   };
 }
 
-/** Increments without end, each writer one after the other. */
+/** Runs concurrent writers, each of which increments counters one at a time until it is stopped. */
 class Counting {
   readonly errors: string[] = [];
   private readonly acknowledged = new Map<string, number>();
@@ -67,7 +67,7 @@ class Counting {
     this.writers = Promise.all(Array.from({ length: writersCount }, (_, n) => this.write(n)));
   }
 
-  /** Resolves when every key has been counted again. */
+  /** Resolves when every counter has been incremented again. */
   async goesOn(cluster: LocalCluster): Promise<void> {
     const before = new Map(this.acknowledged);
     await cluster.waitFor(`${this.library.name} counts every key`, 30_000, () =>
@@ -78,7 +78,10 @@ class Counting {
     );
   }
 
-  /** Keys whose value is lower than what was acknowledged, and increments that count beyond that. */
+  /**
+   * Stops the writers. Returns the keys that lost acknowledged increments, and the number of
+   * surplus increments.
+   */
   async end(): Promise<{ readonly lost: readonly string[]; readonly more: number }> {
     this.stop();
     await this.writers;
@@ -111,10 +114,10 @@ class Counting {
   }
 }
 
-describe('libraries for Redis Cluster, as they are', function () {
+describe('unmodified Redis Cluster client libraries', function () {
   this.timeout(240_000);
 
-  it('lose nothing while a leader is killed, slots move, a key is pinned and a node stops', () =>
+  it('lose no write while a leader is killed, slots migrate, a key is pinned and a node stops', () =>
     withCluster({ nodes: 3, shards: 4, redis: true }, async (fixture) => {
       const { cluster, client } = fixture;
       const ports = portsOf(cluster);
@@ -139,19 +142,21 @@ describe('libraries for Redis Cluster, as they are', function () {
         for (const { name } of libraries)
           await quorate.expect(`slot pin ${name}-3 --shard 3 --wait`, 0, /ok/);
         await allGoOn();
-        // It hands such replies to the application, so the node waits until the slot has moved.
+        // node-redis passes such error replies to the application, so the node must wait until the
+        // slot has moved.
         const replies = nodeRedis?.errors.slice(failed).filter((text) => errorReply.test(text));
         expect(replies).to.deep.equal([]);
 
         const next = (await cluster.leader(2)) ?? 1;
         await cluster.terminate(next);
         await allGoOn();
-        // On a busy machine a leader may lose its shard while it writes; then no node can know at once.
+        // On a busy machine, a leader may be deposed during a write, whose outcome is then unknown.
         expect(ioredis?.errors.filter((text) => !text.includes('UNKNOWN'))).to.deep.equal([]);
         for (const counting of countings) {
           const { lost, more } = await counting.end();
           expect(lost).to.deep.equal([]);
-          // Libraries send a command again when its connection broke, and each writer had one on its way.
+          // Libraries resend a command after a broken connection, and each writer had one in
+          // flight.
           expect(more).to.be.within(0, 2 * writersCount + counting.errors.length);
         }
       } finally {
@@ -161,12 +166,12 @@ describe('libraries for Redis Cluster, as they are', function () {
     }));
 });
 
-describe('the tools of Redis', function () {
+describe('the Redis command-line tools', function () {
   this.timeout(60_000);
   const run = promisify(execFile);
 
   before(async function () {
-    // Debian: redis-tools; `.ci/run` installs it.
+    // These tests need the Debian package redis-tools, which `.ci/run` installs.
     const isInstalled = await run('redis-cli', ['--version']).then(
       () => true,
       () => false,
@@ -174,13 +179,13 @@ describe('the tools of Redis', function () {
     if (!isInstalled) this.skip();
   });
 
-  it('follow redirects, find all slots, and drive every node', () =>
-    // Each node knows the leaders of shards of which it has no replica, too.
+  it('follow redirects, find all slots, and send load to every node', () =>
+    // Each node must also know the leaders of shards that it does not host.
     withCluster({ nodes: 3, shards: 4, replicas: 2, redis: true }, async ({ cluster }) => {
       const [port] = portsOf(cluster).map(String);
       const cli = async (...words: string[]): Promise<string> =>
         (await run('redis-cli', words)).stdout;
-      // redis-benchmark gives up when a node leads that had no slots at its start.
+      // redis-benchmark fails if a node that had no slots at its start becomes a leader.
       await cluster.waitFor('every node leads', 30_000, async () =>
         (await cli('-p', port ?? '', 'cluster', 'info')).includes('cluster_size:3'),
       );

@@ -11,7 +11,7 @@ import { bytes, followerOf, leaderOf } from '../support/fixture.js';
 
 const messageOf = (work: Promise<unknown>): Promise<string> => work.then(String, String);
 
-describe('Redis users with one prefix each, on a node that does not lead', function () {
+describe('Redis users with one prefix each, connected to a follower', function () {
   this.timeout(120_000);
   const tokens = new Map<string, string>();
   const opened: Redis[] = [];
@@ -24,11 +24,17 @@ describe('Redis users with one prefix each, on a node that does not lead', funct
   async function connect(user: string, node: number): Promise<Redis> {
     const port = Number(cluster.node(node).redisPlainAddress?.split(':').at(-1));
     const redis = new Redis({
-      ...{ port, host: '127.0.0.1', tls: { ca }, username: user, password: tokens.get(user) ?? '' },
-      ...{ lazyConnect: true, retryStrategy: () => null },
+      port,
+      host: '127.0.0.1',
+      tls: { ca },
+      username: user,
+      password: tokens.get(user) ?? '',
+      lazyConnect: true,
+      retryStrategy: () => null,
     });
     opened.push(redis);
-    // A refused login also rejects the commands below, and the user reaches each node a moment after it was added.
+    // A new user reaches each node after a short delay. A failed login also rejects the commands
+    // below, so this event can be ignored.
     redis.on('error', () => undefined);
     await cluster.waitFor(`node ${node} to know user ${user}`, 30_000, async () => {
       if (redis.status === 'wait' || redis.status === 'end') await messageOf(redis.connect());
@@ -89,7 +95,7 @@ describe('Redis users with one prefix each, on a node that does not lead', funct
     expect(await received).to.deep.equal(['shop:news', 'sale']);
   });
 
-  it('copy a key that they may only read, and scan their prefix', async () => {
+  it('copy from a key that they may only read, and scan their prefix', async () => {
     expect(await shop.copy('public{a}', 'shop{a}')).to.equal(1);
     expect(await shop.keys('shop*')).to.deep.equal(['shop{a}']);
     const pages: unknown[] = await shop.scanStream({ match: 'shop*', count: 10_000 }).toArray();
@@ -97,7 +103,7 @@ describe('Redis users with one prefix each, on a node that does not lead', funct
     expect(await messageOf(hr.scan(0, 'MATCH', 'shop*'))).to.include('NOPERM');
   });
 
-  it('can neither change nor flush the scripts of the other (D64)', async () => {
+  it("can neither change nor flush each other's scripts (D64)", async () => {
     const change =
       'local _, f = xpcall(function() error("math.max = math.min", 0) end, loadstring) f()';
     expect(await messageOf(shop.eval(change, 1, 'shop{a}'))).to.include('readonly table');

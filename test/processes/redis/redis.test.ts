@@ -10,7 +10,10 @@ function clientsOf({ cluster }: Fixture): readonly RedisClient[] {
   );
 }
 
-/** All keys by SCAN, each page from the next client: its node may not know the cursor. */
+/**
+ * Reads all keys with SCAN, fetching each page through the next client, whose node has not seen the
+ * cursor.
+ */
 async function scanned(
   clients: readonly (RedisClient | undefined)[],
   pattern: string,
@@ -86,7 +89,7 @@ describe('Redis clients of a cluster', function () {
       for (const each of clients) each.close();
     }));
 
-  it('use transactions, wait for values, and hear messages, at any node', () =>
+  it('use transactions, blocking commands and pub/sub on any node', () =>
     withCluster({ nodes: 3, shards: 4, redis: true }, async (fixture) => {
       const clients = clientsOf(fixture);
       const [other] = clients;
@@ -111,7 +114,8 @@ describe('Redis clients of a cluster', function () {
         await fixture.cluster.waitFor('a client that waits', 10_000, () => isBlocked(1));
         await other?.ask(`RPUSH queue${n} a`);
         expect(await popped).to.deep.equal([`queue${n}`, 'a']);
-        // Who has gone takes nothing more, also from another node.
+        // A disconnected client must not pop an element, even if it was blocked through another
+        // node.
         void waiting?.ask(`BLPOP queue${n} 0`);
         await fixture.cluster.waitFor('a client that waits', 10_000, () => isBlocked(1));
         waiting?.close();
@@ -122,14 +126,14 @@ describe('Redis clients of a cluster', function () {
       await listener?.ask('SUBSCRIBE news');
       for (const [n, speaker] of speakers.entries()) {
         const heard = listener?.reply();
-        // It counts the clients of its own node.
+        // PUBLISH counts only the subscribers on its own node.
         expect(await speaker.ask(`PUBLISH news ${n}`)).to.equal(0);
         expect(await heard).to.deep.equal(['message', 'news', String(n)]);
       }
       for (const each of clients) each.close();
     }));
 
-  it('find their collections again after a dump and a load', () =>
+  it('find their collections unchanged after a dump and a load', () =>
     withCluster({ nodes: 3, shards: 4, redis: true }, async (fixture) => {
       const [first] = clientsOf(fixture);
       const { client } = fixture;
@@ -158,7 +162,7 @@ describe('Redis clients of a cluster', function () {
       first.close();
     }));
 
-  it('delete all keys at once where the operator allows it', () =>
+  it('can flush all keys if the operator allows it', () =>
     withCluster(
       { nodes: 1, shards: 3, redis: true, flags: { 'redis-flush': 'true' } },
       async (fixture) => {
@@ -177,7 +181,7 @@ describe('Redis clients of a cluster', function () {
       },
     ));
 
-  it('run scripts through every node, by their hash where it has seen them', () =>
+  it('run scripts on every node, and by hash on nodes that have cached them', () =>
     withCluster({ nodes: 3, shards: 4, redis: true }, async (fixture) => {
       const clients = clientsOf(fixture);
       const [first, second] = clients;
@@ -196,7 +200,7 @@ describe('Redis clients of a cluster', function () {
       for (const client of clients) client.close();
     }));
 
-  it('R50: are told which increments may have counted when the leader dies, and no others are lost', () =>
+  it('R50: are told which increments have an unknown outcome when the leader dies, and lose no others', () =>
     withCluster({ nodes: 3, redis: true }, async (fixture) => {
       const { cluster } = fixture;
       const leader = (await cluster.leader(1)) ?? 1;

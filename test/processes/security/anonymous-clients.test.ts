@@ -14,20 +14,24 @@ import { bytes } from '../support/fixture.js';
 
 const filesMax = 1024;
 const memoryBytesMax = 1024 * MiB;
-/** Runs in the node's process before the server does. */
+/**
+ * This script runs in the node's process before the server starts, and lowers its resource limits.
+ */
 const setLimits = `import { execFileSync } from 'node:child_process';
   execFileSync('prlimit', ['--pid', String(process.pid), '--nofile=${filesMax}', '--data=${memoryBytesMax}']);`;
 
 const portOf = (address = ''): number => Number(address.split(':').at(-1));
 
-describe('a node with 1,024 descriptors and 1 GiB of memory, among clients without credentials (D76, D77)', function () {
+describe('a node with 1,024 file descriptors and 1 GiB of memory, flooded by anonymous clients (D76, D77)', function () {
   this.timeout(120_000);
   let certificates: Certificates | undefined;
   let cluster: LocalCluster;
   let node: LocalNode;
   let ann: string;
   let anonymous: SecureContext;
-  /** Have connected with a certificate before the first flood, and sent nothing until after it. */
+  /**
+   * These connections present a certificate before the first flood, and stay idle until it is over.
+   */
   let early: Socket;
   let earlyChannel: ClientHttp2Session;
   const flood: { destroy(): void }[] = [];
@@ -38,7 +42,10 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     ann = await certificates.user('ann');
     anonymous = createSecureContext({ ca: pemOf(ann).ca });
     cluster = await LocalCluster.start({
-      ...{ nodes: 1, basePort: 0, redis: true, directory: join(certificates.directory, 'cluster') },
+      nodes: 1,
+      basePort: 0,
+      redis: true,
+      directory: join(certificates.directory, 'cluster'),
       flags: { tls: certificates.anyNode, 'segment-mib': '1' },
       execArguments: ['--import', `data:text/javascript,${encodeURIComponent(setLimits)}`],
     });
@@ -53,7 +60,7 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     earlyChannel = connectHttp2('https://node.quorate', {
       createConnection: () => dial(node.clientAddress, createSecureContext(pemOf(ann))),
     });
-    // Both events come from the node after the handshake.
+    // The node triggers both events after the handshake.
     await Promise.all([once(earlyChannel, 'remoteSettings'), once(early, 'session')]);
   });
   afterEach(() => {
@@ -89,7 +96,10 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     });
   }
 
-  /** Opens connections, 50 at a time, and keeps them. `open` calls back when its connection has done its part. */
+  /**
+   * Opens connections, 50 at a time, and keeps them open. `open` calls `done` when its connection
+   * is set up.
+   */
   async function openMany(count: number, open: (done: () => void) => Socket): Promise<void> {
     const openOne = (): Promise<void> =>
       new Promise((resolve) => flood.push(open(resolve).once('close', resolve).resume()));
@@ -102,7 +112,10 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     return Number(/VmHWM:\s+(\d+)/.exec(status)?.[1]) * KiB;
   }
 
-  /** The writes fill several segments of the Raft log, each of which needs a descriptor. */
+  /**
+   * Checks that users are still served. The writes fill several Raft log segments, each of which
+   * needs a file descriptor.
+   */
   async function expectService(): Promise<void> {
     const value = 'x'.repeat(512 * KiB);
     const set = `*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$${value.length}\r\n${value}\r\n`;
@@ -125,7 +138,7 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     expect(residentBytesMax()).to.be.below(memoryBytesMax / 2);
   }
 
-  it('serves users beside 1,100 silent connections to each port', async () => {
+  it('serves users despite 1,100 idle connections to each port', async () => {
     const { clientAddress, peerAddress, httpAddress, redisAddress, redisPlainAddress } = node;
     for (const address of [
       clientAddress,
@@ -140,7 +153,7 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     await expectService();
   });
 
-  it('serves users beside 1,050 connections that stall after their handshake', async () => {
+  it('serves users despite 1,050 connections that stall after their handshake', async () => {
     for (const [address, text] of [
       [node.clientAddress, 'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0'],
       [node.httpAddress, 'GET /metrics HTTP/1.1\r\n'],
@@ -154,7 +167,7 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     await expectService();
   });
 
-  it('serves users beside 100 Redis commands of 4 MB that never end', async () => {
+  it('serves users despite 100 incomplete Redis commands of 4 MB', async () => {
     const argument = `$1000000\r\n${'x'.repeat(1_000_000)}\r\n`;
     const unfinished = Buffer.from(`*6\r\n$4\r\nMSET\r\n${argument.repeat(4)}`);
     await openMany(100, (done) => {
@@ -170,7 +183,7 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     expect(await ask(dial(node.httpAddress), requests)).to.equal('closed');
   });
 
-  it('logs only some of the connections that its peer port refuses', async () => {
+  it('logs only some of the connections that its peer port rejects', async () => {
     const startMs = performance.now();
     await openMany(500, () =>
       connectPlain(portOf(node.peerAddress), '127.0.0.1')
@@ -181,7 +194,10 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     expect(lines.length).to.be.within(1, 10 * (2 + (performance.now() - startMs) / 1000));
   });
 
-  /** Begins calls whose message announces a byte more than is sent. Resolves when the node has taken or refused all of it. */
+  /**
+   * Starts RPCs whose message is one byte shorter than announced. Resolves when the node has read
+   * or rejected them all.
+   */
   async function beginCalls(path: string, count: number, size: number): Promise<void> {
     const unfinished = Buffer.alloc(5 + size);
     unfinished.writeUInt32BE(size + 1, 1);
@@ -202,7 +218,7 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     await Promise.all(Array.from({ length: count }, begin));
   }
 
-  it('serves users beside health checks that never end, large or many', async () => {
+  it('serves users despite large or numerous health checks that never complete', async () => {
     const path = '/grpc.health.v1.Health/Check';
     await beginCalls(path, 100, 4_000_000);
     for (let n = 0; n < 10; n++) await beginCalls(path, 500, 1000);

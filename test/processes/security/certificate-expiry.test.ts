@@ -53,9 +53,10 @@ describe('certificates that expire while a cluster runs', function () {
       (error: unknown) => `${toKvError(error).code} ${toKvError(error).message}`,
     );
 
-  it('end the access of an open connection, and fail no request of a client that has renewed (D78)', async () => {
+  it('revoke the access of an open connection, and fail no request of a client that has renewed its certificate (D78)', async () => {
     const renewed = await issue(1);
-    // The first write waits for the cluster, which must not use up the brief certificate's time.
+    // The first write waits for the cluster to start, which must not use up the short-lived
+    // certificate's validity.
     expect(await put(connect(install('a', renewed)))).to.equal('ok');
     const brief = await issue(5000 / dayMs);
     const expiresAtMs = brief.certificate.notAfter.getTime();

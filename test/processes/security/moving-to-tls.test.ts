@@ -9,7 +9,7 @@ import { Certificates } from '../../auth/certificates.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 
-/** Counts with whatever client there is, until it is stopped. */
+/** Increments counters through the current client until it is stopped. */
 class Load {
   done = 0;
   readonly failures: string[] = [];
@@ -44,11 +44,11 @@ describe('a running cluster without TLS', function () {
   this.timeout(120_000);
   let old: Certificates;
   let next: Certificates;
-  /** The earliest one that there is. */
+  /** The server of the oldest release that can be built here. */
   let program: string;
 
   before(async function () {
-    // Building a release takes a minute, the first time.
+    // The first build of a release takes a minute.
     this.timeout(900_000);
     const released = buildCommit('1475a8e');
     program = typeof released === 'string' ? ownProgram : released.server;
@@ -64,7 +64,7 @@ describe('a running cluster without TLS', function () {
     next.remove();
   });
 
-  it('changes to this program with TLS, then to a new CA and to rights, and fails no request', () =>
+  it('upgrades to this version with TLS, rotates its CA and enables permissions, without a failed request', () =>
     withCluster({ nodes: 3, shards: 2, program }, async ({ cluster, client: plain, directory }) => {
       const { endpoints } = cluster;
       const secure = new QuorateClient({ endpoints, tls: old.anyNode, timeoutMs: 20_000 });
@@ -112,7 +112,8 @@ describe('a running cluster without TLS', function () {
         plain.close();
         await cluster.waitFor('no client without TLS', 10_000, async () => {
           const open = (await statuses()).map(({ plainConnections = 0 }) => plainConnections);
-          // The client of the fixture itself has no TLS, and watches the topology at one node.
+          // One connection remains: the fixture's own client has no TLS, and watches the topology
+          // at one node.
           return open.reduce((sum, count) => sum + count) <= 1;
         });
         await restartAll({ tls: next.anyNode });

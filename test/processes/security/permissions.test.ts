@@ -23,7 +23,7 @@ async function keysOf(client: QuorateClient, prefix: string): Promise<number> {
   return keys;
 }
 
-/** Writes through one node, whichever leads. */
+/** A client that sends all its writes through one node, whichever node leads. */
 class NodeClient {
   private readonly connections: Connections;
   private readonly endpoint: string;
@@ -33,7 +33,7 @@ class NodeClient {
     this.connections = new Connections(() => '', { token });
   }
 
-  /** Writes keys of all shards, and returns the outcomes. */
+  /** Writes keys in all shards, and returns the outcomes. */
   putAll(): Promise<readonly string[]> {
     const { endpoint, connections } = this;
     const terms = { endpoint, deadline: Date.now() + 10_000 };
@@ -48,10 +48,10 @@ class NodeClient {
   }
 }
 
-describe('a cluster with rights', function () {
+describe('a cluster with access control', function () {
   this.timeout(60_000);
 
-  it('gives users what their roles allow, until their token is revoked, also after a restart', () =>
+  it('grants users what their roles allow until their token is revoked, also after a restart', () =>
     withCluster({ nodes: 1, shards: 2, redis: true }, async ({ cluster, client }) => {
       for (const [name, prefixes, operate] of [
         ['shop', [Buffer.from('shop/').toString('base64')], false],
@@ -85,9 +85,11 @@ describe('a cluster with rights', function () {
       try {
         const put = (key: string): Promise<string> =>
           codeOf(ann.put({ key: bytes(key), value: bytes('1') }));
-        // Sent together, as one batch: each has an answer of its own.
+        // These writes are sent as one batch, but each is authorized separately.
         expect(await Promise.all(['shop/1', 'x', 'shop/2'].map(put))).to.deep.equal([
-          ...['ok', 'KV_FORBIDDEN', 'ok'],
+          'ok',
+          'KV_FORBIDDEN',
+          'ok',
         ]);
         expect(text((await ann.get({ key: bytes('shop/1') })).kv?.value)).to.equal('1');
         const key = bytes('x');
@@ -110,7 +112,7 @@ describe('a cluster with rights', function () {
         expect(await codeOf(boss.get({ key: bytes('shop/1') }))).to.equal('KV_FORBIDDEN');
         expect(
           await redis.askAll(['GET shop/1', `AUTH of-shop ${annToken}`, 'GET shop/1']),
-        ).to.deep.equal([...['-NOAUTH Authentication required.', 'OK', '1']]);
+        ).to.deep.equal(['-NOAUTH Authentication required.', 'OK', '1']);
 
         await cluster.kill(1);
         cluster.startNode(1);
@@ -121,7 +123,8 @@ describe('a cluster with rights', function () {
         });
         expect(await put('shop/1')).to.equal('ok');
 
-        // Without TLS the node does not know itself when it looks for the leader at its own port.
+        // Without TLS, the node cannot authenticate to itself when it looks for the leader at its
+        // own port, so the request may need retries.
         await cluster.waitFor('the end of the token', 10_000, async () => {
           return (await codeOf(boss.changeCluster({ kind: 'removeToken', id }))) === 'ok';
         });
@@ -131,11 +134,13 @@ describe('a cluster with rights', function () {
       }
     }));
 
-  it('has them from its beginning if all nodes have TLS', async () => {
+  it('has permissions enabled from bootstrap if all nodes use TLS', async () => {
     const certificates = await Certificates.make();
     const [ann, eve] = [await certificates.user('ann'), await certificates.user('eve')];
     const cluster = await LocalCluster.prepare({
-      ...{ nodes: 1, basePort: 0, directory: certificates.directory },
+      nodes: 1,
+      basePort: 0,
+      directory: certificates.directory,
       flags: { tls: certificates.anyNode },
     });
     cluster.startNode(1);
@@ -144,7 +149,7 @@ describe('a cluster with rights', function () {
     try {
       const token = /'ann' may do everything.*\n(qt-\w{12}-\w{64})\n$/;
       const [, first = ''] = token.exec((await quorate.expect(init, 0, token)).out) ?? [];
-      // A token is not shown twice.
+      // A token is shown only once.
       expect((await quorate.expect(init, 0, /map version/)).out).not.to.match(/qt-/);
       const byAnn = (line: string, code: number, shown: RegExp): Promise<unknown> =>
         quorate.expect(['auth', ...line.split(' '), '--tls', ann], code, shown);
@@ -156,7 +161,7 @@ describe('a cluster with rights', function () {
       await byAnn('test eve write shop/1', 3, /may not write 'shop\/1'/);
       await byAnn('list', 0, /rights are on[^]*shop +shop\/ +shop\/cart\/[^]*eve +shop/);
       await quorate.expect(argv`kv get shop/1 --tls ${eve}`, 1, /no such key/);
-      // The token comes before the certificate.
+      // The token takes precedence over the certificate.
       await quorate.expect(argv`kv put x 1 --tls ${eve} --auth-token ${first}`, 0, /./);
       await quorate.expect(argv`kv get x --tls ${eve}`, 1, /may not read 'x'.*KV_FORBIDDEN/);
     } finally {
@@ -165,9 +170,9 @@ describe('a cluster with rights', function () {
     }
   });
 
-  it('trusts its nodes by their certificates, so every node serves every user', async () => {
+  it('authenticates nodes by their certificates, so that every node can serve every user', async () => {
     const certificates = await Certificates.make();
-    // The clients of the test have no TLS.
+    // The test's clients do not use TLS.
     const flags = { tls: certificates.anyNode, 'tls-mode': 'prefer' };
     await withCluster({ nodes: 3, shards: 4, redis: true, flags }, async ({ cluster, client }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
@@ -177,9 +182,10 @@ describe('a cluster with rights', function () {
       await client.changeCluster({ kind: 'setUser', name: 'ann', roles: ['all'] });
       const [first, second] = [await addToken(client, 'ann', 1), await addToken(client, 'ann', 1)];
       await quorate.expect('auth enable', 3, /without TLS are open at node 1, 2, 3: start each/);
-      // The test does it all the same.
+      // Enable permissions directly, which skips that check of the CLI.
       await client.changeCluster({ kind: 'enableRights', enabled: true });
-      // Has neither shards nor the metadata group: it asks others for the rights.
+      // The new node hosts neither shards nor the metadata group, so it must fetch the permissions
+      // from other nodes.
       await cluster.addNode();
       const clients = cluster.endpoints.map((each) => new NodeClient(each, first.token));
       const strangers = cluster.endpoints.map((each) => new NodeClient(each, 'wrong'));

@@ -13,12 +13,12 @@ import { quorate } from '../support/quorate-command.js';
 
 const python = '/usr/bin/python3';
 
-/** Tells whether it can be run with these arguments. */
+/** Returns whether a program runs successfully with these arguments. */
 function hasProgram(name: string, args = ['--version']): boolean {
   return spawnSync(name, args, { stdio: 'ignore' }).status === 0;
 }
 
-/** Debian: python3-grpcio, python3-protobuf and protobuf-compiler. */
+/** Checks for the Debian packages python3-grpcio, python3-protobuf and protobuf-compiler. */
 const hasPython = (): boolean =>
   hasProgram(python, ['-c', 'import grpc, google.protobuf']) && hasProgram('protoc');
 
@@ -33,7 +33,7 @@ describe('the steps of docs/security.md', function () {
     const page = readFileSync(join(projectRoot, 'docs/security.md'), 'utf8')
       .replaceAll('7389', String(Number(`${prefix}10`) - 21))
       .replaceAll('127.0.0.1:74', `127.0.0.1:${prefix}`)
-      // Fewer are enough here.
+      // A shorter scrape interval and fewer nodes make the test faster.
       .replace('scrape_interval: 15s', 'scrape_interval: 1s')
       .replace('nodes="1 2 3 4 5"', 'nodes="1 2 3"')
       .replace('quorate=node_modules/.bin/quorate', 'quorate="node quorate.js"')
@@ -68,7 +68,7 @@ describe('the steps of docs/security.md', function () {
         done`,
       );
     }
-    // Its output ends with the last node.
+    // The script's output closes when the last node exits.
     const script = ["trap 'kill $(cat node-*.pid)' EXIT", 'trap exit TERM', ...lines, ...clients];
     try {
       ({ stdout } = await promisify(execFile)('sh', ['-ec', script.join('\n')], {
@@ -80,7 +80,7 @@ describe('the steps of docs/security.md', function () {
     }
   });
 
-  it('start a cluster with TLS and rights, from which the command line and Node.js read', () => {
+  it('start a cluster with TLS and permissions, which the CLI and Node.js can read from', () => {
     expect(stdout)
       .to.match(/^hello\n# HELP/m)
       .and.to.match(/^Node got hello$/m);
@@ -96,7 +96,7 @@ describe('the steps of docs/security.md', function () {
     },
   ];
   for (const { name, isInstalled, printed } of clients)
-    it(`let ${name} read from it`, async function () {
+    it(`let ${name} read from the cluster`, async function () {
       if (!(await isInstalled())) this.skip();
       expect(stdout).to.match(printed);
     });

@@ -12,7 +12,7 @@ import { rpc } from '../../../src/wire/rpc.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
 import { bytes } from '../support/fixture.js';
 
-describe('a user who may only write', function () {
+describe('a user with only write permission', function () {
   this.timeout(120_000);
   const [key, value] = [bytes('in/1'), bytes('secret')];
   let directory: string;
@@ -60,7 +60,7 @@ describe('a user who may only write', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('D63: gets the log time from every node, and learns nothing of the key', async () => {
+  it('D63: gets the log time from every node, but learns nothing about the key', async () => {
     const request = { key, withoutValue: true, header: { wantLogTime: true } };
     for (const endpoint of cluster.endpoints) {
       const { header, found, kv } = await writer.at(endpoint, rpc.get, request, {});
@@ -68,7 +68,7 @@ describe('a user who may only write', function () {
     }
   });
 
-  it('puts and deletes, also while a first write to another key is refused', async () => {
+  it('puts and deletes keys, even while a first write to another key is denied', async () => {
     const [refused, { applied }] = await Promise.all([
       errorOf(writer.put({ key: bytes('out'), value })),
       writer.put({ key: bytes('in/2'), value }),
@@ -78,7 +78,7 @@ describe('a user who may only write', function () {
     expect((await writer.delete({ key: bytes('in/2') })).applied).to.equal(true);
   });
 
-  it('loads keys that expire', async () => {
+  it('loads keys with a TTL', async () => {
     const line = { key: 'in/3', value: '', expires_at_ms: Date.now() + 3_600_000 };
     const { records } = await load(writer, Readable.from([bytes(JSON.stringify(line))]));
     expect(records).to.equal(1);

@@ -1,4 +1,4 @@
-/** A cluster of real processes for one test, with its data directory and clean-up. */
+/** Starts a cluster of real processes for a test, and removes its data afterwards. */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -13,7 +13,7 @@ export interface Fixture {
   readonly directory: string;
 }
 
-/** Quick elections: the tests kill leaders on purpose. */
+/** Elections are fast, because many tests kill leaders. */
 const quickFlags = {
   'tick-ms': '20',
   'election-ticks': '12',
@@ -24,12 +24,12 @@ const quickFlags = {
 export interface ClusterOptions {
   readonly nodes?: number;
   readonly shards?: number;
-  /** Replicas of each shard. */
+  /** The number of replicas of each shard. */
   readonly replicas?: number;
-  /** True: nodes have a port for Redis clients. */
+  /** If true, the nodes serve Redis clients. */
   readonly redis?: boolean;
   readonly flags?: Readonly<Record<string, string>>;
-  /** Path of the server program. Default: the current build. */
+  /** The path of the server entry point. Default: the current build. */
   readonly program?: string;
 }
 
@@ -66,7 +66,10 @@ export async function startCluster(options: ClusterOptions): Promise<RunningClus
   }
 }
 
-/** Runs with a cluster; stops it and removes its data afterwards, also when the test failed. */
+/**
+ * Runs a test with a new cluster, then stops the cluster and removes its data, even if the test
+ * failed.
+ */
 export async function withCluster(
   options: ClusterOptions,
   run: (fixture: Fixture) => Promise<void>,
@@ -92,7 +95,7 @@ export async function leaderOf(cluster: LocalCluster): Promise<number> {
   return leader;
 }
 
-/** Finds a node that does not lead. */
+/** Finds a node that is not the shard's leader. */
 export async function followerOf(cluster: LocalCluster): Promise<number> {
   const leader = await leaderOf(cluster);
   const follower = cluster.nodes.find((node) => node.node !== leader);
@@ -100,7 +103,10 @@ export async function followerOf(cluster: LocalCluster): Promise<number> {
   return follower.node;
 }
 
-/** Waits until the replicas of all running nodes have applied the same index, and compares them. */
+/**
+ * Waits until all replicas of the shard have the same applied index and the same hash, and returns
+ * that hash.
+ */
 export async function expectEqualReplicas({ cluster, client }: Fixture): Promise<string> {
   let hashes = new Set<string>();
   await cluster.waitFor('equal replica hashes', 20_000, async () => {

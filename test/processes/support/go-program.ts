@@ -1,4 +1,4 @@
-/** Programs in Go that call the cluster, built with what Debian has. */
+/** Builds Go test clients with Debian's packages. */
 import { execFile } from 'node:child_process';
 import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
@@ -7,12 +7,13 @@ import { protoFolder } from '../../../proto/definitions.js';
 
 const run = promisify(execFile);
 
-/** Where Debian has the sources of packages for Go. */
+/** Debian installs the sources of Go libraries here. */
 const goLibraries = '/usr/share/gocode';
 
 /**
- * Debian: golang-go, golang-google-grpc-dev, golang-github-golang-protobuf-1-5-dev, protoc-gen-go and protoc-gen-go-grpc;
- * `.ci/run` installs them.
+ * Checks for the Debian packages golang-go, golang-google-grpc-dev,
+ * golang-github-golang-protobuf-1-5-dev, protoc-gen-go and protoc-gen-go-grpc, which `.ci/run`
+ * installs.
  */
 export async function hasGo(): Promise<boolean> {
   try {
@@ -27,7 +28,10 @@ export async function hasGo(): Promise<boolean> {
   }
 }
 
-/** Writes the program to `path`; the classes of protoc go below `workspace`. */
+/**
+ * Builds `source` into the executable `path`. The code that protoc generates goes below
+ * `workspace`.
+ */
 export async function buildGo(workspace: string, source: string, path: string): Promise<void> {
   const generated = join(workspace, 'src');
   mkdirSync(generated, { recursive: true });

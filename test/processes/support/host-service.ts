@@ -1,4 +1,4 @@
-/** Runs `quorate server --instances` as a service would, and reads its log. */
+/** Runs `quorate server --instances` as a service manager would, and reads its log. */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -7,7 +7,7 @@ import { quorate } from './quorate-command.js';
 
 const waitMsMax = 60_000;
 
-/** Finds a client port with which all ports of two instances are free. */
+/** Finds a client port such that all ports of two instances are free. */
 export function freeHostPort(): Promise<number> {
   return freePortBlock([-21, -17, 0, 1, 2, 4, 5, 6]);
 }
@@ -15,7 +15,7 @@ export function freeHostPort(): Promise<number> {
 export const at = (port: number): string => `127.0.0.1:${port}`;
 
 export class HostService {
-  /** Log of the last start. */
+  /** The log output since the last start. */
   log = '';
   readonly port: number;
   readonly directory: string;
@@ -27,7 +27,12 @@ export class HostService {
     this.port = port;
     this.directory = directory;
     this.args = [
-      ...['server', '--cluster-id', 'hosts', '--data-directory', directory, ...args],
+      'server',
+      '--cluster-id',
+      'hosts',
+      '--data-directory',
+      directory,
+      ...args,
       ...['client', 'peer', 'http'].flatMap((name, n) => [`--${name}-address`, at(port + n)]),
     ];
   }
@@ -41,7 +46,10 @@ export class HostService {
     return this;
   }
 
-  /** Gives the exit code once all instances have ended, too: they hold the same pipes. */
+  /**
+   * Returns the exit code. This also waits for all instances, because they hold the same pipes
+   * open.
+   */
   async ended(signal?: NodeJS.Signals): Promise<unknown> {
     if (signal !== undefined) this.child?.kill(signal);
     return (await this.closed)[0];
@@ -59,7 +67,7 @@ export class HostService {
     return this.until(String(text), () => text.test(this.log));
   }
 
-  /** Waits until the instance serves, and gives the id of its first process. */
+  /** Waits until the instance serves, and returns the id of its first process. */
   async serves(instance: number): Promise<number> {
     const line = new RegExp(`"pid":(\\d+),"msg":"instance ${instance} serves"`);
     await this.logs(line);

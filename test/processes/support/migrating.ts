@@ -1,4 +1,4 @@
-/** Migrations of a test's cluster, what is written meanwhile, and what must hold afterwards. */
+/** Helpers that start migrations, write during them, and check the data afterwards. */
 import { expect } from 'chai';
 import type { MigrationInfo } from '../../../proto/messages.js';
 import { QuorateClient } from '../../../src/client/index.js';
@@ -11,14 +11,14 @@ export interface Move {
   readonly target: number;
   readonly first: number;
   readonly last: number;
-  /** Copy speed. Default: that of the setting. */
+  /** The copy rate. Default: the cluster setting. */
   readonly bytesPerSecond?: number;
 }
 
 /** Starts a migration, and returns its id. */
 export async function migrate(client: QuorateClient, move: Move): Promise<number> {
   const { source, target, first, last, bytesPerSecond } = move;
-  // Set before it begins: a small one would be over before it could be throttled.
+  // Set the rate first, because a small migration would finish before it could be throttled.
   if (bytesPerSecond !== undefined) {
     const value = bytesPerSecond;
     await client.changeCluster({ kind: 'setSetting', name: 'migrationBytesPerSecond', value });
@@ -30,14 +30,17 @@ export async function migrate(client: QuorateClient, move: Move): Promise<number
 }
 
 export async function migrationOf(client: QuorateClient, id: number): Promise<MigrationInfo> {
-  // All nodes may be starting.
+  // The timeout is long, because all nodes may be restarting.
   const { migrations } = await client.topology({ timeoutMs: 45_000 });
   const found = migrations.find(({ migrationId }) => migrationId === id);
   if (found === undefined) throw new Error(`no migration ${id}`);
   return found;
 }
 
-/** Waits until the migration is as wanted, and does something meanwhile; rejects when it has ended otherwise. */
+/**
+ * Polls until the migration meets a condition, running a callback meanwhile. Rejects if the
+ * migration finishes without meeting it.
+ */
 export async function migrationTo(
   { client, cluster }: Pick<Fixture, 'client' | 'cluster'>,
   id: number,
@@ -66,7 +69,7 @@ export function ended(
 
 /** Increments counters and adds keys until it is stopped, and records what was acknowledged. */
 export class Writing {
-  /** Expected values by key. */
+  /** Maps each key to its expected value. */
   readonly expected = new Map<string, string>();
   readonly failures: unknown[] = [];
   acknowledged = 0;
@@ -108,7 +111,7 @@ export class Writing {
   }
 }
 
-/** Writes values of a size, and returns the expected values. */
+/** Writes values of the given size, and returns the expected value of each key. */
 export async function fill(
   client: QuorateClient,
   { count, size, prefix = 'filled' }: { count: number; size: number; prefix?: string },
@@ -121,7 +124,7 @@ export async function fill(
   return expected;
 }
 
-/** Finds a key prefix whose tag is in that slot. */
+/** Finds a key prefix whose hash tag maps to this slot. */
 export function prefixOf(slot: number): string {
   for (let n = 0; ; n++) if (slotOf(bytes(`{${n}}`)) === slot) return `{${n}}`;
 }
@@ -133,8 +136,8 @@ export async function ownerOf(client: QuorateClient, slot: number): Promise<numb
 }
 
 /**
- * Everything is there, and once: each key has its value, each slot one owner, the replicas are equal, and
- * no shard has a key but those of its slots.
+ * Asserts that each key has its value, each slot has one owner, the replicas are equal, and no
+ * shard holds keys outside its slots.
  */
 export async function expectWhole(
   fixture: Fixture,
@@ -153,7 +156,10 @@ export async function expectWhole(
   );
 }
 
-/** Each slot has one owner, the replicas are equal, and no shard has a key but these in its slots. */
+/**
+ * Asserts that each slot has one owner, the replicas are equal, and the shards hold no keys other
+ * than these.
+ */
 export async function expectNoOthers(
   { client, cluster }: Fixture,
   keys: readonly string[],

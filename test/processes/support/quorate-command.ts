@@ -1,4 +1,4 @@
-/** Runs the `quorate` command like a user or a script. */
+/** Runs the `quorate` CLI as a child process, as a user or a script would. */
 import { expect } from 'chai';
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { Writable } from 'node:stream';
 
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
-/** The command's entry. */
+/** The path of the CLI's entry point. */
 export const quorate = join(import.meta.dirname, `../../../src/cli/quorate.${extension}`);
 
 export interface Ended {
@@ -15,15 +15,21 @@ export interface Ended {
   readonly err: string;
 }
 
-/** A text is split at its spaces. A command with a path needs an array of arguments, which `argv` makes. */
+/**
+ * A string is split at spaces. A command that contains a path needs an argument array, which `argv`
+ * builds.
+ */
 export type CommandLine = string | readonly string[];
 
-/** Splits a template at its own spaces, and never at those of a value: argv`kv dump ${file}`. An array gives several arguments. */
+/**
+ * Splits a template at its literal spaces, but never inside a value: argv`kv dump ${file}`. An
+ * array value yields several arguments.
+ */
 export function argv(
   texts: TemplateStringsArray,
   ...values: readonly (CommandLine | number | undefined)[]
 ): readonly string[] {
-  // No argument can contain a zero byte, so it can mark the place of a value.
+  // No argument can contain a zero byte, so that byte can delimit the values.
   const marked = values.map((value) =>
     [value]
       .flat()
@@ -38,13 +44,16 @@ export function argv(
 export class QuorateCommand {
   private readonly env: Readonly<Record<string, string | undefined>>;
 
-  /** `endpoints`: value of --endpoints; undefined: the default. */
+  /** `endpoints` replaces the CLI's default endpoints. */
   constructor(endpoints?: readonly string[]) {
     const named = endpoints === undefined ? {} : { QUORATE_ENDPOINTS: endpoints.join(',') };
     this.env = { ...process.env, ...named, NO_COLOR: '1' };
   }
 
-  /** `onOutput`: with all of the standard output so far; at the start, with none. */
+  /**
+   * Runs a command. `onOutput` is called once at the start, and then with all standard output so
+   * far whenever more arrives.
+   */
   run(
     args: readonly string[],
     input = '',
@@ -69,7 +78,7 @@ export class QuorateCommand {
     });
   }
 
-  /** Runs the command in a terminal, to which `onOutput` can write: '\x03' is Ctrl-C. */
+  /** Runs the command in a pseudo-terminal, to which `onOutput` can write. '\x03' is Ctrl-C. */
   async inTerminal(
     args: readonly string[],
     onOutput: (out: string, terminal: Writable) => void = () => undefined,
@@ -88,7 +97,7 @@ export class QuorateCommand {
     return out;
   }
 
-  /** Checks the exit code, and the text on either output. */
+  /** Runs a command, and asserts its exit code and that its combined output matches `shown`. */
   async expect(line: CommandLine, code: number, shown: RegExp, input?: string): Promise<Ended> {
     const args = wordsOf(line);
     const ended = await this.run(args, input);

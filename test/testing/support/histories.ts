@@ -1,10 +1,10 @@
 /**
- * Clean histories, made by an object that does take each operation at one moment between its call
- * and its return, and ways to spoil them.
+ * Generates linearizable histories by applying each operation at one instant between its call and
+ * its return, and provides functions that inject anomalies into them.
  */
 import type { Operation, OperationName } from '../../../src/testing/history/history.js';
 
-/** Numbers from a seed (mulberry32). */
+/** A seeded pseudorandom generator (mulberry32). */
 export class Dice {
   private state: number;
 
@@ -29,7 +29,7 @@ export interface HistoryPlan {
   readonly kind: 'register' | 'list' | 'set' | 'counter';
   readonly operations: number;
   readonly clients: number;
-  /** Share of operations whose outcome their client does not hear. */
+  /** The fraction of operations whose reply is lost, so that their outcome is unknown. */
   readonly lostShare: number;
 }
 
@@ -39,7 +39,7 @@ interface Intent {
   readonly expected?: unknown;
 }
 
-/** The object itself: does one operation, gives its answer. */
+/** The simulated object, which applies one operation and returns its result. */
 type Play = (intent: Intent) => unknown;
 
 function playRegister(): Play {
@@ -83,7 +83,7 @@ function intentOf(kind: HistoryPlan['kind'], n: number, dice: Dice): Intent {
   return { op: 'write', value: n };
 }
 
-/** A step of a client: its operation, and the moments of it. */
+/** One operation of a client, with the times of its call, its effect and its return. */
 interface Step {
   readonly client: number;
   readonly intent: Intent;
@@ -108,13 +108,20 @@ function stepsOf(plan: HistoryPlan, dice: Dice): Step[] {
     steps.push({
       client,
       intent: intentOf(plan.kind, n, dice),
-      ...{ callNs, effectNs, returnNs, lost, happens },
+      callNs,
+      effectNs,
+      returnNs,
+      lost,
+      happens,
     });
   }
   return steps.sort((a, b) => a.effectNs - b.effectNs);
 }
 
-/** Linearizable by construction. Sorted by return, as a run would write it. */
+/**
+ * Generates a history that is linearizable by construction, sorted by return time as a recorder
+ * would write it.
+ */
 export function cleanHistory(plan: HistoryPlan): Operation[] {
   const dice = new Dice(plan.seed);
   const play =
@@ -135,7 +142,7 @@ export function cleanHistory(plan: HistoryPlan): Operation[] {
   return operations.sort((a, b) => a.returnNs - b.returnNs);
 }
 
-/** Changes one operation; undefined: this history has no place for it. */
+/** Injects one anomaly. Returns undefined if the history has no suitable operation. */
 export type Spoiler = (operations: readonly Operation[], dice: Dice) => Operation[] | undefined;
 
 function pick<T>(some: readonly T[], dice: Dice): T | undefined {
@@ -173,7 +180,7 @@ export const losesElement: Spoiler = (operations, dice) => {
   );
 };
 
-/** An element stands twice in one read. */
+/** An element appears twice in one read. */
 export const doublesElement: Spoiler = (operations, dice) => {
   const read = pick(
     readsOf(operations).filter((one) => listOf(one).length > 0),
@@ -182,7 +189,7 @@ export const doublesElement: Spoiler = (operations, dice) => {
   return read && replaced(operations, read, [...listOf(read), pick(listOf(read), dice)]);
 };
 
-/** Two neighbours change places in one read. */
+/** Two adjacent elements are swapped in one read. */
 export const reordersRead: Spoiler = (operations, dice) => {
   const long = readsOf(operations).filter((one) => listOf(one).length > 1);
   const read = pick(long.slice(0, -1), dice);
@@ -193,13 +200,13 @@ export const reordersRead: Spoiler = (operations, dice) => {
   return replaced(operations, read, list);
 };
 
-/** A read shows an element that nobody put in. */
+/** A read returns an element that no client added. */
 export const inventsElement: Spoiler = (operations, dice) => {
   const read = pick(readsOf(operations), dice);
   return read && replaced(operations, read, [...listOf(read), 'invented']);
 };
 
-/** A read shows what is put in only after it has returned. */
+/** A read returns a value that is written only after the read has returned. */
 export const readsFuture: Spoiler = (operations, dice) => {
   const read = pick(readsOf(operations), dice);
   const later = operations.find(
@@ -210,7 +217,7 @@ export const readsFuture: Spoiler = (operations, dice) => {
   return replaced(operations, read, isList ? [...listOf(read), later.value] : later.value);
 };
 
-/** A read shows what failed. */
+/** A read returns the value of a failed write. */
 export const readsDirty: Spoiler = (operations, dice) => {
   const put = pick(
     operations.filter(({ op, status }) => op !== 'read' && op !== 'cas' && status === 'ok'),
@@ -223,7 +230,9 @@ export const readsDirty: Spoiler = (operations, dice) => {
   return operations.map((one) => (one === put ? { ...one, status: 'fail' } : one));
 };
 
-/** A read answers with what an earlier read had found, though more was acknowledged since. */
+/**
+ * A read returns the result of an earlier read, although newer writes were acknowledged in between.
+ */
 export const readsStale: Spoiler = (operations, dice) => {
   const reads = readsOf(operations);
   const read = pick(reads, dice);

@@ -1,4 +1,4 @@
-/** Builds the clients of this folder with Debian's packages, which `.ci/run` installs. */
+/** Builds the clients in this directory with Debian's packages, which `.ci/run` installs. */
 import { execFile } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
@@ -7,7 +7,10 @@ import { protoFolder } from '../../../../proto/definitions.js';
 import { projectRoot } from '../../../../scripts/project-root.js';
 
 export type Command = readonly [program: string, ...args: string[]];
-/** Builds in `folder`, and returns the command of the client; undefined: the language is not installed. */
+/**
+ * Builds a client in `directory` and returns its command line, or undefined if the language is not
+ * installed.
+ */
 type Build = (folder: string) => Promise<Command | undefined>;
 
 const run = promisify(execFile);
@@ -19,9 +22,12 @@ const jars = [
   ...'buffer codec codec-http codec-http2 common handler handler-proxy resolver transport'
     .split(' ')
     .map((name) => `netty-${name}`),
-  ...['protobuf', 'guava', 'perfmark-api', 'geronimo-annotation-1.3-spec'],
+  'protobuf',
+  'guava',
+  'perfmark-api',
+  'geronimo-annotation-1.3-spec',
 ].map((name) => `/usr/share/java/${name}.jar`);
-/** Options of a JVM that runs only for seconds. */
+/** These JVM options shorten the startup of a program that runs only for seconds. */
 const quickStart = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC'];
 
 async function generate(language: string, folder: string): Promise<void> {

@@ -1,4 +1,7 @@
-/** A client of grpc-js that shares no code with the project. Usage: node-client.js KV_PROTO ADDRESS [CA_FILE TOKEN] */
+/**
+ * A grpc-js client that shares no code with the project. Usage: node-client.js KV_PROTO ADDRESS
+ * [CA_FILE TOKEN]
+ */
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { Client, credentials, Metadata, status, type ServiceError } from '@grpc/grpc-js';
@@ -39,7 +42,7 @@ const [key, large] = [Buffer.from('node'), Buffer.alloc(1_000_000, 'v')];
 const batches = client.makeBidiStreamRequest(...method('Pipeline'), metadata);
 const other = client.makeBidiStreamRequest(...method('Pipeline'), metadata);
 await call('Put', { key, value: large });
-// The first stream would fail if this broke the connection.
+// Cancelling this stream must not break the connection, which the first stream also uses.
 other.on('error', () => undefined).cancel();
 assert.deepEqual(((await call('Get', { key })) as GetReply).kv?.value, large);
 await assert.rejects(
