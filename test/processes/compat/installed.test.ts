@@ -16,6 +16,8 @@ import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { freeBase } from '../../../src/cli/local/demo-steps.js';
+import { redisPortOffset } from '../../../src/config/address.js';
+import { readProgramExample, readShellExample } from './readme-examples.js';
 
 const execute = promisify(execFile);
 const quiet = ['--prefer-offline', '--no-audit', '--no-fund'];
@@ -115,9 +117,12 @@ describe('an installed package', function () {
     expect(await run(app, 'npx', 'quorate', 'demo')).to.match(/nothing lost.*: 1001 records/);
   });
 
-  it('can be imported by a program, with correct types', async () => {
+  it('runs the examples of README.md and a QuorateClient program, with correct types', async () => {
     writeFileSync(join(app, 'program.mts'), program);
     await compile(app, 'program.mts');
+    const example = readProgramExample();
+    writeFileSync(join(app, 'readme.mts'), example.code);
+    await compile(app, 'readme.mts');
 
     const port = await freeBase(3);
     const dev = spawn('npx', ['quorate', 'dev', '--port', String(port)], {
@@ -126,6 +131,10 @@ describe('an installed package', function () {
     });
     try {
       await printed(dev, 'serving until Ctrl-C');
+      const options = { cwd: app, env: { ...process.env, QUORATE_ENDPOINTS: `127.0.0.1:${port}` } };
+      const session = readShellExample(port - redisPortOffset);
+      expect((await execute('sh', ['-ec', session.code], options)).stdout).to.equal(session.output);
+      expect((await execute('node', ['readme.mjs'], options)).stdout).to.equal(example.output);
       expect(await run(app, 'node', 'program.mjs', `127.0.0.1:${port}`)).to.equal('hello\n');
     } finally {
       const ended = once(dev, 'close');
