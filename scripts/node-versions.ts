@@ -13,8 +13,15 @@ const versions = ['22.24.0', '24.24.0'];
 const folders = ['api', 'cli', 'config', 'observe', 'transport', 'wire'];
 /** As .mocharc.json has it, which itself names all tests. --exit: a test that fails may leave a server behind. */
 const mocha = [
-  ...['--enable-source-maps', '--unhandled-rejections=strict', 'node_modules/mocha/bin/mocha.js'],
-  ...['--no-config', '--exit', '--timeout', '30000', '--reporter', 'dot'],
+  '--enable-source-maps',
+  '--unhandled-rejections=strict',
+  'node_modules/mocha/bin/mocha.js',
+  '--no-config',
+  '--exit',
+  '--timeout',
+  '30000',
+  '--reporter',
+  'dot',
 ];
 /** Shown of the output of what failed. */
 const tailLines = 60;

@@ -88,8 +88,12 @@ async function withCluster(use: (address: Address) => Promise<void>): Promise<vo
   const directory = mkdtempSync(join(tmpdir(), 'quorate-redis-suite-'));
   try {
     const cluster = await LocalCluster.start({
-      ...{ nodes: 1, shards: 1, basePort: 0, redis: true },
-      ...{ directory, flags },
+      nodes: 1,
+      shards: 1,
+      basePort: 0,
+      redis: true,
+      directory,
+      flags,
     });
     try {
       await use(addressIn(cluster.node(1).redisAddress ?? ''));

@@ -73,8 +73,10 @@ async function bringBack(
   const seconds = (performance.now() - startMs) / 1000;
   const after = await countersOf(serving);
   return {
-    ...{ seconds, stallMs: Math.max(...stalls) },
-    ...{ snapshots: after.snapshots - before.snapshots, elections: after.terms - before.terms },
+    seconds,
+    stallMs: Math.max(...stalls),
+    snapshots: after.snapshots - before.snapshots,
+    elections: after.terms - before.terms,
   };
 }
 

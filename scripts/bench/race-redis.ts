@@ -46,7 +46,10 @@ const bars: Readonly<Record<string, readonly number[]>> = { set: [0.3, 0.12], ge
 const barSeconds = 3;
 const tests = [
   ...['set', 'get', 'incr', 'lpush', 'rpop', 'sadd', 'hset', 'zadd', 'mset'].map((name) => ({
-    ...{ name, command: name, calls, names },
+    name,
+    command: name,
+    calls,
+    names,
   })),
   { name: 'lrange_100', command: 'lrange', calls: calls / 10, names },
 ];
@@ -64,7 +67,10 @@ const fill = ['set', 'get'].flatMap((name) =>
 
 async function startQuorate(directory: string): Promise<RespServer> {
   const cluster = await LocalCluster.start({
-    ...{ nodes: 3, redis: true, basePort: 0, directory },
+    nodes: 3,
+    redis: true,
+    basePort: 0,
+    directory,
     flags: { 'log-level': 'warn' },
   });
   const leader = cluster.node((await cluster.leader(1)) ?? 1);

@@ -17,8 +17,20 @@ const pollMs = 50;
 export async function startRedis(directory: string): Promise<RespServer> {
   const port = await freePortBlock([0]);
   return RacedProcess.start(port, 'redis-server', [
-    ...['--port', String(port), '--bind', '127.0.0.1', '--dir', directory, '--save', ''],
-    ...['--appendonly', 'yes', '--appendfsync', 'always', '--loglevel', 'warning'],
+    '--port',
+    String(port),
+    '--bind',
+    '127.0.0.1',
+    '--dir',
+    directory,
+    '--save',
+    '',
+    '--appendonly',
+    'yes',
+    '--appendfsync',
+    'always',
+    '--loglevel',
+    'warning',
   ]);
 }
 
@@ -28,8 +40,10 @@ export async function startLedis(program: string, directory: string): Promise<Re
   const [config, data] = [join(directory, 'ledis.toml'), join(directory, 'data')];
   mkdirSync(data);
   const options = {
-    ...{ addr: `127.0.0.1:${port}`, http_addr: '', data_dir: data, db_name: 'goleveldb' },
-    // Every commit.
+    addr: `127.0.0.1:${port}`,
+    http_addr: '',
+    data_dir: data,
+    db_name: 'goleveldb',
     db_sync_commit: 2,
   };
   const lines = Object.entries(options).map(

@@ -48,8 +48,21 @@ export async function driveRedis(
   const { stdout } = await run(
     'redis-benchmark',
     [
-      ...['-p', String(server.port), '-t', name, '-n', String(calls), '-r', String(names), '--csv'],
-      ...['-c', String(redisConnections), '-P', String(depth), '-d', String(redisValueBytes)],
+      '-p',
+      String(server.port),
+      '-t',
+      name,
+      '-n',
+      String(calls),
+      '-r',
+      String(names),
+      '--csv',
+      '-c',
+      String(redisConnections),
+      '-P',
+      String(depth),
+      '-d',
+      String(redisValueBytes),
     ],
     { timeout: runMsMax },
   );

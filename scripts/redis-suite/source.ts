@@ -56,8 +56,11 @@ async function download(folder: string): Promise<void> {
 /** Files that tell apt where Debian's packages are. */
 async function debianSources(): Promise<ReadonlySet<string>> {
   const { stdout } = await run('apt-get', [
-    ...['indextargets', '--format', '$(SOURCESENTRY)'],
-    ...['Created-By: Packages', 'Origin: Debian'],
+    'indextargets',
+    '--format',
+    '$(SOURCESENTRY)',
+    'Created-By: Packages',
+    'Origin: Debian',
   ]);
   const files = stdout.split('\n').map((entry) => entry.replace(/:\d+$/, ''));
   const found = new Set(files.filter((file) => file !== ''));

@@ -40,13 +40,15 @@ const problemLines = 3;
 
 /** What every run leaves out: how Redis stores and replicates, and what only a server of the tests' own can show. */
 const common = [
-  ...['--cluster-mode', '--durable', '--ignore-encoding', '--ignore-digest', '--no-latency'],
-  ...[
-    '--tags',
-    '-needs:debug -needs:pfdebug -needs:repl -slow',
-    '--timeout',
-    String(silentSecondsMax),
-  ],
+  '--cluster-mode',
+  '--durable',
+  '--ignore-encoding',
+  '--ignore-digest',
+  '--no-latency',
+  '--tags',
+  '-needs:debug -needs:pfdebug -needs:repl -slow',
+  '--timeout',
+  String(silentSecondsMax),
 ];
 
 export async function runUnit(unit: Unit, target: Target): Promise<UnitRun> {

@@ -83,8 +83,15 @@ class Load {
     const { heapUsed: heapBytes, rss: rssBytes } = process.memoryUsage();
     const { writes, operations, failures, firstFailure } = this;
     return {
-      ...{ isPaused: this.state === 'pause' && this.running === 0, writes, operations },
-      ...{ failures, firstFailure, p50Ms: at(0.5), p99Ms: at(0.99), heapBytes, rssBytes },
+      isPaused: this.state === 'pause' && this.running === 0,
+      writes,
+      operations,
+      failures,
+      firstFailure,
+      p50Ms: at(0.5),
+      p99Ms: at(0.99),
+      heapBytes,
+      rssBytes,
       handles: process.getActiveResourcesInfo().length,
       descriptors: readdirSync('/proc/self/fd').length,
     };

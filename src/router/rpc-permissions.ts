@@ -58,7 +58,8 @@ export function authorizeRpc(access: UserPermissions, path: string): void {
   if (permission !== undefined) access.require(permission);
   else if (path.startsWith(packagePath))
     throw new KvError(`this node has no call ${path.slice(packagePath.length)}`, {
-      ...{ code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' },
+      code: 'KV_UNIMPLEMENTED',
+      outcome: 'notApplied',
     });
 }
 

@@ -69,7 +69,10 @@ export class GarbageCollector {
     const { start, end } = kindRange(prefix, slotInstance, KeyKind.element, garbage.key);
     const iterator = engine.iterate({
       start: after === undefined ? start : slotKey(prefix, slotInstance, KeyKind.element, after),
-      ...{ end, pageBytesMax: bytes, pageLengthMax: count, keysOnly: true },
+      end,
+      pageBytesMax: bytes,
+      pageLengthMax: count,
+      keysOnly: true,
     });
     try {
       const found = await iterator.next();

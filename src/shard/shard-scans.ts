@@ -61,8 +61,12 @@ interface SlotPage {
 }
 
 const emptyPage: SlotPage = {
-  ...{ kvs: [], leftOut: 0, bytes: 0, done: true },
-  ...{ last: undefined, expiredAtMs: 0 },
+  kvs: [],
+  leftOut: 0,
+  bytes: 0,
+  done: true,
+  last: undefined,
+  expiredAtMs: 0,
 };
 
 export type ScanDone = (error: KvError | undefined, page: ScanPage | undefined) => void;

@@ -163,13 +163,18 @@ export class Shard {
     });
     const commitBatcher = new CommitBatcher(group, () => this.time.now(machine.logTimeMs));
     this.executor = new OptimisticExecutor({
-      ...{ machine, random, clock, level },
+      machine,
+      random,
+      clock,
+      level,
       commit: (run) => commitBatcher.submit(run),
       drainWrites: () => this.drainWrites(),
       now: () => this.time.read(machine.logTimeMs),
     });
     this.readOnlyExecutor = new ReadOnlyExecutor({
-      ...{ machine, random, gate: this.gate },
+      machine,
+      random,
+      gate: this.gate,
       now: () => (this.leading ? this.time.read(machine.logTimeMs) : undefined),
       commitLogTime: () => this.proposeControl(encodeTime).then(() => undefined),
     });

@@ -11,15 +11,24 @@ const base64 = (text: string): string => Buffer.from(text).toString('base64');
 export function rightsOf(allowed: Readonly<Record<string, Allowed>>, expiresAtMs = 0): Permissions {
   const entries = Object.entries(allowed);
   return {
-    ...{ ...emptyPermissions, version: 1, enabled: true },
+    ...emptyPermissions,
+    version: 1,
+    enabled: true,
     roles: entries.map(([name, { read = [], write = [], backup = false, operate = false }]) => ({
-      ...{ name, backup, operate },
+      name,
+      backup,
+      operate,
       read: read.map(base64),
       write: write.map(base64),
     })),
-    users: entries.map(([name]) => ({ name, roles: [name] })),
+    users: entries.map(([name]) => ({
+      name,
+      roles: [name],
+    })),
     tokens: entries.map(([name]) => ({
-      ...{ id: name, user: name, expiresAtMs },
+      id: name,
+      user: name,
+      expiresAtMs,
       hash: hashToken(tokenOf(name)).toString('hex'),
     })),
   };

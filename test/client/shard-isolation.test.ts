@@ -20,14 +20,25 @@ function judge(node: FakeNode, { session }: PutRequest): ErrorDetail | undefined
 function makeShards({ nodes }: FakeCluster): string[] {
   const refused: string[] = [];
   const infos = nodes.map(({ endpoint }, n) => ({
-    ...{ nodeId: n + 1, peerAddress: '', clientAddress: endpoint, labels: [] },
-    ...{ weight: 100, state: 'up', stateSinceMs: 0 },
+    nodeId: n + 1,
+    peerAddress: '',
+    clientAddress: endpoint,
+    labels: [],
+    weight: 100,
+    state: 'up',
+    stateSinceMs: 0,
   }));
   const shards = infos.map(({ nodeId }) => ({
-    ...{ shardId: nodeId, replicas: [nodeId], nodes: [nodeId], replication: 1 },
+    shardId: nodeId,
+    replicas: [nodeId],
+    nodes: [nodeId],
+    replication: 1,
   }));
   const slots = shards.map(({ shardId }) => ({
-    ...{ first: (shardId - 1) * half, last: shardId * half - 1, shardId, epoch: 1 },
+    first: (shardId - 1) * half,
+    last: shardId * half - 1,
+    shardId,
+    epoch: 1,
   }));
   for (const node of nodes) {
     Object.assign(node, { version: 1, nodes: infos, shards, slots });

@@ -129,7 +129,10 @@ const element = Buffer.concat([birth, key]);
 const ofElements: Readonly<Record<string, Uint8Array>> = {
   expire: codec.encodeExpire(
     (['element', 'garbage'] as const).map((kind) => ({
-      ...{ slot: 7, dueMs: 9, kind, revision: 0 },
+      slot: 7,
+      dueMs: 9,
+      kind,
+      revision: 0,
       key: kind === 'element' ? element : birth,
     })),
     timeMs,
@@ -339,7 +342,11 @@ export function codesNow(): Codes {
     ),
     'stored collection of elements': hex(
       encodeValue({
-        ...{ type: 'hash', isExpanded: true, revision: 5, ordinal: 1, expiresAtMs: 9 },
+        type: 'hash',
+        isExpanded: true,
+        revision: 5,
+        ordinal: 1,
+        expiresAtMs: 9,
         bytes: birth,
       }),
     ),

@@ -20,15 +20,14 @@ async function expectRedisServes({ nodes }: LocalCluster): Promise<void> {
       for (const key of ['a', 'b', 'c', 'd']) {
         const blocked = worker.ask(`BLPOP {${key}}queue 20`);
         const replies = await redis.askAll([
-          ...[
-            `DEL ${key}`,
-            `WATCH ${key}`,
-            'MULTI',
-            `HSET ${key} f 1`,
-            `EXPIRE ${key} 600`,
-            'EXEC',
-          ],
-          ...[`EVAL return(redis.call('hget',KEYS[1],'f')) 1 ${key}`, `RPUSH {${key}}queue job`],
+          `DEL ${key}`,
+          `WATCH ${key}`,
+          'MULTI',
+          `HSET ${key} f 1`,
+          `EXPIRE ${key} 600`,
+          'EXEC',
+          `EVAL return(redis.call('hget',KEYS[1],'f')) 1 ${key}`,
+          `RPUSH {${key}}queue job`,
         ]);
         expect(replies.slice(-3)).to.deep.equal([[1, 1], '1', 1]);
         expect(await blocked).to.deep.equal([`{${key}}queue`, 'job']);

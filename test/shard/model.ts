@@ -207,7 +207,9 @@ export class Model {
       else if (effect.kind === 'store') {
         const { value, type, isExpanded, expiresAtMs } = effect;
         this.stored.set(key, {
-          ...{ value: text(value), revision, expiresAtMs },
+          value: text(value),
+          revision,
+          expiresAtMs,
           ...(type === undefined ? {} : { type }),
           ...(isExpanded === true ? { birth: text(value.subarray(0, collectionIdBytes)) } : {}),
         });

@@ -230,7 +230,10 @@ describe('planned work of a shard', () => {
         keys: [bytes('l')],
         execute: async (keyspace) => (await list(keyspace).splice(0, 1))[0],
         blocking: {
-          ...{ keys: [bytes('l')], type: 'list', timeoutMs: 1000, waitedMs: 0 },
+          keys: [bytes('l')],
+          type: 'list',
+          timeoutMs: 1e3,
+          waitedMs: 0,
           isEmpty: (value) => value === undefined,
         },
       },

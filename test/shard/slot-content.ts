@@ -138,7 +138,9 @@ function shownValue(stored: Uint8Array): ContentValue {
   const { type, revision, expiresAtMs, bytes: value } = found;
   const birth = getCollectionId(found);
   return {
-    ...{ value: text(value), revision, expiresAtMs },
+    value: text(value),
+    revision,
+    expiresAtMs,
     ...(type === undefined ? {} : { type }),
     ...(birth === undefined ? {} : { birth: text(birth) }),
   };

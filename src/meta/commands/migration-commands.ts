@@ -172,7 +172,7 @@ function checkPinsExist(
   found: readonly SlotSpan[],
 ): Rejection | undefined {
   if (countSlots(found) === countSlots(slots)) return undefined;
-  const known = new Set([...iterateSlots(found)]);
+  const known = new Set(iterateSlots(found));
   const missing = [...iterateSlots(slots)].find((slot) => !known.has(slot));
   return rejected(
     'badSlots',

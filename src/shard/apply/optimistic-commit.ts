@@ -102,8 +102,12 @@ function decodeMutation(reader: ByteReader): Mutation {
       const isExpanded = code >= expandedFlag;
       const type = decodeType(isExpanded ? code - expandedFlag : code);
       return {
-        ...{ kind: 'store', key, type, isExpanded },
-        ...{ expiresAtMs: reader.u64(), value: reader.lengthPrefixed() },
+        kind: 'store',
+        key,
+        type,
+        isExpanded,
+        expiresAtMs: reader.u64(),
+        value: reader.lengthPrefixed(),
       };
     }
     case mutationCodes.expiry:

@@ -75,7 +75,7 @@ export class SlotJournal {
       stateMachineKey(this.prefix, slotKeyPrefix),
       nextTick,
       (slot, stored) => {
-        states.set(anySlot(slot), decodeSlotState(stored));
+        states.set(toSlotOrPin(slot), decodeSlotState(stored));
       },
     );
     await readNumbered(

@@ -68,8 +68,13 @@ interface BatchState {
 
 function createBatchState(keyspace: Keyspace): BatchState {
   return {
-    ...{ keyspace, results: new Map(), blocked: new Set(), deferredWakeups: new Set() },
-    ...{ woken: new Map(), rejected: new Set(), postponed: [] },
+    keyspace,
+    results: new Map(),
+    blocked: new Set(),
+    deferredWakeups: new Set(),
+    woken: new Map(),
+    rejected: new Set(),
+    postponed: [],
   };
 }
 

@@ -3,7 +3,12 @@
  * is served, its state says so, and nothing else counts. Where it is not, a pin that is served here has its
  * keys for certain; of other keys the answer only says where to ask.
  */
-import { pinCoversKey, findSegment, type PinRule, type Segment } from '../../slots/pins.js';
+import {
+  pinCoversKey,
+  findSegment as findPinSegment,
+  type PinRule,
+  type Segment,
+} from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { findNewOwner, isServing, SlotOwnership, type SlotState } from './slot-state.js';
 
@@ -25,7 +30,7 @@ export function findSlotOfKey(states: SlotStates, key: Uint8Array): Slot {
 
 /** The segment of a hash slot that holds the key `from`, or would. */
 export function findSegment(states: SlotStates, hashSlot: Slot, from: Uint8Array): Segment {
-  return findSegment(hashSlot, listPinRules(states, hashSlot), from);
+  return findPinSegment(hashSlot, listPinRules(states, hashSlot), from);
 }
 
 function listPinRules(states: SlotStates, hashSlot: Slot): readonly PinRule[] {

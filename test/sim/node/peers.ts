@@ -218,8 +218,13 @@ class SimTransport implements PeerTransport {
         const wallMs = connected ? theirs : undefined;
         const level = connected ? supportedClusterLevel : undefined;
         return {
-          ...{ node, connected, roundTripUs: 0, wallMs, level },
-          ...{ redisAddress: undefined, ledShards: [] },
+          node,
+          connected,
+          roundTripUs: 0,
+          wallMs,
+          level,
+          redisAddress: undefined,
+          ledShards: [],
         };
       });
   }
