@@ -26,7 +26,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'elements-taken-for-litter',
     breaks:
       'A restart after a migration deletes the garbage of collections, whose elements then stay',
-    file: 'src/shard/migration/orphaned-data.ts',
+    file: 'src/shard/migration/orphaned-ranges.ts',
     find: 'kindRange(prefix, slotInstance, KeyKind.garbage).end',
     replace: 'kindRange(prefix, slotInstance, KeyKind.score).end',
     checks: [expanded],

@@ -11,7 +11,10 @@ import type { ShardRecord } from '../meta/topology/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
 import type { InfoSection } from '../resp/command.js';
 import { KeyCount } from '../resp/commands/server/key-count.js';
-import { buildCommandStatsSection, buildStatsSection } from '../resp/commands/server/info.js';
+import {
+  buildCommandStatsSection,
+  buildStatsSection,
+} from '../resp/commands/server/server-report.js';
 import { ConfigParameters } from '../resp/commands/server/config-parameters.js';
 import { RespListener, type RespListenerOptions } from '../resp/connection/resp-listener.js';
 import { ScanCursors } from '../resp/commands/generic/scan-cursors.js';

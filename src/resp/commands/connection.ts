@@ -7,7 +7,7 @@ import {
   type NodeCommand,
   type NodeHandler,
 } from '../command.js';
-import { redisVersion } from './server/info.js';
+import { redisVersion } from './server/server-report.js';
 import { array, bulk, error, integer, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
 

@@ -7,7 +7,7 @@
  * that execution: its globals, and a read-only proxy of each library. The real globals are empty,
  * and a script's code never runs outside its own coroutines.
  */
-import { redisVersion } from '../commands/server/info.js';
+import { redisVersion } from '../commands/server/server-report.js';
 
 const versionNumber = redisVersion.split('.').reduce((sum, part) => sum * 256 + Number(part), 0);
 

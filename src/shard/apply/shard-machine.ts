@@ -24,7 +24,7 @@ import { decodeCommand, decodeSpans, encodeSpans, isHashCommand } from './comman
 import type { CommandResult } from './command.js';
 import { DueTimes, readFirstDue } from './expiry-index.js';
 import { applyInParts, applyLoaded, keysPerTick } from './incremental-apply.js';
-import { clearOrphanedData } from '../migration/orphaned-data.js';
+import { clearOrphanedData } from '../migration/orphaned-ranges.js';
 import { PrefetchPlanner } from './prefetch-planner.js';
 import { Overlay, type RecordId } from './overlay.js';
 import { findSlotOfKey, findSegment, type SlotStates } from '../migration/slot-lookup.js';

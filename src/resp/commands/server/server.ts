@@ -14,7 +14,7 @@ import {
   type NodeHandler,
   type SlotHandler,
 } from '../../command.js';
-import { info } from './info.js';
+import { info } from './server-report.js';
 import {
   awaitAllParts,
   partlyAppliedError,

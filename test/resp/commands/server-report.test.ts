@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { CommandContext } from '../../../src/resp/command.js';
 import { CommandCounts } from '../../../src/observe/command-counts.js';
-import { buildCommandStatsSection, info } from '../../../src/resp/commands/server/info.js';
+import { buildCommandStatsSection, info } from '../../../src/resp/commands/server/server-report.js';
 
 describe('INFO', () => {
   const counts = new CommandCounts();
