@@ -120,7 +120,9 @@ function report(runs: readonly UnitRun[], skips: ReadonlyMap<string, string>): v
   printTable(
     ['unit', 'passed', 'failed', 'skipped'],
     runs.map((run) => [
-      ...[shortName(run.unit), String(run.passed.length), String(run.failed)],
+      shortName(run.unit),
+      String(run.passed.length),
+      String(run.failed),
       reasonsOf(run, skips),
     ]),
   );

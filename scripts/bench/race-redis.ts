@@ -187,7 +187,8 @@ function rowOf(
   const rates = figures.map((all) => median(all.map(({ perSecond }) => perSecond)));
   const ratio = (rates.at(-1) ?? NaN) / (rates[0] ?? NaN);
   return [
-    ...[name.toUpperCase(), String(depth)],
+    name.toUpperCase(),
+    String(depth),
     ...rates.map((rate) => Math.round(rate).toLocaleString('en')),
     ratio.toFixed(2),
     bar === undefined ? '' : `${bar} ${ratio >= bar ? 'met' : 'missed'}`,

@@ -87,8 +87,11 @@ export async function measureReadLevels({ seconds, turns }: ReadLevelOptions): P
     const rows = cases.map(({ name, asked, figures }) => {
       const of = (read: (figure: Figure) => number): number => median(figures.map(read));
       return [
-        ...[name, asked, Math.round(of((f) => f.perSecond)).toLocaleString('en')],
-        ...[of((f) => f.p50Ms).toFixed(1), of((f) => f.p99Ms).toFixed(1)],
+        name,
+        asked,
+        Math.round(of((f) => f.perSecond)).toLocaleString('en'),
+        of((f) => f.p50Ms).toFixed(1),
+        of((f) => f.p99Ms).toFixed(1),
         of((f) => f.cpuUs).toFixed(0),
       ];
     });

@@ -64,9 +64,17 @@ async function runTests(check: TestCheck, folder: string): Promise<CheckResult> 
   const missing = files.find((file) => !existsSync(file));
   if (missing !== undefined) throw new Error(`there is no ${missing}`);
   const ended = await runNode([
-    ...['--unhandled-rejections=strict', join(projectRoot, 'node_modules/mocha/bin/mocha.js')],
-    ...['--no-config', '--exit', '--bail', '--timeout', String(testMsMax)],
-    ...['--reporter', 'json', '--reporter-option', `output=${report}`],
+    '--unhandled-rejections=strict',
+    join(projectRoot, 'node_modules/mocha/bin/mocha.js'),
+    '--no-config',
+    '--exit',
+    '--bail',
+    '--timeout',
+    String(testMsMax),
+    '--reporter',
+    'json',
+    '--reporter-option',
+    `output=${report}`,
     ...(check.titles === undefined ? [] : ['--grep', check.titles]),
     ...files,
   ]);

@@ -131,7 +131,7 @@ export class MemoryNetwork {
 
   /** Fails the snapshot transfers whose link was cut or whose node has stopped. */
   breakTransfers(): void {
-    for (const { from, to, end } of [...this.transfers]) {
+    for (const { from, to, end } of Array.from(this.transfers)) {
       if (!this.isUp(from, to) || !this.isUp(to, from)) end(connectionBroken);
     }
   }

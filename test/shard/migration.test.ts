@@ -270,7 +270,7 @@ describe('a slot that migrates', () => {
     await two.copyAll();
     await two.say(two.source, 'freeze');
     await two.seal();
-    const lost = { ...reportOf(slot, two.stateAt(two.target)), sum: 1 };
+    const lost = { ...reportOf(slot, two.stateAt(two.target)), checksum: 1 };
     expect((await two.tell(two.source, 'handover', [lost])).mismatchedSlots).to.deep.equal([slot]);
     expect(two.stateAt(two.source)).to.include({
       ownership: SlotOwnership.owned,

@@ -52,7 +52,7 @@ export class SimulatedShard {
   /** Looks where something may be due, as a leader does, and knows it again. */
   async sweep(): Promise<void> {
     const { engine, prefix, machine } = this.first;
-    for (const slot of [...machine.dueTimes.listSlotsDueBy(Number.MAX_SAFE_INTEGER)]) {
+    for (const slot of Array.from(machine.dueTimes.listSlotsDueBy(Number.MAX_SAFE_INTEGER))) {
       machine.dueTimes.remove(slot);
       if (!isServing(machine.slotState(slot))) continue;
       const { instance } = machine.slotState(slot);

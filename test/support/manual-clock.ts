@@ -52,7 +52,7 @@ export class ManualClock implements Clock {
   /** Lets time pass in one step, as after a stall of the event loop: each timer fires at most once. */
   jump(ms: number): void {
     this.nowMs += ms;
-    for (const timer of [...this.timers]) {
+    for (const timer of Array.from(this.timers)) {
       if (timer.dueMs > this.nowMs || !this.timers.has(timer)) continue;
       if (timer.everyMs === undefined) this.timers.delete(timer);
       else timer.dueMs = this.nowMs + timer.everyMs;

@@ -99,7 +99,7 @@ function splitCommand(command: Command): readonly Command[] {
   if (command.kind === 'expire' && command.due.length > 1)
     return command.due.map((due) => ({ ...command, due: [due] }));
   if (command.kind === 'runs' && command.commits.length > 1)
-    return command.commits.map((run) => ({ ...command, runs: [run] }));
+    return command.commits.map((commit) => ({ ...command, commits: [commit] }));
   return [command];
 }
 

@@ -180,7 +180,7 @@ export class WorkingState {
     if (bytes > 0 || expiring || indexed)
       this.droppedInstances.push({ slot, instance: state.instance });
     this.keys -= state.keys;
-    Object.assign(state, { instance: 0, expiring: false, keys: 0, bytes: 0, sum: 0 });
+    Object.assign(state, { instance: 0, expiring: false, keys: 0, bytes: 0, checksum: 0 });
   }
 
   /** The change index of a migration that has ended. */

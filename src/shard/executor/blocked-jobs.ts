@@ -122,7 +122,7 @@ export class BlockedJobs<J extends BlockableJob> {
 
   /** Ends those for which there is an error. */
   rejectWhere(findError: (job: J) => Error | undefined): void {
-    for (const job of [...this.entries.keys()]) {
+    for (const job of Array.from(this.entries.keys())) {
       const error = findError(job);
       if (error === undefined) continue;
       this.delete(job);

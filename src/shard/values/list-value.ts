@@ -176,7 +176,7 @@ export class ListValue implements CollectionValue {
 
   /** Keeps these elements in memory alone. The records stay behind, and go with their birth. */
   private async detachRange(from: number, to: number): Promise<void> {
-    this.tail = await this.slice(from, to);
+    this.tail = Array.from(await this.slice(from, to));
     this.head = [];
     this.storedRange = this.keptRange = emptyRange;
     this.replaced.clear();

@@ -122,7 +122,7 @@ class SimTransport implements PeerTransport {
   /** Marks a node as disconnected, because it has died or was silent for too long. */
   lost(node: NodeId): void {
     if (!this.heardMs.delete(node)) return;
-    for (const [end, to] of [...this.transfers]) if (to === node) end(broken);
+    for (const [end, to] of Array.from(this.transfers)) if (to === node) end(broken);
     this.tell(node, false);
   }
 

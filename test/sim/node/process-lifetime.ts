@@ -65,7 +65,7 @@ export class Life implements Clock {
     if (this.isOver) return;
     this.isOver = true;
     this.backlog.length = 0;
-    for (const farewell of [...this.farewells]) farewell();
+    for (const farewell of Array.from(this.farewells)) farewell();
     this.farewells.clear();
   }
 

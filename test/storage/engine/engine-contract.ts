@@ -316,7 +316,7 @@ async function runStep(engine: Engine, model: Map<string, string>, each: Step): 
   if (Buffer.compare(range.start, range.end) > 0) return;
   if (kind === 'clear') {
     await engine.clear(range);
-    for (const text of [...model.keys()]) if (inRange(text, start, end)) model.delete(text);
+    for (const text of Array.from(model.keys())) if (inRange(text, start, end)) model.delete(text);
     return;
   }
   const expected = [...model]

@@ -65,7 +65,7 @@ const isIn = (text: string, { start, end }: { readonly start: string; readonly e
 
 function changeModel(model: Model, each: Change): void {
   if (each.kind === 'clear') {
-    for (const text of [...model.keys()]) if (isIn(text, each)) model.delete(text);
+    for (const text of Array.from(model.keys())) if (isIn(text, each)) model.delete(text);
     return;
   }
   for (const [text, value] of each.writes) {
