@@ -243,7 +243,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'read-before-it-is-applied',
     breaks: 'A read does not wait for its read index (R13)',
     file: 'src/group/reads.ts',
-    find: 'const ready = this.confirmed.filter((each) => each.index <= onApplied);',
+    find: 'const ready = this.confirmed.filter((each) => each.index <= applied);',
     replace: 'const ready = this.confirmed.splice(0);',
     checks: [groupReads],
   },

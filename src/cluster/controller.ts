@@ -10,13 +10,8 @@ import type { MetaCommand } from '../meta/commands/schema.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ClusterView } from './cluster-view.js';
-import {
-  decide,
-  listGroupsNeedingReports,
-  type MembershipReport,
-  type ConnectionState,
-  type ClusterFacts,
-} from './decisions.js';
+import { decide, listGroupsNeedingReports, type MembershipReport } from './decisions.js';
+import type { ConnectionState, ClusterFacts } from './failure-detection.js';
 import type { MetadataService } from './metadata-service.js';
 import { MigrationStallDetector } from './migration/stall-detector.js';
 

@@ -33,6 +33,12 @@ import {
   type ShardRecord,
   type Topology,
 } from '../meta/topology/topology.js';
+import {
+  disconnectedForMs,
+  isLost,
+  nextNodeState,
+  type ClusterFacts,
+} from './failure-detection.js';
 import { shouldBalanceInstances, listInstanceMoves } from './instance-balancing.js';
 import { nextMetadataNodes, type MetadataFacts } from './metadata-members.js';
 import { decideMergesAndSplits } from './merge-split-decisions.js';
@@ -43,35 +49,11 @@ import {
   type ReplicaMove,
 } from './balancing.js';
 
-/** Whether the metadata leader is connected to a node. The leader counts itself as connected. */
-export type ConnectionState =
-  | { readonly connected: true }
-  /** `sinceMs` is the monotonic time at which the node was first seen disconnected. */
-  | { readonly connected: false; readonly sinceMs: number };
-
 /** A group's latest committed Raft membership, as reported by its leader. */
 export interface MembershipReport {
   /** The voting replicas. In a joint configuration this includes the outgoing voters. */
   readonly voters: readonly ReplicaId[];
   readonly learners: readonly ReplicaId[];
-}
-
-export interface ClusterFacts {
-  readonly topology: Topology;
-  /** The connection state of each node. Nodes without an entry keep their state. */
-  readonly connections: ReadonlyMap<NodeId, ConnectionState>;
-  /** The current monotonic time. */
-  readonly nowMs: number;
-  /**
-   * The nodes in the metadata group's membership according to the leader's own log, including
-   * members that are about to leave.
-   */
-  readonly metadataNodes: readonly NodeId[];
-  /**
-   * The monotonic time since which this node has led without a stall. Disconnections before that
-   * time are not counted (D06).
-   */
-  readonly leadingSinceMs: number;
 }
 
 export interface DecisionInput extends ClusterFacts {
@@ -213,48 +195,6 @@ function decideNodeStates(plan: CommandPlan): void {
     if (next !== undefined)
       plan.tryCommand({ kind: 'setNodeState', node, state: next, nowMs: input.wallMs });
   }
-}
-
-/**
- * Returns the liveness state that a node should have, or undefined to keep the current one. A node
- * that is down stays down until it reconnects, even under a new leader.
- */
-function nextNodeState(
-  facts: ClusterFacts,
-  node: NodeId,
-  state: 'up' | 'suspect' | 'down',
-): 'up' | 'suspect' | 'down' | undefined {
-  const connection = facts.connections.get(node);
-  if (connection === undefined) return undefined;
-  if (connection.connected) return 'up';
-  const { suspectAfterMs = Infinity, downAfterMs = Infinity } = facts.topology.settings;
-  const disconnectedMs = disconnectedForMs(facts, node);
-  if (disconnectedMs >= downAfterMs) return 'down';
-  return disconnectedMs >= suspectAfterMs && state === 'up' ? 'suspect' : undefined;
-}
-
-/**
- * Returns how long a node has been disconnected during this leader's tenure, or 0 for a connected
- * or unknown node.
- */
-function disconnectedForMs(
-  { connections, nowMs, leadingSinceMs }: ClusterFacts,
-  node: NodeId,
-): number {
-  const connection = connections.get(node);
-  if (connection === undefined || connection.connected) return 0;
-  return Math.max(0, nowMs - Math.max(connection.sinceMs, leadingSinceMs));
-}
-
-/**
- * Returns true if a node has been disconnected for `replaceAfterMs`, so that its replicas must be
- * replaced.
- */
-function isLost(facts: ClusterFacts, { id, state }: NodeRecord): boolean {
-  const { replaceAfterMs = Infinity } = facts.topology.settings;
-  return (
-    (state === 'down' || state === 'draining') && disconnectedForMs(facts, id) >= replaceAfterMs
-  );
 }
 
 // ---- running replacements

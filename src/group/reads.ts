@@ -149,12 +149,12 @@ export class Reads {
     }
   }
 
-  /** The state machine has applied `index`. */
-  onApplied(onApplied: LogIndex): void {
+  /** The state machine has applied the log up to the index `applied`. */
+  onApplied(applied: LogIndex): void {
     if (this.confirmed.length === 0) return;
-    const ready = this.confirmed.filter((each) => each.index <= onApplied);
+    const ready = this.confirmed.filter((each) => each.index <= applied);
     if (ready.length === 0) return;
-    this.confirmed = this.confirmed.filter((each) => each.index > onApplied);
+    this.confirmed = this.confirmed.filter((each) => each.index > applied);
     for (const { index, reads, isLeaseValid } of ready) {
       this.options.onFresh(reads[0]?.sinceMs ?? 0);
       const outcome = { kind: 'ready', index, isLeaseValid } as const;

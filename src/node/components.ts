@@ -96,17 +96,7 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
   const addressesOf = (node: number): readonly string[] =>
     clientAddressesOf(node, { view, config, announced });
   const addressOf = (node: number): string | undefined => addressesOf(node)[0];
-  const metadata = new MetadataService({
-    host,
-    engine,
-    getClientAddress: (node) => addressOf(node) ?? '',
-    getNodeLevel: (node) =>
-      node === own
-        ? supportedClusterLevel
-        : transport.peers().find((peer) => peer.node === node)?.level,
-    hasTls: config.tls !== undefined,
-    onTopology,
-  });
+  const metadata = createMetadataService(config, infrastructure, addressOf, onTopology);
   const shards = new LocalShards({
     node: own,
     host,
@@ -126,11 +116,8 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
   await shards.recover(raftLog.recovered);
   // The initial nodes are the first voters of the metadata group. A joining node gets a metadata
   // replica only if the topology assigns one.
-  const founders = config.initialCluster.map(({ node }) => ({
-    replica: replicaId(node),
-    node: nodeId(node),
-  }));
-  if (config.join.length === 0) await shards.bootstrapMetadata(replicaId(own), founders);
+  if (config.join.length === 0)
+    await shards.bootstrapMetadata(replicaId(own), listFounders(config));
   if (infrastructure.topology !== undefined) onTopology(infrastructure.topology);
   return {
     config,
@@ -150,6 +137,29 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
     listClientAddresses: addressesOf,
     findClientAddress: addressOf,
   };
+}
+
+function createMetadataService(
+  config: Config,
+  { node: own, host, engine, transport }: NodeInfrastructure,
+  findClientAddress: NodeComponents['findClientAddress'],
+  onTopology: (topology: Topology, local?: Permissions) => void,
+): MetadataService {
+  return new MetadataService({
+    host,
+    engine,
+    getClientAddress: (node) => findClientAddress(node) ?? '',
+    getNodeLevel: (node) =>
+      node === own
+        ? supportedClusterLevel
+        : transport.peers().find((peer) => peer.node === node)?.level,
+    hasTls: config.tls !== undefined,
+    onTopology,
+  });
+}
+
+function listFounders({ initialCluster }: Config): Parameters<LocalShards['bootstrapMetadata']>[1] {
+  return initialCluster.map(({ node }) => ({ replica: replicaId(node), node: nodeId(node) }));
 }
 
 function createAccessControl(

@@ -263,14 +263,16 @@ export class Metrics {
     });
   }
 
-  private addShards(): void {
-    const each = (
-      read: (shard: ShardSample, labels: { readonly shard: string }, add: AddSample) => void,
-    ): MetricFamily['read'] => {
-      return (add) => {
-        for (const shard of this.sample.shards) read(shard, { shard: String(shard.shard) }, add);
-      };
+  /** Returns a reader of a metric family that calls `read` once for each local shard. */
+  private readEachShard(
+    read: (shard: ShardSample, labels: { readonly shard: string }, add: AddSample) => void,
+  ): MetricFamily['read'] {
+    return (add) => {
+      for (const shard of this.sample.shards) read(shard, { shard: String(shard.shard) }, add);
     };
+  }
+
+  private addShards(): void {
     const gauge = (
       name: string,
       help: string,
@@ -280,7 +282,7 @@ export class Metrics {
         name: `shard_${name}`,
         help,
         labels: ['shard'],
-        read: each((shard, labels, add) => {
+        read: this.readEachShard((shard, labels, add) => {
           const value = read(shard);
           if (value !== undefined) add(labels, value);
         }),
@@ -311,7 +313,7 @@ export class Metrics {
       name: 'shard_role',
       help: 'Always 1; the role label holds the Raft role of this replica',
       labels: ['shard', 'role'],
-      read: each(({ role }, labels, add) => {
+      read: this.readEachShard(({ role }, labels, add) => {
         add({ ...labels, role }, 1);
       }),
     });
@@ -320,7 +322,7 @@ export class Metrics {
         name: `shard_${name}`,
         help,
         labels: ['shard'],
-        read: each(({ stats: figures }, labels, add) => {
+        read: this.readEachShard(({ stats: figures }, labels, add) => {
           add(labels, figures[stat] ?? 0);
         }),
       });
@@ -328,7 +330,7 @@ export class Metrics {
       name: 'shard_proposals_total',
       help: 'Finished proposals by outcome: applied, refused (never appended), overwritten or unknown',
       labels: ['shard', 'outcome'],
-      read: each(({ stats: figures }, labels, add) => {
+      read: this.readEachShard(({ stats: figures }, labels, add) => {
         for (const [stat, outcome] of proposalOutcomes)
           add({ ...labels, outcome }, figures[stat] ?? 0);
       }),

@@ -1,12 +1,8 @@
 /** Short descriptions of situations and of the decisions about them. */
 import { expect } from 'chai';
 import { nodeId, replicaId } from '../../raft/index.js';
-import {
-  decide,
-  type MembershipReport,
-  type ConnectionState,
-  type DecisionInput,
-} from '../../src/cluster/decisions.js';
+import { decide, type MembershipReport, type DecisionInput } from '../../src/cluster/decisions.js';
+import type { ConnectionState } from '../../src/cluster/failure-detection.js';
 import type { CommandOf, MetaCommand } from '../../src/meta/commands/schema.js';
 import { metadataGroup, findShard, type Topology } from '../../src/meta/topology/topology.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';

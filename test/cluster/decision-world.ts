@@ -8,9 +8,9 @@ import {
   decide,
   listGroupsNeedingReports,
   type MembershipReport,
-  type ConnectionState,
   type DecisionInput,
 } from '../../src/cluster/decisions.js';
+import type { ConnectionState } from '../../src/cluster/failure-detection.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import {
   metadataGroup,

@@ -83,7 +83,7 @@ export class UnaryEndpoint {
   /** Rejects a unary or streaming call with a gRPC error. */
   rejectCall(stream: ServerHttp2Stream, path: string, error: KvError): void {
     stream.on('error', () => {
-      // The peer reset the stream, so there is nobody left to answer.
+      // The peer reset the stream, so no reply can be sent.
     });
     const responder = new StreamResponder(stream, this.budget);
     if (isBidirectional(path)) responder.sendError(error);

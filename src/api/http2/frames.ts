@@ -140,3 +140,11 @@ export function goawayFrame(lastStreamId: number, code: number, reason = ''): Bu
   const payload = Buffer.concat([encodeUint32s(lastStreamId, code), Buffer.from(reason, 'utf8')]);
   return encodeFrame({ type: FrameType.GOAWAY, flags: 0, streamId: 0 }, payload);
 }
+
+export function protocolError(what: string): ConnectionError {
+  return new ConnectionError(ErrorCode.PROTOCOL_ERROR, what);
+}
+
+export function sizeError(what: string): ConnectionError {
+  return new ConnectionError(ErrorCode.FRAME_SIZE_ERROR, what);
+}

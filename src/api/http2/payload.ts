@@ -1,7 +1,15 @@
 /**
- * Strips the padding and priority fields from DATA and HEADERS payloads (RFC 9113, 6.1 and 6.2).
+ * Reads fixed-size frame payloads, and strips the padding and priority fields from DATA and HEADERS
+ * payloads (RFC 9113, 6.1 and 6.2).
  */
-import { ConnectionError, ErrorCode, Flag, streamIdMax, type FrameHeader } from './frames.js';
+import {
+  ConnectionError,
+  ErrorCode,
+  Flag,
+  sizeError,
+  streamIdMax,
+  type FrameHeader,
+} from './frames.js';
 
 const priorityBytes = 5;
 
@@ -38,4 +46,9 @@ export function checkPriority(streamId: number, payload: Buffer): void {
   if ((payload.readUInt32BE(0) & streamIdMax) === streamId) {
     throw new ConnectionError(ErrorCode.PROTOCOL_ERROR, 'a stream that depends on itself');
   }
+}
+
+export function readUint32Payload(what: string, payload: Buffer): number {
+  if (payload.length !== 4) throw sizeError(`a ${what} that is not 4 bytes`);
+  return payload.readUInt32BE(0);
 }

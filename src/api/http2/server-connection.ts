@@ -15,20 +15,23 @@ import {
   goawayFrame,
   pingAck,
   pingFrame,
+  protocolError,
   resetFrame,
   Setting,
   settingsAck,
   settingsFrame,
+  sizeError,
   streamIdMax,
   windowDefault,
   windowMax,
   windowUpdateFrame,
   type FrameHeader,
 } from './frames.js';
+import { appendContinuation, type PendingHeaderBlock } from './header-block.js';
 import { HpackDecoder } from './hpack-decoder.js';
 import type { HeaderField } from './hpack-table.js';
 import { TokenBucket, describeResetLimit, type Http2Limits } from './limits.js';
-import { checkPriority, stripPadding, stripPriority } from './payload.js';
+import { checkPriority, readUint32Payload, stripPadding, stripPriority } from './payload.js';
 import { readSettings } from './peer-settings.js';
 import { parseRequestHead, type RequestHead } from './request-head.js';
 import { ServerStream, type StreamConsumer, type StreamOwner } from './server-stream.js';
@@ -51,14 +54,6 @@ export interface ServerConnectionOptions {
  * announce it.
  */
 const tableBytesMax = 4096;
-
-/** A header block that is still waiting for CONTINUATION frames. */
-interface PendingHeaderBlock {
-  readonly streamId: number;
-  readonly endStream: boolean;
-  readonly parts: Buffer[];
-  bytes: number;
-}
 
 export class ServerConnection implements StreamOwner {
   private readonly options: ServerConnectionOptions;
@@ -331,18 +326,7 @@ export class ServerConnection implements StreamOwner {
   }
 
   private onContinuation(block: PendingHeaderBlock, { flags }: FrameHeader, payload: Buffer): void {
-    const { headerBlockBytesMax, continuationsMax } = this.options.limits;
-    block.bytes += payload.length;
-    // `parts` holds the HEADERS frame and the earlier continuations, so its length equals the
-    // number of this CONTINUATION.
-    if (block.bytes > headerBlockBytesMax || block.parts.length > continuationsMax) {
-      throw new ConnectionError(
-        ErrorCode.ENHANCE_YOUR_CALM,
-        `a header block of ${block.bytes} bytes in ${block.parts.length + 1} frames: ` +
-          `the limits are ${headerBlockBytesMax} and ${continuationsMax + 1}`,
-      );
-    }
-    block.parts.push(payload);
+    appendContinuation(block, payload, this.options.limits);
     if ((flags & Flag.END_HEADERS) === 0) return;
     this.block = undefined;
     this.onBlock(block.streamId, Buffer.concat(block.parts), block.endStream);
@@ -604,17 +588,4 @@ export class ServerConnection implements StreamOwner {
     this.sender.sendControl(windowUpdateFrame(0, this.unacknowledgedBytes));
     this.unacknowledgedBytes = 0;
   }
-}
-
-function protocolError(what: string): ConnectionError {
-  return new ConnectionError(ErrorCode.PROTOCOL_ERROR, what);
-}
-
-function sizeError(what: string): ConnectionError {
-  return new ConnectionError(ErrorCode.FRAME_SIZE_ERROR, what);
-}
-
-function readUint32Payload(what: string, payload: Buffer): number {
-  if (payload.length !== 4) throw sizeError(`a ${what} that is not 4 bytes`);
-  return payload.readUInt32BE(0);
 }

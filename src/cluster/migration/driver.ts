@@ -26,6 +26,7 @@ import {
 } from '../../shard/migration/migration-step.js';
 import { isServing, SlotOwnership, type SlotState } from '../../shard/migration/slot-state.js';
 import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './spec.js';
+import { selectBatch, slotsPerEndStepMax, splitIntoSteps } from './batch.js';
 import { FreezeTimer } from './freeze-timer.js';
 import { MigrationCopy } from './copy.js';
 import { MigrationTarget, retryableError } from './target.js';
@@ -43,15 +44,6 @@ export interface MigrationDriverOptions {
   readonly proposeMetaCommand: (command: MetaCommand) => Promise<void>;
 }
 
-/**
- * The maximum number of slots in a batch, which is copied and then frozen as a unit. Each batch
- * costs at least eight sequential entries in three Raft logs, but a larger batch freezes its slots
- * for longer: at full load the p99 is 110 ms for 128 slots and 132 ms for 256.
- */
-const batchSlotsMax = 128;
-const batchBytesMax = 2 * 1024 * 1024;
-/** The maximum number of slots in one step that ends an export or import. */
-const slotsPerEndStepMax = 512;
 const retryDelayMs = 200;
 const targetTimeoutMs = 2000;
 
@@ -255,20 +247,7 @@ export class MigrationDriver {
 
   private async beginBatch(spec: MigrationSpec): Promise<boolean> {
     const { id, shard } = this.options;
-    const batch: Slot[] = [];
-    let bytes = 0;
-    let leftAtSource: Slot | undefined;
-    for (const slot of iterateSlots(spec.slots)) {
-      const state = shard.slotState(slot);
-      if (state.ownership !== SlotOwnership.owned) continue;
-      if (state.lastEndedMigration >= id) leftAtSource ??= slot;
-      else {
-        bytes += state.bytes;
-        const isFull = batch.length >= batchSlotsMax || bytes > batchBytesMax;
-        if (batch.length > 0 && isFull) break;
-        batch.push(slot);
-      }
-    }
+    const { batch, leftAtSource } = selectBatch(shard, id, spec.slots);
     if (batch.length === 0) {
       if (leftAtSource !== undefined && spec.canFail)
         await this.fail(
@@ -404,20 +383,10 @@ export class MigrationDriver {
       return false;
     }
     const terms = slots.map((slot): SlotStepArgs => {
-      const {
-        change,
-        keys,
-        checksum: sum,
-        migration,
-      } = this.target.getSlotState(slot) ?? shard.slotState(slot);
-      return {
-        ...emptyStepArgs,
-        slot,
-        change,
-        keys,
-        checksum: sum,
-        logTimeMs: migration?.logTimeMs ?? 0,
-      };
+      const { change, keys, checksum, migration } =
+        this.target.getSlotState(slot) ?? shard.slotState(slot);
+      const logTimeMs = migration?.logTimeMs ?? 0;
+      return { ...emptyStepArgs, slot, change, keys, checksum, logTimeMs };
     });
     const { mismatchedSlots: differing = [] } = await this.proposeAtSource(spec, 'handover', terms);
     if (differing.length > 0) await this.reportCopyMismatch(spec, differing);
@@ -623,9 +592,4 @@ function notActivatedError(slot: Slot): KvError {
 
 function sumField(states: readonly SlotState[], what: 'keys' | 'bytes'): number {
   return states.reduce((sum, state) => sum + state[what], 0);
-}
-
-function* splitIntoSteps(slots: readonly Slot[]): Generator<readonly Slot[]> {
-  for (let at = 0; at < slots.length; at += slotsPerEndStepMax)
-    yield slots.slice(at, at + slotsPerEndStepMax);
 }

@@ -53,6 +53,18 @@ import { applyMergeShard, applyRemoveShard, applySplitShard } from './merge-spli
 import type { Topology } from '../topology/topology.js';
 
 type TopologyCommand = Exclude<MetaCommand, PermissionCommand>;
+type MigrationCommand = Extract<
+  MetaCommand,
+  {
+    kind:
+      | 'startMigrations'
+      | 'setMigration'
+      | 'throttleMigration'
+      | 'moveSlots'
+      | 'failMigration'
+      | 'endMigration';
+  }
+>;
 
 export interface CommandApplication {
   readonly topology: Topology;
@@ -168,17 +180,12 @@ function applyTopologyCommand(
     case 'recoverGroup':
       return applyRecoverGroup(topology, command, encodedVersion);
     case 'startMigrations':
-      return applyStartMigrations(topology, command);
     case 'setMigration':
-      return applySetMigration(topology, command);
     case 'throttleMigration':
-      return applyThrottleMigration(topology, command);
     case 'moveSlots':
-      return applyMoveSlots(topology, command);
     case 'failMigration':
-      return applyFailMigration(topology, command);
     case 'endMigration':
-      return applyEndMigration(topology, command);
+      return applyMigrationCommand(topology, command);
     case 'removeShard':
       return applyRemoveShard(topology, command);
     case 'mergeShard':
@@ -197,6 +204,23 @@ function applyTopologyCommand(
       return applyMoveNode(topology, command);
     case 'setLevel':
       return applySetLevel(topology, command.level);
+  }
+}
+
+function applyMigrationCommand(topology: Topology, command: MigrationCommand): CommandEffect {
+  switch (command.kind) {
+    case 'startMigrations':
+      return applyStartMigrations(topology, command);
+    case 'setMigration':
+      return applySetMigration(topology, command);
+    case 'throttleMigration':
+      return applyThrottleMigration(topology, command);
+    case 'moveSlots':
+      return applyMoveSlots(topology, command);
+    case 'failMigration':
+      return applyFailMigration(topology, command);
+    case 'endMigration':
+      return applyEndMigration(topology, command);
   }
 }
 

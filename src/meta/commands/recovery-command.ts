@@ -119,7 +119,7 @@ function recoverMetadata(
   const gap = recoveryIdGap + (generation % recoveryIdGap);
   return {
     ...topology,
-    // Of two independent recoveries, the later has the higher generation, so its topology gets the
+    // The later of two independent recoveries has the higher generation, so its topology gets the
     // higher version.
     version: Math.max(topology.version + recoveryIdGap, generation),
     metadata,

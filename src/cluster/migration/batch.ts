@@ -1,0 +1,49 @@
+/** Divides the slots of a migration into batches, and bounds the size of the steps that end it. */
+import { SlotOwnership } from '../../shard/migration/slot-state.js';
+import type { Slot } from '../../slots/slot.js';
+import { iterateSlots, type SlotSpan } from '../../slots/slot-spans.js';
+import type { SourceShard } from './spec.js';
+
+/**
+ * The maximum number of slots in a batch, which is copied and then frozen as a unit. Each batch
+ * costs at least eight sequential entries in three Raft logs, but a larger batch freezes its slots
+ * for longer: at full load the p99 is 110 ms for 128 slots and 132 ms for 256.
+ */
+const batchSlotsMax = 128;
+const batchBytesMax = 2 * 1024 * 1024;
+/** The maximum number of slots in one step that ends an export or import. */
+export const slotsPerEndStepMax = 512;
+
+export interface BatchSelection {
+  readonly batch: readonly Slot[];
+  /** The first slot found whose export ended without a handover. This migration cannot move it. */
+  readonly leftAtSource: Slot | undefined;
+}
+
+/** Selects the next slots that migration `id` exports. The batch is empty if none remain. */
+export function selectBatch(
+  shard: SourceShard,
+  id: number,
+  slots: readonly SlotSpan[],
+): BatchSelection {
+  const batch: Slot[] = [];
+  let bytes = 0;
+  let leftAtSource: Slot | undefined;
+  for (const slot of iterateSlots(slots)) {
+    const state = shard.slotState(slot);
+    if (state.ownership !== SlotOwnership.owned) continue;
+    if (state.lastEndedMigration >= id) leftAtSource ??= slot;
+    else {
+      bytes += state.bytes;
+      const isFull = batch.length >= batchSlotsMax || bytes > batchBytesMax;
+      if (batch.length > 0 && isFull) break;
+      batch.push(slot);
+    }
+  }
+  return { batch, leftAtSource };
+}
+
+export function* splitIntoSteps(slots: readonly Slot[]): Generator<readonly Slot[]> {
+  for (let at = 0; at < slots.length; at += slotsPerEndStepMax)
+    yield slots.slice(at, at + slotsPerEndStepMax);
+}
