@@ -392,7 +392,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'this.lease.onRoundSent(round, now);',
     replace:
-      'const { replica } = this;\n    this.lease.sent.push({ round, get tick() { return replica.now; } });',
+      'const { replica } = this;\n    this.lease.unconfirmedRounds.push({ round, get tick() { return replica.now; } });',
     checks: [reads, sim(160)],
   },
   {

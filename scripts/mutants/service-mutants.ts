@@ -85,7 +85,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'Planned work replaces a value that it has not read (D43)',
     file: 'src/shard/apply/command-applier.ts',
     find: "if ((this.values.read(slot, key)?.revision ?? 0) !== revision) return 'changed';",
-    replace: 'this.read(slot, key);',
+    replace: 'this.values.read(slot, key);',
     checks: [tests('shard/planner')],
   },
   {
@@ -228,7 +228,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'The lease is not checked again before the reply (R30)',
     file: 'src/shard/shard-reads.ts',
     find: '} else if (lease?.isLeaseValid() === false) {',
-    replace: '} else if (freshness === null) {',
+    replace: '} else if (lease === null) {',
     checks: [tests('shard/shard')],
   },
   {
@@ -287,7 +287,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/command-applier.ts',
     find: 'const { slot, rejection: routingRejection } = resolveWriteSlot(write, this.state);',
     replace:
-      'const { slot } = resolveWriteSlot(write, this.state); const routingRejection = undefined as RejectedWrite | undefined;',
+      'const { slot } = resolveWriteSlot(write, this.state); const routingRejection = undefined;',
     checks: [steps, anyOrder],
   },
   {
