@@ -85,7 +85,7 @@ export class ListValue implements CollectionValue {
   }
 
   /** Elements from place `from` to before place `to`; both from 0 up. */
-  async slice(from: number, to: number): Promise<readonly Buffer[]> {
+  async slice(from: number, to: number): Promise<Buffer[]> {
     const { first, keptRange, head, tail } = this;
     const [tailFrom, tailTo] = [from, to].map((index) => Math.max(0, first + index - keptRange.to));
     const stored = await this.readRange(this.findKeptRange(from, to));
