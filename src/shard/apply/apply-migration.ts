@@ -1,6 +1,9 @@
 /**
- * The steps of a migration, applied (design: the owner gives a slot away, no shard takes one; rules D25, D30, D32). A
- * step that comes in another state, or of another migration, is no error: it changes nothing.
+ * Applies the steps of a live slot migration. Only the source's `handover` step gives a slot away,
+ * so at most one shard serves it at any time (rules D25, D30, D32).
+ *
+ * Steps are idempotent: a step for another ownership state or migration id changes nothing. For
+ * example, a `freeze` that is retried after the handover is ignored.
  */
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
@@ -19,7 +22,7 @@ import {
 import { readChangeNumber, readExpiryEntry, needsLevel4 } from './record-change.js';
 import type { WorkingState } from './working-state.js';
 
-/** One slot of one step: what it is, and the part of its state that says so. */
+/** The slot that a step applies to, with the step's migration id and peer shard. */
 interface StepTarget {
   readonly state: WorkingState;
   readonly slot: Slot;
@@ -27,7 +30,7 @@ interface StepTarget {
   readonly peer: number;
 }
 
-/** Slots whose copy differs from the original (only of a handover). */
+/** Applies one step. Returns the slots whose copy did not match the source in a handover. */
 export function applyMigrationStep(state: WorkingState, step: MigrationStep): readonly Slot[] {
   const { id, peer } = step;
   if (step.kind === 'chunk') {
@@ -55,7 +58,7 @@ const stepHandlers: Readonly<Record<Exclude<MigrationStep['kind'], 'chunk'>, Ste
   endImport,
 };
 
-/** The slot, if it is in one of these states and in this very migration. */
+/** Opens the slot for editing if it has one of `ownerships` and belongs to the step's migration. */
 function editIfInMigration(
   { state, slot, id }: StepTarget,
   ...ownerships: readonly SlotOwnership[]
@@ -65,7 +68,10 @@ function editIfInMigration(
   return { slot: state.edit(slot), migration };
 }
 
-/** Not in any migration, and none as late as this one has ended here. */
+/**
+ * Opens the slot for editing if it has `ownership` and neither this migration nor a later one has
+ * ended on it.
+ */
 function editIfNotStarted(
   { state, slot, id }: StepTarget,
   ownership: SlotOwnership,
@@ -74,10 +80,10 @@ function editIfNotStarted(
   return now.ownership === ownership && now.lastEndedMigration < id ? state.edit(slot) : undefined;
 }
 
-// ---- at the source
+// ---- steps on the source shard
 
 function exportBegin(target: StepTarget): undefined {
-  // From here on its pins stay as they are: the target is told them once.
+  // The target receives the slot's pins only once, so they must not change during the export.
   if (hasPinInTransfer(target.state, target.state.slot(target.slot))) return;
   const slot = editIfNotStarted(target, SlotOwnership.owned);
   if (slot === undefined) return;
@@ -100,11 +106,13 @@ function thaw(target: StepTarget): undefined {
   recheckExpiry(target, found.slot);
 }
 
-/** The one decision of a migration: from here on only the target can serve. */
+/**
+ * Transfers ownership. This is the migration's commit point: afterwards only the target can serve.
+ */
 function handover(target: StepTarget, args: SlotStepArgs): 'differs' | undefined {
   const found = editIfInMigration(target, SlotOwnership.frozen);
-  // A report of another freeze says nothing of this one, also when nothing has changed between the two:
-  // what has expired meanwhile would be seen again. Nor does one from before the target was ready.
+  // Ignore a report from before the target was ready, or from another freeze. Even with no write
+  // between two freezes, the older log time would make expired keys visible again.
   const { logTimeMs } = found?.migration ?? {};
   if (found?.slot.change !== args.change || logTimeMs !== args.logTimeMs) return undefined;
   const { slot, migration } = found;
@@ -114,13 +122,13 @@ function handover(target: StepTarget, args: SlotStepArgs): 'differs' | undefined
     resumeOwnership(target, slot);
     return 'differs';
   }
-  // Its data and change index go when the target serves: requests wait now.
+  // Requests are waiting, so data and change index are deleted later, once the target serves.
   slot.ownership = SlotOwnership.handedOver;
   slot.epoch++;
   return undefined;
 }
 
-/** Also before the export has begun: then it never does. */
+/** Aborts the export. If the export has not begun yet, this prevents it from beginning. */
 function endExport(target: StepTarget): undefined {
   const found = editIfInMigration(target, SlotOwnership.exporting, SlotOwnership.frozen);
   if (found === undefined) {
@@ -132,7 +140,7 @@ function endExport(target: StepTarget): undefined {
   resumeOwnership(target, found.slot);
 }
 
-/** Where it has gone stays written down: who asks here is sent there. */
+/** Drops the data of a handed-over slot. The state keeps the new owner, to redirect clients. */
 function collect(target: StepTarget): undefined {
   const found = editIfInMigration(target, SlotOwnership.handedOver);
   if (found === undefined) return;
@@ -147,7 +155,7 @@ function resumeOwnership(target: StepTarget, slot: MutableSlotState): void {
   recheckExpiry(target, slot);
 }
 
-// ---- at the target
+// ---- steps on the target shard
 
 function importBegin(
   target: StepTarget,
@@ -171,7 +179,8 @@ function importPart(target: StepTarget, { progress, records }: ChunkPart): void 
     if (migration.copied || Buffer.compare(migration.cursor, progress.after) !== 0) return;
     slot.migration = { ...migration, cursor: progress.next, copied: progress.end };
   } else {
-    // Contiguous, and news: nothing behind a handover is, so a slot that is ready for it stays so.
+    // Accept only a contiguous range with new changes. The source makes no change after a handover,
+    // so a late chunk cannot reset a `ready` slot that was handed over.
     const { after, through } = progress;
     if (after > migration.through || through <= migration.through) return;
     slot.migration = { ...migration, through };
@@ -180,7 +189,7 @@ function importPart(target: StepTarget, { progress, records }: ChunkPart): void 
   for (const record of records) importRecord(target, record);
 }
 
-/** The newer one counts, by change number, whichever comes first (R70, R78). */
+/** Imports a record. The higher change number wins, whatever the order of arrival (R70, R78). */
 function importRecord(
   { state, slot }: StepTarget,
   { kind, key, change, stored }: MigrationRecord,
@@ -213,7 +222,9 @@ function unscheduleExpiry(
   if (due !== undefined) state.unscheduleExpiry(slot, due);
 }
 
-/** Again when the source has frozen once more; the seal of an earlier freeze comes too late. */
+/**
+ * Marks the copy as complete. Repeated for each new freeze; an earlier freeze's seal is ignored.
+ */
 function seal(target: StepTarget, { change, logTimeMs }: SlotStepArgs): undefined {
   const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
   if (found?.migration.copied !== true || found.migration.through !== change) return;
@@ -228,7 +239,7 @@ function activate(target: StepTarget, { epoch, change }: SlotStepArgs): undefine
   const found = editIfInMigration(target, SlotOwnership.ready);
   if (found?.slot.change !== change) return;
   const { slot, migration } = found;
-  // What the source hid by its log time must stay hidden here.
+  // Keys that had expired at the source's log time must stay expired on this shard.
   target.state.logTimeMs = Math.max(target.state.logTimeMs, migration.logTimeMs);
   if (migration.hasTombstones) target.state.dropTombstones(target.slot);
   slot.ownership = SlotOwnership.owned;
@@ -238,7 +249,7 @@ function activate(target: StepTarget, { epoch, change }: SlotStepArgs): undefine
   recheckExpiry(target, slot);
 }
 
-/** Also before the import has begun: then it never does. */
+/** Aborts the import. If the import has not begun yet, this prevents it from beginning. */
 function endImport(target: StepTarget): undefined {
   const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
   if (found === undefined) {
@@ -253,9 +264,9 @@ function endImport(target: StepTarget): undefined {
   slot.pins = [];
 }
 
-// ---- at both ends
+// ---- helpers for source and target
 
-/** A slot that is in no migration, nor was in a later one. */
+/** Marks the migration as ended on an idle slot, so that a late begin step is ignored. */
 function endUnstartedMigration(target: StepTarget): void {
   const slot =
     editIfNotStarted(target, SlotOwnership.owned) ?? editIfNotStarted(target, SlotOwnership.absent);
@@ -275,7 +286,7 @@ function createMigrationState({ id, peer }: StepTarget, change: number): SlotMig
   };
 }
 
-/** It serves again, or from now on: what has become due meanwhile is looked for. */
+/** Schedules an expiry check for a slot that starts or resumes serving: keys may be overdue. */
 function recheckExpiry({ state, slot }: StepTarget, { expiring }: MutableSlotState): void {
   if (expiring) state.dueTimes.lowerTo(slot, 0);
 }

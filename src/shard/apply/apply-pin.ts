@@ -1,10 +1,14 @@
 /**
- * The steps of a pin, applied, where hash slot and pin are in one shard. The hash slot's state names the
- * keys that are not its own from the first step to the last, and the pin serves in between: so at every
- * index of this log at most one of them serves a key. Values go over one by one, each removed and written
- * in one entry, and before them their elements; what is left of collections that are gone stays. Of session
- * records the pin gets copies, and what has come since is merged on the way back, so that no retry is applied
- * twice (R76).
+ * Applies the steps that split keys off a hash slot into a pin (a slot of their own), or merge them
+ * back. Both slots are in this shard.
+ *
+ * Invariant: at every log index, at most one of the two slots serves a key. For example, pinning
+ * the prefix `{a}hot:` runs `pin` (the hash slot stops serving those keys), `carry` until all
+ * records have moved, and `pinned` (the pin starts serving).
+ *
+ * Each value is removed and rewritten within one log entry, after its elements. Elements of deleted
+ * collections are not moved. Session records are copied to the pin and merged back on unpinning, so
+ * that no retry is applied twice (R76).
  */
 import { KeyKind } from '../../../storage/index.js';
 import { pinsOverlap } from '../../slots/pins.js';
@@ -41,7 +45,7 @@ export function applyPinStep(state: WorkingState, step: PinStep): void {
   }
 }
 
-/** Some keys are between it and its hash slot: then that must not leave the shard. */
+/** Returns whether keys are moving between this hash slot and a pin, which blocks its export. */
 export function hasPinInTransfer(state: WorkingState, { pins }: SlotState): boolean {
   return pins.some(({ slot }) => isInPinTransfer(state.slot(slot)));
 }
@@ -61,7 +65,7 @@ function beginPin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>):
     ...absentSlotState,
     ownership: SlotOwnership.filling,
     instance: id,
-    // No revision of its keys is higher, nor will one that it gives be as low (rule D20).
+    // Continue from the hash slot's change number, so that key revisions keep rising (rule D20).
     change,
     pins: [pin],
     migration: createTransferState(id),
@@ -95,7 +99,7 @@ function finishUnpin(state: WorkingState, pin: Slot, home: Slot): void {
   if (ownership !== SlotOwnership.draining || migration?.copied !== true) return;
   const hashSlotState = state.edit(home);
   hashSlotState.pins = hashSlotState.pins.filter(({ slot }) => slot !== pin);
-  // Above every revision that the pin has given.
+  // Future revisions must exceed every revision that the pin has assigned.
   hashSlotState.change = Math.max(hashSlotState.change, change) + 1;
   state.dropData(pin);
   const edited = state.edit(pin);
@@ -117,7 +121,7 @@ function transferRecords(state: WorkingState, step: PinTransfer): void {
   const { ownership, migration, instance: own } = state.slot(pin);
   const wanted = isBack ? SlotOwnership.draining : SlotOwnership.filling;
   if (ownership !== wanted || migration === undefined || own !== instance) return;
-  // Contiguous: one that comes twice, or late, brings nothing.
+  // Accept only the step that continues at the cursor, so duplicate and late steps are ignored.
   if (migration.copied || Buffer.compare(migration.cursor, after) !== 0) return;
   for (const record of records) {
     if (record.kind !== KeyKind.session)
@@ -133,14 +137,14 @@ interface PinSlots {
   readonly home: Slot;
 }
 
-/** A value, or an element of one: it keeps its change number. */
+/** Moves a value or element record to another slot, keeping its change number. */
 function moveRecord(
   state: WorkingState,
   { kind, key }: TransferredRecord,
   { from, to }: { readonly from: Slot; readonly to: Slot },
 ): void {
   const stored = state.get(from, kind, key);
-  // It has expired since it was looked for.
+  // The record has expired since the leader listed it.
   if (stored === undefined) return;
   const due = readExpiryEntry(kind, key, stored);
   if (due !== undefined) state.unscheduleExpiry(from, due);
@@ -152,8 +156,8 @@ function moveRecord(
 function copySession(state: WorkingState, clientId: Uint8Array, { pin, home }: PinSlots): void {
   const stored = state.get(home, KeyKind.session, clientId);
   if (stored === undefined) return;
-  // The hash slot has gone on since the pin began: its numbers are not the pin's, where a later record
-  // would look like an older one.
+  // Use a change number of the pin. The hash slot's counter has advanced since the pin was created,
+  // so its number could make a later record in the pin look older than this one.
   const record = { ...decodeSessionRecord(stored), change: state.nextChange(pin) };
   state.put(pin, KeyKind.session, clientId, encodeSessionRecord(record));
   state.scheduleExpiry(pin, buildSessionExpiry(clientId, record.lastNotAfterMs));
@@ -167,7 +171,7 @@ function mergeSession(state: WorkingState, clientId: Uint8Array, { pin, home }: 
   const change = state.nextChange(home);
   const merged = mergeSessions(record, existing && decodeSessionRecord(existing), change);
   state.put(home, KeyKind.session, clientId, encodeSessionRecord(merged));
-  // The due time that a record has already is looked at again when it comes (as after any later write).
+  // An existing record already has an expiry entry, which is rechecked when it becomes due.
   if (existing === undefined)
     state.scheduleExpiry(home, buildSessionExpiry(clientId, merged.lastNotAfterMs));
 }

@@ -1,6 +1,7 @@
 /**
- * One batch of commands being applied: a pure function of the commands, the state before, and
- * nothing else (R41). Rejections are results; a throw is a bug and stops the node.
+ * The transition function of a shard's replicated state machine. Its outcome depends only on the
+ * commands and the previous state, so all replicas agree (R41). For example, a TTL counts from the
+ * log time, not from a clock. A rejection is a result; an exception is a bug and stops the node.
  */
 import { KeyKind } from '../../../storage/index.js';
 import type { ResultBudget } from '../../group/state-machine.js';
@@ -54,16 +55,16 @@ import {
 } from './write-slot.js';
 
 /**
- * Work that names each key before it needs its value, with that of its session, and each element before it changes it.
- * What it named before may be gone by then.
+ * A generator that yields each key or element mutation before using it, so that the caller can load
+ * its record (for a key, also the session record). Earlier records may be evicted at each yield.
  */
 export type Steps<T> = Generator<Uint8Array | ElementMutation, T, void>;
 
-/** Whether the caller of a write still has room for a value of so many bytes. */
+/** Reserves space for a value in the reply to a write. Returns false if the value does not fit. */
 type ReserveBytes = (bytes: number) => boolean;
 
 const noBytes = new Uint8Array();
-/** It has 16 bits. */
+/** Ordinals are stored in 16 bits. */
 const ordinalMax = 65_535;
 const integerPattern = /^-?(0|[1-9]\d{0,15})$/;
 
@@ -76,9 +77,11 @@ export class CommandApplier {
     this.values = new StoredValues(state);
   }
 
-  /** `room`: for the values that the results bring. */
+  /**
+   * Applies one command. `reserveResult` limits the bytes of the values that its results return.
+   */
   *apply(command: Command, reserveResult: ResultBudget): Steps<CommandResult> {
-    // Log time never goes back, whatever a new leader's clock says (rule D22).
+    // Log time is monotonic, even if a new leader's clock is behind (rule D22).
     this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);
     const { logTimeMs } = this.state;
     switch (command.kind) {
@@ -87,7 +90,7 @@ export class CommandApplier {
         const reserveBytes: ReserveBytes = (bytes) => reserveResult(results.length, bytes);
         for (const write of command.writes) {
           const { operation, session } = write;
-          // The most frequent write has one step: generators of its own would take as long as the write.
+          // Fast path for simple writes: a nested generator would cost as much as the write itself.
           if (session === undefined && operation.kind !== 'transaction') {
             yield operation.key;
             results.push(omitIfOverBudget(this.applyOperation(operation), reserveBytes));
@@ -97,7 +100,7 @@ export class CommandApplier {
       }
       case 'expire':
         for (const [n, due] of command.due.entries()) {
-          // Steps let others take turns during a long command. The first record is always loaded.
+          // Yield so that a long command cannot block the event loop. Record 0 is always loaded.
           if (n > 0) yield due.key;
           this.expire(due);
         }
@@ -110,7 +113,7 @@ export class CommandApplier {
         this.state.hasJournal = true;
         return { logTimeMs, results: [] };
       case 'found':
-        // The first one decides, also when a leader that knew no better proposes it again (D30).
+        // Only the first bootstrap command counts, even if a later leader proposes it again (D30).
         this.state.initialSlots ??= command.slots;
         return { logTimeMs, results: [] };
       case 'step':
@@ -131,7 +134,7 @@ export class CommandApplier {
     }
   }
 
-  // ---- one write
+  // ---- single writes
 
   private applyOperation(operation: WriteOperation): WriteResult {
     const { slot, rejection: refused } = resolveSlot(
@@ -142,14 +145,14 @@ export class CommandApplier {
   }
 
   private *applyWrite(write: DecodedWrite, reserveBytes: ReserveBytes): Steps<WriteResult> {
-    // Ownership is decided here, at apply, never by a cached map (R75). A routing refusal leaves no
-    // session record: the client goes to the owner with the same session.
+    // Ownership is checked at apply time, never against a cached map (R75). A routing rejection
+    // writes no session record, so the client can retry at the owner with the same session.
     const { slot, rejection: routingRejection } = resolveWriteSlot(write, this.state);
     const { session, operation } = write;
     const isAcrossPin =
       routingRejection?.refusal === 'tooManySlots' && findHashSlot(write) === slot;
     if (routingRejection !== undefined && !isAcrossPin) return routingRejection;
-    // Without a key there is no slot, and it was refused.
+    // A write without keys has no slot and was rejected above, so `noKey` is never used.
     const [key = noKey] = listWriteKeys(operation);
     yield key;
     if (session === undefined)
@@ -169,7 +172,7 @@ export class CommandApplier {
       return (
         reconstructResult(write.operation, verdict.result) ?? summarizeLostResult(verdict.result)
       );
-    // Not before its session was asked: it may have been applied before some of its keys were pinned.
+    // Reject only after the session check: the write may have been applied before keys were pinned.
     if (routingRejection !== undefined) return routingRejection;
     const slotWrite = new SlotWrite(this.values, slot);
     const result = yield* slotWrite.applyWrite(operation, reserveBytes);
@@ -182,7 +185,7 @@ export class CommandApplier {
     return omitIfOverBudget(result, reserveBytes);
   }
 
-  // ---- planned work
+  // ---- optimistic commits
 
   private *applyCommit({
     readSet: read,
@@ -194,7 +197,7 @@ export class CommandApplier {
     );
     if (routingRejection !== undefined) {
       const { refusal } = routingRejection;
-      // Some of its keys were pinned since it was planned.
+      // A cross-slot rejection means that some keys were pinned after the leader executed the job.
       return refusal === 'wrongShard' || refusal === 'moving' ? refusal : 'changed';
     }
     for (const { key, revision } of read) {
@@ -226,7 +229,7 @@ export class CommandApplier {
     else this.state.put(slot, KeyKind.element, key, encodeElement({ ...mutation, change }));
   }
 
-  /** A key that only gets another expiry has changed, too: a migration tells the newer record by its revision (D20). */
+  /** An expiry change also gets a new revision, because migrations order records by it (D20). */
   private applyKeyMutation(
     slot: Slot,
     mutation: Exclude<Mutation, ElementMutation>,
@@ -255,9 +258,10 @@ export class CommandApplier {
     if (old !== undefined) this.values.storeValue(slot, key, { ...old, ...change, expiresAtMs });
   }
 
-  // ---- expiry
 
-  /** Judged again: a newer put, or a record with younger entries, stays (rule D22). */
+  /**
+   * Removes a due record after rechecking it: an overwritten key or renewed session stays (D22).
+   */
   private expire(due: DueRecord): void {
     const slot = due.slot as Slot;
     if (!isServing(this.state.slot(slot)) || due.dueMs > this.state.logTimeMs) return;
@@ -273,7 +277,7 @@ export class CommandApplier {
     else this.removeGarbage(slot, KeyKind.garbage, due.key);
   }
 
-  /** An element of a collection that is gone, or behind its last one the note that there are some. */
+  /** Removes an element of a deleted collection, or its garbage marker after the last element. */
   private removeGarbage(
     slot: Slot,
     kind: typeof KeyKind.element | typeof KeyKind.garbage,
@@ -281,15 +285,15 @@ export class CommandApplier {
   ): void {
     if (this.state.get(slot, KeyKind.garbage, key.subarray(0, collectionIdBytes)) === undefined)
       return;
-    // A number without a change would hold up a migration: the target waits for what came with it.
+    // An unused change number would stall a migration, whose target waits for that change's record.
     if (this.state.get(slot, kind, key) === undefined) return;
     this.state.nextChange(slot);
     this.state.remove(slot, kind, key);
   }
 
   /**
-   * A collection is on its way between this slot and a pin, perhaps some of its elements ahead of it: it expires when
-   * it is there, and leaves all of them in one place.
+   * Returns whether `key` is a large collection that is moving between this slot and a pin. Its
+   * elements may be split across both slots, so its expiry waits until the move is complete.
    */
   private isInPinTransfer(slot: Slot, key: Uint8Array): boolean {
     return (
@@ -323,7 +327,7 @@ export class CommandApplier {
   }
 }
 
-/** The operations of one write, which share one change number. */
+/** Applies the operations of one write, which share one change number. */
 class SlotWrite {
   private revision = 0;
   private ordinal = 0;
@@ -335,7 +339,7 @@ class SlotWrite {
     this.slot = slot;
   }
 
-  /** Applies the write; the caller has already named the key of a single operation. */
+  /** Applies the write. For a single operation, the caller has already yielded its key. */
   *applyWrite(
     operation: WriteOperation | Transaction,
     reserveBytes: ReserveBytes,
@@ -345,7 +349,7 @@ class SlotWrite {
       : this.applyOperation(operation);
   }
 
-  /** Taken at the first change: a write that changes nothing takes no number. */
+  /** Returns the write's change number, allocated on first use so that a no-op consumes none. */
   ensureChange(): number {
     if (this.revision === 0) this.revision = this.values.nextChange(this.slot);
     return this.revision;
@@ -357,7 +361,7 @@ class SlotWrite {
   ): Steps<WriteResult> {
     const succeeded = yield* this.evaluateCompares(compare);
     const operations = succeeded ? then : otherwise;
-    // All or nothing: what could be refused is refused before anything is written.
+    // A transaction is atomic, so check for rejections before the first write.
     const refusal = yield* this.findRejection(operations);
     if (refusal !== undefined) return refused(refusal);
     const results: OperationResult[] = [];
@@ -369,13 +373,13 @@ class SlotWrite {
       if (result.kind === 'refused')
         throw new Error(`transaction: ${result.refusal} was not foreseen`);
       valueBytes += countValueBytes(result);
-      // The session remembers small results in full, even if no client waits for them.
+      // The session record stores small results in full, even if no client waits for them.
       results.push(valueBytes > resultBytesMax ? omitIfOverBudget(result, reserveBytes) : result);
     }
     return { kind: 'transaction', succeeded, results, revision: this.revision };
   }
 
-  /** Increments are the only operations that can be refused; several on one key add up. */
+  /** Dry-runs the operations. Only increments can be rejected; those on one key accumulate. */
   private *findRejection(operations: readonly Operation[]): Steps<RejectionReason | undefined> {
     const pendingValues = new Map<string, CounterValue | undefined>();
     const counters = new Set(
@@ -398,7 +402,7 @@ class SlotWrite {
           operation.kind === 'put' ? { bytes: operation.value } : undefined,
         );
       } else if (counters.has(toMapKey(operation.key))) {
-        // Whether it is written depends on a condition that an increment of the same key would see.
+        // A conditional write to an incremented key makes the counter unpredictable here.
         return 'notInteger';
       }
     }
@@ -500,7 +504,7 @@ class SlotWrite {
     if (old === undefined) {
       this.values.writeValue(this.slot, key, { revision, ordinal, bytes, ttlMs });
     } else {
-      // A counter keeps the expiry it was created with.
+      // An increment keeps the counter's existing expiry.
       this.values.storeValue(this.slot, key, {
         revision,
         ordinal,
@@ -512,17 +516,19 @@ class SlotWrite {
   }
 }
 
-/** What callers see of a value: of a collection its type alone. */
+/**
+ * Converts a stored value to its API form. A collection is returned as its type, without content.
+ */
 export function toKeyValue(key: Uint8Array, value: StoredValue): KeyValue {
   const { type, bytes, revision, expiresAtMs } = value;
   if (type === undefined) return { key, value: bytes, revision, expiresAtMs };
   return { key, value: noBytes, revision, expiresAtMs, type };
 }
 
-/** An error takes as much in a reply: leaving out less saves nothing. */
+/** Values up to this size are never omitted, because the error in their place is as large. */
 const smallBytes = 250;
 
-/** The result, or what stands for it where its value has no room. */
+/** Returns the result, or a placeholder if its value exceeds the reply's byte budget. */
 function omitIfOverBudget<R extends WriteResult>(
   result: R,
   reserveBytes: ReserveBytes,
@@ -550,7 +556,7 @@ function conditionHolds(condition: Condition, old: StoredValue | undefined): boo
 
 type CounterValue = Pick<StoredValue, 'type' | 'bytes'>;
 
-/** The counter's next value, or why there is none. No value counts as 0. */
+/** Returns the counter plus `delta`, or the reason for rejection. A missing key counts as 0. */
 function addToCounter(
   counter: CounterValue | undefined,
   delta: number,

@@ -1,22 +1,24 @@
 /**
- * Commands of a shard as bytes: encoded once by the leader, then the same bytes are the payload of
- * the Raft entry, on the wire and on every disk. Big-endian.
+ * Binary encoding of shard commands. The leader encodes a command once, and the same bytes are the
+ * payload of the Raft entry on the wire and on every disk. Integers are big-endian.
  *
  *   command     = version u8, kind u8, log time u64, body
  *   writes (1)    count u32, then each: flags u8 (1: session), [client id 16, sequence u64,
  *                 first unacknowledged u64, not after u64], operation
- *   expire (2)    count u32, then each: slot u16, due u64, kind u8 (1 key, 2 session, 3 garbage, 5 element), revision
- *                 u64, key
- *   time (3)      (nothing)
- *   found (4)     count u32, then each: first slot u16, last slot u16
- *   hash (5)      (nothing)
- *   step (6)      of a migration, as in migration-step.ts
- *   pin (7)       a step of a pin, as in pin-step.ts
- *   runs (8)      effects of planned work, as in run.ts
- *   journal (9)   (nothing)
+ *   expire (2)    count u32, then each: slot u16, due u64, kind u8 (1 key, 2 session, 3 garbage,
+ *                 5 element), revision u64, key
+ *   time (3)      (empty)
+ *   found (4)     bootstrap: count u32, then each: first slot u16, last slot u16
+ *   hash (5)      (empty)
+ *   step (6)      a migration step, see migration-step.ts
+ *   pin (7)       a pin step, see pin-step.ts
+ *   runs (8)      optimistic commits, see optimistic-commit.ts
+ *   journal (9)   (empty)
  *   operation   = kind u8: put (1) key, value, ttl u64, condition, flags u8 (1: return previous)
- *                          delete (2) key, condition, flags; increment (3) key, delta i64 as f64, ttl u64
- *                          transaction (4) counts u32 x 3, compares, then, else; get (5) key
+ *                          delete (2) key, condition, flags
+ *                          increment (3) key, delta as f64, ttl u64
+ *                          transaction (4) compares, then, else, each list preceded by count u32
+ *                          get (5) key
  *   condition   = kind u8: none (0), absent (1), revision (2) u64
  *   key, value  = length u32, bytes
  */
@@ -52,28 +54,28 @@ const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
 const noBytes = Buffer.alloc(0);
 const clientIdBytes = 16;
-/** Behind version and kind; then the count of a command of writes. */
+/** The log time follows the version and kind bytes. In a `writes` command, the count comes next. */
 const logTimeOffset = 2;
 const countOffset = logTimeOffset + 8;
 
-/** 4 is kept for leases. */
+/** Stored codes of the kinds of records that expire. Code 4 is reserved for leases. */
 export const dueKinds = { key: 1, session: 2, garbage: 3, element: 5 } as const;
 
-/** A record that is due to go: judged again when it is applied. */
+/** A record that is due for removal. `apply` checks again that the record has really expired. */
 export interface DueRecord {
   readonly slot: number;
   readonly dueMs: number;
-  /** Elements are not in the expiry index: they go with their collection, which is garbage. */
+  /** Elements have no entry in the expiry index; they are found through their garbage marker. */
   readonly kind: keyof typeof dueKinds;
-  /** Revision of the key; otherwise 0. A newer put has another one, and stays. */
+  /** The key's revision, or 0 for other kinds. A key that has been overwritten is not removed. */
   readonly revision: number;
-  /** User key, client id, birth of a collection, or key of an element. */
+  /** The user key, client id, collection id or element key, depending on `kind`. */
   readonly key: Uint8Array;
 }
 
-/** A write with the bytes of its operation, whose hash tells it from another write. */
+/** A write with its encoded operation, whose fingerprint tells a retry from a different write. */
 export interface DecodedWrite extends Write {
-  /** Empty without a session. */
+  /** The encoded operation, or empty if the write has no session. */
   readonly operationBytes: Uint8Array;
 }
 
@@ -84,24 +86,26 @@ export type Command =
       readonly writes: readonly DecodedWrite[];
     }
   | { readonly kind: 'expire'; readonly logTimeMs: number; readonly due: readonly DueRecord[] }
-  /** Log time alone. Applied by every replica, but not proposed yet: every other command carries it. */
+  /** Only advances log time. Supported but not proposed yet, as every command carries log time. */
   | { readonly kind: 'time'; readonly logTimeMs: number }
-  /** The slots that a shard is born with, at epoch 1. Only the first one counts (rule D30). */
+  /**
+   * Bootstraps the shard with its initial slots, at epoch 1. Only the first one counts (rule D30).
+   */
   | { readonly kind: 'found'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] }
-  /** Changes nothing but log time: every replica takes the hash of its state where it stands. */
+  /** Makes every replica hash its state at this log index. Changes only the log time. */
   | { readonly kind: 'hash'; readonly logTimeMs: number }
   | { readonly kind: 'step'; readonly logTimeMs: number; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly logTimeMs: number; readonly step: PinStep }
-  /** From cluster level 4 on. */
+  /** Carries optimistic commits. Requires cluster level 4. */
   | {
       readonly kind: 'runs';
       readonly logTimeMs: number;
       readonly commits: readonly OptimisticCommit[];
     }
-  /** From cluster level 4 on: later commands may use the slot journal. */
+  /** Enables the slot journal for later commands. Requires cluster level 4. */
   | { readonly kind: 'journal'; readonly logTimeMs: number };
 
-/** A command of an unknown version or kind: this program is too old for the log, and must stop (D16). */
+/** Thrown for an unknown command version or kind: the binary is too old and must stop (D16). */
 export class UnknownCommand extends Error {
   override readonly name = 'UnknownCommand';
 }
@@ -120,7 +124,7 @@ export function encodeWrites(writes: readonly Write[], logTimeMs: number): Uint8
   return encoder.finish(logTimeMs);
 }
 
-/** A command of writes that come one by one; its log time is known last. */
+/** Builds a `writes` command incrementally. The log time is filled in by `finish`. */
 export class WritesEncoder {
   count = 0;
   private readonly writer = beginCommand(commandKind.writes, 0);
@@ -133,7 +137,7 @@ export class WritesEncoder {
     return this.writer.size;
   }
 
-  /** All of them, or none when one cannot be encoded: then it throws. */
+  /** Appends all writes. If one cannot be encoded, appends none and throws. */
   addAll(writes: readonly Write[]): void {
     const before = this.writer.size;
     try {
@@ -145,7 +149,7 @@ export class WritesEncoder {
     this.count += writes.length;
   }
 
-  /** Takes the last of them back. */
+  /** Discards the writes added since the encoder had this `count` and `size`. */
   rewind({ count, size }: Pick<WritesEncoder, 'count' | 'size'>): void {
     this.writer.truncate(size);
     this.count = count;
@@ -157,7 +161,7 @@ export class WritesEncoder {
     encodeOperation(this.writer, operation);
   }
 
-  /** Nothing can be added afterwards. */
+  /** Returns the encoded command. The encoder must not be used afterwards. */
   finish(logTimeMs: number): Uint8Array {
     this.writer.patchU64(logTimeOffset, logTimeMs);
     this.writer.patchU32(countOffset, this.count);
@@ -208,7 +212,7 @@ export function encodePinCommand(step: PinStep, logTimeMs: number): Uint8Array {
   return writer.finish();
 }
 
-/** `runs`: as `encodeCommit` gives them. */
+/** Encodes a command from commits that `encodeCommit` has already encoded. */
 export function encodeCommitsCommand(
   commits: readonly Uint8Array[],
   logTimeMs: number,
@@ -219,7 +223,7 @@ export function encodeCommitsCommand(
   return writer.finish();
 }
 
-/** Without decoding the rest. */
+/** Returns whether this is a `hash` command, reading only its first two bytes. */
 export function isHashCommand(command: Uint8Array): boolean {
   return command[0] === version && command[1] === commandKind.hash;
 }
@@ -232,7 +236,7 @@ export function encodeSpans(writer: ByteWriter, slots: readonly SlotSpan[]): voi
   }
 }
 
-/** Throws RangeError for spans that end before they begin. */
+/** Decodes slot ranges. Throws RangeError if a range ends before it begins. */
 export function decodeSpans(reader: ByteReader): readonly SlotSpan[] {
   return reader.list(() => {
     const [first, last] = [reader.u16(), reader.u16()];
@@ -241,7 +245,10 @@ export function decodeSpans(reader: ByteReader): readonly SlotSpan[] {
   });
 }
 
-/** Throws UnknownCommand; on damaged bytes RangeError. Both stop the node: the log is checksummed. */
+/**
+ * Decodes a command. Throws UnknownCommand for a newer format and RangeError for corrupt bytes.
+ * Both stop the node: the log is checksummed, so neither is a transient fault.
+ */
 export function decodeCommand(bytes: Uint8Array): Command {
   const reader = new ByteReader(bytes);
   const found = reader.u8();
@@ -281,7 +288,7 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
 }
 
 function encodeSession(writer: ByteWriter, session: Session): void {
-  // Here it fails one call; in the log it would stop every replica.
+  // Throwing here fails one request, whereas a malformed log entry would stop every replica.
   if (session.clientId.length !== clientIdBytes)
     throw new RangeError(`client id of ${session.clientId.length} bytes`);
   writer.raw(session.clientId);

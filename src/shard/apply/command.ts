@@ -1,11 +1,11 @@
 /**
- * What a shard's log carries and what applying it returns. The bytes of an encoded command are the
- * payload of the Raft entry, on the wire and on every disk; `command-codec.ts` has the layout.
+ * Types of the commands in a shard's Raft log and of their results. `command-codec.ts` defines the
+ * binary encoding.
  */
 
 import type { Slot } from '../../slots/slot.js';
 
-/** Condition of a put or delete. */
+/** The precondition of a conditional put or delete. */
 export type Condition =
   | { readonly kind: 'none' }
   | { readonly kind: 'absent' }
@@ -16,7 +16,7 @@ export type WriteOperation =
       readonly kind: 'put';
       readonly key: Uint8Array;
       readonly value: Uint8Array;
-      /** Milliseconds after the log time at apply; 0: never expires. */
+      /** Time to live, counted from the log time at apply. 0 means no expiry. */
       readonly ttlMs: number;
       readonly condition: Condition;
       readonly returnPrevious: boolean;
@@ -41,7 +41,7 @@ export type Compare =
   | { readonly kind: 'revision'; readonly key: Uint8Array; readonly revision: number }
   | { readonly kind: 'value'; readonly key: Uint8Array; readonly value: Uint8Array };
 
-/** Compare, then do one of two lists; all keys in one slot. */
+/** Runs `then` if all compares hold, otherwise `else`. All keys must be in one slot. */
 export interface Transaction {
   readonly kind: 'transaction';
   readonly compare: readonly Compare[];
@@ -49,17 +49,17 @@ export interface Transaction {
   readonly else: readonly Operation[];
 }
 
-/** Exactly-once bookkeeping (rule D21). */
+/** Identifies a write so that retries are deduplicated (exactly-once semantics, rule D21). */
 export interface Session {
-  /** 16 bytes. */
+  /** The client's 16-byte id. */
   readonly clientId: Uint8Array;
   readonly sequence: number;
   readonly firstUnacknowledged: number;
-  /** Server log time, ms since 1970; 0: the leader fills in its maximum. */
+  /** The write's deadline in log time (Unix ms). If 0, the leader fills in its maximum. */
   readonly notAfterMs: number;
 }
 
-/** One write of one client: what one dedup record stands for. */
+/** One write of one client, which is the unit of deduplication. */
 export interface Write {
   readonly operation: WriteOperation | Transaction;
   readonly session: Session | undefined;
@@ -69,15 +69,15 @@ export interface KeyValue {
   readonly key: Uint8Array;
   readonly value: Uint8Array;
   readonly revision: number;
-  /** Log time in ms since 1970; 0: never. */
+  /** The expiry in log time (Unix ms), or 0 if the key never expires. */
   readonly expiresAtMs: number;
-  /** Type of a collection, whose `value` is empty here. Empty or undefined: a string. */
+  /** The collection type, in which case `value` is empty. Empty or undefined for a string. */
   readonly type?: string;
 }
 
 export type OperationResult =
   | { readonly kind: 'get'; readonly kv: KeyValue | undefined }
-  /** `previous`: with returnPrevious, or when the condition failed. */
+  /** `previous` is set if `returnPrevious` was requested or the condition failed. */
   | {
       readonly kind: 'put';
       readonly applied: boolean;
@@ -94,27 +94,32 @@ export type OperationResult =
   | { readonly kind: 'increment'; readonly value: number; readonly revision: number }
   | OmittedResult;
 
-/** Stands for a result whose value the caller has no room for, or no caller waits for. Never stored. */
+/**
+ * Replaces a result whose value exceeds the reply budget or has no waiting client. Never stored.
+ */
 export interface OmittedResult {
   readonly kind: 'leftOut';
   readonly of: ValueOrigin;
 }
 
-/** What brought a value: a read, a write that was carried out, or one whose condition did not hold. */
+/** The source of an omitted value: a read, an applied write, or a write whose condition failed. */
 export type ValueOrigin = 'read' | 'applied' | 'notApplied';
 
-/** Why apply refused a write; deterministic, and surely without effect unless it says otherwise. */
+/**
+ * The reason why `apply` rejected a write. Rejections are deterministic and change no value, though
+ * an earlier attempt of a retried write may have been applied.
+ */
 export type RejectionReason =
-  | 'wrongShard' // the slot is not owned here
-  | 'moving' // it is about to change its owner: try again in a moment
-  | 'notInteger' // increment of a value that is no decimal integer
-  | 'outOfRange' // a sum beyond +-(2^53 - 1)
-  | 'wrongType' // increment of a collection
-  | 'sessionExpired' // later than not_after: the first attempt's outcome is no longer known
-  | 'sessionForgotten' // below the client's first_unacknowledged: its record was dropped
-  | 'resultForgotten' // a repetition whose result is not remembered in full: see `remembered`
-  | 'sessionMismatch' // the same sequence with another command
-  | 'tooManySlots'; // a transaction over more than one slot
+  | 'wrongShard' // this shard does not own the slot
+  | 'moving' // the slot is changing owner; retry shortly
+  | 'notInteger' // the value to increment is not a decimal integer
+  | 'outOfRange' // the sum exceeds +-(2^53 - 1)
+  | 'wrongType' // the value to increment is a collection
+  | 'sessionExpired' // not_after has passed, so an earlier attempt's outcome is unknown
+  | 'sessionForgotten' // the sequence is below first_unacknowledged; its result was dropped
+  | 'resultForgotten' // a retry whose result was too large to store; see `remembered`
+  | 'sessionMismatch' // the sequence number was already used for a different write
+  | 'tooManySlots'; // the transaction spans more than one slot
 
 export type WriteResult =
   | OperationResult
@@ -127,30 +132,32 @@ export type WriteResult =
   | {
       readonly kind: 'refused';
       readonly refusal: RejectionReason;
-      /** Pin that a key of the write belongs to; with wrongShard, moving and tooManySlots. */
+      /**
+       * The pin that holds a key of the write. May accompany wrongShard, moving and tooManySlots.
+       */
       readonly pin?: Slot;
-      /** Comes with resultForgotten. */
+      /** The part of the original result that is still known. Set with resultForgotten. */
       readonly remembered?: ResultSummary;
     };
 
-/** What a session record still says of a write whose values it could not keep. */
+/** The outcome of a write whose result values were too large for the session record. */
 export interface ResultSummary {
-  /** The conditions held: `applied` of a put or delete, `succeeded` of a transaction. */
+  /** Whether the conditions held: `applied` of a put or delete, `succeeded` of a transaction. */
   readonly succeeded: boolean;
-  /** False if the write changed nothing. The `else` branch of a transaction may have. */
+  /** False if the write changed nothing. A failed transaction may write in its `else` branch. */
   readonly hasWritten: boolean;
   readonly revision: number;
 }
 
-/** What became of a run: `changed`: a key that its work has read is another one by now. */
+/** The outcome of an optimistic commit. `changed` is a conflict: a key in its read set changed. */
 export type CommitResult = 'applied' | 'changed' | 'wrongShard' | 'moving';
 
-/** What one applied command returns: one result per write, and the log time it was applied at. */
+/** The result of applying a command: one result per write, and the log time at apply. */
 export interface CommandResult {
   readonly logTimeMs: number;
   readonly results: readonly WriteResult[];
-  /** What became of each run. */
+  /** The outcome of each optimistic commit in the command. */
   readonly commitResults?: readonly CommitResult[];
-  /** Slots of a handover whose copy differs from the source. They stay, and the migration fails. */
+  /** Slots whose copy failed verification at handover. They stay here, and the migration fails. */
   readonly mismatchedSlots?: readonly Slot[];
 }

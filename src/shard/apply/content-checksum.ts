@@ -1,16 +1,18 @@
 /**
- * A sum over the records of a slot, kept up with every write: equal contents have equal sums, whatever
- * the order in which they came. Compared at a handover, where it finds our own mistakes (a record lost,
- * kept, or of another version); it is no defence against somebody who makes records up.
+ * An incremental, order-independent checksum over the records of a slot. Equal contents have equal
+ * checksums: for example, writing a then b gives the same checksum as writing b, c, a and deleting
+ * c. A handover compares checksums to detect lost, extra or stale records. This guards against
+ * bugs, not against forged records.
  *
- * Each record counts with 48 bits of two CRC-32. Sums are modulo 2^48, so they stay exact in a number.
+ * Each record contributes 48 bits derived from two CRC-32 values. Addition is modulo 2^48, so the
+ * result is exact in a JavaScript number.
  */
 import { crc32 } from 'node:zlib';
 import { mixHash } from '../values/mix-hash.js';
 
 const modulus = 2 ** 48;
 
-/** Computes the sum of one record. `kind`: KeyKind; `key`: user key or client id; `stored`: engine value. */
+/** Computes the checksum of one record from its KeyKind, its key and its stored bytes. */
 export function computeRecordChecksum(kind: number, key: Uint8Array, stored: Uint8Array): number {
   const keyCrc = crc32(key, kind);
   const storedCrc = crc32(stored);

@@ -1,8 +1,10 @@
 /**
- * What expires when: an index inside each slot, so that it travels with the slot, and in memory the
- * earliest time of each slot, so that the leader need not look at all of them.
+ * The expiry index: a secondary index of each slot's records, ordered by due time. For example, a
+ * put with a 5 s TTL at log time 1000 adds an entry at 6000. The index is stored inside the slot's
+ * key range. `DueTimes` keeps a lower bound per slot in memory, so the leader need not scan all
+ * slots.
  *
- * Index key: [slot place, kind expiry] user key = due u64, kind u8, revision u64, key.
+ *   index key = slot instance, KeyKind.expiry, due u64, kind u8, revision u64, key
  */
 import {
   decodeSlotKey,
@@ -47,7 +49,7 @@ function decodeExpiryKey(key: Uint8Array): DueRecord {
   };
 }
 
-/** The place of a value in the expiry index; undefined: it never expires. */
+/** Builds a value's entry for the expiry index. Returns undefined if the value never expires. */
 export function buildKeyExpiry(
   key: Uint8Array,
   { expiresAtMs, revision }: StoredValue,
@@ -70,8 +72,8 @@ export function buildGarbageExpiry(
 }
 
 /**
- * The first entries of a slot's index, in order of time. A caller that knows of none before `fromMs` says so: the engine
- * would step over every entry that was deleted since its last compaction.
+ * Reads the earliest `count` entries of a slot's expiry index. Pass `fromMs` if no earlier entry
+ * exists; otherwise the engine must skip every entry deleted since its last compaction.
  */
 export async function readFirstDue(
   engine: Engine,
@@ -97,13 +99,15 @@ export async function readFirstDue(
 }
 
 /**
- * For each slot a time before which nothing in it expires: never too late, perhaps too early. So
- * code that looks at the index itself takes the time out *before* its view is opened and notes what it
- * found: what is written meanwhile notes itself when it is in the engine, and is not overwritten.
+ * Tracks a lower bound for the next expiry in each slot: a time may be too early, never too late.
+ *
+ * To refresh a bound, call `remove` *before* opening the engine snapshot, then `lowerTo` with the
+ * time found in the index. A concurrent write lowers the bound itself once it is in the engine, so
+ * its time is not lost.
  */
 export class DueTimes {
   private readonly times = new Map<Slot, number>();
-  /** Told of each time that is earlier than what was known of its slot. */
+  /** Called whenever a slot's bound is first set or lowered. */
   onEarlierTime: (dueMs: number) => void = () => undefined;
 
   lowerTo(slot: Slot, dueMs: number): void {
@@ -117,19 +121,19 @@ export class DueTimes {
     for (const [slot, dueMs] of other.times) this.lowerTo(slot, dueMs);
   }
 
-  /** Forgets the time of a slot, and returns it. */
+  /** Removes a slot's bound and returns it, or 0 if there was none. */
   remove(slot: Slot): number {
     const dueMs = this.times.get(slot) ?? 0;
     this.times.delete(slot);
     return dueMs;
   }
 
-  /** Slots in which something may be due. */
+  /** Lists the slots that may have a record due at `logTimeMs`. */
   *listSlotsDueBy(logTimeMs: number): Generator<Slot> {
     for (const [slot, dueMs] of this.times) if (dueMs <= logTimeMs) yield slot;
   }
 
-  /** Before it nothing is due; Infinity: nothing ever is. */
+  /** The lowest bound of all slots, or Infinity if no expiry is scheduled. */
   get earliestMs(): number {
     let earliest = Number.POSITIVE_INFINITY;
     for (const dueMs of this.times.values()) if (dueMs < earliest) earliest = dueMs;

@@ -1,6 +1,7 @@
 /**
- * Drives the steps of a command, which name the keys that they need. The old values of a whole command may be
- * more than memory holds, and reading them at once would keep the event loop from everything else.
+ * Applies large commands incrementally, by driving the generator of `CommandApplier`. The old
+ * values of one command may exceed memory, and reading them at once would block the event loop. For
+ * example, a transaction that overwrites 1,000 values of 1 MiB loads them one by one.
  */
 import type { ResultBudget } from '../../group/state-machine.js';
 import type { CommandApplier, Steps } from './command-applier.js';
@@ -16,10 +17,10 @@ interface ApplySources {
   readonly prefetch: PrefetchPlanner;
 }
 
-/** Keys that work looks at in one turn of the event loop: some 10 ms. */
+/** The number of keys processed per event-loop tick, which takes about 10 ms. */
 export const keysPerTick = 2000;
 
-/** Applies a command whose keys are all loaded. A promise only for one with many keys. */
+/** Applies a command whose records are all loaded. Returns a promise only if it has many keys. */
 export function applyLoaded(
   applier: CommandApplier,
   command: Command,
@@ -33,7 +34,7 @@ export function applyLoaded(
   return result ?? runRemainingSteps(steps, nextTick);
 }
 
-/** Undefined: there are more. */
+/** Runs up to `keysPerTick` steps. Returns the result, or undefined if steps remain. */
 function runStepsForOneTick(steps: Steps<CommandResult>): CommandResult | undefined {
   for (let count = 0; count < keysPerTick; count++) {
     const step = steps.next();
@@ -53,7 +54,9 @@ async function runRemainingSteps(
   }
 }
 
-/** Applies a command part by part, each with what it needs. The parts say what the command says. */
+/**
+ * Applies a command in parts, loading records on demand. The result equals that of `applyLoaded`.
+ */
 export async function applyInParts(
   sources: ApplySources,
   command: Command,
@@ -103,10 +106,10 @@ function splitCommand(command: Command): readonly Command[] {
   return [command];
 }
 
-/** A command that needs this key, and the session of the write. */
+/** Builds a stand-in command that makes the prefetch load only `key` and the write's session. */
 function narrowToKey(part: Command, key: Uint8Array | ElementMutation): Command {
   if (part.kind === 'runs') {
-    // The slot of an element is that of the keys that were read.
+    // Keep one key of the read set, because it determines the element's slot.
     if ('kind' in key)
       return {
         ...part,

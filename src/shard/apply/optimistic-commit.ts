@@ -1,11 +1,18 @@
 /**
- * The effects of work that the leader has planned on the keys of one slot. They count only if each key that the work has
- * read still has the revision that it had then.
+ * The log format for optimistic concurrency control. The leader executes a job on the keys of one
+ * slot and logs its read set and write set. `apply` performs the writes only if every key in the
+ * read set still has the same revision. For example, APPEND reads `k` at revision 7 and logs the
+ * new value; if `k` is at revision 8 by then, the commit fails with `changed`.
  *
- *   runs   = count u32, then each: reads (count u32, each key, revision u64), effects (count u32)
- *   effect = kind u8: store (1) key, type u8 as in value-codec.ts (128 added: each element has a record), expires u64,
- *                     value; expiry (2) key, expires u64; remove (3) key
- *                     of an element, whose key is that of its record: put (4) key, type u8, content; take (5) key
+ *   commits  = count u32, then each: read set (count u32, each: key, revision u64),
+ *              write set (count u32, mutations)
+ *   mutation = kind u8, then for a user key:
+ *                store (1) key, type u8 (see value-codec.ts; +128 if expanded), expires u64, value
+ *                expiry (2) key, expires u64
+ *                remove (3) key
+ *              or for the key of an element record:
+ *                put (4) key, type u8, content
+ *                take (5) key
  */
 import { ByteWriter, type ByteReader } from '../../bytes.js';
 import { encodeType, decodeType, type CollectionType } from '../values/collection-type.js';
@@ -14,11 +21,11 @@ export type Mutation =
   | {
       readonly kind: 'store';
       readonly key: Uint8Array;
-      /** Undefined: a string. */
+      /** The collection type, or undefined for a string. */
       readonly type: CollectionType | undefined;
       readonly isExpanded?: boolean | undefined;
       readonly value: Uint8Array;
-      /** Log time in ms since 1970; 0: never. */
+      /** The expiry in log time (Unix ms), or 0 if the key never expires. */
       readonly expiresAtMs: number;
     }
   | { readonly kind: 'expiry'; readonly key: Uint8Array; readonly expiresAtMs: number }
@@ -35,11 +42,12 @@ export type ElementMutation =
   | { readonly kind: 'take'; readonly key: Uint8Array };
 
 export interface OptimisticCommit {
-  /** Revision 0: there was no value. */
+  /** The keys that the job read, with their revisions. Revision 0 means that the key was absent. */
   readonly readSet: readonly { readonly key: Uint8Array; readonly revision: number }[];
   /**
-   * Their keys are among those that were read, but for those of elements. Each key comes once, unless it is stored and
-   * then removed. Something changes: a migration waits for what comes with a change number.
+   * The mutations to apply. Every user key is also in the read set and appears once, unless it is
+   * stored and then removed. A non-empty write set must change a record, because a migration waits
+   * for the records of each change number.
    */
   readonly writeSet: readonly Mutation[];
 }
@@ -47,7 +55,7 @@ export interface OptimisticCommit {
 const mutationCodes = { store: 1, expiry: 2, remove: 3, put: 4, take: 5 } as const;
 const expandedFlag = 128;
 
-/** Throws RangeError for what could not be read again: in the log it would stop every replica. */
+/** Encodes a commit. Throws RangeError for data that no replica could decode from the log. */
 export function encodeCommit({ readSet: read, writeSet: effects }: OptimisticCommit): Uint8Array {
   const writer = new ByteWriter();
   writer.u32(read.length);

@@ -1,6 +1,7 @@
 /**
- * The engine as one apply batch sees it: everything it needs read before it is asked for, its own writes
- * on top, and each changed key written once at the end.
+ * A write-back cache over the engine for one apply batch. Records are loaded before they are read,
+ * reads see the batch's own writes, and each changed key is written once at the end. For example,
+ * 100 increments of one key cost one engine read and one engine write.
  */
 import {
   hasKeyAt,
@@ -13,30 +14,30 @@ import {
 } from '../../../storage/index.js';
 
 /**
- * Bytes of values read in one turn of the event loop. Reading 1 MiB and taking its sum costs 1 to 5 ms;
- * the thousand keys of a portion may hold a GiB.
+ * The bytes of values read per event-loop tick. Reading and checksumming 1 MiB takes 1 to 5 ms, and
+ * a thousand keys may hold a GiB.
  */
 const bytesPerTick = 1024 * 1024;
 
-/** A record of a slot, by the parts of its engine key. */
+/** Identifies a record by the components of its engine key. */
 export interface RecordId extends SlotInstance {
   readonly kind: KeyKind;
   readonly key: Uint8Array;
 }
 
-/** One record and its value; not to be changed but through `Overlay.set`. */
+/** A record in the overlay. Modify it only through `Overlay.set`. */
 export interface CachedRecord {
   readonly value: Uint8Array | undefined;
-  /** The value's part of the content sum, if the batch has computed it. */
+  /** The record's contribution to the slot checksum, if this batch has computed it. */
   readonly checksum: number | undefined;
-  /** False until it is loaded, and after it was released. */
+  /** False before the record is loaded and after it is evicted. */
   readonly isLoaded: boolean;
 }
 
 type MutableRecord = { -readonly [K in keyof CachedRecord]: CachedRecord[K] } & {
   readonly name: RecordId;
   readonly engineKey: Uint8Array;
-  /** The next cell with the same hash. */
+  /** The next record in the same hash bucket. */
   readonly next: MutableRecord | undefined;
   isChanged: boolean;
 };
@@ -45,15 +46,15 @@ export interface OverlayOptions {
   readonly engine: Engine;
   readonly prefix: Uint8Array;
   readonly nextTick: () => Promise<void>;
-  /** Bytes of old values that `release` leaves. */
+  /** `evictClean` evicts nothing until this many bytes have been read. */
   readonly keptBytesMax: number;
 }
 
 export class Overlay {
-  /** Cells by the hash of their names: engine keys as strings would cost a fifth of the time of a put. */
+  /** Records by the hash of their id. String keys would cost a fifth of the time of a put. */
   private readonly records = new Map<number, MutableRecord>();
   private readonly changed: MutableRecord[] = [];
-  /** Those that were read since the last `release`. */
+  /** The records read since the last eviction. */
   private read: MutableRecord[] = [];
   private readBytes = 0;
   private bytesLeft = bytesPerTick;
@@ -63,7 +64,7 @@ export class Overlay {
     this.options = options;
   }
 
-  /** Reads these records. Others get their turn whenever as much was read as one turn may. */
+  /** Loads all given records, yielding to the event loop after every `bytesPerTick` bytes. */
   async load(names: readonly RecordId[]): Promise<void> {
     let isComplete = false;
     while (!isComplete) {
@@ -75,7 +76,10 @@ export class Overlay {
     }
   }
 
-  /** One look at these records, at each once: clients like to write the same ones. False: some are left. */
+  /**
+   * Loads records with one engine read, skipping duplicates. Returns false if the byte budget ran
+   * out before all were loaded.
+   */
   async loadSome(names: readonly RecordId[]): Promise<boolean> {
     const records = this.claimUnloaded(names);
     if (records.length === 0) return true;
@@ -101,7 +105,9 @@ export class Overlay {
     return isComplete;
   }
 
-  /** Lets go of old values that were only read, once they are many: what needs them loads them again. */
+  /**
+   * Evicts unmodified records once they reach `keptBytesMax`. They must be loaded again for use.
+   */
   evictClean(): void {
     if (this.readBytes < this.options.keptBytesMax) return;
     for (const record of this.read) {
@@ -113,16 +119,16 @@ export class Overlay {
     this.readBytes = 0;
   }
 
-  /** Throws for a record that was not loaded: the batch did not say that it needs it. */
+  /** Returns a loaded record. Throws if the batch did not load it first. */
   find(name: RecordId): CachedRecord {
     const record = this.getOrCreateRecord(name);
     if (!record.isLoaded) throw new RangeError('overlay: a key was not loaded before it was read');
     return record;
   }
 
-  /** `cell`: from `find`. */
+  /** Sets the value of a record returned by `find`. An undefined value deletes the record. */
   set(record: CachedRecord, value: Uint8Array | undefined, checksum?: number): void {
-    // Every cell is one of this class.
+    // The cast is safe because this class creates every CachedRecord.
     const own = record as MutableRecord;
     if (!own.isChanged) this.changed.push(own);
     own.value = value;
@@ -131,13 +137,13 @@ export class Overlay {
     own.isChanged = true;
   }
 
-  /** Writes a record that need not have been loaded. */
+  /** Writes a record without loading its old value. */
   put(name: RecordId, value: Uint8Array): void {
     this.set(this.getOrCreateRecord(name), value);
   }
 
   writeTo(batch: EngineBatch): void {
-    // RocksDB inserts keys faster in their order.
+    // RocksDB inserts sorted keys faster.
     this.changed.sort((a, b) => a.name.slot - b.name.slot);
     for (const { engineKey, value } of this.changed) {
       if (value === undefined) batch.delete(engineKey);
@@ -164,7 +170,7 @@ export class Overlay {
     return record;
   }
 
-  /** Returns the cells that are to be read, marked as if they were. */
+  /** Returns the records that still need loading, and marks them as loaded to skip duplicates. */
   private claimUnloaded(names: readonly RecordId[]): readonly MutableRecord[] {
     const unread: MutableRecord[] = [];
     for (const name of names) {

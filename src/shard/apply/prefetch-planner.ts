@@ -1,4 +1,8 @@
-/** Finds the records that a batch of commands may read or write, so that they are loaded with one look at the engine. */
+/**
+ * Plans the prefetch for a batch of commands, so that one engine read can load its records. The
+ * plan must include every record that the batch may read. For example, a put with a session needs
+ * its value and its session record, in the key's hash slot and in each pin of that slot.
+ */
 import { KeyKind } from '../../../storage/index.js';
 import { isPin } from '../../slots/pins.js';
 import { noKey, slotOf, type Slot } from '../../slots/slot.js';
@@ -20,9 +24,9 @@ const keyKindByDueKind = {
 } as const;
 
 export class PrefetchPlanner {
-  /** The states before the batch. */
+  /** The slot states before the batch. */
   private readonly states: SlotStates;
-  /** Instances that the batch may begin, by slot; undefined: it has no step of a migration or pin. */
+  /** The instances that the batch may create, by slot. Undefined without migration or pin steps. */
   private readonly instances: Map<Slot, number[]> | undefined;
   private readonly newPins: NewPin[] = [];
   private names: RecordId[] = [];
@@ -38,7 +42,7 @@ export class PrefetchPlanner {
     }
   }
 
-  /** `commands`: the batch, or parts of it. */
+  /** Lists the records needed by `commands`, which are the whole batch or a part of it. */
   listRecords(commands: readonly Command[]): readonly RecordId[] {
     this.names = [];
     for (const command of commands) this.addCommand(command);
@@ -89,7 +93,7 @@ export class PrefetchPlanner {
     const elements = effects.filter(({ kind }) => kind === 'put' || kind === 'take');
     if (elements.length === 0) return;
     const first = read[0]?.key ?? noKey;
-    // There may be thousands, and a hash slot has up to thousands of pins.
+    // Use the exact slot when possible: thousands of elements times thousands of pins is too many.
     const arePinsFixed = this.instances === undefined;
     for (const slot of arePinsFixed
       ? [findSlotOfKey(this.states, first)]
@@ -99,13 +103,15 @@ export class PrefetchPlanner {
 
   private add(slot: Slot, kind: RecordKind, key: Uint8Array): void {
     this.names.push({ slot, instance: this.states.slotState(slot).instance, kind, key });
-    // A slot that comes in this very batch is read and written in it under its new instance.
+    // A slot that is created or imported in this batch is accessed under its new instance.
     const incoming = this.instances?.get(slot);
     if (incoming !== undefined)
       for (const instance of incoming) this.names.push({ slot, instance, kind, key });
   }
 
-  /** Lists where a key may be when its command is applied: its hash slot, and the pins of that which are here or may come. */
+  /**
+   * Lists the slots that may hold a key at apply time: its hash slot and present or incoming pins.
+   */
   private listCandidateSlots(key: Uint8Array): readonly Slot[] {
     const home = slotOf(key);
     const known = this.states.listPins(home);
@@ -122,7 +128,7 @@ interface NewPin {
   readonly key: Uint8Array;
 }
 
-/** Slots of which a command may make a new instance here. */
+/** Lists the slot instances that a command may create on this shard. */
 function listNewInstances(command: Command): readonly (readonly [Slot, number])[] {
   if (command.kind === 'pin')
     return command.step.kind === 'pin' ? [[command.step.pin, command.step.id]] : [];
@@ -131,7 +137,7 @@ function listNewInstances(command: Command): readonly (readonly [Slot, number])[
   return slots.map(({ slot }) => [slot, id]);
 }
 
-/** Pins that a command may bring here. */
+/** Lists the pins that a command may create on this shard or import into it. */
 function listNewPins(command: Command): readonly NewPin[] {
   if (command.kind === 'pin')
     return command.step.kind === 'pin' ? [{ slot: command.step.pin, key: command.step.key }] : [];

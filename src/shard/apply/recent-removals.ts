@@ -1,15 +1,17 @@
 /**
- * The revisions of the values that were removed lately, so that WATCH notices a key that came and went (rule D67).
+ * A bounded cache of the revisions of recently removed values. It solves the ABA problem for WATCH:
+ * a key that is absent, then set, then deleted must count as changed (rule D67).
  *
- * Every replica keeps this table in memory while it applies the log, and `apply` never reads it. It is bounded: of older
- * removals only the highest revision of each slot is kept. So an answer may be too high, and is never too low.
+ * Every replica fills this in-memory table while applying the log, and `apply` never reads it. For
+ * evicted entries only the highest revision per slot is kept, so a lookup may overestimate a
+ * revision but never underestimates it.
  */
 import { KiB } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
 import type { SlotState } from '../migration/slot-state.js';
 import { toMapKey } from '../values/packed.js';
 
-/** Limits of one generation. The table has two. */
+/** The limits of one generation of the cache, which keeps two generations. */
 export const removalsMax = 4096;
 const keyBytesMax = 256 * KiB;
 
@@ -24,7 +26,7 @@ export class RecentRemovals {
   private older = new Generation();
   private readonly evictedMaxBySlot = new Map<Slot, number>();
 
-  /** `states` are those that were loaded from the engine: what was removed before them is unknown. */
+  /** Removals before `states` were loaded are unknown, so each slot starts at its change number. */
   constructor(states: Iterable<readonly [Slot, SlotState]> = []) {
     for (const [slot, { change }] of states) this.evictedMaxBySlot.set(slot, change);
   }
@@ -43,7 +45,7 @@ export class RecentRemovals {
     if (byKey.size > size) this.newer.keyBytes += key.length;
   }
 
-  /** No value that was removed from this key had a higher revision. */
+  /** Returns an upper bound for the revision of any value that was removed from this key. */
   findRevision(slot: Slot, key: Uint8Array): number {
     const name = toSlotMapKey(slot, key);
     return (
@@ -55,7 +57,9 @@ export class RecentRemovals {
   }
 }
 
-/** Revisions count by slot, and a pin gives a key another slot. */
+/**
+ * The map key includes the slot, because revisions are per slot and pinning changes a key's slot.
+ */
 function toSlotMapKey(slot: Slot, key: Uint8Array): string {
   return `${slot} ${toMapKey(key)}`;
 }

@@ -1,4 +1,4 @@
-/** What the records that travel with a slot have in common: the change that wrote them, and when they are due. */
+/** Reads the change number and the expiry from a stored record of any kind that migrates. */
 import { KeyKind } from '../../../storage/index.js';
 import type { RecordKind } from '../migration/change-index.js';
 import type { DueRecord } from './command-codec.js';
@@ -6,7 +6,7 @@ import { decodeElement, decodeGarbage } from '../values/element-codec.js';
 import { buildGarbageExpiry, buildKeyExpiry, buildSessionExpiry } from './expiry-index.js';
 import { decodeSessionRecord, decodeValue } from './value-codec.js';
 
-/** The change that wrote a record. Throws as decoding does. */
+/** Returns the number of the change that wrote a record. Throws if the record cannot be decoded. */
 export function readChangeNumber(kind: RecordKind, stored: Uint8Array): number {
   switch (kind) {
     case KeyKind.value:
@@ -20,13 +20,16 @@ export function readChangeNumber(kind: RecordKind, stored: Uint8Array): number {
   }
 }
 
-/** A program below cluster level 4 cannot read it, or takes it for litter. */
+/**
+ * Returns whether a binary below cluster level 4 would fail on this record or delete it as
+ * orphaned.
+ */
 export function needsLevel4(kind: RecordKind, stored: Uint8Array): boolean {
   if (kind === KeyKind.value) return decodeValue(stored).type !== undefined;
   return kind !== KeyKind.session;
 }
 
-/** Its place in the expiry index; undefined: it has none. */
+/** Returns the record's entry for the expiry index, or undefined if it has none. */
 export function readExpiryEntry(
   kind: RecordKind,
   key: Uint8Array,

@@ -1,10 +1,13 @@
-/** Results of writes as bytes, for session records: a repetition gets the very same answer. */
+/** Encodes write results for session records, so that a retry receives the original result. */
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { KeyValue, OperationResult, RejectionReason, WriteResult } from './command.js';
 import { encodeType, parseCollectionType, decodeType } from '../values/collection-type.js';
 
 const kinds = { get: 1, put: 2, delete: 3, increment: 4, transaction: 5, refused: 6 } as const;
-/** Those that may be remembered: a repetition that is refused leaves no record. */
+/**
+ * The rejections that can be stored; the index is the stored code. `resultForgotten` is absent
+ * because it only answers retries, which write no record.
+ */
 const rejectionCodes: readonly RejectionReason[] = [
   'wrongShard',
   'notInteger',
@@ -58,7 +61,7 @@ function writeResult(writer: ByteWriter, result: WriteResult): void {
 }
 
 function writeKv(writer: ByteWriter, kv: KeyValue | undefined): void {
-  // 0: none, 1: a string, then the codes of collections.
+  // The tag is 0 for no value, 1 for a string, and otherwise the collection's type code.
   writer.u8(kv === undefined ? 0 : encodeType(kv.type ? parseCollectionType(kv.type) : undefined));
   if (kv === undefined) return;
   writer.lengthPrefixed(kv.key);

@@ -1,4 +1,9 @@
-/** Exactly-once (rule D21): is this write new, a repetition, or too late to tell? */
+/**
+ * Client sessions, which deduplicate retries for exactly-once semantics (rule D21). A write with a
+ * given client id and sequence number is applied at most once. For example, if the reply to
+ * increment 7 is lost, the retry of 7 returns the stored result and does not increment again. A
+ * retry whose result has been dropped is rejected.
+ */
 import { crc32 } from 'node:zlib';
 import type {
   Operation,
@@ -11,11 +16,11 @@ import type {
 import { decodeResult, encodeResult } from './result-codec.js';
 import type { SessionEntry, SessionRecord } from './value-codec.js';
 
-/** Finished writes remembered of one client in one slot; beyond it the oldest are forgotten. */
+/** The number of results kept per client and slot. Beyond it, the oldest are dropped. */
 const entriesMax = 1024;
-/** A larger result is remembered without the values it carries, which a repetition is told (`reconstructResult`). */
+/** A larger result is stored without its values, so a retry may get `resultForgotten`. */
 export const resultBytesMax = 4096;
-/** Entries below the floor dropped in one apply. */
+/** The maximum number of acknowledged entries that one write drops. */
 const trimMax = 256;
 
 export interface Fingerprint {
@@ -44,14 +49,14 @@ export function classifyWrite(
       return { kind: 'refused', refusal: 'sessionMismatch' };
     return { kind: 'repeated', result: decodeResult(entry.result) };
   }
-  // Its record may have been there and gone: it is unknown whether it was applied.
+  // The session record may have expired, so it is unknown whether this write was already applied.
   if (session.notAfterMs < logTimeMs) return { kind: 'refused', refusal: 'sessionExpired' };
   if (record !== undefined && session.sequence < record.floor)
     return { kind: 'refused', refusal: 'sessionForgotten' };
   return { kind: 'new' };
 }
 
-/** The record with this write in it, and without what the client has finished. */
+/** Returns the session record with this result added and acknowledged entries dropped. */
 export function rememberResult(
   record: SessionRecord | undefined,
   session: Session,
@@ -73,7 +78,7 @@ export function rememberResult(
   return enforceEntryLimit({ change, floor, lastNotAfterMs, entries });
 }
 
-/** The floor rises over what is pushed out: a repetition of it is refused, never applied again. */
+/** Drops the oldest entries and raises the floor past them, so that their retries are rejected. */
 function enforceEntryLimit(record: SessionRecord): SessionRecord {
   const excess = Math.max(0, record.entries.length - entriesMax);
   if (excess === 0 && record.floor <= Number.MAX_SAFE_INTEGER) return record;
@@ -82,13 +87,15 @@ function enforceEntryLimit(record: SessionRecord): SessionRecord {
     .reduce((max, { sequence }) => Math.max(max, sequence + 1), record.floor);
   return {
     ...record,
-    // Bounded: what is written must be readable again, or the entry stops every replica.
+    // Clamp the floor: a number that cannot be decoded again would stop every replica.
     floor: Math.min(forgotten, Number.MAX_SAFE_INTEGER),
     entries: record.entries.slice(excess),
   };
 }
 
-/** What either of two slots remembers of one client: whatever one of them has refused, this refuses. */
+/**
+ * Merges a client's records from two slots. The result rejects every retry that either rejected.
+ */
 export function mergeSessions(
   a: SessionRecord,
   b: SessionRecord | undefined,
@@ -110,8 +117,8 @@ function dropAcknowledged(entries: readonly SessionEntry[], floor: number): Sess
 }
 
 /**
- * The first answer, from what is remembered of it; undefined where that does not say all of it. A result
- * without its values reads as if there had been none.
+ * Rebuilds the original result of a retried write from its stored form. Returns undefined if values
+ * may have been dropped, since a dropped value looks the same as an absent one.
  */
 export function reconstructResult(
   operation: Write['operation'],
@@ -122,7 +129,7 @@ export function reconstructResult(
   return isResultComplete(operation, result) ? result : undefined;
 }
 
-/** Answers a repetition that `reconstructResult` cannot answer. It still tells whether the conditions held (D62). */
+/** Answers a retry that `reconstructResult` cannot, reporting whether the conditions held (D62). */
 export function summarizeLostResult(result: WriteResult): WriteResult {
   const refusal = { kind: 'refused', refusal: 'resultForgotten' } as const;
   if (result.kind === 'transaction') {
@@ -138,7 +145,9 @@ export function summarizeLostResult(result: WriteResult): WriteResult {
   return { ...refusal, remembered: { succeeded: applied, hasWritten: applied, revision } };
 }
 
-/** Large ones are remembered without their results, and those of plain puts are known without. */
+/**
+ * A large transaction is stored without per-operation results; those of plain puts are derivable.
+ */
 function reconstructTransaction(
   operation: Transaction,
   result: Extract<WriteResult, { kind: 'transaction' }>,
@@ -151,14 +160,14 @@ function reconstructTransaction(
   return { ...result, results: operations.map(() => put) };
 }
 
-/** A put that is always carried out, and answered with its revision alone. */
+/** Returns whether this is an unconditional put whose result is only a revision. */
 function isPlainPut(operation: Operation): boolean {
   return (
     operation.kind === 'put' && operation.condition.kind === 'none' && !operation.returnPrevious
   );
 }
 
-/** Whether a put without a condition has found a value cannot be told: then it does not. */
+/** Returns whether the stored result certainly lost no `previous` value. False when in doubt. */
 function isResultComplete(operation: Write['operation'], result: WriteResult): boolean {
   if (result.kind !== 'put' && result.kind !== 'delete') return true;
   const { applied, previous } = result;
@@ -168,14 +177,14 @@ function isResultComplete(operation: Write['operation'], result: WriteResult): b
   return applied ? requiresAbsence(operation) : result.revision === 0;
 }
 
-/** A put that is applied only where there is no value. */
+/** Returns whether this is a put that succeeds only if the key is absent. */
 function requiresAbsence(operation: Write['operation']): boolean {
   if (operation.kind !== 'put') return false;
   const { condition } = operation;
   return condition.kind === 'absent' || (condition.kind === 'revision' && condition.revision === 0);
 }
 
-/** Bytes of the values that a result carries. */
+/** Returns the total size of the values in a result. */
 export function countValueBytes(result: WriteResult): number {
   switch (result.kind) {
     case 'put':
@@ -193,7 +202,7 @@ export function countValueBytes(result: WriteResult): number {
   }
 }
 
-/** The same result without the values it carries. */
+/** Returns a copy of the result with its values removed. */
 function withoutValues(result: WriteResult): WriteResult {
   if (result.kind === 'transaction') return { ...result, results: [] };
   if (result.kind === 'get') return { kind: 'get', kv: undefined };

@@ -1,6 +1,9 @@
 /**
- * User data as a replicated state machine. Applying is in command-applier.ts; this class decodes, loads
- * what a batch needs, and keeps what readers may see apart from what is being applied.
+ * The replicated state machine that holds a shard's user data. This class decodes a batch of log
+ * entries, prefetches its records and runs `CommandApplier` on a `WorkingState`.
+ *
+ * Readers see a batch only after it is in the engine (D23). For example, `apply` of a put leaves
+ * `slotState` unchanged; the new change number appears in `onWritten`.
  */
 import type { Entry } from '../../../raft/index.js';
 import {
@@ -43,7 +46,7 @@ import type { SlotFinder } from './write-slot.js';
 
 type MachineClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
 
-/** For a machine that has the event loop to itself. */
+/** The default clock, which never yields. It suits a machine that does not share the event loop. */
 const stoppedClock: MachineClock = {
   monotonicMs: () => 0,
   atEndOfTick: (run) => {
@@ -51,7 +54,7 @@ const stoppedClock: MachineClock = {
   },
 };
 
-/** For a caller whom nothing else waits for. */
+/** The default `nextTick`, for callers that need not yield to other work. */
 const noWait = (): Promise<void> => Promise.resolve();
 
 const unlimitedBudget: ResultBudget = () => true;
@@ -63,7 +66,7 @@ const emptySummary: ShardSummary = {
   hasLevel4Records: false,
   hasJournal: false,
 };
-/** 2: there are records from cluster level 4 on; 3: also a slot journal. */
+/** Version 2 marks a shard with level 4 records, and version 3 one that also has a slot journal. */
 const summaryVersions = [1, 2, 3] as const;
 const bootstrapVersion = 1;
 const bootstrapKeyName = 'founding';
@@ -75,39 +78,44 @@ export class ShardMachine implements StateMachine<CommandResult> {
   readonly atEndOfTick: Clock['atEndOfTick'];
   readonly dueTimes = new DueTimes();
   removals = new RecentRemovals();
-  /** The states without a copy, for the path of each request. Writes change their counts in place; all else gives a new state. */
+  /**
+   * Uncopied slot states for the request fast path. Writes update the counters of a state in place;
+   * any other change replaces the state object.
+   */
   readonly live: SlotStates & SlotFinder = {
     slotState: (slot) => this.slots.get(slot) ?? getInitialState(this.initialSlots, slot),
     listPins: (home) => this.listPins(home),
     findSlot: (key) => this.findSlot(key),
   };
-  /** Told when leadership comes and goes. */
+  /** Called when this replica gains or loses leadership. */
   onLeading: (leadership: Leadership) => void = () => undefined;
-  /** Told of each slot whose ownership or epoch has changed; of all after the state was read anew. */
+  /**
+   * Called for each slot whose ownership or epoch changed, and for all stored slots after `load`.
+   */
   onOwnership: (slot: Slot, state: SlotState) => void = () => undefined;
-  /** Told behind that, once for all slots of a batch. */
+  /** Called once per batch that changed ownership, after the `onOwnership` calls. */
   onSlotsMoved: () => void = () => undefined;
-  /** Told after each batch, and after the state was read anew. */
+  /** Called with the log time after each batch and during `load`. */
   onLogTime: (logTimeMs: number) => void = () => undefined;
-  /** Old values held while a command is applied: its writes need their session again, which has up to 4 MiB. */
+  /** Bytes of old values cached during apply. Must fit a session record, which has up to 4 MiB. */
   protected readonly oldBytesMax: number = 8 * 1024 * 1024;
   private readonly clock: MachineClock;
   private readonly summaryKey: Uint8Array;
   private journal: SlotJournal;
   private summary: ShardSummary = emptySummary;
-  /** The slots the shard was born with; what is told of a slot since is in `slots`. */
+  /** The slots assigned at bootstrap. An entry in `slots` overrides this initial state. */
   protected initialSlots: readonly SlotSpan[] | undefined;
   private readonly slots = new SlotTable<SlotState>();
-  /** Those that are on their way somewhere, from here or to here. */
+  /** The slots that are neither owned nor absent, because they are moving to or from this shard. */
   private readonly migratingSlots = new Set<Slot>();
-  /** By hash slot: pins that are here, or were. */
+  /** The pins that are or were on this shard, by hash slot. */
   private readonly pins = new Map<Slot, readonly Slot[]>();
-  /** The state of the batch that is being written, and the slots it changed. */
+  /** The state of the batch that has been applied but is not yet in the engine. */
   private working: WorkingState | undefined;
-  /** How often the state was read anew from the engine: at start, and with every snapshot. */
+  /** The number of times the state was loaded: once at startup and once per installed snapshot. */
   loadCount = 0;
 
-  /** `clock` only gives others their turn between pieces of long work: no result depends on it. */
+  /** `clock` is used only to yield during long work; no result depends on it. */
   constructor(engine: Engine, prefix: Uint8Array, clock = stoppedClock) {
     this.clock = clock;
     this.atEndOfTick = clock.atEndOfTick.bind(clock);
@@ -130,7 +138,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return this.summary.keys;
   }
 
-  /** The state of a slot as readers may see it now. Later writes do not change the result. */
+  /** Returns a copy of the slot's state as readers see it. Later writes do not change the copy. */
   slotState(slot: Slot): SlotState {
     return copySlotState(this.live.slotState(slot));
   }
@@ -139,7 +147,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return this.pins.get(home) ?? noPins;
   }
 
-  /** The hash slot of a key, or the pin that it belongs to. */
+  /** Returns the pin that covers the key, or else the key's hash slot. */
   findSlot(key: Uint8Array): Slot {
     return findSlotOfKey(this.live, key);
   }
@@ -148,17 +156,20 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return findSegment(this.live, home, from);
   }
 
-  /** Includes the batch that is being written: the engine may show its data before readers learn of it. */
+  /**
+   * Returns the slot's change number including the batch in flight, whose data the engine may show
+   * before `onWritten` runs.
+   */
   newestChange(slot: Slot): number {
     return (this.working?.changed.get(slot) ?? this.live.slotState(slot)).change;
   }
 
-  /** It has been told which slots it begins with. */
+  /** Whether the shard has applied its bootstrap command. */
   get isInitialized(): boolean {
     return this.initialSlots !== undefined;
   }
 
-  /** Hash slots of which this shard is the owner. */
+  /** The number of hash slots that this shard serves. */
   get ownedSlots(): number {
     let owned = 0;
     for (const { first, last } of this.initialSlots ?? []) owned += last - first + 1;
@@ -169,7 +180,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return owned;
   }
 
-  /** Number of the hash slots that it was born with, and of which nothing was ever said. */
+  /**
+   * The number of initial hash slots that have no stored state, because they were never modified.
+   */
   get untouchedSlots(): number {
     let untouched = 0;
     for (const { first, last } of this.initialSlots ?? []) untouched += last - first + 1;
@@ -178,17 +191,17 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return untouched;
   }
 
-  /** Every slot that is served here and of which something was ever said, with its state as in `live`. */
+  /** Lists the served slots that have a stored state. The states are not copied, as in `live`. */
   *servedSlots(): Generator<readonly [Slot, SlotState]> {
     for (const each of this.slots) if (isServing(each[1])) yield each;
   }
 
-  /** What is known now of each slot of which something was ever said. */
+  /** Returns a copy of every stored slot state. */
   knownSlots(): ReadonlyMap<Slot, SlotState> {
     return new Map(Array.from(this.slots, ([slot, state]) => [slot, copySlotState(state)]));
   }
 
-  /** Slots that are in a migration now, as source or target. */
+  /** The slots that are currently migrating, with this shard as source or target. */
   get slotsInMigration(): ReadonlySet<Slot> {
     return this.migratingSlots;
   }
@@ -267,7 +280,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return { results, clears: state.listRangesToClear() };
   }
 
-  /** The batch is in the engine: what readers see moves on, in one step with the data (D23). */
+  /** Called once the batch is in the engine. Publishes its state together with its data (D23). */
   onWritten(): void {
     if (this.working === undefined) return;
     const {
@@ -317,7 +330,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.onLeading(leadership);
   }
 
-  /** `state`: of the slot, for a caller that has looked it up. */
+  /** Returns the engine key of a value. Pass the slot's state, if known, to save a lookup. */
   valueKey(
     slot: Slot,
     key: Uint8Array,
@@ -327,7 +340,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   }
 }
 
-/** One look at each of these keys, and at some in each turn of the event loop. False: some are left. */
+/** Loads the records, `keysPerTick` per tick. Returns false if they exceed the byte budget. */
 async function prefetchRecords(
   overlay: Overlay,
   keys: readonly RecordId[],
@@ -341,7 +354,7 @@ async function prefetchRecords(
   return true;
 }
 
-/** Layout: version u8, log time u64, keys u64. */
+/** Encodes the shard summary as version u8, log time u64, key count u64. */
 function encodeSummary({
   logTimeMs,
   keys,
@@ -368,7 +381,7 @@ function decodeSummary(stored: Uint8Array): ShardSummary {
   };
 }
 
-/** Layout: version u8, spans. */
+/** Encodes the initial slots as version u8, followed by the slot ranges. */
 function encodeInitialSlots(slots: readonly SlotSpan[]): Uint8Array {
   const writer = new ByteWriter();
   writer.u8(bootstrapVersion);

@@ -1,10 +1,12 @@
 /**
- * Where the states of slots are stored. Each slot has a record of its own, but writing it costs as much as writing a value.
- * So a command that changes many slots writes one journal record with all their states instead.
+ * Persists slot states in a log-structured journal. Each slot has its own state record, but writing
+ * it costs as much as writing a value. So a command that changes, for example, 100 slots appends
+ * one journal record with all 100 states instead.
  *
- * The newest state in the journal holds; without one, the slot's own record does. When the journal drops its oldest
- * record, the states that still hold are folded into their own records. All of this follows from the commands alone,
- * however they are batched, so replicas store the same bytes (R41).
+ * A slot's current state is its newest state in the journal, or else its own record. Compaction
+ * drops the oldest journal record and writes the states that are still current to their own
+ * records. The outcome depends only on the commands, not on their batching, so all replicas store
+ * the same bytes (R41).
  *
  *   journal record = version u8, then for each state: slot u16, state as in slot-state.ts
  */
@@ -27,18 +29,20 @@ import {
 import { SlotTable } from '../../slots/slot-table.js';
 
 const version = 1;
-/** States are kept forever (D30), so they lie outside of their slots' ranges, which a late clear may delete. */
+/** States are permanent (D30), so they are stored outside the slot ranges, which may be cleared. */
 const [slotKeyPrefix, journalKeyPrefix] = ['slot/', 'journal/'];
 
-// These numbers decide stored bytes: another value needs another command (D16).
-/** A command with fewer slots writes their own records, unless the journal has one of them. */
+// The next four limits determine the stored bytes, so changing one needs a new command (D16).
+/**
+ * A command with fewer slots bypasses the journal, unless one of them is already in the journal.
+ */
 const slotsMin = 4;
-/** States in the journal for each of its slots. With writes spread evenly, one state in 17 is folded. */
+/** The journal's capacity per slot in it. With uniform writes, 1 state in 17 is written back. */
 const statesPerSlot = 3;
 const recordsMax = 4096;
 const bytesMax = 4 * MiB;
 
-/** Size of most states with their slot. */
+/** The usual encoded size of a state, including its slot number. */
 const typicalStateBytes = 62;
 
 interface JournalRecord {
@@ -47,18 +51,18 @@ interface JournalRecord {
   readonly bytes: number;
 }
 
-/** The states of a batch right after one of its commands. */
+/** The slot states immediately after one command of a batch. */
 interface StatesAfterCommand extends Pick<SlotStates, 'slotState'> {
   readonly hasJournal: boolean;
 }
 
 export class SlotJournal {
   private readonly prefix: Uint8Array;
-  /** Oldest first. */
+  /** The journal's records, oldest first. */
   private readonly records: JournalRecord[] = [];
-  /** The number of the record with the newest state of each slot. */
+  /** Maps each slot to the number of the journal record that holds its newest state. */
   private readonly newest = new SlotTable<number>();
-  /** Own records that the current batch writes, each once. */
+  /** The per-slot records to write at the end of the current batch. */
   private readonly pendingSlotRecords = new Map<Slot, Uint8Array>();
   private states = 0;
   private bytes = 0;
@@ -67,7 +71,7 @@ export class SlotJournal {
     this.prefix = prefix;
   }
 
-  /** Reads the state of every slot that has one. Only for a new journal. */
+  /** Reads all stored slot states. Must be called on a newly constructed journal. */
   async load(engine: Engine, nextTick: () => Promise<void>): Promise<ReadonlyMap<Slot, SlotState>> {
     const states = new Map<Slot, SlotState>();
     await readNumbered(
@@ -89,7 +93,7 @@ export class SlotJournal {
     return states;
   }
 
-  /** Stores the states of the slots that one command has changed. */
+  /** Stores the states of the slots that one command changed. */
   add(slots: readonly Slot[], end: StatesAfterCommand, batch: EngineBatch): void {
     const usesJournal = end.hasJournal && slots.length >= slotsMin;
     if (!usesJournal && !slots.some((slot) => this.newest.get(slot) !== undefined)) {
@@ -101,12 +105,12 @@ export class SlotJournal {
     const stored = encodeStates(slots, end);
     batch.put(this.encodeJournalKey(number), stored);
     this.append({ number, slots, bytes: stored.length });
-    // The journal shrinks little by little: to fold all slots at once would block the event loop.
+    // Compact incrementally, because writing back all slots at once would block the event loop.
     const bytesMin = this.bytes - 2 * stored.length;
     while (this.isOverLimit && this.bytes > bytesMin) this.compactOldest(end, batch);
   }
 
-  /** Ends a batch. */
+  /** Adds the pending per-slot records to `batch`. Called at the end of each batch. */
   writeTo(batch: EngineBatch): void {
     if (this.pendingSlotRecords.size === 0) return;
     for (const [slot, stored] of this.pendingSlotRecords)
@@ -157,7 +161,7 @@ function encodeStates(slots: readonly Slot[], end: StatesAfterCommand): Uint8Arr
   return writer.finish();
 }
 
-/** Puts the states of a journal record into `states`, and returns their slots. */
+/** Decodes a journal record into `states` and returns the slots that it contains. */
 function readStates(stored: Uint8Array, states: Map<Slot, SlotState>): readonly Slot[] {
   const reader = new ByteReader(stored);
   const found = reader.u8();
@@ -172,7 +176,7 @@ function readStates(stored: Uint8Array, states: Map<Slot, SlotState>): readonly 
   return slots;
 }
 
-/** Reads the records whose keys are `start` and a decimal number. */
+/** Calls `onRecord` for each record whose key is `start` followed by a decimal number. */
 async function readNumbered(
   engine: Engine,
   start: Uint8Array,

@@ -1,4 +1,7 @@
-/** Values as a batch of commands reads and writes them, with all that hangs on them: expiry index, elements. */
+/**
+ * Reads and writes values during apply, and keeps their dependent records consistent. For example,
+ * overwriting a large hash removes its expiry entry and marks its elements as garbage.
+ */
 import { KeyKind } from '../../../storage/index.js';
 import type { Slot } from '../../slots/slot.js';
 import { toMapKey } from '../values/packed.js';
@@ -29,7 +32,7 @@ export class StoredValues {
     return this.state.slot(slot).change;
   }
 
-  /** What stands behind a key; expired values are as good as gone. */
+  /** Returns the value of a key, or undefined if the key is absent or expired. */
   read(slot: Slot, key: Uint8Array): StoredValue | undefined {
     const value = this.readStored(slot, key);
     return value === undefined || isExpired(value, this.state.logTimeMs) ? undefined : value;
@@ -46,13 +49,15 @@ export class StoredValues {
     value: Omit<StoredValue, 'expiresAtMs'> & { readonly ttlMs: number },
   ): void {
     const { revision, ordinal, bytes, ttlMs } = value;
-    // Bounded: what is written must be readable again, or the entry stops every replica.
+    // Clamp the expiry: a number that cannot be decoded again would stop every replica.
     const expiresAtMs =
       ttlMs === 0 ? 0 : Math.min(this.state.logTimeMs + ttlMs, Number.MAX_SAFE_INTEGER);
     this.storeValue(slot, key, { revision, ordinal, bytes, expiresAtMs });
   }
 
-  /** `living`: collections that are still there afterwards, perhaps under another key. */
+  /**
+   * Stores a value. `liveCollections` survive the write (as in RENAME), so their elements are kept.
+   */
   storeValue(
     slot: Slot,
     key: Uint8Array,
@@ -77,7 +82,7 @@ export class StoredValues {
     this.state.remove(slot, KeyKind.value, key);
   }
 
-  /** The old value's place in the expiry index goes with it, also when it has expired meanwhile. */
+  /** Removes the old value's expiry entry and releases its elements, even if it has expired. */
   private releaseOldValue(slot: Slot, key: Uint8Array, liveCollections: CollectionIds): void {
     const stored = this.state.get(slot, KeyKind.value, key);
     if (stored === undefined || isStringWithoutExpiry(stored)) return;
@@ -87,7 +92,7 @@ export class StoredValues {
     this.markElementsAsGarbage(slot, old, liveCollections);
   }
 
-  /** There may be millions: they are removed later, a few at a time, as if they had expired now. */
+  /** Schedules a collection's elements for incremental removal, since there may be millions. */
   markElementsAsGarbage(slot: Slot, old: StoredValue, liveCollections = noCollectionIds): void {
     const collectionId = getCollectionId(old);
     if (collectionId === undefined || liveCollections.has(toMapKey(collectionId))) return;
@@ -97,7 +102,7 @@ export class StoredValues {
   }
 }
 
-/** Names of collections whose elements have records of their own. */
+/** A set of ids of expanded collections (one record per element), as map keys. */
 export type CollectionIds = ReadonlySet<string>;
 const noCollectionIds: CollectionIds = new Set();
 

@@ -1,13 +1,14 @@
 /**
- * What stands behind a key in the state engine.
+ * Binary encoding of value records and session records in the engine.
  *
- *   value   = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set), u32 (0), revision u64,
- *             ordinal u16 (within its transaction), expires at u64 (log time ms, 0 never), bytes
- *             (of a collection: form u8, then of form 1: its elements as in values/packed.ts; of form 2, where each
- *             element has a record: birth (element-codec.ts), elements u64, their bytes u64, of a list first place u64)
- *   session = version u8, change number u64, floor u64, last not_after u64, count u16, then each:
- *             sequence u64, hash u32, length u32 of the command, not after u64, result (length u32,
- *             bytes)
+ *   value      = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set), u32 (0),
+ *                revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
+ *                0 never), then the string's bytes or a collection
+ *   collection = form u8, then for form 1 (packed): the elements, see values/packed.ts;
+ *                for form 2 (expanded, one record per element): metadata, see values/collections.ts
+ *   session    = version u8, change number u64, floor u64, last not_after u64, count u16, then each:
+ *                sequence u64, hash u32 and length u32 of the operation, not after u64,
+ *                result (length u32, bytes)
  */
 import { allocateScratch } from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../bytes.js';
@@ -15,7 +16,7 @@ import { encodeType, decodeType, type CollectionType } from '../values/collectio
 import { collectionIdBytes } from '../values/element-codec.js';
 
 const version = 1;
-/** 2: with the number of its last change. */
+/** Session records of version 2 include their change number. */
 const sessionVersion = 2;
 const [packedForm, expandedForm] = [1, 2];
 export const valueHeaderBytes = 24;
@@ -23,9 +24,9 @@ const expiryOffset = 16;
 const stringCode = encodeType(undefined);
 
 export interface StoredValue {
-  /** Undefined: a string. */
+  /** The collection type, or undefined for a string. */
   readonly type?: CollectionType | undefined;
-  /** Each element of the collection has a record of its own, and `bytes` begins with its birth. */
+  /** True if each element has its own record. `bytes` then starts with the collection id. */
   readonly isExpanded?: boolean | undefined;
   readonly revision: number;
   readonly ordinal: number;
@@ -55,7 +56,7 @@ export function encodeValue(value: StoredValue): Uint8Array {
   return bytes;
 }
 
-/** The bytes of the result alias `stored`. */
+/** Decodes a value record. The `bytes` of the result alias `stored`. */
 export function decodeValue(stored: Uint8Array): StoredValue {
   const bytes = asBuffer(stored);
   checkVersion(bytes[0] ?? 0, version, 'value');
@@ -76,34 +77,36 @@ export function decodeValue(stored: Uint8Array): StoredValue {
   return { revision, ordinal, expiresAtMs, type, isExpanded, bytes: value.bytes.subarray(1) };
 }
 
-/** Tells by its head whether a record is a string without an expiry: no other record depends on such a one. */
+/** Checks the header for a string without expiry, which has no dependent records to clean up. */
 export function isStringWithoutExpiry(stored: Uint8Array): boolean {
   for (let at = expiryOffset; at < valueHeaderBytes; at++) if (stored[at] !== 0) return false;
   return stored[0] === version && stored[1] === stringCode;
 }
 
-/** The birth of the collection that a value record stands for, if its elements have records of their own. */
+/** Returns the collection id of an expanded collection, or undefined for any other value. */
 export function getCollectionId(value: StoredValue | undefined): Uint8Array | undefined {
   return value?.isExpanded === true ? value.bytes.subarray(0, collectionIdBytes) : undefined;
 }
 
-/** One finished write of a client: its repetition is answered from here (rule D21). */
+/** The stored result of one completed write, used to answer its retries (rule D21). */
 export interface SessionEntry {
   readonly sequence: number;
-  /** CRC-32 and length of the operation's bytes: another write under the same sequence is a bug. */
+  /** The operation's CRC-32, which with `length` detects a sequence reused for another write. */
   readonly hash: number;
   readonly length: number;
   readonly notAfterMs: number;
   readonly result: Uint8Array;
 }
 
-/** All that is remembered of one client in one slot. */
+/** The deduplication state of one client in one slot. */
 export interface SessionRecord {
-  /** The slot's change number when it was written: tells a newer record from an older one (D20). */
+  /** The slot's change number when this record was written, which orders its versions (D20). */
   readonly change: number;
-  /** Sequences below it are finished and forgotten. */
+  /** Writes with a lower sequence number are complete, and their results may have been dropped. */
   readonly floor: number;
-  /** When log time has passed it, no repetition can be accepted any more: the record may go. */
+  /**
+   * The latest deadline of the client's writes. Once log time passes it, the record can be removed.
+   */
   readonly lastNotAfterMs: number;
   readonly entries: readonly SessionEntry[];
 }

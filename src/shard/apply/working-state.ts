@@ -1,7 +1,10 @@
 /**
- * The state that one batch of commands changes: slots, their records, log time. Readers see it only
- * when the batch is in the engine. All records of slots are written and removed through here, so that
- * what is kept beside them (counts, content sum, expiry index, change index) cannot be forgotten.
+ * The uncommitted state of one apply batch: slot states, records and log time. Readers see it only
+ * after the batch is in the engine.
+ *
+ * Every record is written and removed through this class, which keeps the derived data consistent.
+ * For example, `put` also updates the slot's key count, size and checksum, and the change index if
+ * the slot is being exported.
  */
 import {
   instanceRange,
@@ -35,32 +38,36 @@ import {
   type SlotState,
 } from '../migration/slot-state.js';
 
-/** What readers see of the shard as a whole. */
+/** The shard-wide state that is visible to readers. */
 export interface ShardSummary {
   readonly logTimeMs: number;
-  /** Keys stored, expired ones not yet removed included. */
+  /** The number of stored keys, including expired keys that are not yet removed. */
   readonly keys: number;
-  /** It has records that programs below cluster level 4 would take for litter: they must refuse it. */
+  /**
+   * If true, binaries below level 4 must reject the shard: they would delete records as orphaned.
+   */
   readonly hasLevel4Records: boolean;
-  /** Slot states may go into the journal (slot-journal.ts). */
+  /** Whether the slot journal is enabled (see slot-journal.ts). */
   readonly hasJournal: boolean;
 }
 
 export interface WorkingStateOptions {
   readonly prefix: Uint8Array;
   readonly overlay: Overlay;
-  /** Takes the entries of indexes, which `apply` never reads. */
+  /** Receives index entries directly, bypassing the overlay, because `apply` never reads them. */
   readonly batch: EngineBatch;
   readonly summary: ShardSummary;
   readonly initialSlots: readonly SlotSpan[] | undefined;
-  /** As it was before the batch; undefined: nothing was ever said of the slot. */
+  /** Returns a slot's state before the batch, or undefined if it has no stored state. */
   readonly getStateBefore: (slot: Slot) => SlotState | undefined;
-  /** Pins of a hash slot, as they were before the batch. */
+  /** Returns the pins of a hash slot before the batch. */
   readonly getPinsBefore: (home: Slot) => readonly Slot[];
   readonly removals: Pick<RecentRemovals, 'add'>;
 }
 
-/** Where a record was found. Keys are told apart by identity: they belong to the command. */
+/**
+ * A memoized record lookup. Keys are compared by identity, since the command owns their buffers.
+ */
 interface RecentLookup extends SlotInstance {
   readonly key: Uint8Array;
   readonly record: CachedRecord;
@@ -74,26 +81,26 @@ export class WorkingState {
   keys: number;
   hasLevel4Records: boolean;
   hasJournal: boolean;
-  /** The slots the shard was born with; undefined: it is not born yet, and owns nothing. */
+  /** The slots assigned at bootstrap, or undefined if the shard is not bootstrapped yet. */
   initialSlots: readonly SlotSpan[] | undefined;
-  /** Copies: no other code has them before the batch is written. */
+  /** Copies of the slot states that this batch modified, private until the batch is written. */
   readonly changed = new Map<Slot, MutableSlotState>();
-  /** Slots that the current command has edited. */
+  /** The slots that the current command has edited. */
   private edited = new Set<Slot>();
   readonly dueTimes = new DueTimes();
-  /** Slots whose data died in this batch. */
+  /** The slot instances whose data this batch dropped. */
   private readonly droppedInstances: (SlotInstance & { readonly slot: Slot })[] = [];
-  /** Indexes that did. */
+  /** The index ranges that this batch made obsolete. */
   private readonly obsoleteRanges: KeyRange[] = [];
   private readonly overlay: Overlay;
   private readonly batch: EngineBatch;
-  /** The slot that was edited last: a write asks for its state a dozen times. */
+  /** Caches the most recently edited slot, because one write reads its state a dozen times. */
   private last: { readonly slot: Slot; readonly state: MutableSlotState } | undefined;
   private readonly recentLookups: Partial<Record<RecordKind, RecentLookup>> = {};
   private readonly getStateBefore: WorkingStateOptions['getStateBefore'];
   private readonly getPinsBefore: WorkingStateOptions['getPinsBefore'];
   private readonly removals: WorkingStateOptions['removals'];
-  /** Pins of which nothing was said before the batch. */
+  /** The pins that had no stored state before the batch. */
   private readonly newPins: Slot[] = [];
 
   constructor(options: WorkingStateOptions) {
@@ -111,7 +118,7 @@ export class WorkingState {
     this.removals = options.removals;
   }
 
-  // ---- slots
+  // ---- slot states
 
   slot(slot: Slot): SlotState {
     if (this.last?.slot === slot) return this.last.state;
@@ -136,7 +143,7 @@ export class WorkingState {
     return [...known, ...fresh];
   }
 
-  /** The hash slot of a key, or the pin that it belongs to. */
+  /** Returns the pin that covers the key, or else the key's hash slot. */
   findSlot(key: Uint8Array): Slot {
     return findSlotOfKey(this, key);
   }
@@ -154,7 +161,7 @@ export class WorkingState {
     return state;
   }
 
-  /** Ends a command, and returns the slots that it has edited. */
+  /** Returns and resets the list of edited slots. Called at the end of each command. */
   takeEdited(): readonly Slot[] {
     const slots = [...this.edited];
     this.edited = new Set();
@@ -166,24 +173,24 @@ export class WorkingState {
     return { slot, instance: this.slot(slot).instance };
   }
 
-  /** The slot's next change number: every change to its data takes one (rule D20), before it is made. */
+  /** Allocates the slot's next change number. Call it before each change to the data (rule D20). */
   nextChange(slot: Slot): number {
     return ++this.edit(slot).change;
   }
 
-  /** The slot's data is dead: it is never read, and its instance number never comes back. */
+  /** Drops the slot's data. That instance is never read again, and its number is never reused. */
   dropData(slot: Slot): void {
     const state = this.edit(slot);
     const { bytes, expiring, migration, change } = state;
     const indexed = migration !== undefined && (migration.hasTombstones || change > migration.from);
-    // A slot that was never written has nothing to clear.
+    // A slot that was never written has no range to clear.
     if (bytes > 0 || expiring || indexed)
       this.droppedInstances.push({ slot, instance: state.instance });
     this.keys -= state.keys;
     Object.assign(state, { instance: 0, expiring: false, keys: 0, bytes: 0, sum: 0 });
   }
 
-  /** The change index of a migration that has ended. */
+  /** Schedules the change index of an ended migration for deletion. */
   dropChangeIndex(slot: Slot, { id, from }: SlotMigration): void {
     if (this.slot(slot).change > from)
       this.obsoleteRanges.push(getChangeRange(this.prefix, this.getSlotInstance(slot), id));
@@ -194,9 +201,11 @@ export class WorkingState {
   }
 
   /**
-   * To be dropped when the batch is written and before the next one (D26). Dead instances are never
-   * written again (D25); of slots that are not here now whatever lies there is dead, so neighbours go
-   * as one range: a range costs the event loop 0.1 ms, and hundreds of slots leave together.
+   * Lists the key ranges to clear after this batch is written and before the next one (D26).
+   *
+   * Dropped instances are never written again (D25), and absent slots hold no live data, so
+   * adjacent absent slots are merged into one range. Each range blocks the event loop for 0.1 ms,
+   * and hundreds of slots can leave at once.
    */
   listRangesToClear(): readonly KeyRange[] {
     const ranges = [...this.obsoleteRanges];
@@ -236,7 +245,7 @@ export class WorkingState {
     return this.find(slot, kind, key).value;
   }
 
-  /** A write looks for its key and its session several times over: the last place of each is kept. */
+  /** Looks up a record. Memoizes the last one per kind, as a write repeats the same lookups. */
   private find(slot: Slot, kind: RecordKind, key: Uint8Array): CachedRecord {
     const { instance } = this.slot(slot);
     const last = this.recentLookups[kind];
@@ -254,14 +263,16 @@ export class WorkingState {
     this.recordInChangeIndex(slot, kind, key);
   }
 
-  /** A record that cannot be there yet, so it was not loaded. */
+  /** Inserts a record that is known not to exist, so it need not be loaded first. */
   add(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
     this.addToTotals(slot, kind, key, stored);
     this.overlay.put({ slot, instance: this.slot(slot).instance, kind, key }, stored);
     this.recordInChangeIndex(slot, kind, key);
   }
 
-  /** Returns the record's part of the content sum. */
+  /**
+   * Adds a record to the slot's counters, checksum and score index. Returns the record's checksum.
+   */
   private addToTotals(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): number {
     const sum = computeRecordChecksum(kind, key, stored);
     const state = this.edit(slot);
@@ -276,7 +287,7 @@ export class WorkingState {
     return sum;
   }
 
-  /** The place of a sorted set's member in the index of its scores. */
+  /** Returns the score index key of a sorted set element, or undefined for any other record. */
   private findScoreKey(
     slot: Slot,
     kind: RecordKind,
@@ -314,7 +325,9 @@ export class WorkingState {
     this.keys--;
   }
 
-  /** While the slot is exported the target hears of the record under the change's number. */
+  /**
+   * Adds the record to the change index if the slot is being exported, so the target receives it.
+   */
   private recordInChangeIndex(slot: Slot, kind: RecordKind, key: Uint8Array): void {
     const { ownership, migration, change } = this.slot(slot);
     if (ownership !== SlotOwnership.exporting || migration === undefined) return;
@@ -322,9 +335,9 @@ export class WorkingState {
     this.batch.put(encodeChangeKey(this.prefix, this.getSlotInstance(slot), entry), noBytes);
   }
 
-  // ---- tombstones: what the source has removed, so that a late chunk does not bring it back (R78)
+  // ---- tombstones, which stop a late chunk from restoring a record that the source removed (R78)
 
-  /** The change that removed the record; 0: none did. */
+  /** Returns the number of the change that removed the record, or 0 if it has no tombstone. */
   readTombstone(slot: Slot, kind: RecordKind, key: Uint8Array): number {
     const stored = this.overlay.find(getTombstoneId(this.getSlotInstance(slot), kind, key)).value;
     return stored === undefined ? 0 : Number(Buffer.from(stored).readBigUInt64BE());
@@ -363,7 +376,9 @@ export function getTombstoneId(
   return { slot, instance, kind: KeyKind.tombstone, key: Buffer.concat([Buffer.of(kind), key]) };
 }
 
-/** What a slot is to a shard before anything else has been said of it. */
+/**
+ * Returns the state of a slot without a stored state: owned if assigned at bootstrap, else absent.
+ */
 export function getInitialState(
   initialSlots: readonly SlotSpan[] | undefined,
   slot: Slot,

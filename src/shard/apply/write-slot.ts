@@ -1,4 +1,4 @@
-/** Finds the slot of a write, or the reason why this shard does not take it. */
+/** Resolves the slot of a write, or the routing error if this shard cannot serve it. */
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { isMoving, isServing, type SlotState } from '../migration/slot-state.js';
@@ -10,13 +10,13 @@ import type {
   WriteResult,
 } from './command.js';
 
-/** Why a slot is neither read nor written here now; undefined: it is. */
+/** Returns the reason why this shard cannot serve the slot now, or undefined if it can. */
 export function findRoutingRejection(state: SlotState): 'wrongShard' | 'moving' | undefined {
   if (isServing(state)) return undefined;
   return isMoving(state) ? 'moving' : 'wrongShard';
 }
 
-/** What decides where a write belongs: a shard's state, as readers see it or in the midst of a batch. */
+/** The routing state of a shard, either as readers see it or in the middle of an apply batch. */
 export interface SlotFinder {
   findSlot(key: Uint8Array): Slot;
   slotState(slot: Slot): SlotState;
@@ -29,7 +29,7 @@ interface WriteSlot {
   readonly rejection: RejectedWrite | undefined;
 }
 
-/** The one slot of a write that is served here, or why there is none. */
+/** Returns the slot of a write, with a rejection if it spans slots or is not served here. */
 export function resolveWriteSlot({ operation }: Write, finder: SlotFinder): WriteSlot {
   if (operation.kind !== 'transaction') return resolveSlot(finder.findSlot(operation.key), finder);
   return resolveKeysSlot(listWriteKeys(operation), finder);
@@ -50,8 +50,8 @@ export function resolveSlot(slot: Slot, finder: SlotFinder): WriteSlot {
 }
 
 /**
- * Refuses a transaction over several slots, and names its hash slot if there is only one. Only the shard that
- * serves the hash slot knows which keys are pinned. Any other shard sends the client there.
+ * Rejects a transaction that spans several slots. If all keys share one hash slot, only the shard
+ * that serves it knows which keys are pinned, so any other shard returns a routing error instead.
  */
 function rejectCrossSlot(
   keys: readonly Uint8Array[],
@@ -71,14 +71,14 @@ export function refused(refusal: RejectionReason): RejectedWrite {
   return { kind: 'refused', refusal };
 }
 
-/** The one hash slot of a write; undefined for a transaction over several, or over no key. */
+/** Returns the hash slot of a write, or undefined if it has no keys or spans several hash slots. */
 export function findHashSlot({ operation }: Write): Slot | undefined {
   if (operation.kind !== 'transaction') return slotOf(operation.key);
   const [first, ...rest] = listWriteKeys(operation).map(slotOf);
   return rest.every((slot) => slot === first) ? first : undefined;
 }
 
-/** Every user key a write reads or writes. */
+/** Lists every user key that a write reads or writes. */
 export function listWriteKeys(operation: WriteOperation | Transaction): readonly Uint8Array[] {
   if (operation.kind !== 'transaction') return [operation.key];
   return [...operation.compare, ...operation.then, ...operation.else].map((each) => each.key);

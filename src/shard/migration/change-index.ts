@@ -1,9 +1,10 @@
 /**
- * The change index of a slot that is exported: one key for each record that a change touched, in the
- * order of changes, written in the same batch as the change. Replicated state, so that each leader
- * of the source continues with it (R70); it names records and does not hold them.
+ * The change index: a change log from which the target of a migration catches up. While a slot is
+ * exported, each change adds one entry per modified record, in the same engine batch. For example,
+ * a put of `k` as change 42 adds the entry (42, value, `k`). Entries hold keys, not values. The
+ * index is replicated, so a new leader of the source can continue the export (R70).
  *
- * Index key: [slot place, kind change] user key = migration u64, change u64, record kind u8, key.
+ *   index key = slot instance, KeyKind.change, migration u64, change u64, record kind u8, key
  */
 import {
   decodeSlotKey,
@@ -15,10 +16,10 @@ import {
 } from '../../../storage/index.js';
 
 const recordKinds = [KeyKind.value, KeyKind.session, KeyKind.element, KeyKind.garbage] as const;
-/** Records that travel with a slot. Indexes are computed anew. */
+/** The kinds of records that migrate with a slot. The target rebuilds the indexes from them. */
 export type RecordKind = (typeof recordKinds)[number];
 
-/** Throws RangeError for another kind. */
+/** Validates a record kind. Throws RangeError for a kind that does not migrate. */
 export function parseRecordKind(code: number): RecordKind {
   const kind = recordKinds.find((each) => each === code);
   if (kind === undefined) throw new RangeError(`records of kind ${code} do not travel`);
@@ -29,7 +30,7 @@ export interface IndexedChange {
   readonly migration: number;
   readonly change: number;
   readonly kind: RecordKind;
-  /** User key, client id, or key of an element. */
+  /** The user key, client id, element key or collection id, depending on `kind`. */
   readonly key: Uint8Array;
 }
 
@@ -59,7 +60,7 @@ export function decodeChangeKey(bytes: Uint8Array): IndexedChange {
   };
 }
 
-/** All entries of a migration. */
+/** Returns the key range of all index entries of a migration. */
 export function getChangeRange(
   prefix: Uint8Array,
   slotInstance: SlotInstance,
@@ -70,7 +71,7 @@ export function getChangeRange(
   return kindRange(prefix, slotInstance, KeyKind.change, name);
 }
 
-/** The entries of a migration behind a change. */
+/** Returns the key range of a migration's index entries after the given change. */
 export function getChangeRangeAfter(
   prefix: Uint8Array,
   slotInstance: SlotInstance,

@@ -1,13 +1,17 @@
 /**
- * The steps of a migration as commands of a shard's log (design: the owner gives a slot away, no shard takes one). Each
- * is valid from one (state, migration id) of a slot and changes nothing in any other (rule D30), so
- * a driver that is unsure sends it again.
+ * The steps of a live slot migration, as commands in a shard's log. The owner gives a slot away; no
+ * shard can take one. Each step is valid in one ownership state and migration id, and is otherwise
+ * a no-op (rule D30), so the driver can safely retry it.
  *
- *   step  = kind u8, migration u64, peer u32, then of a chunk: parts; of any other: terms
- *   terms = count u32, then each: slot u16, epoch u64, change u64, keys u64, sum u64, log time u64, and of
- *           an import with pins: last pin u16, pins as in slot-state.ts
- *   part  = slot u16, kind u8 (1 scan: after, next, end u8; 2 changes: after u64, through u64), records
- *   record = kind u8 (KeyKind; 128 added: removed), change u64, key, [stored]
+ * A successful migration runs exportBegin, importBegin, chunks, freeze, the last chunks, seal,
+ * handover, activate and collect.
+ *
+ *   step   = kind u8, migration u64, peer u32, then parts (for a chunk) or args (otherwise)
+ *   args   = count u32, then each: slot u16, epoch u64, change u64, keys u64, checksum u64,
+ *            log time u64, and for an import with pins: last pin u16, pins as in slot-state.ts
+ *   part   = slot u16, kind u8 (1 scan: after, next, end u8; 2 changes: after u64, through u64),
+ *            records
+ *   record = kind u8 (KeyKind; +128 if removed), change u64, key, [stored]
  *   after, next, key, stored = length u32, bytes
  */
 import type { ByteReader, ByteWriter } from '../../bytes.js';
@@ -15,7 +19,7 @@ import type { Slot } from '../../slots/slot.js';
 import { parseRecordKind, type RecordKind } from './change-index.js';
 import { decodePins, encodePins, type SlotPin } from './slot-state.js';
 
-/** What a step says of a slot; a number that a step does not need is 0. */
+/** The arguments of a step for one slot. Numbers that the step does not use are 0. */
 export interface SlotStepArgs {
   readonly slot: Slot;
   readonly epoch: number;
@@ -23,27 +27,31 @@ export interface SlotStepArgs {
   readonly keys: number;
   readonly checksum: number;
   readonly logTimeMs: number;
-  /** Pins of an imported hash slot, as in the source's state, where they do not change during the export. */
+  /**
+   * The pins of an imported hash slot, copied from the source. They are fixed during the export.
+   */
   readonly pins?: readonly SlotPin[];
   readonly lastPin?: number;
 }
 
-/** One record on its way; without `stored` it was removed. */
+/** A record sent to the target. `stored` is undefined if the source removed the record. */
 export interface MigrationRecord {
   readonly kind: RecordKind;
   readonly key: Uint8Array;
-  /** The change that made it so. */
+  /** The number of the change that wrote or removed the record. */
   readonly change: number;
   readonly stored: Uint8Array | undefined;
 }
 
-/** A piece of one slot; it counts only where the one before has ended. */
+/**
+ * One slot's records in a chunk. The target applies a part only if it continues the previous one.
+ */
 export interface ChunkPart {
   readonly slot: Slot;
   readonly progress:
     | {
         readonly kind: 'scan';
-        /** Both name a record: its kind u8, then its key. Empty: the beginning. */
+        /** `after` and `next` are scan cursors: record kind u8, then key. Empty means the start. */
         readonly after: Uint8Array;
         readonly next: Uint8Array;
         readonly end: boolean;
@@ -53,32 +61,34 @@ export interface ChunkPart {
 }
 
 const stepCodes = {
-  /** Source: changes are indexed from here on. */
+  /** The source starts recording changes in the change index. */
   exportBegin: 1,
-  /** Source: no reads, no writes, no expiry from here on. */
+  /** The source stops reads, writes and expiry. */
   freeze: 2,
-  /** Source: it serves again; the export continues. */
+  /** The source resumes serving, and the export continues. */
   thaw: 3,
   /**
-   * Source: gives the slot away, for good, if the target has just what it has. Terms: change, keys, sum
-   * and log time (of its migration) as the target's state has them; of another freeze: nothing happens.
+   * The source irrevocably gives up the slot if the target's copy matches. The args are the
+   * target's change, keys, checksum and freeze log time. Args from another freeze are ignored.
    */
   handover: 4,
-  /** Source: the migration is over; what was not handed over stays. */
+  /** The source ends the migration and keeps the slots that it has not handed over. */
   endExport: 5,
-  /** Source: the data of what was handed over goes. Only when the target serves. */
+  /** The source deletes the data of handed-over slots. Sent only once the target serves them. */
   collect: 6,
-  /** Target: room for a copy. Terms: epoch and change at the source. */
+  /** The target creates an empty slot instance. The args are the source's epoch and change. */
   importBegin: 7,
-  /** Target: nothing is missing up to the change at which the source froze. Terms: change, log time. */
+  /**
+   * The target confirms that it has all changes up to the freeze. The args are change and log time.
+   */
   seal: 8,
-  /** Target: serves. Only when the source has handed over; terms: the epoch from then on. */
+  /** The target starts serving, at the epoch in the args. Sent only after the handover. */
   activate: 9,
-  /** Target: what was copied goes. Only when the source has ended the export. */
+  /** The target discards its copy. Sent only after the source has ended the export. */
   endImport: 10,
 } as const;
 const chunkCode = 11;
-/** An importBegin of slots with pins. */
+/** The code of an `importBegin` step whose slots have pins. */
 const importPinsCode = 12;
 
 export type SlotStepKind = keyof typeof stepCodes;
@@ -87,7 +97,7 @@ export type MigrationStep =
   | {
       readonly kind: SlotStepKind;
       readonly id: number;
-      /** The shard at the other end. */
+      /** The other shard of the migration. */
       readonly peer: number;
       readonly slots: readonly SlotStepArgs[];
     }
@@ -98,7 +108,7 @@ export type MigrationStep =
       readonly parts: readonly ChunkPart[];
     };
 
-/** Steps that a source takes by itself; the others are the target's. */
+/** The steps that the source shard applies. The target applies all others. */
 export const sourceSteps: ReadonlySet<MigrationStep['kind']> = new Set<MigrationStep['kind']>([
   'exportBegin',
   'freeze',
@@ -121,12 +131,12 @@ export const emptyStepArgs: Omit<SlotStepArgs, 'slot'> = {
   logTimeMs: 0,
 };
 
-/** Slots of a step that has nothing else to say of them. */
+/** Builds all-zero args, for a step that needs only the slot numbers. */
 export function toEmptyStepArgs(slots: Iterable<Slot>): readonly SlotStepArgs[] {
   return Array.from(slots, (slot) => ({ slot, ...emptyStepArgs }));
 }
 
-/** Keys and values that they bring. */
+/** Returns the total size of the keys and values in the parts. */
 export function countPartBytes(parts: readonly ChunkPart[]): number {
   let bytes = 0;
   for (const { records } of parts)
@@ -162,7 +172,7 @@ function hasPins({ pins = [], lastPin = 0 }: SlotStepArgs): boolean {
   return pins.length > 0 || lastPin > 0;
 }
 
-/** Throws RangeError for bytes that are no step. */
+/** Decodes a migration step. Throws RangeError for malformed bytes. */
 export function decodeStep(reader: ByteReader): MigrationStep {
   const code = reader.u8();
   const [id, peer] = [reader.u64(), reader.u32()];
@@ -202,7 +212,7 @@ function encodePart(writer: ByteWriter, { slot, progress, records }: ChunkPart):
   for (const record of records) encodeRecord(writer, record);
 }
 
-/** Writes a record as a chunk and a backup have it. */
+/** Encodes a record in the format shared by migration chunks and backups. */
 export function encodeRecord(
   writer: ByteWriter,
   { kind, key, change, stored }: MigrationRecord,
@@ -236,7 +246,7 @@ function decodeProgress(reader: ByteReader): ChunkPart['progress'] {
   return { kind: 'changes', after: reader.u64(), through: reader.u64() };
 }
 
-/** Throws RangeError for bytes that are no record. The key and the value alias what is read. */
+/** Decodes a record whose key and value alias the input. Throws RangeError for malformed bytes. */
 export function decodeRecord(reader: ByteReader): MigrationRecord {
   const code = reader.u8();
   const removed = code >= removedFlag;

@@ -1,7 +1,8 @@
 /**
- * What a crash between a batch and its range clears has left (rule D26), or a snapshot taken there has
- * brought along: dead instances of slots that migrated, change indexes and tombstones of migrations
- * that ended. Cleared before anything else is applied, so that replicas stay equal, byte for byte.
+ * Crash recovery for range deletions (rule D26). Ranges are cleared after their batch is written,
+ * so a crash or a snapshot in between leaves orphaned data: for example, the records of a slot that
+ * migrated away, or the change index and tombstones of an ended migration. This data is cleared
+ * before the next entry is applied, so that replicas stay byte-identical.
  */
 import {
   instanceRange,
@@ -16,7 +17,7 @@ import type { Slot } from '../../slots/slot.js';
 import { getChangeRange } from './change-index.js';
 import { SlotOwnership, type SlotState } from './slot-state.js';
 
-/** Last slot of a pin; the machine's own keys follow. */
+/** The highest slot number of a pin. The state machine's own keys sort after it. */
 const lastSlot = 0xfffd;
 
 export interface ReplicaStorage {
@@ -43,8 +44,8 @@ export async function clearOrphanedData(
 }
 
 /**
- * Everything of all slots but what is alive: records and indexes of the slots that are here, and what
- * their states need. A slot of which nothing was ever said has nothing either.
+ * Lists the gaps between the live ranges of the slots on this shard. A slot without a stored state
+ * has no data, so it has no live range.
  */
 function* listOrphanedRanges(
   prefix: Uint8Array,

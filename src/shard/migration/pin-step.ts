@@ -1,27 +1,28 @@
 /**
- * The steps by which keys become a pin, and go back into their hash slot, as commands of the log of the
- * shard that has both. Like those of a migration each is valid from one state, and changes nothing in any
- * other (rule D30).
+ * The log commands that move keys from a hash slot into a pin (pin, carry, pinned) and back (unpin,
+ * carry, unpinned), within one shard. Like a migration step, each is valid in one state and is
+ * otherwise a no-op (rule D30).
  *
- *   step  = kind u8, pin u16, then
- *           pin (1): migration u64, flag u8 (1 prefix), key; pinned (2): migration u64
- *           unpin (3), unpinned (4): hash slot u16
- *           carry (5): hash slot u16, flag u8 (1 back), instance u64, after, next, end u8, records: count u32, each:
- *           kind u8 (KeyKind), key
+ *   step = kind u8, pin u16, then
+ *          pin (1): migration u64, flag u8 (1 prefix), key
+ *          pinned (2): migration u64
+ *          unpin (3), unpinned (4): hash slot u16
+ *          carry (5): hash slot u16, flag u8 (1 unpinning), instance u64, after, next, end u8,
+ *                     count u32, then each record: kind u8 (KeyKind), key
  *   after, next, key = length u32, bytes
  */
 import type { ByteReader, ByteWriter } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
 import { parseRecordKind, type RecordKind } from './change-index.js';
 
-/** A record that goes over; what it holds by then is read when the step is applied. */
+/** Identifies a record to move. Its content is read when the step is applied. */
 export interface TransferredRecord {
   readonly kind: RecordKind;
   readonly key: Uint8Array;
 }
 
 export type PinStep =
-  /** The hash slot serves these keys no more. `id`: of the pin's birth, the instance of its data. */
+  /** Creates the pin, with `id` as its instance number. The hash slot stops serving these keys. */
   | {
       readonly kind: 'pin';
       readonly pin: Slot;
@@ -29,24 +30,24 @@ export type PinStep =
       readonly isPrefix: boolean;
       readonly key: Uint8Array;
     }
-  /** All has been carried: the pin serves. */
+  /** Makes the pin serve its keys, once all records have moved. */
   | { readonly kind: 'pinned'; readonly pin: Slot; readonly id: number }
-  /** The pin serves no more. */
+  /** Makes the pin stop serving, so that its records can move back. */
   | { readonly kind: 'unpin'; readonly pin: Slot; readonly hashSlot: Slot }
-  /** All has been carried back: the hash slot serves these keys again, and the pin is no more. */
+  /** Removes the pin once all records have moved back. The hash slot serves these keys again. */
   | { readonly kind: 'unpinned'; readonly pin: Slot; readonly hashSlot: Slot }
   | PinTransfer;
 
-/** The next records, from the hash slot to a pin that fills, or back from one that drains. */
+/** Moves the next batch of records into a filling pin, or out of a draining pin. */
 export interface PinTransfer {
   readonly kind: 'carry';
   readonly pin: Slot;
   readonly hashSlot: Slot;
-  /** Out of the pin. */
+  /** True if the records move from the pin back to the hash slot. */
   readonly isUnpinning: boolean;
-  /** Instance of the pin's data. */
+  /** The instance number of the pin's data. */
   readonly instance: number;
-  /** Where the one before has ended (empty: at the beginning), and where this one ends. */
+  /** The cursor where the previous step ended (empty at the start). This step ends at `next`. */
   readonly after: Uint8Array;
   readonly next: Uint8Array;
   readonly end: boolean;
@@ -90,7 +91,7 @@ function encodeTransfer(writer: ByteWriter, step: PinTransfer): void {
   }
 }
 
-/** Throws RangeError for bytes that are no step. */
+/** Decodes a pin step. Throws RangeError for malformed bytes. */
 export function decodePinStep(reader: ByteReader): PinStep {
   const code = reader.u8();
   const pin = reader.u16() as Slot;

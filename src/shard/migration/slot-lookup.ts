@@ -1,7 +1,8 @@
 /**
- * Which slot a key belongs to by what a shard knows: its hash slot, or a pin of that. Where the hash slot
- * is served, its state says so, and nothing else counts. Where it is not, a pin that is served here has its
- * keys for certain; of other keys the answer only says where to ask.
+ * Maps a key to its slot (its hash slot or a pin) using only one shard's state. The result is
+ * authoritative if this shard serves the hash slot, or a pin that covers the key. Otherwise it is
+ * only a routing hint: for example, a pin that has migrated away points the client to its new
+ * owner.
  */
 import {
   pinCoversKey,
@@ -14,7 +15,7 @@ import { findNewOwner, isServing, SlotOwnership, type SlotState } from './slot-s
 
 export interface SlotStates {
   slotState(slot: Slot): SlotState;
-  /** Lists the pins of a hash slot that are or were in this shard. */
+  /** Lists the pins of a hash slot that are or were on this shard. */
   listPins(hashSlot: Slot): readonly Slot[];
 }
 
@@ -28,7 +29,7 @@ export function findSlotOfKey(states: SlotStates, key: Uint8Array): Slot {
     : (rules.find((rule) => pinCoversKey(rule, key))?.slot ?? hashSlot);
 }
 
-/** The segment of a hash slot that holds the key `from`, or would. */
+/** Returns the segment of a hash slot that covers the key `from`, whether or not the key exists. */
 export function findSegment(states: SlotStates, hashSlot: Slot, from: Uint8Array): Segment {
   return findPinSegment(hashSlot, listPinRules(states, hashSlot), from);
 }
@@ -40,11 +41,11 @@ function listPinRules(states: SlotStates, hashSlot: Slot): readonly PinRule[] {
   if (pins.length === 0 && state.pins.length === 0) return noRules;
   const known = pins.map((pin) => states.slotState(pin));
   const served = known.filter(isServing).flatMap((each) => each.pins);
-  // On its way here, or away, it names its pins: others that were here once are dead, or will be.
+  // A migrating hash slot lists its current pins, so any other pin known here is obsolete.
   if (state.ownership !== SlotOwnership.absent) return [...served, ...state.pins];
   const others = known.filter((each) => !isServing(each));
   const here = others.filter(({ ownership }) => ownership !== SlotOwnership.absent);
-  // Those that have left are named for their hint alone.
+  // Pins that migrated away are included only to redirect the client to their new owner.
   const gone = others.filter((each) => !here.includes(each) && findNewOwner(each) !== undefined);
   return [...served, ...[...here, ...gone].flatMap((each) => each.pins)];
 }

@@ -1,27 +1,30 @@
 /**
- * What a shard knows of a slot besides its data: whose it is, and how far a migration of it has come.
- * Kept forever, also for a slot that has left (rule D30).
+ * A shard's metadata for one slot: ownership, counters and migration progress. The state is never
+ * deleted, even after the slot has left, so a delayed migration step is recognized as stale (rule
+ * D30).
  *
- *   slot      = version u8, ownership u8, epoch u64, instance u64, change number u64, flags u8 (1
- *               expiring), keys u64, bytes u64, sum u64, ended u64, flag u8, [migration]; from version 4
- *               on also: last pin u16, pins
- *   pins      = count u16, then each: slot u16, flag u8 (1 prefix), epoch u64, change u64, key (length
- *               u32, bytes)
- *   migration = id u64, peer u32, from u64, log time u64, copied u8, through u64, buried u8, cursor
- *               (length u32, bytes)
+ *   slot      = version u8, ownership u8, epoch u64, instance u64, change number u64, expiring u8,
+ *               keys u64, bytes u64, checksum u64, last ended migration u64, has migration u8,
+ *               [migration]; since version 4 also: last pin u16, pins
+ *   pins      = count u16, then each: slot u16, flag u8 (1 prefix), epoch u64, change u64,
+ *               key (length u32, bytes)
+ *   migration = id u64, peer u32, from u64, log time u64, copied u8, through u64,
+ *               has tombstones u8, cursor (length u32, bytes)
  */
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { PinRule } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 
 const version = 4;
-/** Version of states without pins, so that a program that knows no pins can read them. */
+/** States without pins are written in this version, so that binaries without pins can read them. */
 const pinlessVersion = 3;
 
 /**
- * The states of a slot at one shard. Source: owned -> exporting -> frozen -> handedOver -> absent;
- * target: absent -> importing -> ready -> owned, at the next epoch. A pin, whose keys come from its hash
- * slot in the same shard and go back there: absent -> filling -> owned -> draining -> absent.
+ * The ownership state machine of a slot on one shard.
+ * - Migration source: owned -> exporting -> frozen -> handedOver -> absent.
+ * - Migration target: absent -> importing -> ready -> owned, at the next epoch.
+ * - Pin, filled from its hash slot and drained back into it: absent -> filling -> owned -> draining
+ *   -> absent.
  */
 export const SlotOwnership = {
   absent: 0,
@@ -36,31 +39,32 @@ export const SlotOwnership = {
 } as const;
 export type SlotOwnership = (typeof SlotOwnership)[keyof typeof SlotOwnership];
 
-/** One slot's part in a migration, at the source or at the target. */
+/** The progress of one slot's migration, on the source or on the target. */
 export interface SlotMigration {
-  /** Id of the migration; a later one is greater. */
+  /** The migration id. Later migrations have higher ids. */
   readonly id: number;
-  /** The shard at the other end. */
+  /** The other shard of the migration. */
   readonly peer: number;
-  /** The slot's change number when the export began: later changes are in the change index. */
+  /** The slot's change number when the export began. Later changes are in the change index. */
   readonly from: number;
-  /** The source's log time when it froze; 0 before. */
+  /** The source's log time at the freeze, or 0 before the freeze. */
   readonly logTimeMs: number;
-  /** Target: the scan has come to its end. */
+  /** On the target, whether the initial scan is complete. */
   readonly copied: boolean;
-  /** Target: it has every change up to this one, once the scan is at its end. */
+  /** On the target, the change number up to which the copy is complete, once `copied` is true. */
   readonly through: number;
-  /** Target: it has tombstones. */
+  /** On the target, whether the import has written tombstones. */
   readonly hasTombstones: boolean;
-  /** Target: where the scan continues; empty: at the beginning. */
+  /** On the target, the position where the scan continues. Empty at the start. */
   readonly cursor: Uint8Array;
 }
 
-/** A pin in the state of its hash slot, and in its own. */
+/** Describes a pin. It is stored in the state of both the hash slot and the pin itself. */
 export interface SlotPin extends PinRule {
   /**
-   * Position of the hash slot when the pin began. A session that has seen the pin has seen this position too,
-   * which a replica without the pin lacks (D24).
+   * `epoch` and `change` are the hash slot's position when the pin was created. A session that has
+   * seen the pin has also seen this position, which a replica without the pin has not reached
+   * (D24).
    */
   readonly epoch: number;
   readonly change: number;
@@ -69,32 +73,38 @@ export interface SlotPin extends PinRule {
 export interface SlotState {
   readonly ownership: SlotOwnership;
   readonly epoch: number;
-  /** The migration that brought the slot, 0 at first: part of the keys of its data. */
+  /** The id of the migration that brought the slot here, initially 0. Part of its engine keys. */
   readonly instance: number;
-  /** Number of the last change to the slot's data; never goes back (rule D20). */
+  /** The number of the last change to the slot's data. It never decreases (rule D20). */
   readonly change: number;
-  /** Something in the slot has expired or will: worth looking at after a restart. */
+  /** Whether the slot may have expiry entries, so that its index must be read after a restart. */
   readonly expiring: boolean;
-  /** Values stored, expired ones not yet removed included. */
+  /** The number of stored keys, including expired keys that are not yet removed. */
   readonly keys: number;
-  /** Size of all records with their keys, as stored. Indexes do not count. */
+  /** The stored size of all records and their keys, excluding indexes. */
   readonly bytes: number;
-  /** Over all records: equal for equal contents (content-checksum.ts). */
+  /** The order-independent checksum of all records (see content-checksum.ts). */
   readonly checksum: number;
-  /** The latest migration that ended here, however it ended; 0: none. No command of it counts any more. */
+  /**
+   * The id of the last migration that completed or aborted here, or 0. Its steps are now ignored.
+   */
   readonly lastEndedMigration: number;
-  /** The migration under way; of a slot that has left, the one that took it. */
+  /** The migration in progress or, for a slot that has left, the migration that moved it. */
   readonly migration: SlotMigration | undefined;
-  /** Pins of a hash slot: keys that it does not own. The state of a pin has the pin itself, even if it left. */
+  /**
+   * For a hash slot, the pins split off from it. For a pin, its own entry, even after it has left.
+   */
   readonly pins: readonly SlotPin[];
-  /** Latest pin that began in this hash slot, or 0. An earlier one can no longer begin (D30). */
+  /**
+   * The latest pin created in this hash slot, or 0. Earlier pins can no longer be created (D30).
+   */
   readonly lastPin: number;
 }
 
-/** A state that its holder may change. */
+/** A slot state with writable fields. */
 export type MutableSlotState = { -readonly [K in keyof SlotState]: SlotState[K] };
 
-/** A slot that this shard never had. */
+/** The state of a slot that this shard has never held. */
 export const absentSlotState: SlotState = {
   ownership: SlotOwnership.absent,
   epoch: 0,
@@ -110,14 +120,14 @@ export const absentSlotState: SlotState = {
   pins: [],
 };
 
-/** A slot that this shard was born with, and that was never written. */
+/** The state of a slot that was assigned at bootstrap and has never been written. */
 export const bootstrapSlotState: SlotState = {
   ...absentSlotState,
   ownership: SlotOwnership.owned,
   epoch: 1,
 };
 
-/** Copies field by field: a spread takes ten times as long, and gives states of several shapes. */
+/** Copies a state field by field. A spread is ten times slower and yields several object shapes. */
 export function copySlotState(state: SlotState): SlotState {
   const { ownership, epoch, instance, change, expiring, keys, bytes, checksum } = state;
   const { lastEndedMigration, migration, pins, lastPin } = state;
@@ -138,8 +148,8 @@ export function copySlotState(state: SlotState): SlotState {
 }
 
 /**
- * Makes `state` equal to `next` if only their counts differ, as after most writes; otherwise returns false. A new state for
- * each write would live long enough to burden the garbage collector.
+ * Updates `state` in place and returns true if `next` differs only in its counters, as after most
+ * writes. A new state object per write would live long enough to burden the garbage collector.
  */
 export function tryUpdateCounters(state: MutableSlotState, next: SlotState): boolean {
   const differsOnlyInCounters =
@@ -159,12 +169,12 @@ export function tryUpdateCounters(state: MutableSlotState, next: SlotState): boo
   return true;
 }
 
-/** It reads and writes the slot: until it is frozen, the source serves. */
+/** Returns whether this shard serves the slot. A migration source serves until the freeze. */
 export function isServing({ ownership }: SlotState): boolean {
   return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting;
 }
 
-/** It is the source of a migration, before or after the handover. */
+/** Returns whether this shard is the source of a migration, before or after the handover. */
 export function isExport(ownership: SlotOwnership): boolean {
   return (
     ownership === SlotOwnership.exporting ||
@@ -173,7 +183,9 @@ export function isExport(ownership: SlotOwnership): boolean {
   );
 }
 
-/** It is about to serve, here or at the other end: requests wait. */
+/**
+ * Returns whether the slot is briefly unavailable while it changes owner, so requests must wait.
+ */
 export function isMoving({ ownership }: SlotState): boolean {
   return (
     ownership === SlotOwnership.frozen ||
@@ -182,12 +194,12 @@ export function isMoving({ ownership }: SlotState): boolean {
   );
 }
 
-/** Keys are between a pin and its hash slot: neither serves them. */
+/** Returns whether keys are moving between this pin and its hash slot, so neither serves them. */
 export function isInPinTransfer({ ownership }: Pick<SlotState, 'ownership'>): boolean {
   return ownership === SlotOwnership.filling || ownership === SlotOwnership.draining;
 }
 
-/** Where a slot has gone that was here; undefined: nowhere, or it never was. */
+/** Returns the shard that the slot migrated to, or undefined if it has not left this shard. */
 export function findNewOwner({ ownership, migration }: SlotState): number | undefined {
   const hasLeft = ownership === SlotOwnership.handedOver || ownership === SlotOwnership.absent;
   return hasLeft ? migration?.peer : undefined;
@@ -249,12 +261,12 @@ export function decodePins(reader: ByteReader): readonly SlotPin[] {
     isPrefix: reader.bool(),
     epoch: reader.u64(),
     change: reader.u64(),
-    // What it is read from may be a page of the engine, or a request: longer than the state lives.
+    // Copy the key, so that the state does not retain an engine page or a request buffer.
     key: Buffer.from(reader.lengthPrefixed()),
   }));
 }
 
-/** Throws RangeError for anything else: damage, or data of another version. */
+/** Decodes a slot state. Throws RangeError for corrupt data or an unknown version. */
 export function decodeSlotState(stored: Uint8Array): SlotState {
   const reader = new ByteReader(stored);
   const state = readSlotState(reader);
@@ -269,7 +281,7 @@ export function readSlotState(reader: ByteReader): SlotState {
   const ownership = reader.u8();
   if (!ownerships.has(ownership)) throw new RangeError(`slot ownership ${ownership}`);
   return {
-    // One of the numbers of SlotOwnership, as just checked.
+    // The cast is safe because the value was validated above.
     ownership: ownership as SlotOwnership,
     epoch: reader.u64(),
     instance: reader.u64(),
