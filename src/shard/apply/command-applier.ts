@@ -258,7 +258,6 @@ export class CommandApplier {
     if (old !== undefined) this.values.storeValue(slot, key, { ...old, ...change, expiresAtMs });
   }
 
-
   /**
    * Removes a due record after rechecking it: an overwritten key or renewed session stays (D22).
    */

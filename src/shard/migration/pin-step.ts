@@ -127,6 +127,9 @@ function decodeTransfer(reader: ByteReader, pin: Slot): PinTransfer {
     after: Buffer.from(reader.lengthPrefixed()),
     next: Buffer.from(reader.lengthPrefixed()),
     end: reader.bool(),
-    records: reader.list(() => ({ kind: parseRecordKind(reader.u8()), key: reader.lengthPrefixed() })),
+    records: reader.list(() => ({
+      kind: parseRecordKind(reader.u8()),
+      key: reader.lengthPrefixed(),
+    })),
   };
 }

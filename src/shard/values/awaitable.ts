@@ -1,2 +1,4 @@
-/** What a method returns that may have to read elements from the disk: always await it. */
+/**
+ * The return type of a method that may have to read elements from disk. Callers always await it.
+ */
 export type Awaitable<T> = T | Promise<T>;

@@ -1,6 +1,7 @@
 /**
- * What all collections have in common. A small one is one record, and wholly in memory here. Above that each element has a
- * record of its own: then an object has in memory what the work has changed, and reads the rest when it is asked for.
+ * The interface shared by all collections. A small collection is *packed* into one record and is
+ * fully in memory. A large one is *expanded* into one record per element; its object buffers the
+ * job's changes in memory and reads other elements on demand.
  */
 import { KvError } from '../../errors.js';
 import type { CollectionType } from './collection-type.js';
@@ -8,25 +9,25 @@ import type { ElementId, StoredElements } from './stored-elements.js';
 
 export interface CollectionValue {
   readonly type: CollectionType;
-  /** Number of elements. */
+  /** The number of elements. */
   readonly size: number;
-  /** Bytes of all elements, as `encode` has them. */
+  /** The size of all elements in the packed encoding. */
   readonly byteLength: number;
-  /** Rises with every change. */
+  /** A counter that increases with every modification. */
   readonly changes: number;
-  /** Number of the first element in a list, where they are numbered; otherwise 0. */
+  /** The sequence number of a list's first element, or 0 for other types. */
   readonly first: number;
-  /** Only a sorted set has it. */
+  /** Returns the bounds of the score index. Only sorted sets implement this. */
   findScoreBounds?(): ScoreBounds | undefined;
-  /** Undefined: there are none, and all elements are in memory. */
+  /** The element records in the engine, or undefined if all elements are in memory. */
   readonly stored: StoredElements | undefined;
-  /** All elements as one record. Only where none are stored. */
+  /** Encodes all elements as one packed record. Valid only if `stored` is undefined. */
   encode(): Buffer;
-  /** What has changed, element by element, since they were stored; all elements if none are. */
+  /** Lists the elements that differ from `stored`, or all elements if `stored` is undefined. */
   elementChanges(): Iterable<ElementChange>;
 }
 
-/** Elements of large collections that change in one piece of work: each costs apply some 30 us. */
+/** The number of element records that one job may change. Each costs about 30 us to apply. */
 export const changedElementsMax = 10_000;
 
 export function writeSetTooLargeError(
@@ -42,22 +43,22 @@ export function writeSetTooLargeError(
 
 export interface ElementChange {
   readonly id: ElementId;
-  /** Undefined: it is gone. */
+  /** The new content, or undefined if the element was removed. */
   readonly content: Buffer | undefined;
 }
 
-/** What the value record of a collection says whose elements have records of their own. */
+/** The content of the value record of an expanded collection (one record per element). */
 export interface CollectionMetadata {
   readonly elements: StoredElements;
   readonly size: number;
   readonly byteLength: number;
-  /** Place of a list's first element; otherwise 0. */
+  /** The sequence number of a list's first element, or 0 for other types. */
   readonly first: number;
-  /** Undefined unless the head of a sorted set has them. */
+  /** The bounds of the score index, if this is a sorted set whose metadata includes them. */
   readonly scoreBounds?: ScoreBounds | undefined;
 }
 
-/** The first and the last id in the score index of a sorted set, or prefixes of them. */
+/** The first and last id in a sorted set's score index, possibly truncated to a prefix. */
 export interface ScoreBounds {
   readonly first: ElementId;
   readonly last: ElementId;

@@ -1,10 +1,13 @@
 /**
- * Collections by their type: new ones, those that one record holds, and those whose elements have records of their own.
+ * Creates, decodes and opens collections of any type, and encodes the metadata of expanded
+ * collections (one record per element).
  *
- *   head of such a collection = birth (element-codec.ts), elements u64, their bytes u64, first place u64 (of a list)
- *   a sorted set's may go on with its edges (stored-scores.ts) = length of the first u8, first, last
+ *   metadata     = collection id, element count u64, element bytes u64,
+ *                  first sequence number u64 (lists only, else 0), [score bounds]
+ *   score bounds = length of the first id u8, first id, last id (see stored-scores.ts)
  *
- * Edges are written from cluster level 5 on. An older head gets them when its set next changes.
+ * Score bounds are written from cluster level 5 on. An older sorted set gains them on its next
+ * change.
  */
 import type { ScoreBounds } from './collection-value.js';
 import { collectionIdBytes } from './element-codec.js';
@@ -26,16 +29,16 @@ const classes = {
 } as const;
 
 export function newCollection<T extends CollectionType>(type: T): Values[T] {
-  // The class is that of the type, which the compiler cannot follow through the table.
+  // The compiler cannot infer that `classes[type]` constructs a `Values[T]`.
   return new classes[type]() as Values[T];
 }
 
-/** Throws RangeError for bytes that `encode` has not made. */
+/** Decodes a packed collection. Throws RangeError for malformed bytes. */
 export function decodeCollection<T extends CollectionType>(type: T, bytes: Uint8Array): Values[T] {
   return classes[type].decode(bytes) as Values[T];
 }
 
-/** `bytes`: as `encodeMetadata` has them. */
+/** Opens an expanded collection from the metadata that `encodeMetadata` produced. */
 export function openCollection(
   type: CollectionType,
   bytes: Uint8Array,
@@ -63,7 +66,7 @@ function decodeScoreBounds(bytes: Buffer): ScoreBounds {
   return { first: bytes.subarray(1, end), last: bytes.subarray(end) };
 }
 
-/** The same collection with all elements in memory. Rejects with KvError if they are too many. */
+/** Returns the collection with all elements in memory. Rejects with KvError if it is too large. */
 export async function loadIntoMemory(value: Collection): Promise<Collection> {
   if (value.stored === undefined) return value;
   switch (value.type) {
@@ -90,13 +93,13 @@ export async function loadIntoMemory(value: Collection): Promise<Collection> {
   }
 }
 
-/** Number of elements of the collection. */
+/** Reads the element count from the metadata of an expanded collection. */
 export function readElementCount(metadata: Uint8Array): number {
   const { buffer, byteOffset, byteLength } = metadata;
   return Number(new DataView(buffer, byteOffset, byteLength).getBigUint64(collectionIdBytes));
 }
 
-/** `level` is the cluster level, which decides whether the head of a sorted set gets its edges. */
+/** Encodes collection metadata. The cluster `level` decides whether score bounds are included. */
 export function encodeMetadata(
   collectionId: Uint8Array,
   collection: CollectionValue,

@@ -1,13 +1,16 @@
 /**
- * Records of a collection that has one for each of its elements. Their keys begin with the *birth* of the collection:
- * bytes that the leader has chosen when the elements got their own records, and that never come back. So RENAME moves
- * the value record alone, and a new collection under the same key never meets old elements.
+ * Binary encoding of expanded collections, which have one record per element. Element keys start
+ * with a *collection id*, not with the user key. The leader chooses the id when it expands the
+ * collection, and ids are never reused. So RENAME moves only the value record, and a collection
+ * recreated under the same key never sees old elements.
  *
  *   element     = version u8, type u8 (collection-type.ts), change number u64, content
- *   its key     = birth, then of a list: number in 7 bytes; of others: hash of the name u32, name
- *   content     = of a hash or list: the value; of a sorted set: score f64; of a set: nothing
- *   score index = key: birth, score in 8 bytes that sort like the number, member; no value. Each replica computes it.
- *   garbage     = version u8, change number u64, due u64; key: birth of a collection that is gone
+ *   element key = collection id, then for a list: sequence number (7 bytes);
+ *                 for other types: hash of the name u32, name
+ *   content     = hash or list: the value; sorted set: score f64; set: empty
+ *   score index = key: collection id, sortable score (8 bytes), member; the value is empty.
+ *                 Each replica derives this index from the elements.
+ *   garbage     = version u8, change number u64, due u64; key: id of a deleted collection
  */
 import { encodeType, decodeType, type CollectionType } from './collection-type.js';
 
@@ -18,15 +21,15 @@ const hashBytes = 4;
 
 export interface StoredElement {
   readonly type: CollectionType;
-  /** The slot's change that wrote it (rule D20). */
+  /** The number of the slot change that wrote this element (rule D20). */
   readonly change: number;
   readonly content: Uint8Array;
 }
 
-/** A collection that is gone, and whose elements are removed little by little. */
+/** Marks a deleted collection whose elements are being removed in the background. */
 export interface GarbageMarker {
   readonly change: number;
-  /** Log time of its end: its place among what expires. */
+  /** The log time of the deletion, which is the marker's due time in the expiry index. */
   readonly dueMs: number;
 }
 
@@ -39,7 +42,7 @@ export function encodeElement({ type, change, content }: StoredElement): Uint8Ar
   return bytes;
 }
 
-/** The content of the result aliases `stored`. Throws RangeError for other bytes: damage, or a newer program. */
+/** Decodes an element whose content aliases `stored`. Throws RangeError if corrupt or too new. */
 export function decodeElement(stored: Uint8Array): StoredElement {
   const bytes = checkRecordHeader(stored, headerBytes, 'element');
   const type = decodeType(bytes[1] ?? 0);
@@ -47,7 +50,7 @@ export function decodeElement(stored: Uint8Array): StoredElement {
   return { type, change: Number(bytes.readBigUInt64BE(2)), content: bytes.subarray(headerBytes) };
 }
 
-/** The content alone, which costs less. */
+/** Decodes only the content of an element, which is faster than `decodeElement`. */
 export function decodeElementContent(stored: Uint8Array): Uint8Array {
   if (stored[0] !== version || stored.byteLength < headerBytes)
     return decodeElement(stored).content;
@@ -78,7 +81,7 @@ function checkRecordHeader(stored: Uint8Array, bytesMin: number, recordName: str
   return bytes;
 }
 
-/** Where the score index has a member of a sorted set; undefined for an element of another type. */
+/** Returns the score index key of a sorted set element, or undefined for other types. */
 export function encodeScoreKey(
   key: Uint8Array,
   { type, content }: Pick<StoredElement, 'type' | 'content'>,
@@ -91,7 +94,7 @@ export function encodeScoreKey(
   ]);
 }
 
-/** Bytes that sort like the numbers; -0 is 0. */
+/** Encodes a score so that byte order equals numeric order. -0 is encoded as 0. */
 export function encodeSortableScore(score: number): Buffer {
   const bytes = Buffer.allocUnsafe(8);
   bytes.writeDoubleBE(score + 0);

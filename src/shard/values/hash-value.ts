@@ -1,4 +1,4 @@
-/** A hash: fields with their values. */
+/** The Redis hash type: a map from field names to values. */
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import type { CollectionValue, CollectionMetadata } from './collection-value.js';
@@ -34,13 +34,13 @@ export class HashValue extends NamedElements implements CollectionValue {
     return this.find(name)?.content;
   }
 
-  /** Returns whether the field is new. */
+  /** Sets a field and returns whether it is new. */
   async set(name: Buffer, value: Buffer): Promise<boolean> {
     await this.yieldIfDue();
     return this.put({ name, content: value });
   }
 
-  /** A field by chance, which is a number from 0 to below 1; undefined: there is none. */
+  /** Picks a field using `random` in [0, 1). Returns undefined if the hash is empty. */
   async pickRandom(random: number): Promise<Field | undefined> {
     const field = await this.pickElement(random);
     return field && toField(field);

@@ -1,6 +1,7 @@
 /**
- * The keys of one slot as a command sees them and changes them. It belongs to one piece of work: what has changed in it
- * is read off at the end.
+ * The transaction-local workspace in which Redis commands run. It holds the declared keys of one
+ * slot and buffers all writes; nothing reaches the engine from here. For example, after `SET a 1`
+ * and `DEL b`, `changes()` yields a store of `a` and a removal of `b`, which become the write set.
  */
 import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
@@ -15,7 +16,7 @@ import {
   type ValueType,
 } from './value.js';
 
-/** The key holds a value of another type than the command works on. */
+/** Thrown when a key holds a value of a different type than the command expects. */
 export class WrongTypeError extends Error {
   override readonly name = 'WrongType';
 
@@ -24,83 +25,92 @@ export class WrongTypeError extends Error {
   }
 }
 
-/** A value with the moment of its expiry in ms since 1970; 0: it stays. */
+/** A value with its expiry time in Unix ms, or 0 if it never expires. */
 export interface KeyEntry {
   readonly value: Value;
   readonly expiresAtMs: number;
-  /** Number of its last change before this work. Undefined: the work has stored it. */
+  /** The key's revision when it was loaded, or undefined if the job stored this value. */
   readonly revision?: number;
 }
 
-/** What became of a key. */
+/** The net effect of the job on one key. */
 export type KeyChange =
   | { readonly kind: 'store'; readonly key: Uint8Array; readonly entry: KeyEntry }
   | { readonly kind: 'expiry'; readonly key: Uint8Array; readonly expiresAtMs: number }
-  /** `isTransient`: the work has also created the value. */
+  /** `isTransient` is true if the job both created and removed the value. */
   | { readonly kind: 'remove'; readonly key: Uint8Array; readonly isTransient: boolean };
 
 interface KeyState {
   readonly key: Uint8Array;
-  /** As it was found; undefined: there was no value. */
+  /** The entry as it was loaded, or undefined if the key was absent. */
   readonly before: KeyEntry | undefined;
-  /** Changes of the collection when it was found. */
+  /** The collection's modification counter when it was loaded. */
   readonly changesBefore: number;
-  /** The revision of a value that is still stored but has expired, or 0. */
+  /** The revision of an expired value that is still stored, or 0. */
   readonly expiredRevision: number;
   entry: KeyEntry | undefined;
-  /** It had a value before `held`. */
+  /** Whether the key has held a value at any access so far. */
   hadValue: boolean;
-  /** The work has asked for it. */
+  /** Whether the job has accessed the key. */
   isTouched: boolean;
 }
 
-/** Short commands can make large values. This limits those that one piece of work has stored and not replaced. */
+/**
+ * Limits the values that one job has stored and not replaced, as short commands can build large
+ * ones.
+ */
 const storedBytesMax = 128 * MiB;
-/** This limit includes the replaced ones: each took time to copy, and a reply may still refer to it. */
+/**
+ * Limits all values that a job stores, even replaced ones: each costs a copy, and a reply may
+ * retain it.
+ */
 const copiedBytesMax = 512 * MiB;
-/** No further work shares a keyspace in which so much was stored. */
+/** Once this many bytes were stored in a keyspace, no further job may share it. */
 const sharedBytesMax = 32 * MiB;
 
 export interface KeyspaceOptions {
-  /** Wall-clock time: expiry counts against it. */
+  /** The wall-clock time against which expiry is evaluated. */
   readonly nowMs: number;
-  /** Keys that the work has named. Others must not be asked for. */
+  /** The keys that the job declared, with their entries. Accessing any other key throws. */
   readonly found: Iterable<
     readonly [key: Uint8Array, held: KeyEntry | undefined, expiredRevision?: number | undefined]
   >;
-  /** A number from 0 to below 1. */
+  /** Returns a random number in [0, 1). */
   readonly random: () => number;
-  /** Undefined: nothing is read later. */
+  /** Limits reads of large collections. Undefined if no elements are read on demand. */
   readonly readBudget?: ReadBudget | undefined;
-  /** Undefined: the keys belong to no slot. */
+  /** The slot's removal history, for WATCH. Undefined if the keys belong to no slot. */
   readonly history?: SlotHistory | undefined;
 }
 
-/** What the work on a keyspace reads of large collections. */
+/** Limits the bytes that the jobs of a keyspace read from large collections. */
 export interface ReadBudget {
-  /** Another piece of work begins. */
+  /** Starts the accounting for the next job. */
   beginJob(): void;
-  /** It is enough for all that share the keyspace. */
+  /** Whether the jobs that share the keyspace have used up the budget together. */
   readonly isExhausted: boolean;
 }
 
-/** What a replica knows of the values that a slot has lost. */
+/** A replica's knowledge of the values removed from a slot, which WATCH uses to detect changes. */
 export interface SlotHistory {
-  /** The position of the slot before its values were read. Every replica understands it. */
+  /** Returns the slot's position from before its values were read. It is valid on every replica. */
   position(): string;
-  /** True also when it is not known. `storedRevision` is that of an expired value that is still stored, or 0. */
+  /**
+   * Returns whether the key may have had a value since `position`; true when in doubt.
+   * `storedRevision` is the revision of an expired value that is still stored, or 0.
+   */
   hadValueSince(position: string, key: Uint8Array, storedRevision: number): boolean;
 }
 
 export class Keyspace {
-  /** The work has asked for the time or for an expiry, which only the leader can tell. */
+  /** Whether the job has read the time or an expiry, for which only the leader is authoritative. */
   hasUsedTime = false;
   private readonly timeMs: number;
   readonly random: () => number;
   private readonly readBudget: ReadBudget | undefined;
   private readonly history: SlotHistory | undefined;
   private readonly keyStates = new Map<string, KeyState>();
-  /** The sizes of the values that the current piece of work has stored. */
+  /** The size of each value that the current job has stored. */
   private readonly stored = new Map<KeyState, number>();
   private storedBytes = 0;
   private copiedBytes = 0;
@@ -130,7 +140,7 @@ export class Keyspace {
     return this.timeMs;
   }
 
-  /** Called before each piece of work that shares the keyspace. */
+  /** Resets the per-job limits. Called before each job that shares the keyspace. */
   beginJob(): void {
     this.readBudget?.beginJob();
     if (this.stored.size > 0) this.stored.clear();
@@ -138,12 +148,12 @@ export class Keyspace {
     this.copiedBytes = 0;
   }
 
-  /** So much was read or stored that further work should get a keyspace of its own. */
+  /** Whether so much was read or stored that the next job should use a new keyspace. */
   get isFull(): boolean {
     return this.readBudget?.isExhausted === true || this.sharedBytes >= sharedBytesMax;
   }
 
-  /** Counts the changes to the collections of these keys. */
+  /** Returns the sum of the modification counters of the collections at these keys. */
   countChanges(keys: readonly Uint8Array[]): number {
     let changes = 0;
     for (const key of keys) {
@@ -153,23 +163,25 @@ export class Keyspace {
     return changes;
   }
 
-  /** The value of a key, whatever its type. A collection that has become empty is gone. */
+  /** Returns the value of a key, of any type. An empty collection counts as absent. */
   get(key: Uint8Array): Value | undefined {
     const { entry } = this.touchKey(key);
     if (entry === undefined || isEmpty(entry.value)) return undefined;
     return entry.value;
   }
 
-  /** The value of a key. Throws WrongType. */
+  /** Returns the value of a key. Throws WrongTypeError if it is not of the given type. */
   find<T extends ValueType>(key: Uint8Array, type: T): Values[T] | undefined {
     const value = this.get(key);
     if (value === undefined) return undefined;
     if (getValueType(value) !== type) throw new WrongTypeError();
-    // Its type was looked at.
+    // The cast is safe because the type was checked above.
     return value as Values[T];
   }
 
-  /** The collection of a key, to be changed; a new one where there is none. Throws WrongType. */
+  /**
+   * Returns the collection at a key, creating it if absent. Throws WrongTypeError for another type.
+   */
   getOrCreate<T extends CollectionType>(key: Uint8Array, type: T): Values[T] {
     const known = this.find(key, type);
     if (known !== undefined) return known;
@@ -178,7 +190,7 @@ export class Keyspace {
     return value;
   }
 
-  /** Replaces whatever the key held, and its expiry. */
+  /** Replaces the key's value and expiry. Throws KvError if the job has stored too much. */
   set(key: Uint8Array, value: Value, expiresAtMs = 0): void {
     const touchKey = this.touchKey(key);
     const bytes = bytesInMemory(value);
@@ -193,30 +205,30 @@ export class Keyspace {
     touchKey.entry = { value, expiresAtMs: clampExpiry(expiresAtMs) };
   }
 
-  /** Returns whether there was a value. */
+  /** Deletes a key and returns whether it existed. */
   delete(key: Uint8Array): boolean {
     const existed = this.get(key) !== undefined;
     this.touchKey(key).entry = undefined;
     return existed;
   }
 
-  /** Number of the last change of a key; 0: there is no value; -1: it has changed here, and has no number yet. */
+  /** Returns the key's revision: 0 if it is absent, or -1 if it has an uncommitted change here. */
   getRevision(key: Uint8Array): number {
     const touchKey = this.touchKey(key);
     return computeChange(touchKey) === undefined ? (touchKey.before?.revision ?? 0) : -1;
   }
 
-  /** The position of the slot, for a later `hadValueSince`. */
+  /** The slot's position, to be passed to `hadValueSince` later. */
   get position(): string | undefined {
     return this.history?.position();
   }
 
-  /** Tells whether a key without a value may have had one since that position. */
+  /** Returns whether an absent key may have had a value since `position`. */
   hadValueSince(position: string, key: Uint8Array): boolean {
     return this.history?.hadValueSince(position, key, this.touchKey(key).expiredRevision) ?? true;
   }
 
-  /** When the key expires, in ms since 1970; 0: it does not, or there is none. */
+  /** Returns the key's expiry time in Unix ms, or 0 if the key is absent or never expires. */
   getExpiry(key: Uint8Array): number {
     const expiresAtMs =
       this.get(key) === undefined ? 0 : (this.touchKey(key).entry?.expiresAtMs ?? 0);
@@ -224,7 +236,7 @@ export class Keyspace {
     return expiresAtMs;
   }
 
-  /** A moment that has passed deletes the key. 0: the key stays. */
+  /** Sets the key's expiry time. A time in the past deletes the key, and 0 removes the expiry. */
   setExpiry(key: Uint8Array, expiresAtMs: number): void {
     const touchKey = this.touchKey(key);
     if (touchKey.entry === undefined) return;
@@ -234,7 +246,7 @@ export class Keyspace {
       : { ...touchKey.entry, expiresAtMs: clampExpiry(expiresAtMs) };
   }
 
-  /** Bytes of the longest string that the work has stored; 0: none. */
+  /** Returns the size of the longest string that the job has stored, or 0 if there is none. */
   findLongestStringBytes(): number {
     let bytes = 0;
     for (const change of this.changes())
@@ -243,7 +255,7 @@ export class Keyspace {
     return bytes;
   }
 
-  /** What the work has changed, key by key. */
+  /** Lists the net change of each modified key. */
   *changes(): Generator<KeyChange> {
     for (const touchKey of this.keyStates.values()) {
       const change = computeChange(touchKey);
@@ -251,12 +263,12 @@ export class Keyspace {
     }
   }
 
-  /** Tells whether the work has read or changed a key. */
+  /** Returns whether the job has read or written the key. */
   hasTouched(key: Uint8Array): boolean {
     return this.keyStates.get(toMapKey(key))?.isTouched === true;
   }
 
-  /** Tells whether the work may ask for these keys. */
+  /** Returns whether all of these keys were declared for this keyspace. */
   hasAll(keys: readonly Uint8Array[]): boolean {
     return keys.every((key) => this.keyStates.has(toMapKey(key)));
   }
@@ -288,12 +300,12 @@ function computeChange({
   return { kind: 'expiry', key, expiresAtMs: entry.expiresAtMs };
 }
 
-/** False for a collection that a command has opened and left empty. */
+/** Returns whether the entry holds or once held data. False for a new, never filled collection. */
 function hasBeenFilled(entry: KeyEntry | undefined): boolean {
   return entry !== undefined && (!isEmpty(entry.value) || getChangeCount(entry.value) > 0);
 }
 
-/** Further away there are no exact numbers. */
+/** Clamps an expiry time to the largest integer that a number represents exactly. */
 function clampExpiry(expiresAtMs: number): number {
   return Math.min(expiresAtMs, Number.MAX_SAFE_INTEGER);
 }

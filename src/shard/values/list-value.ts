@@ -1,6 +1,7 @@
 /**
- * A list of elements by place, from 0. Records of elements are numbered in a row: the list grows and shrinks at both ends
- * without a change to the others, and an insertion in the middle moves all elements up to the nearer end.
+ * The Redis list type, stored as a deque. Element records have consecutive sequence numbers, so a
+ * push or pop at either end changes no other record. For example, LPUSH on a list numbered 10 to 12
+ * writes only record 9. An insertion in the middle renumbers all elements up to the nearer end.
  */
 import { KvError } from '../../errors.js';
 import {
@@ -12,12 +13,12 @@ import {
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import type { ElementId, StoredElements } from './stored-elements.js';
 
-/** Numbers stay exact, however far a list grows at either end. Zeros would make the keys longer. */
+/** Leaves room to grow in both directions within exact integers. Zero bytes would lengthen keys. */
 const initialSequence = 0x10_80_80_80_80_80_80;
 const idBytes = 7;
 const pageLength = 500;
 
-/** Numbers of elements, from the first to before the last. */
+/** A half-open range of sequence numbers, [from, to). */
 interface SequenceRange {
   readonly from: number;
   readonly to: number;
@@ -30,13 +31,15 @@ export class ListValue implements CollectionValue {
   changes = 0;
   byteLength = 0;
   stored: StoredElements | undefined;
-  /** All that had records when the work began. */
+  /** The sequence numbers that had records when the job began. */
   private storedRange = emptyRange;
-  /** Those that still have the same number. What is before and behind them is in memory. */
+  /**
+   * The stored elements that keep their sequence numbers. `head` precedes them and `tail` follows.
+   */
   private keptRange = emptyRange;
   private head: Buffer[] = [];
   private tail: Buffer[] = [];
-  /** What has taken the place of a kept element, by number. */
+  /** The new contents of overwritten elements in `keptRange`, by sequence number. */
   private readonly replaced = new Map<number, Buffer>();
 
   static decode(bytes: Uint8Array): ListValue {
@@ -84,7 +87,7 @@ export class ListValue implements CollectionValue {
     return this.keptRange.from - this.head.length;
   }
 
-  /** Elements from place `from` to before place `to`; both from 0 up. */
+  /** Returns the elements at indexes [from, to). Both indexes must be non-negative. */
   async slice(from: number, to: number): Promise<readonly Buffer[]> {
     const { first, keptRange, head, tail } = this;
     const [tailFrom, tailTo] = [from, to].map((index) => Math.max(0, first + index - keptRange.to));
@@ -93,8 +96,8 @@ export class ListValue implements CollectionValue {
   }
 
   /**
-   * Removes `count` elements from place `at` on, and puts others there. Returns the removed ones. Throws KvError when too
-   * many records change.
+   * Replaces `count` elements at index `at` with `added`, and returns the removed elements. Throws
+   * KvError if too many records would change.
    */
   async splice(
     at: number,
@@ -113,11 +116,11 @@ export class ListValue implements CollectionValue {
     return removed;
   }
 
-  /** Keeps only the elements from place `from` to before place `to`. Where few stay, any number of others may go. */
+  /** Keeps only the indexes [from, to). If few elements remain, any number may be removed. */
   async trim(from: number, to: number): Promise<void> {
     const length = to - from;
     const removed = this.size - length;
-    // To write a few anew costs less than to read all others.
+    // Rewriting a few remaining elements is cheaper than reading all the removed ones.
     const isRewriteCheaper = removed > changedElementsMax || 10 * length < removed;
     if (isRewriteCheaper && length <= changedElementsMax) return this.detachRange(from, to);
     await this.splice(to, this.size - to);
@@ -155,7 +158,7 @@ export class ListValue implements CollectionValue {
     return removed;
   }
 
-  /** Brings elements into memory until the head has this length. */
+  /** Loads elements into memory until `head` has the given length. */
   private async extendHead(length: number): Promise<void> {
     const { head, tail, keptRange } = this;
     const missing = await this.slice(head.length, length);
@@ -174,7 +177,7 @@ export class ListValue implements CollectionValue {
     insertAll(tail, 0, missing);
   }
 
-  /** Keeps these elements in memory alone. The records stay behind, and go with their birth. */
+  /** Makes [from, to) the whole list, in memory. The old records become garbage with their id. */
   private async detachRange(from: number, to: number): Promise<void> {
     this.tail = await this.slice(from, to);
     this.head = [];
@@ -185,13 +188,13 @@ export class ListValue implements CollectionValue {
     this.changes++;
   }
 
-  /** Records whose numbers the list does not have any more. */
+  /** The number of stored records whose sequence numbers are no longer part of the list. */
   private get removedLength(): number {
     const { first, size, storedRange } = this;
     return Math.max(0, first - storedRange.from) + Math.max(0, storedRange.to - first - size);
   }
 
-  /** Kept elements among those from place `from` to before place `to`. */
+  /** Returns the part of `keptRange` that covers the indexes [from, to). */
   private findKeptRange(from: number, to: number): SequenceRange {
     const { first, keptRange } = this;
     return { from: Math.max(keptRange.from, first + from), to: Math.min(keptRange.to, first + to) };
@@ -206,7 +209,7 @@ export class ListValue implements CollectionValue {
     return elements;
   }
 
-  /** The first elements of a range: one at least. */
+  /** Reads the first page of a range, which has at least one element. */
   private async page({ from, to }: SequenceRange): Promise<readonly Buffer[]> {
     const id = encodeElementId(from);
     if (to - from === 1) {
@@ -215,7 +218,7 @@ export class ListValue implements CollectionValue {
     }
     const lengthMax = Math.min(to - from, pageLength);
     const page = (await this.stored?.page({ from: id, to: encodeElementId(to), lengthMax })) ?? [];
-    // Their numbers are in order: if the last one is right, none is missing.
+    // Records are sorted, so if the last one has the expected number, none is missing.
     if (page.at(-1)?.id.equals(encodeElementId(from + page.length - 1)) !== true)
       throw new Error(`the list has no record of each element from number ${from} on`);
     return page.map(({ content }) => content);
@@ -230,7 +233,7 @@ function sumPackedBytes(elements: readonly Buffer[]): number {
   return elements.reduce((sum, element) => sum + packedBytes(element), 0);
 }
 
-/** In pieces: a call takes no more than some 100,000 arguments. */
+/** Inserts in chunks, because a function call accepts only about 100,000 arguments. */
 function insertAll(elements: Buffer[], at: number, added: readonly Buffer[]): void {
   for (let done = 0; done < added.length; done += 10_000)
     elements.splice(at + done, 0, ...added.slice(done, done + 10_000));

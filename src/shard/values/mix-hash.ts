@@ -1,4 +1,4 @@
-/** Every bit of the result hangs on every bit of the argument (the finish of MurmurHash3, public domain). */
+/** The MurmurHash3 finalizer (public domain): every output bit depends on every input bit. */
 export function mixHash(value: number): number {
   let h = value | 0;
   h = Math.imul(h ^ (h >>> 16), 0x85ebca6b);

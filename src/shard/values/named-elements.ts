@@ -1,7 +1,11 @@
 /**
- * Elements with names: fields of a hash, members of a set or sorted set. In memory are those that have
- * changed, or all where none are stored. Stored ones lie in the order of a hash of their names: so a number can say how
- * far a scan has come, on every replica alike.
+ * The base class of hashes, sets and sorted sets, whose elements are identified by name. Changed
+ * elements are buffered in memory and shadow the stored ones; a packed collection is entirely in
+ * memory.
+ *
+ * Element records are ordered by a 32-bit hash of their name, so a scan cursor is a number that is
+ * valid on every replica. For example, HSCAN with cursor 1000 resumes at the first field whose hash
+ * is at least 1000.
  */
 import { crc32 } from 'node:zlib';
 import type { Awaitable } from './awaitable.js';
@@ -17,14 +21,16 @@ export interface NamedElement {
 
 export interface ElementScan {
   readonly elements: readonly NamedElement[];
-  /** Cursor of the next page; 0: the scan is at its end. */
+  /** The cursor of the next page, or 0 if the scan is complete. */
   readonly next: number;
 }
 
 const hashBytes = 4;
 const hashCount = 2 ** 32;
 const pageLength = 500;
-/** They lie unevenly, so one of the next few is chosen. */
+/**
+ * Hashes are unevenly spaced, so a random pick chooses among this many neighbours to reduce bias.
+ */
 const sampleLength = 16;
 
 export abstract class NamedElements {
@@ -33,9 +39,9 @@ export abstract class NamedElements {
   size = 0;
   byteLength = 0;
   readonly stored: StoredElements | undefined;
-  /** Undefined: it was stored, and is gone. */
+  /** The elements in memory, by name. An undefined value marks a removed element. */
   private readonly cached = new Map<string, NamedElement | undefined>();
-  /** The stored element that was read last: who changes it asks for it again. */
+  /** Caches the last element read from the engine, because an update looks it up again. */
   private lastRead: { readonly key: string; readonly content: Buffer | undefined } | undefined;
 
   constructor(metadata?: CollectionMetadata) {
@@ -44,7 +50,7 @@ export abstract class NamedElements {
     this.byteLength = metadata?.byteLength ?? 0;
   }
 
-  /** Bytes of an element as the collection is encoded. */
+  /** Returns the size of an element in the packed encoding. */
   protected abstract measureElement(element: NamedElement): number;
 
   protected find(name: Buffer): NamedElement | undefined {
@@ -57,24 +63,24 @@ export abstract class NamedElements {
     return content && { name, content };
   }
 
-  /** Tells whether the element is in memory, or was stored and is gone. */
+  /** Returns whether the in-memory state overrides the stored record for this name. */
   protected hasChanged(name: Buffer): boolean {
     return this.cached.has(toMapKey(name));
   }
 
-  /** Returns whether the element is new. */
+  /** Inserts or replaces an element and returns whether it is new. */
   protected put(element: NamedElement): boolean {
     const old = this.find(element.name);
     this.replace(old, element);
     return old === undefined;
   }
 
-  /** Who names many elements leaves turns to others: wait for it before each `find`. */
+  /** Yields to the event loop after many reads. Await this before each `find`. */
   protected yieldIfDue(): Promise<void> | undefined {
     return this.stored?.yieldIfDue();
   }
 
-  /** Returns whether there was such an element. */
+  /** Removes an element and returns whether it existed. */
   async delete(name: Buffer): Promise<boolean> {
     await this.yieldIfDue();
     const old = this.find(name);
@@ -82,7 +88,7 @@ export abstract class NamedElements {
     return old !== undefined;
   }
 
-  /** `old`: the element of that name, if there is one. */
+  /** Stores `element`. `old` must be the current element of that name, if there is one. */
   protected replace(old: NamedElement | undefined, element: NamedElement): void {
     this.cached.set(toMapKey(element.name), element);
     this.byteLength +=
@@ -114,7 +120,7 @@ export abstract class NamedElements {
     return elements;
   }
 
-  /** An element by chance, which is a number from 0 to below 1; undefined: there is none. */
+  /** Picks an element using `random` in [0, 1). Returns undefined if the collection is empty. */
   protected pickElement(random: number): Awaitable<NamedElement | undefined> {
     const position = random * this.size;
     const own = this.listInMemory();
@@ -128,7 +134,7 @@ export abstract class NamedElements {
     position: number,
   ): Promise<NamedElement | undefined> {
     const start = encodeHashPrefix(Math.floor(position));
-    // Behind the last one comes the first.
+    // Wrap around to the start if no element follows the chosen hash.
     for (const range of [{ from: start }, { to: start }])
       for await (const page of iteratePages(stored, range, sampleLength)) {
         const found = this.filterUnchanged(page);
@@ -137,7 +143,7 @@ export abstract class NamedElements {
     return undefined;
   }
 
-  /** About `count` elements from where `cursor` says; 0: from the beginning. */
+  /** Returns about `count` elements starting at `cursor`. Cursor 0 starts a new scan. */
   scan(cursor: number, count: number): Awaitable<ElementScan> {
     if (this.stored === undefined) return { elements: this.listInMemory(), next: 0 };
     if (cursor >= hashCount) return { elements: [], next: 0 };
@@ -154,7 +160,7 @@ export abstract class NamedElements {
     const end = last === undefined ? hashCount : last.id.readUInt32BE() + 1;
     const elements = [...this.filterUnchanged(first)];
     if (last !== undefined) {
-      // All with the hash of the last one belong to this page.
+      // A cursor cannot split a hash value, so include all elements that share the last hash.
       const rest = {
         from: successorId(last.id),
         to: end === hashCount ? undefined : encodeHashPrefix(end),
@@ -181,7 +187,7 @@ export abstract class NamedElements {
   }
 }
 
-/** The pages of a range, one behind the other. */
+/** Iterates over a range of stored elements, page by page. */
 async function* iteratePages(
   stored: StoredElements,
   { from, to }: Pick<ElementRange, 'from' | 'to'>,

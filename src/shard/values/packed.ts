@@ -1,4 +1,4 @@
-/** Elements of a collection one after the other: each is its length as LEB128, then its bytes. */
+/** The packed encoding of small collections: each element is a LEB128 length, then its bytes. */
 
 export class PackedWriter {
   private readonly pieces: Uint8Array[] = [];
@@ -22,7 +22,7 @@ export class PackedWriter {
   }
 }
 
-/** Throws RangeError for bytes that end in the middle of an element. */
+/** Reads a packed collection. Throws RangeError if the input ends in the middle of an element. */
 export class PackedReader {
   private offset = 0;
   private readonly bytes: Buffer;
@@ -35,7 +35,7 @@ export class PackedReader {
     return this.offset === this.bytes.byteLength;
   }
 
-  /** An alias of the bytes that are read. */
+  /** Returns the next element, which aliases the input buffer. */
   readElement(): Buffer {
     let length = 0;
     for (let factor = 1; ; factor *= 128) {
@@ -60,14 +60,14 @@ export class PackedReader {
   }
 }
 
-/** Bytes of an element with its length. */
+/** Returns the encoded size of an element, including its length prefix. */
 export function packedBytes({ byteLength }: Uint8Array): number {
   let bytes = byteLength + 1;
   for (let left = byteLength; left > 127; left = Math.floor(left / 128)) bytes++;
   return bytes;
 }
 
-/** Key of an element in a Map: its bytes as text. */
+/** Converts bytes to a latin1 string for use as a Map key. */
 export function toMapKey(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('latin1');
 }

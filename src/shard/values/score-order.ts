@@ -1,4 +1,4 @@
-/** The order of members in a sorted set: by score, those of one score by their bytes. */
+/** The order of a sorted set: members sort by score, and by their bytes if the scores are equal. */
 import { decodeSortableScore, encodeSortableScore } from './element-codec.js';
 import type { ElementId } from './stored-elements.js';
 
@@ -7,23 +7,23 @@ export interface ScoredMember {
   readonly score: number;
 }
 
-/** A place between members: before or behind all that have a score, or one of them. */
+/** A position immediately before or after one member or, without `member`, all with that score. */
 export interface RangeBound {
   readonly score: number;
   readonly member?: Buffer;
   readonly isAfter: boolean;
 }
 
-/** Members between two places; without a place up to the end. */
+/** The members between two bounds. An omitted bound leaves that side open. */
 export interface ScoreRange {
   readonly from?: RangeBound | undefined;
   readonly to?: RangeBound | undefined;
 }
 
 export interface Selection extends ScoreRange {
-  /** From the last one to the first. */
+  /** Whether to select in descending order. */
   readonly isReversed?: boolean;
-  /** Those to pass over. */
+  /** The number of members to skip. */
   readonly offset?: number;
   readonly count?: number;
 }
@@ -44,7 +44,7 @@ export function isBefore(each: ScoredMember, { score, member, isAfter }: RangeBo
   return order === 0 ? isAfter : order < 0;
 }
 
-/** Where the score index has the first member behind the cut, or would have it. */
+/** Encodes a bound as a score index id: exactly the members after the bound have ids >= it. */
 export function encodeBound({ score, member, isAfter }: RangeBound): ElementId {
   const id = encodeSortableScore(score);
   if (member !== undefined) return Buffer.concat([id, member, Buffer.alloc(isAfter ? 1 : 0)]);

@@ -1,4 +1,4 @@
-/** A set of members. */
+/** The Redis set type: an unordered collection of unique members. */
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import type { CollectionValue, CollectionMetadata } from './collection-value.js';
@@ -31,13 +31,13 @@ export class SetValue extends NamedElements implements CollectionValue {
     return this.find(member) !== undefined;
   }
 
-  /** Returns whether the member is new. */
+  /** Adds a member and returns whether it is new. */
   async add(member: Buffer): Promise<boolean> {
     await this.yieldIfDue();
     return this.find(member) === undefined && this.put({ name: member, content: emptyContent });
   }
 
-  /** A member by chance, which is a number from 0 to below 1; undefined: there is none. */
+  /** Picks a member using `random` in [0, 1). Returns undefined if the set is empty. */
   async pickRandom(random: number): Promise<Buffer | undefined> {
     return (await this.pickElement(random))?.name;
   }

@@ -1,4 +1,4 @@
-/** A sorted set: members by score, those of one score by their bytes. */
+/** The Redis sorted set type: members ordered by score, and by their bytes for equal scores. */
 import type { Awaitable } from './awaitable.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
@@ -25,9 +25,9 @@ const scoreBytes = 8;
 
 export class SortedSetValue extends NamedElements implements CollectionValue {
   readonly type = 'zset';
-  /** The members in memory. */
+  /** The in-memory members, in sorted order. */
   private readonly sorted: ScoredMember[] = [];
-  /** Undefined: all are in memory. */
+  /** The stored score index, or undefined if all members are in memory. */
   private readonly index: StoredScores | undefined;
 
   constructor(metadata?: CollectionMetadata) {
@@ -67,7 +67,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     return writer.finish();
   }
 
-  /** Returns the edges for the head, with all changes of the work; undefined for an empty set. */
+  /** Returns the score bounds including the job's changes, or undefined if the set is empty. */
   findScoreBounds(): ScoreBounds | undefined {
     const changed = [this.sorted[0], this.sorted.at(-1)].map(
       (each) => each && encodeScoreBound(each),
@@ -84,30 +84,30 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     return this.findScore(member);
   }
 
-  /** Adds the member, or gives it another score. */
+  /** Adds the member or updates its score. */
   async set(member: Buffer, score: number): Promise<void> {
     await this.yieldIfDue();
     const old = this.find(member);
-    // -0 is 0.
+    // Adding 0 normalizes -0 to 0.
     const scored = { member, score: score + 0 };
     if (old === undefined || toScoredMember(old).score !== scored.score)
       this.replace(old, toElement(scored));
   }
 
-  /** Number of members before this one; undefined: there is no such member. */
+  /** Returns the member's zero-based rank, or undefined if it is not in the set. */
   rank(member: Buffer): Awaitable<number | undefined> {
     const score = this.findScore(member);
     return score === undefined ? undefined : this.count({ to: boundBefore({ member, score }) });
   }
 
-  /** Number of members in a range. */
+  /** Counts the members in a range. */
   count({ from = beforeAll, to = afterAll }: ScoreRange): Awaitable<number> {
     if (isSameBound(from, beforeAll) && isSameBound(to, afterAll)) return this.size;
     if (this.index === undefined) return this.selectInMemory({ from, to }).length;
     return this.index.count({ from, to });
   }
 
-  /** Members in their order. */
+  /** Returns the selected members in the requested order. */
   async select(selection: Selection): Promise<readonly ScoredMember[]> {
     if (this.index === undefined) return this.selectInMemory(selection);
     const { from, to, isReversed = false, offset = 0 } = selection;
@@ -116,7 +116,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     const offsetFromEnd = left - count;
     if (from !== undefined || to !== undefined || offset <= offsetFromEnd)
       return this.index.select({ ...selection, count });
-    // From the end that is nearer.
+    // The selection is closer to the opposite end, so scan from there and reverse the result.
     const found = await this.index.select({
       isReversed: !isReversed,
       offset: offsetFromEnd,
@@ -125,7 +125,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     return found.toReversed();
   }
 
-  /** Removes the selected members, and returns them. Rejects with KvError when too many records change. */
+  /** Removes and returns the selected members. Rejects with KvError if too many records change. */
   async removeRange(selection: Selection): Promise<readonly ScoredMember[]> {
     const countMax = this.stored === undefined ? Infinity : changedElementsMax;
     const count = Math.min(selection.count ?? Infinity, countMax + 1);
@@ -136,7 +136,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     return removed;
   }
 
-  /** A member by chance, which is a number from 0 to below 1; undefined: there is none. */
+  /** Picks a member using `random` in [0, 1). Returns undefined if the set is empty. */
   async pickRandom(random: number): Promise<ScoredMember | undefined> {
     const element = await this.pickElement(random);
     return element && toScoredMember(element);

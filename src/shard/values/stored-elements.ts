@@ -1,6 +1,7 @@
 /**
- * The elements of a collection that have records of their own, as they were when the work on them began. What the work
- * changes stays in the collection object until it is logged.
+ * Snapshot reads of expanded collections (one record per element). A job sees the records as they
+ * were when it began. For example, after HSET this class still returns the old field; the new one
+ * stays in the collection object until it is logged.
  */
 import {
   decodeSlotKey,
@@ -15,23 +16,23 @@ import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { collectionIdBytes, decodeElementContent } from './element-codec.js';
 
-/** All that a piece of work may read of such collections: more would fill the memory. */
+/** The bytes that one job may read from expanded collections, which bounds its memory use. */
 const bytesMax = 40 * MiB;
-/** Memory of a pair beside its bytes. */
+/** The estimated memory of one engine entry in addition to its bytes. */
 const entryOverheadBytes = 100;
-/** Then others get their turn. */
+/** The number of entries read before yielding to the event loop. */
 const entriesPerTick = 2000;
 
-/** Where the elements of one slot are read. */
+/** The engine snapshot and slot instance from which elements are read. */
 export interface ElementSource {
   readonly view: EngineSnapshot;
   readonly prefix: Uint8Array;
   readonly slotInstance: SlotInstance;
-  /** Others get their turn first. */
+  /** Schedules `run` after other pending work, to yield to the event loop. */
   readonly atEndOfTick: (run: () => void) => void;
 }
 
-/** What one piece of work reads of them. */
+/** Accounts for a job's element reads: enforces the byte limit and yields to the event loop. */
 export class ElementReader {
   readonly source: ElementSource;
   private bytes = 0;
@@ -42,23 +43,25 @@ export class ElementReader {
     this.source = source;
   }
 
-  /** Another piece of work reads from here on. */
+  /** Starts the accounting for the next job. */
   beginJob(): void {
     this.bytesBefore += this.bytes;
     this.bytes = 0;
   }
 
-  /** All work together has read as much as one piece may: it keeps its results until the log has them. */
+  /**
+   * Whether all jobs together exceeded one job's limit. Their results stay in memory until logged.
+   */
   get isExhausted(): boolean {
     return this.bytesBefore + this.bytes > bytesMax;
   }
 
-  /** Pairs that are only passed over. */
+  /** Counts entries that are read but not retained. They cost time but no memory. */
   countSkipped(entries: number): void {
     this.entries += entries;
   }
 
-  /** Throws KvError when the work reads too much. */
+  /** Charges a read to the job's budget. Throws KvError if the budget is exceeded. */
   chargeRead(entries: number, bytes: number): void {
     this.countSkipped(entries);
     this.bytes += bytes + entries * entryOverheadBytes;
@@ -78,19 +81,19 @@ export class ElementReader {
   }
 }
 
-/** Names an element inside its collection: its key behind the birth, as element-codec.ts says. */
+/** Identifies an element within its collection: the record key after the collection id. */
 export type ElementId = Buffer;
 
 export interface StoredElement {
   readonly id: ElementId;
-  /** Empty for an entry of the score index. */
+  /** The element's content, or empty for an entry of the score index. */
   readonly content: Buffer;
 }
 
 export interface ElementRange {
-  /** Included; undefined: from the first one on. */
+  /** The inclusive lower bound, or undefined to start at the first element. */
   readonly from?: ElementId | undefined;
-  /** Excluded; undefined: up to the last one. */
+  /** The exclusive upper bound, or undefined to read through the last element. */
   readonly to?: ElementId | undefined;
   readonly reverse?: boolean;
   readonly lengthMax: number;
@@ -105,12 +108,12 @@ export class StoredElements {
     this.collectionId = collectionId;
   }
 
-  /** Resolves when others had their turn; undefined: it is not theirs yet. */
+  /** Returns a promise that yields to the event loop if many entries were read, else undefined. */
   yieldIfDue(): Promise<void> | undefined {
     return this.reader.yieldIfDue();
   }
 
-  /** Who reads many elements waits for `turn` before each. */
+  /** Reads one element. A caller that reads many must await `yieldIfDue` before each. */
   get(id: ElementId): Buffer | undefined {
     const { view, prefix, slotInstance: place } = this.reader.source;
     const stored = view.get(
@@ -120,21 +123,24 @@ export class StoredElements {
     return stored && toBuffer(decodeElementContent(stored));
   }
 
-  /** The first elements of a range in the order of their ids, with `reverse` the last ones. Empty: there are none. */
+  /**
+   * Reads the first page of a range in id order, or with `reverse` the last. Empty if none remain.
+   */
   async page(range: ElementRange): Promise<readonly StoredElement[]> {
     await this.yieldIfDue();
     return this.read(KeyKind.element, range);
   }
 
   /**
-   * The same of the score index: here ids are the score in 8 sortable bytes, then the member. Many are only passed over,
-   * so the caller says what it keeps. A caller that reads many waits for `turn` before each page.
+   * Reads a page of the score index, whose ids are an 8-byte sortable score followed by the member.
+   * Many entries are only skipped, so the caller reports those it keeps with `chargeRetained`. A
+   * caller that reads many pages must await `yieldIfDue` before each.
    */
   readScorePage(range: ElementRange): readonly StoredElement[] {
     return this.read(KeyKind.score, range);
   }
 
-  /** Counts bytes of the score index that stay in memory. Throws KvError when the work reads too much. */
+  /** Charges score index bytes that stay in memory. Throws KvError if the budget is exceeded. */
   chargeRetained(bytes: number): void {
     this.reader.chargeRead(0, bytes);
   }

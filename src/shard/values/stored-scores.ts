@@ -1,8 +1,10 @@
 /**
- * Reads a sorted set by score whose members have records of their own: its index, and what the work has changed.
+ * Range queries on an expanded sorted set, by merging its stored score index with the job's
+ * uncommitted changes.
  *
- * The engine steps over each deleted entry until it is compacted away, and a queue leaves all of them at one end. So the
- * head of the set keeps its first and last id, its *edges*, and no read goes beyond them.
+ * The engine must skip each deleted entry until compaction removes it. For example, a queue that is
+ * consumed with ZPOPMIN leaves all its deleted entries at the low end. So the set's metadata stores
+ * the first and last id (its *score bounds*), and no read goes beyond them.
  */
 import { prefixUpperBound } from '../../../storage/index.js';
 import {
@@ -19,10 +21,10 @@ import {
 import type { ScoreBounds } from './collection-value.js';
 import type { ElementId, StoredElements } from './stored-elements.js';
 
-/** The members that the work has set or removed. */
+/** The members that the job has set or removed. */
 export interface ChangedScores {
   readonly has: (member: Buffer) => boolean;
-  /** Those in a range that are there, in their order. */
+  /** Returns the changed members in a range that still exist, in the requested order. */
   readonly select: (range: Selection) => readonly ScoredMember[];
 }
 
@@ -30,23 +32,23 @@ interface IndexScan {
   readonly from: RangeBound;
   readonly to: RangeBound;
   readonly isReversed: boolean;
-  /** So many members will probably do. */
+  /** The expected number of members needed, which sets the size of the first page. */
   readonly length: number;
 }
 
 const pageLengthMin = 8;
 const pageLengthMax = 512;
-/** What a member takes beside its bytes until the reply is sent. */
+/** The estimated memory of a member until the reply is sent, in addition to its bytes. */
 const memberBytes = 64;
-/** A longer edge is cut off. It then stands for all ids with that prefix. */
+/** A longer score bound is truncated, and then covers all ids with that prefix. */
 const boundBytesMax = 128;
 
 export class StoredScores {
   private readonly elements: StoredElements;
   private readonly changed: ChangedScores;
   /**
-   * All members before this range, and all behind it, have changed. So work that takes members from one end, one after
-   * the other, does not read those again that it has taken.
+   * The job has changed all stored members outside this range. Scans skip them, so that repeated
+   * pops from one end do not reread the members already removed.
    */
   private readonly unchangedRange: { from: ElementId; to: ElementId };
   private readonly scoreBounds: ScoreBounds | undefined;
@@ -64,7 +66,7 @@ export class StoredScores {
       : { from: encodeBound(beforeAll), to: encodeBound(afterAll) };
   }
 
-  /** Returns the first or last id in the index that the work has not changed, cut off as an edge; undefined: none. */
+  /** Returns the first or last unchanged id of the index as a score bound, or undefined if none. */
   findBound(side: keyof ScoreBounds): ElementId | undefined {
     const bound = this.scoreBounds?.[side];
     const isUntruncated = bound !== undefined && bound.length < boundBytesMax;
@@ -102,7 +104,7 @@ export class StoredScores {
     return count;
   }
 
-  /** The members of the index and those that the work has set, in one order. */
+  /** Merges the unchanged members of the index with those that the job has set, in scan order. */
   private async *iterateMerged(scan: IndexScan): AsyncGenerator<readonly ScoredMember[]> {
     const { from, to, isReversed } = scan;
     const [near, far] = isReversed ? (['to', 'from'] as const) : (['from', 'to'] as const);
@@ -119,7 +121,7 @@ export class StoredScores {
     yield this.changed.select({ ...unchangedRange, isReversed });
   }
 
-  /** The members of the index that the work has not changed. */
+  /** Iterates over the members of the index that the job has not changed, page by page. */
   private *iterateUnchanged(scan: IndexScan): Generator<readonly ScoredMember[]> {
     const { isReversed } = scan;
     const near = isReversed ? 'to' : 'from';
@@ -151,7 +153,7 @@ export function encodeScoreBound(scored: ScoredMember): ElementId {
   return encodeBound({ ...scored, isAfter: false }).subarray(0, boundBytesMax);
 }
 
-/** The first one if they are equal. */
+/** Returns the greater id, or `one` if they are equal: `iterateUnchanged` compares by identity. */
 function maxId(one: ElementId, other: ElementId): ElementId {
   return Buffer.compare(one, other) >= 0 ? one : other;
 }

@@ -1,6 +1,6 @@
 /**
- * Values behind keys, as commands work on them. A string is its bytes; collections are objects that are changed in
- * place.
+ * The in-memory value types that commands operate on. A string is a Buffer; a collection is an
+ * object that is modified in place.
  */
 import type { CollectionType } from './collection-type.js';
 import type { HashValue } from './hash-value.js';
@@ -19,7 +19,7 @@ export interface Values {
 export type { CollectionType } from './collection-type.js';
 export type { CollectionValue, ElementChange, CollectionMetadata } from './collection-value.js';
 
-/** Names that Redis clients know. */
+/** The type names as the Redis TYPE command reports them. */
 export type ValueType = keyof Values;
 export type Value = Values[ValueType];
 export type Collection = Values[CollectionType];
