@@ -4,7 +4,7 @@
  * election costs a client a wait and no error.
  */
 import type { ErrorDetail } from '../../proto/messages.js';
-import { KvError, type ErrorCode, messageOf } from '../errors.js';
+import { KvError, type ErrorCode } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Write } from '../shard/apply/command.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
@@ -13,6 +13,12 @@ import type { ReadResult, ScanPage, ScanPageRequest, Job, AppliedWrites } from '
 import { isPin } from '../slots/pins.js';
 import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';
 import { listTransactionKeys } from './convert.js';
+import {
+  diskFullError,
+  noLeaderError,
+  notLeaderError,
+  unreadableReplyError,
+} from './dispatch-errors.js';
 import type { RpcForwarder } from './forwarder.js';
 import type { Level } from './read-level.js';
 import { toKvError } from '../wire/status.js';
@@ -538,13 +544,6 @@ export function growsData(operation: Write['operation']): boolean {
   );
 }
 
-/** A stranger may answer at the leader's address by now; the write may have gone to the leader. */
-function unreadableReplyError(cause: unknown): KvError {
-  const why = messageOf(cause);
-  const text = `the reply from the leader's address cannot be read: ${why}`;
-  return new KvError(text, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause });
-}
-
 /** Decides whether a failed attempt is worth another one. */
 function shouldRetry(
   error: KvError,
@@ -576,35 +575,7 @@ function isMisrouted(outcome: WriteOutcome): boolean {
   return outcome.kind === 'failed' && isRoutingError(outcome.error);
 }
 
-export function diskFullError(): KvError {
-  return new KvError(
-    'the disks of most replicas of the shard are nearly full: writes are refused, reads and deletes still work; ' +
-      'free space in the data directories of their nodes, or lower --disk-reserve-mib',
-    { code: 'KV_DISK_FULL', outcome: 'notApplied', retryAfterMs: 1000 },
-  );
-}
-
 /** Who leads is for those who asked for redirects, and for the node that a request came through. */
 function isVisibleToCaller({ code }: KvError, { redirect, call }: RequestContext): boolean {
   return code !== 'KV_NOT_LEADER' || redirect || call.forwarded;
-}
-
-/** `fields`: of the error that it stands for. */
-function noLeaderError({ fields }: Pick<KvError, 'fields'>): KvError {
-  return new KvError(
-    'the shard has no leader: an election is running, or a majority of its nodes is unreachable',
-    { ...fields, code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 100 },
-  );
-}
-
-/** Explains that this node does not lead. No address: an election is running, or a majority is missing. */
-function notLeaderError(node: number | undefined, address: string | undefined): KvError {
-  if (node === undefined || address === undefined)
-    return noLeaderError({ fields: { code: 'KV_UNAVAILABLE', outcome: 'notApplied' } });
-  return new KvError(`this node does not lead the shard: ask node ${node} at ${address}`, {
-    code: 'KV_NOT_LEADER',
-    outcome: 'notApplied',
-    leaderNode: node,
-    leaderAddress: address,
-  });
 }

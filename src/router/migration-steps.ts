@@ -14,7 +14,7 @@ import {
 import type { Shard } from '../shard/shard.js';
 import { decodeSlotState, encodeSlotState, type SlotState } from '../shard/migration/slot-state.js';
 import { readChangeNumber } from '../shard/apply/record-change.js';
-import { diskFullError } from './dispatch.js';
+import { diskFullError } from './dispatch-errors.js';
 import type { LeaderCalls } from './leader-calls.js';
 
 /** The log time of the target when the request arrived, and by how much that of the source may differ; 0: by any. */

@@ -1,0 +1,37 @@
+/** Builds the errors that `Dispatch` returns when it cannot deliver a request. */
+import { KvError, messageOf } from '../errors.js';
+
+/** A stranger may answer at the leader's address by now; the write may have gone to the leader. */
+export function unreadableReplyError(cause: unknown): KvError {
+  const why = messageOf(cause);
+  const text = `the reply from the leader's address cannot be read: ${why}`;
+  return new KvError(text, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause });
+}
+
+export function diskFullError(): KvError {
+  return new KvError(
+    'the disks of most replicas of the shard are nearly full: writes are refused, reads and deletes still work; ' +
+      'free space in the data directories of their nodes, or lower --disk-reserve-mib',
+    { code: 'KV_DISK_FULL', outcome: 'notApplied', retryAfterMs: 1000 },
+  );
+}
+
+/** `fields`: of the error that it stands for. */
+export function noLeaderError({ fields }: Pick<KvError, 'fields'>): KvError {
+  return new KvError(
+    'the shard has no leader: an election is running, or a majority of its nodes is unreachable',
+    { ...fields, code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 100 },
+  );
+}
+
+/** Explains that this node does not lead. No address: an election is running, or a majority is missing. */
+export function notLeaderError(node: number | undefined, address: string | undefined): KvError {
+  if (node === undefined || address === undefined)
+    return noLeaderError({ fields: { code: 'KV_UNAVAILABLE', outcome: 'notApplied' } });
+  return new KvError(`this node does not lead the shard: ask node ${node} at ${address}`, {
+    code: 'KV_NOT_LEADER',
+    outcome: 'notApplied',
+    leaderNode: node,
+    leaderAddress: address,
+  });
+}
