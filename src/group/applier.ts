@@ -1,7 +1,10 @@
 /**
- * Hands committed entries to the state machine, one batch at a time, and writes data and applied
- * index in one engine batch (R40). Makes the applied index durable now and then, and only that
- * durable index bounds the compaction of the Raft log.
+ * The apply loop: passes committed entries to the state machine, one batch at a time.
+ *
+ * Invariant: the data and the applied index are written in one engine batch (R40). The applied
+ * index is synced only at periodic checkpoints, and the Raft log is never compacted past the last
+ * one. For example, with a checkpoint at index 900 and 950 applied, a power cut costs at most a
+ * replay of entries 901 to 950.
  */
 import {
   EntryKind,
@@ -15,10 +18,10 @@ import type { GroupContext } from './group-context.js';
 import type { ProposeOutcome } from './group.js';
 import type { StateHashes } from './state-hashes.js';
 
-/** The log position at a durable mark, to find where the kept part of the log begins. */
+/** The log position of a synced applied index. The log is compacted only at checkpoints. */
 interface Checkpoint {
   readonly index: LogIndex;
-  /** Bytes applied up to it, since the node started. */
+  /** Bytes applied from the start of the node up to `index`. */
   readonly bytes: number;
 }
 
@@ -34,7 +37,7 @@ export class Applier<R> {
   private running: Promise<void> | undefined;
   private appliedBytes = 0;
   private checkpointBytes = 0;
-  /** The applied index that was last made durable; 0 before the first mark. */
+  /** The applied index that was last synced to disk, or 0 before the first checkpoint. */
   checkpointIndex: LogIndex = 0;
   private readonly checkpoints: Checkpoint[] = [];
   private indexWaiters: IndexWaiter[] = [];
@@ -47,10 +50,12 @@ export class Applier<R> {
     this.hashes = hashes;
   }
 
-  /** The core gives the next batch only when this one was reported as applied. */
+  /**
+   * Applies committed entries. The Raft core delivers no more until these are reported as applied.
+   */
   apply(entries: readonly Entry[]): void {
     if (entries.length === 0) return;
-    // The durable mark of the batch before may still be under way.
+    // The previous batch may still be writing its checkpoint.
     const applyBatch =
       this.running === undefined
         ? this.applyAll(entries)
@@ -67,7 +72,10 @@ export class Applier<R> {
     return this.running ?? Promise.resolve();
   }
 
-  /** For a membership entry: `done` when the entry at its place is applied. */
+  /**
+   * Calls `done` once `index` is applied, and reports whether the entry there has the expected
+   * term.
+   */
   waitForIndex(
     position: { readonly term: Term; readonly index: LogIndex },
     done: IndexWaiter['done'],
@@ -75,7 +83,7 @@ export class Applier<R> {
     this.indexWaiters.push({ ...position, done });
   }
 
-  /** Calls back when the engine has all up to this index, between two batches. */
+  /** Calls `done`, between two batches, once all entries up to `index` are in the engine. */
   whenApplied(index: LogIndex, done: () => void): void {
     if (index <= this.appliedIndex) done();
     else this.waitForIndex({ index, term: this.driver.term }, done);
@@ -88,12 +96,18 @@ export class Applier<R> {
     this.abandonWaiters('snapshotInstalled');
   }
 
-  /** What they wait for may still be applied elsewhere. */
+  /**
+   * Fails all waiters with an unknown outcome, because other replicas may still apply their
+   * entries.
+   */
   abandonWaiters(reason: 'snapshotInstalled' | 'closed'): void {
     for (const { done } of this.indexWaiters.splice(0)) done({ kind: 'unknown', reason });
   }
 
-  /** A batch ends with a command that asks for a hash: the engine then holds just what is to be hashed. */
+  /**
+   * Splits the batch after each hash request, so that the hash covers exactly the state at that
+   * index.
+   */
   private async applyAll(entries: readonly Entry[]): Promise<void> {
     let from = 0;
     for (let at = 0; at < entries.length; at++) {
@@ -123,11 +137,13 @@ export class Applier<R> {
       );
     }
     putAppliedMarker(batch, prefix, last);
-    // Nothing can have changed meanwhile: the next batch waits for this one, and so does an install.
+    // The state is unchanged since `apply` began: the next batch and snapshot installs wait for
+    // this one.
     await engine.write(batch, { sync: false });
     machine.onWritten();
     for (const range of clears) await engine.clear(range);
-    // Before anybody hears that the index is applied, and would find no hash of it.
+    // Start the hash before reporting the index as applied, or a client could find the hash
+    // missing.
     if (endsWithHash) this.hashes.startHash(last.index);
     this.advanceApplied(entries, last.index);
     this.resolveIndexWaiters(last.index);
@@ -150,9 +166,13 @@ export class Applier<R> {
     });
   }
 
-  /** Called after each wait within a batch. */
+  /**
+   * Continues a batch after a pause: throws if the group was closed, and otherwise reports
+   * progress.
+   */
   private resume(): void {
-    // Nothing of the batch is in the engine yet: the log has it for the next start.
+    // Aborting is safe: the batch is not in the engine yet, and the next start replays it from the
+    // log.
     if (this.driver.closed) throw new Error(`group ${this.driver.id}: closed while it applied`);
     this.driver.node.reportApplyProgress();
   }
@@ -175,8 +195,8 @@ export class Applier<R> {
   }
 
   /**
-   * A small synced batch makes durable everything written before it (rule D14). It syncs on the
-   * loop, so it comes every few MB and not more often.
+   * Writes a checkpoint if one is due. One small synced batch makes all earlier writes durable
+   * (rule D14). The sync blocks the event loop, so it happens only every few MB.
    */
   private async maybeCheckpoint(last: Entry): Promise<void> {
     const { dependencies, prefix } = this.driver;
@@ -186,13 +206,16 @@ export class Applier<R> {
     const mark = dependencies.engine.batch();
     putAppliedMarker(mark, prefix, last);
     await dependencies.engine.write(mark, { sync: true });
-    // An entry applied meanwhile? No: the next batch waits for this one.
+    // `last` is still the last applied entry, because the next batch waits for this one.
     this.checkpoints.push({ index: last.index, bytes: this.appliedBytes });
     this.checkpointIndex = last.index;
     this.compactLog();
   }
 
-  /** Drops the entries that are neither among the last `logKeptBytes` nor needed by a follower that catches up. */
+  /**
+   * Discards log entries older than the last `logKeptBytes`, unless a follower needs them to catch
+   * up.
+   */
   compactLog(): void {
     const { dependencies, id, node, catchUps } = this.driver;
     const bytesLimit = this.appliedBytes - dependencies.limits.logKeptBytes;

@@ -1,7 +1,10 @@
 /**
- * Followers that a leader rebuilds from a snapshot. Such a follower needs every entry after the snapshot's index, so the
- * leader keeps its log from there until the follower has caught up (R47). Otherwise a snapshot that takes longer than the
- * kept log lasts would be followed by another one, forever.
+ * Log retention for followers that are being rebuilt from a snapshot.
+ *
+ * Invariant: the leader keeps every entry after the snapshot's index until the follower has caught
+ * up (R47). For example, while a snapshot at index 500 is being sent, entry 501 is not compacted.
+ * Otherwise a slow transfer would outlast the retained log, and the follower would need one
+ * snapshot after another.
  *
  * The leader gives up when the follower makes no progress, or when the disk is nearly full.
  */
@@ -9,7 +12,7 @@ import type { GroupId, LogIndex, NodeId, RawNode, ReplicaId } from '../../raft/i
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 
-/** Twice the time after which the transport ends a snapshot that makes no progress. */
+/** Twice the timeout after which the transport aborts a stalled snapshot. */
 export const noProgressMsMax = 60_000;
 
 export type CatchUpPhase =
@@ -17,13 +20,13 @@ export type CatchUpPhase =
   | { readonly kind: 'log'; readonly entriesBehind: number }
   | { readonly kind: 'givenUp'; readonly reason: string };
 
-/** One follower, for `cluster status`. */
+/** The catch-up progress of one follower, as shown by `cluster status`. */
 export interface CatchUpStatus {
   readonly node: NodeId;
   readonly phase: CatchUpPhase;
 }
 
-/** How the sender of a snapshot reports on it. */
+/** Callbacks through which the sender of a snapshot reports its progress. */
 export interface SnapshotProgress {
   onSent(bytes: number): void;
   onEnded(verdict: { readonly ok: boolean; readonly reason: string }): void;
@@ -71,7 +74,10 @@ export class CatchUpTracker {
     return Array.from(this.followers.values(), ({ node, phase }) => ({ node, phase }));
   }
 
-  /** Called in the turn in which the view of a snapshot at `index` is taken. */
+  /**
+   * Starts tracking a follower. Must be called in the event-loop tick that opens the engine
+   * snapshot at `index`.
+   */
   begin(to: ReplicaId, node: NodeId, index: LogIndex): SnapshotProgress {
     const { clock } = this.group.dependencies;
     const catchUp: CatchUp = {
@@ -98,18 +104,20 @@ export class CatchUpTracker {
   }
 
   /**
-   * Called with each tick. A follower has caught up when its log reaches `recentIndex`, which must lie well within the
-   * log that is always kept, so that it does not fall out again at once.
+   * Updates each follower's phase; called on every Raft tick. A follower has caught up when its log
+   * reaches `recentIndex`. That index must lie well within the retained log, or the follower would
+   * soon need another snapshot.
    */
   updateProgress(recentIndex: LogIndex): void {
     const { progress, lastIndex } = this.group.node.status();
     const nowMs = this.group.dependencies.clock.monotonicMs();
     for (const [replica, catchUp] of this.followers) {
-      // Only a leader has progress, and only of members.
+      // `peer` is undefined if this replica no longer leads, or if the follower has left the group.
       const peer = progress.find(({ id }) => id === replica);
       const isDone =
         peer === undefined || (peer.state === 'replicate' && peer.match >= recentIndex);
-      // A snapshot travels on through an election, which this replica may win again.
+      // Keep tracking a snapshot in flight: its transfer survives an election, which this replica
+      // may win.
       if (isDone && catchUp.phase.kind !== 'snapshot') {
         this.followers.delete(replica);
         continue;

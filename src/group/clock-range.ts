@@ -1,6 +1,14 @@
-/** What the wall clocks of a group's voters say about the time, when a minority of them may be wrong or unknown. */
+/**
+ * Fault-tolerant clock agreement: bounds the current time by the wall clocks of a group's voters.
+ *
+ * Invariant: a minority of wrong clocks cannot move the range beyond the correct ones. For example,
+ * the readings 100, 101 and 9000 give the range [101, 101].
+ */
 
-/** Bounds in ms since 1970. Where all clocks of an odd number of voters are known, both are their median. */
+/**
+ * Bounds on the current time, in Unix ms. If the number of voters is odd and all their clocks are
+ * known, both bounds equal the median.
+ */
 export interface ClockRange {
   /** A majority of the clocks has reached this time. */
   readonly earliestMs: number;

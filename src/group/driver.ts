@@ -1,9 +1,9 @@
 /**
- * Drives one member of one group: takes what the core wants done and does it in the right order.
+ * The Raft driver: performs the I/O that the Raft core of one replica requests in each `Ready`.
  *
- * What may be sent at once is sent at once; the persist batch goes to the Raft log in parallel, and
- * what promises something about this disk leaves only after it (thesis §10.2.1). Committed entries
- * go to the state machine, one batch at a time.
+ * Invariant: a message that promises durability is sent only after the Raft log is synced. For
+ * example, a leader sends new entries in parallel with its own disk write (thesis §10.2.1), but a
+ * follower acknowledges them only after its sync. Committed entries go to the `Applier`.
  */
 import {
   EntryKind,
@@ -51,7 +51,10 @@ export interface DriverOptions<R> {
   readonly machine: StateMachine<R>;
   readonly raft: RaftOptions;
   readonly state: RestoredState;
-  /** It is the one of the group's first members that is to lead first, so that no member waits for a timeout. */
+  /**
+   * True for the one initial member that campaigns at once, so that a new group need not wait for
+   * an election timeout.
+   */
   readonly campaignsAtBootstrap: boolean;
   readonly dependencies: DriverDependencies;
 }
@@ -115,7 +118,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     });
   }
 
-  // ---- what the floors above ask
+  // ---- The `Group` interface, used by the upper layers
 
   get isLeader(): boolean {
     return this.node.isLeader;
@@ -157,7 +160,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
         done({ kind: 'notApplied', reason });
       });
     };
-    // The throttle's queue has the older commands, and hands them on to the hold of a backup.
+    // The throttle comes first: it queues the older commands, and releases them into a backup's
+    // barrier.
     const pause = this.throttle.barrier ?? this.barrier;
     if (this.closed) {
       reject('closed');
@@ -169,7 +173,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       };
       if (!pause.defer(propose, payload.length)) reject('overloaded');
     } else {
-      // The core keeps 16 MiB of entries, counted by their own size.
+      // Copy a shared buffer: the core caches 16 MiB of entries, and counts only each payload's own
+      // size.
       const verdict = this.node.propose(copyIfShared(payload));
       if (verdict.kind === 'appended') {
         this.counts.proposals++;
@@ -203,7 +208,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   atEndOfTick(run: () => void): void {
     if (this.closed) {
-      // The driver no longer runs: it refuses proposals.
+      // A closed driver gets no more passes. Run the callback anyway; its proposals are rejected.
       queueMicrotask(run);
       return;
     }
@@ -261,7 +266,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     return this.node.status();
   }
 
-  /** Nodes of all members. */
+  /** Returns the nodes that host the group's members. */
   memberNodes(): readonly NodeId[] {
     return this.replicaNodes.nodes();
   }
@@ -282,7 +287,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   async hash(): Promise<ReplicaHash> {
-    // Between two batches the engine holds exactly what appliedIndex says.
+    // Only between two batches does the engine's content match `appliedIndex` exactly.
     await this.applier.idle();
     return this.hashes.hashNow();
   }
@@ -291,7 +296,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     return this.hashes.getHashAt(index);
   }
 
-  // ---- what the host brings
+  // ---- Events from the host
 
   tick(): void {
     this.ticker.tick();
@@ -302,14 +307,14 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       this.catchUps.updateProgress(this.applier.checkpointIndex);
       this.applier.compactLog();
     }
-    // A quiet group with nothing to do costs no more than these counters.
+    // Do not schedule a pass for a quiescent group that has no work.
     const { node, reads, dependencies } = this;
     if (!node.isQuiet || node.hasReady() || reads.length > 0) dependencies.wake();
   }
 
   /**
-   * Quiet, with no request waiting, and looked at since: ticks would do nothing. The host gives it none
-   * until it is woken, or a connection comes or goes.
+   * True if the group is quiescent, its peers were checked and no request is waiting. The host then
+   * stops ticking it until it is woken or a connection changes.
    */
   get isAsleep(): boolean {
     return (
@@ -318,7 +323,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     );
   }
 
-  /** `from`: the node the message came from; its replica lives there. */
+  /** Passes a Raft message to the core, and records that the sending replica is on node `from`. */
   step(from: NodeId, { message, generation }: Omit<GroupMessage, 'group'>): void {
     this.ticker.onMessage();
     this.replicaNodes.learn(message.from, from);
@@ -330,7 +335,9 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.dependencies.wake();
   }
 
-  /** A snapshot is offered; taken if the core accepts it, refused otherwise. */
+  /**
+   * Handles a snapshot offer: installs it if the Raft core accepts it, and rejects it otherwise.
+   */
   onSnapshot(incoming: IncomingSnapshot): void {
     if (!this.snapshots.acceptOffer(incoming)) return;
     const { generation, from, to, term, snapshot } = incoming.header;
@@ -353,7 +360,10 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     for (const run of this.endOfTickCallbacks.splice(0)) run();
   }
 
-  /** Everything the core wants done now. Called by the host at the end of a turn. */
+  /**
+   * Performs all pending work of the Raft core. The host calls this at the end of an event-loop
+   * tick.
+   */
   processReady(): void {
     if (this.closed) return;
     try {
@@ -369,7 +379,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   close(): void {
     this.closed = true;
-    // Its keys may be about to go: a read or scan under way must not take what is left for the whole.
+    // The replica's keys may be deleted next, so reads and scans in flight must fail, not see
+    // partial data.
     this.caughtUpAtMs = Number.NEGATIVE_INFINITY;
     this.runEndOfTickCallbacks();
     this.throttle.barrier?.end();
@@ -381,14 +392,14 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.snapshots.close();
   }
 
-  /** Resolves when nothing of this group is under way any more. */
+  /** Resolves when this group has no background work in flight. */
   async idle(): Promise<void> {
-    // What failed of it has been reported by `fatal`.
+    // Failures were already reported through `reportFatal`.
     await Promise.allSettled([this.applier.idle(), this.snapshots.idle()]);
     await this.hashes.idle();
   }
 
-  // ---- carrying out
+  // ---- Processing a `Ready`
 
   private handleReady(ready: Ready): void {
     for (const message of ready.messages) this.send(message);
@@ -424,7 +435,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     if (this.closed) return;
     try {
       for (const message of messages) {
-        // Our own vote, now that it is durable (D02).
+        // A candidate counts its own vote only once that vote is durable (D02).
         if (message.to === this.replica) this.node.step(message, this.node.generation);
         else this.send(message);
       }
@@ -441,24 +452,24 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       log
         .read({ group: this.id, from: fetch.from, last: fetch.last, bytesMax: fetch.bytesMax })
         .then((entries) => {
-          // Role and log may have changed meanwhile: the core checks whom and what it asked for.
+          // The role or the log may have changed during the read; the core validates the result.
           if (!this.closed) this.node.entriesFetched(fetch, entries);
           this.dependencies.wake();
         }),
     );
   }
 
-  // ---- what snapshots ask
+  // ---- Callbacks from `Snapshots`
 
   onInstalling(): void {
     this.reads.failAll('restoring');
-    // No stale read may look at the part of a state that is there meanwhile.
+    // Block stale reads, which would see a partly installed state.
     this.caughtUpAtMs = Number.NEGATIVE_INFINITY;
   }
 
   onInstalled(snapshot: SnapshotMeta): void {
     this.applier.reset(snapshot);
-    // Their entries may be inside the snapshot: whether they were applied is unknown.
+    // The snapshot may or may not contain the pending proposals, so their outcome is unknown.
     this.proposals.abandonAll('snapshotInstalled');
   }
 
@@ -467,7 +478,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     return this.applier.idle();
   }
 
-  // ---- applied
+  // ---- Callbacks from `Applier`
 
   getResultBudget(entry: Entry): ResultBudget {
     return this.proposals.getResultBudget(entry);
@@ -490,9 +501,9 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.dependencies.wake();
   }
 
-  // ---- small stuff
+  // ---- Helpers
 
-  /** Notes that the group was recovered without this replica, which may then answer no read at all (D07). */
+  /** Detects that a forced recovery excluded this replica, which must then serve no reads (D07). */
   private checkGeneration(): void {
     const { generation, outdatedBy } = this.node;
     if (outdatedBy === this.outdatedBy) return;
@@ -509,7 +520,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     const leading = this.node.isLeader;
     if (leading === this.leading) return;
     this.leading = leading;
-    // What waits can go to the next leader.
+    // Release the deferred proposals, so that they can be retried at the next leader.
     this.throttle.barrier?.end();
     this.barrier?.end();
     if (leading) this.proposals.onElected();

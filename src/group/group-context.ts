@@ -1,6 +1,6 @@
 /**
- * What the parts of a group see of one another and of the node: the driver provides it, the applier
- * and the snapshots work on it.
+ * The interfaces through which the parts of a group reach their driver and the node's shared
+ * services.
  */
 import type {
   Entry,
@@ -22,7 +22,7 @@ import type { ReplicaNodes } from './replica-nodes.js';
 import type { ResultBudget, StateMachine } from './state-machine.js';
 import type { WriteThrottle } from './write-throttle.js';
 
-/** What all groups of a node share. */
+/** The services and settings that the node provides to each of its groups. */
 export interface DriverDependencies {
   readonly log: RaftLog;
   readonly engine: Engine;
@@ -32,15 +32,18 @@ export interface DriverDependencies {
   readonly logLine: Log;
   readonly limits: GroupLimits;
   readonly throttle: WriteThrottle;
-  /** The disk has so little room that no log is kept for followers that catch up. */
+  /** Returns true if the disk is too full to retain the log for followers that are catching up. */
   readonly isNearDiskReserve: () => boolean;
-  /** Prefix of read contexts, new for each start of the node: no such context was ever used before (D08). */
+  /**
+   * The prefix of ReadIndex contexts. It differs at each start of the node, so no context is ever
+   * reused (D08).
+   */
   readonly readContextPrefix: string;
-  /** There is a live connection to the node, or it is this one. */
+  /** Returns true if `node` is this node or has a live connection to it. */
   readonly isConnected: (node: NodeId) => boolean;
-  /** This group has something to do at the end of this turn. */
+  /** Schedules the group's `processReady` for the end of this event-loop tick. */
   readonly wake: () => void;
-  /** Nothing may be acknowledged any more: the node stops. */
+  /** Stops the node after an error that makes further acknowledgements unsafe. */
   readonly onFatal: (error: Error) => void;
   /** Reads the wall clocks of these nodes, which may include this one. */
   readonly readClocks: (nodes: readonly NodeId[]) => ClockRange;
@@ -49,17 +52,17 @@ export interface DriverDependencies {
 export interface GroupLimits {
   readonly proposalsMax: number;
   readonly readsMax: number;
-  /** Applied bytes after which the applied index is made durable. */
+  /** The number of applied bytes between two syncs of the applied index. */
   readonly durableMarkBytes: number;
-  /** Log kept behind the applied index for slow followers, bytes. */
+  /** Bytes of applied log entries that are retained for slow followers. */
   readonly logKeptBytes: number;
 }
 
-/** One group, as its applier and its snapshots see it. */
+/** The part of a group's driver that `Applier`, `Snapshots` and `StateHashes` use. */
 export interface GroupContext<R> {
   readonly id: GroupId;
   readonly replica: ReplicaId;
-  /** First bytes of all keys of this replica in the engine. */
+  /** The common prefix of this replica's engine keys. */
   readonly prefix: Uint8Array;
   readonly node: RawNode;
   readonly machine: StateMachine<R>;
@@ -67,22 +70,27 @@ export interface GroupContext<R> {
   readonly isLeader: boolean;
   readonly term: Term;
   readonly appliedIndex: LogIndex;
-  /** The replica is closed, and nothing of it may touch the core any more. */
+  /** True once the replica is closed. The Raft core must not be called after that. */
   readonly closed: boolean;
   readonly replicaNodes: ReplicaNodes;
   readonly catchUps: CatchUpTracker;
   /** Resolves when no entry is being applied. */
   applierIdle(): Promise<void>;
-  /** For what applying an entry brings to its proposer, if it waits here. */
+  /**
+   * Returns the size budget for an entry's result, which is empty unless its proposer waits on this
+   * node.
+   */
   getResultBudget(entry: Entry): ResultBudget;
-  /** The batch of `entries` is in the engine, with one result for each command among them. */
+  /**
+   * Called after `entries` were written to the engine, with one result for each command among them.
+   */
   onApplied(entries: readonly Entry[], results: readonly R[]): void;
-  /** A snapshot is being installed: from here on the state is only a part of one. */
+  /** Called when a snapshot install begins. The state is incomplete until `onInstalled`. */
   onInstalling(): void;
-  /** The state is the snapshot's. */
+  /** Called when the snapshot has completely replaced the state. */
   onInstalled(snapshot: SnapshotMeta): void;
-  /** Runs work that no caller waits for; if it fails, the node stops. */
+  /** Watches a background task, and stops the node if the task fails. */
   runInBackground(work: Promise<void>): void;
-  /** The node stops. */
+  /** Stops the node because of an unrecoverable error. */
   reportFatal(error: unknown): void;
 }

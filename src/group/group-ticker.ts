@@ -1,6 +1,9 @@
 /**
- * The time of one group: its ticks and those that a stalled loop missed, the first election of a group
- * that is born, and the watch over the members of one that has fallen quiet.
+ * The logical clock of one Raft group. It delivers ticks, starts the first election of a new group,
+ * and wakes a quiescent group that has lost a peer.
+ *
+ * Invariant: a leader lease ages with real time, even if ticks are missed. For example, after the
+ * event loop stalls for ten ticks, the core gets one tick and is told that it missed nine.
  */
 import { noReplica, type RaftOptions, type RawNode } from '../../raft/index.js';
 import type { DriverDependencies } from './group-context.js';
@@ -8,7 +11,10 @@ import type { DriverDependencies } from './group-context.js';
 export interface GroupTickerOptions {
   readonly node: RawNode;
   readonly raft: RaftOptions;
-  /** It is the one of the group's first members that is to lead first, so that no member waits for a timeout. */
+  /**
+   * True for the one initial member that campaigns at once, so that a new group need not wait for
+   * an election timeout.
+   */
   readonly campaignsAtBootstrap: boolean;
   readonly dependencies: Pick<DriverDependencies, 'clock' | 'tickMs' | 'isConnected'>;
 }
@@ -20,7 +26,9 @@ export class GroupTicker {
   private readonly dependencies: GroupTickerOptions['dependencies'];
   private accountedMs: number;
   private campaignsAtBootstrap: boolean;
-  /** The members of the quiet group were all connected, after the last message that came. */
+  /**
+   * True if all members of the quiescent group were found connected since the last message arrived.
+   */
   private arePeersChecked = false;
 
   constructor({ node, raft, campaignsAtBootstrap, dependencies }: GroupTickerOptions) {
@@ -38,7 +46,10 @@ export class GroupTicker {
     if (this.campaignsAtBootstrap) this.campaignAtBootstrap();
   }
 
-  /** Ticks that a stalled loop did not give are not made up for, but a lease has aged (R30). */
+  /**
+   * Reports ticks that a stalled event loop missed. They are not replayed, but they age the lease
+   * (R30).
+   */
   accountElapsedTime(ticks = 0): void {
     const { clock, tickMs } = this.dependencies;
     const elapsed = Math.floor((clock.monotonicMs() - this.accountedMs) / tickMs);
@@ -47,25 +58,34 @@ export class GroupTicker {
     this.accountedMs += Math.max(ticks, elapsed) * tickMs;
   }
 
-  /** It may be awake for a moment, and fall quiet again behind a connection that broke meanwhile. */
+  /**
+   * Forces a new check of the peers: a message may wake the group briefly, and a connection may
+   * break meanwhile.
+   */
   onMessage(): void {
     this.arePeersChecked = false;
   }
 
-  /** To be called after each tick: in a quiet group no heartbeat would notice a lost member (D05). */
+  /**
+   * Wakes a quiescent group that has lost a member, which no heartbeat would detect (D05). Call
+   * after each tick.
+   */
   checkQuiescence(): void {
     if (this.node.isQuiet) this.wakeIfPeerLost();
     this.arePeersChecked = this.node.isQuiet;
   }
 
-  /** Quiet, and looked at since: ticks would do nothing. */
+  /**
+   * True if the group is quiescent and its peers were checked, so that ticks would have no effect.
+   */
   get canSleep(): boolean {
     return this.arePeersChecked && this.node.isQuiet;
   }
 
   /**
-   * Again and again for an election timeout, since the other members may be born a little later. With
-   * pre-votes: it raises no term, and disturbs no member that is ahead of it.
+   * Campaigns repeatedly for one election timeout, because the other members may be created
+   * slightly later. Pre-vote ensures that this raises no term and disrupts no member that is
+   * further ahead.
    */
   private campaignAtBootstrap(): void {
     const { electionTicks, heartbeatTicks } = this.raft;

@@ -1,6 +1,4 @@
-/**
- * A Raft group as a service: what the floors above may ask of it.
- */
+/** The interface that a Raft group offers to the upper layers. */
 import type {
   Generation,
   GroupId,
@@ -16,12 +14,13 @@ import type { WriteBarrier } from './write-barrier.js';
 import type { ResultBudget } from './state-machine.js';
 
 /**
- * What became of a proposal (rule D04).
+ * The outcome of a proposal (rule D04).
  *
- * - `applied`: committed and applied here; `result` is the state machine's.
- * - `notApplied`: surely without effect: it was never appended, or an entry of another term is
- *   committed at its index.
- * - `unknown`: it may survive elsewhere (stepped down, truncated, snapshot installed over it, closed).
+ * - `applied`: the entry was committed and applied here; `result` comes from the state machine.
+ * - `notApplied`: the entry was never appended, or an entry of another term was committed at its
+ *   index.
+ * - `unknown`: other replicas may still commit the entry. This replica stepped down, truncated its
+ *   log, installed a snapshot or was closed.
  */
 export type ProposeOutcome<R> =
   | { readonly kind: 'applied'; readonly index: LogIndex; readonly term: Term; readonly result: R }
@@ -40,14 +39,17 @@ export type ProposeOutcome<R> =
     }
   | { readonly kind: 'unknown'; readonly reason: 'steppedDown' | 'snapshotInstalled' | 'closed' };
 
-/** `ready`: the state machine has applied all a linearizable read must see. */
+/**
+ * The outcome of a ReadIndex request. `ready` means that the state machine has applied every entry
+ * that a linearizable read must see.
+ */
 export type ReadOutcome =
   | {
       readonly kind: 'ready';
       readonly index: LogIndex;
       /**
-       * Call after the read and before answering: false when a lease has run out meanwhile; then
-       * ask again. Always true for a read confirmed by a round.
+       * Returns false if the leader lease has expired; the read must then be retried. Call this
+       * after reading and before replying. Always true for a read that a quorum confirmed.
        */
       readonly isLeaseValid: () => boolean;
     }
@@ -59,26 +61,31 @@ export type ReadOutcome =
 export interface Group<R> {
   readonly id: GroupId;
   readonly replica: ReplicaId;
-  /** Generation of this replica; it never changes (D07). */
+  /** The recovery generation of this replica, which never changes (D07). */
   readonly generation: Generation;
   readonly isLeader: boolean;
   readonly term: Term;
-  /** The node that leads, as far as this replica knows. */
+  /** The leader's node, as far as this replica knows. */
   readonly leaderNode: NodeId | undefined;
   readonly appliedIndex: LogIndex;
-  /** In force now, committed or not. The same object until it changes. */
+  /**
+   * The membership in effect, whether committed or not. The object is replaced only when the
+   * membership changes.
+   */
   readonly membership: MembershipAt;
   /**
-   * It can answer nothing: its state is being rebuilt from a snapshot, or its generation is over and
-   * the replica as a whole is to be replaced (rule D07).
+   * True if the replica cannot serve requests: it is being rebuilt from a snapshot, or its
+   * generation is outdated and it must be replaced (rule D07).
    */
   readonly isRestoring: boolean;
-  /** Monotonic ms (of the node's clock) at which this replica last knew itself caught up with its
-   *  leader's commit index; bounds the age of a stale read. */
+  /**
+   * The monotonic time, in ms, at which this replica was last known to have reached the leader's
+   * commit index. It bounds the age of a stale read.
+   */
   readonly caughtUpAtMs: number;
   /**
-   * `done` is called exactly once, never synchronously. The bytes are the entry's payload. `room`: for the values
-   * in its result; without it there is room for all.
+   * Proposes `data` as a log entry. `done` is called exactly once, never synchronously.
+   * `reserveResult` limits the size of the values in the result; the default is no limit.
    */
   propose(
     data: Uint8Array,
@@ -86,29 +93,38 @@ export interface Group<R> {
     reserveResult?: ResultBudget,
   ): void;
   /**
-   * Commands wait from now on, and leadership is not handed over. Undefined: this replica does not lead, or is held
-   * already. The hold ends by itself with the leadership; who began it must end it soon.
+   * Defers new commands and blocks leadership transfers until the barrier ends. Returns undefined
+   * if this replica is not the leader or already has a barrier. The caller must end the barrier
+   * soon; losing leadership also ends it.
    */
   openWriteBarrier(): WriteBarrier | undefined;
-  /** Calls `run` at the end of this turn of the event loop, in time for what it proposes to go out then. */
+  /**
+   * Calls `run` at the end of this event-loop tick, early enough for its proposals to be sent in
+   * the same tick.
+   */
   atEndOfTick(run: () => void): void;
-  /** Works on leader and follower. `done` is called exactly once. */
+  /** Performs a ReadIndex request, on a leader or a follower. `done` is called exactly once. */
   readIndex(options: { readonly lease: boolean }, done: (outcome: ReadOutcome) => void): void;
   changeMembership(
     change: MembershipChange,
     done: (outcome: ProposeOutcome<undefined>) => void,
   ): void;
   transferLeadership(to: ReplicaId): boolean;
-  /** Who knows says that the group is of this generation: a replica of a lower one falls silent. */
+  /**
+   * Reports the group's current generation. A replica of an older generation stops participating.
+   */
   learnGeneration(generation: Generation): void;
-  /** Ends the quiet of the group (rule D05): somebody may be lost, this replica among them. */
+  /**
+   * Ends the group's quiescence (rule D05), because a member, possibly this one, may have been
+   * lost.
+   */
   wakeUp(): void;
   status(): RaftStatus;
-  /** Counters and queue lengths, for metrics. */
+  /** Returns counters and queue lengths for the metrics. */
   getStats(): GroupStats;
-  /** Hash over the state machine's keys and values, at the index that is applied now. */
+  /** Hashes the state machine's keys and values at the current applied index. */
   hash(): Promise<ReplicaHash>;
-  /** The hash at an index whose command asked for it. */
+  /** Returns the state hash that the hash request at `index` produced. */
   hashAt(index: LogIndex): HashAt;
 }
 
@@ -116,16 +132,19 @@ export type GroupStats = Readonly<Record<string, number>>;
 
 export interface ReplicaHash {
   readonly appliedIndex: LogIndex;
-  /** SHA-256, hexadecimal. */
+  /** The SHA-256 digest in hexadecimal. */
   readonly hash: string;
   readonly pairs: number;
-  /** As the state machine counts them. */
+  /** The number of user-visible keys, as counted by the state machine. */
   readonly keys: number;
 }
 
 /**
- * `pending`: the index is not applied yet, or the hash is being computed. `missing`: the replica came
- * past the index without one (a restart, a snapshot), has forgotten it, or gave it up because no client asked.
+ * The result of looking up a state hash by index.
+ *
+ * - `pending`: the index is not applied yet, or the hash is being computed.
+ * - `missing`: a restart or a snapshot skipped the index, or the hash was evicted, or it was
+ *   abandoned because no client polled for it.
  */
 export type HashAt =
   | { readonly kind: 'hash'; readonly hash: ReplicaHash }

@@ -1,6 +1,9 @@
 /**
- * All groups of a node: one ticker, one pass over the groups that have something to do at the end of
- * each turn, and the way in for messages of other nodes.
+ * The multi-Raft host: runs all groups of a node on one tick timer, and routes peer messages to
+ * them.
+ *
+ * Invariant: only groups that have work cost CPU time. For example, if 3 of 100 groups receive a
+ * message, the pass at the end of that event-loop tick visits only those 3.
  */
 import { randomBytes } from 'node:crypto';
 import {
@@ -41,29 +44,35 @@ export interface HostOptions {
   readonly raft: RaftSettings;
   readonly limits: GroupLimits;
   readonly logLine: Log;
-  /** Unsigned 32-bit; every group draws its own from it. */
+  /** An unsigned 32-bit random seed, from which each group's seed is derived. */
   readonly seed: number;
-  /** What the contexts of reads begin with: another at each start (rule D08). Drawn if left out. */
+  /**
+   * The prefix of ReadIndex contexts, which must differ at each start (rule D08). Random by
+   * default.
+   */
   readonly readContexts?: string;
-  /** The node must stop; called once. */
+  /** Called at most once, when an unrecoverable error requires the node to stop. */
   readonly onFatal: (error: Error) => void;
 }
 
 export interface GroupOptions<R> {
   readonly id: GroupId;
-  /** This node's replica. */
+  /** The id of this node's replica. */
   readonly replica: ReplicaId;
-  /** The first voters of the group: only used when the replica is new. */
+  /** The group's initial voters. Used only when the replica is created. */
   readonly firstMembers: readonly Member[];
-  /** Current generation of the group; 0 if left out. Only used when the replica is new (D07). */
+  /** The group's current generation, 0 by default. Used only when the replica is created (D07). */
   readonly generation?: Generation;
-  /** Followers act on what they apply, so they learn of every commit at once, however busy the group is. */
+  /**
+   * Notifies followers of every commit at once, even under load. Set this if followers act on what
+   * they apply.
+   */
   readonly isUrgent?: boolean;
-  /** `prefix`: where the machine's keys live in the engine. */
+  /** Creates the state machine, whose engine keys must all start with `prefix`. */
   readonly createMachine: (prefix: Uint8Array) => StateMachine<R>;
 }
 
-/** What the host needs of a group, whatever its state machine returns. */
+/** The driver methods that the host uses, independent of the state machine's result type. */
 export type HostedGroup = Pick<
   Driver<unknown>,
   | 'id'
@@ -88,19 +97,19 @@ export type HostedGroup = Pick<
 >;
 
 export class Host {
-  /** The generation that a group has by what this node was told; 0 if it was not told. */
+  /** Returns the latest generation of a group that this node knows of, or 0 if it knows none. */
   getKnownGeneration: (group: GroupId) => Generation = () => 0;
-  /** Set by the node once it measures its disk. */
+  /** Returns true if the disk is nearly full. The node sets this once it monitors its disk. */
   isNearDiskReserve: () => boolean = () => false;
   readonly throttle: WriteThrottle;
   private readonly options: HostOptions;
   private readonly groups = new Map<GroupId, HostedGroup>();
   private readonly awake = new Set<HostedGroup>();
-  /** Those to whom time means something: all that do not sleep. */
+  /** The groups that receive ticks, that is, all that are not asleep. */
   private readonly ticking = new Set<HostedGroup>();
   private readonly beforePassCallbacks: (() => void)[] = [];
   private passScheduled = false;
-  /** Undefined while everybody sleeps, and before the start. */
+  /** Cancels the tick timer. Undefined before the start and while all groups are asleep. */
   private stopTicker: Cancel | undefined;
   private running = false;
   private failed = false;
@@ -116,8 +125,8 @@ export class Host {
   }
 
   /**
-   * Opens or creates this node's replica of a group. Rejects with ReplicaDamaged when log and engine
-   * contradict each other, and when the replica id was removed before (rule D01).
+   * Opens or creates this node's replica of a group. Rejects if the replica id was removed earlier
+   * (rule D01), and with `ReplicaDamaged` if the log and the engine contradict each other.
    */
   async addGroup<R>(options: GroupOptions<R>): Promise<Group<R>> {
     const { id, replica } = options;
@@ -140,7 +149,8 @@ export class Host {
         id: replica,
         busyAfter: options.isUrgent === true ? undefined : raft.busyAfter,
         seed: (seed ^ Math.imul(id + 1, 0x9e3779b1)) >>> 0,
-        // A vote forgotten in a restart may stand in a lease: keep silent for as long (rule D03).
+        // A restart forgets which leader's lease relies on this replica, so do not vote until it
+        // expires (rule D03).
         silentTicks: isNew ? 0 : raft.electionTicks,
       },
       campaignsAtBootstrap: isNew && options.firstMembers[0]?.id === replica,
@@ -154,8 +164,8 @@ export class Host {
   }
 
   /**
-   * Drops this node's replica of a group forever: waiting requests learn that it is closed, and
-   * no replica with this id, or a lower one, is created here again (rule D01).
+   * Permanently deletes this node's replica of a group, and fails its pending requests as closed.
+   * No replica with this id or a lower one can be created here again (rule D01).
    */
   async removeGroup(id: GroupId): Promise<void> {
     const driver = this.groups.get(id);
@@ -163,23 +173,24 @@ export class Host {
     const { log, engine, logLine } = this.options;
     this.groups.delete(id);
     driver.close();
-    // Nothing writes any more: neither a batch being applied nor a snapshot being installed.
+    // Wait until neither the apply loop nor a snapshot install is writing.
     await driver.idle();
-    // The durable floor first: after a crash in between, `start` finds by it what is left to clear.
+    // Record the removal durably first, so that after a crash `start` can delete the remaining
+    // keys.
     await log.removeGroup(id);
     await engine.clear(replicaRange(replicaPrefix(id, driver.replica)));
     logLine('info', { group: id, replica: driver.replica }, 'replica removed');
   }
 
-  /** The highest replica id of the group that was removed here, or `noReplica`. */
+  /** Returns the group's highest replica id that was removed from this node, or `noReplica`. */
   removedFloor(id: GroupId): ReplicaId {
     return this.options.log.highestRemovedReplica(id);
   }
 
-  /** Begins to listen, to tick and to work. Rejects when the peer port is taken. */
+  /** Starts the transport and the tick timer. Rejects if the peer port is in use. */
   async start(): Promise<void> {
     const { transport, log, engine, logLine } = this.options;
-    // All groups are open: what recovery found of them need not stay in memory.
+    // All groups are open, so the state recovered from the Raft log can be freed.
     log.releaseRecovered();
     const cleared = await clearRemovedReplicas(engine, (group) => log.highestRemovedReplica(group));
     if (cleared > 0) logLine('info', { cleared }, 'deleted the remaining data of removed replicas');
@@ -208,7 +219,7 @@ export class Host {
     });
   }
 
-  /** A group that sleeps costs nothing, until it is woken or a connection comes or goes. */
+  /** Ticks the groups that are not asleep, or all groups if a connection has changed. */
   private tick(): void {
     const all = this.refreshConnections();
     for (const group of all ? this.groups.values() : this.ticking) {
@@ -220,7 +231,7 @@ export class Host {
     this.stopTicker = undefined;
   }
 
-  /** True when a node came or went since the last look. */
+  /** Updates the set of connected nodes, and returns true if it changed. */
   private refreshConnections(): boolean {
     let changed = false;
     for (const { node, connected } of this.options.transport.peers()) {
@@ -236,7 +247,7 @@ export class Host {
     return [...this.groups.values()];
   }
 
-  /** Queues of the groups and their limits, for metrics: the longest of all groups. */
+  /** Returns the longest proposal queue and read queue among all groups, with their limits. */
   queues(): readonly { queue: string; length: number; limit: number }[] {
     const { proposalsMax, readsMax } = this.options.limits;
     let [proposals, reads] = [0, 0];
@@ -255,7 +266,7 @@ export class Host {
     return { groups: this.groups.size, ...this.dropped };
   }
 
-  /** Stops everything. The log and the engine stay open. */
+  /** Closes all groups and the transport. The log and the engine stay open. */
   async close(): Promise<void> {
     this.running = false;
     this.stopTicker?.();
@@ -264,7 +275,7 @@ export class Host {
     await Promise.all([...this.groups.values()].map((group) => group.idle()));
   }
 
-  /** Hands leadership of every group to somebody else; gives up after `graceMs`. */
+  /** Transfers the leadership of every group that this node leads, waiting at most `graceMs`. */
   async transferAllLeaderships(graceMs: number): Promise<void> {
     const { clock } = this.options;
     const deadline = clock.monotonicMs() + graceMs;
@@ -276,7 +287,8 @@ export class Host {
         clock.after(this.options.tickMs, resolve);
       });
     }
-    // One more turn: proposals under way learn their outcome from the next leader.
+    // Wait one heartbeat interval, so that proposals in flight learn their outcome from the new
+    // leader.
     await new Promise<void>((resolve) => {
       clock.after(
         asked.length > 0 ? this.options.tickMs * this.options.raft.heartbeatTicks : 0,
@@ -310,7 +322,7 @@ export class Host {
     return { state, isNew: false, needsSnapshot: state.restoring };
   }
 
-  /** A crash came between the install of a snapshot and the reset of the log (rule D15). */
+  /** Completes the log reset after a crash between a snapshot install and that reset (rule D15). */
   private finishReset(group: GroupId, reset: SnapshotMeta): Promise<void> {
     return new Promise((resolve) => {
       this.options.log.append({ group, reset }, resolve);
@@ -355,7 +367,10 @@ export class Host {
     this.schedulePass();
   }
 
-  /** Calls `run` at the end of this turn, just before the groups act: what it asks of them waits for no further turn. */
+  /**
+   * Calls `run` at the end of this event-loop tick, right before the groups are processed, so that
+   * its requests to them are handled in the same tick.
+   */
   beforePass(run: () => void): void {
     this.beforePassCallbacks.push(run);
     this.schedulePass();
@@ -377,7 +392,10 @@ export class Host {
     for (const group of groups) group.processReady();
   }
 
-  /** A replica is created by an order, never by a message (rule D01): unknown ones are dropped. */
+  /**
+   * Delivers messages to their groups. Those for unknown replicas are dropped: a message never
+   * creates a replica (rule D01).
+   */
   private onMessages(from: NodeId, messages: readonly GroupMessage[]): void {
     for (const { group, generation, message } of messages) {
       const driver = this.groups.get(group);
@@ -393,8 +411,9 @@ export class Host {
   }
 
   /**
-   * What the replica that was here would answer to a lower generation (rule D07): the survivor of a
-   * recovery may have moved on since, and the old majority knows no other place where to ask.
+   * Tells a sender of an outdated generation about the current one, on behalf of a replica that is
+   * no longer here (rule D07). The survivor of a forced recovery may have moved since, and the old
+   * members know no other address for it.
    */
   private answerOutdated(node: NodeId, { group, message }: Omit<GroupMessage, 'generation'>): void {
     const generation = this.getKnownGeneration(group);

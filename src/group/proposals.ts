@@ -1,6 +1,9 @@
 /**
- * Proposals that wait for their entry to be applied, by (term, index); and what is told to those
- * that are lost (rule D04).
+ * Tracks pending proposals by term and index until their outcome is known (rule D04).
+ *
+ * Invariant: an appended proposal is reported as `notApplied` only if an entry of another term was
+ * committed at its index. For example, a proposal at index 7 in term 2 is `notApplied` once index 7
+ * is applied with term 3. If the entry is merely truncated here, the outcome is `unknown`.
  */
 import type { LogIndex, RawNode, Term } from '../../raft/index.js';
 import type { ProposeOutcome } from './group.js';
@@ -18,11 +21,16 @@ const unlimitedBudget: ResultBudget = () => true;
 const emptyBudget: ResultBudget = () => false;
 
 export class Proposals<R> {
-  /** In the order of their indexes: entries are appended and applied in order. */
+  /**
+   * Pending proposals in index order, which is the order in which entries are appended and applied.
+   */
   private readonly waiting = new Map<LogIndex, Waiter<R>>();
-  /** What became of those that were appended here, since the start. */
+  /** Counts the outcomes of the proposals appended here since the start. */
   readonly outcomes = { applied: 0, overwritten: 0, unknown: 0 };
-  /** Tick at which waiters of a lost leadership give up; undefined while leading. */
+  /**
+   * The tick at which pending proposals are abandoned after a loss of leadership; undefined while
+   * leading.
+   */
   private giveUpTick: number | undefined;
 
   get length(): number {
@@ -34,14 +42,17 @@ export class Proposals<R> {
     done: Done<R>,
     reserveResult = unlimitedBudget,
   ): void {
-    // Two waiters at one index: the first one's entry was truncated, but its fate elsewhere is open.
+    // An earlier proposal at this index was truncated here, but another replica may still commit
+    // it.
     const before = this.waiting.get(position.index);
     if (before !== undefined) this.outcomes.unknown++;
     before?.done({ kind: 'unknown', reason: 'steppedDown' });
     this.waiting.set(position.index, { term: position.term, done, reserveResult });
   }
 
-  /** For the values in the result of an entry: none where no proposer waits for it. */
+  /**
+   * Returns the size budget for an entry's result, which is empty unless its proposer waits here.
+   */
   getResultBudget({
     term,
     index,
@@ -53,19 +64,21 @@ export class Proposals<R> {
     return waiter?.term === term ? waiter.reserveResult : emptyBudget;
   }
 
-  /** The entry at (term, index) was applied here. */
+  /** Completes the proposal at `index`, if any, after a command was applied there. */
   applied(term: Term, index: LogIndex, result: R): void {
     const waiter = this.waiting.get(index);
     if (waiter === undefined) return;
     this.waiting.delete(index);
-    // An entry of another term is committed at its index: the proposal's own can never be.
+    // If the terms differ, another entry was committed at this index, so the proposal never can be.
     if (waiter.term === term) {
       this.outcomes.applied++;
       waiter.done({ kind: 'applied', index, term, result });
     } else this.overwritten(waiter);
   }
 
-  /** For entries without a result of their own (no-ops, membership): only their place counts. */
+  /**
+   * Fails the proposal at `index` if a no-op or a membership entry of another term has replaced it.
+   */
   onNonCommandApplied(term: Term, index: LogIndex): void {
     const waiter = this.waiting.get(index);
     if (waiter === undefined || waiter.term === term) return;
@@ -79,8 +92,8 @@ export class Proposals<R> {
   }
 
   /**
-   * Leadership is lost. The next leader may well commit what is under way, and then the outcome is
-   * known after all: wait until `giveUpTick` before it is called unknown.
+   * Starts a grace period after a loss of leadership. The next leader may still commit the pending
+   * proposals, so their outcome is reported as unknown only at `giveUpTick`.
    */
   onSteppedDown(giveUpTick: number): void {
     this.giveUpTick ??= giveUpTick;
@@ -106,7 +119,7 @@ export class Proposals<R> {
 
 type RejectedProposal = Exclude<ReturnType<RawNode['propose']>, { kind: 'appended' }>;
 
-/** Finds the reason why a proposal was not appended. */
+/** Returns the reason why the Raft core did not append a proposal. */
 export function getRejectionReason(
   verdict: RejectedProposal,
 ): Extract<ProposeOutcome<unknown>, { kind: 'notApplied' }>['reason'] {

@@ -1,8 +1,9 @@
 /**
- * Reads that wait for a read index, and then for the state machine to reach it.
+ * ReadIndex batching: a read waits for its read index, and then for the state machine to reach it.
  *
- * All reads of a turn share one context. A context is never used again, also not for a retry (rule
- * D08, R30): it begins with 8 bytes drawn at every start of the node.
+ * Invariant: a request context is never reused, not even for a retry (rule D08, R30). Each context
+ * starts with 8 random bytes that are drawn when the node starts. For example, 100 linearizable
+ * reads in one event-loop tick share one context and one heartbeat round.
  */
 import type { LogIndex, RawNode } from '../../raft/index.js';
 import type { ReadOutcome } from './group.js';
@@ -12,9 +13,12 @@ export type ReadDone = (outcome: ReadOutcome) => void;
 interface WaitingRead {
   readonly lease: boolean;
   readonly done: ReadDone;
-  /** Tick after which it is not asked for again. */
+  /** The Raft tick from which the read is no longer retried. */
   readonly untilTick: number;
-  /** Monotonic ms at which it came, or a little earlier: what it sees is at least as new. */
+  /**
+   * The monotonic time of the read's arrival, or slightly earlier. The data that it sees is at
+   * least this recent.
+   */
   readonly sinceMs: number;
 }
 
@@ -28,15 +32,15 @@ const alwaysValid = (): boolean => true;
 
 export interface ReadsOptions {
   readonly node: RawNode;
-  /** Drawn at each start, so that no context of an earlier one can come again. */
+  /** A random prefix that keeps contexts unique across restarts. */
   readonly contextPrefix: string;
   readonly queueLengthMax: number;
-  /** Ticks for which a read is repeated while the group has no leader. */
+  /** The number of ticks for which a read is retried while the group has no leader. */
   readonly retryTicks: number;
   readonly now: () => { readonly tick: number; readonly monotonicMs: number };
-  /** Ages the lease by the time that passed without ticks; before every use of a lease. */
+  /** Ages the lease by the time that passed without ticks. Called before every use of the lease. */
   readonly accountTime: () => void;
-  /** A read that came at this monotonic time has seen everything up to it. */
+  /** Reports that the state includes every write committed before the monotonic time `sinceMs`. */
   readonly onFresh: (sinceMs: number) => void;
 }
 
@@ -44,13 +48,13 @@ export class Reads {
   private queued: WaitingRead[] = [];
   private queuedAt: ReturnType<ReadsOptions['now']> | undefined;
   private readonly inFlight = new Map<string, WaitingRead[]>();
-  /** Confirmed, waiting for the applied index; in order of arrival. */
+  /** Reads that have a read index and wait for it to be applied, in order of arrival. */
   private confirmed: ConfirmedReads[] = [];
   private waitingLength = 0;
   private contextCount = 0;
   private readonly options: ReadsOptions;
   rounds = 0;
-  /** Reads taken, since the start. */
+  /** The number of reads accepted since the start. */
   acceptedCount = 0;
 
   constructor(options: ReadsOptions) {
@@ -68,7 +72,7 @@ export class Reads {
       });
       return;
     }
-    // One look at the clock serves all reads of a turn.
+    // Read the clock only once per event-loop tick.
     const { tick, monotonicMs } = (this.queuedAt ??= this.options.now());
     this.waitingLength++;
     this.acceptedCount++;
@@ -84,7 +88,9 @@ export class Reads {
     return this.queued.length > 0;
   }
 
-  /** Asks for everything gathered; called once a turn, before `ready()`. */
+  /**
+   * Requests read indexes for all queued reads. Called once per event-loop tick, before `ready()`.
+   */
   requestReadIndexes(): void {
     this.queuedAt = undefined;
     if (this.queued.length === 0) return;
@@ -120,13 +126,16 @@ export class Reads {
       }
       case 'notLeader':
       case 'refused':
-        // Asked again at the next tick, until patience ends.
+        // Retry at each Raft tick, until `untilTick`.
         this.retry(reads);
         break;
     }
   }
 
-  /** A read state of the core: confirmed at `index`, or refused. */
+  /**
+   * Handles the Raft core's answer to a ReadIndex request. An undefined `index` means that it was
+   * rejected.
+   */
   onReadIndex(context: string, index: LogIndex | undefined): void {
     const reads = this.inFlight.get(context);
     if (reads === undefined) return;
@@ -141,7 +150,9 @@ export class Reads {
     for (const read of reads) this.toRetry.push(read);
   }
 
-  /** Gathers the refused ones again, under a new context; gives up on those out of patience. */
+  /**
+   * Queues the rejected reads for a retry under a new context, and fails those that have timed out.
+   */
   tick(now: number): void {
     for (const read of this.toRetry.splice(0)) {
       if (now < read.untilTick) this.queued.push(read);
@@ -149,7 +160,7 @@ export class Reads {
     }
   }
 
-  /** The state machine has applied `index`. */
+  /** Completes the reads whose read index the state machine has now reached. */
   onApplied(onApplied: LogIndex): void {
     if (this.confirmed.length === 0) return;
     const ready = this.confirmed.filter((each) => each.index <= onApplied);
@@ -158,7 +169,8 @@ export class Reads {
     for (const { index, reads, isLeaseValid } of ready) {
       this.options.onFresh(reads[0]?.sinceMs ?? 0);
       const outcome = { kind: 'ready', index, isLeaseValid } as const;
-      // Emptied, because old tables of `asked` keep the list until a full garbage collection.
+      // Empty the array: discarded hash tables of `inFlight` reference it until a full garbage
+      // collection.
       for (const read of reads.splice(0)) this.finish(read, outcome);
     }
   }

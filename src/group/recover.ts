@@ -1,6 +1,10 @@
 /**
- * What a replica is after a restart, put together from the Raft log and the state engine, which may
- * have kept different amounts of the past.
+ * Crash recovery of one replica: reconciles the Raft log with the state engine, which are synced
+ * independently.
+ *
+ * Invariant: a replica resumes only if its log continues from the engine's applied entry. For
+ * example, if the engine is at index 90 and the log holds 50 to 100, replay starts at 91. If the
+ * log starts at 95, the replica needs a snapshot.
  */
 import type { LogIndex, RestoredState, SnapshotMeta } from '../../raft/index.js';
 import {
@@ -12,12 +16,18 @@ import {
   type RecoveredGroup,
 } from '../../storage/index.js';
 
-/** The state engine has applied entries that the Raft log does not know: one of them lost data. */
+/**
+ * Thrown if the engine has applied entries that the Raft log lacks, which means that one of them
+ * lost data.
+ */
 export class ReplicaDamaged extends Error {
   override readonly name = 'ReplicaDamaged';
 }
 
-/** The disk is an older copy of itself: this node has forgotten entries that it acknowledged (R24). */
+/**
+ * Reports that the disk was rolled back to an older copy, so that acknowledged entries are missing
+ * (R24).
+ */
 export class DiskOutdated extends Error {
   override readonly name = 'DiskOutdated';
 
@@ -36,13 +46,19 @@ const remedy =
 
 export interface Recovery {
   readonly state: RestoredState;
-  /** The log must begin anew here before anything else (a crash came between install and reset). */
+  /**
+   * If set, the log must first be reset to this snapshot, because a crash interrupted its install
+   * before that step.
+   */
   readonly reset: SnapshotMeta | undefined;
-  /** For the log of the node: why the replica needs a snapshot, if it does. */
+  /** The reason why the replica needs a snapshot, for logging; undefined if it needs none. */
   readonly reason: string | undefined;
 }
 
-/** Throws ReplicaDamaged when log and engine contradict one another. */
+/**
+ * Determines a replica's state after a restart. Throws `ReplicaDamaged` if the log and the engine
+ * contradict each other.
+ */
 export async function recoverReplica(
   recovered: RecoveredGroup,
   engine: Engine,
@@ -51,7 +67,7 @@ export async function recoverReplica(
   const applied = await readAppliedMarker(engine, prefix);
   const restoring = await readRestoringMarker(engine, prefix);
   if (restoring !== undefined) {
-    // Half a state is in the engine: keep the log, and wait for another snapshot (rule D15).
+    // The engine holds a partial snapshot. Keep the log, and wait for another snapshot (rule D15).
     return recoverWithoutState(
       recovered,
       `the install of a snapshot at ${restoring.index} was interrupted`,
@@ -86,8 +102,8 @@ export async function recoverReplica(
 }
 
 /**
- * A replica that is not in the Raft log is new, unless the engine has its state. Then it would forget
- * its vote, and apply its log a second time. Throws ReplicaDamaged.
+ * Throws `ReplicaDamaged` if the engine has state for a replica that the Raft log does not know.
+ * Treated as new, that replica would forget its vote and apply its log a second time.
  */
 export async function assertNoEngineState(
   { group, replica }: Pick<RecoveredGroup, 'group' | 'replica'>,

@@ -1,15 +1,16 @@
 /**
- * Which replica of each group a forced recovery (rule D07) is to begin with: a pure function from what
- * the surviving nodes have to a plan.
+ * Plans a forced recovery after a loss of quorum (rule D07): a pure function that chooses the
+ * surviving replica from which each group restarts.
  *
- * The survivor with the newest log (last term, then last index) has everything that any of them
- * acknowledged, as a candidate that they would all vote for. What it has not, only the lost had.
+ * Invariant: the survivor with the most up-to-date log, by Raft's election rule, has every
+ * committed entry that any survivor has. For example, a log that ends at index 80 in term 5 beats
+ * one that ends at index 90 in term 4.
  */
 import type { Generation } from '../../raft/index.js';
 
-/** A replica as its node's data directory has it. */
+/** Describes a replica as found in the data directory of a stopped node. */
 export interface ReplicaListing {
-  /** 0 is the metadata group. */
+  /** The group id; 0 is the metadata group. */
   readonly group: number;
   readonly replica: number;
   readonly node: number;
@@ -19,13 +20,16 @@ export interface ReplicaListing {
   readonly lastTerm: number;
   readonly commitIndex: number;
   readonly appliedIndex: number;
-  /** Replica ids of the voters, by the newest membership in its log; two lists in a joint one. */
+  /**
+   * The voters' replica ids according to the newest membership in the log. A joint configuration
+   * has two lists.
+   */
   readonly majorities: readonly (readonly number[])[];
   /** All members, learners included. */
   readonly members: readonly { readonly replica: number; readonly node: number }[];
-  /** False: its state is damaged or half replaced, and it needs a snapshot from somebody. */
+  /** False if the replica's state is damaged or partly replaced, so that it needs a snapshot. */
   readonly usable: boolean;
-  /** Why not, or an empty text. */
+  /** The reason why the replica is not usable, or an empty string. */
   readonly reason: string;
 }
 
@@ -33,31 +37,37 @@ export interface PlannedRecovery {
   readonly group: number;
   readonly replica: number;
   readonly node: number;
-  /** That the group is to have. */
+  /** The group's generation after the recovery. */
   readonly generation: number;
-  /** Where the survivor's log ends now: it must not have run in between. */
+  /**
+   * The survivor's last log index at planning time. The plan is rejected if the log has changed
+   * since.
+   */
   readonly lastIndex: number;
   readonly lastTerm: number;
-  /** Nodes with members of whom no listing tells. */
+  /** The nodes of the members that appear in no listing. */
   readonly lost: readonly number[];
 }
 
 export interface RecoveryPlan {
   readonly recoveries: readonly PlannedRecovery[];
-  /** Groups whose listed voters are a majority still: they need no recovery, only to be started. */
+  /** Groups whose listed voters still form a majority. They only need to be started. */
   readonly alive: readonly number[];
-  /** Groups without a quorum, and without a replica that could be the survivor. */
+  /** Groups that have neither a quorum nor a usable replica. */
   readonly hopeless: readonly number[];
-  /** Not usable, and with a newer log than the best that is: what only they have would be gone as well. */
+  /**
+   * Unusable replicas whose log is newer than the chosen survivor's. A recovery would lose their
+   * extra entries.
+   */
   readonly passedOver: readonly ReplicaListing[];
 }
 
 export interface PlanOptions {
-  /** Recovers also groups that have a quorum. */
+  /** Recovers groups even if they still have a quorum. */
   readonly force: boolean;
-  /** Recovers also groups with a replica that has to be passed over. */
+  /** Recovers groups even if an unusable replica has a newer log than the survivor. */
   readonly giveUpUnusable: boolean;
-  /** Generation that only this plan uses: see `createGeneration`. */
+  /** A generation that is unique to this plan; see `createGeneration`. */
   readonly generation: Generation;
 }
 
@@ -66,9 +76,9 @@ const randomBits = 20;
 export const randomBound = 2 ** randomBits;
 
 /**
- * A generation that no other plan gets, wherever it is made: two that do not know of one another must
- * not take each other's members for their own. The later plan has the higher one, by seconds of its
- * wall clock; `random`, an integer below `randomBound`, tells those of one second apart.
+ * Creates a unique generation, so that the members of two independent recoveries never accept each
+ * other. A later plan gets a higher generation, by wall-clock seconds. `random`, an integer below
+ * `randomBound`, separates plans made in the same second.
  */
 export function createGeneration(wallMs: number, random: number): Generation {
   return Math.floor(wallMs / 1000) * randomBound + random;
@@ -104,13 +114,13 @@ export function planRecovery(
   return { recoveries, alive, hopeless, passedOver };
 }
 
-/** Those of a lower one were recovered from once already, and have nothing to say any more. */
+/** Drops the replicas of older generations, which an earlier recovery has already superseded. */
 function filterNewestGeneration(listings: readonly ReplicaListing[]): readonly ReplicaListing[] {
   const newest = Math.max(...listings.map(({ generation }) => generation));
   return listings.filter(({ generation }) => generation === newest);
 }
 
-/** As a voter compares (paper, §5.4.1), the newest first. */
+/** Sorts the most up-to-date log first, by the election restriction (Raft paper, §5.4.1). */
 function compareLogs(a: ReplicaListing, b: ReplicaListing): number {
   return b.lastTerm - a.lastTerm || b.lastIndex - a.lastIndex;
 }
@@ -119,7 +129,10 @@ function compareSurvivors(a: ReplicaListing, b: ReplicaListing): number {
   return compareLogs(a, b) || a.node - b.node;
 }
 
-/** By the membership of the newest log; one that is not usable votes all the same. */
+/**
+ * Returns true if the listed replicas form a quorum of the given membership. Unusable replicas
+ * count, because they still vote.
+ */
 function hasQuorum({ majorities }: ReplicaListing, present: readonly ReplicaListing[]): boolean {
   const ids = new Set(present.map(({ replica }) => replica));
   return (
@@ -135,7 +148,7 @@ function buildRecovery(
 ): PlannedRecovery {
   const ids = new Set(present.map((each) => each.replica));
   const lost = members.filter((member) => !ids.has(member.replica)).map((member) => member.node);
-  // A clock that went back must not take the generation with it.
+  // The generation must increase even if the wall clock went backwards.
   const generation = Math.max(before + 1, fresh);
   return { group, replica, node, generation, lastIndex, lastTerm, lost };
 }

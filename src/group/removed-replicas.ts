@@ -1,4 +1,7 @@
-/** What a crash left of replicas that were removed: their keys in the engine (rule D01). */
+/**
+ * Deletes the orphaned engine keys that remain if a crash interrupts the removal of a replica (rule
+ * D01).
+ */
 import { groupId, type GroupId, type ReplicaId } from '../../raft/index.js';
 import { prefixUpperBound, replicaPrefix, replicaRange, type Engine } from '../../storage/index.js';
 
@@ -6,9 +9,9 @@ const prefixBytes = replicaPrefix(groupId(0), 0 as ReplicaId).length;
 const keySpaceEnd = Buffer.alloc(prefixBytes + 1, 0xff);
 
 /**
- * Clears the ranges of replicas at or below the floor of their group, and gives back how many there
- * were. Keys of a replica that the Raft log merely does not know stay: a log that was lost must not
- * take the data with it. One look at the engine for each replica.
+ * Clears the key ranges of replicas whose id is at most their group's highest removed id, and
+ * returns their number. Replicas that are merely unknown to the Raft log are kept, so that losing
+ * the log does not also destroy the data. Costs one engine seek per replica.
  */
 export async function clearRemovedReplicas(
   engine: Engine,
@@ -27,12 +30,12 @@ export async function clearRemovedReplicas(
   return cleared;
 }
 
-/** False for an engine that no replica has written to. */
+/** Returns true if any replica has written to the engine. */
 export async function hasKeys(engine: Engine): Promise<boolean> {
   return (await findFirstPrefix(engine, Buffer.alloc(prefixBytes))) !== undefined;
 }
 
-/** Finds the replica prefix of the first key at or behind `start`. */
+/** Finds the replica prefix of the first key at or after `start`. */
 async function findFirstPrefix(engine: Engine, start: Uint8Array): Promise<Buffer | undefined> {
   const iterator = engine.iterate({
     start,

@@ -1,4 +1,7 @@
-/** Which node hosts a replica of a group: from the membership, and from whom messages came. */
+/**
+ * Maps a group's replicas to their nodes, using the membership and the senders of received
+ * messages.
+ */
 import type { NodeId, RawNode, ReplicaId } from '../../raft/index.js';
 
 export class ReplicaNodes {
@@ -15,23 +18,23 @@ export class ReplicaNodes {
     return this.nodeByReplica.get(replica);
   }
 
-  /** A message of the replica came from this node. */
+  /** Records that a message from `replica` arrived from `node`. */
   learn(replica: ReplicaId, node: NodeId): void {
     if (this.nodeByReplica.get(replica) !== node) this.nodeByReplica.set(replica, node);
   }
 
-  /** Nodes of all members. */
+  /** Returns the nodes of all members. */
   nodes(): readonly NodeId[] {
     return this.node.membership.membership.members.map(({ node }) => node);
   }
 
-  /** Nodes of all members but the learners. */
+  /** Returns the nodes of all members except learners. */
   voters(): readonly NodeId[] {
     const { members, learners } = this.node.membership.membership;
     return members.filter(({ id }) => !learners.includes(id)).map(({ node }) => node);
   }
 
-  /** Looks at the membership in force; cheap when it is the one of the last time. */
+  /** Updates the map from the current membership. Does nothing if the membership is unchanged. */
   syncWithMembership(): void {
     const { index, membership } = this.node.membership;
     if (index === this.membershipIndex) return;

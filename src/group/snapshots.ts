@@ -1,7 +1,12 @@
 /**
- * State machine images to and from other replicas. The order of an install is rule D15's: synced
- * mark -> data -> one synced batch (applied mark, mark removed) -> synced reset of the Raft log
- * (by the core's next Ready) -> acknowledgement.
+ * Raft snapshot transfer (InstallSnapshot): sends the state machine's data to other replicas, and
+ * installs theirs.
+ *
+ * Invariant: a partly installed snapshot is never mistaken for a valid state (rule D15). An install
+ * syncs a restoring marker, writes the data, and replaces the marker with the applied index in one
+ * synced batch. The core's next `Ready` then resets the Raft log, and only after that sync
+ * acknowledges the snapshot. For example, a crash halfway through the data leaves the marker, so
+ * the replica requests another snapshot.
  */
 import type { LogIndex, NodeId, ReplicaId, SnapshotMeta } from '../../raft/index.js';
 import {
@@ -16,11 +21,11 @@ import { timeSlice } from '../observe/time-slice.js';
 import { SnapshotInterrupted, type IncomingSnapshot } from '../transport/transport.js';
 import type { GroupContext } from './group-context.js';
 
-/** Snapshots of one replica: it sends any number at a time, and receives at most one. */
+/** Manages one replica's snapshots. It can send any number at a time, but receives at most one. */
 export class Snapshots<R> {
   readonly counts = { snapshotsSent: 0, snapshotsInstalled: 0 };
   private readonly driver: GroupContext<R>;
-  /** Offered, and not yet asked for by the core. */
+  /** An offered snapshot that the Raft core has not accepted yet. */
   private incoming: IncomingSnapshot | undefined;
   private installing: Promise<void> | undefined;
 
@@ -28,7 +33,10 @@ export class Snapshots<R> {
     this.driver = driver;
   }
 
-  /** Keeps what is offered until the core has said whether it wants it; false: refused. */
+  /**
+   * Holds an offered snapshot until the Raft core decides on it. Returns false if the offer is
+   * rejected at once.
+   */
   acceptOffer(incoming: IncomingSnapshot): boolean {
     if (this.driver.closed || this.incoming !== undefined || this.installing !== undefined) {
       incoming.finish({ ok: false, reason: 'another snapshot is being installed' });
@@ -38,7 +46,7 @@ export class Snapshots<R> {
     return true;
   }
 
-  /** The core has seen the offer: what it has not asked for by now is not wanted. */
+  /** Rejects the offered snapshot if the Raft core has seen it and did not accept it. */
   rejectUnwanted(): void {
     this.incoming?.finish({ ok: false, reason: 'not wanted' });
     this.incoming = undefined;
@@ -48,7 +56,7 @@ export class Snapshots<R> {
     this.incoming?.finish({ ok: false, reason: 'the node is stopping' });
   }
 
-  /** Resolves when none is being installed. */
+  /** Resolves when no snapshot is being installed. */
   async idle(): Promise<void> {
     await this.installing;
   }
@@ -62,7 +70,7 @@ export class Snapshots<R> {
     this.counts.snapshotsSent++;
     this.driver.runInBackground(
       sendSnapshot(this.driver, { to, node }).then((result) => {
-        // The term may have changed: the core ignores a result that it does not wait for.
+        // The term may have changed meanwhile; the core ignores a result that it does not expect.
         if (!this.driver.closed) this.driver.node.snapshotSent({ to, ...result });
         this.driver.dependencies.wake();
       }),
@@ -73,7 +81,7 @@ export class Snapshots<R> {
     const { incoming } = this;
     this.incoming = undefined;
     if (incoming?.header.snapshot.index !== snapshot.index) {
-      // The message came without its stream: nothing to install.
+      // The snapshot message arrived without its data stream, so there is nothing to install.
       this.driver.node.restored(snapshot, false);
       return;
     }
@@ -109,11 +117,11 @@ async function sendSnapshot<R>(
   { to, node }: { readonly to: ReplicaId; readonly node: NodeId },
 ): Promise<{ readonly index: LogIndex; readonly ok: boolean }> {
   const { dependencies, machine } = driver;
-  // Between two batches, so that view and applied index belong together.
+  // Wait for the current batch, so that the engine snapshot matches the applied index.
   await driver.applierIdle();
   const index = driver.appliedIndex;
   const term = driver.node.termAt(index);
-  // Leadership may be lost, or the log reset, during the wait: then the snapshot is not needed.
+  // The snapshot is no longer needed if leadership was lost or the log was reset during the wait.
   if (term === undefined || !driver.isLeader) return { index: 0, ok: false };
   const snapshot: SnapshotMeta = { index, term, membership: driver.node.membershipAt(index) };
   const chunks = exportSnapshot(dependencies.engine, machine.range);
@@ -139,8 +147,8 @@ async function sendSnapshot<R>(
 }
 
 /**
- * Passes chunks on, with a pause before each (R48). While the other side keeps up, neither the engine nor the socket
- * would give the event loop a turn.
+ * Yields the chunks, with a chance to pause before each (R48). Otherwise a fast receiver would
+ * starve the event loop, because neither the engine nor the socket would ever block.
  */
 async function* inTimeSlices(
   chunks: AsyncIterable<Uint8Array>,
@@ -155,7 +163,10 @@ async function* inTimeSlices(
   }
 }
 
-/** False when the stream broke: the mark stays, and another snapshot is asked for. */
+/**
+ * Installs a snapshot. Returns false if the stream was interrupted or damaged; the restoring marker
+ * then stays, and another snapshot is requested.
+ */
 async function installSnapshot<R>(
   driver: GroupContext<R>,
   snapshot: SnapshotMeta,
@@ -163,7 +174,7 @@ async function installSnapshot<R>(
 ): Promise<boolean> {
   const { dependencies, machine, prefix, id } = driver;
   const { engine, logLine, clock, throttle } = dependencies;
-  // A batch that is being applied belongs to the old state: it must not land on the new one.
+  // A batch in flight belongs to the old state, and must not be written over the new one.
   await driver.applierIdle();
   const begin = engine.batch();
   putRestoringMarker(begin, prefix, snapshot);

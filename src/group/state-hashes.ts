@@ -1,9 +1,12 @@
 /**
- * Hashes of the state at indexes that the log names: every replica meets the same command at the same
- * index, so the hashes can be compared while writes go on. Kept for a while, to be asked for by index.
+ * The replica consistency check: hashes the state whenever a hash request in the log is applied.
  *
- * Which indexes were hashed is no part of the state: a replica that was restarted, or came past the
- * index by a snapshot, has none to show.
+ * Invariant: all replicas hash the state at the same index, so the hashes are comparable while
+ * writes continue. For example, a request at index 70 makes every replica hash an engine snapshot
+ * taken right after entry 70.
+ *
+ * Recent hashes are kept in memory only. A replica that restarted, or skipped the index with a
+ * snapshot, has no hash for it.
  */
 import type { LogIndex } from '../../raft/index.js';
 import { hashReplica } from '../../storage/index.js';
@@ -11,13 +14,15 @@ import { timeSlice } from '../observe/time-slice.js';
 import type { GroupContext } from './group-context.js';
 import type { HashAt, ReplicaHash } from './group.js';
 
-/** Each one that is being computed holds a view of the engine. */
+/** Limits concurrent hash computations, because each keeps an engine snapshot open. */
 const runningMax = 2;
 const keptMax = 16;
-/** A hash is given up when no client has asked for it for this long: its check was interrupted, or is long over. */
+/**
+ * A computation is abandoned if no client polls for it for this long, because its check has ended.
+ */
 export const unpolledMsMax = 30_000;
 
-/** `ended`: it is done, or a newer one was wanted more. */
+/** A hash computation in progress. `ended` resolves when it is finished or abandoned. */
 interface RunningHash {
   isAbandoned: boolean;
   hashedBytes: number;
@@ -36,12 +41,14 @@ export class StateHashes<R> {
   }
 
   /**
-   * To be called between two batches, with `index` just applied: the view is taken here and now, and
-   * read in slices while other batches are applied.
+   * Starts hashing the state at `index`. Must be called between two batches, right after `index`
+   * was applied. The engine snapshot is opened at once, and read in time slices while later batches
+   * are applied.
    */
   startHash(index: LogIndex): void {
     if (this.closed) return;
-    // The newest is what somebody waits for: a replica that catches up meets old ones on its way.
+    // Abandon the oldest computations. Clients wait for the newest; a lagging replica also replays
+    // old requests.
     for (const old of [...this.running.values()].slice(0, 1 - runningMax)) old.isAbandoned = true;
     const { dependencies, machine, id } = this.context;
     const { keys } = machine;
@@ -74,7 +81,7 @@ export class StateHashes<R> {
     this.context.runInBackground(ended);
   }
 
-  /** Hashes what is applied now. To be called between two batches. */
+  /** Hashes the currently applied state. Must be called between two batches. */
   async hashNow(): Promise<ReplicaHash> {
     const { appliedIndex, dependencies, machine } = this.context;
     const { keys, range } = machine;
@@ -96,13 +103,13 @@ export class StateHashes<R> {
       : { kind: 'missing' };
   }
 
-  /** What is being computed is given up, and nothing is begun any more. */
+  /** Abandons all running computations and prevents new ones. */
   close(): void {
     this.closed = true;
     for (const running of this.running.values()) running.isAbandoned = true;
   }
 
-  /** Resolves when no view is open any more. */
+  /** Resolves when all computations have closed their engine snapshots. */
   async idle(): Promise<void> {
     await Promise.allSettled([...this.running.values()].map(({ ended }) => ended));
   }

@@ -1,10 +1,11 @@
 /**
- * What a Raft group needs of its state machine. `shard` and `meta` implement it; `group` knows
+ * The replicated state machine interface. `shard` and `meta` implement it, and `group` knows
  * nothing else about them.
  *
- * Deterministic: what `apply` writes and returns depends on the entries and the state before, never
- * on a clock, on configuration or on the node (R41). A rejected command is a result; a throw out of
- * `apply` is a bug and stops the node.
+ * Invariant: `apply` is deterministic. It depends only on the entries and the previous state, never
+ * on a clock, the configuration or the node (R41). For example, expiry uses the time stored in the
+ * entry. A rejected command is a normal result; an exception from `apply` is a bug and stops the
+ * node.
  */
 import type { Entry } from '../../raft/index.js';
 import type { EngineBatch, KeyRange } from '../../storage/index.js';
@@ -13,26 +14,32 @@ import type { ClockRange } from './clock-range.js';
 export interface Applied<R> {
   /** One result per entry, in order. */
   readonly results: readonly R[];
-  /** Ranges to drop once the batch is written (rule D26: clears are not part of a batch). */
+  /**
+   * Key ranges to delete after the batch is written. Range deletions are not part of a batch (rule
+   * D26).
+   */
   readonly clears: readonly KeyRange[];
 }
 
 /**
- * Whether the proposer has room for a value of so many bytes, which `part` of its result would bring. So results
- * differ between replicas; what is written must not.
+ * Reserves `bytes` for a value in part `part` of a command's result, and returns false if the
+ * proposer's reply is full. Results may therefore differ between replicas, but the written state
+ * must not.
  */
 export type ResultBudget = (part: number, bytes: number) => boolean;
 
 export interface StateMachine<R> {
-  /** All keys of this replica in the engine lie in this range; snapshots carry just these. */
+  /**
+   * The range that contains all engine keys of this replica. A snapshot covers exactly this range.
+   */
   readonly range: KeyRange;
-  /** (Re)builds every cache from the engine: at start, and after a snapshot was installed (D15). */
+  /** Rebuilds all caches from the engine. Called at startup and after a snapshot install (D15). */
   load(): Promise<void>;
   /**
-   * Applies committed commands in order and puts their writes into `batch`; the applier adds the
-   * applied index to the same batch and writes it. Reads see the engine and the batch so far. The
-   * next call comes only after the batch was written. Long work waits for `nextTick` every few
-   * milliseconds, so that other groups and this one's heartbeats go on. `getResultBudget`: for the result of a command.
+   * Applies committed commands in order and adds their writes to `batch`. The applier adds the
+   * applied index and writes the batch before it calls this again. Reads see the engine plus the
+   * batch so far. Long work must await `nextTick` every few milliseconds, so that heartbeats and
+   * other groups keep running. `getResultBudget` limits the size of a command's result.
    */
   apply(
     commands: readonly Entry[],
@@ -40,13 +47,22 @@ export interface StateMachine<R> {
     nextTick: () => Promise<void>,
     getResultBudget: (command: Entry) => ResultBudget,
   ): Promise<Applied<R>>;
-  /** The batch of the last `apply` is in the engine: what readers may see moves on, with the data. */
+  /**
+   * Called once the batch of the last `apply` is in the engine, to make its changes visible to
+   * readers.
+   */
   onWritten(): void;
-  /** The command wants the hash of the state right behind it to be taken (applying it does nothing). */
+  /**
+   * Returns true if the command requests a state hash at its index. Applying such a command changes
+   * no data.
+   */
   isHashRequest(command: Uint8Array): boolean;
-  /** What users would count, as of `written`; 0 where there is nothing to count. */
+  /** The number of user-visible keys as of the last `onWritten`, or 0 if the machine has none. */
   readonly keys: number;
-  /** Leadership came or went: only a leader proposes on its own (expiry, log time). */
+  /**
+   * Called when this replica gains or loses leadership. Only a leader proposes expiry and log time
+   * commands.
+   */
   onLeadership(leadership: Leadership): void;
 }
 
@@ -54,6 +70,9 @@ export interface Leadership {
   readonly leading: boolean;
   /** Reads the wall clocks of the group's current voters (rule D70). */
   readonly readClocks: () => ClockRange;
-  /** Proposes the first command of a new leader, which answers no read before that is applied. */
+  /**
+   * Proposes a new leader's first command. The leader serves no reads until that command is
+   * applied.
+   */
   readonly proposeFirstCommand?: (command: Uint8Array) => void;
 }

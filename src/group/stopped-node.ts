@@ -1,6 +1,6 @@
 /**
- * The replicas of a node that does not run, as its data directory has them: looked at, and recovered by
- * force (rule D07).
+ * Offline access to the data directory of a stopped node, to list its replicas and to force their
+ * recovery (rule D07).
  */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
@@ -23,7 +23,7 @@ import { MiB } from '../bytes.js';
 import { recoverReplica, ReplicaDamaged, type Recovery } from './recover.js';
 import type { PlannedRecovery, ReplicaListing } from './recovery-plan.js';
 
-/** No entries are looked at, and nothing is written but one entry for each group. */
+/** The log needs no entry cache: no entries are read, and at most one per group is written. */
 const logOptions = {
   mustExist: true,
   segmentBytes: 64 * MiB,
@@ -31,7 +31,7 @@ const logOptions = {
   heldSegmentsMax: 16,
 };
 
-/** The plan does not fit what this node has: nothing was changed by it. */
+/** Thrown if a recovery plan does not match this node's data. Nothing was changed. */
 export class RecoveryRejected extends Error {
   override readonly name = 'RecoveryRefused';
 }
@@ -42,7 +42,7 @@ export class StoppedNode {
   private readonly node: NodeId;
   private readonly log: RaftLog;
   private readonly engine: Engine;
-  /** Rejects when the log fails; never resolves. */
+  /** Rejects when a write to the Raft log fails, and never resolves. */
   private readonly failed: Promise<never>;
 
   constructor(parts: {
@@ -58,8 +58,8 @@ export class StoppedNode {
   }
 
   /**
-   * Rejects with EngineLocked while the node runs, with RaftLogDamaged for a log that no node starts
-   * with. What a start would repair (a write torn by a power cut) is repaired here as well.
+   * Opens the data directory. Rejects with `EngineLocked` if the node is running, and with
+   * `RaftLogDamaged` if the log is beyond repair. A torn write is repaired, as at a normal start.
    */
   static async open(directory: string, node: number): Promise<StoppedNode> {
     const state = join(directory, 'state');
@@ -68,13 +68,13 @@ export class StoppedNode {
         `${state} is missing: this node has no state (one with --engine memory keeps none)`,
       );
     }
-    // First the engine, as a node does: its lock keeps a running one and this apart.
+    // Open the engine first, as a node does: its lock excludes a running node.
     const engine = await RocksEngine.open({ directory: state, memoryBytesMax: 16 * MiB });
     let fail: (error: Error) => void = () => undefined;
     const failed = new Promise<never>((_, reject) => {
       fail = reject;
     });
-    // The next write reports this failure; without one it does not matter.
+    // Avoid an unhandled rejection. The next write, if any, reports the failure.
     failed.catch(() => undefined);
     try {
       const at = join(directory, 'raft-log');
@@ -91,7 +91,7 @@ export class StoppedNode {
     await this.engine.close();
   }
 
-  /** Ascending by group. */
+  /** Lists the node's replicas in ascending order of group id. */
   async list(): Promise<readonly ReplicaListing[]> {
     const listings: ReplicaListing[] = [];
     for (const group of this.log.recovered) listings.push(await this.describeReplica(group));
@@ -99,8 +99,8 @@ export class StoppedNode {
   }
 
   /**
-   * Makes this node's replica the only voter of its group; durable on return. `dryRun`: only says what
-   * would be done. Throws RecoveryRefused when the replica is not as the plan says.
+   * Durably makes this node's replica the only voter of its group. With `dryRun`, only validates
+   * the plan. Throws `RecoveryRejected` if the replica does not match the plan.
    */
   async recover(plan: PlannedRecovery, dryRun: boolean): Promise<RecoveryVerdict> {
     const { group, replica, generation } = plan;

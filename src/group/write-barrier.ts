@@ -1,6 +1,13 @@
-/** A pause in a leader's log. Commands wait in their order until it ends: to their callers the log is just slower. */
+/**
+ * A write barrier: temporarily stops a leader from appending commands.
+ *
+ * Invariant: deferred commands are proposed in their original order when the barrier ends. For
+ * example, a put that arrives while a backup opens its snapshots is delayed, not rejected.
+ */
 export class WriteBarrier {
-  /** Resolves when all that is in the log is applied here; with false when the hold ends before. */
+  /**
+   * Resolves with true once the whole log is applied here, or with false if the barrier ends first.
+   */
   readonly applied: Promise<boolean>;
   private settle: (isApplied: boolean) => void = () => undefined;
   private readonly deferred: (() => void)[] = [];
@@ -9,7 +16,7 @@ export class WriteBarrier {
   private readonly onEnd: () => void;
   private hasEnded = false;
 
-  /** `bytesMax`: of the commands that wait. */
+  /** `bytesMax` limits the total size of the deferred commands. */
   constructor(bytesMax: number, onEnd: () => void) {
     this.bytesMax = bytesMax;
     this.onEnd = onEnd;
@@ -18,7 +25,7 @@ export class WriteBarrier {
     });
   }
 
-  /** No command was appended by this leader since the hold began. */
+  /** True until the barrier ends, so this leader has appended no command since it was opened. */
   get isActive(): boolean {
     return !this.hasEnded;
   }
@@ -27,7 +34,7 @@ export class WriteBarrier {
     return this.deferred.length;
   }
 
-  /** Calls `run` at the end. False: too much is waiting. */
+  /** Queues `run` until the barrier ends. Returns false if the queue is full. */
   defer(run: () => void, bytes: number): boolean {
     if (this.bytes > 0 && this.bytes + bytes > this.bytesMax) return false;
     this.bytes += bytes;

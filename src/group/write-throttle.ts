@@ -1,29 +1,33 @@
 /**
- * Flow control for the engine. When compaction lags, RocksDB sleeps inside a write, which stops the event loop and with
- * it all heartbeats. So writers wait on a timer before it comes to that: bulk work first, then the proposals of leaders,
- * and last the apply loop, which is all that slows a follower.
+ * Backpressure from the storage engine. When compaction lags, RocksDB stalls inside a write, which
+ * blocks the event loop and all heartbeats. To prevent that, writers wait on a timer as the backlog
+ * grows: first bulk work, then leaders' proposals, and last the apply loop, which is the only way
+ * to slow a follower.
  *
- * From its threshold on, each writer gets 64 MiB/s, halved for each further 0.05 of backlog (one file in level 0). The
- * rate therefore settles near what compaction achieves, and needs no measurement of the disk.
+ * At its threshold a writer gets 64 MiB/s, halved for each further 0.05 of backlog (one file in
+ * level 0). For example, proposals get 16 MiB/s at a backlog of 0.8. The rate therefore settles
+ * near the speed of compaction, without measuring the disk.
  */
 import type { Engine } from '../../storage/index.js';
 import { MiB } from '../bytes.js';
 import type { Clock } from '../observe/clock.js';
 import { WriteBarrier } from './write-barrier.js';
 
-/** The engine's backlog from which each kind of writer is slowed; at 1 the engine itself stalls. */
+/**
+ * The compaction backlog at which each kind of writer is throttled. At 1 the engine itself stalls.
+ */
 const thresholds = { bulk: 0.5, proposal: 0.7, apply: 0.9 } as const;
 export type WriterKind = keyof typeof thresholds;
 
 const initialBytesPerMs = (64 * MiB) / 1000;
 const backlogPerHalving = 0.05;
-/** The longest wait for one write. A step of a migration must be answered within 2 s. */
+/** The maximum delay of one write. It must stay below the 2 s timeout of a migration step. */
 const delayMsMax = 1000;
-/** Asking the engine takes its lock, so the answer is used for this long. */
+/** The backlog is cached for this long, because reading it takes the engine's lock. */
 const sampleEveryMs = 50;
 /** Shorter delays are not worth a timer. */
 const delayMsMin = 2;
-/** A waiting writer shows that it is alive this often. */
+/** The interval at which a delayed writer reports progress through `onStep`. */
 const waitStepMs = 100;
 
 export class WriteThrottle {
@@ -46,14 +50,17 @@ export class WriteThrottle {
     return this.backlog >= thresholds[kind];
   }
 
-  /** Returns how long a writer must wait for so many bytes: 0 while compaction keeps up. */
+  /** Returns the delay for a write of `bytes`, which is 0 while compaction keeps up. */
   delayMs(kind: WriterKind, bytes: number): number {
     if (!this.isThrottling(kind)) return 0;
     const halvings = (this.backlog - thresholds[kind]) / backlogPerHalving;
     return Math.min(delayMsMax, (bytes / initialBytesPerMs) * 2 ** halvings);
   }
 
-  /** Waits for `delayMs`, or until the backlog is gone. If `onStep` throws, this rejects. */
+  /**
+   * Waits for `delayMs`, or until the backlog drops below the threshold. Rejects if `onStep`
+   * throws.
+   */
   async wait(kind: WriterKind, bytes: number, onStep?: () => void): Promise<void> {
     let remainingMs = this.delayMs(kind, bytes);
     for (; remainingMs >= delayMsMin && this.isThrottling(kind); remainingMs -= waitStepMs) {
@@ -65,9 +72,12 @@ export class WriteThrottle {
   }
 }
 
-/** The throttle of one leader: after a proposal, the next ones wait in their order until its delay is over (R49). */
+/**
+ * Throttles one leader's proposals: later proposals queue in order until the delay of earlier ones
+ * has passed (R49).
+ */
 export class ProposalThrottle {
-  /** Takes the proposals that must wait. The driver ends it early when leadership changes. */
+  /** Queues the delayed proposals. The driver ends this barrier early when leadership changes. */
   barrier: WriteBarrier | undefined;
   private owedMs = 0;
   private readonly node: { readonly throttle: WriteThrottle; readonly clock: Pick<Clock, 'after'> };
@@ -78,7 +88,10 @@ export class ProposalThrottle {
     this.waitingBytesMax = waitingBytesMax;
   }
 
-  /** Called after a command of this size was appended. */
+  /**
+   * Accounts for an appended command of `bytes`, and opens the barrier once enough delay has
+   * accumulated.
+   */
   charge(bytes: number): void {
     this.owedMs += this.node.throttle.delayMs('proposal', bytes);
     if (this.owedMs < delayMsMin) return;

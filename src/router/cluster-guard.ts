@@ -1,24 +1,27 @@
 /**
- * Which cluster a call is for. Clients and nodes name the one that they know; a node of another cluster
- * refuses: its address may have been another node's, or mean another host where the caller is.
+ * Rejects requests that are meant for another cluster. Callers send the cluster identity that they
+ * know, because an address may have been reassigned, or may resolve to a different host for them.
  */
 import type { Topology } from '../meta/topology/topology.js';
 import { KvError } from '../errors.js';
 
-/** Whatever the path, also with streams. Absent: the caller knows no cluster yet. */
+/**
+ * The header that carries the caller's cluster identity on any RPC. It is absent if the caller
+ * knows none yet.
+ */
 export const clusterHeader = 'x-quorate-cluster';
 
 const bootstrapIdLength = 12;
 
 /**
- * "dev/3f9ac21b77e0": the name that an operator gave, and what no other cluster has, also of the same name.
- * Empty as long as there is no cluster.
+ * Returns the cluster's name and unique bootstrap id, such as "dev/3f9ac21b77e0", or an empty
+ * string before bootstrap.
  */
 export function formatClusterIdentity({ version, clusterId, birth }: Topology): string {
   return version === 0 ? '' : `${clusterId}/${birth.slice(0, bootstrapIdLength)}`;
 }
 
-/** Undefined: the call may be for this cluster. */
+/** Returns KV_WRONG_CLUSTER if both identities are known and differ, and undefined otherwise. */
 export function findClusterMismatch(callerCluster = '', ownCluster = ''): KvError | undefined {
   if (callerCluster === '' || ownCluster === '' || callerCluster === ownCluster) return undefined;
   return new KvError(

@@ -1,8 +1,9 @@
 /**
- * Decoded requests -> the shard's operations, checked against the limits; results -> replies.
+ * Validates decoded requests and converts them to shard operations, and converts results to
+ * replies.
  *
- * Decoded bytes alias the received buffer. A write is encoded into its command before the call
- * ends, and a read keeps its key only until it is answered, so nothing here needs a copy.
+ * Decoded byte fields alias the receive buffer. No copies are needed: a write is encoded into its
+ * command before the RPC ends, and a read keeps its key only until it is answered.
  */
 import type {
   CompareMessage,
@@ -81,7 +82,8 @@ export function parseSession(message: SessionMessage | null | undefined): Sessio
   checkCount('session.first_unacknowledged', firstUnacknowledged);
   checkCount('session.not_after_ms', notAfterMs);
   if (sequence === 0) throw invalid('session.sequence counts from 1, got 0');
-  // One above it must still be a number, as the floor of what is forgotten.
+  // `sequence + 1` must be a safe integer too, because it can become the session's lowest retained
+  // sequence.
   if (sequence >= sequenceMax) throw invalid(`session.sequence must lie below ${sequenceMax}`);
   if (firstUnacknowledged > sequence) {
     throw invalid(
@@ -143,7 +145,7 @@ function parseIncrement(request: IncrementRequest, limits: ApiLimits): WriteOper
   return { kind: 'increment', key: request.key, delta: request.delta, ttlMs };
 }
 
-/** Checks an operation against the limits. Throws KvError. */
+/** Converts an operation, and throws KvError if it is invalid or exceeds a limit. */
 export function parseOperation(body: OperationBody, limits: ApiLimits): Operation {
   const { kind, request } = body;
   switch (kind) {
@@ -159,16 +161,16 @@ export function parseOperation(body: OperationBody, limits: ApiLimits): Operatio
   }
 }
 
-/** The operation of a message, with its kind. Throws KvError KV_INVALID for an empty message. */
+/** Returns the operation that a message contains. Throws KV_INVALID if the message is empty. */
 export function requireOperationBody(message: OperationMessage): OperationBody {
   const body = unwrapOperation(message);
   if (body !== undefined) return body;
   throw invalid(`an operation is empty: set one of ${operationKinds.join(', ')}`);
 }
 
-/** A write as it is proposed: the operation with its session. Throws KvError. */
+/** Converts a write request to its operation and session. Throws KvError if it is invalid. */
 export function parseWrite(body: WriteBody, limits: ApiLimits): Write {
-  // A write's operation is a write: `operationOf` keeps the kind.
+  // The cast is safe, because `parseOperation` preserves the kind.
   const operation = parseOperation(body, limits) as WriteOperation;
   return { operation, session: parseSession(body.request.session) };
 }
@@ -200,12 +202,15 @@ export function parseTransaction(request: TxnRequest, limits: ApiLimits): Transa
   return { kind: 'transaction', compare, then: whenTrue, else: whenFalse };
 }
 
-/** Every key a transaction touches, compares included. */
+/** Lists every key that a transaction uses, including those of its comparisons. */
 export function listTransactionKeys(transaction: Transaction): Uint8Array[] {
   return [...transaction.compare, ...transaction.then, ...transaction.else].map((each) => each.key);
 }
 
-/** A result inside the reply to a batch or transaction; each field is also the reply to a single call. */
+/**
+ * Builds one result of a batch or transaction reply. Each variant is also the reply of the
+ * corresponding unary RPC.
+ */
 export function toResultMessage(
   result: OperationOutcome,
   header: ReplyHeader | undefined,
@@ -230,7 +235,7 @@ export function toResultMessage(
   }
 }
 
-/** The message of an operation that is passed on to another node. */
+/** Converts an operation back to a message, for forwarding to another node. */
 export function toOperationMessage(
   operation: Operation,
   session?: SessionMessage,
@@ -264,7 +269,7 @@ export function toCompareMessage(compare: Compare): { key: Uint8Array } {
   return fields;
 }
 
-/** The result that another node replied with. */
+/** Converts a result message from another node to an outcome. */
 export function parseOutcome(message: OperationResultMessage | undefined): OperationOutcome {
   if (message?.error) return { kind: 'failed', error: detailToError(message.error) };
   const result = message && unwrapResult(message);

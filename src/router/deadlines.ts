@@ -1,27 +1,35 @@
 /**
- * Deadlines of all calls in flight on this node, watched by one timer: a timer per call would cost
- * more than the call, and none while no call waits. Resolution 10 ms; a deadline fires late by up to that,
- * never early.
+ * Enforces the deadlines of all RPCs in flight with one shared timer, because a timer per RPC would
+ * cost more than the RPC. The timer stops while no RPC is waiting.
+ *
+ * Invariant: a deadline never fires early, and is checked every 10 ms. For example, a deadline at
+ * 103 ms fires by 113 ms.
  */
 import type { Cancel, Clock } from '../observe/clock.js';
 
 const resolutionMs = 10;
 
-/** A wait with an end. `expire` is called at most once, and not after the wait was left. */
+/**
+ * A pending request with a deadline. `expire` is called at most once, and never after
+ * `Deadlines.remove`.
+ */
 export interface DeadlineWaiter {
-  /** Monotonic ms of the node's clock. */
+  /** The deadline on the node's monotonic clock, in ms. */
   readonly deadlineMs: number;
-  /** Its position among the waits; only for `Deadlines`. */
+  /** The waiter's index in the array of `Deadlines`, which alone may use this field. */
   waiterIndex?: number;
   expire(): void;
 }
 
 export class Deadlines {
-  /** Not a Set: the tables that one outgrows keep ended calls alive until a full garbage collection. */
+  /**
+   * An array, not a Set: a Set's discarded hash tables keep finished RPCs alive until a full
+   * garbage collection.
+   */
   private readonly waiters: DeadlineWaiter[] = [];
   private stop: Cancel | undefined;
   private closed = false;
-  /** None of those that wait is due earlier. */
+  /** A lower bound on the deadlines of all waiters. */
   private earliestMs = Number.POSITIVE_INFINITY;
   private readonly clock: Clock;
 
@@ -29,7 +37,7 @@ export class Deadlines {
     this.clock = clock;
   }
 
-  /** Begins to watch. The owner calls `leave` when its wait is over. */
+  /** Starts watching a deadline. The caller must call `remove` when the request finishes. */
   add(waiter: DeadlineWaiter): void {
     if (!this.has(waiter)) waiter.waiterIndex = this.waiters.push(waiter) - 1;
     this.earliestMs = Math.min(this.earliestMs, waiter.deadlineMs);
@@ -76,7 +84,7 @@ export class Deadlines {
       else this.earliestMs = Math.min(this.earliestMs, waiter.deadlineMs);
     }
     for (const waiter of due.sort((a, b) => a.deadlineMs - b.deadlineMs)) {
-      // The end of one wait may have ended another.
+      // Expiring one waiter may have removed another.
       if (!this.has(waiter)) continue;
       this.remove(waiter);
       waiter.expire();

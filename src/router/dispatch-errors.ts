@@ -1,7 +1,10 @@
 /** Builds the errors that `Dispatch` returns when it cannot deliver a request. */
 import { KvError, messageOf } from '../errors.js';
 
-/** A stranger may answer at the leader's address by now; the write may have gone to the leader. */
+/**
+ * Builds the error for an undecodable reply. The outcome is unknown: another server may use the
+ * leader's address by now, but the write may also have reached the leader.
+ */
 export function unreadableReplyError(cause: unknown): KvError {
   const why = messageOf(cause);
   const text = `the reply from the leader's address cannot be read: ${why}`;
@@ -16,7 +19,10 @@ export function diskFullError(): KvError {
   );
 }
 
-/** `fields`: of the error that it stands for. */
+/**
+ * Builds KV_UNAVAILABLE for a shard without a leader, keeping the routing hints of the original
+ * error.
+ */
 export function noLeaderError({ fields }: Pick<KvError, 'fields'>): KvError {
   return new KvError(
     'the shard has no leader: an election is running, or a majority of its nodes is unreachable',
@@ -24,7 +30,7 @@ export function noLeaderError({ fields }: Pick<KvError, 'fields'>): KvError {
   );
 }
 
-/** Explains that this node does not lead. No address: an election is running, or a majority is missing. */
+/** Builds a redirect to the leader, or `noLeaderError` if the leader or its address is unknown. */
 export function notLeaderError(node: number | undefined, address: string | undefined): KvError {
   if (node === undefined || address === undefined)
     return noLeaderError({ fields: { code: 'KV_UNAVAILABLE', outcome: 'notApplied' } });

@@ -1,7 +1,8 @@
 /**
- * Where a request goes: to this node's replica, to the node that leads, or back to the client with
- * a hint. A request that surely had no effect is tried again while there is time, so that an
- * election costs a client a wait and no error.
+ * Request routing: executes a request on the local replica, forwards it, or redirects the client.
+ *
+ * Invariant: a request is retried only if it certainly had no effect. For example, a put that
+ * arrives during an election is retried every 15 ms, so the client sees a delay, not an error.
  */
 import type { ErrorDetail } from '../../proto/messages.js';
 import { KvError, type ErrorCode } from '../errors.js';
@@ -33,20 +34,20 @@ import {
 } from './forwarded-request.js';
 import { toRejectionError, crossPinError } from './rejections.js';
 
-/** Pause between two attempts at a shard without a leader. */
+/** The delay between two attempts of a request. */
 const retryMs = 15;
-/** A shard without a leader for this long: the client is told, instead of being kept waiting. */
+/** The default time after which retries stop and the client receives the error. */
 const leaderlessMsMax = 5000;
 
 export type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
 
-/** What the dispatch needs of this node's replica of a shard. Callbacks are called exactly once. */
+/** The local replica of a shard, as `Dispatch` uses it. Each callback is called exactly once. */
 export interface ShardAccess {
   readonly id: number;
   readonly isLeader: boolean;
-  /** Node id of the leader, as far as this replica knows. */
+  /** The leader's node id, as far as this replica knows. */
   readonly leaderNode: number | undefined;
-  /** `call.mayHaveApplied` is set before the command is proposed. */
+  /** Proposes the writes as one command, after setting `call.mayHaveApplied`. */
   write(
     writes: readonly Write[],
     call: CallContext,
@@ -58,98 +59,98 @@ export interface ShardAccess {
     call: CallContext,
     done: (error: KvError | undefined, result: ReadResult | undefined) => void,
   ): void;
-  /** One page, one view. KV_INVALID for a cursor that no scan gave out. */
+  /** Reads one page of a scan. Fails with KV_INVALID for a malformed cursor. */
   scan(
     page: ScanPageRequest,
     call: CallContext,
     done: (error: KvError | undefined, result: ScanPage | undefined) => void,
   ): void;
-  /** Job that the leader plans, and work that changes nothing. Reject with KvError. */
+  /** Executes a job on the leader. Like `executeReadOnly`, it rejects with KvError. */
   execute<T>(job: Job<T>, call: CallContext): Promise<T>;
   executeReadOnly<T>(job: Job<T>): Promise<T>;
 }
 
-/** A shard without a replica on this node: somebody else has to be asked. */
+/** A shard that has no replica on this node, so that its requests must be forwarded. */
 export interface RemoteShard {
-  /** The node that led it when last heard of, or one that has a replica. */
+  /** The last known leader, or else any node that has a replica. */
   readonly bestNode: number | undefined;
-  /** `node` said that `leader` leads. */
+  /** Records that another node named `leader` as the shard's leader. */
   learnLeader(leader: number): void;
-  /** `node` could not be reached: another one is asked next. */
+  /** Records that a request to `node` failed, so that another node is tried next. */
   avoid(node: number): void;
 }
 
-/** Who has a slot, as far as this node knows. */
+/** The route to a slot's shard, as far as this node knows. */
 export type Route =
   | { readonly kind: 'local'; readonly shard: ShardAccess }
   | { readonly kind: 'remote'; readonly shard: RemoteShard }
-  /** No destination yet; the error says why. */
+  /** No route is known yet; `error` gives the reason. */
   | { readonly kind: 'none'; readonly error: KvError };
 
 export interface DispatchOptions {
   readonly clock: Clock;
   readonly forwarder: Pick<RpcForwarder, 'forward'>;
-  /** Equal objects for slots of one shard. */
+  /** Returns a slot's route. All slots of one shard share the same `shard` object. */
   readonly findRoute: (slot: Slot) => Route;
-  /** The slot of a key, by the pins that this node knows. */
+  /** Returns a key's slot, taking the pins known to this node into account. */
   readonly findSlot: (key: Uint8Array) => Slot;
-  /** Where a scan begins. Throws KvError KV_INVALID. */
+  /** Returns the slot in which a scan starts. Throws KV_INVALID for a bad cursor. */
   readonly findScanStart: (page: ScanStart) => Destination;
-  /** Client address of a node; undefined when it is not known. */
+  /** Returns a node's client address, or undefined if it is unknown. */
   readonly findAddress: (node: number) => string | undefined;
   readonly clusterId: string;
   readonly mapVersion: () => number;
-  /** Who has the slot, and the node to ask; undefined as long as there is no cluster. */
+  /** Returns the slot's shard and a node to contact, or undefined before bootstrap. */
   readonly findOwner: (slot: Slot) => OwnerHint | undefined;
-  /** Another node named the owner of a slot. */
+  /** Called when another node reports the owner of a slot. */
   readonly onOwner: (slot: Slot, owner: Omit<OwnerHint, 'node'>) => void;
-  /** A client or node named a version of the map: if it is newer, this node is behind. */
+  /** Called when a client or node knows a newer version of the slot map. */
   readonly onMapVersion: (version: number) => void;
-  /** Too few replicas of the shard have room on their disks. */
+  /** Returns true if too few replicas of the shard have free disk space. */
   readonly isDiskFull: (shard: number) => boolean;
 }
 
 export interface OwnerHint {
   readonly shard: number;
   readonly epoch: number;
-  /** Its leader or, where that is not known, a node that has a replica. */
+  /** The shard's leader if known, or else a node that has a replica. */
   readonly node: number | undefined;
 }
 
 type HintFields = Pick<ErrorDetail, 'shardId' | 'slotEpoch' | 'mapVersion' | 'pinSlot'>;
 
-/** Where a request belongs. */
+/** The slot to which a request is routed. */
 export interface Destination {
-  /** By the hash of its key, or of one of them. */
+  /** The hash slot of the request's key, or of one of its keys. */
   readonly hashSlot: Slot;
-  /** That slot, or the pin that the key belongs to, as far as this node knows. */
+  /** Returns the key's pin if this node knows one, and otherwise its hash slot. */
   readonly slot: () => Slot;
 }
 
-/** Errors that say: not here. They carry a hint to where. */
+/** Error codes that send the caller to another node, and therefore carry a routing hint. */
 const redirectCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_NOT_LEADER',
   'KV_WRONG_SHARD',
   'KV_UNAVAILABLE',
 ]);
 
-/** What every request says beside its operations. */
+/** The routing options that all requests have in common. */
 export interface RequestContext {
   readonly call: CallContext;
-  /** The client wants a redirect instead of forwarding. */
+  /** True if the client wants a redirect instead of forwarding. */
   readonly redirect: boolean;
-  /** The version of the slot map that the client goes by; 0: none. */
+  /** The version of the client's slot map, or 0 if it has none. */
   readonly mapVersion: number;
-  /** The client keeps a session token: the answer has to say how far the slots have come. */
+  /** True if the reply must include slot positions for the client's session token. */
   readonly wantPositions: boolean;
-  /** Attempts end after this time; undefined: when the shard has had no leader for long. */
+  /** The time after which retries stop; `leaderlessMsMax` by default. */
   readonly retryTimeoutMs?: number;
 }
 
-/** A request whose way is known. */
+/** A request whose destination slot is known. */
 export interface RoutedRequest extends RequestContext {
   readonly destination: Destination;
-  /** Its keys lie in other slots too: not one route for all of them, once slots move. */
+  /** True if the keys lie in several slots, which a migration may split between shards. */
   readonly spansSlots?: boolean;
 }
 
@@ -160,7 +161,7 @@ export interface WriteRequest extends RoutedRequest {
 export interface ReadRequest extends RoutedRequest {
   readonly keys: readonly Uint8Array[];
   readonly level: Level;
-  /** Only the leader is to answer, with its log time. */
+  /** True if the leader must serve the read and report its log time. */
   readonly wantLogTime?: boolean;
   readonly withoutValue?: boolean;
 }
@@ -169,14 +170,14 @@ export interface ScanPageDispatch extends RequestContext {
   readonly page: ScanPageRequest;
 }
 
-/** Job on the values of one slot, for a command of another protocol. */
+/** A request to execute a job, such as a Redis command, on the keys of one slot. */
 export interface JobRequest<T> extends RoutedRequest {
   readonly job: Job<T>;
-  /** It changes nothing. */
+  /** True if the job is read-only. */
   readonly isRead: boolean;
-  /** It needs room on the disks. */
+  /** True if the job may need more disk space. */
   readonly growsData: boolean;
-  /** The same for the node that leads. */
+  /** Builds the equivalent request for forwarding to the leader. */
   readonly buildForwarded: (buildForwardingContext: ForwardingContext) => ForwardedRequest<T>;
 }
 
@@ -184,14 +185,14 @@ export type Done<T> = (error: KvError | undefined, result: T | undefined) => voi
 
 type KnownRoute = Exclude<Route, { kind: 'none' }>;
 
-/** Makes one attempt. */
+/** Makes one attempt to execute a request over the given route. */
 type AttemptFunction<Q, T> = (route: KnownRoute, respond: Done<T>, request: Q) => void;
 
 interface RetryState<Q, T> {
   readonly request: Q;
   readonly done: Done<T>;
   readonly attemptOnce: AttemptFunction<Q, T>;
-  /** Monotonic ms after which no attempt begins. */
+  /** The monotonic time after which no further attempt starts. */
   readonly untilMs: number;
 }
 
@@ -206,18 +207,18 @@ export class Dispatch {
     this.mapVersion = options.mapVersion;
   }
 
-  /** Whatever tells the owners of slots apart: equal for slots that can go in one command. */
+  /** Returns an opaque value that is identical for slots of the same shard. */
   getOwnerIdentity(slot: Slot): unknown {
     const route = this.options.findRoute(slot);
     return route.kind === 'none' ? undefined : route.shard;
   }
 
-  /** A request or a reply came from somebody with this version of the map. */
+  /** Reports a slot map version seen in a request or reply, if it is newer than ours. */
   onMapVersion(version: number | undefined): void {
     if (version !== undefined && version > this.mapVersion()) this.options.onMapVersion(version);
   }
 
-  /** The slot of a key, by the pins that this node knows. */
+  /** Returns a key's slot, taking the pins known to this node into account. */
   findSlot(key: Uint8Array): Slot {
     return this.options.findSlot(key);
   }
@@ -226,12 +227,14 @@ export class Dispatch {
     return { hashSlot: slotOf(key), slot: () => this.options.findSlot(key) };
   }
 
-  /** Where a scan continues. */
+  /** Returns the slot in which a scan continues. */
   findScanSlot(page: ScanStart): Slot {
     return this.options.findScanStart(page).slot();
   }
 
-  /** What another node's error says of the owner of the slot: of the pin that it names, if it names one. */
+  /**
+   * Records the owner hint in another node's error, for the pin it names or else for `hashSlot`.
+   */
   learnOwner(
     hashSlot: Slot,
     { shardId = 0, slotEpoch = 0, mapVersion, pinSlot }: HintFields,
@@ -241,18 +244,21 @@ export class Dispatch {
     if (shardId > 0) this.options.onOwner(slot, { shard: shardId, epoch: slotEpoch });
   }
 
-  /** Where to go next by what an error says: perhaps to a pin, or past one, that no map here names yet. */
+  /**
+   * Returns the slot that an error's hint points to. The local map may not know that pin change
+   * yet.
+   */
   findHintedSlot(hashSlot: Slot, { shardId = 0, pinSlot }: HintFields): Slot | undefined {
     if (shardId === 0) return undefined;
     const slot = pinSlotOr(pinSlot, hashSlot);
     return this.options.findOwner(slot) === undefined ? undefined : slot;
   }
 
-  /** The error with the way to the slot's owner, unless the node that it is from has told it. */
+  /** Adds the slot's owner to a redirect error, unless the originating node has already done so. */
   addOwnerHint(error: KvError, { hashSlot, slot: findSlot }: Destination): KvError {
     const { fields, code } = error;
     if (!redirectCodes.has(code) || (fields.mapVersion ?? 0) > 0) return error;
-    // Which slot is not there is for the shard to say, of the others this node judges.
+    // In KV_WRONG_SHARD the shard names the pin, if any. For other errors, use the local map.
     const fallbackSlot = code === 'KV_WRONG_SHARD' ? hashSlot : findSlot();
     const slot = pinSlotOr(fields.pinSlot, fallbackSlot);
     const owner = this.options.findOwner(slot);
@@ -295,7 +301,8 @@ export class Dispatch {
       route.shard.write(request.writes, request.call, (error, written) => {
         const result = written && this.toWriteResults(written, request);
         const first = result?.results[0];
-        // No write was for this shard, or none is now: treated like an error.
+        // If the shard serves none of the writes, fail the whole request so that it can be
+        // rerouted.
         if (first?.kind === 'failed' && result?.results.every(isMisrouted) === true)
           respond(this.addOwnerHint(first.error, request.destination), undefined);
         else respond(error, result);
@@ -318,7 +325,7 @@ export class Dispatch {
     });
   }
 
-  /** What apply refused becomes an error. */
+  /** Converts apply results to outcomes, turning rejected writes into errors. */
   private toWriteResults(written: AppliedWrites, { writes, call }: WriteRequest): WriteResults {
     const { results, logTimeMs, getPositions: positionsOf } = written;
     const outcomes = results.map((result, n): WriteOutcome => {
@@ -337,7 +344,7 @@ export class Dispatch {
     return { results: outcomes, logTimeMs, getPositions: positionsOf };
   }
 
-  /** Any replica reads for itself, also a follower's, unless log time is asked for. */
+  /** Reads keys on any replica, or on the leader if the request asks for log time. */
   read(request: ReadRequest, done: Done<ReadResult>): void {
     this.executeWithRetry(request, done, this.attemptRead);
   }
@@ -353,7 +360,7 @@ export class Dispatch {
     else if (!wantLogTime) route.shard.read(keys, level, call, respond);
     else {
       route.shard.read(keys, level, call, (error, result) => {
-        // A new leader has not logged its time yet, and a deposed one may no longer use its own.
+        // Log time is 0 on a leader that was only just elected or has been deposed.
         if (result?.logTimeMs === 0) respond(notLeaderError(undefined, undefined), undefined);
         else respond(error, result);
       });
@@ -394,7 +401,10 @@ export class Dispatch {
     });
   }
 
-  /** Reads go to any replica, other work to the leader. What the work itself throws is an internal error. */
+  /**
+   * Executes a read-only job on any replica, and other jobs on the leader. Unexpected exceptions
+   * become internal errors.
+   */
   execute<T>(request: JobRequest<T>, done: Done<T>): void {
     const { job: work, isRead, growsData, call } = request;
     const buildForwarded = (): ForwardedRequest<T> =>
@@ -413,7 +423,7 @@ export class Dispatch {
           },
           (thrown: unknown) => {
             const error = toKvError(thrown);
-            // A follower has found that the read uses the time, which only the leader knows.
+            // The read turned out to need the current time, which only the leader knows.
             if (isRead && error.code === 'KV_NOT_LEADER' && !shard.isLeader)
               this.forwardByRoute(route, request, buildForwarded, respond);
             else respond(error, undefined);
@@ -431,7 +441,9 @@ export class Dispatch {
     return { clusterId, mapVersion, wantPositions, onMapVersion };
   }
 
-  /** Attempts, each by the route of its moment, until there is an answer or no point in another. */
+  /**
+   * Retries until success, a permanent error or the timeout. Each attempt looks up the route again.
+   */
   private executeWithRetry<Q extends RoutedRequest, T>(
     request: Q,
     done: Done<T>,
@@ -443,7 +455,10 @@ export class Dispatch {
     this.attempt({ request, done, attemptOnce, untilMs }, destination.slot());
   }
 
-  /** Makes one closure only: what a call holds while it waits is copied by each garbage collection. */
+  /**
+   * Makes one attempt. It allocates only one closure, because the garbage collector copies all that
+   * a pending request holds.
+   */
   private attempt<Q extends RoutedRequest, T>(attempts: RetryState<Q, T>, slot: Slot): void {
     const respond: Done<T> = (error, result) => {
       if (error === undefined) attempts.done(undefined, result);
@@ -503,7 +518,7 @@ export class Dispatch {
       done(notLeaderError(node, address), undefined);
       return;
     }
-    // A read has no effect that its caller would have to be told of.
+    // Forward a read with a copy of its context, so that it is never marked `mayHaveApplied`.
     const call = changesData(routed)
       ? routed.call
       : { deadlineMs, forwarded, ended, mayHaveApplied: false };
@@ -527,7 +542,7 @@ function changesData(routed: object): boolean {
   return 'writes' in routed || ('isRead' in routed && routed.isRead === false);
 }
 
-/** The hash slot of a write, or of one of the keys of a transaction. */
+/** Returns the hash slot of a write's key, or of a transaction's first key. */
 function findHashSlot(write: Write | undefined): Slot {
   const operation = write?.operation;
   const key =
@@ -535,7 +550,7 @@ function findHashSlot(write: Write | undefined): Slot {
   return slotOf(key ?? noKey);
 }
 
-/** Tells whether a write needs room. Deletes go on when the disk is nearly full. */
+/** Returns true if a write may need disk space. Deletes are allowed on a nearly full disk. */
 export function growsData(operation: Write['operation']): boolean {
   if (operation.kind === 'delete') return false;
   if (operation.kind !== 'transaction') return true;
@@ -544,38 +559,40 @@ export function growsData(operation: Write['operation']): boolean {
   );
 }
 
-/** Decides whether a failed attempt is worth another one. */
+/** Returns true if a failed attempt should be retried on this node. */
 function shouldRetry(
   error: KvError,
   { call, redirect, spansSlots = false }: RoutedRequest,
 ): boolean {
   if (!isTransientError(error) || call.ended) return false;
-  // A slot on its way must not hold up what shares a batch with it: that client tries it again alone.
+  // A migrating slot must not delay the rest of its batch; the client retries its keys separately.
   if (spansSlots && isRoutingError(error)) return false;
-  // A forwarded request is answered at once: its first node does the waiting (rule D41). A client
-  // that asked for redirects goes to the leader or the owner itself.
+  // Only the first node retries a forwarded request (rule D41). A client that asked for redirects
+  // contacts the leader or the owner itself.
   return !call.forwarded && (!redirect || error.code === 'KV_UNAVAILABLE');
 }
 
 /**
- * It may be otherwise in a moment, here or elsewhere, and nothing was applied. A wrong shard: this node's
- * map is behind, or the owner's is; both catch up.
+ * Returns true if nothing was applied and a retry may soon succeed. This includes KV_WRONG_SHARD,
+ * because a stale slot map on either node soon catches up.
  */
 export function isTransientError({ code, outcome }: Pick<KvError, 'code' | 'outcome'>): boolean {
   return outcome === 'notApplied' && (redirectCodes.has(code) || code === 'KV_MOVING');
 }
 
-/** Tells whether an error means that the shard does not serve the slot, or not now. */
+/** Returns true if the error means that the shard does not currently serve the slot. */
 export function isRoutingError({ code }: { readonly code: string }): boolean {
   return code === 'KV_WRONG_SHARD' || code === 'KV_MOVING';
 }
 
-/** Refused because of where the slot is: the same write may go elsewhere, or a little later. */
+/** Returns true if a write was rejected because its slot is migrating or on another shard. */
 function isMisrouted(outcome: WriteOutcome): boolean {
   return outcome.kind === 'failed' && isRoutingError(outcome.error);
 }
 
-/** Who leads is for those who asked for redirects, and for the node that a request came through. */
+/**
+ * Returns false for KV_NOT_LEADER, unless the caller asked for redirects or is a forwarding node.
+ */
 function isVisibleToCaller({ code }: KvError, { redirect, call }: RequestContext): boolean {
   return code !== 'KV_NOT_LEADER' || redirect || call.forwarded;
 }

@@ -1,6 +1,6 @@
 /**
- * Requests as the node reads them that they are passed on to, and its replies as results. Encoded only then: what
- * this node carries out itself never takes this form.
+ * Encodes requests for forwarding to another node, and decodes the replies. Encoding is lazy, so
+ * requests that are executed locally never pay for it.
  */
 import {
   ReadLevel,
@@ -29,19 +29,19 @@ import {
 export interface ForwardedRequest<T> {
   readonly path: string;
   readonly encodeRequest: () => Uint8Array;
-  /** Throws for bytes that are no such reply. */
+  /** Decodes the reply, and throws if it is malformed. */
   readonly decodeReply: (reply: Uint8Array) => T;
   readonly blocking?: BlockingControl | undefined;
 }
 
-/** What goes with every request that is passed on. */
+/** The context that every forwarded request carries. */
 export interface ForwardingContext {
   readonly clusterId: string;
-  /** The version of the map that the client goes by; 0: none. */
+  /** The version of the client's slot map, or 0 if it has none. */
   readonly mapVersion: number;
-  /** The reply is to say how far its slots have come. */
+  /** True if the reply must include slot positions for a session token. */
   readonly wantPositions: boolean;
-  /** Told the map version of the node that replies. */
+  /** Receives the slot map version of the replying node. */
   readonly onMapVersion: (version: number | undefined) => void;
 }
 
@@ -203,7 +203,7 @@ function buildLevelFields(level: Level): {
   }
 }
 
-/** Another kind of result than that of the write comes only from a node that is broken. */
+/** Turns a result of the wrong kind, which only a faulty node would send, into an error. */
 function checkResultKind({ operation }: Write, outcome: OperationOutcome): OperationOutcome {
   const isExpected = outcome.kind === 'failed' || outcome.kind === operation.kind;
   return isExpected ? outcome : { kind: 'failed', error: missingResultError() };

@@ -1,9 +1,10 @@
 /**
- * Passes a unary call on to the node that leads: the request's bytes as they came, one hop (rule
- * D41), with the time that is left. One HTTP/2 connection to each node, and others for blocking commands.
+ * Request forwarding: proxies a unary RPC to the leader, for at most one hop (rule D41) and with
+ * the remaining deadline. It uses one HTTP/2 connection per node, plus separate ones for blocking
+ * commands.
  *
- * It never sends twice: when the connection breaks after the bytes may have left, a write's outcome
- * is unknown (rule D04).
+ * Invariant: a request is never sent twice. For example, if the connection breaks after a put may
+ * have been sent, the outcome is reported as unknown (rule D04).
  */
 import type { Dial } from '../../proto/dial.js';
 import { KvError, messageOf } from '../errors.js';
@@ -16,41 +17,51 @@ import { formatTimeout } from '../wire/grpc-frame.js';
 import { forwardedHeader, type CallContext, type UnaryDone } from './unary.js';
 
 export interface ForwardRequest {
-  /** host:port of the leader's client address. */
+  /** The leader's client address, as host:port. */
   readonly address: string;
-  /** "/quorate.v1.KV/Put". */
+  /** The gRPC method path, such as "/quorate.v1.KV/Put". */
   readonly path: string;
   readonly request: Uint8Array;
   readonly call: CallContext;
-  /** This node asks for itself: the asked node may forward the request once. */
+  /**
+   * True if the request originates on this node, so that the receiver may still forward it once.
+   */
   readonly asOrigin?: boolean;
   readonly blocking?: BlockingControl | undefined;
 }
 
-/** Marks a request that the leader may keep for seconds, such as BLPOP. */
+/**
+ * Controls a forwarded blocking command, such as BLPOP, which may wait at the leader for seconds.
+ */
 export interface BlockingControl {
-  /** Aborted when the client stops waiting. The call still ends with the leader's answer. */
+  /** Aborted when the client stops waiting. The RPC still ends with the leader's reply. */
   readonly signal: AbortSignal;
   /** Encodes the request, for the same path, that asks the leader to answer now. */
   readonly encodeUnblockRequest: () => Uint8Array;
 }
 
-/** Connections that carry only blocking requests, and the number of those. */
+/** Connections reserved for blocking requests, with the number of requests in flight on them. */
 interface BlockingPool {
   readonly connections: NodeConnections;
   calls: number;
 }
 
-/** A node serves 1,024 calls on a connection, and `node:http2` queues the rest behind them. */
+/** A node serves 1,024 concurrent RPCs per connection, and `node:http2` queues any further ones. */
 const poolCallsMax = 1000;
 
-/** Calls from this node to the client ports of others. */
+/** Sends RPCs from this node to the client ports of other nodes. */
 export interface RpcForwarder {
-  /** Calls `done` exactly once, with the reply's bytes or the other's error, or a KvError of ours. */
+  /**
+   * Sends a request, and calls `done` exactly once with the reply, the remote error or a local
+   * KvError.
+   */
   forward(request: ForwardRequest, done: UnaryDone): void;
-  /** Calls of others that were passed on, since the start. */
+  /** The number of requests forwarded for other callers since the start. */
   readonly forwarded: number;
-  /** This node's cluster, for the node that is called: it may be one of another cluster by now. */
+  /**
+   * Returns this node's cluster identity, so that a receiver in another cluster can reject the
+   * request.
+   */
   cluster?: () => string;
   close(): void;
 }
@@ -84,7 +95,8 @@ export class Forwarder implements RpcForwarder {
     const end = (): void => {
       const { deadlineMs } = request.call;
       const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
-      // If this fails, as it does at a leader of release 0.2.0, the wait runs out and its own call reports the outcome.
+      // Errors are ignored (a 0.2.0 leader rejects this request): the blocked RPC then times out
+      // and reports the outcome.
       this.send(
         this.connections,
         { ...request, request: encodeUnblockRequest(), call },
@@ -100,7 +112,10 @@ export class Forwarder implements RpcForwarder {
     });
   }
 
-  /** The limit on Redis clients bounds the number of lanes: each client has one blocking command at most. */
+  /**
+   * Returns a pool with spare capacity. The Redis client limit bounds the number of pools, since a
+   * client blocks on one command at most.
+   */
   private findFreePool(): BlockingPool {
     const free = this.blockingPools.find(({ calls }) => calls < poolCallsMax);
     if (free !== undefined) return free;
@@ -140,13 +155,13 @@ export class Forwarder implements RpcForwarder {
       return;
     }
     if (!asOrigin) this.forwarded++;
-    // Also when the connection is only being made: it may come up any moment, and a deadline that
-    // passes then must not promise that nothing happened.
+    // Set this even while still connecting: the request may be sent at any moment, so a later
+    // timeout must not report `notApplied`.
     call.mayHaveApplied = true;
     sent.finish(request);
   }
 
-  /** What is under way fails, and so does every later call: nothing is connected any more. */
+  /** Closes all connections. Requests in flight and all later ones fail. */
   close(): void {
     this.closed = true;
     this.connections.close();
@@ -154,7 +169,7 @@ export class Forwarder implements RpcForwarder {
   }
 }
 
-/** Undefined: it is a success. */
+/** Converts the end of a forwarded RPC to an error, or returns undefined if it succeeded. */
 function toForwardingError(end: CallEnd, address: string, reply: unknown): KvError | undefined {
   if (end.kind === 'broken')
     return end.neverProcessed
@@ -162,7 +177,8 @@ function toForwardingError(end: CallEnd, address: string, reply: unknown): KvErr
       : connectionLostError(address, end.cause);
   if (end.status['grpc-status'] !== '0') {
     const error = statusToError(end.status, address);
-    // The client is right here: it is the leader that has gone from there, or does not know this node.
+    // These two errors are not the client's fault: the peer rejects this node's certificate, or is
+    // in another cluster.
     if (error.code === 'KV_UNAUTHENTICATED')
       return unreachableError(address, certificateRejectedText);
     return error.code === 'KV_WRONG_CLUSTER' ? unreachableError(address, error) : error;

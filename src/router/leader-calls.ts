@@ -1,6 +1,6 @@
 /**
- * What only the leader of a group can do, asked for at any node: done here when this node leads the
- * group, else passed on to the node that does, one hop.
+ * Admin RPCs that only a group's leader can execute. Any node accepts them, and forwards them one
+ * hop if it is not the leader.
  */
 import type {
   GroupStatusMessage,
@@ -23,23 +23,32 @@ import type { Clock } from '../observe/clock.js';
 import type { NodeLink } from './node-link.js';
 import { runAtLeader, retryMs } from './run-at-leader.js';
 
-/** A group with a replica on this node, as the admin calls see it. */
+/** A group with a local replica, as the admin RPCs use it. */
 export interface AdminGroup {
   readonly id: number;
-  /** Now, as far as this replica knows; both may change with every turn. */
+  /**
+   * Returns whether this replica leads. Like `leaderNode`, the answer may change with every
+   * event-loop tick.
+   */
   isLeader(): boolean;
   leaderNode(): number | undefined;
   status(): GroupStatusMessage;
-  /** Transfers leadership; 0: to the best replica. False if none, or not this one, can take over now. */
+  /**
+   * Starts a leadership transfer to `toReplica`, or to the best replica if that is 0. Returns false
+   * if the target cannot take over now.
+   */
   transferLeadership(toReplica: number): boolean;
-  /** Over the applied state, at the index that is applied now. */
+  /** Hashes the state at the current applied index. */
   hash(): Promise<ReplicaHash>;
   hashAt(index: number): HashAt;
-  /** The index of the logged command; rejects with KvError. Asked of a leader. */
+  /** Logs a hash request and resolves with its index. Leader only; rejects with KvError. */
   takeHash(): Promise<number>;
-  /** Asked of a leader; throws KvError KV_INVALID for a group that has no slots. */
+  /** Returns the shard's stats. Leader only; throws KV_INVALID for a group without slots. */
   getShardStats(withSlots: boolean): ShardFiguresReply;
-  /** Rejects with KvError; KV_INVALID for bytes that are no step of a target. Asked of a leader. */
+  /**
+   * Applies migration steps at the target shard. Leader only; rejects with KvError, which is
+   * KV_INVALID for a malformed step.
+   */
   stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply>;
 }
 
@@ -48,11 +57,11 @@ export interface LeaderCallsOptions {
   readonly view: ClusterView;
   readonly link: NodeLink;
   readonly clock: Clock;
-  /** Address of a node's client port; undefined if it is not known. */
+  /** Returns a node's client address, or undefined if it is unknown. */
   readonly findAddress: (node: number) => string | undefined;
 }
 
-/** A new leader that was named has to be heard of within this time, ms. */
+/** A leadership transfer fails if no new leader is known within this time. */
 const transferTimeoutMs = 1500;
 
 export class LeaderCalls {
@@ -62,7 +71,7 @@ export class LeaderCalls {
     this.options = options;
   }
 
-  /** Resolves when another replica leads. */
+  /** Transfers a group's leadership, and resolves once the new leader is known. */
   transferLeader(request: TransferLeaderRequest, forwarded: boolean): Promise<TransferLeaderReply> {
     return this.runAtGroupLeader(request.groupId, forwarded, {
       executeLocally: (group) => this.transfer(group, request.toReplica ?? 0),
@@ -70,7 +79,7 @@ export class LeaderCalls {
     });
   }
 
-  /** Resolves with the index at which every replica of the group takes the hash of its state. */
+  /** Requests a state hash, and resolves with the index at which every replica computes it. */
   takeHash(request: TakeHashRequest, forwarded: boolean): Promise<TakeHashReply> {
     return this.runAtGroupLeader(request.groupId, forwarded, {
       executeLocally: async (group) => ({ index: await group.takeHash() }),
@@ -85,7 +94,7 @@ export class LeaderCalls {
     });
   }
 
-  /** Resolves with the states of the slots when all steps are applied at the leader of the shard. */
+  /** Applies migration steps at the shard's leader, and resolves with the resulting slot states. */
   stepMigration(
     request: StepMigrationRequest,
     forwarded: boolean,
@@ -99,7 +108,7 @@ export class LeaderCalls {
     return this.runAtGroupLeader(request.shardId, forwarded, call, timeoutMs);
   }
 
-  /** Answers for the replica on this node only. */
+  /** Returns the state hash of the local replica. This request is never forwarded. */
   async replicaHash({ groupId: id, atIndex = 0 }: ReplicaHashRequest): Promise<ReplicaHashReply> {
     const groups = this.options.groups();
     const group = groups.find((each) => each.id === id);
@@ -158,7 +167,7 @@ export class LeaderCalls {
       forwardTo,
     }: {
       executeLocally(group: AdminGroup): Promise<T>;
-      /** `leftMs`: of what the caller waits for. */
+      /** Forwards the request; `remainingMs` is the rest of the caller's timeout. */
       forwardTo(address: string, remainingMs: number): Promise<T>;
     },
     timeoutMs?: number,
@@ -184,7 +193,7 @@ export class LeaderCalls {
     });
   }
 
-  /** Client addresses of the nodes with a replica, the leader's first as far as known. */
+  /** Returns the client addresses of the group's nodes, with the known leader first. */
   private addresses(id: number, findLocalGroup: AdminGroup | undefined): readonly string[] {
     const { view, findAddress } = this.options;
     const { topology } = view;

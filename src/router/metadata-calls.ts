@@ -1,6 +1,6 @@
 /**
- * Changes of the cluster, asked for at any node: carried out here when this node leads the metadata
- * group, else passed on to the one that does, one hop.
+ * RPCs that change the cluster topology. Any node accepts them, and forwards them one hop unless it
+ * leads the metadata group.
  */
 import type { ChangeClusterReply, ChangeClusterRequest } from '../../proto/messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
@@ -12,13 +12,15 @@ import type { Clock } from '../observe/clock.js';
 import type { NodeLink } from './node-link.js';
 import { runAtLeader } from './run-at-leader.js';
 
-/** How long, and how often, a node looks whether it knows a change already. Callers wait for 2 s. */
+/** The maximum wait for a change to reach this node's topology. Callers time out after 2 s. */
 const propagationTimeoutMs = 1500;
 const pollIntervalMs = 20;
 
 export interface MetadataCallsOptions {
   readonly metadata: Pick<MetadataService, 'isLeader' | 'leaderNode' | 'run'>;
-  /** Client addresses at which a node may be, also before there is a topology; none when it is not known. */
+  /**
+   * Returns a node's possible client addresses, or an empty list. Works before a topology exists.
+   */
   readonly listAddresses: (node: number) => readonly string[];
   readonly view: ClusterView;
   readonly link: Pick<NodeLink, 'changeCluster'>;
@@ -33,9 +35,10 @@ export class MetadataCalls {
   }
 
   /**
-   * `text`: a command as JSON, without nowMs; `ifVersion`: refused at any other version of the topology,
-   * 0: at none. Resolves when this node, too, knows the change: who asks it next expects that. Rejects with
-   * KvError; a refusal is KV_INVALID.
+   * Submits a metadata command, given as JSON without `nowMs`. A nonzero `ifVersion` makes it
+   * conditional on that topology version. Waits for the change to reach this node, so that the
+   * caller's next request sees it. Rejects with KvError, which is KV_INVALID for a rejected
+   * command.
    */
   async submitJsonCommand(
     text: string,
@@ -55,7 +58,10 @@ export class MetadataCalls {
     return reply;
   }
 
-  /** Resolves without it after a while: this node may be cut off from the metadata group. */
+  /**
+   * Waits until the local topology reaches `version`. Gives up silently on timeout, since this node
+   * may be partitioned from the metadata group.
+   */
   private async waitForVersion(version: number): Promise<void> {
     const { clock, view } = this.options;
     const deadline = clock.monotonicMs() + propagationTimeoutMs;
@@ -85,7 +91,7 @@ export class MetadataCalls {
     });
   }
 
-  /** Client addresses of the nodes with the metadata group, its leader first as far as known. */
+  /** Returns the client addresses of the metadata group's nodes, with the known leader first. */
   private addresses(): readonly string[] {
     const { metadata, view, listAddresses } = this.options;
     const leader = metadata.leaderNode;
@@ -104,7 +110,9 @@ function noLeaderError(): KvError {
   });
 }
 
-/** In one line: each wrong field, and what is wrong with it. The time is not for the caller to give. */
+/**
+ * Formats all field errors as one line. `nowMs` is skipped, because the caller does not supply it.
+ */
 function formatValidationError(error: unknown): string {
   if (!(error instanceof ZodError)) return messageOf(error);
   return error.issues

@@ -1,4 +1,7 @@
-/** Steps of a migration from the source's leader to the target's: both ends of that call. */
+/**
+ * Both ends of the StepMigration RPC, which carries migration steps from the source shard's leader
+ * to the target's.
+ */
 import { invalid } from '../errors.js';
 import type { StepMigrationReply, StepMigrationRequest } from '../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
@@ -17,13 +20,16 @@ import { readChangeNumber } from '../shard/apply/record-change.js';
 import { diskFullError } from './dispatch-errors.js';
 import type { LeaderCalls } from './leader-calls.js';
 
-/** The log time of the target when the request arrived, and by how much that of the source may differ; 0: by any. */
+/**
+ * The target's log time when the request arrived, and the maximum allowed difference from the
+ * source's (0 means no limit).
+ */
 interface TargetTime {
   readonly nowMs: number;
   readonly gapMsMax: number;
 }
 
-/** From here to whichever node leads the target. */
+/** Creates the function that sends steps to the target shard's current leader. */
 export function createStepSender(leaderCalls: LeaderCalls): StepAtTarget {
   return async (shardId, steps, slots, timeoutMs, source) => {
     const request = { shardId, steps: steps.map(serializeStep), slots: [...slots], ...source };
@@ -37,7 +43,10 @@ export function createStepSender(leaderCalls: LeaderCalls): StepAtTarget {
   };
 }
 
-/** At the leader of the target. Rejects with KvError; KV_INVALID for what no source sends. */
+/**
+ * Validates and applies steps on the target's leader. Rejects with KvError, which is KV_INVALID for
+ * malformed steps.
+ */
 export async function applyStepsAtTarget(
   shard: Pick<Shard, 'proposeMigrationStep' | 'slotState' | 'hasExpiring'>,
   request: StepMigrationRequest,
@@ -49,16 +58,20 @@ export async function applyStepsAtTarget(
   const invalidSlot = slots.find((slot) => slot > pinSlotMax);
   if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
   if (isDiskFull && decoded.some(({ kind }) => kind === 'chunk')) throw diskFullError();
-  // Only steps before the handover can be refused: after it, the target alone can serve the slots.
+  // Only steps before the handover may be rejected, because afterwards only the target can serve
+  // the slots.
   if (decoded.some(({ kind }) => kind === 'importBegin' || kind === 'seal'))
     checkLogTimes(shard, request, time);
-  // One after the other in the log, and all on their way at once. The states may be later ones than those
-  // right behind the steps: the source takes each for what it says, not for what it asked.
+  // The steps are logged in order but proposed concurrently. The returned states may already
+  // include later steps, so the source must act on the states, not on the steps it sent.
   await Promise.all(decoded.map((step) => shard.proposeMigrationStep(step)));
   return { states: slots.map((slot) => encodeSlotState(shard.slotState(slot as Slot))) };
 }
 
-/** Keys on the side with the earlier log time would lose the difference from their TTLs (rule D73). */
+/**
+ * Rejects a migration if the two log times differ too much. Keys on the side with the earlier time
+ * would lose the difference from their TTLs (rule D73).
+ */
 function checkLogTimes(
   shard: Pick<Shard, 'hasExpiring'>,
   { logTimeMs = 0, hasExpiring = false }: StepMigrationRequest,
@@ -79,7 +92,10 @@ function serializeStep(step: MigrationStep): Uint8Array {
   return writer.finish();
 }
 
-/** A target of a newer version must not stop the source. */
+/**
+ * Decodes a slot state. An unknown format from a newer target becomes KV_INVALID, so that it cannot
+ * crash the source.
+ */
 function parseSlotState(bytes: Uint8Array): SlotState {
   try {
     return decodeSlotState(bytes);
@@ -97,7 +113,8 @@ function parseStep(bytes: Uint8Array): MigrationStep {
     const reader = new ByteReader(bytes);
     step = decodeStep(reader);
     reader.expectEnd('migration step');
-    // In the log a record that cannot be read would stop every replica of the shard forever (D16).
+    // Validate before proposing: an undecodable record in the log would permanently stop every
+    // replica (D16).
     if (step.kind === 'chunk') for (const part of step.parts) checkRecords(part.records);
   } catch (error) {
     throw invalid(

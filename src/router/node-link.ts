@@ -1,4 +1,4 @@
-/** Admin calls from this node to others, over the connections that forwarded requests use. */
+/** The client for admin RPCs to other nodes. It shares its connections with forwarded requests. */
 import { type RpcMethod } from '../../proto/definitions.js';
 import type {
   ChangeClusterReply,
@@ -25,7 +25,7 @@ import { rpc } from '../wire/rpc.js';
 
 const defaultTimeoutMs = 2000;
 
-/** Every method rejects with KvError; nothing is tried twice. */
+/** Sends admin RPCs without retrying. Every method rejects with KvError. */
 export class NodeLink {
   private readonly forwarder: RpcForwarder;
   private readonly clock: Clock;
@@ -43,7 +43,7 @@ export class NodeLink {
     return this.call(address, rpc.changeCluster, request);
   }
 
-  /** Without a document when the version there is `knownVersion`. */
+  /** Fetches the topology. The reply omits the document if the peer's version is `knownVersion`. */
   getTopology(address: string, knownVersion = 0, knownDigest = 0): Promise<TopologyReply> {
     return this.call(address, rpc.getTopology, { knownVersion, knownDigest });
   }
@@ -69,7 +69,7 @@ export class NodeLink {
     return this.call(address, rpc.shardFigures, request);
   }
 
-  /** `timeoutMs`: until the reply is here. */
+  /** Sends migration steps, and fails if no reply arrives within `withinMs`. */
   stepMigration(
     address: string,
     request: StepMigrationRequest,
@@ -92,7 +92,7 @@ export class NodeLink {
         mayHaveApplied: false,
       };
       const bytes = request.encode(message);
-      // A connection to a node that is cut off does not break by itself for minutes.
+      // Use a local timer, because a connection to a partitioned node can take minutes to fail.
       const cancel = this.clock.after(withinMs, () => {
         const text = `node at ${address}: no answer within ${Math.round(withinMs)} ms`;
         reject(new KvError(text, { code: 'KV_DEADLINE', outcome: 'unknown' }));

@@ -1,4 +1,4 @@
-/** What writes brought, whichever node carried them out. */
+/** The outcomes of writes, in one form for both local and forwarded execution. */
 import { KvError } from '../errors.js';
 import type {
   OmittedResult,
@@ -21,20 +21,28 @@ export type WriteOutcome =
   | {
       readonly kind: 'transaction';
       readonly succeeded: boolean;
-      /** A value that has no room in the reply of another node is an error. */
+      /**
+       * One outcome per operation. A value that did not fit in the reply is reported as an error.
+       */
       readonly results: readonly OperationOutcome[];
       readonly revision: number;
     };
 
 export interface WriteResults {
-  /** One for each write, in their order. */
+  /** One outcome per write, in request order. */
   readonly results: readonly WriteOutcome[];
   readonly logTimeMs: number;
-  /** How far the slot of a key has come. Asked in the callback: later it may tell of more. */
+  /**
+   * Returns the position of a key's slot. Call this within the callback; later it may include newer
+   * writes.
+   */
   readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
 }
 
-/** What apply has carried out, with errors where values have no room in the reply. */
+/**
+ * Converts an apply result to an outcome, with an error for each value that did not fit in the
+ * reply.
+ */
 export function toWriteOutcome(
   result: Exclude<WriteResult, { readonly kind: 'refused' }>,
   budget: ReplyBudget | undefined,
@@ -55,7 +63,10 @@ const originTexts: Readonly<Record<ValueOrigin, string>> = {
   notApplied: 'the condition of this write did not hold; the value that is there',
 };
 
-/** `size`: of all values that were asked for, as far as they were counted. */
+/**
+ * Builds the error for a value that did not fit in the reply. `size` is the total of the values
+ * counted so far.
+ */
 export function valueOmittedError(
   of: ValueOrigin,
   { size, limit }: { readonly size: number; readonly limit: number },

@@ -1,4 +1,4 @@
-/** How fresh a read must be, in the service's own terms. */
+/** Parses the consistency level of a read request. */
 import { invalid } from '../errors.js';
 import { ReadLevel } from '../../proto/messages.js';
 import type { ReadLevel as Level } from '../shard/shard.js';
@@ -10,13 +10,16 @@ const linearizable: Level = { kind: 'linearizable' };
 const lease: Level = { kind: 'lease' };
 const stalenessMsDefault = 5000;
 
-/** What a request says of its level, as far as it is needed here. */
+/** The request fields that select the read level. */
 interface LevelFields {
   readonly level?: number;
   readonly maxStalenessMs?: number;
 }
 
-/** `positions`: of the request's session token. Throws KvError KV_INVALID for a level that does not exist. */
+/**
+ * Returns a request's read level; `positions` comes from its session token. Throws KV_INVALID for
+ * an unknown level.
+ */
 export function parseReadLevel(
   { level, maxStalenessMs = 0 }: LevelFields,
   positions: Positions,
@@ -29,7 +32,8 @@ export function parseReadLevel(
     case ReadLevel.STALE:
       return { kind: 'stale', maxStalenessMs: maxStalenessMs || stalenessMsDefault };
     case ReadLevel.AT_LEAST:
-      // The maximum, not infinity: a replica that was never caught up is older than any number.
+      // The default must be finite, so that a replica that has never caught up (infinite age) still
+      // fails the check.
       return {
         kind: 'atLeast',
         positions,

@@ -4,7 +4,7 @@ import { resultBytesMax } from '../shard/apply/sessions.js';
 import type { Slot } from '../slots/slot.js';
 import { movingRetryMs, wrongTypeText } from '../shard/shard-errors.js';
 
-/** What `apply` refused, as the error that the client sees. */
+/** Maps the state machine's rejections to the errors that clients see. */
 const rejectionErrors: Readonly<
   Record<RejectionReason, { code: KvError['code']; outcome: KvError['outcome']; message: string }>
 > = {
@@ -64,7 +64,7 @@ const rejectionErrors: Readonly<
   },
 };
 
-/** What apply refused, as the error the client sees. */
+/** Builds the client's error for a write that `apply` rejected. */
 export function toRejectionError(
   reason: RejectionReason,
   pin?: Slot,
@@ -81,7 +81,10 @@ export function toRejectionError(
   });
 }
 
-/** Clients take a `limit` in this error to mean "applied", so only a write that succeeded has one (D62). */
+/**
+ * Builds the error for a retried write whose result was too large to store. Clients read a `limit`
+ * field as "applied", so it is set only if the write succeeded (D62).
+ */
 function lostResultError({ succeeded, hasWritten, revision }: ResultSummary): KvError {
   const { code, outcome, message } = rejectionErrors.resultForgotten;
   if (succeeded)
@@ -96,7 +99,10 @@ function lostResultError({ succeeded, hasWritten, revision }: ResultSummary): Kv
   );
 }
 
-/** `key`: one that this node knows to belong to the pin; undefined: it has not heard of it yet. */
+/**
+ * Builds the error for a transaction that spans a pin and another slot. `key` is the pinned key, or
+ * undefined if this node does not know the pin yet.
+ */
 export function crossPinError(pin: Slot, key: Uint8Array | undefined): KvError {
   const which =
     key === undefined ? 'one of them' : `'${Buffer.from(key.subarray(0, 64)).toString('utf8')}'`;

@@ -1,11 +1,17 @@
-/** The right that each call needs, and that each operation needs for its key. */
+/**
+ * Authorization of the gRPC API: the permission that each RPC requires, and that each operation
+ * requires on its key.
+ */
 import type { GetRequest, TxnRequest } from '../../proto/messages.js';
 import type { UserPermissions, Permission } from '../auth/access.js';
 import { KvError } from '../errors.js';
 import type { OperationBody } from '../wire/operations.js';
 import { requireOperationBody } from './convert.js';
 
-/** `keys`: those for its keys, which the service checks. `user`: every known user may make the call. */
+/**
+ * The permission for an RPC. `keys` means that the service checks each key, and `user` admits any
+ * authenticated user.
+ */
 export type RpcPermission = 'keys' | 'user' | Exclude<Permission, 'read' | 'write'>;
 
 const packagePath = '/quorate.v1.';
@@ -35,7 +41,7 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     InitCluster: 'operate',
     ChangeCluster: 'operate',
     GetRights: 'operate',
-    // A restore makes it, too.
+    // Restoring a backup also uses this RPC.
     StepMigration: 'operate',
     Join: 'node',
   },
@@ -51,7 +57,10 @@ export const rpcPermissions: ReadonlyMap<string, RpcPermission> = new Map(
   ),
 );
 
-/** Throws KvError if the user may not make the call. Health and reflection are open. */
+/**
+ * Throws KvError if the user may not call this RPC. Health checks and reflection need no
+ * permission.
+ */
 export function authorizeRpc(access: UserPermissions, path: string): void {
   const permission = rpcPermissions.get(path);
   if (permission === 'keys' || permission === 'user') return;
@@ -63,12 +72,15 @@ export function authorizeRpc(access: UserPermissions, path: string): void {
     });
 }
 
-/** Tells whether a call needs no known user: load balancers ask for the health of a node. */
+/** Returns true if an RPC needs no authentication, such as the health checks of load balancers. */
 export function isPublicRpc(path: string): boolean {
   return path.startsWith('/grpc.');
 }
 
-/** Throws KvError. What a reply tells of a key needs the right to read it. */
+/**
+ * Throws KvError unless the user may perform the operation. A write whose reply reveals the key's
+ * state also needs read permission.
+ */
 export function authorizeOperation(
   access: UserPermissions,
   { kind, request }: OperationBody,
@@ -80,8 +92,9 @@ export function authorizeOperation(
 }
 
 /**
- * Checks the call Get, and returns whether its reply may describe the key. A client needs the log time before its first
- * write, so a user who may only write the key can ask for that time, and learns nothing else (D63). Throws KvError.
+ * Authorizes a Get, and returns whether its reply may describe the key. A client needs the log time
+ * before its first write, so a user with only write permission may request that time, and learns
+ * nothing else (D63). Throws KvError.
  */
 export function authorizeGet(
   access: UserPermissions,
@@ -102,7 +115,9 @@ function revealsValue({ returnPrevious, ifAbsent, ifRevision }: RevealingFields)
   return returnPrevious === true || ifAbsent === true || typeof ifRevision === 'number';
 }
 
-/** Throws KvError. */
+/**
+ * Throws KvError unless the user may perform every comparison and the operations of both branches.
+ */
 export function authorizeTransaction(access: UserPermissions, request: TxnRequest): void {
   for (const { key } of request.compare ?? []) access.requireKey('read', key);
   for (const operation of [...(request.then ?? []), ...(request.else ?? [])])

@@ -1,30 +1,32 @@
-/** What only the leader of a group can do, asked for at any node. */
+/** Runs a leader-only request on the current leader of a group, from any node. */
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { toKvError } from '../wire/status.js';
 
-/** How often, and how long, a call looks for a leader, ms. */
+/** The delay between two attempts to reach a leader. */
 export const retryMs = 100;
 const defaultTimeoutMs = 5000;
 
 export interface LeaderRequest<T> {
-  /** Another node has passed the call on: this one does not pass it on again (rule D41). */
+  /**
+   * True if another node forwarded the request, which must then not be forwarded again (rule D41).
+   */
   readonly forwarded: boolean;
-  /** For all attempts together. */
+  /** The total timeout for all attempts. */
   readonly timeoutMs?: number;
-  /** Carries the call out on this node; undefined if it does not lead the group. */
+  /** Executes the request on this node, or returns undefined if it is not the leader. */
   executeLocally(): Promise<T> | undefined;
-  /** Asks another node, which has `leftMs` for its answer. */
+  /** Forwards the request to another node, which must reply within `remainingMs`. */
   forwardTo(address: string, remainingMs: number): Promise<T>;
-  /** Client addresses of the nodes that have the group, the best guess first. */
+  /** Returns the client addresses of the group's nodes, with the likeliest leader first. */
   addresses(): readonly string[];
-  /** The error when no address is known. */
+  /** Builds the error for a request that can be neither executed here nor forwarded. */
   notLeaderError(): KvError;
 }
 
 /**
- * Carries the call out here if this node leads, else at the node that does, one hop. Tries again while there is
- * no leader and an attempt surely had no effect. Rejects with KvError.
+ * Executes the request locally if this node leads, and otherwise forwards it one hop. Retries while
+ * there is no leader, provided that the attempt certainly had no effect. Rejects with KvError.
  */
 export async function runAtLeader<T>(clock: Clock, call: LeaderRequest<T>): Promise<T> {
   const { forwarded, timeoutMs = defaultTimeoutMs } = call;
@@ -47,7 +49,10 @@ export async function runAtLeader<T>(clock: Clock, call: LeaderRequest<T>): Prom
   }
 }
 
-/** After an unknown outcome the caller has to find out whether it was carried out. */
+/**
+ * Returns true if no leader was reached and nothing was applied. An unknown outcome is left to the
+ * caller.
+ */
 function isRetryable({ code, outcome }: KvError): boolean {
   return outcome === 'notApplied' && (code === 'KV_NOT_LEADER' || code === 'KV_UNAVAILABLE');
 }

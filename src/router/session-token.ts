@@ -1,4 +1,7 @@
-/** Session tokens between their bytes on the wire and the positions of slots (rule D24). */
+/**
+ * Encodes and decodes session tokens, which carry slot positions for read-your-writes and monotonic
+ * reads (rule D24).
+ */
 import { createCodec } from '../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader, SessionTokenMessage } from '../../proto/messages.js';
 import { KvError, invalid, messageOf } from '../errors.js';
@@ -13,9 +16,9 @@ export type Positions = ReadonlyMap<Slot, SlotPosition>;
 const noPositions: Positions = new Map();
 
 /**
- * What the token of a request names, of `only` (a hash slot) and of pins if that is given: which pin a key
- * belongs to is for the replica to know that answers. Throws KvError: KV_INVALID for bytes
- * that are no token, KV_TOKEN_MISMATCH for a token of another cluster.
+ * Decodes the slot positions in a header's token. With `hashSlot`, keeps only that slot and all
+ * pins, because only the serving replica knows a key's pin. Throws KV_INVALID for a malformed
+ * token, and KV_TOKEN_MISMATCH for a token of another cluster.
  */
 export function decodeToken(
   header: RequestHeader | null | undefined,
@@ -36,13 +39,13 @@ export function decodeToken(
   return found;
 }
 
-/** The part of one hash slot, and of pins. */
+/** Returns the positions of one hash slot and of all pins. */
 export function filterPositions(positions: Positions, slot: Slot): Positions {
   if (positions.size === 0) return noPositions;
   return new Map([...positions].filter(([each]) => each === slot || isPin(each)));
 }
 
-/** The token of a reply, if the request asked for one. */
+/** Builds the token field of a reply, if the request asked for a token. */
 export function buildReplyToken(
   requestHeader: RequestHeader | null | undefined,
   clusterId: string,

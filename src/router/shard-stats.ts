@@ -1,4 +1,4 @@
-/** What the leader of a shard tells of its slots, and of the migrations that it drives. */
+/** Builds the stats that a shard's leader reports about its slots and its outgoing migrations. */
 import type { ExportFigures, ShardFiguresReply, SlotFigures } from '../../proto/messages.js';
 import type { MigrationStats } from '../cluster/migration/spec.js';
 import type { Shard } from '../shard/shard.js';

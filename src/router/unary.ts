@@ -1,6 +1,6 @@
 /**
- * A unary call as both endpoints hand it to its implementation: bytes in, bytes or a KvError out. A
- * callback and no Promise, because this is the hot path of every put and get.
+ * The interface between the gRPC endpoints and unary handlers: a handler takes bytes, and returns
+ * bytes or a KvError. It uses callbacks, not promises, because every put and get takes this path.
  */
 import type { UserPermissions, AccessControl } from '../auth/access.js';
 import type { KvError } from '../errors.js';
@@ -9,49 +9,59 @@ import type { ReplyBudget } from '../shard/shard.js';
 import type { Deadlines } from './deadlines.js';
 import type { ApiLimits } from '../config/limits.js';
 
-/** What calls have in common. */
+/** The limits and services that all RPCs share. */
 export interface RpcEnvironment {
   readonly limits: ApiLimits;
   readonly clock: Clock;
   readonly deadlines: Deadlines;
-  /** This node's cluster, as callers name it; empty, or absent: none yet. */
+  /** Returns this node's cluster identity. It is empty or absent before bootstrap. */
   readonly cluster?: () => string;
-  /** Absent: everyone may do everything. */
+  /** Undefined if access control is disabled. */
   readonly accessControl?: AccessControl;
 }
 
-/** What a call brings besides its request. */
+/** The state of one RPC, apart from its request message. */
 export interface CallContext {
-  /** Monotonic ms of the node's clock; the endpoint ends the call then, whatever happens inside. */
+  /** The monotonic time at which the endpoint ends the RPC, whatever the handler is doing. */
   readonly deadlineMs: number;
-  /** Came from another node: is not forwarded a second time (rule D41). */
+  /**
+   * True if another node forwarded the request, which must then not be forwarded again (rule D41).
+   */
   readonly forwarded: boolean;
-  /** Rights of the user who calls; undefined: may do everything. */
+  /** The caller's permissions, or undefined if the caller is unrestricted. */
   readonly access?: UserPermissions | undefined;
-  /** The endpoint stopped waiting (deadline, cancelled, connection gone). */
+  /** True once the deadline has passed, the RPC was cancelled or the connection was lost. */
   readonly ended: boolean;
   /**
-   * Set once the request may have had an effect: a deadline that passes later has an unknown
-   * outcome (rule D04). An implementation sets it just before it proposes or forwards.
+   * True once the request may have had an effect, so that a later timeout has an unknown outcome
+   * (rule D04). A handler sets this right before it proposes or forwards.
    */
   mayHaveApplied: boolean;
-  /** For all values that it brings; undefined: there is one. */
+  /**
+   * Limits the total size of the values in the reply. Undefined for a reply with a single value.
+   */
   replyBudget?: ReplyBudget;
 }
 
 export type UnaryDone = (error: KvError | undefined, reply: Uint8Array | undefined) => void;
 
-/** Calls `done` exactly once, perhaps synchronously. Must not throw. */
+/**
+ * A unary RPC handler. It must call `done` exactly once, possibly synchronously, and must not
+ * throw.
+ */
 export type UnaryMethod = (request: Uint8Array, call: CallContext, done: UnaryDone) => void;
 
-/** Implementations by path, e.g. "/quorate.v1.KV/Put". */
+/** Handlers by method path, such as "/quorate.v1.KV/Put". */
 export type UnaryMethods = ReadonlyMap<string, UnaryMethod>;
 
 /**
- * Set by a forwarding node; a request that carries it is answered or refused, never forwarded. From users it counts for
- * nothing.
+ * The header that marks a forwarded request, which is never forwarded again. It is ignored if a
+ * user sends it.
  */
 export const forwardedHeader = 'x-quorate-forwarded';
 
-/** The one call that may be larger than a client's request: `ApiLimits.stepBytesMax`. */
+/**
+ * The only RPC that may exceed the client request size limit; its limit is
+ * `ApiLimits.stepBytesMax`.
+ */
 export const stepMigrationPath = '/quorate.v1.Admin/StepMigration';
