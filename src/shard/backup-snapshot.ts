@@ -1,7 +1,10 @@
 /**
- * A shard as it is at one moment, for a backup. Several shards make one moment of the cluster when each of them is held
- * while the others open theirs. Then each write that was acknowledged before one that they have is in them, too (D50).
- * None of this rests on a clock: a hold that ends too early is found out by `release`.
+ * A point-in-time snapshot of one shard, for a backup. The snapshots of several shards form a
+ * consistent cut if every shard keeps its write barrier until all snapshots are open.
+ *
+ * Invariant: if write A was acknowledged before write B began, a backup that contains B also
+ * contains A (D50), even if A went to another shard. This relies on no clock: `release` detects a
+ * barrier that ended too early.
  */
 import type { Term } from '../../raft/index.js';
 import { KeyKind, kindRange, type EngineSnapshot } from '../../storage/index.js';
@@ -21,16 +24,21 @@ import {
   toMigrationRecord,
 } from './slot-export.js';
 
-/** Writes wait for so long at most: then the backup is called off, and begins anew. */
+/**
+ * The maximum duration of the write barrier. After that, writes resume and the backup must start
+ * again.
+ */
 const barrierMsMax = 1000;
 
-/** Values only, and what belongs to them: a client's session does not outlive the cluster. */
+/** The record kinds in a backup. Sessions are omitted, because they do not outlive the cluster. */
 const backupKinds = [KeyKind.value, KeyKind.element, KeyKind.garbage] as const;
-/** A part has so many bytes, about: it is read in one turn of the event loop. */
+/** The approximate size of a part, which is read within one event-loop tick. */
 const partBytes = MiB;
 const entriesPerPage = 1000;
 
-/** Some records of a slot, as `record` in migration-step.ts; `next` names the last one. */
+/**
+ * Consecutive records of a slot, encoded by `encodeRecord`. `next` is the cursor of the last one.
+ */
 export interface BackupPart {
   readonly records: Uint8Array;
   readonly next: Uint8Array;
@@ -45,9 +53,9 @@ export interface BackupSource {
 
 export class BackupSnapshot {
   readonly logTimeMs: number;
-  /** Slots that were ever written here, or moved. */
+  /** The states of the slots that were ever written or migrated on this shard. */
   readonly states: ReadonlyMap<Slot, SlotState>;
-  /** Number of its other hash slots. */
+  /** The number of the shard's hash slots that are not in `states`. */
   readonly untouched: number;
   private readonly view: EngineSnapshot;
   private readonly prefix: Uint8Array;
@@ -55,11 +63,13 @@ export class BackupSnapshot {
   private readonly barrier: WriteBarrier;
   private readonly clock: BackupSource['clock'];
   private readonly sinceMs: number;
-  /** So long writes waited, if they waited until `release`. */
+  /**
+   * The duration of the write barrier. It stays at the maximum unless `release` ended the barrier.
+   */
   heldMs = barrierMsMax;
   private readonly term: Term;
 
-  /** The engine has the whole log of a leader that is held. */
+  /** Requires an active barrier on the leader, with the whole log applied to the engine. */
   private constructor(
     { group, machine, clock }: BackupSource,
     barrier: WriteBarrier,
@@ -77,7 +87,10 @@ export class BackupSnapshot {
     this.view = machine.engine.openSnapshot(machine.range, { fillsCache: false });
   }
 
-  /** Holds the writes of the shard until `release`, or for a second. Rejects with KvError. */
+  /**
+   * Opens a snapshot, and defers the shard's writes until `release` or for one second at most.
+   * Rejects with KvError.
+   */
   static async open(source: BackupSource): Promise<BackupSnapshot> {
     const { group, clock } = source;
     const sinceMs = clock.monotonicMs();
@@ -95,19 +108,23 @@ export class BackupSnapshot {
   }
 
   /**
-   * Lets writes continue. Resolves with false when writes may have been acknowledged that the view lacks: before this
-   * was called, the hold had ended or another replica led.
+   * Ends the write barrier. Resolves with false if the snapshot may lack acknowledged writes,
+   * because the barrier had already ended or leadership had changed.
    */
   async release(): Promise<boolean> {
     const { group, barrier, term } = this;
     if (!barrier.isActive) return false;
     barrier.end();
     this.heldMs = this.clock.monotonicMs() - this.sinceMs;
-    // A deposed leader is told of a read index by the new one: that confirms nothing.
+    // Check the role and term too: ReadIndex also succeeds on a deposed leader, through the new
+    // one.
     return (await confirmLeadership(group)) && group.isLeader && group.term === term;
   }
 
-  /** The records of a slot behind `after` (empty: from the first one on), as many as make a part. */
+  /**
+   * Reads the next part of a slot's records after the cursor `after`. An empty cursor starts at the
+   * first record.
+   */
   read(slot: Slot, after: Uint8Array): BackupPart {
     const { view, prefix } = this;
     const { instance, keys } = this.states.get(slot) ?? absentSlotState;
@@ -117,7 +134,8 @@ export class BackupSnapshot {
       after.length === 0 ? all : clipRanges(getKeyAfterCursor(prefix, slotInstance, after), all);
     const writer = new ByteWriter();
     let next = after;
-    // A page reads on behind the slot if more pairs are asked for than the slot has. Most have values only.
+    // Request only as many entries as expected, or the engine reads past the slot. Most slots hold
+    // only values.
     let length = keys;
     for (const { start, end } of ranges) {
       for (let from = start; ; from = getKeyAfterCursor(prefix, slotInstance, next)) {
@@ -141,7 +159,7 @@ export class BackupSnapshot {
   }
 }
 
-/** Asks a quorum, from now on. */
+/** Runs a new ReadIndex round, without the lease, and resolves with whether a quorum answered. */
 function confirmLeadership(group: Group<unknown>): Promise<boolean> {
   return new Promise((resolve) => {
     group.readIndex({ lease: false }, ({ kind }) => {

@@ -1,7 +1,11 @@
 /**
- * The leader's sweep over what has expired. Only the leader proposes; every replica judges again at apply.
- * In an idle shard these entries are what moves log time on (rule D22); where nothing is due, it need
- * not move. So one timer is set for the earliest time, and none where nothing can become due.
+ * Active expiry: the leader finds expired records and proposes their removal.
+ *
+ * Invariant: every replica checks each expiry again against log time when it applies the entry. For
+ * example, a key that is overwritten between the sweep and the apply survives.
+ *
+ * In an idle shard, only these entries advance log time (rule D22). One timer is set for the
+ * earliest expiry, and none if nothing can expire.
  */
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Cancel, Clock } from '../observe/clock.js';
@@ -16,12 +20,18 @@ import type { ShardMachine } from './apply/shard-machine.js';
 import { isServing } from './migration/slot-state.js';
 
 const intervalMs = 100;
-/** No timer is set for longer: it would fire at once beyond 2^31 ms. */
+/** The maximum timer delay. A Node.js timer longer than 2^31 ms would fire at once. */
 const waitMsMax = 3_600_000;
-/** Records in one entry. The number doubles with each full entry, so that the removal keeps up with many writers. */
+/**
+ * The initial number of records per entry. It doubles after each full entry, so that removal keeps
+ * up with many writers.
+ */
 const batchLengthMin = 500;
 const batchLengthMax = 16_000;
-/** Bytes of keys in one entry, which its last record may exceed. A member of a set is part of a key, and can be long. */
+/**
+ * Limits the key bytes per entry; the last record may exceed it. Keys can be long, because they
+ * include set members.
+ */
 const batchBytesMax = 512 * 1024;
 const sliceMsMax = 50;
 
@@ -30,14 +40,14 @@ export interface ExpirySweepOptions {
   readonly machine: ShardMachine;
   readonly clock: Clock;
   readonly log: Log;
-  /** The leader's log time. */
+  /** Returns the leader's current log time. */
   readonly nowMs: () => number;
-  /** Leads a shard that has not been told its slots; called with each sweep until it has. */
+  /** Proposes the shard's initial slots. Each sweep calls this until the shard is initialized. */
   readonly proposeBootstrap: () => void;
   readonly onFatal: (error: Error) => void;
 }
 
-/** The records of one entry, and the room that is left in it. */
+/** The expired records for one log entry, and the entry's remaining capacity. */
 class ExpiryBatch {
   readonly due: DueRecord[] = [];
   lengthLeft: number;
@@ -59,8 +69,8 @@ class ExpiryBatch {
 }
 
 /**
- * A time slice that lasts as long as all other work did during the last pause, up to `sliceMsMax`. Busy writers take long
- * turns, and would leave a fixed slice too small a share of the time to remove what they write.
+ * Creates a time slice that lasts as long as the previous pause did, up to `sliceMsMax`. With a
+ * fixed slice, busy writers would get most of the CPU time and outpace the sweep.
  */
 function fairTimeSlice(clock: Clock): Pause {
   const pause = timeSlice(clock);
@@ -77,14 +87,17 @@ function fairTimeSlice(clock: Clock): Pause {
 export class ExpirySweep {
   private readonly options: ExpirySweepOptions;
   private cancel: Cancel = () => undefined;
-  /** Monotonic ms of the next sweep. */
+  /** The monotonic time of the next sweep, in ms. */
   private nextMs = Number.POSITIVE_INFINITY;
   private leading = false;
   private busy = false;
   private batchLength = batchLengthMin;
-  /** When the oldest record that the last sweep found became due; Infinity once the sweep has caught up. */
+  /**
+   * The expiry time of the oldest record that the last sweep found, or Infinity once the sweep has
+   * caught up.
+   */
   private oldestDueMs = Number.POSITIVE_INFINITY;
-  /** Why the last entry was refused, so that a reason is logged once. */
+  /** The reason why the last proposal was rejected, kept to avoid logging it repeatedly. */
   private lastRejection = '';
   private readonly garbageCollector: GarbageCollector;
   private closed = false;
@@ -97,13 +110,16 @@ export class ExpirySweep {
     };
   }
 
-  /** From when log time has begun. */
+  /** Starts or stops sweeping. A new leader calls this after it has initialized its log time. */
   setLeading(leading: boolean): void {
     this.leading = leading;
     this.scheduleWithin(0);
   }
 
-  /** How long the oldest known expired record has waited for its removal. Only meaningful on the leader. */
+  /**
+   * The time for which the oldest known expired record has awaited removal. Only meaningful on the
+   * leader.
+   */
   get lagMs(): number {
     return Math.max(0, this.options.nowMs() - this.oldestDueMs);
   }
@@ -128,7 +144,7 @@ export class ExpirySweep {
 
   private sweep(): void {
     this.nextMs = Number.POSITIVE_INFINITY;
-    // One under way sets the next timer when it is done.
+    // A sweep in progress schedules the next one when it finishes.
     if (!this.leading || this.busy) return;
     const { group, machine, proposeBootstrap: found, nowMs, onFatal } = this.options;
     if (group.isLeader && !machine.isInitialized) found();
@@ -158,7 +174,8 @@ export class ExpirySweep {
   private scheduleNext(): void {
     const { group, machine, nowMs } = this.options;
     const { earliestMs } = machine.dueTimes;
-    // An office that is about to be noticed as lost, and a shard without its slots, is looked at again.
+    // Poll while the shard is uninitialized, or while a loss of leadership has not been reported
+    // yet.
     if (!group.isLeader || !machine.isInitialized) this.scheduleWithin(intervalMs);
     else if (earliestMs < Number.POSITIVE_INFINITY)
       this.scheduleWithin(Math.max(intervalMs, earliestMs - nowMs()));
@@ -170,7 +187,8 @@ export class ExpirySweep {
     const batch = new ExpiryBatch(this.batchLength);
     const pause = fairTimeSlice(clock);
     for (const slot of slots) {
-      // Each read of the engine may take a turn, in which the leadership may end or the node may stop.
+      // Each engine read may yield to the event loop, so leadership may be lost or the node may
+      // stop meanwhile.
       if (batch.isFull || this.isStopped()) break;
       await this.collectDue(slot, batch, { logTimeMs, pause });
       await pause();
@@ -181,7 +199,7 @@ export class ExpirySweep {
     const outcome = await new Promise<ProposeOutcome<CommandResult>>((resolve) => {
       group.propose(encodeExpire(batch.due, logTimeMs), resolve);
     });
-    // Whatever the outcome, what is still due is found again by the next sweep.
+    // No retry is needed here: the next sweep finds the remaining records again.
     this.logRejection(outcome);
     if (outcome.kind !== 'applied') return false;
     if (!batch.isFull) this.oldestDueMs = Number.POSITIVE_INFINITY;
@@ -192,7 +210,7 @@ export class ExpirySweep {
     return this.closed || !this.options.group.isLeader;
   }
 
-  /** Adds what is due in one slot to the batch, as far as it has room. */
+  /** Adds one slot's expired records to the batch, until the batch is full. */
   private async collectDue(
     slot: Slot,
     batch: ExpiryBatch,
@@ -201,7 +219,7 @@ export class ExpirySweep {
     const { machine } = this.options;
     const fromMs = machine.dueTimes.remove(slot);
     const state = machine.slotState(slot);
-    // The next owner looks at it anew.
+    // Skip a slot that is not served here; its next owner sweeps it.
     if (!isServing(state)) return;
     const slotInstance = { slot, instance: state.instance };
     const found = await readFirstDue(
@@ -212,9 +230,10 @@ export class ExpirySweep {
       fromMs,
     );
     const [first] = found;
-    // What is proposed now comes off the index when it is applied; until then look again.
+    // Keep the slot scheduled: its records leave the expiry index only when the entry is applied.
     if (first !== undefined) machine.dueTimes.lowerTo(slot, first.dueMs);
-    // A slot without a due record counts as one, so that thousands of them do not delay the entry.
+    // Count a slot without expired records as one record, so that thousands of them cannot delay
+    // the entry.
     if (first === undefined || first.dueMs > logTimeMs) batch.lengthLeft--;
     for (const each of found) {
       if (each.dueMs > logTimeMs || batch.isFull || this.isStopped()) return;

@@ -1,4 +1,11 @@
-/** What is left of collections that are gone: their elements are removed a few at a time, as if they had expired. */
+/**
+ * Lazy deletion of collections: the expiry sweep removes a deleted collection's elements in
+ * batches.
+ *
+ * Invariant: a collection's garbage marker is removed only with or after its last element. For
+ * example, DEL on a large set returns at once, and leaves a marker from which later sweeps find the
+ * members.
+ */
 import {
   decodeSlotKey,
   KeyKind,
@@ -19,7 +26,10 @@ interface BatchLimits {
 
 export class GarbageCollector {
   private readonly source: { readonly engine: Engine; readonly prefix: Uint8Array };
-  /** The last element of each that was named: a look from the first one on would pass all that were removed. */
+  /**
+   * The last element listed for each collection. Resuming there avoids scanning over the elements
+   * already deleted.
+   */
   private readonly last = new Map<string, Uint8Array>();
 
   constructor(source: GarbageCollector['source']) {
@@ -27,8 +37,8 @@ export class GarbageCollector {
   }
 
   /**
-   * Names the elements of a collection that fit into `room`, and behind the last one the collection itself. No other can come:
-   * nothing adds to a collection that is gone.
+   * Lists as many elements of a deleted collection as `limits` allows, followed by its garbage
+   * marker if no others remain. A deleted collection never gains elements.
    */
   async listRemovable(
     garbage: DueRecord,
@@ -47,13 +57,17 @@ export class GarbageCollector {
       if (this.last.size < cursorsMax) this.last.set(name, last.key);
       return elements;
     }
-    // Those that were named before may not have been removed: from the first one on it is certain.
+    // Earlier batches may not have been applied, so only a scan from the first element proves that
+    // none remain.
     if (after !== undefined || !(await this.hasGarbageMarker(garbage, slotInstance)))
       return elements;
     return [...elements, garbage];
   }
 
-  /** If the slot has left meanwhile, elements were not found for that reason: they may come back with it. */
+  /**
+   * Returns true if the marker still exists. If it does not, the slot may have migrated away during
+   * the scan, and could return with its elements.
+   */
   private async hasGarbageMarker({ key }: DueRecord, slotInstance: SlotInstance): Promise<boolean> {
     const { engine, prefix } = this.source;
     const [marker] = await engine.getMany([slotKey(prefix, slotInstance, KeyKind.garbage, key)]);

@@ -1,17 +1,23 @@
 /**
- * Most clients send their next write as soon as they have a reply. If a command left at once behind the last one, they would
- * miss it, and fall into two halves that wait for each other's syncs. So the next command waits for them, briefly.
+ * Adaptive linger for group commit. Most clients send their next write as soon as they get a reply.
+ * If the next command were proposed at once, they would miss it and split into two groups that wait
+ * for each other's syncs. For example, after replying to 64 writes, the batcher waits up to 2 ms
+ * for 64 new ones.
  *
- * Clients that are far away, or write at a pace of their own, do not return in time. Then no command waits for a while.
+ * Distant or slow clients do not return in time, so a wasted wait disables lingering with
+ * exponential backoff.
  */
 
-/** The longest wait. Timers count whole milliseconds, so one of 1 may fire at once. */
+/** The maximum linger time. Timers count whole milliseconds, so a 1 ms timer could fire at once. */
 export const lingerMsMax = 2;
-/** A write that comes so long after the replies waits for no other. */
+/** A write that arrives more than this long after the last replies does not linger. */
 const lateMs = 5;
-/** Fewer writes are not worth a timer. */
+/** The minimum number of expected writes that justifies a timer. */
 const writesMin = 8;
-/** Commands that do not wait after a wait in vain: one at first, and twice as many each time. */
+/**
+ * The maximum number of commands that skip lingering after a wasted wait. The number starts at one
+ * and doubles.
+ */
 const backoffMax = 256;
 
 export class LingerPolicy {
@@ -25,19 +31,21 @@ export class LingerPolicy {
     this.nowMs = nowMs;
   }
 
-  /** Notes that a command was answered. `writes`: its own, and those that were gathered behind it. */
+  /**
+   * Records that a command was answered. `writes` counts its own writes and those queued after it.
+   */
   onAnswered(writes: number): void {
     this.expectedWrites = this.backoffLeft === 0 && writes >= writesMin ? writes : 0;
     if (this.backoffLeft > 0) this.backoffLeft--;
     if (this.expectedWrites > 0) this.answeredAtMs = this.nowMs();
   }
 
-  /** Tells whether a command of so many writes should wait for more. */
+  /** Returns true if a batch that has `writes` writes should wait for more. */
   shouldLinger(writes: number): boolean {
     return writes < this.expectedWrites && this.nowMs() - this.answeredAtMs <= lateMs;
   }
 
-  /** Notes that a command of so many writes leaves. */
+  /** Records that a batch of `writes` writes was proposed, and adjusts the backoff. */
   onProposed(writes: number): void {
     if (this.expectedWrites === 0) return;
     const wasWasted = writes < this.expectedWrites;

@@ -1,24 +1,33 @@
 /**
- * The time with which a leader stamps its commands (rules D22, D70).
+ * Log time: the monotonic timestamp with which a leader stamps its commands (rules D22, D70).
  *
- * The leader estimates the wall-clock time with its monotonic clock, and corrects the estimate only when a majority of the
- * voters' clocks contradicts it. So one wrong clock changes nothing. Log time is that estimate, except that it never goes
- * back: where it is ahead, `TimeScale` lets the wall clock catch up.
+ * The leader estimates wall-clock time with its monotonic clock, and corrects the estimate only
+ * when a majority of the voters' clocks contradicts it. For example, one of three clocks can jump
+ * by a year without any effect.
+ *
+ * Invariant: log time never goes backwards. If it is ahead of the estimate, `TimeScale` slows it
+ * until they meet.
  */
 import type { ClockRange } from '../group/clock-range.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { slew, TimeScale, type ShardTime } from './time-scale.js';
 
-/** How often a leader checks the voters' clocks. */
+/** The interval at which a leader checks the voters' clocks. */
 const checkEveryMs = 1000;
-/** Smaller differences are within the error of the readings, which cross the network. */
+/** Clock differences up to this size are ignored, because the readings include network delay. */
 const toleranceMs = 250;
-/** A step forward expires keys and cannot be undone, so the clocks must be ahead in so many checks in a row. */
+/**
+ * A forward step expires keys irreversibly, so the clocks must be ahead in this many consecutive
+ * checks.
+ */
 const checksBeforeStep = 3;
-/** Operators are told of larger differences. */
+/** Clock skew above this size is reported to operators. */
 export const reportedSkewMs = 2000;
-/** An election that advances log time by more is logged. Less may be the time for which all nodes were stopped. */
+/**
+ * An election that advances log time by more than this logs a warning. A smaller step may be
+ * ordinary downtime.
+ */
 const downtimeMsMax = 24 * 3_600_000;
 
 export class LogTime {
@@ -32,7 +41,7 @@ export class LogTime {
   /** The newest log time that this replica has applied, and the monotonic time at which it did. */
   private appliedMs = 0;
   private appliedAtMs = 0;
-  /** By how much the clocks were ahead in the latest checks. */
+  /** The amounts by which the voters' clocks were ahead in the latest consecutive checks. */
   private leadsMs: number[] = [];
 
   constructor(clock: Clock, log: Log) {
@@ -47,7 +56,9 @@ export class LogTime {
     this.appliedAtMs = this.clock.monotonicMs();
   }
 
-  /** Called at an election. `appliedMs` is 0 in a log without commands. */
+  /**
+   * Initializes the clock estimate after an election. `appliedMs` is 0 if the log has no commands.
+   */
   startLeading(appliedMs: number, readClocks: () => ClockRange): void {
     const { earliestMs, latestMs } = readClocks();
     this.observe(appliedMs);
@@ -66,17 +77,17 @@ export class LogTime {
     });
   }
 
-  /** Called when the leadership ends. */
+  /** Stops the periodic clock checks when leadership ends. */
   stop(): void {
     this.cancelChecks();
   }
 
-  /** Returns the log time in whole ms since 1970; never below `appliedMs`. */
+  /** Returns the log time in whole Unix ms, which is never below `appliedMs`. */
   now(appliedMs: number): number {
     return this.logTimeAt(this.wallMs(), appliedMs);
   }
 
-  /** As `now`, with the wall-clock time of the same moment. */
+  /** Returns the current log time together with the corresponding wall-clock time. */
   read(appliedMs: number): ShardTime {
     const wallMs = this.wallMs();
     const logMs = this.logTimeAt(wallMs, appliedMs);
@@ -110,7 +121,8 @@ export class LogTime {
   private logTimeAt(wallMs: number, appliedMs: number): number {
     const logMs = this.scale.toLogTime(wallMs);
     if (logMs >= appliedMs) return logMs;
-    // An earlier leader's entry, or a slot that came from another shard, brought a later time.
+    // An earlier leader's entry or an imported slot has moved the applied log time ahead of the
+    // estimate.
     this.scale = new TimeScale(wallMs, appliedMs);
     return appliedMs;
   }

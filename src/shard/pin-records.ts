@@ -1,9 +1,12 @@
 /**
- * What is to be carried between a hash slot and a pin, piece by piece: records by name. The elements of a collection go
- * before its value, so that neither end ever has a value without them.
+ * Lists, in parts, the records to move between a hash slot and a pin.
  *
- *   cursor = kind and key of the last record; behind an element: kind u8, length u32 and key of its collection, then its
- *            own key. Empty: the beginning.
+ * Invariant: a collection's elements are listed before its value record, so the destination never
+ * has a value without its elements.
+ *
+ * A cursor holds the kind and key of the last record, and is empty at the start. After an element
+ * it holds the kind (u8), the collection's key and the element's key, each key with a length
+ * prefix.
  */
 import {
   decodeSlotKey,
@@ -32,11 +35,14 @@ export type PinTransferPart = Pick<PinTransfer, 'after' | 'next' | 'end' | 'reco
 
 interface PinRecord extends Pair {
   readonly record: TransferredRecord;
-  /** The collection of an element. */
+  /** For an element record, the key of its collection. */
   readonly owner?: Uint8Array;
 }
 
-/** Reads the pin's values from a slot, then all session records, from behind a cursor. */
+/**
+ * Reads the next part after `cursor`: first the slot's values that match the pin, then all its
+ * session records.
+ */
 export async function readPinTransferPart(
   source: ExportSource,
   rule: PinRule,
@@ -93,7 +99,10 @@ async function* iteratePinRecords(
   }
 }
 
-/** Engine keys at which the next piece begins: of its first value or session record, and of an element before that. */
+/**
+ * Decodes a cursor to the engine key of the next value or session record and, within a collection,
+ * of the next element.
+ */
 function decodeResumeKeys(
   prefix: Uint8Array,
   slotInstance: SlotInstance,

@@ -1,5 +1,9 @@
 /**
- * When a replica may answer a read, and how far it has come: what reads and scans have in common.
+ * Enforces the consistency level of reads and scans.
+ *
+ * Invariant: a replica answers only from state that is fresh enough for the requested level. For
+ * example, a stale read that allows 5 s is served at once by a replica that caught up 2 s ago.
+ * Otherwise it waits for a ReadIndex round, like a linearizable read.
  */
 import type { Group, ReadOutcome } from '../group/group.js';
 import type { KvError } from '../errors.js';
@@ -19,14 +23,20 @@ export type ReadLevel =
   | { readonly kind: 'linearizable' }
   | { readonly kind: 'lease' }
   | { readonly kind: 'stale'; readonly maxStalenessMs: number }
-  /** At least as far as these positions, which may name more slots than are read (rule D24). */
+  /**
+   * Requires the replica to have reached `positions`, which may include slots that are not read
+   * (rule D24).
+   */
   | {
       readonly kind: 'atLeast';
       readonly positions: ReadonlyMap<Slot, SlotPosition>;
       readonly maxStalenessMs: number;
     };
 
-/** How a state came to be fresh enough; undefined: as it stands, since the level allows its age. */
+/**
+ * The ReadIndex outcome that admitted a read, or undefined if the local state was already fresh
+ * enough.
+ */
 export type ReadLease = Extract<ReadOutcome, { kind: 'ready' }> | undefined;
 
 export interface ReadGateOptions {
@@ -46,7 +56,7 @@ export class ReadGate {
     this.clock = clock;
   }
 
-  /** Calls back when the state is fresh enough for the level. */
+  /** Calls `done` when the local state is fresh enough for `level`. */
   whenReadable(
     level: ReadLevel,
     done: (error: KvError | undefined, lease: ReadLease) => void,
@@ -55,7 +65,8 @@ export class ReadGate {
       done(undefined, undefined);
       return;
     }
-    // A replica that is too old, or behind a session, catches up by it, also for reads that follow.
+    // ReadIndex also brings a lagging replica up to date, which benefits later stale and session
+    // reads.
     this.group.readIndex({ lease: level.kind === 'lease' }, (outcome) => {
       if (outcome.kind !== 'ready') done(readError(outcome.reason), undefined);
       else if (this.isBehindToken(level)) done(tokenAheadError(), undefined);
@@ -63,7 +74,10 @@ export class ReadGate {
     });
   }
 
-  /** A replica that has not caught up since it was started or restored never does. */
+  /**
+   * Returns true if the read needs no ReadIndex round. Always false until the replica has caught up
+   * after a start or restore.
+   */
   private canAnswerLocally(level: ReadLevel): boolean {
     if (level.kind !== 'stale' && level.kind !== 'atLeast') return false;
     const ageMs = this.clock.monotonicMs() - this.group.caughtUpAtMs;
@@ -73,8 +87,9 @@ export class ReadGate {
   }
 
   /**
-   * The session has seen a hash slot after a pin that is served here began, and that is all one can know
-   * here: the hash slot is elsewhere. The pin may have gone back to it, or be another one by now.
+   * Returns true if a pin served here may have been removed: the session saw its hash slot, which
+   * is on another shard, after the pin was created. The keys may have returned to that slot or to a
+   * new pin.
    */
   private mayBeUnpinned(level: ReadLevel): boolean {
     if (level.kind !== 'atLeast') return false;
@@ -94,7 +109,10 @@ export class ReadGate {
     return [...level.positions.keys()].some((slot) => this.isSlotBehindToken(slot, level));
   }
 
-  /** A slot that is not owned here is not judged: looking at it says so. */
+  /**
+   * Returns true if the slot lags behind the session token. A slot not served here gives false,
+   * because the read rejects it anyway.
+   */
   isSlotBehindToken(slot: Slot, level: ReadLevel): boolean {
     const wanted = level.kind === 'atLeast' ? level.positions.get(slot) : undefined;
     if (wanted === undefined) return false;
@@ -105,8 +123,9 @@ export class ReadGate {
   }
 
   /**
-   * Not below anything that can have been seen of the slot by now. Of a pin also where its hash slot was
-   * when it began: who has seen the pin must not be sent back to before it.
+   * Returns a slot's position, which covers everything readers can have seen so far. For a pin, it
+   * adds the hash slot's position at the pin's creation, so that the session never reads a state
+   * from before the pin.
    */
   getPositions(slot: Slot, logTimeMs: number): readonly SlotPosition[] {
     const { epoch, pins } = this.machine.slotState(slot);
@@ -117,7 +136,9 @@ export class ReadGate {
     return [position, { slot: slotOf(own.key), ...pinStart }];
   }
 
-  /** A snapshot has replaced the state since, or is about to. */
+  /**
+   * Returns true if a snapshot has replaced the state since `loadCount` was read, or is about to.
+   */
   wasReplacedSince(loadCount: number): boolean {
     return (
       this.machine.loadCount !== loadCount || this.group.caughtUpAtMs === Number.NEGATIVE_INFINITY
@@ -125,10 +146,10 @@ export class ReadGate {
   }
 }
 
-/** What a reader sees behind a key. */
+/** A key's value as a reader sees it, after the expiry check. */
 export interface VisibleValue {
   readonly kv: KeyValue | undefined;
-  /** Since when it is hidden by its expiry; 0: it is not. */
+  /** The expiry time if the value is hidden as expired, and otherwise 0. */
   readonly expiredAtMs: number;
 }
 

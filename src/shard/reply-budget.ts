@@ -1,12 +1,14 @@
-/** Room for the values that the reply to one call brings, whether it reads or writes. */
+/** Limits the total size of the values in the reply to one read or write request. */
 export interface ReplyBudget {
-  /** How many bytes of values the sender of a request takes. */
+  /** The number of value bytes that the caller accepts. */
   readonly bytesMax: number;
-  /** How many it gets so far. */
+  /** The number of value bytes reserved so far. */
   bytes: number;
 }
 
-/** Whether there was room for a value; the last one may go beyond it. */
+/**
+ * Reserves `bytes`, or returns false if the budget is used up. The last value may exceed the limit.
+ */
 export function tryReserve(budget: ReplyBudget | undefined, bytes: number): boolean {
   if (budget === undefined) return true;
   if (budget.bytes >= budget.bytesMax) return false;

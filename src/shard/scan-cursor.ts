@@ -1,7 +1,9 @@
 /**
- * Where a scan continues: version u8, hash slot u16, flag u8, key. Flag 0: no key, at the beginning of the
- * slot; 1: behind this key, the last one seen; 2: at this key. Pins are not named: keys keep their place
- * in the order of their hash slot, so a cursor stays good when keys are pinned and unpinned.
+ * Encodes scan cursors as version (u8), hash slot (u16), flag (u8) and key. Flag 0 means the start
+ * of the slot, 1 means after the key, and 2 means at the key.
+ *
+ * A cursor never names a pin. Pinned keys keep their order within their hash slot, so a cursor
+ * stays valid when keys are pinned or unpinned.
  */
 import { invalid, KvError } from '../errors.js';
 import { keySuccessor } from '../slots/pins.js';
@@ -11,14 +13,15 @@ const version = 1;
 const headerBytes = 4;
 
 export interface ScanPosition {
-  /** By hash. */
+  /** The hash slot, never a pin. */
   readonly slot: Slot;
-  /** The first key that may come; empty: any. */
+  /** The inclusive lower bound of the remaining keys; empty at the start of the slot. */
   readonly from: Uint8Array;
 }
 
 export function encodeCursor({ slot, from }: ScanPosition): Uint8Array {
-  // At the smallest key behind another one: programs that know no pins know this form alone.
+  // Encode a key's immediate successor as "after the key", because versions without pins do not
+  // know flag 2.
   const isAfterKey = from.at(-1) === 0 && from.length > 1;
   const key = isAfterKey ? from.subarray(0, -1) : from;
   const bytes = Buffer.alloc(headerBytes + key.length);
@@ -29,7 +32,7 @@ export function encodeCursor({ slot, from }: ScanPosition): Uint8Array {
   return bytes;
 }
 
-/** Throws KvError KV_INVALID for bytes that no scan gave out. */
+/** Decodes a cursor. Throws KV_INVALID if it is malformed. */
 export function decodeCursor(cursor: Uint8Array): ScanPosition {
   const bytes = Buffer.from(cursor.buffer, cursor.byteOffset, cursor.length);
   const slot = bytes.length >= headerBytes ? bytes.readUInt16BE(1) : slotCount;
@@ -52,8 +55,8 @@ export interface ScanStart {
 }
 
 /**
- * Where a request begins: at its cursor, after its key, or at the first slot. Throws KvError
- * KV_INVALID when that lies outside the slot it asks for: it would be given keys of another one.
+ * Returns the start of a scan: its cursor, the position after `afterKey`, or the first slot. Throws
+ * KV_INVALID if that lies outside the requested slot.
  */
 export function findScanStart({
   prefix = new Uint8Array(),
@@ -73,6 +76,6 @@ export function findScanStart({
       `the scan asks for slot ${slot}, its cursor continues in slot ${start}: send the slot of the first page`,
     );
   }
-  // No key of this scan comes before its prefix.
+  // Skip ahead to the prefix, since no matching key sorts before it.
   return { slot: start, from: Buffer.compare(position.from, prefix) < 0 ? prefix : position.from };
 }

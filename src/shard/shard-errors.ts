@@ -1,4 +1,4 @@
-/** What a shard answers when it cannot: codes, outcomes, and what to do about it. */
+/** Builds the errors that a shard returns, each with its code, outcome and remedy. */
 import { KvError } from '../errors.js';
 import type { ProposeOutcome, ReadOutcome } from '../group/group.js';
 import { isPin } from '../slots/pins.js';
@@ -6,13 +6,16 @@ import type { Slot } from '../slots/slot.js';
 import type { CommandResult, Session } from './apply/command.js';
 import { findNewOwner, isMoving, type SlotState } from './migration/slot-state.js';
 
-/** How far ahead of log time a session's last moment may lie (rule D21). */
+/** The maximum time by which a session's `notAfterMs` may be ahead of log time (rule D21). */
 export const sessionMsMax = 60_000;
 const retryAfterMs = 50;
-/** A slot is frozen for some 50 ms. */
+/** The retry delay for a migrating slot, which stays frozen for about 50 ms. */
 export const movingRetryMs = 20;
 
-/** Explains why this shard does not serve a slot: it is moving, or belongs to another shard, named if known. */
+/**
+ * Builds the error for a slot that is migrating or belongs to another shard. It names the new owner
+ * if known.
+ */
 export function notServedError(state: SlotState, slot: Slot): KvError {
   const pin = isPin(slot) ? { pinSlot: slot } : {};
   if (isMoving(state)) {
@@ -32,7 +35,7 @@ export function notServedError(state: SlotState, slot: Slot): KvError {
   });
 }
 
-/** It was served here all the time, and the key was not all the time where it was looked for. */
+/** Builds the error for a key that was pinned or unpinned within this shard during a read. */
 export function keyMovedError(): KvError {
   return new KvError('the key moved to another slot during the read: try again', {
     code: 'KV_MOVING',
@@ -95,7 +98,10 @@ export function writeError(
   }
 }
 
-/** `leaseLost`: the leader's lease ended while it was reading. */
+/**
+ * Builds the error for a failed read. `leaseLost` means that the leader's lease expired during the
+ * read.
+ */
 export function readError(
   reason: Extract<ReadOutcome, { kind: 'notReady' }>['reason'] | 'leaseLost',
 ): KvError {
@@ -131,7 +137,7 @@ export function wrongTypeError(): KvError {
   return new KvError(wrongTypeText, { code: 'KV_WRONG_TYPE', outcome: 'notApplied' });
 }
 
-/** Explains why a value was not read: the values before it fill the reply. */
+/** Builds the error for a value that was not read because earlier values fill the reply. */
 export function replyFullError(bytes: number, bytesMax: number): KvError {
   return new KvError(
     `value not read: the values before it have ${bytes} bytes, the limit of the reply is ${bytesMax}; read fewer at once`,
@@ -139,7 +145,10 @@ export function replyFullError(bytes: number, bytesMax: number): KvError {
   );
 }
 
-/** For a read after a confirmed round: no other replica is further ahead. */
+/**
+ * Builds the error for a session token that is still ahead after a ReadIndex round, so that no
+ * replica can satisfy it.
+ */
 export function tokenAheadError(): KvError {
   return new KvError(
     'the session token is newer than the data of this cluster, which was restored or recovered ' +

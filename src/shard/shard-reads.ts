@@ -1,6 +1,9 @@
 /**
- * Reads of single keys: all that become possible in one turn share one look at the engine. Where values are
- * large it is taken piece by piece: a batch may ask for 10,000 values of 1 MiB.
+ * Batched point reads: all reads that become ready in one event-loop tick share one engine lookup.
+ * Large results are fetched over several ticks, because a batch may request 10,000 values of 1 MiB.
+ *
+ * Invariant: slot ownership and the lease are checked again after the lookup. For example, if a
+ * slot migrates away during a get, the client receives a routing error, not "key not found".
  */
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
@@ -27,22 +30,27 @@ import type { SlotPosition } from './slot-position.js';
 import type { ReplyBudget } from './reply-budget.js';
 import { isServing, type SlotState } from './migration/slot-state.js';
 
-/** Bytes of values read in one turn of the event loop, about: reading 1 MiB costs 1 to 5 ms. */
+/**
+ * The approximate number of value bytes read per event-loop tick. Reading 1 MiB takes 1 to 5 ms.
+ */
 const bytesPerTick = 1024 * 1024;
 
 const noErrors: ReadonlyMap<number, KvError> = new Map();
 
 export interface ReadResult {
-  /** In the order of the keys; of a key that is refused it means nothing. */
+  /** The values in the order of the keys. Ignore those that have an entry in `keyErrors`. */
   readonly values: readonly (KeyValue | undefined)[];
-  /** Errors of keys, by their place, whose slots are not served here now, or whose values have no room. */
+  /**
+   * Errors by key index, for example because a slot is not served here or a value does not fit in
+   * the reply.
+   */
   readonly keyErrors: ReadonlyMap<number, KvError>;
   /**
-   * Positions of the slot of a key, by the key's place; not below anything that `values` shows. Call it in
-   * the callback: later it may include more than the read has seen.
+   * Returns the slot positions of the key at `index`, which cover everything in `values`. Call this
+   * within the callback; later it may include newer writes.
    */
   readonly positionsAt: (index: number) => readonly SlotPosition[];
-  /** The shard's time now; 0 on a replica that does not lead. */
+  /** The shard's current log time, or 0 on a follower. */
   readonly logTimeMs: number;
 }
 
@@ -51,7 +59,7 @@ export type ReadDone = (error: KvError | undefined, result: ReadResult | undefin
 interface PendingRead {
   readonly keys: readonly Uint8Array[];
   readonly level: ReadLevel;
-  /** Undefined: one value, or few. */
+  /** Undefined if the read has too few keys to need a size limit. */
   readonly budget: ReplyBudget | undefined;
   readonly done: ReadDone;
 }
@@ -64,7 +72,10 @@ interface ActiveRead extends ReadyRead {
   readonly lookups: readonly KeyLookup[];
 }
 
-/** One key of a read, with where it was before the engine was asked. Only the counts of a state change in place. */
+/**
+ * One key of a read, with its slot and slot state from before the lookup. Writes update only the
+ * counters of that state object; other changes replace it.
+ */
 interface KeyLookup {
   readonly key: Uint8Array;
   readonly slot: Slot;
@@ -72,17 +83,17 @@ interface KeyLookup {
   readonly budget: ReplyBudget | undefined;
   /** Undefined until the engine has answered. */
   visible: VisibleValue | undefined;
-  /** Taken from the room; given back if the value does not reach the caller. */
+  /** The bytes reserved in the reply budget. They are released if the value is not returned. */
   bytes: number;
 }
 
-/** What reads and scans of a shard work on. */
+/** The dependencies of a shard's reads and scans. */
 export interface ReadSources {
   readonly machine: ShardMachine;
   readonly gate: ReadGate;
   readonly load: SlotLoad;
   readonly atEndOfTick: Clock['atEndOfTick'];
-  /** The shard's time now, ms; 0 on a replica that does not lead. */
+  /** Returns the shard's current log time in ms, or 0 on a follower. */
   readonly nowMs: () => number;
   readonly onFatal: (error: Error) => void;
 }
@@ -91,9 +102,12 @@ export class ShardReads {
   private readonly sources: ReadSources;
   private readonly machine: ShardMachine;
   private readonly gate: ReadGate;
-  /** Reads whose index is reached in this turn: answered with one look at the engine. */
+  /** Reads that became ready in this event-loop tick, and will share one engine lookup. */
   private ready: ReadyRead[] = [];
-  /** Reads of this turn that need not ask the group if the state here is fresh enough. */
+  /**
+   * This tick's stale and session reads, which need no ReadIndex round if the local state is fresh
+   * enough.
+   */
   private readonly pendingLocalReads: PendingRead[] = [];
 
   constructor(sources: ReadSources) {
@@ -104,16 +118,16 @@ export class ShardReads {
 
   read(read: PendingRead): void {
     const { level } = read;
-    // Reads that ask the group are all told in one go. One that perhaps need not comes alone, by its own
-    // socket, and others of this turn are about to.
+    // ReadIndex already batches linearizable and lease reads. Other reads arrive one socket at a
+    // time, so collect them until the end of the tick.
     if (level.kind === 'linearizable' || level.kind === 'lease') this.whenReadable(read);
     else if (this.pendingLocalReads.push(read) === 1)
       this.sources.atEndOfTick(() => void this.admitLocalReads());
   }
 
   /**
-   * In one breath with the look at the slots: one that comes here between the two may lack what the
-   * session has seen (rule D24).
+   * Checks freshness and resolves the slots in one synchronous step. A slot imported between the
+   * two could lack writes that the session has seen (rule D24).
    */
   private async admitLocalReads(): Promise<void> {
     for (const read of this.pendingLocalReads.splice(0)) this.whenReadable(read);
@@ -140,8 +154,8 @@ export class ShardReads {
     try {
       while (reads.length > 0) {
         await this.fetchValues(listPendingLookups(reads));
-        // Meanwhile a slot may have been frozen, moved and deleted: it is checked again, and so is a
-        // lease (rules D23, R30). A snapshot that is being installed leaves a part of the state.
+        // A slot may have migrated during the lookup, so ownership and the lease are checked again
+        // (rules D23, R30). A snapshot install may also have left only part of the state.
         const replaced = this.gate.wasReplacedSince(loads);
         const logTimeMs = this.sources.nowMs();
         const left: ActiveRead[] = [];
@@ -182,7 +196,7 @@ export class ShardReads {
     };
   }
 
-  /** Asks the engine for as many of them as one turn allows, and for one at least. */
+  /** Fetches as many values as `bytesPerTick` allows, and at least one. */
   private async fetchValues(lookups: readonly KeyLookup[]): Promise<void> {
     const { machine } = this;
     const keys = lookups.map(({ slot, key, state }) => machine.valueKey(slot, key, state));
@@ -191,7 +205,8 @@ export class ShardReads {
     for (const lookup of lookups) {
       const value = stored[n++];
       if (value === null) continue;
-      // By the time of now: what is overwritten in a later turn must not seem to have expired.
+      // Check expiry now. With a later tick's log time, a key that was overwritten meanwhile could
+      // look expired.
       lookup.visible = decodeVisibleValue(lookup.key, value, machine.logTimeMs);
       lookup.bytes = value?.length ?? 0;
       if (lookup.budget !== undefined) lookup.budget.bytes += lookup.bytes;
@@ -236,22 +251,26 @@ export class ShardReads {
   }
 }
 
-/** Why a key was perhaps not where it was looked for; undefined: it was. */
+/**
+ * Returns an error if the key may have left its slot during the lookup, and otherwise undefined.
+ */
 export function checkOwnershipAfterRead(
   machine: ShardMachine,
   { key, slot, state: before }: Pick<KeyLookup, 'key' | 'slot' | 'state'>,
 ): KvError | undefined {
-  // Only writes have happened to the slot, and while it serves, its own state says what is pinned.
+  // Fast path: the same state object means that only writes happened, so the slot and its pins are
+  // unchanged.
   if (machine.live.slotState(slot) === before && isServing(before)) return undefined;
   const now = machine.findSlot(key);
   const state = machine.slotState(now);
   if (!isServing(state) || (now === slot && state.epoch !== before.epoch))
     return notServedError(state, now);
-  // It may have been pinned meanwhile, and come back since: then the hash slot had a later pin.
+  // A changed `lastPin` reveals that the key may have been pinned and unpinned again during the
+  // lookup.
   return now === slot && state.lastPin === before.lastPin ? undefined : keyMovedError();
 }
 
-/** The caller may ask again: what it did not get takes no room. */
+/** Fails a read and releases its reply budget, so that a retry can use it. */
 function failRead({ done, lookups }: ActiveRead, error: KvError): void {
   lookups.forEach(releaseBudget);
   done(error, undefined);
@@ -262,7 +281,7 @@ function releaseBudget(lookup: KeyLookup): void {
   lookup.bytes = 0;
 }
 
-/** The engine is still to be asked for it: no value was seen, and there is room for one. */
+/** Returns true if the key has not been fetched yet and the reply still has capacity. */
 function needsFetch({ visible, budget }: KeyLookup): boolean {
   return visible === undefined && (budget === undefined || budget.bytes < budget.bytesMax);
 }

@@ -1,4 +1,9 @@
-/** Scans, page by page: slot after slot, each as of one moment. */
+/**
+ * Paginated scans over the slots of a shard, in slot order.
+ *
+ * Invariant: within a page, each slot is read from one engine snapshot. For example, a page never
+ * shows half of a transaction, but two slots may reflect different points in time.
+ */
 import { decodeSlotKey, EngineClosed, KeyKind, kindRange } from '../../storage/index.js';
 import { KiB } from '../bytes.js';
 import { KvError } from '../errors.js';
@@ -15,48 +20,56 @@ import type { ReadSources } from './shard-reads.js';
 import type { SlotPosition } from './slot-position.js';
 import { isServing } from './migration/slot-state.js';
 
-/** Slots looked at in one page of a scan over everything: it may be without a break, if all are empty. */
+/**
+ * Limits the slots visited per page, because empty slots are skipped without yielding to the event
+ * loop.
+ */
 const slotsPerPageMax = 2048;
-/** A page ends with the slot in which this time is over, so that a slow disk costs no deadline and no lease. */
+/**
+ * After this time a page ends with its current slot, so that a slow disk does not exceed a deadline
+ * or the lease.
+ */
 export const pageMsMax = 100;
-/** Bytes read from the engine without a pause. */
+/** The maximum number of bytes read from the engine without yielding. */
 const stepBytesMax = 256 * KiB;
 
 export interface ScanPageRequest {
   readonly prefix: Uint8Array;
-  /** Only this slot; undefined: all, in order. */
+  /** The only slot to scan, or undefined to scan all slots in order. */
   readonly slot: Slot | undefined;
-  /** Cursor of an earlier page; undefined: from the beginning, or after `afterKey`. */
+  /**
+   * The previous page's cursor. Without one, the scan starts at the beginning or after `afterKey`.
+   */
   readonly cursor: Uint8Array | undefined;
   readonly afterKey: Uint8Array | undefined;
   readonly bytesMax: number;
   readonly lengthMax: number;
   readonly keysOnly: boolean;
-  /** Bring the keys of collections, too. */
+  /** True to include the keys that hold collections. */
   readonly collections?: boolean;
   readonly level: ReadLevel;
 }
 
 export interface ScanPage {
   readonly kvs: readonly KeyValue[];
-  /** Continues after this page. */
+  /** The cursor from which the next page starts. */
   readonly cursor: Uint8Array;
   readonly done: boolean;
-  /** Number of collections left out. */
+  /** The number of collection keys omitted from the page. */
   readonly leftOut?: number;
   /** Positions of the scanned slots that were ever written. */
   readonly positions: readonly SlotPosition[];
   readonly logTimeMs: number;
 }
 
-/** What a page found in one slot. */
+/** The part of a page that was read from one slot. */
 interface SlotPage {
   readonly kvs: readonly KeyValue[];
   readonly leftOut: number;
   readonly bytes: number;
   readonly done: boolean;
   readonly last: Uint8Array | undefined;
-  /** The latest expiry that hid a key; 0: none did. */
+  /** The latest expiry time among the keys hidden as expired, or 0 if there are none. */
   readonly expiredAtMs: number;
 }
 
@@ -76,7 +89,10 @@ export class ShardScans {
   private readonly machine: ShardMachine;
   private readonly gate: ReadGate;
   private readonly clock: Clock;
-  /** One time slice for all pages, because a client can ask for the next one within the same turn. */
+  /**
+   * All pages share one time slice, because a client can request the next page within the same
+   * event-loop tick.
+   */
   private readonly pause: Pause;
 
   constructor(sources: ReadSources, clock: Clock) {
@@ -106,7 +122,7 @@ export class ShardScans {
           else done(undefined, readPage);
         },
         (failure: unknown) => {
-          // The node has stopped during a pause.
+          // The node stopped while the scan was paused.
           if (failure instanceof EngineClosed) done(readError('closed'), undefined);
           else
             this.sources.onFatal(failure instanceof Error ? failure : new Error(String(failure)));
@@ -135,7 +151,8 @@ export class ShardScans {
       if (!isServing(state) || this.gate.isSlotBehindToken(slot, request.level)) {
         if (!this.machine.isInitialized) return notBootstrappedError();
         if (slotsVisited === 0) return notServedError(state, slot);
-        // From here on another shard has it, or it has only just come and lags behind the session.
+        // End the page: this slot is on another shard, or was recently imported and lags behind the
+        // session.
         end = { slot: home, from };
         break;
       }
@@ -144,10 +161,10 @@ export class ShardScans {
         lengthMax: request.lengthMax - kvs.length,
       };
       const { lastPin } = this.machine.slotState(home);
-      // The state of the same moment tells that a slot is empty; reading the engine costs some 30 us.
+      // Skip an empty slot by its key count, because an engine read costs about 30 us.
       const found =
         state.keys === 0 ? emptyPage : await this.scanSegment(request, segment, from, limits);
-      // The slot may have left meanwhile (D23), and keys may have been pinned or unpinned.
+      // The slot may have migrated during the read (D23), or keys may have been pinned or unpinned.
       const now = this.machine.slotState(slot);
       if (!isServing(now) || now.epoch !== state.epoch) return notServedError(now, slot);
       const isSame = isSameSegment(segment, this.machine.findSegment(home, from));
@@ -163,7 +180,8 @@ export class ShardScans {
         break;
       }
       if (continuesAfterSegment(segment, request.prefix)) {
-        // Another view would show a write to both sides of the border by half.
+        // End the page at the pin boundary: a second engine snapshot could show half of a write
+        // that spans it.
         end = { slot: home, from: segment.end ?? from };
         break;
       }
@@ -192,7 +210,8 @@ export class ShardScans {
     from: Uint8Array,
     { bytesMax, lengthMax }: { bytesMax: number; lengthMax: number },
   ): Promise<SlotPage> {
-    // Writes are applied between the slots of a page, so each slot has the log time of its own view.
+    // Writes are applied between the slots of a page, so each slot uses the log time of its own
+    // engine snapshot.
     const { logTimeMs } = this.machine;
     const slotInstance = { slot, instance: this.machine.slotState(slot).instance };
     const all = kindRange(this.machine.prefix, slotInstance, KeyKind.value, prefix);
@@ -205,7 +224,7 @@ export class ShardScans {
     let [bytes, leftOut, expiredAtMs] = [0, 0, 0];
     let last: Uint8Array | undefined;
     if (Buffer.compare(start, end) >= 0) return emptyPage;
-    // Keys too: an expired key counts like any other, so that a page has its bound.
+    // Key bytes and expired entries count toward `bytesMax` too, which bounds the work per page.
     const iterator = this.machine.engine.iterate({
       ...range,
       pageBytesMax: Math.min(stepBytesMax, Math.max(1, bytesMax)),
@@ -234,7 +253,10 @@ export class ShardScans {
   }
 }
 
-/** The beginning of a slot has one form, whatever the prefix. */
+/**
+ * Normalizes a position at or before the prefix to the start of the slot, so that this has only one
+ * cursor.
+ */
 function withoutPrefix({ slot, from }: ScanPosition, { prefix }: ScanPageRequest): ScanPosition {
   return { slot, from: Buffer.compare(from, prefix) <= 0 ? new Uint8Array() : from };
 }
@@ -245,7 +267,7 @@ function isSameSegment(a: Segment, b: Segment): boolean {
   return Buffer.compare(a.end, b.end) === 0;
 }
 
-/** Keys with the prefix may follow in the same hash slot. */
+/** Returns true if keys with the prefix may follow this segment in the same hash slot. */
 function continuesAfterSegment({ end }: Segment, prefix: Uint8Array): boolean {
   if (end === undefined) return false;
   const upperBound = prefixSuccessor(prefix);

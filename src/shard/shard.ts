@@ -1,6 +1,6 @@
 /**
- * A shard as a service: its birth, and writes stamped with log time and proposed. Reads and scans
- * have files of their own.
+ * The service interface of one shard replica. It bootstraps the shard, stamps writes with log time
+ * and proposes them. Reads, scans and jobs are delegated to their own classes.
  */
 import type { GroupId, LogIndex, NodeId } from '../../raft/index.js';
 import { toKvError } from '../wire/status.js';
@@ -62,22 +62,27 @@ export type { ReplyBudget } from './reply-budget.js';
 export type { ScanPage, ScanPageRequest } from './shard-scans.js';
 export type { Job, JobCall } from './executor/optimistic-executor.js';
 
-/** A command's results, and how far its slots have come with it. */
+/** A command's results, with the slot positions that it reached. */
 export interface AppliedWrites extends CommandResult {
-  /** Asked in the callback: later it may tell of more than the command has seen. */
+  /**
+   * Returns the position of a key's slot. Call this within the callback; later it may include newer
+   * writes.
+   */
   readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
 }
 
 type WriteCallback = (error: KvError | undefined, result: AppliedWrites | undefined) => void;
 
-/** The little a shard needs of the call it works for. */
+/** The state of the request on whose behalf the shard works. */
 export interface ShardCall {
   readonly deadlineMs: number;
-  /** Its caller has gone, or was told that its time is over. */
+  /** True once the request was cancelled or has timed out. */
   readonly ended?: boolean;
-  /** Set before the command is proposed: from then on a deadline has an unknown outcome. */
+  /** Set before the command is proposed. From then on, a timeout has an unknown outcome. */
   mayHaveApplied: boolean;
-  /** For the values that the whole call brings; undefined: there is one. */
+  /**
+   * Limits the total size of the values in the reply. Undefined for a reply with a single value.
+   */
   readonly replyBudget?: ReplyBudget;
 }
 
@@ -87,16 +92,22 @@ export interface ShardOptions {
   readonly clock: Clock;
   readonly log: Log;
   readonly onFatal: (error: Error) => void;
-  /** The slots the shard is to be born with; undefined: this node has not heard of them yet. */
+  /**
+   * Returns the slots to bootstrap the shard with, or undefined if this node does not know them
+   * yet.
+   */
   readonly initialSlots: () => readonly SlotSpan[] | undefined;
-  /** The cluster's, as far as this node knows. */
+  /** Returns the cluster level, as far as this node knows. */
   readonly level: () => number;
-  /** From 0 to below 1; for Redis commands that choose by chance. */
+  /** Returns a number in [0, 1), for Redis commands that choose randomly. */
   readonly random?: () => number;
 }
 
 const sessionSlackMs = 10_000;
-/** Writes after which a leader begins the slot journal: a shard that is hardly written needs none. */
+/**
+ * A leader enables the slot journal after this many writes. A rarely written shard does not need
+ * it.
+ */
 const writesBeforeJournal = 64;
 
 export class Shard {
@@ -109,20 +120,27 @@ export class Shard {
   private readonly writeBatcher: WriteBatcher;
   private readonly reads: ShardReads;
   private readonly scans: ShardScans;
-  /** One time slice for all exports, because a chunk is read from many slots. */
+  /** All exports share one time slice, because one chunk is read from many slots. */
   private readonly exportPause: Pause;
   private readonly expiry: ExpirySweep;
   private readonly executor: OptimisticExecutor;
   private readonly readOnlyExecutor: ReadOnlyExecutor;
   private readonly initialSlots: ShardOptions['initialSlots'];
-  /** Asked before a code is proposed that came with a later cluster level than the first (level.ts). */
+  /**
+   * Returns the cluster level. Check it before proposing a command that needs a later level
+   * (level.ts).
+   */
   readonly level: ShardOptions['level'];
   private isBootstrapping = false;
   private writesWithoutJournal = 0;
-  /** From when log time has begun: an elected leader is told so a little later. */
+  /**
+   * True once this leader has initialized its log time, which is slightly after `group.isLeader`.
+   */
   private leading = false;
   private leadershipCount = 0;
-  /** The last leadership in which the entries of earlier leaders were known to be applied. */
+  /**
+   * The latest `leadershipCount` for which all entries of earlier leaders were known to be applied.
+   */
   private caughtUpLeadership = 0;
 
   constructor({ group, machine, clock, log, onFatal, initialSlots, ...options }: ShardOptions) {
@@ -194,7 +212,7 @@ export class Shard {
     const { machine } = this;
     if (leading) {
       this.time.startLeading(machine.logTimeMs, readClocks);
-      // Keys that expired without a leader are hidden from the first read on (D22).
+      // Log the time first, so that no read sees keys that expired while there was no leader (D22).
       open?.(encodeTime(this.time.now(machine.logTimeMs)));
     }
     this.leading = leading;
@@ -215,7 +233,7 @@ export class Shard {
     return this.group.isLeader;
   }
 
-  /** Another number each time that this replica is elected; only meaningful while it leads. */
+  /** A number that changes each time this replica is elected. Only meaningful while it leads. */
   get leadership(): number {
     return this.leadershipCount;
   }
@@ -233,20 +251,21 @@ export class Shard {
   }
 
   /**
-   * The shard's time now; 0 unless this replica leads. Clients reckon the last moment of their writes
-   * from it (rule D21). A follower knows no better: applied log time stops while there are no writes,
-   * and would make writes expire at once; its own clock may be ahead, and would make leaders refuse them.
+   * The shard's current log time, or 0 on a follower. Clients derive their writes' `notAfterMs`
+   * from it (rule D21). A follower has no usable substitute: its applied log time stops while the
+   * shard is idle, so writes would expire at once, and its own clock may be ahead, so the leader
+   * would reject them.
    */
   get nowMs(): number {
     return this.leading ? this.time.now(this.machine.logTimeMs) : 0;
   }
 
-  /** Some record here may be waiting for its expiry. */
+  /** True if some record of this shard may have an expiry. */
   get hasExpiring(): boolean {
     return this.machine.dueTimes.earliestMs < Number.POSITIVE_INFINITY;
   }
 
-  /** What operators see of the shard's time; undefined unless this replica leads. */
+  /** The clock skew and expiry lag that are shown to operators, or undefined on a follower. */
   get timeSample(): ShardTimeSample | undefined {
     if (!this.leading) return undefined;
     const { logMs, wallMs } = this.time.read(this.machine.logTimeMs);
@@ -258,15 +277,16 @@ export class Shard {
     this.expiry.close();
   }
 
-  // ---- writes
+  // ---- Writes
 
   /**
-   * Work that the leader plans and logs; all its keys in one slot. Rejects with KvError, or as the work does. Needs
-   * cluster level 4.
+   * Executes a job on the leader and commits its writes. Its keys must lie in one slot. Requires
+   * cluster level 4. Rejects with KvError, or with the job's own error.
    */
   async execute<T>(job: Job<T>, call: JobCall): Promise<T> {
     const { leadershipCount } = this;
-    // Who finds no value is woken by later writes alone: all earlier ones must be applied here, those of others, too.
+    // Only later writes wake a blocked job, so first apply all earlier ones, including other
+    // leaders'.
     if (job.blocking !== undefined) await this.readOnlyExecutor.whenReadable();
     if (!this.leading || this.leadershipCount !== leadershipCount)
       throw writeError({ kind: 'notApplied', reason: 'notLeader' });
@@ -278,14 +298,17 @@ export class Shard {
     return this.executor.submit(job, call);
   }
 
-  /** Work that changes nothing, on any replica. Rejects as `perform` does. */
+  /** Executes a read-only job on any replica. Rejects like `execute`. */
   async executeReadOnly<T>(job: Job<T>): Promise<T> {
     if (!this.machine.isInitialized) throw notBootstrappedError();
     this.countLoad(job);
     return this.readOnlyExecutor.execute(job);
   }
 
-  /** Waits behind an entry of its own, unless no write can be under way. */
+  /**
+   * Waits until all writes in flight are applied or lost, by committing a time entry after them if
+   * needed.
+   */
   private async drainWrites(): Promise<void> {
     const { leading, leadershipCount } = this;
     if (leading && this.writeBatcher.isIdle && this.caughtUpLeadership === leadershipCount) return;
@@ -293,7 +316,7 @@ export class Shard {
     try {
       await this.proposeControl(encodeTime);
     } catch (error) {
-      // Whatever became of this entry, the work that waits for it has had no effect.
+      // Even if this entry's outcome is unknown, the jobs that wait for it have had no effect.
       const isUnknown = toKvError(error).outcome === 'unknown';
       throw isUnknown ? writeError({ kind: 'notApplied', reason: 'notLeader' }) : error;
     }
@@ -305,10 +328,11 @@ export class Shard {
     for (const key of keys) this.load.count(this.machine.findSlot(key));
   }
 
-  /** All of them in one command, each with a result of its own. */
+  /** Proposes the writes in one command. Each write gets its own result. */
   write(writes: readonly Write[], call: ShardCall, done: WriteCallback): void {
     if (!this.leading) {
-      // Elected, but without a time of its own yet: a stamp of the old log time could be years late.
+      // This includes a new leader whose log time is not initialized: the old one could be years
+      // behind.
       done(writeError({ kind: 'notApplied', reason: 'notLeader' }), undefined);
       return;
     }
@@ -350,11 +374,11 @@ export class Shard {
     };
   }
 
-  /** Lets writes wait for the planner, if it holds one of their slots. */
+  /** Defers the writes and returns true if the executor has locked one of their slots. */
   private deferIfLocked(writes: readonly Write[], call: ShardCall, done: WriteCallback): boolean {
     const slots = writes.map((write) => resolveWriteSlot(write, this.machine.live).slot);
     return this.executor.deferIfLocked(slots, () => {
-      // Its caller was told that nothing was applied.
+      // The caller was already told that nothing was applied.
       if (call.ended === true) return;
       try {
         this.write(writes, call, done);
@@ -376,8 +400,9 @@ export class Shard {
   }
 
   /**
-   * Not served here, all of them, as far as this replica knows: then they need not go into the log.
-   * It cannot be wrong forever: a slot that serves again is seen as soon as that is applied here.
+   * Returns the rejections if this shard serves none of the writes, so that they need not be
+   * logged. A stale answer is temporary: a slot is served again as soon as its return is applied
+   * here.
    */
   private findRoutingRejections(writes: readonly Write[]): readonly WriteResult[] | undefined {
     const results: WriteResult[] = [];
@@ -392,15 +417,15 @@ export class Shard {
   }
 
   /**
-   * A step of a migration. Resolves when it is applied; what it changed is seen in the slots' states (a
-   * step that came late changed nothing). `differing`: slots that were not handed over. Rejects with
-   * KvError, as a write does.
+   * Proposes a migration step, and resolves when it is applied. The slot states show its effect; an
+   * outdated step has none. The result's `differing` lists the slots that were not handed over.
+   * Rejects with KvError.
    */
   proposeMigrationStep(proposeMigrationStep: MigrationStep): Promise<CommandResult> {
     return this.proposeControl((logTimeMs) => encodeMigrationStep(proposeMigrationStep, logTimeMs));
   }
 
-  /** A step of a pin; as one of a migration. */
+  /** Proposes a pin step. Resolves and rejects like `proposeMigrationStep`. */
   proposePinStep(proposeMigrationStep: PinStep): Promise<CommandResult> {
     return this.proposeControl((logTimeMs) => encodePinCommand(proposeMigrationStep, logTimeMs));
   }
@@ -423,20 +448,20 @@ export class Shard {
     });
   }
 
-  // ---- what drives a migration
+  // ---- Migration support
 
   slotState(slot: Slot): SlotState {
     return this.machine.slotState(slot);
   }
 
-  /** Slots that are served here, with how often they are asked for, per second. */
+  /** Yields each served slot with its state and its operations per second. */
   *slotStats(): Generator<{ slot: Slot; state: SlotState; operationsPerSecond: number }> {
     this.load.rotateWindow();
     for (const [slot, state] of this.machine.servedSlots())
       yield { slot, state, operationsPerSecond: this.load.getRate(slot) };
   }
 
-  /** Reads and writes that this replica was asked for since it was opened. */
+  /** The number of reads and writes that this replica has received since it was opened. */
   get operations(): number {
     return this.load.total;
   }
@@ -445,7 +470,7 @@ export class Shard {
     return this.machine.slotsInMigration;
   }
 
-  /** As in slot-export.ts; of the slot as it is applied here. */
+  /** Reads the next part of a slot's migration scan from the applied state; see `readScanPart`. */
   exportScanPart(slot: Slot, cursor: Uint8Array, room: ChunkLimits): Promise<ChunkPart> {
     return readScanPart(this.exportSource(slot), cursor, room);
   }
@@ -458,7 +483,10 @@ export class Shard {
     return readChangesPart(this.exportSource(slot), from, room);
   }
 
-  /** As in pin-records.ts: of the slot that the pin's records are to leave, as it is applied here. */
+  /**
+   * Lists the next records to move out of `slot` for a pin, from the applied state; see
+   * pin-records.ts.
+   */
   readPinTransferPart(
     slot: Slot,
     rule: PinRule,
@@ -473,14 +501,18 @@ export class Shard {
     const { leading, leadershipCount } = this;
     const pause = async (): Promise<void> => {
       await this.exportPause();
-      // A follower's data may be replaced by a snapshot, and a part of it must not pass for the slot.
+      // Abort if leadership changed: a snapshot may replace a follower's data, and the export would
+      // be incomplete.
       if (this.leading !== leading || this.leadershipCount !== leadershipCount)
         throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     };
     return { engine, prefix, slot, pause, instance: this.machine.slotState(slot).instance };
   }
 
-  /** Gives each session without a last moment the latest one, and refuses one that lies too far ahead. */
+  /**
+   * Fills in the default `notAfterMs` of each session. Returns an error if a given one is too far
+   * ahead.
+   */
   private stampSessions(writes: readonly Write[]): readonly Write[] | KvError {
     const logTimeMs = this.nowMs;
     const notAfterMs = logTimeMs + sessionMsMax;
@@ -493,7 +525,10 @@ export class Shard {
     });
   }
 
-  /** Calls back with the index at which every replica takes the hash of its state. */
+  /**
+   * Proposes a hash request, and calls `done` with the index at which every replica hashes its
+   * state.
+   */
   proposeHash(done: (error: KvError | undefined, index: LogIndex) => void): void {
     if (!this.leading) {
       done(writeError({ kind: 'notApplied', reason: 'notLeader' }), 0);
@@ -505,7 +540,7 @@ export class Shard {
     });
   }
 
-  // ---- reads
+  // ---- Reads
 
   read(
     keys: readonly Uint8Array[],
@@ -520,15 +555,18 @@ export class Shard {
     this.scans.scan(request, done);
   }
 
-  /** As in backup-snapshot.ts. */
+  /** Opens a snapshot for a backup; see `BackupSnapshot.open`. */
   openBackupSnapshot(): Promise<BackupSnapshot> {
     const { group, machine, clock } = this;
     return BackupSnapshot.open({ group, machine, clock });
   }
 
-  // ---- birth
+  // ---- Bootstrap
 
-  /** Whichever leader comes first says it; the first entry counts (rule D30). */
+  /**
+   * Proposes the shard's initial slots. Any leader may do so; only the first such entry counts
+   * (rule D30).
+   */
   private proposeBootstrap(): void {
     const slots = this.initialSlots();
     if (slots === undefined || this.isBootstrapping) return;

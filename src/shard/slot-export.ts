@@ -1,7 +1,10 @@
 /**
- * What the source of a migration reads for the target: a scan of the slot, piece by piece, and then the
- * changes since the export began, from the replicated change index (R70). Each piece is read from a view
- * of its own: the target keeps the newer of two records whatever the order, so pieces may overlap in time.
+ * The source side of a live slot migration: a bulk scan in parts, followed by the changes since the
+ * export began, which come from the replicated change index (R70).
+ *
+ * Invariant: the target keeps the version of a record with the higher change number, so the parts
+ * need no common snapshot. For example, a key that is scanned at change 5 and overwritten at change
+ * 9 ends at change 9, whichever arrives first.
  */
 import {
   decodeSlotKey,
@@ -30,22 +33,27 @@ export interface ExportSource {
   readonly prefix: Uint8Array;
   readonly slot: Slot;
   readonly instance: number;
-  /** Awaited after each read of the engine; if it rejects, so does the export. */
+  /** Awaited after each engine read. If it rejects, the export fails. */
   readonly pause?: Pause;
 }
 
-/** How much is wanted at one time. */
+/** The size limits of one exported part. */
 export interface ChunkLimits {
-  /** Keys and values together, both positive. */
+  /** The maximum total size of keys and values. Both limits must be positive. */
   readonly bytesMax: number;
   readonly lengthMax: number;
 }
 
-/** Values looked up at one time while changes are gathered, if they are small: what is not used is read in vain. */
+/**
+ * The number of changed values fetched per engine lookup. It is small, because values past the
+ * limit are discarded.
+ */
 const readAhead = 16;
 const indexPageBytes = 256 * 1024;
 
-/** What is copied, in this order. The target computes the indexes between them anew. */
+/**
+ * The ranges of key kinds to copy, in order. The target rebuilds the indexes that lie between them.
+ */
 const scannedKinds = [
   [KeyKind.value, KeyKind.session],
   [KeyKind.element, KeyKind.element],
@@ -53,8 +61,8 @@ const scannedKinds = [
 ] as const;
 
 /**
- * The piece of the scan that begins behind `cursor` (empty: at the beginning). At least one record,
- * unless the slot is at its end: a record that is larger than the room comes alone.
+ * Reads the part of the scan after `cursor`, or the first part if the cursor is empty. It has at
+ * least one record unless the slot is exhausted; an oversized record is sent alone.
  */
 export async function readScanPart(
   source: ExportSource,
@@ -73,13 +81,13 @@ export async function readScanPart(
   return { slot, progress: { kind: 'scan', after: cursor, next, end }, records };
 }
 
-/** The record that a pair of the engine is. */
+/** Converts an engine entry to a migration record. */
 export function toMigrationRecord({ key, value: stored }: Pair): MigrationRecord {
   const { kind, userKey } = decodeSlotKey(key);
   return buildMigrationRecord(parseRecordKind(kind), userKey, stored);
 }
 
-/** Names a record, for `behind`. */
+/** Encodes a record's kind and key as a cursor, for `getKeyAfterCursor`. */
 export function encodeRecordCursor({
   kind,
   key,
@@ -87,7 +95,7 @@ export function encodeRecordCursor({
   return Buffer.concat([Buffer.of(kind), key]);
 }
 
-/** Builds the first engine key behind the record that a cursor names. */
+/** Returns the smallest engine key after the record that a cursor names. */
 export function getKeyAfterCursor(
   prefix: Uint8Array,
   slotInstance: SlotInstance,
@@ -97,14 +105,16 @@ export function getKeyAfterCursor(
   return Buffer.concat([slotKey(prefix, slotInstance, kind, cursor.subarray(1)), Buffer.of(0)]);
 }
 
-/** What ranges in ascending order have from an engine key on. */
+/** Returns the parts of the ascending `ranges` that lie at or after `start`. */
 export function clipRanges(start: Uint8Array, ranges: readonly KeyRange[]): readonly KeyRange[] {
   return ranges
     .filter(({ end }) => Buffer.compare(start, end) < 0)
     .map((range) => (Buffer.compare(start, range.start) > 0 ? { ...range, start } : range));
 }
 
-/** The content of one range after the other, each as it is when its turn comes. */
+/**
+ * Yields the entries of each range in turn. Each range is read as of the time its iteration begins.
+ */
 export async function* iterateRanges(
   { engine, pause }: ExportSource,
   ranges: readonly KeyRange[],
@@ -125,7 +135,7 @@ export async function* iterateRanges(
   }
 }
 
-/** As many as there is room for, one at least. `end`: there are no more. */
+/** Collects entries up to the limits, but at least one. `end` is true if the input is exhausted. */
 export async function takeWithinLimits<T extends Pair>(
   pairs: AsyncIterable<T>,
   { bytesMax, lengthMax }: ChunkLimits,
@@ -142,8 +152,9 @@ export async function takeWithinLimits<T extends Pair>(
 }
 
 /**
- * The changes of a migration behind `after`, whole ones only, and one even if it is larger than
- * `bytesMax`. Of each change what no later one has touched. Undefined when there is none.
+ * Reads a migration's changes after change number `after`, or returns undefined if there are none.
+ * Changes are never split, and at least one is returned even if it exceeds `bytesMax`. Records that
+ * a later change overwrote are omitted.
  */
 export async function readChangesPart(
   source: ExportSource,
@@ -163,7 +174,8 @@ export async function readChangesPart(
         const stored = await engine.getManyWithinBytes(keys, bytesMax);
         for (const [n, entry] of group.entries()) {
           const value = stored[n];
-          // Values are large: the rest one by one, until there is enough.
+          // Null means that the lookup hit its byte limit, so fetch the remaining values one by
+          // one.
           const [found] = value === null ? await engine.getMany(keys.slice(n, n + 1)) : [value];
           collector.add(entry, found);
           if (
@@ -182,7 +194,10 @@ export async function readChangesPart(
   }
 }
 
-/** Records by key, the newest of each; those of the last change, which may not be whole yet, apart. */
+/**
+ * Collects the newest record of each key. The records of the current change are kept apart until it
+ * is complete.
+ */
 class ChangeCollector {
   bytes = 0;
   private completeThrough = 0;
@@ -190,7 +205,7 @@ class ChangeCollector {
   private readonly records = new Map<string, MigrationRecord>();
   private readonly currentRecords = new Map<string, MigrationRecord>();
 
-  /** Records so far. */
+  /** The number of records collected so far. */
   get length(): number {
     return this.records.size + this.currentRecords.size;
   }
@@ -202,12 +217,12 @@ class ChangeCollector {
   add({ change, kind, key }: IndexedChange, stored: Uint8Array | undefined): void {
     if (change > this.currentChange) this.endChange();
     this.currentChange = change;
-    // It was changed again, and is told with that change: so no change is larger than what was asked for
-    // when it was made, and nothing of a slot that is frozen is left out.
+    // Skip a record that a later change overwrote; it is sent with that change. So no change grows
+    // beyond its original size, and a frozen slot is still exported completely.
     if (stored !== undefined && readChangeNumber(kind, stored) > change) return;
     const name = `${kind}/${Buffer.from(key).toString('latin1')}`;
     this.bytes += key.length + (stored?.length ?? 0);
-    // What is gone by now was removed by this change or by a later one, which is told again.
+    // A missing record was deleted by this change, or by a later one that will also be sent.
     this.currentRecords.set(
       name,
       stored === undefined
@@ -216,7 +231,7 @@ class ChangeCollector {
     );
   }
 
-  /** No more of the last one comes. */
+  /** Marks the current change as complete. */
   endChange(): void {
     for (const [name, record] of this.currentRecords) this.records.set(name, record);
     this.currentRecords.clear();

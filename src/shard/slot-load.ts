@@ -1,18 +1,21 @@
-/** How often each slot is read and written, as the leader sees it: to find the hot ones. */
+/**
+ * Counts the reads and writes of each slot in fixed time windows, so that the leader can report hot
+ * slots.
+ */
 import type { Clock } from '../observe/clock.js';
 import type { Slot } from '../slots/slot.js';
 import { SlotTable } from '../slots/slot-table.js';
 
-/** Operations are counted for so long before they count as a rate, ms. */
+/** The length of the window over which rates are computed. */
 const windowMs = 10_000;
 
 export class SlotLoad {
   private readonly clock: Clock;
   private startedMs: number;
-  /** Operations since the start of the node. */
+  /** The number of operations since the node started. */
   total = 0;
   private current = new SlotTable<number>();
-  /** Counts of the last whole window. */
+  /** The counts of the last complete window. */
   private previous = new SlotTable<number>();
 
   constructor(clock: Clock) {
@@ -25,7 +28,10 @@ export class SlotLoad {
     this.current.set(slot, (this.current.get(slot) ?? 0) + 1);
   }
 
-  /** Called with each batch of operations, so that nothing is counted into an old window. */
+  /**
+   * Starts a new window if the current one is over. Call this before counting each batch of
+   * operations.
+   */
   rotateWindow(): void {
     const elapsedMs = this.clock.monotonicMs() - this.startedMs;
     if (elapsedMs < windowMs) return;
@@ -34,7 +40,7 @@ export class SlotLoad {
     this.startedMs += Math.floor(elapsedMs / windowMs) * windowMs;
   }
 
-  /** Operations per second in the last whole window. */
+  /** Returns a slot's operations per second in the last complete window. */
   getRate(slot: Slot): number {
     return ((this.previous.get(slot) ?? 0) * 1000) / windowMs;
   }

@@ -1,4 +1,7 @@
-/** How far a slot has come: what a session token holds of it (rule D24). */
+/**
+ * A slot position identifies a version of a slot's state. Session tokens consist of such positions
+ * (rule D24).
+ */
 import type { Slot } from '../slots/slot.js';
 
 export interface SlotPosition {
@@ -7,13 +10,16 @@ export interface SlotPosition {
   /** The slot's change number. */
   readonly revision: number;
   /**
-   * Log time that a replica must have reached as well, ms: expiry hides a key before a change removes
-   * it, so the revision alone would let the key come back. 0: any.
+   * The log time that a replica must also have reached, or 0 for any. Expiry hides a key before a
+   * change removes it, so with the revision alone an expired key could reappear.
    */
   readonly logTimeMs: number;
 }
 
-/** Each number at least as high: epoch and revision both only rise, also when the slot moves (D20). */
+/**
+ * Returns true if every component of `position` is at least that of `wanted`. Epoch and revision
+ * never decrease, even across migrations (D20).
+ */
 export function hasReached(
   position: Omit<SlotPosition, 'slot'>,
   wanted: Omit<SlotPosition, 'slot'>,
@@ -25,7 +31,7 @@ export function hasReached(
   );
 }
 
-/** Raises what is known of the slot, number by number. */
+/** Merges a position into `positions`, keeping the maximum of each component. */
 export function mergePosition(
   positions: Map<Slot, SlotPosition>,
   { slot, epoch, revision, logTimeMs }: SlotPosition,

@@ -1,12 +1,13 @@
 /**
- * Converts between wall-clock time and a shard's log time (rule D71). Both are the same unless log time is ahead, for
- * example after the clocks were wrong. Log time never goes back, so it is slewed, as NTP slews a clock: it advances by
- * 19 ms in 20 until the wall clock has caught up. One hour ahead, it meets the wall clock again after 20 hours.
+ * Clock slewing: converts between wall-clock time and a shard's log time (rule D71). The two are
+ * equal unless log time is ahead, for example after the clocks were wrong.
  *
- * The conversion knows this whole course. A key that is to expire at a wall-clock time gets the log time of that moment.
+ * Invariant: log time never goes backwards. As in NTP, it runs slower instead, at 19 ms per 20 ms,
+ * until the wall clock catches up. A lead of one hour is gone after 20 hours. The conversion
+ * accounts for future slewing, so a key still expires at the requested wall-clock time.
  */
 
-/** Log time that is ahead loses one millisecond in so many. */
+/** While log time is ahead, it loses 1 ms in each period of this length. */
 const slewPeriodMs = 20;
 
 export class TimeScale {
@@ -14,7 +15,7 @@ export class TimeScale {
   private readonly wallMs: number;
   private readonly logMs: number;
 
-  /** Takes both times of one moment, in whole ms since 1970. */
+  /** Takes the wall-clock time and the log time of the same instant, in whole Unix ms. */
   constructor(wallMs: number, logMs: number) {
     this.wallMs = wallMs;
     this.logMs = logMs;
@@ -26,12 +27,18 @@ export class TimeScale {
     return Math.max(wallMs, this.logMs + slew(wallMs - this.wallMs));
   }
 
-  /** Returns the first log time that is not reached before a wall-clock time. The expiry 0, "never", stays 0. */
+  /**
+   * Converts a wall-clock expiry to the earliest log time that is not reached before it. 0 (no
+   * expiry) stays 0.
+   */
   toLogExpiry(wallMs: number): number {
     return wallMs === 0 ? 0 : this.toLogTime(wallMs - 1) + 1;
   }
 
-  /** Returns the wall-clock time at which a log time is reached. `toLogExpiry` turns it into the same log time again. */
+  /**
+   * Returns the wall-clock time at which a log time is reached. `toLogExpiry` converts it back
+   * exactly.
+   */
   toWallExpiry(logMs: number): number {
     if (logMs === 0 || this.logMs <= this.wallMs) return logMs;
     const passedMs = logMs - this.logMs;
@@ -39,12 +46,12 @@ export class TimeScale {
   }
 }
 
-/** Returns by how much log time advances at least in a period of whole milliseconds. */
+/** Returns the minimum advance of log time during `periodMs` whole milliseconds. */
 export function slew(periodMs: number): number {
   return periodMs - Math.ceil(periodMs / slewPeriodMs);
 }
 
-/** One moment in both times. */
+/** One instant, in both wall-clock time and log time. */
 export interface ShardTime {
   readonly wallMs: number;
   readonly logMs: number;

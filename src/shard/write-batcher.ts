@@ -1,7 +1,10 @@
 /**
- * The writes that come in one turn of the event loop go into the log as one command: one entry to
- * append, send, sync and apply instead of one for each client. While a command is on its way to be
- * applied, what comes is gathered for the next, for a while. Each write keeps its own result.
+ * Group commit for writes: those of one event-loop tick share one log entry. While an entry is in
+ * flight, new writes are briefly collected for the next one.
+ *
+ * Invariant: each write keeps its order and its own result. For example, puts from 64 clients cost
+ * one append, send, sync and apply, and a failed condition in one of them does not affect the
+ * others.
  */
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Cancel, Clock } from '../observe/clock.js';
@@ -10,7 +13,7 @@ import type { CommandResult, Write, WriteResult } from './apply/command.js';
 import { tryReserve, type ReplyBudget } from './reply-budget.js';
 import { LingerPolicy, lingerMsMax } from './linger-policy.js';
 
-/** What becomes of some writes that were proposed together; `results` in their order. */
+/** The outcome of the writes of one `add` call. `results` is in the order of the writes. */
 export type WriteOutcome =
   | {
       readonly kind: 'applied';
@@ -22,21 +25,24 @@ export type WriteOutcome =
 export type WriteDone = (outcome: WriteOutcome) => void;
 
 /**
- * A command that is as large is proposed at once; writes that are as large go alone, so that no
- * other write is refused because of them.
+ * A command is proposed once it reaches this size. A request this large is proposed alone, so that
+ * it cannot get other writes rejected.
  */
 const bytesMax = 64 * 1024;
 /**
- * Behind N commands the next one may be N times as large, up to this factor. It would wait for them anyway, and each command
- * has fixed costs on every replica.
+ * With N commands in flight, the next may grow to N times `bytesMax`, up to this factor. It would
+ * wait for them anyway, and each command has a fixed cost on every replica.
  */
 const growthMax = 4;
-/** A command does not grow beyond so many writes: their apply blocks the event loop, however small they are. */
+/**
+ * A command with this many writes does not grow past `bytesMax`, because applying many writes
+ * blocks the event loop, however small they are.
+ */
 const grownCountMax = 1000;
 /**
- * Writes are gathered for no longer: where a command is on its way for long (a far replica, a slow disk),
- * others follow it. Otherwise one after the other is best: with a second one on its way at once an unary
- * put of 64 clients takes 1.16 times the CPU.
+ * The maximum time that writes wait for a command in flight, so that a distant replica or a slow
+ * disk leads to pipelining. Otherwise one command at a time is best: with two in flight, unary puts
+ * from 64 clients take 1.16 times the CPU.
  */
 const batchDelayMsMax = 10;
 
@@ -52,17 +58,17 @@ export class WriteBatcher {
   private readonly nowMs: () => number;
   private encoder = new WritesEncoder();
   private requests: PendingRequest[] = [];
-  /** By write: for the old values that those of its call bring. */
+  /** The reply budget of each write's request, which limits the previous values that it returns. */
   private budgets: ReplyBudget[] = [];
   private readonly linger: LingerPolicy;
   private inFlight = 0;
   private isScheduled = false;
-  /** Set while writes are gathered behind a command. */
+  /** Set while writes are waiting for a command in flight. */
   private cancelBatchTimer: Cancel | undefined;
-  /** Set while they wait for returning writers. */
+  /** Set while the batch lingers for clients that are expected to write again. */
   private cancelLingerTimer: Cancel | undefined;
 
-  /** `nowMs`: log time, asked when a command is proposed. */
+  /** `nowMs` returns the log time with which each command is stamped. */
   constructor(group: WriteBatcher['group'], clock: WriteBatcher['clock'], nowMs: () => number) {
     this.group = group;
     this.clock = clock;
@@ -75,8 +81,9 @@ export class WriteBatcher {
   }
 
   /**
-   * `done` is called exactly once, never synchronously. Throws for writes that cannot be encoded, and
-   * then never calls it: in the log they would stop every replica.
+   * Adds writes to the next command. `done` is called exactly once, never synchronously. If the
+   * writes cannot be encoded, this throws instead, because in the log they would stop every
+   * replica.
    */
   add(writes: readonly Write[], budget: ReplyBudget, done: WriteDone): void {
     const { count, size } = this.encoder;
@@ -94,17 +101,20 @@ export class WriteBatcher {
     else this.scheduleProposal();
   }
 
-  /** No write is gathered or on its way. */
+  /** True if no write is queued or in flight. */
   get isIdle(): boolean {
     return this.isEmpty && this.inFlight === 0;
   }
 
-  /** Proposes what is gathered, so that it comes before the next proposal. */
+  /** Proposes the queued writes now, so that they precede the next proposal in the log. */
   flush(): void {
     this.propose();
   }
 
-  /** This replica does not lead any more: what is still here was not applied, and can go elsewhere. */
+  /**
+   * Flushes the queued writes, which then fail as `notApplied` and can be retried at the new
+   * leader.
+   */
   onLeadershipLost(): void {
     this.propose();
   }
@@ -122,7 +132,7 @@ export class WriteBatcher {
         this.propose();
       });
     } else if (this.linger.shouldLinger(this.encoder.count)) {
-      // At the end of the turn: timers run before the sockets are read.
+      // Wait for the end of the tick, because timers run before the sockets are read.
       this.cancelLingerTimer ??= this.clock.after(lingerMsMax, () => {
         this.proposeAtEndOfTick();
       });
@@ -159,7 +169,8 @@ export class WriteBatcher {
         return;
       }
       const { logTimeMs, results } = outcome.result;
-      // Emptied, because old tables of the group's proposals keep this closure until a full garbage collection.
+      // Empty the array: discarded hash tables in `Proposals` reference this closure until a full
+      // garbage collection.
       for (const { from, count, done } of requests.splice(0))
         done({ kind: 'applied', logTimeMs, results: results.slice(from, from + count) });
     };

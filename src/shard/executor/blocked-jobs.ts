@@ -1,20 +1,30 @@
-/** Work that waits until a key has a value, for example BLPOP. Who came first is served first. */
+/**
+ * Wait queues for blocking commands.
+ *
+ * Invariant: the jobs blocked on a key are served in FIFO order. For example, if clients A and then
+ * B block in BLPOP on one list, the next pushed element goes to A.
+ */
 import { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import { toMapKey } from '../values/packed.js';
 import type { CollectionType } from '../values/value.js';
 
-/** What work waits for, and how long. */
+/** Describes the keys and the timeout of a blocking command. */
 export interface BlockingOptions<T> {
-  /** One of these gets a value of this type. */
+  /** The job wakes when one of these keys holds a value of type `type`. */
   readonly keys: readonly Uint8Array[];
   readonly type: CollectionType;
   readonly timeoutMs: number;
-  /** How long the client has waited before. */
+  /**
+   * The time that the client was already blocked before this job, which preserves its place in the
+   * queue.
+   */
   readonly waitedMs: number;
-  /** Aborted when the client stops waiting: from then on the work takes no value (rule D66). */
+  /**
+   * Aborted when the client stops waiting. The job must not consume a value after that (rule D66).
+   */
   readonly signal?: AbortSignal | undefined;
-  /** Tells that there was no value. */
+  /** Returns true if `result` means that no value was available, so that the job must block. */
   isEmpty(result: T): boolean;
 }
 
@@ -27,9 +37,9 @@ interface BlockableJob {
 }
 
 interface BlockedEntry {
-  /** For the job when its time is over. */
+  /** The result that the job returns on timeout. */
   readonly result: unknown;
-  /** Undefined: its time does not end yet. */
+  /** Cancels the timeout. Undefined until `startTimeouts` has started it. */
   readonly cancel: Cancel | undefined;
 }
 
@@ -42,7 +52,10 @@ export class BlockedJobs<J extends BlockableJob> {
     this.clock = clock;
   }
 
-  /** Its time does not end before `start`. `result`: what the job gets then. */
+  /**
+   * Blocks a job, with `result` as its result on timeout. The job cannot time out before
+   * `startTimeouts`.
+   */
   add(job: J, result: unknown): void {
     this.entries.set(job, { result, cancel: undefined });
     for (const name of new Set(job.blocking?.keys.map(toMapKey))) {
@@ -54,7 +67,7 @@ export class BlockedJobs<J extends BlockableJob> {
     }
   }
 
-  /** From now on the time of these may end, if they still wait. */
+  /** Starts the timeouts of those `jobs` that are still blocked. */
   startTimeouts(jobs: Iterable<J>): void {
     for (const job of jobs) {
       const entry = this.entries.get(job);
@@ -80,14 +93,14 @@ export class BlockedJobs<J extends BlockableJob> {
     }
   }
 
-  /** Returns what it would have got at the end of its time; undefined: it was not waiting. */
+  /** Removes a job and returns its timeout result, or undefined if the job was not blocked. */
   unblock(job: J): Pick<BlockedEntry, 'result'> | undefined {
     const entry = this.entries.get(job);
     this.delete(job);
     return entry;
   }
 
-  /** Returns whether it was waiting. */
+  /** Removes a job, and returns whether it was blocked. */
   delete(job: J): boolean {
     this.entries.get(job)?.cancel?.();
     if (!this.entries.delete(job)) return false;
@@ -99,16 +112,19 @@ export class BlockedJobs<J extends BlockableJob> {
     return true;
   }
 
-  /** Those that wait for a key, in their order. */
+  /** Lists the jobs blocked on a key, in FIFO order. */
   listBlockedOn(key: Uint8Array): readonly J[] {
     return this.byKey.size === 0 ? [] : (this.byKey.get(toMapKey(key)) ?? []);
   }
 
-  /** Those that may go on when these keys change, or when the first of them have changed others. */
+  /**
+   * Finds the jobs that a change to `keys` may wake, either directly or through the writes of other
+   * woken jobs.
+   */
   findWakeable(keys: readonly Uint8Array[]): readonly J[] {
     const found = new Set<J>();
     if (this.byKey.size === 0) return [];
-    // Many wait for one key: each name is looked at once, also those that come in this loop.
+    // Breadth-first search: the loop also visits the keys that it adds, and each key only once.
     const reached = new Map(keys.map((key) => [toMapKey(key), key]));
     for (const key of reached.values())
       for (const job of this.listBlockedOn(key)) {
@@ -120,7 +136,7 @@ export class BlockedJobs<J extends BlockableJob> {
     return [...found];
   }
 
-  /** Ends those for which there is an error. */
+  /** Rejects and removes every blocked job for which `findError` returns an error. */
   rejectWhere(findError: (job: J) => Error | undefined): void {
     for (const job of [...this.entries.keys()]) {
       const error = findError(job);
@@ -131,7 +147,7 @@ export class BlockedJobs<J extends BlockableJob> {
   }
 }
 
-/** The error of work whose client stopped waiting before the work ran. */
+/** Builds the error for a job whose client stopped waiting before the job ran. */
 export function waitCancelledError(): KvError {
   return new KvError('the client has stopped waiting', {
     code: 'KV_CANCELLED',

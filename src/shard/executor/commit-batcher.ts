@@ -1,4 +1,9 @@
-/** The runs that are planned in one turn of the event loop go into the log as one command, whatever their slots. */
+/**
+ * Group commit for the optimistic executor: the commits of one event-loop tick share one log entry.
+ *
+ * Each commit is still validated on its own. For example, commits to three slots go into one entry,
+ * and a conflict in one of them does not affect the other two.
+ */
 import type { Group, ProposeOutcome } from '../../group/group.js';
 import { encodeCommitsCommand } from '../apply/command-codec.js';
 import type { CommandResult, CommitResult } from '../apply/command.js';
@@ -8,7 +13,7 @@ export type CommitOutcome =
   | { readonly kind: 'applied'; readonly result: CommitResult }
   | Exclude<ProposeOutcome<CommandResult>, { readonly kind: 'applied' }>;
 
-/** Bytes of values in one command, about. A larger run goes alone. */
+/** The approximate size limit of one command. A larger commit is proposed alone. */
 const bytesMax = 64 * 1024;
 
 interface PendingCommit {
@@ -22,13 +27,15 @@ export class CommitBatcher {
   private pending: PendingCommit[] = [];
   private bytes = 0;
 
-  /** `nowMs`: log time, asked when a command is proposed. */
+  /** `nowMs` returns the log time with which each command is stamped. */
   constructor(group: CommitBatcher['group'], nowMs: () => number) {
     this.group = group;
     this.nowMs = nowMs;
   }
 
-  /** Rejects with RangeError for a run that cannot be encoded. */
+  /**
+   * Queues a commit for the next command. Rejects with RangeError if the commit cannot be encoded.
+   */
   submit(commit: OptimisticCommit): Promise<CommitOutcome> {
     return new Promise((resolve) => {
       const encoded = encodeCommit(commit);

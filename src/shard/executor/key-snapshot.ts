@@ -1,6 +1,9 @@
 /**
- * Values of the keys that a piece of work has named, all from one moment. The work sees wall-clock time, as Redis clients
- * do, and records hold log time: expiries are converted here, in both directions (rule D71).
+ * A consistent snapshot of the keys that a batch of jobs declared.
+ *
+ * Invariant: jobs see expiries in wall-clock time, as Redis clients do, while records store log
+ * time (rule D71). For example, a PEXPIREAT timestamp is converted to log time when the commit is
+ * built, and back when the key is read.
  */
 import { KvError } from '../../errors.js';
 import { instanceRange } from '../../../storage/index.js';
@@ -18,24 +21,27 @@ import { Keyspace, type KeyEntry, type SlotHistory } from '../values/keyspace.js
 import { toMapKey } from '../values/packed.js';
 import { ElementReader, type ElementSource } from '../values/stored-elements.js';
 
-/** Limit for all values that a piece of work reads: more would hold up the event loop and fill the memory. */
+/** Limits the total size of the values read, to bound memory use and event-loop delay. */
 const bytesMax = 40 * MiB;
 
 interface SnapshotEntry {
   readonly key: Uint8Array;
-  /** Undefined: there is none, or it has expired. */
+  /** Undefined if the key is missing or has expired. */
   readonly stored: StoredValue | undefined;
   readonly expired?: StoredValue | undefined;
 }
 
 export class KeySnapshot {
-  /** When expiry was looked at. */
+  /** The time against which expiries were checked. */
   private readonly now: ShardTime;
-  /** The latest expiry that has hidden a value; 0: none has. */
+  /** The latest expiry time among the values hidden as expired, or 0 if there are none. */
   readonly expiredAtMs: number;
   private readonly values: readonly SnapshotEntry[];
   private readonly history: SlotHistory;
-  /** Undefined: no collection among them has records for its elements. */
+  /**
+   * Reads collection elements. Undefined if none of the values stores its elements as separate
+   * records.
+   */
   private readonly source: ElementSource | undefined;
 
   private constructor(
@@ -58,7 +64,10 @@ export class KeySnapshot {
     );
   }
 
-  /** Close them when the work is done. Rejects with KvError when the values are too large. */
+  /**
+   * Reads a snapshot of `keys`, which the caller must close. Rejects with KvError if the values are
+   * too large.
+   */
   static async read(
     machine: ShardMachine,
     {
@@ -83,7 +92,8 @@ export class KeySnapshot {
     const place = { slot, instance: state.instance };
     const view = engine.openSnapshot(instanceRange(prefix, place));
     try {
-      // Once more, in the turn that shows their elements, too.
+      // Read the values again in the tick that opened the engine snapshot, so that they match their
+      // elements.
       return new KeySnapshot(now, await readEntries(), history, {
         view,
         prefix,
@@ -96,12 +106,12 @@ export class KeySnapshot {
     }
   }
 
-  /** Nothing can be read of its collections afterwards. */
+  /** Releases the engine snapshot. Collection elements cannot be read afterwards. */
   close(): void {
     this.source?.view.close();
   }
 
-  /** The values for work that may change them; anew with each call. */
+  /** Creates a fresh, mutable `Keyspace` over the snapshot's values. */
   createKeyspace(random: () => number): Keyspace {
     const reader = this.source && new ElementReader(this.source);
     const { wallMs, scale } = this.now;
@@ -118,10 +128,13 @@ export class KeySnapshot {
     });
   }
 
-  /** What the work has done, for the log of a cluster at this level. Throws KvError when it changes too much at once. */
+  /**
+   * Builds the read set and write set of the executed jobs, for the given cluster level. Throws
+   * KvError if the write set is too large.
+   */
   buildCommit(createKeyspace: Keyspace, level: number): OptimisticCommit {
     const touched = this.values.filter(({ key }) => createKeyspace.hasTouched(key));
-    // Apply finds the slot by a key.
+    // The read set must not be empty, because `apply` derives the slot from one of its keys.
     const readKeys = touched.length > 0 ? touched : this.values.slice(0, 1);
     const read = readKeys.map(({ key, stored }) => ({ key, revision: stored?.revision ?? 0 }));
     const effects = buildWriteSet(createKeyspace, level).map((mutation) =>

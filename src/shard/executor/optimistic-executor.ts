@@ -1,9 +1,11 @@
 /**
- * Work on the values of one slot that the leader plans: it is done on the state as it is applied here, and its effects
- * go into the log, with the revisions of all keys that it has read. If one of them has changed by then, the work is
- * planned anew. So it is atomic, and the log needs no code of its own for each kind of work.
+ * Executes Redis commands with optimistic concurrency control. The leader runs a job against its
+ * applied state and logs the read set and write set, so the log needs no format per command. The
+ * jobs queued for one slot run in sequence as a batch, and share one commit.
  *
- * The work that waits for a slot is planned together, one after the other on the same values, and logged as one run.
+ * Invariant: a commit takes effect only if no key in its read set has changed. For example, if
+ * APPEND reads a key at revision 7 and a put is applied first, the commit fails and the job is
+ * retried.
  */
 import type { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
@@ -22,20 +24,24 @@ import { getValueType } from '../values/value.js';
 import { waitCancelledError, BlockedJobs, type BlockingOptions } from './blocked-jobs.js';
 
 export interface Job<T> {
-  /** All keys that it may read or change, in one slot. */
+  /** All keys that the job may read or write. They must lie in one slot. */
   readonly keys: readonly Uint8Array[];
-  /** May be called several times over: what counts is the last one. If it rejects, nothing of it counts. */
+  /**
+   * Runs the job. It may be retried, and only the last run counts. If it rejects, its writes are
+   * discarded.
+   */
   readonly execute: (keyspace: Keyspace) => Promise<T>;
-  /** Undefined: it does not wait for a value. */
+  /** Set for a blocking command, which waits until a value is available. */
   readonly blocking?: BlockingOptions<T> | undefined;
   /**
-   * It relies on a key staying absent. `apply` cannot check that, because all absences have revision 0, so no other write
-   * to the slot may come between its plan and its run (rule D67).
+   * True if the job relies on a key staying absent. `apply` cannot validate that, because every
+   * absent key has revision 0, so the slot is locked against other writes from execution to commit
+   * (rule D67).
    */
   readonly isExclusive?: boolean;
 }
 
-/** The little that is needed of the call behind the work. */
+/** The state of the request that submitted a job. */
 export interface JobCall {
   readonly ended?: boolean;
   mayHaveApplied: boolean;
@@ -43,26 +49,31 @@ export interface JobCall {
 
 interface QueuedJob extends Job<unknown> {
   readonly startedAtMs: number;
-  /** How often the leader or the shard's slots had changed before it began. */
+  /** The executor's `routingVersion` when the job was submitted. */
   readonly routingVersion: number;
   readonly call: JobCall;
   readonly resolve: (result: unknown) => void;
   readonly reject: (error: Error) => void;
 }
 
-/** One plan on the values of a slot. */
+/** The state of one attempt to execute a batch of jobs on a slot. */
 interface BatchState {
   readonly keyspace: Keyspace;
   readonly results: Map<QueuedJob, unknown>;
-  /** Has found no value, and waits from now on: for nothing, should this plan not be carried out. */
+  /**
+   * Jobs that found no value and blocked in this attempt. They are unblocked again if it does not
+   * commit.
+   */
   readonly blocked: Set<QueuedJob>;
-  /** Waits for a value that is there, but its keys were not read for this plan. */
+  /**
+   * Blocked jobs whose value is now available, but whose keys were not all read for this attempt.
+   */
   readonly deferredWakeups: Set<QueuedJob>;
-  /** Has waited before the plan, and gets this if its time ends without a value. */
+  /** Previously blocked jobs that this attempt woke, each with its result on timeout. */
   readonly woken: Map<QueuedJob, unknown>;
-  /** These were rejected without an effect, and are not planned again. */
+  /** Jobs that were rejected without any effect, and are not retried. */
   readonly rejected: Set<QueuedJob>;
-  /** The plan has become large without them. */
+  /** Jobs left for a later batch, because this one has reached its size limit. */
   postponed: readonly QueuedJob[];
 }
 
@@ -79,11 +90,13 @@ function createBatchState(keyspace: Keyspace): BatchState {
 }
 
 interface ExecutedBatch extends BatchState {
-  /** Throws KvError when the work changes too much at once. */
+  /** Builds the batch's commit. Throws KvError if the write set is too large. */
   readonly buildCommit: () => OptimisticCommit;
-  /** Closes what the work has read. */
+  /** Closes the snapshot that the batch read from. */
   readonly close: () => void;
-  /** True if exclusive work may have been overtaken, under another leader or in another slot. */
+  /**
+   * Returns true if a change of leader or slot may have let other writes overtake an exclusive job.
+   */
   readonly isOutdated: () => boolean;
 }
 
@@ -99,22 +112,25 @@ export interface OptimisticExecutorOptions {
   readonly drainWrites: () => Promise<void>;
 }
 
-/** Planned together: more would hold up the event loop. */
+/** Limits the size of a batch, so that it does not block the event loop. */
 const jobsMax = 256;
 const keysMax = 10_000;
-/** Changes to elements of collections that are planned together, but for those of one piece of work. */
+/** A batch ends once its jobs have changed this many collection elements. A job is never split. */
 const changesMax = 10_000;
-/** After so many runs that came too late, other writes to the slot wait for one round. */
+/**
+ * After this many failed attempts, the slot is locked against other writes until the batch
+ * finishes.
+ */
 const conflictsMax = 3;
 
 export class OptimisticExecutor {
   private readonly options: OptimisticExecutorOptions;
-  /** Work that waits for its turn. A slot is here while a round of it is under way. */
+  /** Queued jobs by slot. A slot has an entry for as long as `drainQueue` runs for it. */
   private readonly queues = new Map<Slot, QueuedJob[]>();
-  /** Other writes, of slots whose planned work is exclusive or would starve. */
+  /** Deferred writes by locked slot. A slot is locked for an exclusive or a starving batch. */
   private readonly deferredWrites = new Map<Slot, (() => void)[]>();
   private readonly blockedJobs: BlockedJobs<QueuedJob>;
-  /** Rises when the leader or the shard's slots change. */
+  /** Incremented whenever leadership is lost or the shard's slots change. */
   private routingVersion = 0;
 
   constructor(options: OptimisticExecutorOptions) {
@@ -122,7 +138,10 @@ export class OptimisticExecutor {
     this.blockedJobs = new BlockedJobs(options.clock);
   }
 
-  /** Rejects with KvError, or as `act` does. */
+  /**
+   * Queues a job and resolves with its result. Rejects with KvError, or with the error of
+   * `job.execute`.
+   */
   submit<T>(job: Job<T>, call: JobCall): Promise<T> {
     return new Promise<unknown>((resolve, reject) => {
       const startedAtMs = this.options.clock.monotonicMs();
@@ -147,28 +166,28 @@ export class OptimisticExecutor {
     }
   }
 
-  /** Ends the work that waits for values: another node leads now. */
+  /** Rejects all blocked jobs, so that they are retried at the new leader. */
   onLeadershipLost(): void {
     this.routingVersion++;
     this.blockedJobs.rejectWhere(notLeaderError);
   }
 
-  /** Slots have come or gone, or keys were pinned: ends the work that waits for a value which comes elsewhere now. */
+  /** Rejects the blocked jobs whose keys this shard no longer serves after a migration or a pin. */
   onSlotsMoved(): void {
     this.routingVersion++;
     this.blockedJobs.rejectWhere(({ keys }) => {
       const error = findRoutingError(this.options.machine, keys);
-      // Nothing is written while a slot is handed over, and perhaps it stays.
+      // Keep waiting during a handover: the slot takes no writes meanwhile, and may stay here.
       return error?.code === 'KV_MOVING' ? undefined : error;
     });
   }
 
-  /** Slots whose planned work starves, because other writes come first each time: those have to wait. */
+  /** True if any slot is locked, so that plain writes must go through `deferIfLocked`. */
   get hasLockedSlots(): boolean {
     return this.deferredWrites.size > 0;
   }
 
-  /** Calls `run` behind the round of a slot that is held. Returns whether there is one. */
+  /** If one of `slots` is locked, defers `run` until it is unlocked and returns true. */
   deferIfLocked(slots: Iterable<Slot>, run: () => void): boolean {
     for (const slot of slots) {
       const blockedJobs = this.deferredWrites.get(slot);
@@ -188,7 +207,7 @@ export class OptimisticExecutor {
   }
 
   private async drainQueue(slot: Slot): Promise<void> {
-    // What comes in the same turn belongs to the first round.
+    // Yield once, so that jobs submitted together join the first batch.
     await Promise.resolve();
     const queue = this.queues.get(slot) ?? [];
     while (queue.length > 0) {
@@ -204,21 +223,22 @@ export class OptimisticExecutor {
     this.queues.delete(slot);
   }
 
-  /** Returns what is to be planned anew. */
+  /** Executes and commits a batch once, and returns the jobs that must be retried. */
   private async attemptBatch(
     slot: Slot,
     jobs: readonly QueuedJob[],
   ): Promise<readonly QueuedJob[]> {
     const served = jobs.filter((job) => this.admitJob(job));
     const inSlot = served.filter((job) => this.findSlot(job) === slot);
-    // Their keys were pinned, or unpinned, while they waited: each slot has one plan at a time.
+    // Requeue jobs whose keys were pinned or unpinned meanwhile: a slot runs only one batch at a
+    // time.
     for (const job of served) if (!inSlot.includes(job)) this.enqueue(job);
     if (inSlot.length === 0) return [];
     let executed: ExecutedBatch | undefined;
     try {
       executed = await this.executeBatch(slot, inSlot);
     } catch (error) {
-      // The values of each of them may be small enough.
+      // The values may be too large together, but small enough in a smaller batch.
       if (inSlot.length > 1) return this.retryInHalves(slot, inSlot);
       for (const { reject } of inSlot) reject(asError(error));
     }
@@ -231,18 +251,20 @@ export class OptimisticExecutor {
     return [];
   }
 
-  /** Those of them that wait for a value; they do not any more. */
+  /** Unblocks those `jobs` that are still blocked, and returns them. */
   private unblock(jobs: Iterable<QueuedJob>): readonly QueuedJob[] {
     return [...jobs].filter((job) => this.blockedJobs.delete(job));
   }
 
-  /** Returns what is to be planned anew if the run has not been applied. */
+  /**
+   * Commits an executed batch. Returns 'done' if it was applied, and otherwise the jobs to retry.
+   */
   private async commitBatch(
     slot: Slot,
     { buildCommit, results, close, isOutdated }: ExecutedBatch,
   ): Promise<readonly QueuedJob[] | 'done'> {
     const remaining = [...results.keys()].filter(({ call }) => call.ended !== true);
-    // Who was told meanwhile that nothing was applied must be right (D04).
+    // Never propose a job whose caller already received `notApplied` (D04).
     if (remaining.length < results.size) {
       close();
       return remaining;
@@ -267,7 +289,7 @@ export class OptimisticExecutor {
     if (outcome.kind === 'applied') return this.settleJobs(results, outcome.result);
     if (outcome.kind === 'notApplied') {
       for (const { call } of results.keys()) call.mayHaveApplied = false;
-      // Each of them may be small enough alone.
+      // A smaller batch may fit in a log entry.
       if (outcome.reason === 'tooLarge' && results.size > 1)
         return this.retryInHalves(slot, results.keys());
     }
@@ -284,11 +306,11 @@ export class OptimisticExecutor {
       return 'done';
     }
     for (const { call } of results.keys()) call.mayHaveApplied = false;
-    // Where the slot is not served any more, the next attempt says so to each.
+    // Retry all jobs. If the slot is no longer served here, `admitJob` rejects each of them.
     return [...results.keys()];
   }
 
-  /** Less at once may do. */
+  /** Splits the batch and retries each half. */
   private async retryInHalves(
     slot: Slot,
     jobs: Iterable<QueuedJob>,
@@ -299,16 +321,19 @@ export class OptimisticExecutor {
     return [...first, ...(await this.attemptBatch(slot, all.slice(middle)))];
   }
 
-  /** Refuses work whose keys are not here, or not in one slot. */
+  /**
+   * Returns whether a job can run. Rejects it if its keys are not served here or span several
+   * slots.
+   */
   private admitJob({ keys, call, reject }: QueuedJob): boolean {
-    // Its caller has gone.
+    // The request was cancelled or has timed out, so it needs no reply.
     if (call.ended === true) return false;
     const error = findRoutingError(this.options.machine, keys);
     if (error !== undefined) reject(error);
     return error === undefined;
   }
 
-  /** Undefined: there is nothing to log. */
+  /** Reads the keys and executes the jobs. Returns undefined if there is nothing to commit. */
   private async executeBatch(
     slot: Slot,
     jobs: readonly QueuedJob[],
@@ -327,7 +352,7 @@ export class OptimisticExecutor {
     );
     const read = (keys: readonly Uint8Array[]): Promise<KeySnapshot> =>
       KeySnapshot.read(machine, { slot, keys, now: now() });
-    // Who waits may have named more than can be read: that must not stop the work itself.
+    // If the blocked jobs' keys make the read too large, read only the batch's own keys.
     const values = await read([...declaredKeys, ...blockedJobs.flatMap((job) => job.keys)]).catch(
       (error: unknown) => {
         if (blockedJobs.length === 0) throw error;
@@ -356,7 +381,10 @@ export class OptimisticExecutor {
     };
   }
 
-  /** Undefined: no work has a result. */
+  /**
+   * Executes the jobs, and starts over without any job that fails. Returns undefined if no job has
+   * a result.
+   */
   private async executeSkippingFailures(
     slot: Slot,
     jobs: readonly QueuedJob[],
@@ -371,7 +399,7 @@ export class OptimisticExecutor {
         this.blockedJobs.startTimeouts(blocked);
         return undefined;
       }
-      // It may have changed something before it failed: the others are done without it.
+      // The failed job may have changed the keyspace, so rerun the other jobs on a fresh one.
       const unblocked = new Set(this.unblock(blocked));
       remaining = remaining.filter(
         (job) => job !== failed && !rejected.has(job) && (!blocked.has(job) || unblocked.has(job)),
@@ -387,7 +415,7 @@ export class OptimisticExecutor {
     return undefined;
   }
 
-  /** Returns the first work that failed; what comes behind it was not done then. */
+  /** Executes the jobs in order. Stops at the first one that fails, and returns it. */
   private async executeJobs(
     slot: Slot,
     jobs: readonly QueuedJob[],
@@ -399,7 +427,7 @@ export class OptimisticExecutor {
       if (!(await this.executeJob(job, batch))) return job;
       changes += Math.max(0, batch.keyspace.countChanges(job.keys) - before);
       const ready = batch.results.has(job) ? [...job.keys] : [];
-      // Who has waited for a value gets it before any work that comes later.
+      // Serve the jobs blocked on these keys before any later job in the batch.
       for (const key of ready)
         for (const next of this.blockedJobs.listBlockedOn(key)) {
           const value = batch.keyspace.get(key);
@@ -421,12 +449,14 @@ export class OptimisticExecutor {
     return undefined;
   }
 
-  /** Returns false when the work failed. It has a result then, or waits for a value. */
+  /**
+   * Executes one job, and records it as finished, blocked or rejected. Returns false if it threw.
+   */
   private async executeJob(
     job: QueuedJob,
     { keyspace, results, blocked, woken, rejected }: BatchState,
   ): Promise<boolean> {
-    // Its time cannot end while it may get a value.
+    // Stop the job's timeout, which must not fire while the job may consume a value.
     const blockedEntry = this.blockedJobs.unblock(job);
     if (job.blocking?.signal?.aborted === true) {
       rejected.add(job);
@@ -438,14 +468,14 @@ export class OptimisticExecutor {
       keyspace.beginJob();
       const result = await job.execute(keyspace);
       const mustBlock = job.blocking?.isEmpty(result) === true;
-      // Its client must not leave without a value that it has been given.
+      // Once the job has consumed a value, its client must not be told that nothing happened.
       if (job.blocking !== undefined) job.call.mayHaveApplied = !mustBlock;
       if (!mustBlock) results.set(job, result);
       else if (job.routingVersion === this.routingVersion) {
         this.blockedJobs.add(job, result);
         blocked.add(job);
       } else {
-        // Perhaps the value comes elsewhere, or has come since it looked: it begins anew.
+        // The leader or the slots changed, so a wakeup may be missed here. Make the router retry.
         rejected.add(job);
         job.reject(notLeaderError());
       }
@@ -461,7 +491,10 @@ export class OptimisticExecutor {
   }
 }
 
-/** Others get their turn between the steps of work on many keys. */
+/**
+ * Yields to the event loop if a job has many keys, so that other requests can run between its
+ * phases.
+ */
 export function yieldIfManyKeys(
   machine: Pick<ShardMachine, 'atEndOfTick'>,
   { length }: readonly Uint8Array[],
@@ -472,7 +505,9 @@ export function yieldIfManyKeys(
   });
 }
 
-/** Why keys are not read or written here now; undefined: they are. */
+/**
+ * Returns the error that explains why this shard cannot serve `keys` now, or undefined if it can.
+ */
 export function findRoutingError(
   machine: ShardMachine,
   keys: readonly Uint8Array[],
@@ -492,12 +527,12 @@ function asError(thrown: unknown): Error {
   return thrown instanceof Error ? thrown : new Error(String(thrown));
 }
 
-/** Takes what is planned together out of the queue: one piece of work at least. */
+/** Removes the next batch from the queue and returns it. */
 function dequeueBatch(queue: QueuedJob[]): readonly QueuedJob[] {
   return queue.splice(0, limitBatch(queue).length);
 }
 
-/** One at least, and no more than may be planned together. */
+/** Returns the longest prefix of `jobs` within the batch limits, but at least one job. */
 function limitBatch(jobs: readonly QueuedJob[]): readonly QueuedJob[] {
   let [count, keys] = [0, 0];
   for (const job of jobs) {

@@ -1,4 +1,10 @@
-/** Work on the values of one slot that changes nothing: done on any replica, as soon as its state is fresh enough. */
+/**
+ * Executes read-only jobs on any replica, after a linearizable ReadIndex check.
+ *
+ * Invariant: a key is reported as expired only once the applied log time has reached its expiry.
+ * For example, if GET finds that a key expired after the last entry, the leader logs the current
+ * time before it replies.
+ */
 import { KvError } from '../../errors.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { KeySnapshot } from './key-snapshot.js';
@@ -12,9 +18,9 @@ export interface ReadOnlyExecutorOptions {
   readonly machine: ShardMachine;
   readonly gate: ReadGate;
   readonly random: () => number;
-  /** Undefined on a replica that does not lead. */
+  /** Returns the shard's current time, or undefined on a follower. */
   readonly now: () => ShardTime | undefined;
-  /** Logs the time, and resolves when it is applied here. */
+  /** Logs the current time, and resolves when that entry is applied here. */
   readonly commitLogTime: () => Promise<void>;
 }
 
@@ -25,7 +31,10 @@ export class ReadOnlyExecutor {
     this.options = options;
   }
 
-  /** Rejects with KvError, or as `act` does. Work that uses the time gets KV_NOT_LEADER on a follower (rule D72). */
+  /**
+   * Executes a read-only job. Rejects with KvError, or with the error of `job.execute`. On a
+   * follower, a job that uses the current time fails with KV_NOT_LEADER (rule D72).
+   */
   async execute<T>({ keys, execute: act }: Job<T>): Promise<T> {
     const { machine, random, now, commitLogTime } = this.options;
     for (;;) {
@@ -33,7 +42,8 @@ export class ReadOnlyExecutor {
       const lease = await this.whenReadable();
       const time = now();
       const values = await this.readSnapshot(keys, lease, time ?? getAppliedTime(machine));
-      // Another leader, whose clock is behind, must not show again what is hidden here (rule D22).
+      // Hide an expired key only once log time has passed its expiry, or a leader with a slower
+      // clock could show it again (rule D22).
       try {
         await yieldIfManyKeys(machine, keys);
         if (values.expiredAtMs <= machine.logTimeMs) {
@@ -49,7 +59,7 @@ export class ReadOnlyExecutor {
     }
   }
 
-  /** Resolves when all writes that were answered before are applied here. Rejects with KvError. */
+  /** Resolves when all previously acknowledged writes are applied here. Rejects with KvError. */
   whenReadable(): Promise<ReadLease> {
     return new Promise((resolve, reject) => {
       this.options.gate.whenReadable({ kind: 'linearizable' }, (error, lease) => {
@@ -71,7 +81,7 @@ export class ReadOnlyExecutor {
     const state = machine.live.slotState(slot);
     const { loadCount: loads } = machine;
     const values = await KeySnapshot.read(machine, { slot, keys, now });
-    // The slot may have left meanwhile, and keys may have been pinned (D23).
+    // The slot may have migrated during the read, or keys may have been pinned (D23).
     const movedError = keys
       .map((key) => checkOwnershipAfterRead(machine, { key, slot, state }))
       .find(Boolean);
@@ -84,7 +94,10 @@ export class ReadOnlyExecutor {
   }
 }
 
-/** The time of the last entry tells a follower which keys have expired, but it does not advance while the shard is idle. */
+/**
+ * Returns a follower's time, that of its last applied entry. It shows which keys have expired, but
+ * does not advance while the shard is idle.
+ */
 function getAppliedTime({ logTimeMs }: ShardMachine): ShardTime {
   return { wallMs: logTimeMs, logMs: logTimeMs, scale: TimeScale.identity };
 }

@@ -1,6 +1,7 @@
 /**
- * Tells whether a key that has no value had one since an earlier moment (rule D67). WATCH takes the position of the slot,
- * and EXEC asks for values with a later revision: among those that were removed, and those that have expired.
+ * Lets WATCH detect that an absent key was created and removed again (the ABA problem, rule D67).
+ * WATCH records the slot's position, and EXEC looks for a removed or expired value with a later
+ * revision.
  */
 import type { Slot } from '../../slots/slot.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
@@ -12,7 +13,8 @@ export function openHistory(
   slot: Slot,
   { epoch, lastPin, change }: SlotState,
 ): SlotHistory {
-  // After a migration or a pin, the key may have been written in a place whose removals are not known here.
+  // A migration or a pin counts as a change, because removals at the key's other location are
+  // unknown here.
   const describeLocation = (): string => `${slot}:${epoch}:${lastPin}`;
   return {
     position: () => `${describeLocation()}@${change}`,

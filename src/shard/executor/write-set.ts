@@ -1,4 +1,6 @@
-/** What planned work has changed, as effects for the log. */
+/**
+ * Converts the changes that jobs made to a `Keyspace` into the write set of an optimistic commit.
+ */
 import { MiB } from '../../bytes.js';
 import type { Mutation, ElementMutation } from '../apply/optimistic-commit.js';
 import { encodeMetadata } from '../values/collections.js';
@@ -10,11 +12,16 @@ import {
   type CollectionValue,
 } from '../values/collection-value.js';
 
-/** A collection within these is one record: quick to read and to delete. Once it has grown, it stays as it is. */
+/**
+ * A collection within these limits is packed into one record, which is fast to read and delete.
+ * Once expanded, it is never packed again.
+ */
 const [packedLengthMax, packedBytesMax] = [128, 2048];
-/** What changes in one run, unless it is one value. */
+/** The size limit of a write set. A single large value may exceed it. */
 const bytesMax = 4 * MiB;
-/** What comes with a value, for example the head of its collection. */
+/**
+ * The allowance for data that accompanies a single large value, such as its collection's metadata.
+ */
 const overheadBytes = 1024;
 const noBytes = new Uint8Array();
 
@@ -38,7 +45,10 @@ export function buildWriteSet(keyspace: Keyspace, level: number): readonly Mutat
   });
 }
 
-/** A value that came and went within the run is logged too, as an empty string, so that WATCH notices it (rule D67). */
+/**
+ * Builds a key's removal. A key created and removed in the same commit is first stored as an empty
+ * string, so that WATCH notices it (rule D67).
+ */
 function buildRemoval(key: Uint8Array, isTransient: boolean): readonly Mutation[] {
   const removal: Mutation = { kind: 'remove', key };
   if (!isTransient) return [removal];
@@ -61,7 +71,7 @@ function buildElementMutations(
   });
 }
 
-/** Time and chance: it never comes back. */
+/** Creates a unique collection id from the current time and 48 random bits. */
 function createCollectionId({ nowMs, random }: Keyspace): Buffer {
   const collectionId = Buffer.alloc(collectionIdBytes);
   collectionId.writeUIntBE(nowMs, 0, 6);
@@ -70,8 +80,8 @@ function createCollectionId({ nowMs, random }: Keyspace): Buffer {
 }
 
 /**
- * A migration carries all that has one change number in one piece. `keptBytes`: of values that only get another expiry,
- * and are stored anew by that. Throws KvError.
+ * Throws KvError if a write set is too large, because a migration must send each change in one
+ * piece. `keptBytes` is the size of the values that are rewritten only to change their expiry.
  */
 export function checkWriteSetSize(writeSet: readonly Mutation[], keptBytes: number): void {
   const elements = writeSet.filter(({ kind }) => kind === 'put' || kind === 'take').length;
