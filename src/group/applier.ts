@@ -137,8 +137,7 @@ export class Applier<R> {
       );
     }
     putAppliedMarker(batch, prefix, last);
-    // The state is unchanged since `apply` began: the next batch and snapshot installs wait for
-    // this one.
+    // The state cannot have changed: the next batch and snapshot installs wait for this one.
     await engine.write(batch, { sync: false });
     machine.onWritten();
     for (const range of clears) await engine.clear(range);

@@ -244,10 +244,7 @@ export class Dispatch {
     if (shardId > 0) this.options.onOwner(slot, { shard: shardId, epoch: slotEpoch });
   }
 
-  /**
-   * Returns the slot that an error's hint points to. The local map may not know that pin change
-   * yet.
-   */
+  /** Returns the slot named by an error's hint, which may be newer than the local map. */
   findHintedSlot(hashSlot: Slot, { shardId = 0, pinSlot }: HintFields): Slot | undefined {
     if (shardId === 0) return undefined;
     const slot = pinSlotOr(pinSlot, hashSlot);
@@ -401,10 +398,7 @@ export class Dispatch {
     });
   }
 
-  /**
-   * Executes a read-only job on any replica, and other jobs on the leader. Unexpected exceptions
-   * become internal errors.
-   */
+  /** Executes a read-only job on any replica, and any other job on the leader. */
   execute<T>(request: JobRequest<T>, done: Done<T>): void {
     const { job: work, isRead, growsData, call } = request;
     const buildForwarded = (): ForwardedRequest<T> =>
@@ -441,9 +435,7 @@ export class Dispatch {
     return { clusterId, mapVersion, wantPositions, onMapVersion };
   }
 
-  /**
-   * Retries until success, a permanent error or the timeout. Each attempt looks up the route again.
-   */
+  /** Retries until success, a permanent error or the timeout, rerouting each attempt. */
   private executeWithRetry<Q extends RoutedRequest, T>(
     request: Q,
     done: Done<T>,
@@ -455,10 +447,7 @@ export class Dispatch {
     this.attempt({ request, done, attemptOnce, untilMs }, destination.slot());
   }
 
-  /**
-   * Makes one attempt. It allocates only one closure, because the garbage collector copies all that
-   * a pending request holds.
-   */
+  /** Allocates only one closure, since each garbage collection copies a pending request's state. */
   private attempt<Q extends RoutedRequest, T>(attempts: RetryState<Q, T>, slot: Slot): void {
     const respond: Done<T> = (error, result) => {
       if (error === undefined) attempts.done(undefined, result);

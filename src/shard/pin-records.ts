@@ -1,8 +1,8 @@
 /**
- * Lists, in parts, the records to move between a hash slot and a pin.
+ * Lists, in parts, the records to transfer between a hash slot and a pin.
  *
- * Invariant: a collection's elements are listed before its value record, so the destination never
- * has a value without its elements.
+ * Invariant: a collection's elements precede its value record, so neither side ever has a value
+ * without its elements. For example, a large hash is listed as its fields and then its metadata.
  *
  * A cursor holds the kind and key of the last record, and is empty at the start. After an element
  * it holds the kind (u8), the collection's key and the element's key, each key with a length
@@ -100,8 +100,7 @@ async function* iteratePinRecords(
 }
 
 /**
- * Decodes a cursor to the engine key of the next value or session record and, within a collection,
- * of the next element.
+ * Decodes a cursor to the engine keys of the next value or session record and of the next element.
  */
 function decodeResumeKeys(
   prefix: Uint8Array,

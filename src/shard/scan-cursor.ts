@@ -1,6 +1,6 @@
 /**
- * Encodes scan cursors as version (u8), hash slot (u16), flag (u8) and key. Flag 0 means the start
- * of the slot, 1 means after the key, and 2 means at the key.
+ * Encodes scan cursors as version (u8), hash slot (u16), flag (u8) and key. The flag says where to
+ * resume: at the slot's start (0), after the key (1) or at the key (2).
  *
  * A cursor never names a pin. Pinned keys keep their order within their hash slot, so a cursor
  * stays valid when keys are pinned or unpinned.

@@ -151,8 +151,7 @@ export class ShardScans {
       if (!isServing(state) || this.gate.isSlotBehindToken(slot, request.level)) {
         if (!this.machine.isInitialized) return notBootstrappedError();
         if (slotsVisited === 0) return notServedError(state, slot);
-        // End the page: this slot is on another shard, or was recently imported and lags behind the
-        // session.
+        // This slot is on another shard, or was recently imported and lags behind the session.
         end = { slot: home, from };
         break;
       }
@@ -180,8 +179,7 @@ export class ShardScans {
         break;
       }
       if (continuesAfterSegment(segment, request.prefix)) {
-        // End the page at the pin boundary: a second engine snapshot could show half of a write
-        // that spans it.
+        // Stop at the pin boundary: a second snapshot could show half of a write that spans it.
         end = { slot: home, from: segment.end ?? from };
         break;
       }
