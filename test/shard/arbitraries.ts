@@ -1,4 +1,4 @@
-/** Random commands and results, for round trips and damage. */
+/** Generators of random commands and results, for round-trip and corruption tests. */
 import fc from 'fast-check';
 import type { DueRecord } from '../../src/shard/apply/command-codec.js';
 import type {
@@ -139,7 +139,7 @@ export const anyResult: fc.Arbitrary<WriteResult> = fc.oneof(
   }),
 );
 
-/** The bytes with one of them changed, some cut off, or one too many. */
+/** Returns a corrupted copy: one byte changed, the end truncated, or one byte appended. */
 export function damaged(
   whole: Uint8Array,
   { at, flip, how }: { readonly at: number; readonly flip: number; readonly how: number },

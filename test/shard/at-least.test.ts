@@ -28,7 +28,7 @@ function atLeast(...positions: readonly SlotPosition[]): ReadLevel {
   };
 }
 
-/** Caught up, with revision 2 of the slot of k, and nobody to ask. */
+/** Creates a caught-up replica that cannot reach a leader. The slot of key k is at revision 2. */
 async function alone(): Promise<ServedShard> {
   const served = new ServedShard(Replica.fresh(new HookedEngine()));
   served.group.lead();
@@ -70,7 +70,7 @@ describe('reads of a shard with a session token', () => {
     });
   }
 
-  it('D24: need no position for a slot that the token does not name', async () => {
+  it('D24: do not wait for a slot that is absent from the token', async () => {
     const served = await alone();
     expect(await served.values(['k'], atLeast())).to.deep.equal(['2']);
     const other = position({ slot: slotOf(bytes('other')), revision: 9 });
@@ -87,7 +87,7 @@ describe('reads of a shard with a session token', () => {
     expect(call.result.values[0]?.revision).to.equal(3);
   });
 
-  it('D24: are refused at once if no replica has reached the token', async () => {
+  it('D24: are rejected immediately if the token is ahead of every replica', async () => {
     const served = await alone();
     const call = served.read(['k'], atLeast(position({ revision: 3 })));
     const page = served.scan({ slot: slotOfK, level: atLeast(position({ epoch: 2 })) });
@@ -100,7 +100,7 @@ describe('reads of a shard with a session token', () => {
     }
   });
 
-  it('D24, D23: fail with the new owner if the slot has moved, whatever its position', async () => {
+  it('D24, D23: are redirected to the new owner of a migrated slot, regardless of the token', async () => {
     const served = await alone();
     changeSlot(served, { ownership: SlotOwnership.handedOver });
     const call = served.read(['k'], atLeast(position({ epoch: 2, revision: 9 })));
@@ -108,7 +108,7 @@ describe('reads of a shard with a session token', () => {
     expect(call.error.code).to.equal('KV_WRONG_SHARD');
   });
 
-  it('D24, D23: end a page before a slot that arrived meanwhile and lags behind the token', async () => {
+  it('D24, D23: end a scan page before a newly migrated slot that lags behind the token', async () => {
     const engine = new HookedEngine();
     const served = new ServedShard(Replica.fresh(engine));
     served.group.lead();
@@ -159,8 +159,8 @@ describe('reads of a shard with a session token', () => {
   });
 });
 
-describe('the positions that a shard returns for session tokens', () => {
-  it('D24: have the state of the slot after a write, even if that changed nothing', async () => {
+describe('the slot positions that a shard returns for session tokens', () => {
+  it("D24: reflect the slot's state after a write, even if the write changed nothing", async () => {
     const served = ServedShard.leading();
     const first = await served.written(write(put('k', '1')), write(put('{k}2', '2')));
     expect(first.getPositions(bytes('k'))[0]).to.include({ slot: slotOfK, epoch: 1, revision: 2 });
@@ -170,7 +170,7 @@ describe('the positions that a shard returns for session tokens', () => {
     expect(gone.getPositions(bytes('k'))[0]).to.include({ revision: 2 });
   });
 
-  it('D24: are not below a write that is answered from its session record', async () => {
+  it('D24: cover the original write when a retry is answered from its session record', async () => {
     const served = ServedShard.leading();
     const once = session(1, 1, { notAfterMs: 0 });
     await served.written(write(put('k', '1'), once));
@@ -178,7 +178,7 @@ describe('the positions that a shard returns for session tokens', () => {
     expect(again.getPositions(bytes('k'))[0]?.revision).to.be.at.least(1);
   });
 
-  it('D24: name the slot of each key that was read, and each written slot of a page', async () => {
+  it('D24: include the slot of each key read, and each slot of a scan page that has been written to', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', '1')), write(put('k', '2')), write(put('a', '3')));
     const call = served.read(['k', 'never', 'a']);
@@ -192,7 +192,7 @@ describe('the positions that a shard returns for session tokens', () => {
   });
 
   for (const kind of ['stale', 'atLeast'] as const) {
-    it(`need one engine read for all requests of a turn: ${kind}`, async () => {
+    it(`cost one engine read for all requests in an event-loop tick: ${kind}`, async () => {
       const engine = new HookedEngine();
       const served = new ServedShard(Replica.fresh(engine));
       served.group.lead();
@@ -211,20 +211,20 @@ describe('the positions that a shard returns for session tokens', () => {
     });
   }
 
-  it('D24: ignore a slot that arrived after the request and lags behind the token', async () => {
+  it('D24: omit a slot that migrated in after the request and lags behind the token', async () => {
     const served = await alone();
     const { machine } = served.replica;
     const slotState = machine.live.slotState.bind(machine.live);
     changeSlot(served, { ownership: SlotOwnership.importing, epoch: 2 });
     const call = served.read(['k'], atLeast(position({ epoch: 3, revision: 5 })));
-    // In the same turn of the event loop it is activated, and what was written since is not here yet.
+    // The slot is activated in the same event-loop tick, but this replica lacks the later writes.
     machine.live.slotState = slotState;
     changeSlot(served, { epoch: 3 });
     await served.settle();
     expect(call.answers, 'catches up first').to.deep.equal([]);
   });
 
-  it('D24: include what the engine already has, even before it is published to readers', async () => {
+  it('D24: cover writes that are in the engine but not yet published to readers', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', '1')));
     const { machine, engine, index } = served.replica;

@@ -29,7 +29,7 @@ import {
 import { anyCount, anyDamage, anyDue, anyResult, anyWrite, damaged } from './arbitraries.js';
 import { bytes, ifRevision, put, session, write } from './command-texts.js';
 
-/** What a decoder may do with bytes that nobody encoded: answer, or throw one of these. */
+/** Checks that decoding corrupt bytes either returns a value or throws an expected error type. */
 function expectNoCrash(decode: () => unknown): void {
   try {
     decode();
@@ -42,8 +42,8 @@ function expectNoCrash(decode: () => unknown): void {
 
 const decoders = { decodeCommand, decodeResult, decodeValue, decodeSessionRecord, decodeSlotState };
 
-describe('codecs of the shard', () => {
-  it('decode every command as it was encoded', () => {
+describe('shard codecs', () => {
+  it('round-trip every command', () => {
     fc.assert(
       fc.property(fc.array(anyWrite, { maxLength: 4 }), anyCount, (writes, logTimeMs) => {
         const command = decodeCommand(encodeWrites(writes, logTimeMs));
@@ -67,7 +67,7 @@ describe('codecs of the shard', () => {
     expect([encodeHash(78), encodeTime(78)].map(isHashCommand)).to.deep.equal([true, false]);
   });
 
-  it('D21: separate the bytes of an operation from those of its session', () => {
+  it('D21: encode an operation separately from its session', () => {
     const twice = [session(1, 5), session(2, 9, { firstUnacknowledged: 3 })].map((under) =>
       write(put('k', 'v'), under),
     );
@@ -80,7 +80,7 @@ describe('codecs of the shard', () => {
     expect(other.writes[0]?.operationBytes).to.not.deep.equal(first);
   });
 
-  it('decode every result and stored record as it was encoded', () => {
+  it('round-trip every result and stored record', () => {
     fc.assert(
       fc.property(anyResult, (result) => {
         expect(decodeResult(encodeResult(result))).to.deep.equal(result);
@@ -145,7 +145,7 @@ describe('codecs of the shard', () => {
     }
   });
 
-  it('decode damaged bytes to a typed error or another value', () => {
+  it('either throw a typed error or return a value for corrupt input', () => {
     const encoded = fc.oneof(
       fc.array(anyWrite, { maxLength: 3 }).map((each) => encodeWrites(each, 9)),
       fc.array(anyDue, { maxLength: 3 }).map((each) => encodeExpire(each, 9)),
@@ -169,7 +169,7 @@ describe('codecs of the shard', () => {
     );
   });
 
-  it('refuse commands, results and records that are truncated or have an extra byte', () => {
+  it('reject commands, results and records that are truncated or have a trailing byte', () => {
     const wholes: readonly (readonly [Uint8Array, (bytes: Uint8Array) => unknown])[] = [
       [encodeWrites([write(put('key', 'value'), session(1, 1))], 9), decodeCommand],
       [
@@ -199,7 +199,7 @@ describe('codecs of the shard', () => {
       expect(() => decodeValue(value.subarray(0, length))).to.throw(RangeError);
   });
 
-  it('D16: stop at a command, operation, condition, compare or due of an unknown kind', () => {
+  it('D16: throw on an unknown kind of command, operation, condition, comparison or expiry record', () => {
     const whole = encodeWrites([write(put('k', 'v', { condition: ifRevision(7) }))], 1);
     const patched = (at: number, value: number): Uint8Array => {
       const copy = Buffer.from(whole);
@@ -233,7 +233,7 @@ describe('codecs of the shard', () => {
     expect(() => decodeCommand(due)).to.throw(UnknownCommand, 'due kind 4');
   });
 
-  it('D16: stop at a flag of a newer program instead of ignoring it', () => {
+  it('D16: throw on a flag from a newer version instead of ignoring it', () => {
     const whole = Buffer.from(encodeWrites([write(put('k', 'v'))], 1));
     const flagsAt = 1 + 1 + 8 + 4;
     whole[flagsAt] = 2;
@@ -243,7 +243,7 @@ describe('codecs of the shard', () => {
     expect(() => decodeCommand(whole)).to.throw(RangeError, 'a flag is 0 or 1');
   });
 
-  it('D16: stop at a value, session record, slot state or result of an unknown version', () => {
+  it('D16: throw on a value, session record, slot state or result with an unknown format version', () => {
     const value = encodeValue({ revision: 1, ordinal: 0, expiresAtMs: 0, bytes: bytes('x') });
     value[0] = 2;
     expect(() => decodeValue(value)).to.throw(RangeError, 'value of version 2');
@@ -265,7 +265,7 @@ describe('codecs of the shard', () => {
     expect(() => decodeResult(Buffer.from([6, 99]))).to.throw(RangeError, 'unknown refusal');
   });
 
-  it('refuse numbers beyond 2^53 instead of rounding them', () => {
+  it('reject numbers above 2^53 instead of rounding them', () => {
     const value = Buffer.from(
       encodeValue({ revision: 1, ordinal: 0, expiresAtMs: 0, bytes: bytes('x') }),
     );
@@ -276,14 +276,14 @@ describe('codecs of the shard', () => {
     expect(() => decodeCommand(time)).to.throw(RangeError, 'safe integer');
   });
 
-  it('D21: refuse a session whose client id is not 16 bytes long', () => {
+  it('D21: reject a session whose client id is not 16 bytes long', () => {
     const short = session(1, 1, { clientId: Buffer.alloc(15) });
     expect(() => encodeWrites([write(put('k', 'v'), short)], 1)).to.throw(RangeError, '15 bytes');
   });
 });
 
 describe('scan cursor', () => {
-  it('is decoded as it was encoded', () => {
+  it('round-trips through its encoding', () => {
     const key = fc.uint8Array({ maxLength: 20 }).map((each) => Buffer.from(each));
     fc.assert(
       fc.property(fc.nat(16383), key, (number, from) => {
@@ -293,7 +293,7 @@ describe('scan cursor', () => {
     );
   });
 
-  it('D16: is refused if it has another version, is too short, or names no slot', () => {
+  it('D16: is rejected if it has an unknown version, is too short, or has an invalid slot', () => {
     const good = encodeCursor({ slot: slot(5), from: bytes('k') });
     const change = (at: number, value: number): Uint8Array => {
       const copy = Buffer.from(good);
@@ -308,7 +308,7 @@ describe('scan cursor', () => {
     }
   });
 
-  it('is refused, like a start key, if the request names another slot', () => {
+  it('is rejected, as is a start key, if the request is for a different slot', () => {
     const asked = slotOf(bytes('a'));
     const other = slotOf(bytes('b'));
     const nothing = { cursor: undefined, afterKey: undefined };

@@ -1,4 +1,4 @@
-/** Short ways to write commands down, for the tests of the shard. */
+/** Shorthand builders of shard commands for tests. */
 import type {
   Compare,
   Condition,
@@ -52,7 +52,7 @@ export function transaction(
   return { kind: 'transaction', compare, then, else: otherwise };
 }
 
-/** 16 bytes from a small number. */
+/** Builds a 16-byte client id from a small number. */
 export const clientId = (number: number): Uint8Array => Buffer.alloc(16, number);
 
 export function session(client: number, sequence: number, more: Partial<Session> = {}): Session {
@@ -65,7 +65,7 @@ export function session(client: number, sequence: number, more: Partial<Session>
   };
 }
 
-/** A write without a session, or under one. */
+/** Builds a write, optionally within a session. */
 export function write(operation: Write['operation'], under?: Session): Write {
   return { operation, session: under };
 }

@@ -12,7 +12,7 @@ const of = (kind: number, key: string, stored: string): number =>
   computeRecordChecksum(kind, bytes(key), bytes(stored));
 const sumOf = (...records: readonly number[]): number => records.reduce(addChecksum, 0);
 
-describe('the content sum of a slot', () => {
+describe('the content checksum of a slot', () => {
   it('changes with the key, value or kind of a record', () => {
     const sums = [
       of(value, 'a', '1'),
@@ -25,12 +25,12 @@ describe('the content sum of a slot', () => {
     expect(new Set(sums).size).to.equal(sums.length);
   });
 
-  it('changes when two records exchange their values', () => {
+  it('changes when two records swap their values', () => {
     const straight = sumOf(of(value, 'a', '1'), of(value, 'b', '2'));
     expect(sumOf(of(value, 'a', '2'), of(value, 'b', '1'))).to.not.equal(straight);
   });
 
-  it('depends neither on the order of records nor on removed ones', () => {
+  it('is independent of record order and of removed records', () => {
     const records = Array.from({ length: 100 }, (_, n) => of(value, `key ${n}`, `value ${n}`));
     const all = sumOf(...records);
     expect(sumOf(...[...records].reverse())).to.equal(all);

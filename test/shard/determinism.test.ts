@@ -11,7 +11,7 @@ import { encode, Player } from './player.js';
 import { steps, type TimedStep } from './random-commands.js';
 import { Replica, WholeShard } from './replica.js';
 
-/** Makes the log that a leader would write for these steps. */
+/** Builds the log that a leader would write for these steps. */
 async function logOf(run: readonly TimedStep[]): Promise<readonly Uint8Array[]> {
   const leader = Replica.fresh();
   const player = new Player(leader);
@@ -47,7 +47,7 @@ class ShortSightedEngine extends MemoryEngine {
   }
 }
 
-/** A replica that reads each old value again for each step. */
+/** A replica that caches no previous values, and rereads them for each step. */
 class ForgetfulShard extends WholeShard {
   protected override readonly oldBytesMax = 0;
 }
@@ -92,7 +92,7 @@ describe('the state machine of a shard', () => {
       { numRuns: cases(60) },
     ));
 
-  it('R41: produces the same bytes and results when old values are too large to be read at once', () =>
+  it('R41: produces the same bytes and results when previous values are too large for one read', () =>
     fc.assert(
       fc.asyncProperty(anyCase, async ({ run, sizes, otherSizes }) => {
         const log = await logOf(run);
@@ -109,7 +109,7 @@ describe('the state machine of a shard', () => {
       { numRuns: cases(60) },
     ));
 
-  it('R41: produces the same bytes whether or not a caller waits for old values', () =>
+  it('R41: produces the same bytes whether or not a caller wants the previous values', () =>
     fc.assert(
       fc.asyncProperty(anyCase, async ({ run, sizes, otherSizes }) => {
         const log = await logOf(run);
@@ -149,7 +149,7 @@ describe('the state machine of a shard', () => {
       { numRuns: cases(12) },
     ));
 
-  it('R41: continues in the same way after a restart', () =>
+  it('R41: produces the same state with and without a restart', () =>
     fc.assert(
       fc.asyncProperty(anyCase, async ({ run, sizes, cut }) => {
         const log = await logOf(run);

@@ -1,4 +1,4 @@
-/** Collections with a record for each element: their indexes, their end, and their way to another shard. */
+/** Tests the indexes, deletion and migration of expanded collections (one record per element). */
 import { expect } from 'chai';
 import { stateMachineKey, MemoryEngine } from '../../storage/index.js';
 import { encodeExpire, type DueRecord } from '../../src/shard/apply/command-codec.js';
@@ -34,7 +34,7 @@ async function sweep(replica: Replica, count: number): Promise<void> {
   await replica.apply([encodeExpire(due, replica.machine.logTimeMs)]);
 }
 
-/** One collection that is there, one that is gone, one that was renamed. */
+/** Creates one live, one deleted and one renamed collection. */
 async function fill(replica: Replica): Promise<void> {
   await create(replica, '{s}a', { type: 'zset', of: birth(1), elements: members });
   await create(replica, '{s}b', { type: 'hash', of: birth(2), elements: members });
@@ -47,8 +47,8 @@ async function fill(replica: Replica): Promise<void> {
   );
 }
 
-describe('collections with a record for each element', () => {
-  it('have each member once in the score index, with its last score', async () => {
+describe('collections stored as one record per element', () => {
+  it('list each member once in the score index, with its latest score', async () => {
     const replica = Replica.fresh();
     const of = birth(1);
     await create(replica, '{s}a', { type: 'zset', of, elements: members });
@@ -58,7 +58,7 @@ describe('collections with a record for each element', () => {
     expect([scores.length, elements.size, garbage.size]).to.deep.equal([39, 39, 0]);
   });
 
-  it('leave garbage when they are replaced, deleted or expire, and none when they are renamed', async () => {
+  it('leave elements for garbage collection when replaced, deleted or expired, but not when renamed', async () => {
     const replica = Replica.fresh();
     await fill(replica);
     expect((await checked(replica)).garbage.size).to.equal(1);
@@ -71,7 +71,7 @@ describe('collections with a record for each element', () => {
     expect(elements.size).to.equal(100);
   });
 
-  it('are removed little by little, and then nothing of them is left', async () => {
+  it('are garbage-collected incrementally until no record remains', async () => {
     const replica = Replica.fresh();
     await fill(replica);
     await replica.one(write(remove('{s}a')));
@@ -85,7 +85,7 @@ describe('collections with a record for each element', () => {
     expect(await replica.dueOf(slot)).to.deep.equal([]);
   });
 
-  it('D20: take no change number when the same elements are swept again', async () => {
+  it('D20: consume no change number when the same elements are garbage-collected twice', async () => {
     const replica = Replica.fresh();
     await fill(replica);
     const due = encodeExpire(await sweptFrom(replica, slot, 10), 1000);
@@ -95,7 +95,7 @@ describe('collections with a record for each element', () => {
     expect(replica.machine.slotState(slot).change).to.equal(change);
   });
 
-  it('R73: are not taken for removed because their slot has left', async () => {
+  it('R73: are not treated as fully garbage-collected after their slot has migrated away', async () => {
     const two = new TwoShards([slot]);
     await fill(two.source);
     const place = { slot, instance: two.stateAt(two.source).instance };
@@ -105,11 +105,12 @@ describe('collections with a record for each element', () => {
       new GarbageCollector(two.source).listRemovable(due, place, { count: 100, bytes: 1 << 20 });
     expect(await remains()).to.have.length(members.length + 1);
     await two.migrate();
-    // Who still holds the note would otherwise say that it is all that there is, and the slot may come back.
+    // Otherwise a sweep with a stale garbage record would report that no elements remain, although
+    // the slot may migrate back.
     expect(await remains()).to.deep.equal([]);
   });
 
-  it('R70, R73: go to another shard with their slot, also what changes meanwhile, and stay there after a restart', async () => {
+  it('R70, R73: migrate with their slot, including concurrent changes, and survive a restart of the target', async () => {
     const two = new TwoShards([slot]);
     await fill(two.source);
     await two.begin();
@@ -142,13 +143,13 @@ describe('collections with a record for each element', () => {
   });
 });
 
-describe('a shard that holds what older programs do not know', () => {
+describe('a shard with data that older versions cannot read', () => {
   const versionOf = async ({ engine, prefix }: Replica): Promise<number | undefined> => {
     const [summary] = await engine.getMany([stateMachineKey(prefix, 'summary')]);
     return summary?.[0];
   };
 
-  it('says so from the first run on, and after a restart', async () => {
+  it('raises its format version at the first optimistic commit, and keeps it after a restart', async () => {
     const replica = Replica.fresh(new MemoryEngine());
     await replica.one(write(put('{s}a', '1')));
     expect(await versionOf(replica)).to.equal(1);
@@ -159,7 +160,7 @@ describe('a shard that holds what older programs do not know', () => {
     expect(await versionOf(again)).to.equal(2);
   });
 
-  it('says so when a migration has brought it', async () => {
+  it('raises its format version when a migration imports such data', async () => {
     const two = new TwoShards([slot]);
     await two.source.one(write(put('{s}b', '1')));
     await two.begin();

@@ -1,4 +1,7 @@
-/** Collections with a record for each element, made and changed by runs as a leader would plan them. */
+/**
+ * Helpers that create and modify expanded collections (one record per element) with optimistic
+ * commits, as a leader would.
+ */
 import type { Slot } from '../../src/slots/slot.js';
 import { encodeCommitsCommand, type DueRecord } from '../../src/shard/apply/command-codec.js';
 import type { CommitResult } from '../../src/shard/apply/command.js';
@@ -14,14 +17,17 @@ import { collectionIdBytes } from '../../src/shard/values/element-codec.js';
 import { bytes } from './command-texts.js';
 import type { Replica } from './replica.js';
 
-/** Names the life of a collection. */
+/** Builds a collection id from a number. */
 export function birth(number: number): Buffer {
   const name = Buffer.alloc(collectionIdBytes);
   name.writeUInt32BE(number, collectionIdBytes - 4);
   return name;
 }
 
-/** `of`: birth of its collection. A member's score is its content as a number. */
+/**
+ * Builds a mutation that stores an element in the collection with id `of`. The score of a
+ * sorted-set member is its content parsed as a number.
+ */
 export function putElement(
   of: Uint8Array,
   type: CollectionType,
@@ -42,7 +48,7 @@ export function takeElement(of: Uint8Array, name: string): ElementMutation {
 }
 
 function elementKey(of: Uint8Array, name: string): Uint8Array {
-  // The hash is the leader's business: replicas take it as it is.
+  // Any hash will do: only the leader computes it, and replicas do not verify it.
   return Buffer.concat([of, Buffer.alloc(4, name.length), bytes(name)]);
 }
 
@@ -55,7 +61,7 @@ export function storeExpanded(
   return { kind: 'store', key: bytes(key), type, isExpanded: true, value, expiresAtMs };
 }
 
-/** The work of a leader that has just read these keys. */
+/** Builds an optimistic commit whose read set is the current state of these keys. */
 export async function runOn(
   replica: Replica,
   keys: readonly string[],
@@ -79,7 +85,7 @@ export async function perform(
   return result?.commitResults?.[0];
 }
 
-/** Makes a collection of these elements under a key. */
+/** Creates a collection with these elements under a key. */
 export function create(
   replica: Replica,
   key: string,
@@ -97,7 +103,10 @@ export function create(
   return perform(replica, [key], [...puts, storeExpanded(key, type, { of })]);
 }
 
-/** What is due in a slot, as the leader's sweep names it: of each collection that is gone up to `count` elements. */
+/**
+ * Lists a slot's due records as the leader's sweep would, with up to `count` elements of each
+ * deleted collection.
+ */
 export async function sweptFrom(
   replica: Replica,
   slot: Slot,

@@ -13,7 +13,7 @@ function lengthsOfEntries({ group }: ServedShard): number[] {
     .flatMap((each) => (each.kind === 'expire' ? each.due.length : []));
 }
 
-/** Runs the timers that are due now, again and again, while no time passes. */
+/** Repeatedly fires the timers that are due, without advancing the clock. */
 async function sweepAtOnce(served: ServedShard): Promise<void> {
   for (let round = 0; round < 30; round++) await served.pass(0);
 }
@@ -28,8 +28,8 @@ async function withKeys(
   return served;
 }
 
-describe('the removal of expired records', () => {
-  it('limits an entry by bytes, however many collections with long members are deleted', async () => {
+describe('the expiry sweep', () => {
+  it('limits the size of a log entry, even when many collections with long members are deleted', async () => {
     const replica = Replica.fresh();
     const keys = Array.from({ length: 10 }, (_, n) => `{s}${n}`);
     const elements = ['a', 'b', 'c', 'd', 'e'].map((name) => [name.repeat(40_000), ''] as const);
@@ -44,7 +44,7 @@ describe('the removal of expired records', () => {
     expect(await replica.dueOf(slotOf(bytes('{s}')))).to.deep.equal([]);
   });
 
-  it('continues without a pause, in growing entries, while there is a backlog', async () => {
+  it('proposes growing batches without pausing while there is a backlog', async () => {
     const served = await withKeys(Array.from({ length: 3600 }, (_, n) => `{s}${n}`));
     await served.pass(100);
     await sweepAtOnce(served);
@@ -52,7 +52,7 @@ describe('the removal of expired records', () => {
     expect(served.shard.timeSample?.expiryLagMs).to.equal(0);
   });
 
-  it('logs a refusal once, and tells how long the oldest record has waited', async () => {
+  it('logs a rejected proposal once, and reports the age of the oldest overdue record', async () => {
     const served = await withKeys(['k']);
     const propose = served.group.propose.bind(served.group);
     served.group.propose = (_, done) => {
@@ -73,7 +73,7 @@ describe('the removal of expired records', () => {
     [20, 20],
     [300, 50],
   ] as const)
-    it(`reads a slow disk for ${sliceMs} ms a turn when other work takes ${othersMs} ms`, async () => {
+    it(`reads a slow disk for ${sliceMs} ms per event-loop tick when other work takes ${othersMs} ms`, async () => {
       const engine = new MemoryEngine();
       const keys = Array.from({ length: 80 }, (_, n) => `k${n}`);
       const served = await withKeys(keys, engine);
@@ -94,7 +94,7 @@ describe('the removal of expired records', () => {
       expect(readsMost).to.equal(sliceMs);
     });
 
-  it('seeks behind the entries that it has removed from the index', async () => {
+  it('starts its index scan after the entries that it has already removed', async () => {
     const engine = new MemoryEngine();
     const served = await withKeys(['{s}a'], engine);
     const dueMs = served.clock.wallMs() + 5000;

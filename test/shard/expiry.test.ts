@@ -12,15 +12,15 @@ import { HookedEngine } from './hooked-engine.js';
 import { entryOf, Replica } from './replica.js';
 import { ServedShard } from './served-shard.js';
 
-/** Finds the expire commands that the leader has proposed by itself. */
+/** Returns the expire commands that the leader has proposed. */
 function expires(served: ServedShard): readonly Extract<Command, { kind: 'expire' }>[] {
   return served.group.proposed.map(decodeCommand).filter((each) => each.kind === 'expire');
 }
 
 const lost = { kind: 'unknown', reason: 'steppedDown' } as const;
 
-describe('expiry in apply', () => {
-  it('D22: hides a key from log time plus ttl on, and removes it with an expire command', async () => {
+describe('key expiry in the state machine', () => {
+  it('D22: hides a key once its TTL has elapsed in log time, and removes it with an expire command', async () => {
     const replica = Replica.fresh();
     await replica.one(write(put('k', 'v', { ttlMs: 100 })), 1000);
     expect(await replica.get('k')).to.include({ expiresAtMs: 1100 });
@@ -33,7 +33,7 @@ describe('expiry in apply', () => {
     expect(replica.machine.keys).to.equal(0);
   });
 
-  it('D22: applies a command with an older time at the newest log time', async () => {
+  it('D22: applies a command with an older timestamp at the current log time', async () => {
     const replica = Replica.fresh();
     await replica.one(write(put('k', 'v', { ttlMs: 100 })), 5000);
     await replica.one(write(put('l', 'v', { ttlMs: 100 })), 1000);
@@ -43,7 +43,7 @@ describe('expiry in apply', () => {
     expect(again.machine.logTimeMs).to.equal(5000);
   });
 
-  it('D22: keeps a newer put when an expire was proposed for the old one', async () => {
+  it('D22: keeps an overwritten key when an expire command for its old value is applied', async () => {
     const replica = Replica.fresh();
     for (const [name, newer] of [
       ['put with a ttl', put('k', 'new', { ttlMs: 100 })],
@@ -65,7 +65,7 @@ describe('expiry in apply', () => {
     }
   });
 
-  it('D22: removes nothing for an expire that comes too early', async () => {
+  it('D22: ignores a premature expire command', async () => {
     const replica = Replica.fresh();
     await replica.one(write(put('k', 'v', { ttlMs: 100 })), 1000);
     const due = await replica.due('k');
@@ -97,7 +97,7 @@ describe('expiry in apply', () => {
   });
 });
 
-describe('expiry by the leader of a shard', () => {
+describe('key expiry driven by the shard leader', () => {
   it('D22: works in an idle shard: the expire entry advances log time and removes the key', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'v', { ttlMs: 250 })));
@@ -112,7 +112,7 @@ describe('expiry by the leader of a shard', () => {
     expect(expires(served)).to.have.length(1);
   });
 
-  it('D22: logs nothing while no key is due', async () => {
+  it('D22: writes no log entry while no key is due', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'v')), write(put('l', 'v', { ttlMs: 3_600_000 })));
     for (let n = 0; n < 20; n++) await served.pass(1000);
@@ -148,7 +148,7 @@ describe('expiry by the leader of a shard', () => {
       proposeFirstCommand: open,
     });
     expect(opened).to.have.length(1);
-    // The group applies it before any read of this office.
+    // The group applies the new leader's first command before it serves any read.
     await served.replica.apply(opened);
     expect(machine.logTimeMs).to.equal(served.clock.wallMs());
     expect(await served.values(['k'])).to.deep.equal([undefined]);
@@ -197,7 +197,7 @@ describe('expiry by the leader of a shard', () => {
     expect(engine.iterators).to.equal(looks);
   });
 
-  it('is repeated by the next leader when the proposal was lost', async () => {
+  it('is retried by the next leader if the proposal was lost', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'v', { ttlMs: 100 })));
     served.group.atOnce = false;
@@ -232,7 +232,7 @@ describe('expiry by the leader of a shard', () => {
     served.group.lead();
     await served.written(write(put('{s}a', 'v', { ttlMs: 100 })));
     await served.written(write(remove('{s}a')));
-    // The leader's view of the index is empty; {s}b is there when the view is answered.
+    // The leader's scan sees an empty index, and {s}b is written before the scan returns.
     engine.onPage = async () => {
       const nowMs = served.replica.machine.logTimeMs;
       await served.replica.write([write(put('{s}b', 'v', { ttlMs: 50 }))], nowMs);

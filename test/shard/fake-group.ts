@@ -1,6 +1,6 @@
 /**
- * A group of one in memory: proposals are applied at once or when the test says so, and every
- * outcome and every kind of read can be had on demand.
+ * A fake single-member Raft group. The test controls when proposals are applied, and can force any
+ * outcome of a proposal or read.
  */
 import { groupId, noReplica, nodeId, replicaId, type RaftStatus } from '../../raft/index.js';
 import { findClockRange, type ClockRange } from '../../src/group/clock-range.js';
@@ -32,9 +32,9 @@ export class FakeGroup implements Group<CommandResult> {
   term = 1;
   leaderNode: Group<CommandResult>['leaderNode'];
   caughtUpAtMs = Number.NEGATIVE_INFINITY;
-  /** True: proposals are applied in the next turn. */
+  /** If true, proposals are applied in the next event-loop tick. */
   atOnce = true;
-  /** True: reads are answered in the next turn. */
+  /** If true, reads are confirmed in the next event-loop tick. */
   readsAtOnce = true;
   leaseValid = true;
   /** All proposals in order. */
@@ -62,14 +62,14 @@ export class FakeGroup implements Group<CommandResult> {
   }
 
   wakeUp(): void {
-    // This group never falls quiet.
+    // The fake group is never quiescent.
   }
 
   learnGeneration(): void {
     this.isRestoring = true;
   }
 
-  /** Makes the core lead. `noticed` tells the state machine. */
+  /** Makes this replica the Raft leader. Call `noticed` to notify the state machine. */
   elect(): void {
     this.leading = true;
     this.leaderNode = nodeId(1);
@@ -81,13 +81,13 @@ export class FakeGroup implements Group<CommandResult> {
     this.noticed(clocksMs);
   }
 
-  /** `clocksMs`: what the clocks of all voters show now. */
+  /** Notifies the state machine of the leadership. `clocksMs` is the current time on all voters. */
   noticed(clocksMs = this.clock.wallMs()): void {
     this.setClocks(clocksMs);
     this.state.machine.onLeadership({ leading: this.leading, readClocks: this.readClocks });
   }
 
-  /** Sets the clocks of all voters, which run on from there. */
+  /** Sets the clocks of all voters, which keep running from that time. */
   setClocks(clocksMs: number): void {
     this.clocksBaseMs = clocksMs - this.clock.monotonicMs();
   }
@@ -149,7 +149,7 @@ export class FakeGroup implements Group<CommandResult> {
       });
   }
 
-  /** Confirms the waiting reads, or refuses them. */
+  /** Confirms the pending reads, or rejects them with `reason`. */
   releaseReads(reason?: Extract<ReadOutcome, { kind: 'notReady' }>['reason']): void {
     const reads = this.waitingReads.splice(0);
     if (reason === undefined) this.caughtUpAtMs = this.clock.monotonicMs();

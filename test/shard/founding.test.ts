@@ -39,8 +39,8 @@ async function apply(
 const putA = encodeWrites([write(put('a', '1'))], 1000);
 const putB = encodeWrites([write(put('b', '1'))], 1000);
 
-describe('the founding of a shard', () => {
-  it('must come first: until then a shard owns no slots and refuses writes', async () => {
+describe('the bootstrap command of a shard', () => {
+  it('is required before the shard owns slots or accepts writes', async () => {
     const engine = new MemoryEngine();
     const machine = await machineOn(engine);
     expect(machine.isInitialized).to.equal(false);
@@ -61,7 +61,7 @@ describe('the founding of a shard', () => {
     expect(machine.slotState(slotOf(bytes('a'))).ownership).to.equal(SlotOwnership.absent);
   });
 
-  it('D30: takes effect once, also over restarts', async () => {
+  it('D30: takes effect only once, even across restarts', async () => {
     const engine = new MemoryEngine();
     const machine = await machineOn(engine);
     await apply(machine, engine, [encodeBootstrap(withoutA, 1000)]);

@@ -2,8 +2,8 @@ import { expect } from 'chai';
 import { put, write } from './command-texts.js';
 import { ServedShard } from './served-shard.js';
 
-describe('writes after a command that failed', () => {
-  it('R51: are proposed at the end of their turn again, without a delay for gathering', async () => {
+describe('writes after a failed proposal', () => {
+  it('R51: are proposed at the end of their event-loop tick, without a batching delay', async () => {
     const served = ServedShard.leading();
     served.group.atOnce = false;
     const lost = served.write(write(put('a', '1')));
@@ -12,17 +12,19 @@ describe('writes after a command that failed', () => {
     expect(lost.error.code).to.equal('KV_UNKNOWN_OUTCOME');
     served.group.atOnce = true;
     served.group.lead();
-    // No time passes here: a write that waits for a timer is not answered.
+    // The clock does not advance, so a write that waited for a timer would get no reply.
     const next = served.write(write(put('a', '2')));
     await served.settle();
     expect(next.answers).to.have.length(1);
   });
 });
 
-describe('writes after a command of many clients', () => {
+describe('writes that follow a batch from many clients', () => {
   let served: ServedShard;
 
-  /** Sends writes in one turn, and returns how many of them are answered without any time passing. */
+  /**
+   * Sends writes in one event-loop tick, and returns how many complete without the clock advancing.
+   */
   async function send(count: number): Promise<number> {
     const calls = Array.from({ length: count }, (_, n) => served.write(write(put(`k${n}`, 'v'))));
     await served.settle();
@@ -34,24 +36,24 @@ describe('writes after a command of many clients', () => {
     expect(await send(10)).to.equal(10);
   });
 
-  it('wait until as many are there, and share one command', async () => {
+  it('wait until the batch is as large as the previous one, and share one log entry', async () => {
     const before = served.group.proposed.length;
     expect([await send(4), await send(5), await send(1)]).to.deep.equal([0, 0, 1]);
     expect(served.group.proposed).to.have.length(before + 1);
   });
 
-  it('wait 2 ms at most', async () => {
+  it('are delayed by at most 2 ms', async () => {
     const call = served.write(write(put('a', '1')));
     await served.pass(2);
     expect(call.answers).to.have.length(1);
   });
 
-  it('do not wait when they come much later', async () => {
+  it('are not delayed if they arrive much later', async () => {
     await served.pass(6);
     expect(await send(1)).to.equal(1);
   });
 
-  it('seldom wait for clients that do not return', async () => {
+  it('are rarely delayed if those clients send no further writes', async () => {
     let waits = 0;
     for (let count = 9 + 100; count > 9; count--) {
       if ((await send(count)) > 0) continue;
@@ -61,7 +63,7 @@ describe('writes after a command of many clients', () => {
     expect(waits).to.be.within(1, 7);
   });
 
-  it('are refused at once when the leader steps down', async () => {
+  it('are rejected immediately when the leader steps down', async () => {
     const call = served.write(write(put('a', '1')));
     served.group.stepDown({ kind: 'unknown', reason: 'steppedDown' });
     await served.settle();

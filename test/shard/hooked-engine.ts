@@ -1,4 +1,4 @@
-/** The engine in memory, with a place where a test can do something in the middle of a read. */
+/** An in-memory engine with hooks that let a test act in the middle of a read. */
 import {
   MemoryEngine,
   type EngineIterator,
@@ -7,7 +7,7 @@ import {
 } from '../../storage/index.js';
 
 export class HookedEngine extends MemoryEngine {
-  /** Called after a read was begun and before it is answered. */
+  /** Called after a read has started and before it returns. */
   onGet: (() => Promise<void>) | undefined;
   onPage: (() => Promise<void>) | undefined;
   gets = 0;

@@ -1,4 +1,6 @@
-/** Work on collections that grow beyond one record, from the plan to the engine, and what is left of them. */
+/**
+ * Tests collections that outgrow a single record, from execution to storage and garbage collection.
+ */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { KeyKind, kindRange } from '../../storage/index.js';
@@ -8,7 +10,7 @@ import { cases } from '../support/cases.js';
 import { bytes, put, remove, write } from './command-texts.js';
 import { Call, ServedShard } from './served-shard.js';
 
-/** All in one slot. */
+/** These keys share one slot. */
 const names = ['{s}a', '{s}b', '{s}c'] as const;
 type Name = (typeof names)[number];
 const name = fc.constantFrom(...names);
@@ -54,7 +56,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
 const numbers = (from: number, count: number): readonly Buffer[] =>
   Array.from({ length: count }, (_, n) => Buffer.from(`m${from + n}`));
 
-/** One piece of work may have several steps, as MULTI does. */
+/** Executes several steps as one job, as MULTI does. */
 async function act(keyspace: Keyspace, steps: readonly Step[]): Promise<void> {
   for (const each of steps) {
     if (each.kind === 'pass') continue;
@@ -134,7 +136,7 @@ async function count(served: ServedShard, kind: KeyKind): Promise<number> {
 }
 
 describe('large collections', () => {
-  it('have after any work the members of plain sets, and leave nothing behind', () =>
+  it('match a model of plain sets after random operations, and leave no orphaned records', () =>
     fc.assert(
       fc.asyncProperty(
         fc.array(fc.array(step, { minLength: 1, maxLength: 4 }), { maxLength: 12 }),
@@ -146,7 +148,7 @@ describe('large collections', () => {
             await served.settle();
             await done;
             model.act(steps);
-            // Over gRPC, and time.
+            // Also apply the gRPC writes and the clock advances.
             for (const each of work) {
               if (each.kind === 'put')
                 await served.written(write(put(each.key, 'x')), write(remove(each.key)));

@@ -1,4 +1,6 @@
-/** Reads of many large values: how much the engine is asked for, and what becomes of the rest. */
+/**
+ * Tests how much a read of many large values fetches from the engine, and how it reports the rest.
+ */
 import { expect } from 'chai';
 import { MiB } from '../../src/bytes.js';
 import { MemoryEngine } from '../../storage/index.js';
@@ -14,10 +16,10 @@ const valueBytes = 256 * 1024;
 const keys = Array.from({ length: 40 }, (_, n) => `{one}${n}`);
 const largeValue = 'v'.repeat(valueBytes);
 
-/** Notes the bytes of values that each look brings. */
+/** Records the value bytes that each engine read returns. */
 class CountingEngine extends MemoryEngine {
   looks: number[] = [];
-  /** Called before each look but the first. */
+  /** Called before each engine read except the first. */
   between: () => Promise<void> = () => Promise.resolve();
 
   get bytes(): number {
@@ -29,7 +31,7 @@ class CountingEngine extends MemoryEngine {
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
     if (this.looks.length > 0) await this.between();
     const { looks } = this;
-    // The engine in memory looks at all of them first.
+    // Discard the reads that the in-memory engine has recorded so far.
     this.looks = [];
     const values = await super.getManyWithinBytes(wanted, bytesMax);
     this.looks = [...looks, bytesOf(values)];
@@ -72,7 +74,7 @@ describe('a read of many large values', () => {
     expect([...refused.keys()]).to.deep.equal(keys.map((_, n) => n).slice(found));
     for (const error of refused.values())
       expect(error).to.include({ code: 'KV_TOO_LARGE', outcome: 'notApplied' });
-    // The next read of the same call finds its room used up.
+    // A second read of the same request finds the reply budget exhausted.
     const next = Object.assign(new Call<ReadResult>(), { room });
     const before = engine.bytes;
     served.shard.read(keys.map(bytes), linearizable, next, next.done);
@@ -81,7 +83,7 @@ describe('a read of many large values', () => {
     expect(engine.bytes).to.equal(before);
   });
 
-  it('frees the space of values that do not reach the caller', async () => {
+  it('releases the reply budget of values that are not returned to the caller', async () => {
     const { served } = await filled();
     const room = { bytesMax: 2 * MiB, bytes: 0 };
     served.group.leaseValid = false;
@@ -110,7 +112,7 @@ describe('a read of many large values', () => {
     expect(found).to.deep.equal(keys.map(() => valueBytes));
   });
 
-  it('D22: returns the state at its start, even if keys are overwritten or expire meanwhile', async () => {
+  it('D22: returns the state as of its start, even if keys are overwritten or expire meanwhile', async () => {
     const { served, engine } = await filled();
     const call = served.read(keys);
     engine.between = async () => {
@@ -126,8 +128,8 @@ describe('a read of many large values', () => {
   });
 });
 
-describe('the changes of a migration', () => {
-  it('are read only as far as they fit if values are large', async () => {
+describe('the changed records that a migration sends', () => {
+  it('are read only up to the chunk size when values are large', async () => {
     const slot = slotOf(bytes('{one}'));
     const engine = new CountingEngine();
     const two = new TwoShards([slot], engine);

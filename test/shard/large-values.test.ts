@@ -1,4 +1,6 @@
-/** Old values that are large: what applying reads and holds of them, and who gets a turn meanwhile. */
+/**
+ * Tests that applying writes over large previous values bounds memory and yields to the event loop.
+ */
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { expect } from 'chai';
@@ -12,7 +14,7 @@ const valueBytes = 256 * 1024;
 const count = 40;
 const keys = Array.from({ length: count }, (_, n) => `{one}${n}`);
 
-/** Counts the bytes of values that are read between two turns of the event loop. */
+/** Counts the value bytes that are read within one event-loop tick. */
 class CountingEngine extends MemoryEngine {
   bytesOfTurn = 0;
   readonly turns: number[] = [];
@@ -57,8 +59,8 @@ async function applied(
   return results;
 }
 
-describe('applying over large old values', () => {
-  it('yields to other work after every MiB that a command of many deletes reads', async () => {
+describe('applying writes over large previous values', () => {
+  it('yields to the event loop after each MiB read by a command with many deletes', async () => {
     const world = await filled();
     const deletes = encodeWrites(
       keys.map((key) => write(remove(key))),
@@ -68,7 +70,7 @@ describe('applying over large old values', () => {
     expect(results).to.have.nested.property(`[0].results[${count - 1}].existed`, true);
   });
 
-  it('also yields within one transaction, which needs all old values', async () => {
+  it('yields within a single transaction that needs all previous values', async () => {
     const world = await filled();
     const deletes = transaction(
       [],
@@ -78,7 +80,7 @@ describe('applying over large old values', () => {
     expect(results).to.have.nested.property(`[0].results[0].results[${count - 1}].existed`, true);
   });
 
-  it('also yields when it removes expired keys', async () => {
+  it('yields while it removes expired keys', async () => {
     const world = await filled();
     const due = await world.replica.due(keys[0] ?? '');
     expect(due.length).to.equal(count);
@@ -86,7 +88,10 @@ describe('applying over large old values', () => {
   });
 });
 
-/** Gives out copies of its values, as one on a disk does, and counts those that are still held at each turn. */
+/**
+ * Returns copies of values, as a disk engine does, and counts in each event-loop tick how many
+ * copies are still referenced.
+ */
 class CopyingEngine extends MemoryEngine {
   heldMax = 0;
   private copies: WeakRef<Uint8Array>[] = [];
@@ -112,7 +117,8 @@ class CopyingEngine extends MemoryEngine {
   }
 
   readonly nextTurn = async (): Promise<void> => {
-    // A reference that was made or looked at in this turn holds its value until the next.
+    // A WeakRef that was created or dereferenced in this tick keeps its target alive until the
+    // next.
     await new Promise((resolve) => setImmediate(resolve));
     this.collect();
     this.copies = this.copies.filter((copy) => copy.deref() !== undefined);
@@ -120,7 +126,7 @@ class CopyingEngine extends MemoryEngine {
   };
 }
 
-describe('old values that one command brings', () => {
+describe('the previous values that one command returns', () => {
   const many = Array.from({ length: 60 }, (_, n) => `{one}${n}`);
   const value = 'v'.repeat(valueBytes);
   const commands = {
@@ -139,7 +145,7 @@ describe('old values that one command brings', () => {
     ],
   };
   for (const [name, writes] of Object.entries(commands))
-    it(`are not all held at once, only those that the caller wants: ${name}`, async () => {
+    it(`stay in memory only if the caller wants them: ${name}`, async () => {
       const hashes: unknown[] = [];
       for (const taken of [0, 10]) {
         const engine = new CopyingEngine();
@@ -157,7 +163,7 @@ describe('old values that one command brings', () => {
         );
         await engine.write(batch, { sync: false });
         replica.machine.onWritten();
-        // 8 MiB are 32 values; one turn reads 4 more.
+        // 8 MiB hold 32 values, and one event-loop tick reads 4 more.
         expect(engine.heldMax).to.be.within(1, 40);
         const told = results[0]?.results.flatMap((each): readonly WriteResult[] =>
           each.kind === 'transaction' ? each.results : [each],

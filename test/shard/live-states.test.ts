@@ -4,8 +4,8 @@ import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from './command-texts.js';
 import { Replica } from './replica.js';
 
-describe('the counts of a slot', () => {
-  it('D23: follow a write in the live state, and stay in states that were handed out', async () => {
+describe('the counters of a slot', () => {
+  it('D23: are updated by a write in the live state, but not in copies returned earlier', async () => {
     const replica = Replica.fresh();
     const { machine } = replica;
     const slot = slotOf(bytes('k'));

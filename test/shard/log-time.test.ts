@@ -6,12 +6,12 @@ import { ManualClock } from '../support/manual-clock.js';
 
 const hourMs = 3_600_000;
 
-/** A replica of a shard with three voters. Its manual clock shows the right time. */
+/** A replica of a shard with three voters. Its manual clock is the true time. */
 class Voter {
   readonly clock = new ManualClock();
   readonly logged: string[] = [];
   readonly time = new LogTime(this.clock, (_level, _fields, message) => this.logged.push(message));
-  /** The error of each voter's clock; undefined: the voter is down. */
+  /** The offset of each voter's clock, or undefined if the voter is down. */
   offsetsMs: (number | undefined)[] = [0, 0, 0];
 
   lead(appliedMs = 0): void {
@@ -26,7 +26,7 @@ class Voter {
     for (let n = 0; n < seconds; n++) this.clock.jump(1000);
   }
 
-  /** How far the log time and the estimate of the wall clock are from the right time. */
+  /** The deviation of the log time and of the wall-clock estimate from the true time. */
   get errors(): { logMs: number; wallMs: number } {
     const { logMs, wallMs } = this.time.read(0);
     return { logMs: logMs - this.clock.wallMs(), wallMs: wallMs - this.clock.wallMs() };
@@ -36,7 +36,7 @@ class Voter {
 const none = { logMs: 0, wallMs: 0 };
 
 describe('the clocks of the voters', () => {
-  it('D70: bound the time by a majority of all voters, also of those that are down', () => {
+  it('D70: bound the time by a majority that counts unreachable voters too', () => {
     const down = undefined;
     for (const [readings, earliestMs, latestMs] of [
       [[7], 7, 7],
@@ -50,7 +50,7 @@ describe('the clocks of the voters', () => {
 });
 
 describe('log time of a leader', () => {
-  it("D22: begins at the log's time or the time of the clocks, whichever is later", () => {
+  it("D22: starts at the last logged time or the voters' clock time, whichever is later", () => {
     for (const aheadMs of [-5000, 5000]) {
       const voter = new Voter();
       voter.lead(voter.clock.wallMs() + aheadMs);
@@ -58,7 +58,7 @@ describe('log time of a leader', () => {
     }
   });
 
-  it('D22: continues from a later time that arrived with a slot', () => {
+  it('D22: jumps forward to the later log time of an imported slot', () => {
     const voter = new Voter();
     voter.lead();
     const laterMs = voter.clock.wallMs() + 90_000;
@@ -89,7 +89,7 @@ describe('log time of a leader', () => {
     expect(voter.errors).to.deep.equal(none);
   });
 
-  it('D70: follows corrected clocks while it leads, so that the next election changes nothing', () => {
+  it('D70: follows clock corrections during the term, so that the next election causes no jump', () => {
     const voter = new Voter();
     voter.offsetsMs = [-120_000, -120_000, -120_000];
     voter.lead();
@@ -100,7 +100,7 @@ describe('log time of a leader', () => {
     expect(voter.logged[0]).to.include('log time steps forward');
   });
 
-  it('D70: ignores clocks that are ahead for two checks at a time', () => {
+  it('D70: ignores clocks that are ahead for only two consecutive checks', () => {
     const voter = new Voter();
     voter.lead();
     for (const ms of [hourMs, 0, hourMs, 0]) {
@@ -110,7 +110,7 @@ describe('log time of a leader', () => {
     expect(voter.errors).to.deep.equal(none);
   });
 
-  it('D71: runs 5 % slower once clocks that were ahead are right, until it meets them', () => {
+  it('D71: runs 5 % slower after fast clocks are corrected, until they catch up', () => {
     const voter = new Voter();
     voter.offsetsMs = [60_000, 60_000, 0];
     voter.lead();
@@ -124,7 +124,7 @@ describe('log time of a leader', () => {
     expect(voter.errors).to.deep.equal(none);
   });
 
-  it('D71: counts the time for which the shard was idle before an election', () => {
+  it('D71: includes the time that the shard was idle before an election', () => {
     const voter = new Voter();
     const appliedMs = voter.clock.wallMs() + hourMs;
     voter.time.observe(appliedMs);
@@ -144,7 +144,7 @@ describe('log time of a leader', () => {
     }
   });
 
-  it('keeps no timer after the leadership', () => {
+  it('cancels its timer when leadership ends', () => {
     const voter = new Voter();
     voter.lead();
     voter.lead();
@@ -166,7 +166,7 @@ describe('the conversion between wall-clock time and log time', () => {
     }
   });
 
-  it('keeps "never" and the latest expiry', () => {
+  it('preserves "no expiry" and the maximum expiry time', () => {
     for (const ms of [0, Number.MAX_SAFE_INTEGER])
       expect([scale.toLogExpiry(ms), scale.toWallExpiry(ms)]).to.deep.equal([ms, ms]);
   });

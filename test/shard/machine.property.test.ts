@@ -12,7 +12,7 @@ import { keys, steps, type TimedStep } from './random-commands.js';
 import { Replica } from './replica.js';
 import { contentOf, expectCounted, expectNoOrphans } from './slot-content.js';
 
-/** Counts of events over all runs. A rule is tested only if its case has occurred. */
+/** Counts events across all runs, to verify that the case of each rule was exercised. */
 class Seen {
   readonly counts = new Map<string, number>();
 
@@ -72,8 +72,8 @@ async function expectEqualState(replica: Replica, model: Model): Promise<void> {
 }
 
 /**
- * The index has one entry for each stored key that expires and no other, and for each client one
- * that comes when its record may go, or earlier.
+ * Checks that the expiry index has exactly one entry per expiring key, and one per session that is
+ * due no later than the session record.
  */
 async function expectExactIndex(replica: Replica, model: Model): Promise<void> {
   for (const key of ['{1}', '{2}']) {
@@ -104,7 +104,7 @@ async function expectNothingLeftOver(replica: Replica): Promise<void> {
   const logTimeMs = replica.machine.logTimeMs + 100_000;
   for (const key of ['{1}', '{2}']) {
     const slot = slotOf(bytes(key));
-    // First what has expired, then what is left of it.
+    // The first passes expire keys, and later passes garbage-collect their elements.
     for (let rest = 30; rest > 0 && (await replica.due(key)).length > 0; rest--)
       await replica.apply([encodeExpire(await sweptFrom(replica, slot, 4), logTimeMs)]);
     expect(await replica.due(key)).to.deep.equal([]);
@@ -126,7 +126,7 @@ async function expectRunLikeModel(
   const model = new Model();
   const player = new Player(replica);
   for (let at = 0; at < run.length; at += batchLength) {
-    // All of a batch is proposed before any of it is applied.
+    // The whole batch is proposed before any of it is applied.
     const batch: Played[] = [];
     for (const step of run.slice(at, at + batchLength)) batch.push(await player.play(step));
     const results = await replica.apply(batch.map(encode));
@@ -142,7 +142,7 @@ async function expectRunLikeModel(
   await expectNothingLeftOver(replica);
 }
 
-describe('the state machine of a shard and a plain model', () => {
+describe('the shard state machine and its reference model', () => {
   it('D20, D21, D22, R50, R53: agree on every result, key, revision, session and expiry', async () => {
     let seen = new Seen();
     const played = fc.asyncProperty(steps(40), fc.integer({ min: 1, max: 6 }), (run, batchLength) =>
@@ -150,7 +150,7 @@ describe('the state machine of a shard and a plain model', () => {
     );
     await fc.assert(played, { numRuns: cases(125) });
     if (!isFullSize) return;
-    // The counts must not depend on chance.
+    // Count events in a deterministic run, so that the coverage check cannot be flaky.
     seen = new Seen();
     await fc.assert(played, { numRuns: 150, seed: 1 });
     const wanted = [

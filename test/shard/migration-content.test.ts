@@ -21,7 +21,7 @@ import { reportOf, TwoShards } from './two-shards.js';
 
 const slot = slotOf(bytes('{s}'));
 
-/** A tag whose keys are in this slot. */
+/** Finds a hash tag that maps to this slot. */
 function tagOf(wanted: number): string {
   for (let n = 0; ; n++) if (Number(slotOf(bytes(`{${n}}`))) === wanted) return `{${n}}`;
 }
@@ -49,9 +49,9 @@ async function expectMoved(two: TwoShards, of: Slot): Promise<void> {
   expect(two.stateAt(two.target, of).ownership).to.equal(SlotOwnership.owned);
 }
 
-describe('a slot that migrates', () => {
+describe("the migration of a slot's data", () => {
   for (const number of [0, slotCount - 1]) {
-    it(`takes its own data along, and no other: slot ${number}`, async () => {
+    it(`moves the data of that slot only: slot ${number}`, async () => {
       const [own, other] = [tagOf(number), tagOf(number === 0 ? 1 : number - 1)];
       const of = slotOf(bytes(own));
       const two = new TwoShards([of]);
@@ -65,14 +65,14 @@ describe('a slot that migrates', () => {
     });
   }
 
-  it('may be empty', async () => {
+  it('moves an empty slot', async () => {
     const two = new TwoShards([slot]);
     await two.begin();
     await expectMoved(two, slot);
     expect(await two.target.one(write(put('{s}a', '1')))).to.include({ revision: 1 });
   });
 
-  it('may have 50,000 keys', async function () {
+  it('moves a slot with 50,000 keys', async function () {
     this.timeout(60_000);
     const two = new TwoShards([slot]);
     const writes = Array.from({ length: 50_000 }, (_, n) => write(put(`{s}${n}`, `value ${n}`)));
@@ -82,7 +82,7 @@ describe('a slot that migrates', () => {
     expect(two.stateAt(two.target)).to.include({ keys: 50_000, change: 50_000 });
   });
 
-  it('R70: may change faster than it is copied', async () => {
+  it('R70: completes although the slot changes faster than it is copied', async () => {
     const two = new TwoShards([slot]);
     const names = Array.from({ length: 60 }, (_, n) => `{s}${String(n).padStart(2, '0')}`);
     await writeAll(
@@ -93,7 +93,7 @@ describe('a slot that migrates', () => {
     for (let round = 0; round < 40; round++) {
       const part = await two.nextPart(slot);
       if (part !== undefined) await two.chunk([part]);
-      // Before and behind the cursor, and what is there for a moment only.
+      // Change keys before and after the cursor, and write a short-lived key.
       const [early = '', late = ''] = [names[round], names[names.length - 1 - round]];
       await two.source.one(write(put(early, `round ${round}`, { ttlMs: 10_000 })));
       await two.source.one(write(remove(late)));
@@ -103,7 +103,7 @@ describe('a slot that migrates', () => {
     await expectMoved(two, slot);
   });
 
-  it('D20: may have a transaction whose records are split between two chunks', async () => {
+  it('D20: moves a transaction whose records are split across two chunks', async () => {
     const two = new TwoShards([slot]);
     const all = (value: string): Write =>
       write(
@@ -128,7 +128,7 @@ describe('a slot that migrates', () => {
     expect(await two.target.get('{s}a')).to.equal(undefined);
   });
 
-  it('D20: sends each change as a whole or not yet', async () => {
+  it('D20: never sends only a part of one change', async () => {
     const two = new TwoShards([slot]);
     await two.begin();
     await two.copyAll();
@@ -149,7 +149,7 @@ describe('a slot that migrates', () => {
     );
   });
 
-  it('R70: sends a record that changed again only with its latest change', async () => {
+  it('R70: sends only the latest version of a record that changed repeatedly', async () => {
     const two = new TwoShards([slot]);
     await two.begin();
     await two.copyAll();
@@ -168,7 +168,7 @@ describe('a slot that migrates', () => {
     await expectMoved(two, slot);
   });
 
-  it('R76: takes along a full session record, and the number below which writes are forgotten', async () => {
+  it('R76: moves a full session record, including the sequence number below which results were dropped', async () => {
     const two = new TwoShards([slot]);
     const nth = (n: number): Write => write(increment('{s}counter', 1), session(1, n));
     const writes = Array.from({ length: 1030 }, (_, n) => nth(n));
@@ -183,7 +183,7 @@ describe('a slot that migrates', () => {
     expect(await two.target.one(nth(1030))).to.deep.include({ kind: 'increment', value: 1031 });
   });
 
-  it('may have a value that is larger than a chunk', async () => {
+  it('moves a value that is larger than a chunk', async () => {
     const two = new TwoShards([slot]);
     const large = 'x'.repeat(1 << 20);
     await writeAll(two, [
@@ -205,7 +205,7 @@ async function partOf(two: TwoShards, bytesMax: number): Promise<ChunkPart> {
   return part;
 }
 
-describe('the copy of a slot', () => {
+describe("the target's copy of a migrating slot", () => {
   async function recordsOf(
     two: TwoShards,
     key: string,
@@ -226,7 +226,7 @@ describe('the copy of a slot', () => {
     const second = await partOf(two, 1);
     await two.chunk([second]);
     const { migration } = two.stateAt(two.target);
-    // Late, and once more.
+    // Deliver both chunks again, late.
     for (const late of [first, second]) {
       await two.chunk([late]);
       expect(two.stateAt(two.target).migration).to.deep.equal(migration);
@@ -245,7 +245,7 @@ describe('the copy of a slot', () => {
     expect(two.stateAt(two.target).migration).to.deep.equal(copied);
   });
 
-  it('D32: is no longer ready when the source has thawed and changed', async () => {
+  it('D32: is no longer ready after the source unfreezes and accepts a write', async () => {
     const two = new TwoShards([slot]);
     await two.source.one(write(put('{s}a', 'v')));
     await two.begin();
@@ -260,12 +260,12 @@ describe('the copy of a slot', () => {
     await two.source.one(write(put('{s}b', 'v')));
     await two.copyAll();
     expect(two.stateAt(two.target).ownership).to.equal(SlotOwnership.importing);
-    // Said by mistake, each of them finds nothing to activate.
+    // Neither of these premature activations may take effect.
     for (const change of [1, 2]) await activate(change);
     expect(two.stateAt(two.target).ownership).to.equal(SlotOwnership.importing);
   });
 
-  it('R78: keeps the newer of two records, also against deletes', async () => {
+  it('R78: keeps the newer of two records, even if one is a delete', async () => {
     const two = new TwoShards([slot]);
     await two.source.one(write(put('{s}a', 'old', { ttlMs: 1000 })));
     await two.begin();
@@ -314,7 +314,7 @@ describe('the copy of a slot', () => {
     expect(record?.sequences).to.deep.equal([1, 2]);
   });
 
-  it('D25: leaves no index or tombstones after a handover, a mismatch or a cancellation', async () => {
+  it('D25: leaves no change index or tombstones after a handover, a checksum mismatch or a cancellation', async () => {
     for (const end of ['handover', 'differs', 'endExport'] as const) {
       const two = new TwoShards([slot]);
       for (const name of ['a', 'b']) await two.source.one(write(put(`{s}${name}`, 'v')));
@@ -341,13 +341,13 @@ describe('the copy of a slot', () => {
     }
   });
 
-  it('D26: deletes adjacent slots as one range, and nothing of the others', async () => {
+  it('D26: deletes adjacent slots as one range, without touching other slots', async () => {
     const all = Array.from({ length: 8 }, (_, n) => slotOf(bytes(tagOf(n))));
     const leaving = all.filter((_, n) => n !== 3);
     const two = new TwoShards(leaving);
     for (const n of [0, 1, 2, 3, 4, 6, 7]) await two.source.one(write(put(`${tagOf(n)}a`, 'v')));
     await two.migrate();
-    // 0 to 2, and 4 to 7: what lies between slots that are not here is dead.
+    // The ranges are 0 to 2 and 4 to 7: a range may span slots that this shard does not hold.
     expect(two.source.clears).to.have.length(2);
     expect(await two.source.get(`${tagOf(3)}a`)).to.include({ revision: 1 });
     for (const of of leaving) expect((await contentOf(two.source, of)).dead).to.deep.equal([]);
@@ -386,7 +386,7 @@ describe('the copy of a slot', () => {
     expect(dead).to.deep.equal([]);
   });
 
-  it('D22: passes on expiries that happen during the copy', async () => {
+  it('D22: receives expirations that happen during the copy', async () => {
     const two = new TwoShards([slot]);
     await two.source.one(write(put('{s}a', 'v', { ttlMs: 10 })));
     await two.begin();
@@ -401,7 +401,7 @@ describe('the copy of a slot', () => {
     expect(two.stateAt(two.source).ownership).to.equal(SlotOwnership.handedOver);
   });
 
-  it('starts empty, even if the slot was here before', async () => {
+  it('starts empty, even if the target owned the slot before', async () => {
     const two = new TwoShards([slot]);
     await two.source.one(write(put('{s}a', 'v')));
     await two.migrate();
@@ -427,7 +427,7 @@ describe('the copy of a slot', () => {
       await two.freeze(1000);
       await two.copyAll();
       await two.seal();
-      // A sweep has looked at it while it stood still.
+      // Simulate a sweep that visited the slot while it was frozen.
       for (const { machine } of [two.source, two.target]) machine.dueTimes.remove(slot);
       const report = reportOf(slot, two.stateAt(two.target));
       if (end === 'differs') await two.tell(two.source, 'handover', [{ ...report, checksum: 1 }]);
@@ -441,7 +441,7 @@ describe('the copy of a slot', () => {
     }
   });
 
-  it('D22: never sets back the log time of the target', async () => {
+  it("D22: never moves the target's log time backwards", async () => {
     const two = new TwoShards([slot]);
     await two.source.one(write(put('{s}a', 'v')));
     await two.target.apply([encodeTime(5000)]);

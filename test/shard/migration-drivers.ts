@@ -1,8 +1,9 @@
 /**
- * Those who drive migrations, several at a time, each with what it has seen: perhaps long ago, at a
- * replica that was behind. They keep to three duties, and else may say anything: `activate` only after
- * the source has handed over, `collect` only after the target serves, `endImport` only after the source
- * has ended the migration without a handover.
+ * Simulates concurrent migration drivers that act on possibly stale state from lagging replicas. A
+ * driver may send any step, subject to three rules:
+ * - `activate` only after the source has handed over.
+ * - `collect` only after the target serves the slot.
+ * - `endImport` only after the source has ended the migration without a handover.
  */
 import type { Slot } from '../../src/slots/slot.js';
 import { readChangesPart, readScanPart, type ChunkLimits } from '../../src/shard/slot-export.js';
@@ -38,12 +39,12 @@ export interface Ends {
 
 export type StepKind = SlotStepKind | 'chunk';
 
-/** Tells whether the slot is in the plan's migration. */
+/** Returns whether the slot belongs to the plan's migration. */
 const isIn = ({ id }: Plan, { migration }: Pick<SlotState, 'migration'>): boolean =>
   migration?.id === id;
 export const isGiven = (plan: Plan, { source }: Ends): boolean =>
   source.ownership === SlotOwnership.handedOver && isIn(plan, source);
-/** Tells whether the source can no longer hand the slot over in this migration. */
+/** Returns whether the source can no longer hand the slot over in this migration. */
 export const isOff = (plan: Plan, { source }: Ends): boolean =>
   source.lastEndedMigration >= plan.id && !isGiven(plan, { source, target: source });
 const isTaken = (plan: Plan, { source, target }: Ends): boolean =>
@@ -51,7 +52,7 @@ const isTaken = (plan: Plan, { source, target }: Ends): boolean =>
   target.lastEndedMigration >= plan.id &&
   target.epoch >= source.epoch;
 
-/** Tells whether the driver's duties allow a step. */
+/** Returns whether the three driver rules allow a step. */
 export function mayBeSaid(kind: StepKind, plan: Plan, ends: Ends): boolean {
   switch (kind) {
     case 'activate':
@@ -61,14 +62,14 @@ export function mayBeSaid(kind: StepKind, plan: Plan, ends: Ends): boolean {
     case 'endImport':
       return isOff(plan, ends);
     case 'importBegin':
-      // Where the export has begun is not known before it has.
+      // The starting point of the export is known only after the export has begun.
       return isIn(plan, ends.source);
     default:
       return true;
   }
 }
 
-/** Finds the next useful step for a slot; undefined: the migration is complete. */
+/** Returns the next step that advances a slot's migration, or undefined if it is complete. */
 export function nextStep(plan: Plan, ends: Ends): StepKind | undefined {
   const { source, target } = ends;
   if (isTaken(plan, ends)) return 'collect';
@@ -127,7 +128,10 @@ const rashKinds: readonly StepKind[] = [
 export class Driver {
   private readonly world: DrivenWorld;
   private readonly seen = new Map<string, SlotState>();
-  /** The last piece sent of each slot; the next one may follow it before that one is known to be there. */
+  /**
+   * The progress of the last chunk sent per slot, so that the next can be sent before it is
+   * acknowledged.
+   */
   private readonly sent = new Map<string, ChunkPart['progress']>();
 
   constructor(world: DrivenWorld) {
@@ -151,7 +155,7 @@ export class Driver {
     return state;
   }
 
-  /** Chooses a useful or a random step; undefined: none. */
+  /** Chooses either the next useful step or a random one. Returns undefined if there is none. */
   async say(plan: Plan): Promise<MigrationStep | undefined> {
     const { random } = this.world;
     const all = plan.slots.map((slot) => ({ slot, ends: this.ends(plan, slot) }));
@@ -178,7 +182,7 @@ export class Driver {
     return parts.length === 0 ? undefined : { kind, id: plan.id, peer, parts };
   }
 
-  /** Now and then a lie; but nobody makes up that the target has what it has not. */
+  /** Occasionally corrupts a step's arguments, but never so that an incomplete copy is accepted. */
   private told(terms: SlotStepArgs, kind: SlotStepKind): SlotStepArgs {
     const { world } = this;
     if (!world.lied || kind === 'activate' || !world.random.chance(0.1)) return terms;
@@ -191,20 +195,22 @@ export class Driver {
     };
   }
 
-  /** The next piece as the target asked for it, read while the replica goes on. */
+  /**
+   * Reads the next chunk that the target needs, while the source replica keeps applying entries.
+   */
   private async part(plan: Plan, slot: Slot, ends: Ends): Promise<ChunkPart | undefined> {
     const { random } = this.world;
     const shard = this.world.shard(plan.source);
     const replica = random.chance(0.7) ? shard.first : shard.anyReplica();
     const state = replica.machine.slotState(slot);
-    // A replica that is not as far as the beginning of the export does not know the slot as it was then.
+    // A replica that has not yet applied the start of the export cannot supply its data.
     const knows = isIn(plan, state) && state.ownership !== SlotOwnership.absent;
     if (!knows) return undefined;
     const name = `${plan.id}/${slot}`;
     const wanted = positionOf(plan, ends.target);
     const sent = this.sent.get(name);
     const next = sent !== undefined && random.chance(0.3) ? behind(sent, wanted) : wanted;
-    // Changes may overtake the copy.
+    // Changed records may be sent before the initial copy is complete.
     const from = random.chance(0.15) ? { ...next, copied: true } : next;
     const reading = nextPart(replica, plan, slot, from, {
       bytesMax: random.integer(1, 300),
@@ -218,16 +224,16 @@ export class Driver {
   }
 }
 
-/** Position of a copy. */
+/** The progress of a slot's copy. */
 type Position = Pick<SlotMigration, 'copied' | 'cursor' | 'through'>;
 
-/** Finds the position of the target's copy. */
+/** Returns the progress of the target's copy. */
 export function positionOf(plan: Plan, { migration }: SlotState): Position {
   const nowhere = { copied: false, cursor: new Uint8Array(), through: 0 };
   return migration?.id === plan.id ? migration : nowhere;
 }
 
-/** Finds the position after this chunk. */
+/** Returns the progress after this chunk. */
 function behind(progress: ChunkPart['progress'], before: Position): Position {
   return progress.kind === 'changes'
     ? { ...before, copied: true, through: progress.through }

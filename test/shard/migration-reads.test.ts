@@ -15,7 +15,7 @@ const levels: readonly ReadLevel[] = [
   { kind: 'atLeast', positions: new Map(), maxStalenessMs: 60_000 },
 ];
 
-/** Both ends lead their shards; all time is theirs. */
+/** Creates a source and a target shard, each with a leader. */
 async function served(): Promise<{ two: TwoShards; source: ServedShard; target: ServedShard }> {
   const two = new TwoShards([slot]);
   await two.source.one(write(put('{s}a', '1')));
@@ -51,10 +51,10 @@ async function errorOf(
   return call.error;
 }
 
-describe('reads while a slot moves', () => {
+describe('reads during a slot migration', () => {
   for (const level of levels) {
     const { kind } = level;
-    it(`R35 lease-during-merge/move, ${kind}: are answered by the source until the freeze, then refused, then redirected`, async () => {
+    it(`R35 lease-during-merge/move, ${kind}: are served by the source until the freeze, then rejected, then redirected`, async () => {
       const { two, source } = await served();
       await two.begin();
       await two.copyAll();
@@ -72,7 +72,7 @@ describe('reads while a slot moves', () => {
       await two.activate();
       await two.say(two.source, 'collect');
       expect((await errorOf(source, ['{s}a'], level)).fields).to.include(gone);
-      // The other slots of the shard are none the worse.
+      // The shard's other slots are unaffected.
       expect(await source.values(['{other}'], level)).to.deep.equal(['2']);
     });
 
@@ -96,7 +96,7 @@ describe('reads while a slot moves', () => {
         const { engine } = two.source;
         const getMany = engine.getMany.bind(engine);
         let moved = false;
-        // The engine has answered; before the shard looks at it, the slot moves.
+        // Migrate the slot after the engine read and before the shard uses its result.
         engine.getMany = async (keys): Promise<readonly (Uint8Array | undefined)[]> => {
           engine.getMany = getMany;
           const values = await getMany(keys);
@@ -110,7 +110,7 @@ describe('reads while a slot moves', () => {
       }
     });
 
-    it(`R35 D23, ${kind}: are refused for scans, too`, async () => {
+    it(`R35 D23, ${kind}: are also rejected if they are scans`, async () => {
       const { two, source } = await served();
       await frozen(two);
       const scan = source.scan({ slot, level });
@@ -119,7 +119,7 @@ describe('reads while a slot moves', () => {
     });
   }
 
-  it('D23: are not answered for a Redis command whose slot moves while the engine is read', async () => {
+  it('D23: are not answered for a Redis command whose slot migrates during the engine read', async () => {
     for (const move of [frozen, given]) {
       const { two, source } = await served();
       const { engine } = two.source;
@@ -136,7 +136,7 @@ describe('reads while a slot moves', () => {
     }
   });
 
-  it('R35: are refused only for the keys whose slot has moved', async () => {
+  it('R35: are rejected only for the keys whose slot has migrated', async () => {
     const { two, source } = await served();
     await given(two);
     const call = source.read(['{other}', '{s}a']);
@@ -146,7 +146,7 @@ describe('reads while a slot moves', () => {
     expect([...refused].map(([n, { code }]) => [n, code])).to.deep.equal([[1, 'KV_WRONG_SHARD']]);
   });
 
-  it('R35: are refused by a leader that has applied the freeze, even with a valid lease', async () => {
+  it('R35: are rejected by a leader that has applied the freeze, even with a valid lease', async () => {
     const { two, source } = await served();
     source.group.leaseValid = true;
     await given(two);
@@ -155,9 +155,9 @@ describe('reads while a slot moves', () => {
     expect((await errorOf(source, ['{s}a'], { kind: 'lease' })).code).to.equal('KV_WRONG_SHARD');
   });
 
-  it('D24: are refused by a lagging replica of the source if the session has seen the target', async () => {
+  it('D24: are rejected by a lagging source replica if the session token comes from the target', async () => {
     const { two, source } = await served();
-    // It has not heard of the migration: it still owns the slot at epoch 1.
+    // The replica has not applied the migration, so it still owns the slot at epoch 1.
     const positions = new Map([[slot, { slot, epoch: 2, revision: 1, logTimeMs: 0 }]]);
     const level = { kind: 'atLeast', positions, maxStalenessMs: 60_000 } as const;
     source.group.readsAtOnce = false;
@@ -170,7 +170,7 @@ describe('reads while a slot moves', () => {
     expect(call.error.code).to.equal('KV_WRONG_SHARD');
   });
 
-  it('D32: are answered by the source again after a thaw', async () => {
+  it('D32: are served by the source again after it unfreezes', async () => {
     const { two, source } = await served();
     await frozen(two);
     const step = { kind: 'thaw', id: 1, peer: targetShard, slots: [{ ...bare, slot }] } as const;

@@ -1,4 +1,6 @@
-/** One simulated run from one seed: trouble first, then every migration is brought to its end. */
+/**
+ * One seeded simulation: it first injects faults, and then drives every migration to completion.
+ */
 import type { Slot } from '../../src/slots/slot.js';
 import { findHashSlot } from '../../src/shard/apply/write-slot.js';
 import { toEmptyStepArgs, sourceSteps } from '../../src/shard/migration/migration-step.js';
@@ -89,7 +91,7 @@ export class MigrationRun {
     return random(this.random, this.world.shards);
   }
 
-  /** One of them more often than the others, so that it gets around. */
+  /** Picks a slot, favouring one so that it migrates several times. */
   private anySlot(): Slot {
     return random(this.random, this.random.chance(0.4) ? slots.slice(0, 1) : slots);
   }
@@ -98,7 +100,7 @@ export class MigrationRun {
 
   private send(message: Message): void {
     this.pool.push(message);
-    // Messages are lost if too many wait.
+    // Drop a random message when too many are in flight.
     if (this.pool.length > pooledMax) this.pool.splice(this.random.integer(0, pooledMax), 1);
   }
 
@@ -133,7 +135,7 @@ export class MigrationRun {
     this.send({ to, sent: { kind: 'writes', writes: [write] }, from });
   }
 
-  /** Work that a leader has planned: the log gets it once, perhaps late. */
+  /** Submits an optimistic commit on collections. It reaches the log once, possibly late. */
   private async changeCollections(): Promise<void> {
     const { random } = this;
     const slot = this.anySlot();
@@ -161,7 +163,7 @@ export class MigrationRun {
   private plan(): void {
     if (this.plans.length >= plansMax) return;
     const slot = this.anySlot();
-    // Now and then a second one begins while the first is under way: only one of them can have the slot.
+    // Occasionally start a second, concurrent migration of the slot. Only one of them can win.
     if (this.isUnderWay(slot) && !this.random.chance(0.1)) return;
     const source = this.world.shards.find((shard) => isServing(shard.state(slot)));
     if (source === undefined) return;
@@ -181,7 +183,7 @@ export class MigrationRun {
   }
 
   private async drive(): Promise<void> {
-    // Mostly the latest ones: those before are stragglers.
+    // Prefer the latest plan. Steps of earlier plans act as delayed messages.
     const plan = this.random.chance(0.6) ? this.plans.at(-1) : this.random.pick(this.plans);
     if (plan === undefined) return;
     const step = await random(this.random, this.drivers).say(plan);
@@ -190,11 +192,11 @@ export class MigrationRun {
     this.send({ to, sent: { kind: 'step', step }, from: undefined });
   }
 
-  // ---- the end: one driver that knows everything, and goes on until nothing is left to be done
+  // ---- final phase: one driver with current state finishes or cancels every migration
 
   private async finish(): Promise<void> {
     const open = this.plans.flatMap((plan) => plan.slots.map((slot) => ({ plan, slot })));
-    // Some are to succeed, as far as they still can.
+    // Choose the migrations to complete, where that is still possible.
     const forward = new Set(this.plans.filter(() => this.random.chance(0.6)));
     for (let round = 0; ; round++) {
       let said = 0;

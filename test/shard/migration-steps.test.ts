@@ -22,7 +22,7 @@ interface Stage {
   readonly run: (two: TwoShards) => Promise<unknown>;
 }
 
-/** Changes that come while the slot is copied: of every kind that a copy can get wrong. */
+/** Applies every kind of concurrent change that a slot copy could mishandle. */
 async function change(two: TwoShards, round: number): Promise<void> {
   const { source } = two;
   await source.one(write(increment('{s}counter', 1), session(1, round)));
@@ -75,7 +75,9 @@ async function outcome(two: TwoShards): Promise<unknown> {
   return [await source.hash(), two.stateAt(source), await target.hash(), two.stateAt(target)];
 }
 
-/** Crashes a side after a stage. It then applies again what its engine has lost. */
+/**
+ * Crashes the source or target after a stage. The replica then replays the entries that it lost.
+ */
 async function crashed(
   stages: readonly Stage[],
   behind: number,
@@ -102,12 +104,13 @@ describe('a crash while a slot migrates', () => {
     ['is cancelled', abort],
   ] as const) {
     for (const [n, { name }] of stages.entries()) {
-      it(`R73 R77 D26: after ${name}, at source or target, makes no difference to a migration that ${path}`, async () => {
+      it(`R73 R77 D26: after ${name}, at source or target, does not change the result of a migration that ${path}`, async () => {
         const undisturbed = await filled();
         for (const stage of stages) await stage.run(undisturbed);
         const wanted = await outcome(undisturbed);
         for (const side of ['source', 'target'] as const) {
-          // The last clear, the clear and the batch, and the batches before it.
+          // Lose more and more unsynced writes: the last range deletion, its batch, then earlier
+          // batches.
           for (const lost of [0, 1, 2, 3, 5]) {
             const two = await crashed(stages, n, side, lost);
             expect(await outcome(two), `${side}, ${lost} lost`).to.deep.equal(wanted);
@@ -131,7 +134,9 @@ describe('a crash while a slot migrates', () => {
   });
 });
 
-/** Every step, with terms that are valid in its own state. */
+/**
+ * Returns every migration step, with arguments that are valid in the state that the step expects.
+ */
 function everyStep(two: TwoShards, id: number): readonly MigrationStep[] {
   const source = two.stateAt(two.source);
   const { change, keys, checksum: sum, migration } = source;
@@ -208,7 +213,7 @@ describe('each step of a migration', () => {
     { behind: 'collect', source: [], target: [] },
   ];
   for (const { behind, source, target } of cases) {
-    it(`D30: takes effect only in its own state, after ${behind}`, async () => {
+    it(`D30: takes effect only in the state that it expects, after ${behind}`, async () => {
       const two = await filled();
       for (const stage of handover.slice(0, handover.findIndex(({ name }) => name === behind) + 1))
         await stage.run(two);

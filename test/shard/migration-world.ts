@@ -1,6 +1,6 @@
 /**
- * Shards between which slots migrate, and a plain model of what each slot has to contain. Every command
- * that reaches a shard's log is judged here, and what must hold at every moment is looked at behind it.
+ * Simulated shards between which slots migrate, with a reference model of each slot's content. Each
+ * logged command is compared with the model, and the invariants are checked after it.
  */
 import { expect } from 'chai';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
@@ -45,7 +45,7 @@ interface History {
   epoch: number;
 }
 
-/** Tells whether a shard in this state decides about the slot. */
+/** Returns whether a shard in this state is authoritative for the slot. */
 const holds = ({ ownership }: SlotState): boolean =>
   ownership === SlotOwnership.owned ||
   ownership === SlotOwnership.exporting ||
@@ -57,13 +57,15 @@ export class MigrationWorld {
   readonly shards: readonly SimulatedShard[];
   readonly random: SimRandom;
   readonly trace: string[] = [];
-  /** A step has told a lie: then a copy may differ, and is not handed over. */
+  /**
+   * True if steps may carry corrupted arguments. A copy may then mismatch and not be handed over.
+   */
   lied = false;
   nowMs = 1000;
   private readonly history = new Map<Slot, History>();
   private readonly note: (what: string) => void;
   private readonly skewMs: readonly number[];
-  /** State of a slot at a shard. */
+  /** The highest epoch, ended migration and log time seen so far, per shard and slot. */
   private readonly highest = new Map<
     string,
     { readonly epoch: number; readonly ended: number; readonly logTimeMs: number }
@@ -93,7 +95,7 @@ export class MigrationWorld {
     return shard;
   }
 
-  /** A leader's clock; the next one's may be behind. */
+  /** Returns a leader's clock time. A later leader's clock may be behind it. */
   private timeAt(shard: SimulatedShard): number {
     return this.nowMs + (this.skewMs[shard.id - 1] ?? 0) - this.random.integer(0, 20);
   }
@@ -250,8 +252,8 @@ export class MigrationWorld {
   }
 
   /**
-   * Tells whether a shard has the latest content of a slot: it owns the slot, or has handed it over to a
-   * target that does not serve yet. Earlier owners may still have old copies.
+   * Returns whether a shard has the latest content of a slot: it owns the slot, or has handed it
+   * over to a target that does not serve yet. Earlier owners may still have old copies.
    */
   private isLatest(state: SlotState, slot: Slot): boolean {
     if (holds(state)) return true;
@@ -259,7 +261,10 @@ export class MigrationWorld {
     return isGiven(state) && others.every((other) => other.epoch <= state.epoch && !holds(other));
   }
 
-  /** Checks that exactly one shard decides about each slot, or has given it to one that can (R71, R72). */
+  /**
+   * Checks that exactly one shard owns the slot, or has handed it to a target that can activate it
+   * (R71, R72).
+   */
   private expectOneHolder(slot: Slot): void {
     const states = this.shards.map((shard) => ({ shard, state: shard.state(slot) }));
     const holders = states.filter(({ state }) => holds(state));
@@ -318,7 +323,7 @@ export class MigrationWorld {
     for (const shard of this.shards) await shard.catchUpAll();
   }
 
-  /** Removes all that is left of collections that are gone. */
+  /** Garbage-collects all elements of deleted collections. */
   private async sweepAll(owner: SimulatedShard, slot: Slot): Promise<void> {
     for (let rest = 50; rest > 0 && this.of(slot).model.garbage.size > 0; rest--)
       await this.arrive(owner, { kind: 'expire', due: await sweptFrom(owner.first, slot, 4) });

@@ -2,14 +2,14 @@ import { expect } from 'chai';
 import { cases } from '../support/cases.js';
 import { MigrationRun } from './migration-run.js';
 
-/** `MIGRATION_RUNS=20000 npx mocha dist/test/shard/migration.property.test.js` for more. */
+/** For more runs: `MIGRATION_RUNS=20000 npx mocha dist/test/shard/migration.property.test.js`. */
 const runs = Number(process.env['MIGRATION_RUNS'] ?? cases(40));
 const firstSeed = Number(process.env['SEED'] ?? 1);
 const length = 400;
-/** Lowest number of runs for which the counts of events are checked. */
+/** Event coverage is checked only with at least this many runs. */
 const runsThatCount = 40;
 
-/** Events that must have occurred, since a rule is tested only if its case has. */
+/** Events that must occur at least once, to verify that the case of each rule was exercised. */
 const wanted = [
   'put',
   'delete',
@@ -46,7 +46,7 @@ const wanted = [
 ];
 
 describe('slots that migrate among three shards', () => {
-  it('R70 R71 R72 R73 R75 R76 R78 D20 D26 D30 D32: are served by one shard each, with exactly what was written, whatever steps arrive in any order', async function () {
+  it('R70 R71 R72 R73 R75 R76 R78 D20 D26 D30 D32: each have one owner and exactly the written data, for any order of migration steps', async function () {
     this.timeout(Math.max(runs, runsThatCount) * 3000);
     const seen = new Map<string, number>();
     const note = (what: string): void => {

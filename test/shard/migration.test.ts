@@ -106,7 +106,7 @@ describe('a slot that migrates', () => {
     expect(serving).to.deep.equal(wanted);
   });
 
-  it('R75 stale epoch write: is refused by the source after the freeze, and redirected after the handover', async () => {
+  it('R75 stale epoch write: rejects writes at the source after the freeze, and redirects them after the handover', async () => {
     const two = await filled();
     await two.begin();
     await two.copyAll();
@@ -118,7 +118,7 @@ describe('a slot that migrates', () => {
     expect(await two.source.one(write(put('{s}1', 'x')))).to.deep.equal(refused('wrongShard'));
   });
 
-  it('R76 dedupe-table-not-migrated: gives a retry after the handover its first result', async () => {
+  it('R76 dedupe-table-not-migrated: returns the original result for a write retried after the handover', async () => {
     const two = await filled();
     const add = write(increment('{s}counter', 5), session(1, 1));
     const first = await two.source.one(add);
@@ -136,7 +136,7 @@ describe('a slot that migrates', () => {
     await two.source.one(write(remove('{s}1')));
     const part = await two.nextPart(slot, 1);
     if (old === undefined || part === undefined) throw new Error('nothing to copy');
-    // The changes overtake the scan.
+    // The delete arrives before the initial copy of the key.
     const records = [{ kind: KeyKind.value, key: bytes('{s}1'), change: 4, stored: undefined }];
     await two.chunk([{ slot, progress: { kind: 'changes', after: 3, through: 4 }, records }]);
     await two.chunk([old]);
@@ -162,7 +162,7 @@ describe('a slot that migrates', () => {
     // 20 values, one of them with an expiry; one session and its expiry.
     const pairs = async (at: 'source' | 'target'): Promise<number> => (await two[at].hash()).pairs;
     const [left, there] = [await pairs('source'), await pairs('target')];
-    // What stays of a slot: its state; and of the shard its summary.
+    // Only the slot's state and the shard's summary remain.
     expect(left).to.equal(2);
     expect(there).to.equal(20 + 1 + 1 + 1 + 2);
   });
@@ -183,7 +183,7 @@ describe('a slot that migrates', () => {
     expect([two.stateAt(two.source), two.stateAt(two.target)]).to.deep.equal(before);
   });
 
-  it('D30: can return later, as a new migration with its own instance', async () => {
+  it('D30: can migrate back later, into a new slot instance', async () => {
     const two = await filled();
     await two.migrate();
     const back = new TwoShards([slot]);
@@ -194,7 +194,7 @@ describe('a slot that migrates', () => {
     expect(two.stateAt(two.source)).to.include({ epoch: 3, instance: 2, keys: 20, change: 21 });
   });
 
-  it('D32: is served by the source again after a thaw, and can be handed over later', async () => {
+  it('D32: is served by the source again after an unfreeze, and can be handed over later', async () => {
     const two = await filled();
     await two.begin();
     await two.copyAll();
@@ -205,7 +205,7 @@ describe('a slot that migrates', () => {
     await two.say(two.source, 'thaw');
     expect(await two.source.one(write(put('{s}1', 'more')))).to.include({ applied: true });
     await two.say(two.source, 'freeze');
-    // The report of the first freeze decides nothing about the second.
+    // The target's report from the first freeze is not valid for the second.
     expect((await two.tell(two.source, 'handover', [report])).mismatchedSlots).to.deep.equal([]);
     expect(two.stateAt(two.source).ownership).to.equal(SlotOwnership.frozen);
     await two.copyAll();
@@ -214,7 +214,7 @@ describe('a slot that migrates', () => {
     expect(two.stateAt(two.source).ownership).to.equal(SlotOwnership.handedOver);
   });
 
-  it('D22: keeps an expired key hidden after the source has thawed and frozen again', async () => {
+  it('D22: keeps an expired key hidden after the source unfreezes and freezes again', async () => {
     const two = await filled(1);
     await two.source.one(write(put('{s}short', 'v', { ttlMs: 100 })));
     await two.begin();
@@ -226,7 +226,7 @@ describe('a slot that migrates', () => {
     await two.source.apply([encodeTime(1200)]);
     expect(await two.source.get('{s}short')).to.equal(undefined);
     await two.freeze(1200);
-    // The first freeze's report names all the same records, but an earlier time.
+    // The report from the first freeze has the same records, but an earlier log time.
     await two.tell(two.source, 'handover', [early]);
     expect(two.stateAt(two.source).ownership).to.equal(SlotOwnership.frozen);
     await two.seal();
@@ -264,7 +264,7 @@ describe('a slot that migrates', () => {
     expect(two.stateAt(two.target)).to.include({ ownership: SlotOwnership.owned, epoch: 2 });
   });
 
-  it('stays at the source when the copy differs, and names the slot', async () => {
+  it("stays at the source, and is reported, if the target's copy does not match", async () => {
     const two = await filled();
     await two.begin();
     await two.copyAll();
@@ -280,7 +280,7 @@ describe('a slot that migrates', () => {
     expect(await two.source.one(write(put('{s}1', 'x')))).to.include({ applied: true });
   });
 
-  it('R73 interrupted-migration-orphans: is whole at the source, and gone from the target, after a cancellation at any step', async () => {
+  it('R73 interrupted-migration-orphans: is intact at the source and removed from the target after a cancellation at any step', async () => {
     for (let stop = 0; stop < 5; stop++) {
       const two = await filled();
       const steps = [
@@ -295,7 +295,7 @@ describe('a slot that migrates', () => {
       expect(two.stateAt(two.source)).to.include({ ownership: SlotOwnership.owned, keys: 20 });
       expect(two.stateAt(two.target)).to.include({ ownership: SlotOwnership.absent, keys: 0 });
       expect((await two.target.hash()).pairs).to.equal(2);
-      // Neither side can be talked into it later.
+      // Late steps cannot restart the cancelled migration on either side.
       await two.begin();
       expect(two.stateAt(two.source).ownership).to.equal(SlotOwnership.owned);
       expect(two.stateAt(two.target).ownership).to.equal(SlotOwnership.absent);
@@ -321,7 +321,7 @@ describe('a slot that migrates', () => {
     expect(two.stateAt(two.target).keys).to.equal(1);
   });
 
-  it('D26: loses leftovers of a crash between a batch and its clears at the next start', async () => {
+  it('D26: has its orphaned data deleted at startup after a crash between a batch and its range deletions', async () => {
     const two = await filled();
     await two.migrate();
     const place = { slot, instance: 0 };

@@ -1,6 +1,6 @@
 /**
- * What a shard promises, written down as plainly as possible: Maps, copies and no bytes. The state
- * machine is compared with it, command by command.
+ * A reference model of a shard, built from plain Maps and strings. Tests compare the state machine
+ * with it after each command.
  */
 import type {
   Compare,
@@ -20,15 +20,15 @@ import { text } from './command-texts.js';
 
 interface Stored {
   value: string;
-  /** Type of the value; undefined: a string. */
+  /** The collection type, or undefined for a string. */
   type?: string;
-  /** Collection whose elements have records of their own. */
+  /** The collection id, if the collection has one record per element. */
   birth?: string;
   revision: number;
   expiresAtMs: number;
 }
 
-/** Element of a collection that has a record for each. */
+/** An element of a collection that has one record per element. */
 export interface ModelElement {
   readonly type: string;
   readonly change: number;
@@ -49,7 +49,7 @@ interface Client {
 /** A result with text instead of bytes. */
 export type Plain = Readonly<Record<string, unknown>>;
 
-/** Bytes as text, all the way down. */
+/** Recursively converts byte arrays to text. */
 export function plain(value: unknown): unknown {
   if (value instanceof Uint8Array) return text(value);
   if (Array.isArray(value)) return value.map(plain);
@@ -59,14 +59,16 @@ export function plain(value: unknown): unknown {
 
 const refused = (refusal: string): Plain => ({ kind: 'refused', refusal });
 
-/** What is remembered of a put without a condition does not say whether it has found a value. */
+/** The session record of an unconditional put does not store whether a previous value existed. */
 function isUncertain(operation: Write['operation'], result: Plain): boolean {
   if (operation.kind !== 'put' || operation.condition.kind !== 'none') return false;
   if (typeof result !== 'object' || result === null || !('previous' in result)) return false;
   return operation.returnPrevious && result['previous'] === undefined;
 }
 
-/** The refusal of such a put still says that it was applied, and at which revision. */
+/**
+ * Builds the error for a retry whose result was not kept. It still reports the original revision.
+ */
 function forgotten(result: Plain): Plain {
   const remembered = { succeeded: true, hasWritten: true, revision: result['revision'] };
   return { kind: 'refused', refusal: 'resultForgotten', remembered };
@@ -79,7 +81,7 @@ export class Model {
   /** Last change number by slot. */
   readonly changes = new Map<number, number>();
   readonly elements = new Map<string, ModelElement>();
-  /** Collections that are gone, and have elements left. */
+  /** Ids of deleted collections whose elements are not yet garbage-collected. */
   readonly garbage = new Set<string>();
   private living = new Set<string>();
 
@@ -100,7 +102,7 @@ export class Model {
     return result;
   }
 
-  /** A collection is gone when no key has it any more. */
+  /** Marks as garbage the collections that no key refers to. */
   private bury(): void {
     const living = new Set([...this.stored.values()].flatMap(({ birth }) => birth ?? []));
     for (const birth of this.living) if (!living.has(birth)) this.garbage.add(birth);
@@ -118,7 +120,7 @@ export class Model {
     if (earlier !== undefined) return earlier;
     const step = new ModelWrite(this, slot);
     const result = step.run(operation);
-    // The record itself is a change, also when the data did not change.
+    // Storing the session record takes a change number, even if no data changed.
     step.revision();
     this.remember(name, client, session, { operation: printOf(operation), result });
     return result;
@@ -179,7 +181,7 @@ export class Model {
     return this.clients.delete(name);
   }
 
-  /** What became of the last run. */
+  /** The result of the last optimistic commit. */
   lastRun: CommitResult = 'applied';
 
   perform({ readSet: read, writeSet: effects }: OptimisticCommit): CommitResult {
@@ -189,7 +191,7 @@ export class Model {
     this.lastRun = isSame ? 'applied' : 'changed';
     const [first] = effects;
     if (!isSame || first === undefined) return this.lastRun;
-    // The key of an element says nothing of its slot.
+    // The slot cannot be derived from an element's key.
     const revision = this.nextChange(slotOf(read[0]?.key ?? first.key));
     for (const effect of effects) {
       const key = text(effect.key);
@@ -227,7 +229,7 @@ export class Model {
   }
 }
 
-/** A write. Its operations share a revision, which the first change takes. */
+/** A write in progress. Its operations share one revision, allocated by the first change. */
 class ModelWrite {
   private taken = 0;
   private readonly model: Model;
@@ -247,7 +249,7 @@ class ModelWrite {
     return operation.kind === 'transaction' ? this.transaction(operation) : this.operate(operation);
   }
 
-  /** Runs the operations one by one. A refusal reverts all of them. */
+  /** Executes the operations in order, and rolls all of them back if one is rejected. */
   private transaction({ compare, then, else: otherwise }: Transaction): Plain {
     const succeeded = compare.every((each) => this.holds(each));
     const operations = succeeded ? then : otherwise;
@@ -335,7 +337,7 @@ class ModelWrite {
   }
 }
 
-/** What callers see: of a collection the type alone. */
+/** Returns the record as callers see it. For a collection, only the type is visible. */
 export const kvOf = (key: string, { type, value, revision, expiresAtMs }: Stored): Plain => ({
   key,
   value: type === undefined ? value : '',
@@ -357,7 +359,7 @@ function conditionHolds(condition: Condition, found: Stored | undefined): boolea
   return true;
 }
 
-/** A conditional write beside an increment of the same key: refused as a whole. */
+/** Detects a conditional write combined with an increment of the same key, which is rejected. */
 function isAmbiguous(operation: Operation, all: readonly Operation[]): boolean {
   if (operation.kind !== 'put' && operation.kind !== 'delete') return false;
   if (operation.condition.kind === 'none') return false;

@@ -24,7 +24,7 @@ import { bytes, put, write } from './command-texts.js';
 
 const yearMs = 365 * 86_400_000;
 
-/** What the engine was asked to do, and what callers were told, in order. */
+/** Records engine operations and replies to callers, in order. */
 class RecordingEngine extends MemoryEngine {
   readonly steps: string[] = [];
 
@@ -41,7 +41,7 @@ class RecordingEngine extends MemoryEngine {
   }
 }
 
-/** A shard whose every batch drops an instance of a slot, as the end of a migration does. */
+/** A shard that drops a slot instance in every batch, as the end of a migration does. */
 class ClearingMachine extends WholeShard {
   override async apply(
     entries: readonly Entry[],
@@ -88,8 +88,8 @@ async function openHost(engine: RecordingEngine, clock: ManualClock): Promise<Ho
   });
 }
 
-describe('shard over real groups', () => {
-  it('D26: clears a range after the batch that gives it up, and before the next batch', async () => {
+describe('a shard on a real Raft group', () => {
+  it('D26: deletes a range after the batch that releases it, and before the next batch', async () => {
     const engine = new RecordingEngine();
     const clock = new ManualClock();
     const prefix = replicaPrefix(groupId(1), replicaId(1));
@@ -111,7 +111,7 @@ describe('shard over real groups', () => {
       group.propose(encodeWrites([write(put(key, 'v'))], 1000), ({ kind }) => {
         engine.steps.push(kind);
       });
-      // The second one is committed while the first one's clear is under way.
+      // The second write is committed while the first one's range deletion is in progress.
       await new Promise((resolve) => setImmediate(resolve));
     }
     await clock.settle();
@@ -121,7 +121,7 @@ describe('shard over real groups', () => {
     await host.close();
   });
 
-  it('D15: refuses stale reads on a replica that installs a snapshot until that has caught up', () =>
+  it('D15: rejects stale reads on a replica that installs a snapshot, until it has caught up', () =>
     withCluster({ limits: { durableMarkBytes: 2048, logKeptBytes: 2048 } }, async (cluster) => {
       await cluster.writeMany('early-', 5);
       const [node] = cluster.followers(await cluster.leader());
@@ -146,7 +146,7 @@ describe('shard over real groups', () => {
       expect(node.group().caughtUpAtMs).to.be.greaterThan(Number.NEGATIVE_INFINITY);
     }));
 
-  it('D22: ignores one clock that is ahead while another voter is away', () =>
+  it('D22: ignores one clock that is ahead while another voter is down', () =>
     withCluster({}, async (cluster) => {
       for (const node of cluster.nodes) {
         const transport = node.running?.transport;

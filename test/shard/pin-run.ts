@@ -1,6 +1,6 @@
 /**
- * One simulated run from one seed: clients, migrations and pins at the same time, said by many who have
- * seen this or that, in any order, twice or never; then everything is brought to its end.
+ * One seeded simulation of concurrent writes, migrations and pins. Steps are based on stale state,
+ * and may be reordered, duplicated or lost. At the end all operations are completed.
  */
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { PinRule } from '../../src/slots/pins.js';
@@ -43,7 +43,7 @@ const pinsMax = 8;
 /** A client with one write at a time, which it repeats until it gets an answer. */
 class PinClient {
   pending: Write | undefined;
-  /** The last ones: the network may bring any of them again. */
+  /** The latest writes, any of which the network may deliver again. */
   private recent: Write[] = [];
   private readonly number: number;
   private readonly random: SimRandom;
@@ -180,7 +180,7 @@ export class PinRun {
     this.send({ to, sent: { kind: 'writes', writes: [write] }, from });
   }
 
-  /** Work that a leader has planned: the log gets it once, perhaps late. */
+  /** Submits an optimistic commit on collections. It reaches the log once, possibly late. */
   private async changeCollections(): Promise<void> {
     const one = pick(this.random, collectionKeys);
     const to = this.world.serverOf(one);
@@ -220,7 +220,7 @@ export class PinRun {
   private async drivePin(): Promise<void> {
     const pin = this.random.pick(this.world.pins.slice(this.random.chance(0.6) ? -2 : 0));
     if (pin === undefined) return;
-    // The step usually goes to the owner of the hash slot, and sometimes to that of an old map.
+    // The step usually goes to the hash slot's owner, and sometimes to a former owner.
     const home = slotOf(pin.key);
     const owner = this.world.shards.find((shard) => isServing(shard.state(home)));
     const to = owner === undefined || this.random.chance(0.1) ? this.anyShard() : owner;
@@ -250,7 +250,7 @@ export class PinRun {
       if (state.migration?.copied === true) return isBack ? end[2] : end[0];
       return carryOf(pin, replica, state, this.random.integer(1, 4));
     }
-    // The pin stays for a while, so that it is written and migrates.
+    // Keep the pin for a while, so that it receives writes and migrates.
     const isOwned = state.ownership === SlotOwnership.owned;
     if (isOwned && this.random.chance(0.7)) return undefined;
     return isOwned ? end[1] : begin;

@@ -1,8 +1,8 @@
 /**
- * Shards between which hash slots and pins migrate, while keys go into pins and come back, and a plain
- * model of what stands behind each key. Every command that reaches a log is judged here, and what must
- * hold at every moment is looked at behind it: a key is served in one place at most, with what was
- * written last, its revisions rise, and no write is applied twice.
+ * Simulated shards between which hash slots and pins migrate while keys are pinned and unpinned,
+ * with a reference model of each key. After each logged command the invariants are checked: a key
+ * is served in at most one place, with its latest value, its revisions increase, and no write is
+ * applied twice.
  */
 import { expect } from 'chai';
 import { pinCoversKey, type PinRule } from '../../src/slots/pins.js';
@@ -57,7 +57,7 @@ export const tags = ['{1}', '{2}'];
 const names = ['a', 'ab', 'b', 'bb', 'c\u0000'];
 export const keys = tags.flatMap((tag) => names.map((name) => tag + name));
 export const homes: readonly Slot[] = tags.map((tag) => slotOf(bytes(tag)));
-/** Keys of collections with a record for each element. No client writes them. */
+/** Keys of collections with one record per element. Simulated clients do not write them. */
 export const collectionKeys = tags.flatMap((tag) => ['ac', 'bc', 'bd', 'd'].map((n) => tag + n));
 /** Keys and prefixes that may be pinned. Some of them overlap. */
 export const pinnable = [
@@ -75,9 +75,12 @@ export type Sent =
   | { readonly kind: 'step'; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly step: PinStep };
 
-/** Slot of a write, as a shard sees it. */
+/** The slot that a shard resolves a write to. */
 interface WriteSlot {
-  /** State of the one slot of its keys, or of their hash slot, which refuses them together. */
+  /**
+   * The state of the keys' common slot or, if they have none, of the hash slot that rejects the
+   * write.
+   */
   readonly decider: SlotState;
   readonly isAcross: boolean;
 }
@@ -104,9 +107,9 @@ export class PinWorld {
   /** All pins that any step has named. */
   readonly pins: PinRule[] = [];
   private readonly truths = new Map<string, Truth>();
-  /** Contents of elements, also of collections that are gone. */
+  /** The contents of elements, including those of deleted collections. */
   private readonly elements = new Map<string, string>();
-  /** Highest revision of each key so far, also of deleted ones. */
+  /** The highest revision of each key so far, including deleted keys. */
   private readonly revisions = new Map<string, number>();
   /** Results of writes that were applied, by client and sequence. */
   private readonly applied = new Map<string, unknown>();
@@ -147,7 +150,7 @@ export class PinWorld {
     return isServing(machine.slotState(machine.findSlot(bytes(key))));
   }
 
-  /** A leader's clock; the next one's may be behind. */
+  /** Returns a leader's clock time. A later leader's clock may be behind it. */
   private timeAt(shard: SimulatedShard): number {
     return this.nowMs + (this.skewMs[shard.id - 1] ?? 0) - this.random.integer(0, 20);
   }
@@ -349,8 +352,8 @@ export class PinWorld {
   }
 
   /**
-   * Checks that at most one shard decides about a slot, and about a pin's keys either the pin or its hash
-   * slot (R71).
+   * Checks that a slot has at most one owner, and that a pin and its hash slot never both serve a
+   * key (R71).
    */
   private expectOneHolder(slot: Slot): void {
     const holders = this.shards.filter((shard) => decides(shard.state(slot)));
@@ -378,7 +381,7 @@ export class PinWorld {
       for (const slot of this.slots) await this.sweepAll(shard, slot);
       await shard.catchUpAll();
     }
-    // Nothing of pins that are gone stands anywhere: what is alive is in slots that are owned.
+    // Removed pins must leave no data: all live records belong to owned slots.
     for (const { slot } of this.pins) {
       const owners = this.shards.filter(
         (each) => each.state(slot).ownership === SlotOwnership.owned,
@@ -391,7 +394,7 @@ export class PinWorld {
     }
   }
 
-  /** Removes all that is left of collections that are gone. */
+  /** Garbage-collects all elements of deleted collections. */
   private async sweepAll(shard: SimulatedShard, slot: Slot): Promise<void> {
     const isSwept = async (): Promise<boolean> =>
       !isServing(shard.state(slot)) || (await contentOf(shard.first, slot)).garbage.size === 0;
@@ -400,13 +403,13 @@ export class PinWorld {
     expect(await isSwept(), `garbage of slot ${slot} is swept`).to.equal(true);
   }
 
-  /** Keys of a pin. */
+  /** Returns the keys that a pin covers. */
   keysOf(pin: PinRule): readonly string[] {
     return keys.filter((key) => pinCoversKey(pin, bytes(key)));
   }
 }
 
-/** Keys of a transaction are of one hash slot. */
+/** Resolves the slot of a write. All keys of a transaction share one hash slot. */
 function placeOf(shard: SimulatedShard, { operation }: Write): WriteSlot {
   const { machine } = shard.first;
   const all = listWriteKeys(operation);

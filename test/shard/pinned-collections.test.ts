@@ -1,4 +1,4 @@
-/** Collections with a record for each element that go into a pin and come back. */
+/** Tests pinning and unpinning of collections that have one record per element. */
 import { expect } from 'chai';
 import { encodeExpire } from '../../src/shard/apply/command-codec.js';
 import type { Slot } from '../../src/slots/slot.js';
@@ -13,7 +13,7 @@ const home = slotOf(bytes('{s}'));
 const pin = { slot: 16_384 as Slot, key: bytes('{s}a'), isPrefix: true };
 const members = Array.from({ length: 23 }, (_, n) => [`m${n}`, String(n - 9)] as const);
 
-/** Elements and garbage of both slots, when nothing is between them. */
+/** Checks the elements and garbage of the pin and the hash slot, while no keys are being moved. */
 async function expectWhole(replica: Replica, inPin: number, atHome: number): Promise<void> {
   for (const [slot, length] of [
     [pin.slot, inPin],
@@ -26,7 +26,7 @@ async function expectWhole(replica: Replica, inPin: number, atHome: number): Pro
   }
 }
 
-/** Two collections that are pinned, one that is not, and one that is gone. */
+/** Creates four collections: two to be pinned, one outside the pin, and one deleted. */
 async function filled(): Promise<Replica> {
   const replica = Replica.fresh();
   for (const [n, name] of ['a', 'a1', 'b', 'a0'].entries()) {
@@ -38,8 +38,8 @@ async function filled(): Promise<Replica> {
   return replica;
 }
 
-describe('collections that are pinned', () => {
-  it('take their elements along and back, as they are, and leave garbage where it is', async () => {
+describe('pinned collections', () => {
+  it('keep their elements through pin and unpin, while garbage stays in its slot', async () => {
     const replica = await filled();
     const before = await contentOf(replica, home);
     await pinAt(replica, pin, 1);
@@ -53,7 +53,7 @@ describe('collections that are pinned', () => {
     });
   });
 
-  it('go piece by piece, none larger than its room, the elements before their value', async () => {
+  it('are moved in size-limited chunks, with the elements before the metadata', async () => {
     const replica = await filled();
     const { slot, key, isPrefix } = pin;
     await sayOfPin(replica, { kind: 'pin', pin: slot, id: 1, key, isPrefix });
@@ -76,7 +76,7 @@ describe('collections that are pinned', () => {
     await expectWhole(replica, 46, 46);
   });
 
-  it('expire when they have arrived, not on their way', async () => {
+  it('expire only after their move has finished', async () => {
     const replica = await filled();
     const expiry = { kind: 'expiry', key: bytes('{s}a'), expiresAtMs: 1500 } as const;
     await perform(replica, ['{s}a'], [expiry]);
@@ -95,7 +95,7 @@ describe('collections that are pinned', () => {
     await expectWhole(replica, 23, 23);
   });
 
-  it('leave nothing behind when they were deleted inside of the pin', async () => {
+  it('leave no records behind if they were deleted while pinned', async () => {
     const replica = await filled();
     await pinAt(replica, pin, 1);
     const removed = await perform(replica, ['{s}a'], [{ kind: 'remove', key: bytes('{s}a') }]);

@@ -1,4 +1,4 @@
-/** Keys that go into a pin and come back, in a shard of one replica. */
+/** Helpers that pin and unpin keys in a single-replica shard. */
 import type { PinRule } from '../../src/slots/pins.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { encodePinCommand } from '../../src/shard/apply/command-codec.js';
@@ -8,7 +8,7 @@ import { SlotOwnership, type SlotState } from '../../src/shard/migration/slot-st
 import { bytes } from './command-texts.js';
 import type { Replica } from './replica.js';
 
-/** The next piece, as a replica has it that knows where the one before has ended. */
+/** Builds the step that moves the next chunk of keys, starting where the previous chunk ended. */
 export async function carryOf(
   pin: PinRule,
   { machine, engine, prefix }: Replica,
@@ -34,7 +34,7 @@ async function carryAll(replica: Replica, pin: PinRule): Promise<void> {
     await sayOfPin(replica, await carryOf(pin, replica, state(), 10));
 }
 
-/** `id`: of its data. */
+/** Pins keys. `id` identifies the slot instance that holds the pin's data. */
 export async function pinAt(replica: Replica, pin: PinRule, id: number): Promise<void> {
   const { slot, key, isPrefix } = pin;
   await sayOfPin(replica, { kind: 'pin', pin: slot, id, key, isPrefix });

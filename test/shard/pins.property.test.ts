@@ -2,14 +2,14 @@ import { expect } from 'chai';
 import { cases } from '../support/cases.js';
 import { PinRun } from './pin-run.js';
 
-/** `MIGRATION_RUNS=20000 npx mocha dist/test/shard/pins.property.test.js` for more. */
+/** For more runs: `MIGRATION_RUNS=20000 npx mocha dist/test/shard/pins.property.test.js`. */
 const runs = Number(process.env['MIGRATION_RUNS'] ?? cases(40));
 const firstSeed = Number(process.env['SEED'] ?? 1);
 const length = 500;
-/** Lowest number of runs for which the counts of events are checked. */
+/** Event coverage is checked only with at least this many runs. */
 const runsThatCount = 40;
 
-/** Events that must have occurred, since a rule is tested only if its case has. */
+/** Events that must occur at least once, to verify that the case of each rule was exercised. */
 const wanted = [
   'put',
   'delete',
@@ -41,7 +41,7 @@ const wanted = [
 ];
 
 describe('keys that are pinned and unpinned while slots migrate among three shards', () => {
-  it('R71 R75 R76 R78 D20 D25 D30: are each served in one place, with their last write, and no write is applied twice, whatever steps arrive in any order', async function () {
+  it('R71 R75 R76 R78 D20 D25 D30: are each served in one place with their latest value, and no write is applied twice, for any order of steps', async function () {
     this.timeout(Math.max(runs, runsThatCount) * 3000);
     const seen = new Map<string, number>();
     const note = (what: string): void => {

@@ -24,7 +24,7 @@ async function step(replica: Replica, ...steps: readonly PinStep[]): Promise<voi
   for (const each of steps) await replica.apply([encodePinCommand(each, logTimeMs)]);
 }
 
-/** The next piece, as the leader would send it. */
+/** Builds the step that moves the next chunk of keys, as the leader would. */
 async function nextCarry(replica: Replica, pin: PinRule, lengthMax = 100): Promise<PinStep> {
   const { machine, engine, prefix } = replica;
   const { ownership, migration, instance } = machine.slotState(pin.slot);
@@ -89,7 +89,7 @@ describe('a scan over pinned keys', () => {
         fc.array(fc.nat(pinnable.length - 1), { maxLength: 12 }),
         fc.nat(9),
         async (lengthMax, prefix, changes, chance) => {
-          // Over all slots it takes ten times as long.
+          // A scan of all slots takes ten times as long, so most cases scan one slot.
           const slot = chance === 0 ? undefined : slotOf(bytes('{s}'));
           const served = await filled();
           const found: string[] = [];
@@ -101,7 +101,7 @@ describe('a scan over pinned keys', () => {
             ({ done, cursor } = page);
             const change = changes.pop();
             if (change === undefined) continue;
-            // All or nothing: pins do not overlap.
+            // Pins must not overlap, so a change either applies fully or not at all.
             const [key, isPrefix] = pinnable[change] ?? pinnable[0];
             for (const pin of pins.splice(0)) await unpinKeys(served.replica, pin);
             const pin = rule(next++, key, isPrefix);
@@ -145,7 +145,7 @@ describe('a scan over pinned keys', () => {
 });
 
 describe('reads and writes of pinned keys', () => {
-  it('D23: are not answered from the place that a key has left meanwhile', async () => {
+  it('D23: are not served from a slot that the key left during the request', async () => {
     const engine = new HookedEngine();
     const served = await filled(engine);
     engine.onGet = async () => {
@@ -159,7 +159,7 @@ describe('reads and writes of pinned keys', () => {
     expect(await served.values(['{s}b'])).to.deep.equal(['{s}b']);
   });
 
-  it('wait while the keys move; other keys of the hash slot do not', async () => {
+  it('wait while the keys are being moved, without delaying other keys of the hash slot', async () => {
     const served = await filled();
     const pin = rule(16_384, '{s}a', true);
     const at = { refusal: 'moving', pin: 16_384 };
@@ -179,7 +179,7 @@ describe('reads and writes of pinned keys', () => {
     }
   });
 
-  it('refuse a transaction with keys inside and outside of a pin, and name the pin', async () => {
+  it('reject a transaction with keys inside and outside a pin, and name the pin in the error', async () => {
     const served = await filled();
     await pinKeys(served.replica, rule(16_384, '{s}a', true));
     const mixed = write(transaction([], [put('{s}a', '1'), get('{s}b')]));
@@ -219,7 +219,7 @@ describe('reads and writes of pinned keys', () => {
     expect(later.kind === 'increment' ? later.revision : 0).to.be.above(revision);
   });
 
-  it('D20: give a key rising revisions when it moves into a pin and back', async () => {
+  it("D20: keep a key's revisions increasing across pin and unpin", async () => {
     const { replica } = await filled();
     const pin = rule(16_384, '{s}b');
     let last = 0;
@@ -243,7 +243,7 @@ describe('reads and writes of pinned keys', () => {
     await written('{s}b');
   });
 
-  it('D24: are refused by a replica without the pin if the session has seen it', async () => {
+  it('D24: are rejected by a replica that lacks the pin if the session token includes it', async () => {
     const served = await filled();
     const { replica } = served;
     const lagging = new ServedShard(await replica.copyTo(new HookedEngine(), 2));
@@ -262,8 +262,8 @@ describe('reads and writes of pinned keys', () => {
   });
 });
 
-describe('steps of a pin', () => {
-  it('D30: take effect only in their own state', async () => {
+describe('the steps that pin and unpin keys', () => {
+  it('D30: take effect only in the state that they expect', async () => {
     const { replica } = await filled();
     const pin = rule(16_384, '{s}', true);
     const home = slotOf(pin.key);
@@ -291,17 +291,17 @@ describe('steps of a pin', () => {
     await step(replica, { kind: 'pinned', pin: id, id });
     await unchangedBy(first, begin(pin), ...late.slice(1, 2), ...late.slice(3));
     await step(replica, { kind: 'unpin', pin: id, hashSlot: home });
-    // A piece of the way there is none of the way back.
+    // A late chunk from the pinning must not count as a chunk of the unpinning.
     await unchangedBy(first, ...late);
     await carryAll(replica, pin);
     await step(replica, { kind: 'unpinned', pin: id, hashSlot: home });
     await unchangedBy(first, ...late);
-    // A later pin may overlap no more than an earlier one.
+    // The ban on overlapping pins also applies to later pins.
     await pinKeys(replica, rule(16_390, '{s}a', true));
     await unchangedBy(begin(rule(16_391, '{s}ab')), begin(rule(16_385, '{s}x')));
   });
 
-  it('D16: leave a slot without pins readable for programs that know no pins', async () => {
+  it('D16: keep a slot without pins readable by versions that predate pins', async () => {
     const { replica } = await filled();
     const slot = slotOf(bytes('{s}'));
     expect(encodeSlotState(replica.machine.slotState(slot))[0]).to.equal(3);

@@ -16,7 +16,7 @@ describe('Redis commands in a shard whose log time is 8 hours ahead', () => {
     return served;
   }
 
-  it('D71: take and tell wall-clock times, and keys expire at them', async () => {
+  it('D71: accept and return wall-clock times, and expire keys at those times', async () => {
     const served = await ahead();
     const atMs = served.clock.wallMs() + 600_000;
     await run(served, `set a v pxat ${atMs - 1}`);
@@ -35,7 +35,7 @@ describe('Redis commands in a shard whose log time is 8 hours ahead', () => {
     for (const key of ['a', 'b', 'c']) expect(await run(served, `exists ${key}`)).to.equal(':0');
   });
 
-  it('D71: end no TTL early that began while the clocks were wrong', async () => {
+  it('D71: do not shorten a TTL that was set while the clocks were wrong', async () => {
     const served = await ahead();
     await served.pass(hourMs - 1000);
     expect(await run(served, 'get old')).to.equal('v');
@@ -45,7 +45,7 @@ describe('Redis commands in a shard whose log time is 8 hours ahead', () => {
 });
 
 describe('Redis reads on a follower', () => {
-  it('D72: are left to the leader if they use the time, and only then', async () => {
+  it('D72: require the leader only if they depend on the current time', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'v', { ttlMs: 60_000 })), write(put('lasting', 'v')));
     served.group.stepDown({ kind: 'unknown', reason: 'steppedDown' });

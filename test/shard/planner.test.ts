@@ -18,7 +18,7 @@ function perform<T>(served: ServedShard, keys: readonly string[], act: Act<T>): 
 const stringOf = (keyspace: Keyspace, key: string): string =>
   keyspace.find(bytes(key), 'string')?.toString('latin1') ?? '';
 
-/** Adds a letter to a string, and returns what it was. */
+/** Appends a letter to a string, and returns the previous value. */
 const append =
   (key: string, letter: string): Act<string> =>
   (keyspace) => {
@@ -36,13 +36,13 @@ async function errorOf(promise: Promise<unknown>): Promise<KvError> {
   );
 }
 
-/** The endpoint of a call may end it at any time. */
+/** A request that its endpoint can cancel at any time. */
 class EndedCall extends Call<string> {
   ended = false;
 }
 
-describe('planned work of a shard', () => {
-  it('of one turn is done in its order, and goes into the log as one command', async () => {
+describe('the optimistic executor', () => {
+  it('executes the jobs of one event-loop tick in order, and commits them as one log entry', async () => {
     const served = ServedShard.leading();
     const proposed = served.group.proposed.length;
     const letters = ['a', 'b', 'c'].flatMap((letter) => [
@@ -55,18 +55,18 @@ describe('planned work of a shard', () => {
     expect(served.group.proposed.length - proposed).to.equal(1);
   });
 
-  it('D43: is planned anew when another write has changed what it read: nothing is lost', async () => {
+  it('D43: retries a job whose read set was changed by another write, so that no update is lost', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'x')));
     const appended = perform(served, ['k'], append('k', 'y'));
-    // Reaches the log first: the plan is made, and its run is not proposed yet.
+    // This write reaches the log first: the job has executed, but its commit is not yet proposed.
     served.write(write(put('k', 'z')));
     await served.settle();
     await appended;
     expect(await served.values(['k'])).to.deep.equal(['zy']);
   });
 
-  it('comes to its end although other writes to its keys never stop', async () => {
+  it('completes a job despite continuous writes to its keys', async () => {
     const served = ServedShard.leading();
     let isDone = false;
     const appended = perform(served, ['k'], append('k', '!')).then(() => {
@@ -81,7 +81,7 @@ describe('planned work of a shard', () => {
     expect(writes).to.be.below(1000);
   });
 
-  it('that fails has no effect, and does not harm what is planned with it', async () => {
+  it('discards the writes of a failed job without affecting others in its batch', async () => {
     const served = ServedShard.leading();
     const before = perform(served, ['k'], append('k', 'a'));
     const failing = perform(served, ['k'], (keyspace) => {
@@ -96,7 +96,7 @@ describe('planned work of a shard', () => {
     expect(await served.values(['k'])).to.deep.equal(['ac']);
   });
 
-  it('D04: says whether it may have been applied when leadership is lost', async () => {
+  it('D04: reports whether a job may have been applied when leadership is lost', async () => {
     for (const [kind, outcome] of [
       ['notApplied', 'notApplied'],
       ['unknown', 'unknown'],
@@ -115,7 +115,7 @@ describe('planned work of a shard', () => {
     }
   });
 
-  it('D04: is not logged when its caller was told meanwhile that nothing was applied', async () => {
+  it('D04: does not commit a job whose caller was already told that it was not applied', async () => {
     const served = ServedShard.leading();
     const call = new EndedCall();
     const late = served.shard.execute(
@@ -136,7 +136,7 @@ describe('planned work of a shard', () => {
     expect(await served.values(['k'])).to.deep.equal(['a']);
   });
 
-  it('changes no more at once than a migration can carry in one piece', async () => {
+  it('limits a commit to what fits in one migration chunk', async () => {
     const served = ServedShard.leading();
     const keys = Array.from({ length: 16 }, (_, n) => `{1}${n}`);
     await served.written(...keys.map((key) => write(put(key, 'x'.repeat(2 ** 20)))));
@@ -153,7 +153,7 @@ describe('planned work of a shard', () => {
     await served.until('the end', () => done === keys.length);
   });
 
-  it('D04: that has failed is not done later, when the rest is too much at once', async () => {
+  it('D04: does not re-execute a failed job when an oversized batch is split', async () => {
     const served = ServedShard.leading();
     const store = (key: string): Act<void> => {
       return (keyspace) => {
@@ -174,7 +174,7 @@ describe('planned work of a shard', () => {
     expect(await served.values(['{1}c'])).to.deep.equal([undefined]);
   });
 
-  it('D22: hides what has expired, and another leader does not show it again', async () => {
+  it('D22: hides expired keys, which stay hidden under the next leader', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'old', { ttlMs: 50 })));
     served.clock.jump(60);
@@ -186,7 +186,7 @@ describe('planned work of a shard', () => {
     expect(served.replica.machine.logTimeMs).to.be.at.least(served.clock.wallMs() - 10);
   });
 
-  it('on a collection stores it with its type, which other calls see and leave alone', async () => {
+  it('stores a collection with its type, which other requests see and do not modify', async () => {
     const served = ServedShard.leading();
     const added = perform(served, ['h'], async (keyspace) => {
       await keyspace
@@ -210,7 +210,7 @@ describe('planned work of a shard', () => {
     expect(field?.toString()).to.equal('value');
   });
 
-  it('may store more keys than a transaction has operations', async () => {
+  it('lets a job write more keys than the operation limit of a transaction', async () => {
     const served = ServedShard.leading();
     const keys = Array.from({ length: 66_000 }, (_, n) => `{1}${n}`);
     const stored = perform(served, keys, (keyspace) => {
@@ -221,7 +221,7 @@ describe('planned work of a shard', () => {
     expect(await served.values(['{1}0', '{1}65999'])).to.deep.equal(['x', 'x']);
   });
 
-  it('that waits for a value is known to have it before the log has it', async () => {
+  it('marks a blocked job as possibly applied before its commit reaches the log', async () => {
     const served = ServedShard.leading();
     const call = new Call<Buffer | undefined>();
     const list = (keyspace: Keyspace) => keyspace.getOrCreate(bytes('l'), 'list');
@@ -250,7 +250,7 @@ describe('planned work of a shard', () => {
     expect([String(await taken), await seen]).to.deep.equal(['x', true]);
   });
 
-  it('has all its keys in one slot', async () => {
+  it('requires all keys of a job to be in one slot', async () => {
     const served = ServedShard.leading();
     const error = await errorOf(perform(served, ['{1}a', '{2}a'], () => 0));
     expect(error.code).to.equal('KV_INVALID');

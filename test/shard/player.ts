@@ -1,4 +1,7 @@
-/** Turns random steps into the commands a leader would propose: it stamps times and finds what is due. */
+/**
+ * Converts random steps into the commands that a leader would propose, with timestamps and due
+ * keys.
+ */
 import {
   encodeExpire,
   encodeCommitsCommand,
@@ -32,7 +35,7 @@ export class Player {
   private readonly expired: (readonly DueRecord[])[] = [];
   private works = 0;
 
-  /** `leader`: replica whose index has the due keys. */
+  /** Due keys are read from the expiry index of `leader`. */
   constructor(leader: Replica) {
     this.leader = leader;
   }

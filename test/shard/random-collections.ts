@@ -1,4 +1,6 @@
-/** Random work on collections with a record for each element, as a leader plans it on what a replica has. */
+/**
+ * Generates random optimistic commits on expanded collections, based on a replica's current state.
+ */
 import { KeyKind, kindRange, decodeSlotKey } from '../../storage/index.js';
 import type { Mutation, OptimisticCommit } from '../../src/shard/apply/optimistic-commit.js';
 import { isExpired } from '../../src/shard/apply/stored-values.js';
@@ -20,13 +22,13 @@ export class CollectionWork {
   private readonly random: SimRandom;
   private births: number;
 
-  /** `works`: number of those before it, whose births must not come again. */
+  /** `works` counts the earlier jobs, so that their collection ids are not reused. */
   constructor(random: SimRandom, works: number) {
     this.random = random;
     this.births = works * 1000;
   }
 
-  /** `keys`: two of one slot. */
+  /** Builds a random commit on two keys of the same slot. */
   async plan(replica: Replica, [key, other]: readonly [string, string]): Promise<OptimisticCommit> {
     const [found, beside] = [await valueOf(replica, key), await valueOf(replica, other)];
     const read = [
@@ -64,7 +66,7 @@ export class CollectionWork {
     return [...puts, storeExpanded(key, type, { of, expiresAtMs })];
   }
 
-  /** Puts some elements, and takes one that is there. */
+  /** Builds mutations that add some elements and remove an existing one. */
   private async changes(
     replica: Replica,
     of: Uint8Array,
@@ -102,7 +104,7 @@ async function valueOf(
   return value === undefined || isExpired(value, machine.logTimeMs) ? undefined : value;
 }
 
-/** Keys of the elements of a collection, in whatever slot it is. */
+/** Returns the element keys of a collection, from whichever slot holds it. */
 async function elementsOf(
   { engine, prefix, machine }: Replica,
   of: Uint8Array,

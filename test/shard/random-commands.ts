@@ -1,4 +1,4 @@
-/** Random commands over few keys and few clients, so that they meet one another often. */
+/** Generates random commands over few keys and clients, so that they often conflict. */
 import fc from 'fast-check';
 import type {
   Compare,
@@ -84,7 +84,7 @@ const operation: fc.Arbitrary<Write['operation']> = fc.oneof(
   { weight: 1, arbitrary: transactionOn(anyKey) },
 );
 
-/** `notAfterMs` counts from the time at which it is proposed. */
+/** The generated `notAfterMs` is relative to the time of the proposal. */
 const session: fc.Arbitrary<Session> = fc
   .record({
     clientId: fc.integer({ min: 1, max: 3 }).map(clientId),
@@ -99,16 +99,16 @@ const session: fc.Arbitrary<Session> = fc
 
 export type Step =
   | { readonly kind: 'writes'; readonly writes: readonly Write[] }
-  /** A write that was sent before, once more: how many writes ago. */
+  /** Repeats the write that was sent `ago` writes earlier. */
   | { readonly kind: 'repeat'; readonly ago: number }
   /** Expires the due keys, like a leader. */
   | { readonly kind: 'expire' }
-  /** An expire command of before, once more: how many ago. */
+  /** Repeats the expire command that was sent `ago` expire commands earlier. */
   | { readonly kind: 'lateExpire'; readonly ago: number }
   | { readonly kind: 'time' }
-  /** Work on collections with a record for each element, chosen by a seed from what there is. */
+  /** Applies a seeded random job to the expanded collections. */
   | { readonly kind: 'collections'; readonly seed: number }
-  /** Planned work on keys of one slot; of its effects those count whose keys it has read. */
+  /** An optimistic commit on one slot. Only mutations of keys in its read set are used. */
   | {
       readonly kind: 'run';
       readonly read: readonly Uint8Array[];
@@ -117,7 +117,7 @@ export type Step =
 
 export interface TimedStep {
   readonly step: Step;
-  /** Against the highest log time so far: a new leader's clock may be behind. */
+  /** The offset from the highest log time so far. A new leader's clock may be behind. */
   readonly passedMs: number;
 }
 

@@ -1,4 +1,4 @@
-/** Clients of a simulated run: writes to few keys, again and again under the same session. */
+/** Simulated clients that write to a few keys, and retry within their sessions. */
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { Operation, Write, WriteOperation } from '../../src/shard/apply/command.js';
 import type { SimRandom } from '../sim/random.js';
@@ -21,7 +21,7 @@ export const slots: readonly Slot[] = tags.map((tag) => slotOf(bytes(tag)));
 export const keysOf = (slot: Slot): readonly string[] =>
   tags.filter((tag) => slotOf(bytes(tag)) === slot).flatMap((tag) => names.map((n) => tag + n));
 
-/** How long a session's writes can be repeated: mostly longer than the clocks of shards differ. */
+/** Retry windows of sessions. Most are longer than the clock skew between shards. */
 const patienceMs = [300, 3000, 3000, 3000];
 
 function operationOn(keys: readonly string[], random: SimRandom): WriteOperation {
@@ -50,7 +50,7 @@ function anyOperation(random: SimRandom): Write['operation'] {
   return transaction(random.chance(0.4) ? [compare] : [], then, then.slice(1));
 }
 
-/** One write at a time; one that was refused, or whose answer was lost, is sent again. */
+/** A client with one write in flight, which it resends after a rejection or a lost reply. */
 export class Client {
   private readonly number: number;
   private readonly random: SimRandom;

@@ -1,4 +1,4 @@
-/** Redis commands on a shard, without a connection. */
+/** Executes Redis commands directly on a shard, without a connection. */
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/errors.js';
 import { encodeReply } from '../../src/resp/protocol/reply.js';

@@ -56,9 +56,9 @@ export class Replica {
   index = 0;
   /** The log: all commands in order. */
   readonly applied: Uint8Array[] = [];
-  /** Ranges that the last batch cleared. */
+  /** The key ranges that the last batch deleted. */
   clears: readonly KeyRange[] = [];
-  /** Tells whether there is room for an old value in the results. */
+  /** Decides whether a previous value fits into the results. */
   room: ResultBudget = () => true;
   private readonly number: number;
   private readonly make: MakeMachine;
@@ -88,7 +88,10 @@ export class Replica {
     return loaded;
   }
 
-  /** Applies a batch: writes commands and applied index, makes them visible, and then clears dead ranges. */
+  /**
+   * Applies a batch: writes the commands and the applied index, publishes them, then deletes
+   * obsolete ranges.
+   */
   async apply(
     commands: readonly Uint8Array[],
     beforeClears?: () => Promise<void>,
@@ -164,7 +167,10 @@ export class Replica {
     return hashReplica(this.engine, this.machine.range);
   }
 
-  /** Restarts the replica after a crash in which its engine has lost the last writes and clears. */
+  /**
+   * Restarts the replica after a crash that loses the engine's last `lost` writes and range
+   * deletions.
+   */
   async crash(lost: number): Promise<Replica> {
     const { engine } = this;
     if (!(engine instanceof MemoryEngine)) throw new TypeError('an engine that cannot crash');

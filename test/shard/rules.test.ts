@@ -55,7 +55,7 @@ async function ordinalOf(replica: Replica, key: string): Promise<number> {
 }
 
 describe('state machine of a shard: change numbers', () => {
-  it('D20: each change to the data of a slot takes the next number, and nothing else does', async () => {
+  it("D20: only a change to a slot's data increments its change number", async () => {
     const replica = Replica.fresh();
     const numbers: number[] = [];
     const step = async (...writes: Parameters<Replica['one']>): Promise<void> => {
@@ -79,7 +79,7 @@ describe('state machine of a shard: change numbers', () => {
     expect(numbers[10], 'its repetition').to.equal(5);
   });
 
-  it('D20: an expiry and the end of a session record take a number each', async () => {
+  it('D20: the expiry of a key or a session record takes one change number', async () => {
     const replica = Replica.fresh();
     await replica.one(write(put('k', 'a', { ttlMs: 100 }), session(1, 1, { notAfterMs: 1200 })));
     expect(replica.change('k')).to.equal(1);
@@ -89,7 +89,7 @@ describe('state machine of a shard: change numbers', () => {
     expect(replica.change('k'), 'the record').to.equal(3);
   });
 
-  it('D20: each slot counts for itself, also over deletes and restarts', async () => {
+  it('D20: each slot has its own counter, which survives deletes and restarts', async () => {
     const replica = Replica.fresh();
     await replica.write([
       write(put('{1}a', '1')),
@@ -103,7 +103,7 @@ describe('state machine of a shard: change numbers', () => {
     expect(await again.one(write(put('{2}a', '2')))).to.include({ revision: 2 });
   });
 
-  it('D20: the keys of a transaction share its number and differ by an ordinal', async () => {
+  it('D20: the keys of a transaction share one change number and have distinct ordinals', async () => {
     const replica = Replica.fresh();
     const result = await replica.one(
       write(
@@ -141,7 +141,7 @@ describe('state machine of a shard: transactions', () => {
     expect(await texts(replica, ['{1}a', '{1}b'])).to.deep.equal(['y', 'else']);
   });
 
-  it('changes nothing if one of its increments is refused', async () => {
+  it('changes nothing if one of its increments is rejected', async () => {
     const replica = Replica.fresh();
     await replica.one(write(put('{1}a', String(Number.MAX_SAFE_INTEGER))));
     const before = await replica.hash();
@@ -157,7 +157,7 @@ describe('state machine of a shard: transactions', () => {
     }
   });
 
-  it('refuses keys of several slots, and a transaction without keys', async () => {
+  it('rejects a transaction that spans several slots or has no keys', async () => {
     const replica = Replica.fresh();
     for (const each of [
       transaction([], [put('{1}a', 'x'), put('{2}a', 'x')]),
@@ -214,7 +214,7 @@ describe('state machine of a shard: counters', () => {
     });
   }
 
-  it('refuses a delta that is not an integer', async () => {
+  it('rejects a delta that is not an integer', async () => {
     const replica = Replica.fresh();
     for (const delta of [0.5, Number.NaN, Number.POSITIVE_INFINITY, 2 ** 53])
       expect(await replica.one(write(increment('k', delta)))).to.deep.equal({
@@ -235,8 +235,8 @@ describe('state machine of a shard: counters', () => {
   });
 });
 
-describe('state machine of a shard: versions, crashes and owners', () => {
-  it('D16: stops at a command of an unknown version or kind, and has written nothing', async () => {
+describe('state machine of a shard: format versions, crashes and slot ownership', () => {
+  it('D16: throws on a command of an unknown version or kind, without writing anything', async () => {
     const good = encodeWrites([write(put('k', 'v'))], 1);
     const newer = Buffer.from(good);
     newer[0] = 2;
@@ -256,7 +256,7 @@ describe('state machine of a shard: versions, crashes and owners', () => {
     }
   });
 
-  it('D16: an unknown version in the engine stops the load', async () => {
+  it('D16: fails to load from an engine with an unknown format version', async () => {
     const replica = Replica.fresh();
     await replica.one(write(put('k', 'v')));
     const view = replica.engine.iterate({ ...replica.machine.range, pageBytesMax: 1 << 20 });
@@ -328,7 +328,7 @@ describe('state machine of a shard: versions, crashes and owners', () => {
     expect(await restarted.hash()).to.deep.equal(await leader.hash());
   });
 
-  it('R51: returns the results of several writes in their order, refusals included', async () => {
+  it('R51: returns the results of several writes in order, including rejections', async () => {
     const replica = Replica.fresh();
     const results = await replica.write([
       write(put('a', 'x')),
@@ -351,7 +351,7 @@ describe('state machine of a shard: versions, crashes and owners', () => {
     ]);
   });
 
-  it('R75: refuses a write unless the shard owns the slot when it is applied', async () => {
+  it('R75: rejects a write unless the shard owns the slot at apply time', async () => {
     for (const ownership of Object.values(SlotOwnership)) {
       const replica = Replica.fresh();
       await replica.one(write(put('k', 'old', { ttlMs: 10 })));
@@ -366,7 +366,7 @@ describe('state machine of a shard: versions, crashes and owners', () => {
         write(transaction([], [remove('k')])),
         write(put('other', 'v')),
       ]);
-      // While it is exported the source serves on.
+      // The source keeps serving a slot during its export.
       if (ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting) {
         expect(results[0]).to.include({ applied: true });
         continue;
@@ -386,8 +386,8 @@ describe('state machine of a shard: versions, crashes and owners', () => {
   }).timeout(5000);
 });
 
-describe('state machine of a shard: what readers see', () => {
-  it('D23: changes only when the batch is in the engine, all at once', async () => {
+describe('state machine of a shard: the state visible to readers', () => {
+  it('D23: changes atomically, and only after the batch is written to the engine', async () => {
     const replica = Replica.fresh();
     const { machine, engine } = replica;
     await replica.one(write(put('k', 'v')), 1000);
@@ -408,7 +408,7 @@ describe('state machine of a shard: what readers see', () => {
 });
 
 describe('state machine of a shard: keys in the engine', () => {
-  it('D25: the late clear of an old instance of a slot leaves the current one alone', async () => {
+  it('D25: a delayed deletion of an old slot instance does not affect the current one', async () => {
     const replica = Replica.fresh();
     const slot = slotOf(bytes('k'));
     await replica.one(write(put('k', 'dead', { ttlMs: 10 }), session(1, 1)));
@@ -422,7 +422,7 @@ describe('state machine of a shard: keys in the engine', () => {
     expect((await again.due('k')).length).to.equal(2);
   });
 
-  it('D25: each record lies in the range of its slot, and each slot in that of the replica', async () => {
+  it("D25: each record lies in its slot's key range, and each slot in its replica's key range", async () => {
     const replica = Replica.fresh();
     await replica.write([
       write(put('{1}\0\xff', 'v', { ttlMs: 5 }), session(1, 1)),
@@ -446,7 +446,7 @@ describe('state machine of a shard: keys in the engine', () => {
     await outside.close();
   });
 
-  it('D25: two replicas on one engine are separate', async () => {
+  it('D25: two replicas on one engine are isolated from each other', async () => {
     const engine = new MemoryEngine();
     const [one, two] = [Replica.fresh(engine, 1), Replica.fresh(engine, 2)];
     await one.one(write(put('k', 'one')));
@@ -459,7 +459,7 @@ describe('state machine of a shard: keys in the engine', () => {
     expect(await texts(two, ['k'])).to.deep.equal(['two']);
   });
 
-  it('D25: keys of any bytes are separate, also when one is a prefix of another', async () => {
+  it('D25: arbitrary binary keys do not collide, even if one is a prefix of another', async () => {
     const replica = Replica.fresh();
     const keys = ['{1}', '{1}\0', '{1}\0\0', '{1}\0\x01', '{1}\0\xff', '{1}\xff', '{1}a'];
     await replica.write(keys.map((key) => write(put(key, key))));
@@ -473,7 +473,7 @@ describe('state machine of a shard: keys in the engine', () => {
     expect(sorted.map((key) => text(decodeSlotKey(key).userKey))).to.deep.equal(expected);
   });
 
-  it('D26: no command on keys clears a range', async () => {
+  it('D26: commands on keys never cause a range deletion', async () => {
     const replica = Replica.fresh();
     const commands = [
       encodeWrites([write(put('k', 'v', { ttlMs: 1 })), write(remove('l'))], 1),

@@ -4,10 +4,10 @@ import { bytes, put, text, write } from './command-texts.js';
 import { ServedShard } from './served-shard.js';
 
 describe('a scan over keys that expire', () => {
-  it('D22: hides a key once log time has reached its expiry, on the leader too, as reads do', async () => {
+  it('D22: hides a key only once log time has reached its expiry, even on the leader, as reads do', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'v', { ttlMs: 100 })));
-    // The leader's time goes on; nothing that says so is applied, here or on any follower.
+    // The leader's clock advances, but no replica applies an entry with the later time.
     served.group.atOnce = false;
     await served.pass(5000);
     expect(await served.values(['k'])).to.deep.equal(['v']);

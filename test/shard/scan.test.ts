@@ -32,7 +32,7 @@ async function pages(
 const keysOf = (all: readonly ScanPage[]): string[] =>
   all.flatMap(({ kvs }) => kvs.map(({ key }) => text(key)));
 
-/** Order of a scan: by slot, then by bytes. */
+/** Sorts keys in scan order: by slot, then by bytes. */
 function inScanOrder(keys: readonly string[]): string[] {
   return [...keys].sort(
     (a, b) => slotOf(bytes(a)) - slotOf(bytes(b)) || Buffer.compare(bytes(a), bytes(b)),
@@ -140,7 +140,7 @@ describe('scan of a shard', () => {
     expect(keysOf(none)).to.deep.equal([]);
   });
 
-  it('refuses an invalid cursor and that of another slot', async () => {
+  it('rejects an invalid cursor, and a cursor for a different slot', async () => {
     const served = await filled(['{s}a', '{t}a']);
     const cursor = encodeCursor({ slot: slotOf(bytes('{t}')), from: bytes('') });
     for (const request of [
@@ -154,7 +154,7 @@ describe('scan of a shard', () => {
     expect(served.group.reads, 'refused before anybody is asked').to.have.length(0);
   });
 
-  it('D23: ends a page before a slot of another shard, and refuses to begin there', async () => {
+  it('D23: ends a page before a slot of another shard, and rejects a scan that starts there', async () => {
     const served = await filled(['{s}a']);
     changeSlot(served, slot(700), { ownership: SlotOwnership.absent });
     const call = served.scan({ cursor: encodeCursor({ slot: slot(700), from: bytes('') }) });
@@ -182,7 +182,7 @@ describe('scan of a shard', () => {
     expect(engine.opened, 'views left open').to.equal(0);
   });
 
-  it('returns a slot as it was when its page began', async () => {
+  it("returns a slot's state as of the start of the page", async () => {
     const engine = new HookedEngine();
     const served = new ServedShard(Replica.fresh(engine));
     served.group.lead();
@@ -198,7 +198,7 @@ describe('scan of a shard', () => {
     ]);
   });
 
-  it('waits for the read index of its level before it reads', async () => {
+  it('waits for the read index that its consistency level requires', async () => {
     const served = await filled(['{s}a']);
     served.group.readsAtOnce = false;
     const call = served.scan({ slot: slotOf(bytes('{s}')) });

@@ -1,4 +1,4 @@
-/** A shard over a fake group and a clock that the test moves. */
+/** A shard on a fake Raft group with a manual clock. */
 import type { KvError } from '../../src/errors.js';
 import type { Write } from '../../src/shard/apply/command.js';
 import {
@@ -21,7 +21,7 @@ export interface Answer<T> {
   readonly result: T | undefined;
 }
 
-/** A call with its answer, if there is one yet. */
+/** A request that records its replies. */
 export class Call<T> {
   readonly deadlineMs = Number.POSITIVE_INFINITY;
   mayHaveApplied = false;
@@ -78,7 +78,7 @@ export class ServedShard {
     });
   }
 
-  /** Makes a shard that leads. */
+  /** Creates a shard whose replica is the leader. */
   static leading(): ServedShard {
     const served = new ServedShard();
     served.group.lead();
@@ -94,7 +94,7 @@ export class ServedShard {
   async written(...writes: readonly Write[]): Promise<AppliedWrites> {
     const call = this.write(...writes);
     await this.settle();
-    // Behind a larger command it waits for further writes.
+    // After a large batch, the shard delays a write briefly to batch it with others.
     if (call.answers.length === 0) await this.pass(lingerMsMax);
     return call.result;
   }
@@ -105,7 +105,7 @@ export class ServedShard {
     return call;
   }
 
-  /** Reads values as text; undefined: no such key. */
+  /** Reads values as text. A missing key yields undefined. */
   async values(keys: readonly string[], level?: ReadLevel): Promise<(string | undefined)[]> {
     const call = this.read(keys, level);
     await this.settle();
@@ -135,7 +135,7 @@ export class ServedShard {
     return call.result;
   }
 
-  /** Lets time pass, and waits until everything that timers have started is done. */
+  /** Advances the clock, and waits for the work that timers have started. */
   async pass(ms: number): Promise<void> {
     this.clock.jump(ms);
     await this.settle();

@@ -35,7 +35,7 @@ function errorOfRetry(result: WriteResult): KvError {
 }
 
 describe('sessions', () => {
-  it('R50: a retry gets its first result in a session, and is applied twice without one', async () => {
+  it('R50: a retry returns the original result within a session, and is applied twice without one', async () => {
     const replica = Replica.fresh();
     await replica.one(write(increment('bare', 1)));
     await replica.one(write(increment('bare', 1)));
@@ -67,7 +67,7 @@ describe('sessions', () => {
     expect(await valueOf(copy, 'k')).to.equal('1');
   });
 
-  it('D21: each operation of a batch has its own record, also if it is retried with others', async () => {
+  it('D21: each operation of a batch is deduplicated separately, even if retried in another batch', async () => {
     const replica = Replica.fresh();
     const writes = [1, 2, 3].map((sequence) => write(increment('k', 1), session(1, sequence)));
     const results = await replica.write(writes);
@@ -79,7 +79,7 @@ describe('sessions', () => {
     expect(await valueOf(replica, 'k')).to.equal('4');
   });
 
-  it('D21: a retry of a refused write is refused again, even if it would succeed now', async () => {
+  it('D21: a retry of a rejected write is rejected again, even if it would now succeed', async () => {
     const replica = Replica.fresh();
     await replica.one(write(put('k', 'text')));
     const add = write(increment('k', 1), session(1, 1));
@@ -89,7 +89,7 @@ describe('sessions', () => {
     expect(await valueOf(replica, 'k')).to.equal('5');
   });
 
-  it('D21: a different write with the same sequence number is refused', async () => {
+  it('D21: a different write with the same sequence number is rejected', async () => {
     const replica = Replica.fresh();
     await replica.one(write(put('k', 'a'), session(1, 1)));
     const before = await replica.hash();
@@ -104,7 +104,7 @@ describe('sessions', () => {
     });
   });
 
-  it('D21: the same sequence number in another slot or of another client is another write', async () => {
+  it('D21: a sequence number reused in another slot or by another client is a new write', async () => {
     const replica = Replica.fresh();
     await replica.one(write(increment('{1}k', 1), session(1, 1)));
     await replica.one(write(increment('{1}k', 1), session(2, 1)));
@@ -113,7 +113,7 @@ describe('sessions', () => {
     expect(await valueOf(replica, '{2}k')).to.equal('1');
   });
 
-  it('D21: a write is refused as unknown after its not_after, but not at that time', async () => {
+  it('D21: a write is accepted up to its not_after, and later fails with an unknown outcome', async () => {
     const replica = Replica.fresh();
     const until = (sequence: number): ReturnType<typeof session> =>
       session(1, sequence, { notAfterMs: 2000 });
@@ -131,7 +131,7 @@ describe('sessions', () => {
     const [first] = await replica.write([early, late]);
     const due = await replica.due('k');
     expect(due.map(({ dueMs }) => dueMs)).to.deep.equal([2001]);
-    // Time alone removes nothing, and what is due by the index is judged by the record.
+    // Advancing the time removes nothing, and a due index entry is rechecked against the record.
     await replica.apply([encodeTime(4000), encodeExpire(due, 4001)]);
     expect(await replica.count('k', KeyKind.session)).to.equal(1);
     expect(plain(await replica.one(early, 4500))).to.deep.equal(plain(first));
@@ -149,7 +149,7 @@ describe('sessions', () => {
     expect(await valueOf(replica, 'k')).to.equal('2');
   });
 
-  it('D21: records below first_unacknowledged are removed, and a late retry is refused as unknown', async () => {
+  it('D21: records below first_unacknowledged are removed, and a late retry fails with an unknown outcome', async () => {
     const replica = Replica.fresh();
     for (const sequence of [1, 2, 3])
       await replica.one(write(increment('k', 1), session(1, sequence)));
@@ -182,7 +182,7 @@ describe('sessions', () => {
     expect(await valueOf(replica, 'k')).to.equal('111');
   });
 
-  it('D21: one entry trims a bounded number of records', async () => {
+  it('D21: one log entry removes a bounded number of session records', async () => {
     const replica = Replica.fresh();
     const recordBytes = async (): Promise<number> => {
       const place = { slot: slotOf(bytes('k')), instance: 0 };
@@ -202,7 +202,7 @@ describe('sessions', () => {
     expect(sizes).to.deep.equal([-255, -509, -596, -595]);
   }).timeout(5000);
 
-  it('D21: the oldest of too many concurrent writes are refused, never applied twice', async () => {
+  it('D21: beyond the limit of concurrent writes, the oldest are rejected and never applied twice', async () => {
     const replica = Replica.fresh();
     const add = (sequence: number): ReturnType<typeof write> =>
       write(increment('k', 1), session(1, sequence));
@@ -217,7 +217,7 @@ describe('sessions', () => {
     expect(await valueOf(replica, 'k')).to.equal('1025');
   });
 
-  describe('D21: a retry whose first result had a value', () => {
+  describe('D21: a retry whose original result contained a value', () => {
     const value = { large: 'x'.repeat(5000), small: 'x'.repeat(50) };
     const returnPrevious = true;
     const showing: Readonly<Record<string, Write['operation']>> = {
@@ -234,7 +234,7 @@ describe('sessions', () => {
       ),
     };
     for (const [name, operation] of Object.entries(showing)) {
-      it(`gets the value again, or is told that it was not kept: ${name}`, async () => {
+      it(`returns the value again, or reports that it was not kept: ${name}`, async () => {
         const small = Replica.fresh();
         await small.one(write(put('k', value.small)));
         const first = await small.one(write(operation, session(1, 1)));
@@ -253,7 +253,7 @@ describe('sessions', () => {
       });
     }
 
-    it('D62: is told whether its condition held, and the revision', async () => {
+    it('D62: reports whether its condition held, and the revision', async () => {
       const absent = [{ kind: 'exists', key: bytes('k'), exists: false }] as const;
       const stale = { condition: ifRevision(99) };
       for (const [operation, succeeded, outcome] of [
@@ -278,7 +278,7 @@ describe('sessions', () => {
       }
     });
 
-    it('gets the results of all puts of a transaction again, if they had revisions alone', async () => {
+    it('returns the results of all puts in a transaction if they contained only revisions', async () => {
       const puts = Array.from({ length: 1000 }, (_, n) => put(`{s}${n}`, 'v'));
       const replica = Replica.fresh();
       const all = write(transaction([], puts), session(1, 1));
@@ -294,7 +294,7 @@ describe('sessions', () => {
       }
     });
 
-    it('is told again that no value existed, except for a put without a condition', async () => {
+    it('reports again that no value existed, except for an unconditional put', async () => {
       const { put: swap, ...others } = showing;
       for (const operation of Object.values(others)) {
         const replica = Replica.fresh();

@@ -75,7 +75,7 @@ describe('writes of a shard', () => {
     });
   }
 
-  it('D04, R52: have an unknown outcome at a deadline after the proposal, but not before it', () => {
+  it('D04, R52: have an unknown outcome only if their deadline expires after the proposal', () => {
     const served = ServedShard.leading();
     served.group.atOnce = false;
     const waiting = served.write(write(put('k', 'v')));
@@ -87,7 +87,7 @@ describe('writes of a shard', () => {
     expect(refused.mayHaveApplied).to.equal(false);
   });
 
-  it('D04: reach no log on a replica that does not lead', async () => {
+  it('D04: are not logged by a replica that is not the leader', async () => {
     const served = new ServedShard();
     const call = served.write(write(put('k', 'v')));
     await served.settle();
@@ -114,7 +114,7 @@ describe('writes of a shard', () => {
     ]);
   });
 
-  it('R51: are gathered for up to 10 ms while another command is in progress', async () => {
+  it('R51: are batched for up to 10 ms while another command is in flight', async () => {
     const served = ServedShard.leading();
     served.group.atOnce = false;
     const calls = [1, 10, 100, 1000, 10_000].map((delta) => {
@@ -137,7 +137,7 @@ describe('writes of a shard', () => {
     expect(plain(late.result.results[0])).to.include({ value: 111_111 });
   });
 
-  it('D04, R51: are not applied if leadership is lost while they are gathered', async () => {
+  it('D04, R51: are not applied if leadership is lost while they are being batched', async () => {
     const served = ServedShard.leading();
     served.group.atOnce = false;
     const calls = ['a', 'b', 'c'].map((key) => {
@@ -156,7 +156,7 @@ describe('writes of a shard', () => {
     expect(served.group.proposed).to.have.length(1);
   });
 
-  it('R51: become one command per event-loop turn, and give each caller its own results', async () => {
+  it('R51: are batched into one command per event-loop tick, and each caller gets its own results', async () => {
     const served = ServedShard.leading();
     const calls = [
       served.write(write(put('a', '1')), write(increment('b', 2))),
@@ -174,7 +174,7 @@ describe('writes of a shard', () => {
     expect(plain(calls[2]?.result.results[0])).to.include({ value: 42 });
   });
 
-  it('fail alone if they cannot be encoded, as they would stop every replica', async () => {
+  it('fail individually if they cannot be encoded, instead of stopping every replica', async () => {
     const served = ServedShard.leading();
     const good = served.write(write(put('a', '1')));
     const broken = session(1, 1, { clientId: bytes('short') });
@@ -186,10 +186,10 @@ describe('writes of a shard', () => {
     expect(await served.replica.get('b')).to.equal(undefined);
   });
 
-  it('are proposed separately if they are many, so that a refusal concerns no others', () => {
+  it('are proposed separately if one request has many, so that a rejection affects no other request', () => {
     const served = ServedShard.leading();
     served.group.atOnce = false;
-    // At level 4 so many writes would also begin the slot journal.
+    // At cluster level 4, this many writes would also start the slot journal.
     served.level = 3;
     served.write(write(put('a', 'small')));
     served.write(...Array.from({ length: 3000 }, (_, n) => write(put(`b${n}`, 'v'))));
@@ -210,7 +210,7 @@ describe('writes of a shard', () => {
     expect(served.group.proposed).to.have.length(3);
   });
 
-  it('R12: are one entry each, with all their effects', async () => {
+  it('R12: are logged atomically, with all their effects in one entry', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'v', { ttlMs: 60_000 }), session(1, 1, { notAfterMs: 0 })));
     await served.pass(1000);
@@ -228,7 +228,7 @@ describe('writes of a shard', () => {
     expect(served.group.proposed.length, 'a write, an expiry, a write').to.equal(3);
   });
 
-  it('D21: get a default not_after, and are refused if it is too far ahead', async () => {
+  it('D21: get a default not_after, and are rejected if it is too far in the future', async () => {
     const served = ServedShard.leading();
     const nowMs = served.clock.wallMs();
     await served.written(write(put('k', 'v'), session(1, 1, { notAfterMs: 0 })));
@@ -241,7 +241,7 @@ describe('writes of a shard', () => {
     expect(call.error.fields).to.include({ limit: 60_000, size: 70_001 });
   });
 
-  it('D22: are refused by a leader without a log time, as that could be years old', async () => {
+  it('D22: are rejected by a leader that has not yet established the log time', async () => {
     const served = new ServedShard();
     await served.replica.apply([encodeTime(5)]);
     served.group.elect();
@@ -287,7 +287,7 @@ describe('reads of a shard', () => {
     expect(call.result.logTimeMs).to.equal(served.clock.wallMs());
   });
 
-  it('share one engine read per event-loop turn', async () => {
+  it('share one engine read per event-loop tick', async () => {
     const { served, engine } = hooked();
     await served.written(write(put('a', '1')), write(put('b', '2')));
     const before = engine.gets;
@@ -308,7 +308,7 @@ describe('reads of a shard', () => {
     ['overloaded', 'KV_OVERLOADED'],
   ];
   for (const [reason, code] of reasons) {
-    it(`are refused with ${code} when the group says ${reason}`, async () => {
+    it(`are rejected with ${code} when the Raft group reports ${reason}`, async () => {
       const served = ServedShard.leading();
       served.group.readsAtOnce = false;
       const calls = [served.read(['k']), served.read(['k'], lease), served.scan()];
@@ -326,7 +326,7 @@ describe('reads of a shard', () => {
     expect(served.group.reads.map((each) => each.lease)).to.deep.equal([false, true, true]);
   });
 
-  it('R30: are not answered if the lease ends during the engine read', async () => {
+  it('R30: are not answered if the lease expires during the engine read', async () => {
     const { served, engine } = hooked();
     await served.written(write(put('k', 'v')));
     const expireLease = (): Promise<void> => {
@@ -357,7 +357,7 @@ describe('reads of a shard', () => {
     expect(served.group.reads).to.have.length(1);
   });
 
-  it('are refused at the stale level if the replica is too old and cannot be refreshed', async () => {
+  it('are rejected at the stale level if the replica is too stale and cannot catch up', async () => {
     const served = ServedShard.leading();
     served.group.caughtUpAtMs = served.clock.monotonicMs();
     await served.pass(50);
@@ -382,7 +382,7 @@ describe('reads of a shard', () => {
   });
 
   for (const level of [{ kind: 'linearizable' } as const, lease, stale(1000)]) {
-    it(`D15: are refused at the ${level.kind} level if a snapshot replaced the state meanwhile`, async () => {
+    it(`D15: are rejected at the ${level.kind} level if a snapshot replaced the state meanwhile`, async () => {
       const { served, engine } = hooked();
       await served.written(write(put('k', 'v')));
       served.group.caughtUpAtMs = served.clock.monotonicMs();
@@ -422,7 +422,7 @@ describe('reads of a shard', () => {
     });
   }
 
-  it('D23: are refused if the shard does not own the slot', async () => {
+  it('D23: are rejected if the shard does not own the slot', async () => {
     const served = ServedShard.leading();
     changeSlot(served, 'k', { ownership: SlotOwnership.handedOver });
     const call = served.read(['k']);
@@ -430,7 +430,7 @@ describe('reads of a shard', () => {
     expect(call.error.code).to.equal('KV_WRONG_SHARD');
   });
 
-  it('D22: hide a key once log time has reached its expiry, whatever the clocks say', async () => {
+  it('D22: hide a key once log time has reached its expiry, regardless of wall clocks', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'v', { ttlMs: 100 })));
     const firstMs = served.replica.machine.logTimeMs;

@@ -18,8 +18,8 @@ function store(served: ServedShard, names: readonly string[]): Promise<string> {
 
 const repeated = (length: number): string[] => Array.from({ length }, () => 'bitmap');
 
-describe('the limit on what planned work stores', () => {
-  it('counts for each command, and a round ends before it has copied much', async () => {
+describe('the limit on the bytes that a job writes', () => {
+  it('applies per command, and a batch is committed before it has copied many bytes', async () => {
     const served = ServedShard.leading();
     const proposed = served.group.proposed.length;
     const results = await Promise.all(repeated(200).map((name) => store(served, [name])));
@@ -27,7 +27,7 @@ describe('the limit on what planned work stores', () => {
     expect(served.group.proposed.length - proposed).to.be.within(7, 9);
   });
 
-  it('is wider for values that one command replaces again', async () => {
+  it('is higher for values that the same command overwrites', async () => {
     const served = ServedShard.leading();
     const distinct = repeated(200).map((name, n) => `{${name}}${n}`);
     expect(await store(served, repeated(200))).to.equal('done');

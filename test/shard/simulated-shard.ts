@@ -1,6 +1,6 @@
 /**
- * A shard of several replicas that apply the same log each in its own way: in batches of any length,
- * with crashes that lose what was not synced, and with snapshots of one another, taken at any moment.
+ * A shard whose replicas apply the same log under different conditions: random batch sizes, crashes
+ * that lose unsynced writes, and snapshots from each other taken at any moment.
  */
 import { expect } from 'chai';
 import { MemoryEngine, putAppliedMarker } from '../../storage/index.js';
@@ -17,7 +17,7 @@ export const plainShard: MakeMachine = (...at) => new ShardMachine(...at);
 export class SimulatedShard {
   readonly id: number;
   readonly log: Uint8Array[] = [];
-  /** Replica that applies each entry at once, and so has the shard's decisions. */
+  /** The reference replica, which applies each entry immediately. */
   readonly first: Replica;
   readonly others: Replica[];
   private readonly random: SimRandom;
@@ -49,7 +49,7 @@ export class SimulatedShard {
     return result;
   }
 
-  /** Looks where something may be due, as a leader does, and knows it again. */
+  /** Scans the slots that may have due records, as a leader does, and refreshes their due times. */
   async sweep(): Promise<void> {
     const { engine, prefix, machine } = this.first;
     for (const slot of [...machine.dueTimes.listSlotsDueBy(Number.MAX_SAFE_INTEGER)]) {
@@ -61,7 +61,7 @@ export class SimulatedShard {
     }
   }
 
-  /** Lets a random event happen to another replica. */
+  /** Injects a random event into one of the other replicas. */
   async disturb(): Promise<void> {
     const at = this.random.integer(0, this.others.length - 1);
     const kind = this.random.weighted([
@@ -96,7 +96,10 @@ export class SimulatedShard {
     if (commands.length > 0) await replica.apply(commands, beforeClears);
   }
 
-  /** Loses any part of what was not synced: perhaps only the clears behind the last batch. */
+  /**
+   * Crashes a replica and loses a random part of its unsynced writes, possibly only range
+   * deletions.
+   */
   private async crash(at: number): Promise<void> {
     const lost = this.random.chance(0.5)
       ? this.random.integer(0, 3)
@@ -116,7 +119,7 @@ export class SimulatedShard {
     this.note('snapshot');
   }
 
-  /** A snapshot that is taken when a batch is written and its clears are not. */
+  /** Installs a snapshot taken after a batch is written but before its range deletions. */
   private async tornSnapshot(at: number): Promise<void> {
     const original = this.replica((at + 1) % this.others.length);
     await this.advance(original, this.random.integer(1, 30), async () => {
@@ -125,7 +128,7 @@ export class SimulatedShard {
     });
   }
 
-  /** To the end of the log; then it has just what the first one has. */
+  /** Applies the rest of the log, and checks that the replica equals the reference replica. */
   async catchUp(at: number): Promise<void> {
     const replica = this.replica(at);
     while (replica.index < this.log.length) {

@@ -28,15 +28,15 @@ export interface SlotContent {
   readonly values: ReadonlyMap<string, ContentValue>;
   readonly sessions: ReadonlyMap<string, { lastNotAfterMs: number; sequences: readonly number[] }>;
   readonly elements: ReadonlyMap<string, ModelElement>;
-  /** Births of collections that are gone, and have elements left. */
+  /** Ids of deleted collections whose elements are not yet garbage-collected. */
   readonly garbage: ReadonlySet<string>;
-  /** The index of scores, and what it has to be. */
+  /** The score index, for comparison with the entries that the elements require. */
   readonly scores: readonly string[];
   readonly wantedScores: readonly string[];
   readonly keys: number;
   readonly bytes: number;
   readonly sum: number;
-  /** Number of dead keys in the slot: those of other instances, indexes and tombstones. */
+  /** The slot's obsolete keys: those of other instances, change indexes and tombstones. */
   readonly dead: readonly SlotKeyParts[];
 }
 
@@ -45,7 +45,7 @@ export interface ContentValue {
   readonly revision: number;
   readonly expiresAtMs: number;
   readonly type?: string;
-  /** Only if the elements of the collection have records of their own. */
+  /** The collection id. Set only if the collection has one record per element. */
   readonly birth?: string;
 }
 
@@ -71,7 +71,7 @@ function isAlive({ instance, kind, userKey }: SlotKeyParts, state: SlotState): b
   return kind <= KeyKind.garbage || kind === controlKind(state);
 }
 
-/** Every pair of the slots' area: all slots, instances and kinds. */
+/** Returns all engine key-value pairs of all slots, instances and kinds. */
 export async function slotPairs(replica: Replica): Promise<readonly Pair[]> {
   const { engine, prefix, machine } = replica;
   const end = stateMachineKey(prefix, '').subarray(0, prefix.byteLength + 2);
@@ -81,7 +81,9 @@ export async function slotPairs(replica: Replica): Promise<readonly Pair[]> {
   return page;
 }
 
-/** Reads the content of the instance that the slot's state names. `pairs`: of all slots, for who looks at several. */
+/**
+ * Reads the content of a slot's current instance. Pass `pairs` to reuse one read for several slots.
+ */
 export async function contentOf(
   replica: Replica,
   slot: Slot,
@@ -154,7 +156,7 @@ export function expectCounted(replica: Replica, slot: Slot, content: SlotContent
   expect(content.scores, `score index of slot ${slot}`).to.have.members(content.wantedScores);
 }
 
-/** Each element belongs to a collection that is there, or is noted as garbage, and never to both. */
+/** Checks that each element belongs to either a live collection or a garbage one, never both. */
 export function expectNoOrphans({ values, elements, garbage }: SlotContent, slot: Slot): void {
   const living = new Set([...values.values()].flatMap(({ birth }) => birth ?? []));
   const orphans = [...elements.keys()].filter((key) => {
@@ -164,7 +166,7 @@ export function expectNoOrphans({ values, elements, garbage }: SlotContent, slot
   expect(orphans, `elements without a collection in slot ${slot}`).to.deep.equal([]);
 }
 
-/** Values, revisions, expiry times and sessions, expired ones that still stand there included. */
+/** Compares values, revisions, expiry times and sessions with the model, including expired ones. */
 export function expectContent(model: Model, slot: Slot, content: SlotContent): void {
   expect([...content.values].sort(), `values of slot ${slot}`).to.deep.equal(
     [...model.stored].sort(),
@@ -179,7 +181,7 @@ export function expectContent(model: Model, slot: Slot, content: SlotContent): v
   expect([...content.sessions].sort(), `sessions of slot ${slot}`).to.deep.equal(sessions.sort());
 }
 
-/** One entry in the expiry index for each value that expires, and for each session one that is in time. */
+/** Checks that the expiry index has one entry per expiring value, and a timely one per session. */
 export async function expectExactIndex(
   replica: Replica,
   slot: Slot,

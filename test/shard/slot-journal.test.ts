@@ -40,7 +40,7 @@ const anyBatches = fc.array(
 );
 
 describe('the slot journal', () => {
-  it('R41: keeps the states of a shard without one, in the same bytes with any batches, restarts and snapshots', () =>
+  it('R41: yields the same slot states as without a journal, and the same bytes across batching, restarts and snapshots', () =>
     fc.assert(
       fc.asyncProperty(anyBatches, async (batches) => {
         const [plain, steady] = [Replica.fresh(), await withJournal()];
@@ -57,14 +57,14 @@ describe('the slot journal', () => {
       { numRuns: cases(30) },
     ));
 
-  it('takes one record for the slots of a command, and stays short', async () => {
+  it('uses one record for all slots of a command, and stays short', async () => {
     const replica = await withJournal();
     for (let n = 0; n < 20; n++) await replica.write(puts(10));
     expect(await stored(replica, 'journal/')).to.have.length(3);
     expect(await stored(replica, 'slot/')).to.have.length(0);
   });
 
-  it('D16: folds slots that are no longer written, into bytes that stay as they are', async () => {
+  it('D16: compacts idle slots into their own records, in a stable format', async () => {
     const replica = await withJournal();
     await replica.write(puts(10));
     for (let n = 0; n < 60; n++) await replica.write(puts(1));
@@ -76,7 +76,7 @@ describe('the slot journal', () => {
     );
   });
 
-  it('D16: begins with its entry, which keeps older programs from opening the shard', async () => {
+  it('D16: is enabled by a log entry, after which older versions cannot open the shard', async () => {
     const replica = Replica.fresh();
     await replica.write(puts(10));
     expect(await stored(replica, 'journal/')).to.have.length(0);

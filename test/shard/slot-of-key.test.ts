@@ -38,7 +38,10 @@ async function set(replica: Replica, slot: Slot, changes: Partial<SlotState>): P
   await replica.setSlotState(slot, { ...replica.machine.slotState(slot), ...changes });
 }
 
-/** The key was pinned here, the pin has gone to shard 2, and the hash slot has left too. */
+/**
+ * Creates a replica on which a key was pinned, after which both the pin and the hash slot migrated
+ * away.
+ */
 async function withDeadPin(): Promise<Replica> {
   const replica = Replica.fresh();
   await pinAt(replica, pin, 7);
@@ -66,14 +69,14 @@ describe('the slot of a key', () => {
     });
   }
 
-  it('D31: leads a key to the owner of its pin, and a transaction to that of the hash slot, if both have moved', async () => {
+  it("D31: redirects a key to its pin's owner, and a transaction to the hash slot's owner, if both have migrated", async () => {
     const replica = await withDeadPin();
     const wrongShard = { kind: 'refused', refusal: 'wrongShard' };
     expect(await replica.one(single)).to.deep.equal({ ...wrongShard, pin: pin.slot });
     expect(await replica.one(across)).to.deep.equal(wrongShard);
   });
 
-  it('cannot be one for a transaction with keys inside and outside of a pin, which is refused', async () => {
+  it('is ambiguous for a transaction with keys inside and outside a pin, which is rejected', async () => {
     const replica = Replica.fresh();
     await pinAt(replica, pin, 7);
     const refusal = { kind: 'refused', refusal: 'tooManySlots', pin: pin.slot };
@@ -84,7 +87,7 @@ describe('the slot of a key', () => {
     expect(await replica.one(across)).to.deep.equal({ kind: 'refused', refusal: 'moving' });
   });
 
-  it('is the pin that serves, not an earlier pin of the same key that is leaving', async () => {
+  it('is the active pin, not an earlier pin of the same key that is being removed', async () => {
     const replica = Replica.fresh();
     await pinAt(replica, pin, 7);
     await unpinAt(replica, pin);
@@ -97,7 +100,7 @@ describe('the slot of a key', () => {
 });
 
 describe('the session of a transaction whose keys were pinned', () => {
-  it('R76: recognises a retry, and refuses a new transaction', async () => {
+  it('R76: recognises a retry, and rejects a new transaction', async () => {
     const replica = Replica.fresh();
     const { operation } = across;
     const first = await replica.one(write(operation, session(1, 1)));
@@ -111,7 +114,7 @@ describe('the session of a transaction whose keys were pinned', () => {
     expect(replica.machine.slotState(home).change, 'nothing was written').to.equal(change);
   });
 
-  it('D21: reports an unknown outcome if its record may be gone', async () => {
+  it('D21: reports an unknown outcome if its record may have been removed', async () => {
     const replica = Replica.fresh();
     const { operation } = across;
     await pinAt(replica, pin, 7);
@@ -151,14 +154,14 @@ describe('reads of a pin with a session token', () => {
     return false;
   };
 
-  it('D24: are answered at once if the session has seen the pin, or only the hash slot before it', async () => {
+  it('D24: are served immediately if the token includes the pin, or predates it', async () => {
     const { served, born } = await cutOff();
     expect(await isAnswered(served)).to.equal(true);
     expect(await isAnswered(served, born)).to.equal(true);
     expect(await isAnswered(served, { ...born, revision: born.revision - 1 })).to.equal(true);
   });
 
-  it('D24: ask the leader if the session has seen the hash slot later, as the key may have returned', async () => {
+  it('D24: consult the leader if the token has a later position of the hash slot, as the key may be unpinned', async () => {
     const { served, born } = await cutOff();
     const later = { ...born, revision: born.revision + 1 };
     expect(await isAnswered(served, later)).to.equal(false);
@@ -167,7 +170,7 @@ describe('reads of a pin with a session token', () => {
 });
 
 describe('a scan over the keys of a pin and of its hash slot', () => {
-  it('shows all or nothing of a transaction across the pin in each page', async () => {
+  it('never shows a partial transaction in a page, even if it spans the pin and the hash slot', async () => {
     const engine = new HookedEngine();
     const served = new ServedShard(Replica.fresh(engine));
     served.group.lead();

@@ -25,7 +25,7 @@ async function slowShard(): Promise<{ served: ServedShard; engine: SlowEngine }>
 }
 
 describe('a shard on a slow disk', () => {
-  it('R48: gives the event loop turns during a scan, and ends each page in time', async () => {
+  it('R48: yields to the event loop during a scan, and bounds the time per page', async () => {
     const { served } = await slowShard();
     const { clock } = served;
     const found: string[] = [];
@@ -42,7 +42,7 @@ describe('a shard on a slow disk', () => {
     expect(stallMs).to.be.at.most(stallMsMax);
   });
 
-  it('refuses a scan whose engine closes during a pause, and reports no failure', async () => {
+  it('rejects a scan whose engine closes while it yields, without reporting a fatal error', async () => {
     const { served, engine } = await slowShard();
     const call = served.scan();
     const sinceMs = served.clock.monotonicMs();
@@ -52,7 +52,7 @@ describe('a shard on a slow disk', () => {
     expect(call.error.code).to.equal('KV_UNAVAILABLE');
   });
 
-  it('R48: gives the event loop turns while it loads its state', async () => {
+  it('R48: yields to the event loop while it loads its state', async () => {
     const { served } = await slowShard();
     const { machine } = served.replica;
     expect(await longestStall(served.clock, () => machine.load())).to.be.at.most(stallMsMax + 2);
@@ -61,7 +61,7 @@ describe('a shard on a slow disk', () => {
     ]);
   });
 
-  it('R48: gives the event loop turns while it exports one slot after the other', async () => {
+  it('R48: yields to the event loop while it exports many slots', async () => {
     const { served } = await slowShard();
     let records = 0;
     const stallMs = await longestStall(served.clock, async () => {
@@ -72,7 +72,7 @@ describe('a shard on a slow disk', () => {
     expect(stallMs).to.be.at.most(stallMsMax);
   });
 
-  it('ends an export during whose pause the leadership was lost', async () => {
+  it('aborts an export if leadership is lost while it yields', async () => {
     const { served, engine } = await slowShard();
     engine.blockMs = timeSliceMs;
     const part = served.shard.exportScanPart(slotOf(bytes('key-0')), bytes(''), room);

@@ -5,8 +5,8 @@ import { WriteBatcher } from '../../src/shard/write-batcher.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { put, write } from './command-texts.js';
 
-describe('writes behind commands that are not applied yet', () => {
-  /** Returns the number of writes in each command. `sizes`: of the values, KiB. */
+describe('writes queued behind unapplied commands', () => {
+  /** Returns the number of writes in each proposed command. `sizes` are the value sizes in KiB. */
   function commandsOf(sizes: readonly number[], afterMs = 0): readonly number[] {
     const counts: number[] = [];
     const clock = new ManualClock();
@@ -25,21 +25,21 @@ describe('writes behind commands that are not applied yet', () => {
     return counts;
   }
 
-  it('go into larger commands the more are ahead, up to 256 KiB', () => {
+  it('form larger batches as the backlog grows, up to 256 KiB', () => {
     expect(commandsOf(new Array<number>(60).fill(16))).to.deep.equal([1, 4, 8, 12, 16, 16]);
   });
 
-  it('do not grow beyond a thousand small ones', () => {
+  it('form batches of at most a thousand small writes', () => {
     expect(
       commandsOf([1, 64, 64, 64, ...new Array<number>(2100).fill(1 / 8)]).slice(4),
     ).to.deep.equal([1000, 1000]);
   });
 
-  it('go alone and at once if they are large', () => {
+  it('are proposed alone and immediately if they are large', () => {
     expect(commandsOf([1, 64, 64, 1, 1, 64, 1])).to.deep.equal([1, 1, 1, 2, 1]);
   });
 
-  it('wait for 10 ms at most', () => {
+  it('are delayed by at most 10 ms', () => {
     expect(commandsOf([1, 64, 1, 1], 10)).to.deep.equal([1, 1, 2]);
   });
 });

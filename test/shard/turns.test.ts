@@ -4,8 +4,8 @@ import { bytes } from './command-texts.js';
 import { Replica, WholeShard, entryOf } from './replica.js';
 import { Call, ServedShard } from './served-shard.js';
 
-describe('work on ten thousand keys', () => {
-  it('lets others have their turn while it is planned, applied and read', async () => {
+describe('a job on ten thousand keys', () => {
+  it('yields to the event loop while it is executed, applied and read', async () => {
     let turns = 0;
     const nextTurn = (run: () => void): void => {
       turns++;

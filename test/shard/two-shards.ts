@@ -1,4 +1,4 @@
-/** A source and a target of migrations, each one replica, and what their leaders would propose. */
+/** A single-replica source and target shard, with helpers that apply migration steps to them. */
 import type { Engine } from '../../storage/index.js';
 import { encodeMigrationStep } from '../../src/shard/apply/command-codec.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
@@ -45,7 +45,7 @@ export class TwoShards {
   readonly slots: readonly Slot[];
   id = 1;
 
-  /** `engine`: of the source. */
+  /** `engine` is used by the source shard. */
   constructor(slots: readonly Slot[], engine?: Engine) {
     this.slots = slots;
     this.source = Replica.fresh(engine);
@@ -66,7 +66,7 @@ export class TwoShards {
     return replica === this.source ? targetShard : sourceShard;
   }
 
-  /** A step that says no more than its slots. */
+  /** Applies a step whose only arguments are its slots. */
   say(replica: Replica, kind: SlotStepKind, slots = this.slots): Promise<CommandResult> {
     return this.tell(replica, kind, toEmptyStepArgs(slots));
   }
@@ -95,7 +95,7 @@ export class TwoShards {
     );
   }
 
-  /** The next piece for a slot, as the target's state asks for it; undefined: it has everything. */
+  /** Reads the next chunk that the target needs, or returns undefined if its copy is complete. */
   async nextPart(slot: Slot, bytesMax = 200): Promise<ChunkPart | undefined> {
     const { engine, prefix, machine } = this.source;
     const { instance } = machine.slotState(slot);

@@ -1,4 +1,4 @@
-/** The order of scores in the index of a sorted set, and records that cannot be read. */
+/** Tests the order of the sorted-set score index, and the rejection of invalid element records. */
 import { expect } from 'chai';
 import fc from 'fast-check';
 import {
@@ -12,7 +12,7 @@ import {
 
 const score = fc.double({ noNaN: true });
 
-describe('records of elements', () => {
+describe('element records', () => {
   it('sort like their scores, from -infinity to infinity', () => {
     fc.assert(
       fc.property(score, score, (one, other) => {
@@ -23,7 +23,7 @@ describe('records of elements', () => {
     );
   });
 
-  it('are read as they were written, and refused in another version or cut off', () => {
+  it('round-trip, and are rejected if truncated or of an unknown version', () => {
     const element = { type: 'hash', change: 2 ** 52, content: Buffer.from('value') } as const;
     const stored = encodeElement(element);
     expect(decodeElement(stored)).to.deep.equal(element);

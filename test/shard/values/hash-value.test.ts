@@ -26,7 +26,7 @@ async function scanned(hash: HashValue): Promise<unknown> {
 }
 
 describe('the value of a hash', () => {
-  it('has after any changes the fields of a plain map, and the bytes of its encoding', () =>
+  it('matches a plain Map after random changes, and reports its encoded size', () =>
     fc.assert(
       fc.asyncProperty(changes, async (steps) => {
         const [hash, model] = [new HashValue(), new Map<string, string>()];
@@ -52,7 +52,7 @@ describe('the value of a hash', () => {
       { numRuns: 300 },
     ));
 
-  it('has the same fields when each has a record of its own, read anew after each change', () =>
+  it('matches a plain Map when stored as one record per field and reloaded after each change', () =>
     fc.assert(
       fc.asyncProperty(fc.array(changes, { maxLength: 8 }), async (rounds) => {
         const [hash, model] = [new StoredCollection(HashValue), new Map<string, string>()];
@@ -76,7 +76,7 @@ describe('the value of a hash', () => {
       { numRuns: 100 },
     ));
 
-  it('changes only the records of the fields that a work names', async () => {
+  it('writes only the records of the fields that a job modifies', async () => {
     const hash = new StoredCollection(HashValue);
     for (let n = 0; n < 1000; n++) await hash.value.set(bytesOf(`f${n}`), bytesOf('v'));
     expect(await hash.store()).to.equal(1000);
@@ -90,11 +90,11 @@ describe('the value of a hash', () => {
           await hash.value.pickRandom((mixHash(n) + mixHash(~n) / 2 ** 32) / 2 ** 32)
         )?.[0].toString() ?? '',
       );
-    // Each has some chance, wherever it lies.
+    // Every field can be picked, regardless of its position.
     expect(seen.size).to.be.greaterThan(900);
   });
 
-  it('brings each field for its part of the chances', async () => {
+  it('picks each field with equal probability', async () => {
     const hash = new HashValue();
     expect(await hash.pickRandom(0)).to.equal(undefined);
     for (const each of ['a', 'b']) await hash.set(bytesOf(each), bytesOf('1'));

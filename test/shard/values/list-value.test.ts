@@ -6,7 +6,7 @@ import { StoredCollection } from './stored-collection.js';
 const bytesOf = (texts: readonly string[]): Buffer[] => texts.map((text) => Buffer.from(text));
 const numbersTo = (length: number): string[] => Array.from({ length }, (_, at) => String(at));
 
-/** A random change, of the list and of its model. */
+/** Applies the same random change to the list and to its model. */
 async function change(list: ListValue, model: string[], random: Random): Promise<void> {
   const ends = [0, model.length, random.nextInt(model.length + 1)];
   const at = ends[random.nextInt(3)] ?? 0;
@@ -33,7 +33,7 @@ async function storedList(elements: readonly string[]): Promise<StoredCollection
 }
 
 describe('the value of a list', () => {
-  it('has the elements of an array that is changed in the same way, and the bytes of its encoding', async () => {
+  it('matches a plain array after random changes, and reports its encoded size', async () => {
     const random = new Random(15);
     const model: string[] = [];
     let list = new ListValue();
@@ -45,7 +45,7 @@ describe('the value of a list', () => {
     }
   });
 
-  it('has them also where each element is stored by itself', async () => {
+  it('matches a plain array when stored as one record per element', async () => {
     const random = new Random(16);
     for (let list = 0; list < 4; list++) {
       const model = numbersTo(random.nextInt(2000));
@@ -63,7 +63,7 @@ describe('the value of a list', () => {
     }
   });
 
-  it('takes more elements at once than a function takes arguments', async () => {
+  it('accepts more elements at once than the JavaScript argument limit', async () => {
     const list = new ListValue();
     await list.splice(0, 0, bytesOf(['first', 'last']));
     await list.splice(1, 0, bytesOf(numbersTo(250_000)));
@@ -72,7 +72,7 @@ describe('the value of a list', () => {
     expect((await list.slice(250_001, 250_002)).map(String)).to.deep.equal(['last']);
   });
 
-  it('writes few records for changes at its ends, and of single elements', async () => {
+  it('writes few records for changes at either end or to a single element', async () => {
     const collection = await storedList(numbersTo(3000));
     const written = async (...splice: Parameters<ListValue['splice']>): Promise<number> => {
       await collection.value.splice(...splice);
@@ -90,7 +90,7 @@ describe('the value of a list', () => {
     expect(await collection.store(), 'trim').to.equal(1999);
   });
 
-  it('loses any number of elements when few stay, and is stored anew then', async () => {
+  it('is rewritten from the remaining elements when most are removed', async () => {
     const collection = await storedList(numbersTo(12_000));
     await collection.value.trim(5000, 5003);
     expect(await collection.store()).to.equal(3);
@@ -105,7 +105,7 @@ describe('the value of a list', () => {
     expect((await popped.value.slice(0, 1)).map(String)).to.deep.equal(['11000']);
   });
 
-  it('refuses to move or remove more than 10,000 stored elements when more stay', async () => {
+  it('rejects moving or removing over 10,000 stored elements if more than that remain', async () => {
     const { value } = await storedList(numbersTo(23_000));
     const tooLarge = { code: 'KV_TOO_LARGE', outcome: 'notApplied' };
     const refusal = (work: Promise<unknown>): Promise<unknown> =>

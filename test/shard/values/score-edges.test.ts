@@ -14,7 +14,7 @@ const key = bytes('z');
 const slot = slotOf(key);
 
 describe('a sorted set that serves as a queue', () => {
-  it('has new members beyond its first and last one', async () => {
+  it('finds members added before its first or after its last member', async () => {
     const served = ServedShard.leading();
     await run(served, `zadd z ${Array.from({ length: 200 }, (_, n) => `${n} m${n}`).join(' ')}`);
     await run(served, 'zadd z -1 first 200 last');
@@ -22,7 +22,7 @@ describe('a sorted set that serves as a queue', () => {
     expect(await run(served, 'zrange z -1 -1')).to.equal('last');
   });
 
-  it('D16: has edges in its head only from cluster level 5 on', async () => {
+  it('D16: stores its first and last member in its metadata only from cluster level 5', async () => {
     const engine = new MemoryEngine();
     const served = new ServedShard(Replica.fresh(engine));
     served.group.lead();
@@ -41,13 +41,13 @@ describe('a sorted set that serves as a queue', () => {
     expect(await run(served, 'zrange z 0 0')).to.equal('m1');
   });
 
-  it('is read only between its first and last member, also if its head had no edges', async () => {
+  it('is scanned only between its first and last member, even if its metadata lacked these bounds', async () => {
     const engine = new MemoryEngine();
     const replica = Replica.fresh(engine);
     const served = new ServedShard(replica);
     served.group.lead();
     await run(served, `zadd z ${Array.from({ length: 200 }, (_, n) => `${n} m${n}`).join(' ')}`);
-    // The head is stored again as a program without edges writes it.
+    // Rewrite the metadata in the older format, which has no bounds.
     const [stored = bytes('')] = await engine.getMany([replica.machine.valueKey(slot, key)]);
     const value = decodeValue(stored).bytes.subarray(0, collectionIdBytes + 24);
     await perform(

@@ -14,7 +14,7 @@ const membersOf = async (set: SetValue): Promise<unknown> =>
   (await set.members()).map((each) => each.toString('latin1'));
 
 describe('the value of a set', () => {
-  it('has after any changes the members of a plain set, and the bytes of its encoding', () =>
+  it('matches a plain Set after random changes, and reports its encoded size', () =>
     fc.assert(
       fc.asyncProperty(changes, async (steps) => {
         const [set, model] = [new SetValue(), new Set<string>()];
@@ -36,7 +36,7 @@ describe('the value of a set', () => {
       { numRuns: 300 },
     ));
 
-  it('has the same members when each has a record of its own, read anew after each change', () =>
+  it('matches a plain Set when stored as one record per member and reloaded after each change', () =>
     fc.assert(
       fc.asyncProperty(fc.array(changes, { maxLength: 8 }), async (rounds) => {
         const [set, model] = [new StoredCollection(SetValue), new Set<string>()];
@@ -56,7 +56,7 @@ describe('the value of a set', () => {
       { numRuns: 100 },
     ));
 
-  it('brings each member for its part of the chances', async () => {
+  it('picks each member with equal probability', async () => {
     const set = new SetValue();
     expect(await set.pickRandom(0)).to.equal(undefined);
     for (const each of ['a', 'b']) await set.add(bytesOf(each));

@@ -6,10 +6,10 @@ import { changedElementsMax } from '../../../src/shard/values/collection-value.j
 import { StoredCollection } from './stored-collection.js';
 
 const scores = fc.constantFrom(-Infinity, -1.5, -0, 0, 0.1, 2, Infinity);
-/** Some 80 names: several pages. */
+/** About 80 member names, enough to fill several pages. */
 const members = fc
   .string({ maxLength: 3, unit: fc.constantFrom('a', 'b', '\0', '\xff') })
-  // Those that begin with b are longer than an edge, and differ only behind it.
+  // Names that start with b exceed the length of a stored bound, and differ only after it.
   .map((name) => Buffer.from(name.replace(/^b/, 'b'.repeat(130)), 'latin1'));
 const cuts = fc.record(
   { score: scores, member: members, isAfter: fc.boolean() },
@@ -29,7 +29,7 @@ const steps = fc.array(
   { maxLength: 150 },
 );
 
-/** Infinity less infinity is no number. */
+/** Orders by score, then by member. Note that Infinity minus Infinity is NaN. */
 const compare = (left: ScoredMember, right: ScoredMember): number =>
   Math.sign(left.score - right.score) || Buffer.compare(left.member, right.member);
 
@@ -38,7 +38,7 @@ function isAfter(cut: RangeBound, each: ScoredMember): boolean {
   return order === 0 ? cut.isAfter : order < 0;
 }
 
-/** Members of a plain map, found in the most obvious way. */
+/** Selects members from the model with a naive algorithm. */
 function select(model: ReadonlyMap<string, number>, selection: Selection): readonly ScoredMember[] {
   const { from, to, isReversed = false, offset = 0, count = Infinity } = selection;
   const found = [...model]
@@ -51,7 +51,7 @@ function select(model: ReadonlyMap<string, number>, selection: Selection): reado
 
 type Step = { member: Buffer; score: number } | { removed: Buffer } | { taken: Selection };
 
-/** Takes the step in both, and expects the same of them. */
+/** Applies a step to the sorted set and to the model, and compares their results. */
 async function change(set: SortedSetValue, model: Map<string, number>, step: Step): Promise<void> {
   const { changes } = set;
   const before = new Map(model);
@@ -86,7 +86,7 @@ async function expectSame(
   }
 }
 
-/** Counts the entries of the score index that some work reads. */
+/** Counts the score index entries that an operation reads. */
 function countEntries({
   stored,
 }: SortedSetValue): (work: () => Promise<unknown>) => Promise<number> {
@@ -106,7 +106,7 @@ function countEntries({
 }
 
 describe('a sorted set', () => {
-  it('has after any changes the members of a plain map, in their order', () =>
+  it('matches an ordered reference model after random changes', () =>
     fc.assert(
       fc.asyncProperty(steps, selections, async (changes, selection) => {
         const [set, model] = [new SortedSetValue(), new Map<string, number>()];
@@ -120,7 +120,7 @@ describe('a sorted set', () => {
       { numRuns: 200 },
     ));
 
-  it('has them also when each member has a record', () =>
+  it('matches the model when stored as one record per member', () =>
     fc.assert(
       fc.asyncProperty(steps, selections, async (changes, selection) => {
         const [stored, model] = [new StoredCollection(SortedSetValue), new Map<string, number>()];
@@ -134,7 +134,7 @@ describe('a sorted set', () => {
       { numRuns: 200 },
     ));
 
-  it('reads of a large one little more than is asked for', async () => {
+  it('reads little more than the requested range of a large set', async () => {
     const stored = new StoredCollection(SortedSetValue);
     for (let n = 0; n < 3000; n++) await stored.value.set(Buffer.from(`member ${n}`), n);
     await stored.store();
@@ -157,7 +157,7 @@ describe('a sorted set', () => {
     expect(taken).to.be.below(10_000);
   });
 
-  it('refuses to remove more members at once than may change', async () => {
+  it('rejects removing more members at once than the change limit allows', async () => {
     const set = new StoredCollection(SortedSetValue);
     for (let n = 0; n <= changedElementsMax; n++) await set.value.set(Buffer.from(String(n)), n);
     await set.store();
@@ -168,7 +168,7 @@ describe('a sorted set', () => {
     );
   });
 
-  it('has a chance for each member', async () => {
+  it('can pick any member at random', async () => {
     const stored = new StoredCollection(SortedSetValue);
     const names = Array.from({ length: 400 }, (_, n) => `member ${n}`);
     for (const name of names) await stored.value.set(Buffer.from(name), 1);

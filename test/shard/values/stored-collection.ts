@@ -1,6 +1,6 @@
 /**
- * A collection whose elements always have records of their own: work on it is stored as a leader's log would have it,
- * then it is opened anew.
+ * A collection that always has one record per element. Its changes are stored as the log would
+ * apply them, and the collection is then reloaded.
  */
 import { expect } from 'chai';
 import { groupId, replicaId } from '../../../raft/index.js';
@@ -36,7 +36,7 @@ const prefix = replicaPrefix(groupId(1), replicaId(1));
 const place = { slot: 7, instance: 0 };
 
 export class StoredCollection<T extends CollectionValue> {
-  /** Changed by the next work. */
+  /** The working copy, which the test modifies before it calls `store`. */
   value: T;
   private readonly kind: CollectionClass<T>;
   private readonly engine = new MemoryEngine();
@@ -49,7 +49,7 @@ export class StoredCollection<T extends CollectionValue> {
     this.value = new kind();
   }
 
-  /** Returns how many records of elements were written or deleted. */
+  /** Stores the changes, and returns the number of element records written or deleted. */
   async store(): Promise<number> {
     const { type, size, byteLength, first, stored } = this.value;
     const changes = size === 0 ? [] : [...this.value.elementChanges()];
@@ -82,7 +82,7 @@ export class StoredCollection<T extends CollectionValue> {
     return changes.length;
   }
 
-  /** Forgets what was changed since it was stored. */
+  /** Discards the changes made since the last `store`. */
   reopen(): void {
     this.value = this.head === undefined ? new this.kind() : this.kind.open(this.head);
   }
@@ -109,7 +109,7 @@ export class StoredCollection<T extends CollectionValue> {
     await this.engine.write(batch, { sync: true });
   }
 
-  /** Elements of earlier births stay, as garbage does for a while. */
+  /** Allocates a new collection id. Elements under earlier ids remain, like uncollected garbage. */
   private newBirth(): Buffer {
     const birth = Buffer.alloc(collectionIdBytes);
     birth.writeUInt32BE(++this.births, collectionIdBytes - 4);
