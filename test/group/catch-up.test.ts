@@ -11,12 +11,12 @@ const compacting = { limits: { durableMarkBytes: 2048, logKeptBytes: 4096 } };
 interface Transfer {
   readonly leader: ClusterNode;
   readonly follower: ClusterNode;
-  /** First index of the leader's log, once the snapshot was under way and many more entries were written. */
+  /** The first index of the leader's log after many entries were written during the transfer. */
   readonly firstIndex: number;
   readonly finish: () => void;
 }
 
-/** A snapshot that is stuck on its way, while the leader writes several times the log that it keeps. */
+/** Stalls a snapshot transfer while the leader writes several times its log retention limit. */
 async function stuckSnapshot(cluster: Cluster): Promise<Transfer> {
   const leader = await cluster.leader();
   const [follower] = cluster.followers(leader);
@@ -56,7 +56,7 @@ describe('a follower that needs a snapshot under writes', () => {
       expect(leader.group().status().firstIndex).to.be.above(firstIndex + 20);
     }));
 
-  it('R47: finds the log also when entries reach it slowly after the snapshot', () =>
+  it('R47: can continue from the log even if entries reach it slowly after the snapshot', () =>
     withCluster(compacting, async (cluster) => {
       const { leader, follower, finish } = await stuckSnapshot(cluster);
       cluster.network.filter = (_from, to, { message }) =>
@@ -86,7 +86,7 @@ describe('a follower that needs a snapshot under writes', () => {
       expect(follower.group().getStats()['snapshotsInstalled']).to.equal(1);
     }));
 
-  it('is given up without progress, and catches up with another snapshot', () =>
+  it('has a stalled transfer aborted, and catches up with another snapshot', () =>
     withCluster(compacting, async (cluster) => {
       const transfer = await stuckSnapshot(cluster);
       cluster.clock.stall(noProgressMsMax);
@@ -98,7 +98,7 @@ describe('a follower that needs a snapshot under writes', () => {
       await cluster.until('its status is gone', () => phasesAt(transfer.leader).length === 0);
     }));
 
-  it('is given up near the disk reserve, and the log shrinks without a further write', () =>
+  it("loses its log retention when the leader's disk is nearly full, and the log shrinks without a further write", () =>
     withCluster(compacting, async (cluster) => {
       const transfer = await stuckSnapshot(cluster);
       const host = transfer.leader.running?.host;
@@ -107,7 +107,7 @@ describe('a follower that needs a snapshot under writes', () => {
       expectGivenUp(transfer, 'disk is nearly full');
     }));
 
-  it('is given up when its snapshot breaks', () =>
+  it('loses its log retention when the snapshot transfer fails', () =>
     withCluster(compacting, async (cluster) => {
       const transfer = await stuckSnapshot(cluster);
       cluster.network.setNode(transfer.follower.id, false);
@@ -134,11 +134,11 @@ describe('a replica on a slow disk', () => {
     ['sends', [0, 1]],
     ['installs', [2]],
   ] as const)
-    it(`R48: gives the event loop turns while it ${work} a snapshot`, () =>
+    it(`R48: yields to the event loop while it ${work} a snapshot`, () =>
       withCluster({}, async (cluster) => {
         const engines = await slowNodes(cluster);
         for (const at of slow) Object.assign(engines[at] ?? {}, { blockMs: 20 });
-        // Ticks cost time on the same clock, so they come before the measurement.
+        // Ticks advance the same clock, so they run before the measurement starts.
         let start = (): void => undefined;
         const started = new Promise<void>((resolve) => (start = resolve));
         cluster.network.onChunk = (chunk) => started.then(() => chunk);
@@ -148,11 +148,11 @@ describe('a replica on a slow disk', () => {
         start();
         const stallMs = await longestStall(cluster.clock, () => cluster.clock.settle());
         expect(follower.group().getStats()['snapshotsInstalled']).to.equal(1);
-        // The end of an install has two writes and a read without a pause.
+        // An install ends with two writes and a read, without yielding between them.
         expect(stallMs).to.be.at.most(3 * 20);
       }));
 
-  it('R48: gives the event loop turns while it hashes its present state', () =>
+  it('R48: yields to the event loop while it hashes its current state', () =>
     withCluster({ nodes: 1 }, async (cluster) => {
       for (const engine of await slowNodes(cluster)) engine.blockMs = 1;
       const stallMs = await longestStall(cluster.clock, () => cluster.node(1).group().hash());

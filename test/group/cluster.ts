@@ -1,6 +1,6 @@
 /**
- * Nodes in one process: real drivers, cores and Raft logs over simulated disks, engines and network.
- * Time moves by ticks that the test gives.
+ * An in-process cluster: real Raft drivers, cores and logs on simulated disks, engines and network.
+ * The test advances time in ticks.
  */
 import { groupId, nodeId, replicaId, type GroupId, type NodeId } from '../../raft/index.js';
 import { KiB } from '../../src/bytes.js';
@@ -45,7 +45,7 @@ export const smallLimits: GroupLimits = {
 
 export interface ClusterOptions {
   readonly nodes?: number;
-  /** Groups 1 to this number, each with a replica on each node. */
+  /** The number of groups, with ids from 1. Each has a replica on every node. */
   readonly groups?: number;
   readonly raft?: Partial<RaftSettings>;
   readonly limits?: Partial<GroupLimits>;
@@ -65,7 +65,7 @@ export class ClusterNode {
   disk = new SimulatedDisk();
   engine = new MemoryEngine();
   readonly ledgers = new Map<GroupId, Ledger>();
-  /** Reason why the node stopped by itself. */
+  /** The fatal error that stopped the node, if any. */
   fatal: Error | undefined;
   running: Running | undefined;
   private readonly cluster: Cluster;
@@ -134,7 +134,7 @@ export class ClusterNode {
     );
   }
 
-  /** Reads what a restart would now find of the first group in the log. */
+  /** Reads the first group's log as a restart would recover it now. */
   async recoverableLog(): Promise<RecoveredGroup> {
     const log = await this.openLog(this.disk.copy(), () => undefined);
     const [recovered] = log.recovered;
@@ -162,7 +162,10 @@ export class ClusterNode {
     this.engine = this.engine.crash(this.engine.unsyncedLength);
   }
 
-  /** Cuts the power. Of unsynced writes, any sectors of the log and a first part of the engine's remain. */
+  /**
+   * Simulates a power failure. Of the unsynced writes, random log sectors and a prefix of the
+   * engine's writes survive.
+   */
   cutPower(random: RandomNumber): void {
     this.stop();
     this.disk.cutPower(random);
@@ -172,7 +175,7 @@ export class ClusterNode {
   private stop(): void {
     const { running } = this;
     this.running = undefined;
-    // The ticker stops and the network forgets the node; what is under way ends nowhere.
+    // Stop the ticker and disconnect the node. Operations in flight have no further effect.
     if (running !== undefined) void running.host.close();
   }
 }
@@ -256,7 +259,8 @@ export class Cluster {
   async writeMany(prefix: string, count: number, bytes = 0, group = groupId(1)): Promise<string[]> {
     const leader = await this.leader(group);
     const texts = Array.from({ length: count }, (_, i) => `${prefix}${i}`.padEnd(bytes, '.'));
-    // In portions: what is proposed in one turn is applied, and made durable, in one batch.
+    // Write in small groups, since the proposals of one event-loop tick are applied and synced
+    // together.
     for (let at = 0; at < count; at += 5) {
       const outcomes = texts.slice(at, at + 5).map((text) => propose(leader, text, group));
       for (const outcome of outcomes) {

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { withCluster } from './cluster.js';
 
-describe('a small entry', () => {
-  it('does not keep the large buffer alive that it was proposed in', () =>
+describe('a small log entry', () => {
+  it('does not retain the large buffer that it was sliced from', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       let keptBytes = 0;

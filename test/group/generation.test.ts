@@ -4,8 +4,8 @@ import { withCluster } from './cluster.js';
 
 const group = groupId(1);
 
-describe('D07: a node that had a replica of a recovered group', () => {
-  it('tells an old majority that its generation is over, even without a replica', () =>
+describe('D07: a former member of a force-recovered group', () => {
+  it('notifies the old majority that its generation is outdated, even without a replica', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('old');
       const leader = await cluster.leader();
@@ -14,7 +14,7 @@ describe('D07: a node that had a replica of a recovered group', () => {
       const { host } = gone.running;
       await cluster.outcome(host.removeGroup(group));
       await cluster.tick(100);
-      // Nothing is said of generations to a group that nobody has recovered.
+      // A group that was never recovered gets no such notification.
       expect(leader.group().status().outdatedBy + other.group().status().outdatedBy).to.equal(0);
       await cluster.leader();
 

@@ -1,6 +1,6 @@
 /**
- * A state machine that forgets nothing: each command is written under the next number, so that a
- * command applied twice, skipped or out of order can be seen in the data for ever.
+ * An append-only state machine. Each command is stored under the next sequence number, so a
+ * duplicated, skipped or reordered command stays visible in the data.
  */
 import { stateMachineKey, stateMachineRange } from '../../storage/index.js';
 import type { Engine, EngineBatch, KeyRange } from '../../storage/index.js';
@@ -18,10 +18,10 @@ const numberOf = (number: number): string => String(number).padStart(9, '0');
 export class Ledger implements StateMachine<LedgerResult> {
   readonly range: KeyRange;
   readonly leaderships: Leadership[] = [];
-  /** Commands that the written batches hold; a cache that must be built again after an install. */
+  /** The number of stored commands. This cached value is rebuilt after a snapshot install. */
   length = 0;
   private pending = 0;
-  /** First command of a new leader. */
+  /** The command that a new leader proposes first. */
   opening: string | undefined;
   /** Called before a batch is applied. A test may make it wait or throw. */
   onApply: (commands: readonly Entry[], nextTurn: () => Promise<void>) => Promise<void> = () =>

@@ -10,7 +10,7 @@ async function allLed(cluster: Cluster): Promise<void> {
   );
 }
 
-/** Writes once in each group, all in the same turn. */
+/** Writes once to each group, all in the same event-loop tick. */
 async function writeEverywhere(cluster: Cluster, text: string): Promise<void> {
   const outcomes = cluster.groupIds().map((group) => {
     const leader = cluster.nodes.find((node) => node.group(group).isLeader);
@@ -26,7 +26,7 @@ const syncs = (cluster: Cluster): number =>
   cluster.nodes.reduce((sum, node) => sum + (node.running?.log.statistics().syncs ?? 0), 0);
 
 describe('64 groups on three nodes', () => {
-  it('share syncs and frames: a write to each needs only a few', () =>
+  it('share disk syncs and network frames across concurrent writes', () =>
     withCluster({ groups }, async (cluster) => {
       await allLed(cluster);
       await cluster.tick(20);
@@ -36,12 +36,12 @@ describe('64 groups on three nodes', () => {
         syncs: syncs(cluster) - before.syncs,
         frames: cluster.network.frames - before.frames,
       };
-      // 64 writes on 3 nodes: alone they would cost 192 syncs and 256 frames.
+      // Without batching, 64 writes on 3 nodes would cost 192 syncs and 256 frames.
       expect(spent.syncs).to.be.below(20);
       expect(spent.frames).to.be.below(40);
     }));
 
-  it('are separate: each applies only its own commands', () =>
+  it('each apply only their own commands', () =>
     withCluster({ groups }, async (cluster) => {
       await allLed(cluster);
       for (const text of ['a', 'b', 'c']) await writeEverywhere(cluster, text);
@@ -54,7 +54,7 @@ describe('64 groups on three nodes', () => {
       }
     }));
 
-  it('have all acknowledged writes after a power cut of all nodes', () =>
+  it('keep all acknowledged writes after a power failure on all nodes', () =>
     withCluster({ groups }, async (cluster) => {
       await allLed(cluster);
       await writeEverywhere(cluster, 'kept');
@@ -69,7 +69,7 @@ describe('64 groups on three nodes', () => {
       }
     }));
 
-  it('continue when one of them has a full queue and refuses writes', () =>
+  it('keep working when one of them has a full queue and rejects writes', () =>
     withCluster({ groups: 4, limits: { proposalsMax: 2 } }, async (cluster) => {
       await allLed(cluster);
       const busy = groupId(2);
@@ -96,7 +96,7 @@ describe('the creation of many groups', () => {
       for (const group of cluster.groupIds()) expect(cluster.node(1).group(group).term).to.equal(1);
     }));
 
-  it('has the same result when the other members are created a little later', () =>
+  it('elects the same leaders when the other members are created slightly later', () =>
     withCluster({ groups: 8 }, async (cluster) => {
       cluster.network.setNode(nodeId(1), false);
       await cluster.tick(quickRaft.heartbeatTicks + 1);
@@ -107,7 +107,7 @@ describe('the creation of many groups', () => {
 });
 
 describe('the message handler of a node', () => {
-  it('D01: creates no replica because of a message, and drops messages for another replica id', () =>
+  it('D01: never creates a replica in response to a message, and drops messages for another replica id', () =>
     withCluster({ groups: 1 }, async (cluster) => {
       await cluster.write('x');
       const leader = await cluster.leader();
@@ -137,7 +137,7 @@ describe('the message handler of a node', () => {
       expect(follower.group().term).to.be.below(1e6);
     }));
 
-  it('D01: creates no replica with a removed id', () =>
+  it('D01: never reuses the id of a removed replica', () =>
     withCluster({}, async (cluster) => {
       const { running } = cluster.node(1);
       if (running === undefined) throw new Error('node 1 is down');
@@ -221,7 +221,7 @@ describe('the membership of a running group', () => {
 });
 
 describe('a stalled event loop', () => {
-  it('does not depose a leader during a write, as its disk is not to blame', () =>
+  it('is not mistaken for a hung disk, so the leader does not step down during a write', () =>
     withCluster({ nodes: 1 }, async (cluster) => {
       const leader = await cluster.leader();
       const { term } = leader.group();

@@ -80,7 +80,7 @@ describe('a proposal', () => {
   it('D04, R51: is not applied if an entry of another term is committed at its index', () =>
     withCluster({}, async (cluster) => {
       const { old, outcomes } = await strandedProposals(cluster, 3);
-      // The new leader's no-op, and then its writes, take the places of the stranded entries.
+      // The new leader's no-op and writes overwrite the old leader's uncommitted entries.
       cluster.network.setNode(old.id, true);
       await cluster.writeMany('later-', 3);
       for (const outcome of outcomes) {
@@ -95,7 +95,7 @@ describe('a proposal', () => {
   it('D04: is reported as applied if the next leader commits it', () =>
     withCluster({}, async (cluster) => {
       const old = await cluster.leader();
-      // The entry gets out, but no answer comes back.
+      // The entry reaches the followers, but their responses are lost.
       cluster.network.filter = (_from, to) => (to === old.id ? 'lose' : 'pass');
       const outcome = propose(old, 'carried over');
       await cluster.until('the leader stepped down', () => !old.group().isLeader);
@@ -112,7 +112,7 @@ describe('a proposal', () => {
       expect(ended.map(({ kind }) => kind)).to.deep.equal(['unknown', 'unknown', 'unknown']);
     }));
 
-  it('D04: gets an answer if it is made at the end of a turn, even if the node closes then or earlier', () =>
+  it('D04: completes if it is made at the end of an event-loop tick, even if the node is closing or closed', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       const group = leader.group();
@@ -211,7 +211,7 @@ describe('a proposal', () => {
       await expectTexts(cluster, texts);
     }));
 
-  it('R14: is refused, without a failure, if the queue is full, it is too large, or followers are missing', () =>
+  it('R14: is rejected without a fatal error if the queue is full, it is too large, or followers are missing', () =>
     withCluster({ limits: { proposalsMax: 4 } }, async (cluster) => {
       const leader = await cluster.leader();
       const reasons = async (texts: readonly string[]): Promise<readonly string[]> => {
@@ -247,12 +247,12 @@ describe('a proposal', () => {
       await cluster.until('another leader', () => others.some((node) => node.group().isLeader));
     }));
 
-  it('leaves its leader in office and other work running even if its command takes long', () =>
+  it('neither deposes the leader nor blocks other work if it is slow to apply', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       const { term } = leader.group();
       leader.ledger().onApply = async (_, nextTurn) => {
-        // Longer than a state machine may stand still.
+        // In total, applying takes longer than the stall timeout of the state machine.
         for (let piece = 0; piece < 2 * quickRaft.stalledTicksMax; piece++) {
           await new Promise<void>((resolve) => {
             cluster.clock.after(tickMs, resolve);

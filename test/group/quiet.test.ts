@@ -14,8 +14,8 @@ async function fallQuiet(cluster: Cluster): Promise<void> {
   );
 }
 
-describe('D05: a quiet group', () => {
-  it('sends nothing, writes nothing and elects no leader, also if there are 64 of them', () =>
+describe('D05: a quiescent (idle) Raft group', () => {
+  it('sends no messages, writes nothing and holds no elections, even with 64 groups', () =>
     withCluster({ ...quiet, groups: 64 }, async (cluster) => {
       await cluster.until('all have leaders', () =>
         cluster
@@ -78,7 +78,7 @@ describe('D05: a quiet group', () => {
       }
     }));
 
-  it('stays awake while a member is away', () =>
+  it('stays awake while a member is unreachable', () =>
     withCluster(quiet, async (cluster) => {
       await cluster.write('x');
       const [away] = cluster.followers(await cluster.leader());

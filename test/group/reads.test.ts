@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { Entry } from '../../raft/index.js';
 import { propose, readIndex, withCluster, type Cluster, type ClusterNode } from './cluster.js';
 
-/** Reads through a node like a service: asks for a read index, reads, and checks again. */
+/** Reads as the service does: obtains a read index, reads, and then revalidates the read. */
 async function read(
   cluster: Cluster,
   node: ClusterNode,
@@ -14,7 +14,7 @@ async function read(
   return outcome.isLeaseValid() ? texts : 'lease ran out';
 }
 
-describe('reads', () => {
+describe('linearizable reads', () => {
   it('include every write acknowledged before, on the leader and on every follower', () =>
     withCluster({}, async (cluster) => {
       for (let i = 0; i < 5; i++) {
@@ -25,7 +25,7 @@ describe('reads', () => {
       }
     }));
 
-  it('share one round of heartbeats per event-loop turn', () =>
+  it('share one round of heartbeats per event-loop tick', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       await cluster.write('x');
@@ -117,7 +117,7 @@ describe('reads', () => {
       expect(await read(cluster, old)).to.equal('noQuorum');
     }));
 
-  it('D08, R30: use a new context when a round is lost, and ignore late answers to the old one', () =>
+  it('D08, R30: use a new read context when a heartbeat round is lost, and ignore late responses to the old one', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');
       const leader = await cluster.leader();
@@ -134,7 +134,7 @@ describe('reads', () => {
       expect(new Set(contexts).size).to.equal(contexts.length);
     }));
 
-  it('D08: use contexts after a restart that were never used before', () =>
+  it('D08: never reuse a read context after a restart', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');
       const contexts: string[] = [];
@@ -171,7 +171,7 @@ describe('reads', () => {
       expect(await old.ledger().texts()).to.deep.equal(['one', 'two']);
     }));
 
-  it('fail at once when the node closes, exactly once each', () =>
+  it('each fail immediately, and exactly once, when the node closes', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');
       const leader = await cluster.leader();
@@ -196,7 +196,7 @@ describe('reads', () => {
         expect(leader.group().getStats()['readRounds']).to.equal(rounds);
       }));
 
-    it('R30 lease-paused-leader: are invalid after a pause between check and answer', () =>
+    it('R30 lease-paused-leader: are invalidated by a process pause between the lease check and the reply', () =>
       withCluster(leased, async (cluster) => {
         await cluster.write('x');
         const leader = await cluster.leader();
@@ -231,7 +231,7 @@ describe('reads', () => {
         expect(await read(cluster, old, true)).to.deep.equal(['old', 'new']);
       }));
 
-    it('R31: end on a partitioned leader before another leader can write', () =>
+    it('R31: stop on a partitioned leader before another leader can write', () =>
       withCluster(leased, async (cluster) => {
         await cluster.write('old');
         const old = await cluster.leader();
@@ -240,7 +240,7 @@ describe('reads', () => {
         let written = false;
         let byLease = 0;
         for (let tick = 0; tick < 60 && !written; tick++) {
-          // Reads after the lease wait for a quorum in vain.
+          // After the lease expires, reads wait for a quorum that is unreachable.
           let texts: readonly string[] | undefined;
           const outcome = readIndex(old, { lease: true });
           void outcome.then(async (ready) => {
@@ -263,7 +263,7 @@ describe('reads', () => {
         expect(await read(cluster, old, true)).to.deep.equal(['old', 'new']);
       }));
 
-    it('ask the leader if they are made on a follower, and are as fresh', () =>
+    it('get a read index from the leader when made on a follower, and are equally fresh', () =>
       withCluster(leased, async (cluster) => {
         const texts: string[] = [];
         for (let n = 0; n < 5; n++) {

@@ -9,7 +9,7 @@ import {
   type ReplicaListing,
 } from '../../src/group/recovery-plan.js';
 
-/** Replica n on node n of a group of the given voters. */
+/** Builds the listing of replica n on node n. */
 function listing(n: number, changes: Partial<ReplicaListing> = {}): ReplicaListing {
   return {
     group: 1,
@@ -36,7 +36,7 @@ function planned(
   return planRecovery(listings, { force: false, giveUpUnusable: false, generation: 7, ...options });
 }
 
-describe('D07: the plan of a recovery', () => {
+describe('D07: the plan for a forced recovery', () => {
   it('chooses the log with the highest last term, then with the highest index', () => {
     const longer = listing(1, { lastTerm: 4, lastIndex: 99 });
     const { recoveries } = planned([longer, listing(2)]);
@@ -45,7 +45,7 @@ describe('D07: the plan of a recovery', () => {
     ]);
   });
 
-  it('leaves a group alone if the listings include a majority, unless it is overruled', () => {
+  it('skips a group that still has a majority, unless overridden', () => {
     const three = [listing(1), listing(2), listing(3)];
     const nothing = { recoveries: [], alive: [1], hopeless: [], passedOver: [] };
     expect(planned(three)).to.deep.equal(nothing);
@@ -72,14 +72,14 @@ describe('D07: the plan of a recovery', () => {
     ]);
   });
 
-  it('uses no damaged replica, and reports a group that has no other', () => {
+  it('never chooses a damaged replica, and reports a group that has only damaged ones', () => {
     const damaged = { usable: false, reason: 'half a snapshot' };
     const same = listing(1, damaged);
     expect(planned([same, listing(2)]).recoveries[0]?.replica).to.equal(2);
     expect(planned([same]).hopeless).to.deep.equal([1]);
   });
 
-  it('skips an unusable newer log only when it is told to, and reports that', () => {
+  it('skips an unusable newer log only on request, and reports it', () => {
     const newer = listing(1, { usable: false, reason: 'half a snapshot', lastIndex: 99 });
     const asked = planned([newer, listing(2)]);
     expect(asked).to.deep.include({ recoveries: [], hopeless: [], passedOver: [newer] });

@@ -26,7 +26,7 @@ async function expectEverywhere(cluster: Cluster, texts: readonly string[]): Pro
 }
 
 describe('a replica that restarts', () => {
-  it('R40: finds data and applied index in step, whatever a power cut leaves', () =>
+  it('R40: has data consistent with its applied index after any power failure', () =>
     withCluster({}, async (cluster) => {
       const texts: string[] = [];
       for (let round = 0; round < 20; round++) {
@@ -35,7 +35,7 @@ describe('a replica that restarts', () => {
         node.cutPower(cluster.random);
         const { index } = await readAppliedMarker(node.engine, prefixOf(node));
         await node.start();
-        // One entry of each term is the leader's no-op: never more commands than entries.
+        // Each term has one no-op entry, so there are never more commands than entries.
         expect(node.ledger().length).to.be.at.most(index);
         await cluster.converge();
       }
@@ -78,7 +78,7 @@ describe('a replica that restarts', () => {
       leader.disk.hook = ({ kind }) => (kind === 'write' ? slow : undefined);
       const outcome = propose(leader, 'ahead');
       await cluster.tick(3);
-      // Applying is bounded by what is durable here, also when others have committed more.
+      // A replica applies only entries that are durable locally, even if more are committed.
       const { commitIndex, appliedIndex } = leader.group().status();
       expect(appliedIndex).to.be.at.most(commitIndex);
       expect(await leader.ledger().texts()).to.have.lengthOf(3);
@@ -110,7 +110,7 @@ describe('a replica that restarts', () => {
       );
     }));
 
-  it('D12, R24: refuses to start empty if the log has lost it but the engine has its state', () =>
+  it('D12, R24: refuses to start if its log is missing but the engine has its state', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');
       await cluster.converge();
@@ -186,14 +186,14 @@ describe('a replica that restarts', () => {
       await cluster.writeMany('w', 203, 400);
       await cluster.converge();
       const node = cluster.node(1);
-      // Unsynced changes gather, and stay below what one mark covers.
+      // Unsynced changes accumulate, but stay below the sync interval.
       expect(node.engine.unsyncedLength).to.be.greaterThan(0);
       node.cutPower(() => 0);
       const { index } = await readAppliedMarker(node.engine, prefixOf(node));
       expect(index).to.be.greaterThan(150);
     }));
 
-  it('R45 fsyncgate: stops its node at one failed sync, and counts what it wrote only after a restart', () =>
+  it('R45 fsyncgate: stops its node on the first failed sync, and trusts the written data only after a restart', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('sound');
       const leader = await cluster.leader();
@@ -212,7 +212,7 @@ describe('a replica that restarts', () => {
       await expectEverywhere(cluster, texts);
     }));
 
-  it('R45: stops its node at a failed engine write, before any answer', () =>
+  it('R45: stops its node on a failed engine write, before replying', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('sound');
       const leader = await cluster.leader();

@@ -13,7 +13,7 @@ import {
 
 const compacting = { limits: { durableMarkBytes: 2048, logKeptBytes: 2048 } };
 
-/** A follower that missed more than its leader's log still has. */
+/** Creates a follower that needs entries which the leader has already compacted. */
 async function laggard(cluster: Cluster): Promise<{ node: ClusterNode; texts: string[] }> {
   const texts = await cluster.writeMany('early-', 5);
   const [node] = cluster.followers(await cluster.leader());
@@ -38,7 +38,7 @@ async function expectRebuilt(
   expect((await node.group().hash()).hash).to.equal(hash);
 }
 
-describe('the install of a snapshot', () => {
+describe('snapshot installation', () => {
   it("updates a follower that is behind the log's start, which then continues from the log", () =>
     withCluster(compacting, async (cluster) => {
       const { node, texts } = await laggard(cluster);
@@ -49,7 +49,7 @@ describe('the install of a snapshot', () => {
       await expectRebuilt(cluster, node, texts);
     }));
 
-  it('R42: applies no entry again that the snapshot includes, also after a restart', () =>
+  it('R42: does not reapply entries that the snapshot includes, even after a restart', () =>
     withCluster(compacting, async (cluster) => {
       const { node, texts } = await laggard(cluster);
       cluster.network.setNode(node.id, true);
@@ -82,7 +82,7 @@ describe('the install of a snapshot', () => {
       expect(node.fatal).to.equal(undefined);
     }));
 
-  it('D15: keeps the replica from serving and campaigning until it is complete, and starts again', () =>
+  it('D15: keeps the replica from serving and campaigning until it completes, and is retried if interrupted', () =>
     withCluster(compacting, async (cluster) => {
       const { node, texts } = await laggard(cluster);
       let breaks = 2;
@@ -149,14 +149,14 @@ describe('the install of a snapshot', () => {
     }));
 
   it("R42: gets data that matches the snapshot's index", async () => {
-    // Offered at different moments of the leader's writing.
+    // Start the snapshot at different points of the leader's write.
     for (let moment = 0; moment < 8; moment++) {
       await withCluster(compacting, async (cluster) => {
         const { node, texts } = await laggard(cluster);
         const leader = await cluster.leader();
         const { engine } = leader;
         const write = engine.write.bind(engine);
-        // The engine reports its write late. Until then the data are ahead of the applied index.
+        // Delay the completion of the engine write, so that the data is ahead of the applied index.
         engine.write = async (batch, options) => {
           await write(batch, options);
           await turns(5);
@@ -193,7 +193,7 @@ describe('the install of a snapshot', () => {
       expect(damaged).to.be.greaterThan(1);
     }));
 
-  it('D04: leaves the outcome of waiting proposals unknown', () =>
+  it('D04: completes pending proposals with an unknown outcome', () =>
     withCluster(compacting, async (cluster) => {
       await cluster.write('x');
       const old = await cluster.leader();
@@ -229,7 +229,8 @@ describe('the install of a snapshot', () => {
         await expectRebuilt(cluster, node, texts);
       });
     }
-    // The cuts met each phase: before the mark, with the mark, installed but not reset, and after.
+    // The power failures hit every phase: before the install marker, after it, before the log
+    // reset, and after completion.
     expect([...reached].sort()).to.deep.equal(['after', 'before', 'installed', 'marked']);
   });
 });
@@ -256,7 +257,7 @@ async function cutPowerAtStep(
   const { engine } = node;
   const write = engine.write.bind(engine);
   engine.write = async (batch, options) => {
-    // Even steps: the batch is written before the power goes.
+    // On even steps, the batch is written before the power fails.
     if (count()) {
       if (step % 2 === 0) await write(batch, options);
       cut();

@@ -7,7 +7,9 @@ function found(at: HashAt): ReplicaHash {
   return at.hash;
 }
 
-/** Asks for a hash in the middle of `texts`, all proposed in one turn, and gives its index. */
+/**
+ * Proposes `texts` in one event-loop tick with a hash request in the middle, and returns its index.
+ */
 async function hashAmong(cluster: Cluster, texts: readonly string[]): Promise<number> {
   const leader = await cluster.leader();
   const at = texts.length / 2;
@@ -40,14 +42,14 @@ async function damage(node: ClusterNode): Promise<void> {
   await engine.write(batch, { sync: false });
 }
 
-describe('state hashes of replicas at an index from the log', () => {
+describe('replica state hashes at a log index', () => {
   it('are equal on every replica during writes, and cover exactly the entries before the index', () =>
     withCluster({}, async (cluster) => {
       await cluster.writeMany('before', 20);
       const index = await hashAmong(cluster, texts('around', 10));
       const hashes = cluster.nodes.map((node) => found(node.group().hashAt(index)));
       expect(new Set(hashes.map(({ hash }) => hash))).to.have.property('size', 1);
-      // 20 writes, 5 more, and the command that asked.
+      // The count covers 20 writes, 5 more, and the hash request itself.
       expect(hashes.map(({ keys, pairs }) => [keys, pairs])).to.deep.equal(
         cluster.nodes.map(() => [26, 26]),
       );
@@ -81,9 +83,9 @@ describe('state hashes of replicas at an index from the log', () => {
       expect(node.group().hashAt(index).kind).to.equal('missing');
     }));
 
-  it('are dropped for older indexes if newer ones are requested before they are done', () =>
+  it('are abandoned for older indexes if newer ones are requested before they finish', () =>
     withCluster({ nodes: 1 }, async (cluster) => {
-      // Several pages: none is hashed within the turn that begins it.
+      // Write several pages, so that no hash finishes in the event-loop tick in which it starts.
       await cluster.writeMany('big', 60, 20_000);
       const { index } = await cluster.outcome(lastOf(await cluster.leader(), 5));
       const group = cluster.node(1).group();
@@ -93,7 +95,7 @@ describe('state hashes of replicas at an index from the log', () => {
     }));
 });
 
-/** Asks for so many hashes in one turn; the place of the last one. */
+/** Requests `count` hashes in one event-loop tick, and returns the log index of the last. */
 async function lastOf(leader: ClusterNode, count: number): Promise<{ readonly index: number }> {
   const asked = Array.from({ length: count }, () => propose(leader, 'hash'));
   const last = (await Promise.all(asked)).at(-1);

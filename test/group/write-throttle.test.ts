@@ -16,7 +16,7 @@ function setBacklog(node: ClusterNode, backlog: number): void {
 
 const large = (name: string): string => name.padEnd(100 * KiB, '.');
 
-describe('flow control when compaction lags', () => {
+describe('write throttling when engine compaction lags', () => {
   it('slows bulk work first, then proposals, then the apply loop, each for a second at most', () => {
     expect(delaysAt(0.45)).to.deep.equal([0, 0, 0]);
     expect(delaysAt(0.6)).to.deep.equal([62, 0, 0]);
@@ -25,7 +25,7 @@ describe('flow control when compaction lags', () => {
     expect(delaysAt(1.8)).to.deep.equal([1000, 1000, 1000]);
   });
 
-  it('R49: delays the proposals of a leader, keeps their order, and refuses none', () =>
+  it("R49: delays a leader's proposals in order, without rejecting any", () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       setBacklog(leader, 0.85);
@@ -41,7 +41,7 @@ describe('flow control when compaction lags', () => {
       expect(leader.group().term).to.equal(term);
     }));
 
-  it('appends no delayed proposal during the hold of a backup, and keeps the order afterwards', () =>
+  it("appends no delayed proposal during a backup's write barrier, and keeps the order afterwards", () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       setBacklog(leader, 0.85);
@@ -72,7 +72,7 @@ describe('flow control when compaction lags', () => {
       await cluster.until('it has applied', () => follower.ledger().length === 1, 20);
     }));
 
-  it('keeps a leader in office while its apply loop waits', () =>
+  it('does not make the leader step down while its apply loop is delayed', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       const { term } = leader.group();

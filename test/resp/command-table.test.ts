@@ -14,7 +14,7 @@ describe('COMMAND LIST', () => {
     return command.execute(words, {} as CommandContext);
   };
 
-  it('filters by pattern, and refuses other words', () => {
+  it('filters by pattern, and rejects other arguments', () => {
     expect(list('list filterby pattern GETE?')).to.deep.equal(array([bulk('getex')]));
     expect(list('list filterby module json')).to.deep.equal(array([]));
     expect(() => list('list filterby other x')).to.throw('ERR syntax error');
@@ -22,7 +22,7 @@ describe('COMMAND LIST', () => {
 });
 
 describe('the Redis command reference', () => {
-  it('names every command', () => {
+  it('lists every command', () => {
     const words = new Set(
       readFileSync(join(projectRoot, 'docs/reference/redis-commands.md'), 'utf8').match(
         /\b[A-Z_]+\b/g,

@@ -9,7 +9,7 @@ import { ManualClock } from '../support/manual-clock.js';
 describe('forwarded blocking commands', function () {
   this.timeout(30_000);
 
-  it('hold up neither each other nor other calls, and one can be ended while all wait', async () => {
+  it('block neither each other nor other requests, and one can be cancelled while all are blocked', async () => {
     const bodies: string[] = [];
     // This leader never answers.
     const server = createServer({ settings: { maxConcurrentStreams: 1024 } });

@@ -12,7 +12,7 @@ import {
 import type { OperationBody } from '../../src/wire/operations.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 
-/** Every call with the right that it needs. A new call needs a line here. */
+/** The permission that each RPC requires. Add a line for every new RPC. */
 const expected: Readonly<Record<string, RpcPermission>> = {
   'KV/Get': 'keys',
   'KV/Put': 'keys',
@@ -57,8 +57,8 @@ const may = (user: string): UserPermissions => {
   return access;
 };
 
-describe('the rights that calls need', () => {
-  it('are stated for each call', () => {
+describe('the permissions that RPCs require', () => {
+  it('are declared for every RPC', () => {
     const calls = protoFiles.flatMap((file) =>
       callsOfService(readFileSync(join(protoDirectory, file), 'utf8')),
     );
@@ -68,7 +68,7 @@ describe('the rights that calls need', () => {
     expect(Object.fromEntries(rpcPermissions)).to.deep.equal(Object.fromEntries(stated));
   });
 
-  it('include reading where a reply tells of the key', () => {
+  it('include read permission if the reply reveals information about the key', () => {
     const key = Buffer.from('key');
     const value = Buffer.from('v');
     const bodies: readonly (readonly [OperationBody, readonly string[]])[] = [

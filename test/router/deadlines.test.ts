@@ -3,8 +3,8 @@ import fc from 'fast-check';
 import { Deadlines, type DeadlineWaiter } from '../../src/router/deadlines.js';
 import { ManualClock } from '../support/manual-clock.js';
 
-describe('the watch of deadlines', () => {
-  it('ends each wait once, however often waits enter and leave', () => {
+describe('the deadline tracker', () => {
+  it('expires each request once, however often requests are added and removed', () => {
     fc.assert(
       fc.property(fc.array(fc.tuple(fc.nat(5), fc.boolean()), { minLength: 10 }), (steps) => {
         const clock = new ManualClock();

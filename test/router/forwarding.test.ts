@@ -19,7 +19,7 @@ const callOf = (forwarded: boolean): CallContext => ({
   mayHaveApplied: false,
 });
 
-/** A read that arrives at node 1, while node 2 leads the shard. */
+/** Sends a read to node 1 while node 2 leads the shard. */
 function readAtAnotherNode(clock: ManualClock, call: CallContext) {
   const sent: ForwardRequest[] = [];
   const errors: (KvError | undefined)[] = [];
@@ -61,7 +61,7 @@ describe('a request for a shard on another node', () => {
     expect(errors).to.deep.equal([]);
   });
 
-  it('D41: is not forwarded twice: the second node names the leader instead', () => {
+  it('D41: is not forwarded twice: the second node returns a leader hint instead', () => {
     const clock = new ManualClock();
     const { sent, errors } = readAtAnotherNode(clock, callOf(true));
     expect(sent).to.deep.equal([]);

@@ -7,7 +7,7 @@ import { ManualClock } from '../support/manual-clock.js';
 
 const metadata = [{ replica: replicaId(2), node: nodeId(2) }];
 
-/** Node 1, without the metadata group; node 2 makes each change version 7. */
+/** Sends a change to node 1, which has no metadata replica. Node 2 commits it as map version 7. */
 function changeAtNodeOne() {
   const [clock, view] = [new ManualClock(), new ClusterView(nodeId(1))];
   view.update({ ...emptyTopology, version: 6, metadata });
@@ -38,8 +38,8 @@ function changeAtNodeOne() {
   return { view, state, reply, pass };
 }
 
-describe('a change of the cluster through a node that does not lead the metadata group', () => {
-  it('is answered when that node knows it, too', async () => {
+describe('a topology change sent to a node that does not lead the metadata group', () => {
+  it('is acknowledged once that node has received the new topology', async () => {
     const { view, state, reply, pass } = changeAtNodeOne();
     await pass(100);
     expect(state.answered).to.equal(false);
@@ -49,7 +49,7 @@ describe('a change of the cluster through a node that does not lead the metadata
     expect((await reply).version).to.equal(7);
   });
 
-  it('is answered in time for the caller if that node does not hear of it', async () => {
+  it("is acknowledged before the caller's deadline even if that node never receives the new topology", async () => {
     const { state, pass } = changeAtNodeOne();
     await pass(1900);
     expect(state.answered).to.equal(true);

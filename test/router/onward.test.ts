@@ -23,7 +23,10 @@ const terms = {
   onMapVersion: () => undefined,
 };
 
-/** What a client can ask for: a numbered write, and a delete with no condition but a revision. */
+/**
+ * Generates only writes that a client can send: with a session, and with no delete condition other
+ * than a revision.
+ */
 const sendable = anyWrite
   .filter(({ operation }) =>
     operation.kind === 'transaction'
@@ -44,7 +47,7 @@ function isAskable(operation: Inner): boolean {
   return operation.kind !== 'delete' || operation.condition.kind !== 'absent';
 }
 
-/** As the services of the other node read the request. */
+/** Decodes a forwarded request as the receiving node does. */
 function readThere(path: string, bytes: Uint8Array): Write[] {
   if (path === rpc.txn.path) {
     const request = rpc.txn.request.decode(bytes);
@@ -116,7 +119,9 @@ describe('a forwarded write', () => {
   });
 });
 
-/** Takes the fields out of decoded messages: those that were not sent are in their prototypes. */
+/**
+ * Copies decoded messages into plain objects, since unsent fields exist only on their prototypes.
+ */
 function plain(outcome: WriteOutcome | undefined): unknown {
   if (outcome?.kind === 'transaction')
     return { ...outcome, results: outcome.results.map((each) => plain(each)) };

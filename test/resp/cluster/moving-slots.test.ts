@@ -21,12 +21,12 @@ describe('a Redis client whose slot moves to another shard', () => {
     ]);
   }
 
-  it('waits for the handover for up to 1.5 s, and is told then to try again', async () => {
+  it('waits up to 1.5 s for the handover, and is then told to retry', async () => {
     const { served } = redis;
     await client.ask('SET k old');
     await step('exportBegin');
     await step('freeze');
-    // That of all deadlines among them.
+    // This count includes the shared deadline timer.
     const timers = served.clock.timersSet;
     const clients = ['GET k', 'SET k new', 'APPEND k x', 'STRLEN k'].map((command) => {
       const replies: RedisValue[] = [];

@@ -44,7 +44,10 @@ const unused = (): never => {
   throw new Error('only the way of a command is tested');
 };
 
-/** Node 1 of 4. Of `b` (slot 3300) and shard 1 it has a replica, of `a` (slot 15495) and shard 3 none. */
+/**
+ * Simulates node 1 of 4. It has a replica of shard 1 (key `b`, slot 3300), but not of shard 3 (key
+ * `a`, slot 15495).
+ */
 class Stage {
   readonly clock = new ManualClock();
   readonly leaders = new Map<number, number>([
@@ -54,7 +57,7 @@ class Stage {
   ]);
   readonly peers = new Map<number, Peer>();
   readonly context: CommandContext;
-  /** The client has closed its connection. */
+  /** True once the client has disconnected. */
   isGone = false;
 
   constructor() {
@@ -123,7 +126,7 @@ class Stage {
     };
   }
 
-  /** What a client hears instead of the command's reply; 'here' where it runs. */
+  /** Returns the redirect or error for a command, or 'here' if it would execute on this node. */
   async ask(line: string): Promise<string> {
     const words = line.split(' ').map((word) => Buffer.from(word));
     const command = commands.get(line.split(' ')[0]?.toLowerCase() ?? '');
@@ -132,7 +135,7 @@ class Stage {
     return reply === undefined ? 'here' : encodeReply(reply, 2).toString().trim();
   }
 
-  /** The reply to a cluster command, as a client sees it. */
+  /** Returns the reply to a cluster command, as a client sees it. */
   async run(line: string): Promise<string> {
     const [name = '', ...words] = line.split(' ');
     const command = clusterCommands.find((each) => each.name === name.toLowerCase());
@@ -146,25 +149,25 @@ class Stage {
   }
 }
 
-describe('a command on the port for Redis Cluster', () => {
+describe('a command on the Redis Cluster port', () => {
   let stage: Stage;
   beforeEach(() => {
     stage = new Stage();
   });
 
-  it('runs where its slot is led, and is sent there from other nodes', async () => {
+  it("executes on its slot's leader, and is redirected there by other nodes", async () => {
     expect(await stage.ask('GET b')).to.equal('here');
     expect(await stage.ask('GET c')).to.equal('-MOVED 7365 n2:7379');
     expect(await stage.ask('GET a')).to.equal('-MOVED 15495 n4:7379');
     expect(await stage.ask('PING')).to.equal('here');
   });
 
-  it('is refused when its keys are in several slots, before anybody looks for a leader', async () => {
+  it('is rejected before the leader lookup if its keys span several slots', async () => {
     stage.leaders.clear();
     expect(await stage.ask('MGET b c')).to.match(/^-CROSSSLOT Keys in request don't hash/);
   });
 
-  it('with a pinned key asks the node that has the pin, and only from the leader of its hash slot', async () => {
+  it('on a pinned key gets an ASK redirect, but only from the leader of its hash slot', async () => {
     expect(await stage.ask('GET {b}hot')).to.equal('-ASK 3300 n2:7379');
     expect(await stage.ask('GET {b}cold')).to.equal('here');
     stage.leaders.set(1, 3);
@@ -176,7 +179,7 @@ describe('a command on the port for Redis Cluster', () => {
     expect(await stage.ask('MGET {b}hot {b}cold'), 'this node splits them').to.equal('here');
   });
 
-  it('that only reads is answered by a follower after READONLY, until READWRITE', async () => {
+  it('that is read-only is served by a follower between READONLY and READWRITE', async () => {
     expect(await stage.run('READONLY')).to.equal('+OK\r\n');
     expect(await stage.ask('GET c')).to.equal('here');
     expect(await stage.ask('SET c 1')).to.equal('-MOVED 7365 n2:7379');
@@ -185,7 +188,7 @@ describe('a command on the port for Redis Cluster', () => {
     expect(await stage.ask('GET c')).to.equal('-MOVED 7365 n2:7379');
   });
 
-  it('waits for a leader, and then runs here or is sent there', async () => {
+  it('waits for a leader to be elected, and is then executed or redirected', async () => {
     for (const [leader, heard] of [
       [1, 'here'],
       [3, '-MOVED 7365 n3:7379'],
@@ -204,7 +207,7 @@ describe('a command on the port for Redis Cluster', () => {
     }
   });
 
-  it('is told after 1.5 s that there is no leader, and is never sent to a node that is away', async () => {
+  it('fails after 1.5 s without a leader, and is never redirected to an unreachable node', async () => {
     stage.isolate(2);
     const asked = stage.ask('GET c');
     await stage.clock.settle();
@@ -213,7 +216,7 @@ describe('a command on the port for Redis Cluster', () => {
     expect(stage.clock.timersSet).to.equal(0);
   });
 
-  it('does not begin any more when its client has gone while it waited', async () => {
+  it('is not executed if its client disconnected while it waited', async () => {
     stage.leaders.delete(2);
     const asked = stage.ask('SET c 1');
     stage.isGone = true;
@@ -229,11 +232,11 @@ describe('a command on the port for Redis Cluster', () => {
   });
 });
 
-describe('the cluster that clients of Redis Cluster are told of', () => {
+describe('the topology reported to Redis Cluster clients', () => {
   const idOf = async (stage: Stage): Promise<string> =>
     (await stage.run('CLUSTER MYID')).split('\r\n')[1] ?? '';
 
-  it('has all slots, and each node that is there once, as a master', async () => {
+  it('covers all slots, and lists each reachable node once, as a master', async () => {
     const stage = new Stage();
     const places = async (): Promise<readonly string[]> =>
       (await stage.run('CLUSTER NODES'))
@@ -246,7 +249,7 @@ describe('the cluster that clients of Redis Cluster are told of', () => {
       'n3:7379 master',
       'n4:7379 master 8192-16383',
     ]);
-    // Its shard is served by a node with a replica until there is a leader.
+    // Until the shard has a new leader, a node with one of its replicas is listed instead.
     stage.isolate(4);
     stage.leaders.delete(3);
     expect(await places()).to.deep.equal([
@@ -257,7 +260,7 @@ describe('the cluster that clients of Redis Cluster are told of', () => {
     expect(await stage.run('CLUSTER INFO')).to.contain('cluster_state:fail');
   });
 
-  it('names nodes by their data directories, the same in all replies', async () => {
+  it('derives node ids from the data directories, consistently across replies', async () => {
     const stage = new Stage();
     const id = await idOf(stage);
     expect(id).to.match(/^[0-9a-f]{40}$/);
@@ -265,7 +268,7 @@ describe('the cluster that clients of Redis Cluster are told of', () => {
       expect(await stage.run(`CLUSTER ${command}`)).to.contain(id);
   });
 
-  it('refuses what only the quorate command can do, and wrong arguments', async () => {
+  it('rejects administrative subcommands that need the quorate CLI, and invalid arguments', async () => {
     const stage = new Stage();
     expect(await stage.run('CLUSTER MEET n5 7379')).to.match(/^-ERR unknown subcommand 'MEET'/);
     expect(await stage.run('CLUSTER KEYSLOT')).to.equal(

@@ -2,11 +2,11 @@ import { expect } from 'chai';
 import { Glob } from '../../../src/resp/protocol/glob.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 
-describe('Parameters of CONFIG', () => {
+describe('CONFIG parameters', () => {
   const find = (parameters: ConfigParameters, ...patterns: string[]) =>
     Object.fromEntries(parameters.find(patterns.map((each) => new Glob(Buffer.from(each)))));
 
-  it('are found by patterns, and by the names that they had before', () => {
+  it('are found by pattern and by legacy alias', () => {
     const parameters = new ConfigParameters();
     expect(find(parameters, 'zset-max-*-value', 'save', 'none')).to.deep.equal({
       'zset-max-listpack-value': '64',
@@ -15,7 +15,7 @@ describe('Parameters of CONFIG', () => {
     });
   });
 
-  it('change by either name', () => {
+  it('can be set by name or alias', () => {
     const parameters = new ConfigParameters();
     expect(parameters.set([['List-Max-Ziplist-Size', '-5']])).to.equal(undefined);
     expect(find(parameters, 'list-max-listpack-size')).to.deep.equal({
@@ -23,7 +23,7 @@ describe('Parameters of CONFIG', () => {
     });
   });
 
-  it('stay all as they are when one of them cannot be set, with the reason that Redis gives', () => {
+  it('all stay unchanged if one cannot be set, and the error matches that of Redis', () => {
     const failed = (name: string, why: string): string =>
       `ERR CONFIG SET failed (possibly related to argument '${name}') - ${why}`;
     const parameters = new ConfigParameters();
@@ -52,7 +52,7 @@ describe('Parameters of CONFIG', () => {
       ).to.equal(problem);
       expect(find(parameters, 'list-compress-depth')).to.deep.equal({ 'list-compress-depth': '0' });
     }
-    // What is so already can be said.
+    // Setting a parameter to its current value is allowed.
     expect(parameters.set([['maxmemory', '0']])).to.equal(undefined);
   });
 });

@@ -7,7 +7,7 @@ const dumped = async (redis: MemoryRedis, key: string): Promise<Buffer> => {
 };
 
 describe('DUMP and RESTORE', () => {
-  it('bring back values of every type, with or without an expiry', async () => {
+  it('round-trip values of every type, with or without an expiry', async () => {
     const redis = new MemoryRedis();
     for (const each of ['SET t x', 'HSET h f v', 'RPUSH l a a', 'SADD s m', 'ZADD z 1.5 m'])
       await redis.ask(each);
@@ -23,7 +23,7 @@ describe('DUMP and RESTORE', () => {
     expect(await redis.ask('DUMP none')).to.equal(null);
   });
 
-  it('refuse bytes that were changed or cut', async () => {
+  it('reject a corrupted or truncated payload', async () => {
     const redis = new MemoryRedis();
     await redis.ask('SET t x');
     const payload = await dumped(redis, 't');

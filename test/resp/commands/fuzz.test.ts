@@ -7,7 +7,7 @@ import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Call, ServedShard } from '../../shard/served-shard.js';
 
 const keys = ['{1}k', '{1}l', '{1}m'];
-/** At the edges of what there is. */
+/** Boundary values for numeric arguments. */
 const numbers = [
   '0',
   '1',
@@ -76,8 +76,8 @@ const options = [
   'STORE',
 ];
 
-describe('any command on the values of a slot', () => {
-  it('is answered, whatever its words are, and leaves a log that every replica can apply', async function () {
+describe('a fuzzed Redis data command', () => {
+  it('gets a reply for any arguments, and produces a log that every replica can apply', async function () {
     this.timeout(60_000);
     const random = new Random(7);
     const served = ServedShard.leading();

@@ -3,7 +3,7 @@ import { expectSameReplies } from '../support/random-commands.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 
 describe('Redis commands on keys of any type', () => {
-  it('EXPIRE counts from now on, and deletes at once what is past', () =>
+  it('EXPIRE is relative to the current time, and deletes the key if the expiry is in the past', () =>
     expectReplies([
       ['EXPIRE a 10', 0],
       ['SET a 1', 'OK'],
@@ -18,7 +18,7 @@ describe('Redis commands on keys of any type', () => {
       ['TTL a', -2],
     ]));
 
-  it('EXPIRE heeds its conditions', () =>
+  it('EXPIRE respects its conditions', () =>
     expectReplies([
       ['SET a 1', 'OK'],
       ['EXPIRE a 10 XX', 0],
@@ -30,7 +30,7 @@ describe('Redis commands on keys of any type', () => {
       ['EXPIRE a 5 NX GT', '-ERR NX and XX, GT or LT options at the same time are not compatible'],
     ]));
 
-  it('RENAME and COPY take the expiry along', () =>
+  it('RENAME and COPY preserve the expiry', () =>
     expectReplies([
       ['RENAME a b', '-ERR no such key'],
       ['SET a 1 EX 10', 'OK'],
@@ -44,7 +44,7 @@ describe('Redis commands on keys of any type', () => {
       ['DEL a b c c', 2],
     ]));
 
-  it('COPY makes a collection of its own', () =>
+  it('COPY creates an independent collection', () =>
     expectReplies([
       ['RPUSH a 1', 1],
       ['COPY a b', 1],
@@ -53,7 +53,7 @@ describe('Redis commands on keys of any type', () => {
       ['LRANGE b 0 -1', ['1', '2']],
     ]));
 
-  it('SORT orders the elements without a look at other keys', () =>
+  it('SORT orders the elements without reading other keys', () =>
     expectReplies([
       ['RPUSH a 2 1', 2],
       ['SORT a BY nosort GET #', ['2', '1']],
@@ -116,7 +116,7 @@ describe('Redis commands on keys of any type, compared with redis-server', () =>
       },
     }));
 
-  it('gives the same replies about collections', () =>
+  it('gives the same replies for collections', () =>
     expectSameReplies(real, {
       seed: 2,
       count: 3000,

@@ -13,11 +13,11 @@ import {
   type GeoPoint,
 } from '../../../src/resp/commands/geo/geohash.js';
 
-/** Also at the edges of the map. */
+/** Generates coordinates in a range, including the edges of the map. */
 const within = ([min, max]: readonly [number, number]): fc.Arbitrary<number> =>
   fc.oneof(fc.double({ min, max, noNaN: true }), fc.constantFrom(min, max, 0, max - 1e-6));
 const places = fc.record({ longitude: within(longitudeRange), latitude: within(latitudeRange) });
-/** From less than a cell to all of the earth. */
+/** Distances from less than one geohash cell to the whole earth. */
 const lengths = fc.oneof(
   fc.double({ min: -3, max: 8, noNaN: true }).map((power) => 10 ** power),
   fc.constantFrom(0, 20_015_000, Infinity),
@@ -27,7 +27,7 @@ const shapes: fc.Arbitrary<Shape> = fc.oneof(
   fc.record({ kind: fc.constant('box' as const), widthM: lengths, heightM: lengths }),
 );
 
-/** A place about as far from the center as the edge of the shape. */
+/** Returns a location near the boundary of the search shape. */
 function nearEdge(
   center: GeoPoint,
   shape: Shape,
@@ -46,11 +46,11 @@ function nearEdge(
 }
 const share = fc.double({ min: -1.01, max: 1.01, noNaN: true });
 const directions = fc.array(fc.tuple(share, share), { maxLength: 30 });
-/** Also those that no place has, but that count as one: ZADD takes any. */
+/** Includes scores that are not valid geohashes, since ZADD accepts any score. */
 const scores = fc.array(fc.double({ min: 0, max: 4 ** 27, noNaN: true }), { maxLength: 10 });
 
-describe('the scores around a place', () => {
-  it('have all places in the shape', () => {
+describe('the geohash score ranges of a search area', () => {
+  it('cover every location in the shape', () => {
     let inside = 0;
     fc.assert(
       fc.property(places, shapes, directions, scores, (center, shape, near, any) => {
@@ -69,7 +69,7 @@ describe('the scores around a place', () => {
     expect(inside).to.be.above(10_000);
   });
 
-  it('are few ranges, one behind the other', () =>
+  it('are few, sorted and disjoint', () =>
     fc.assert(
       fc.property(places, shapes, (center, shape) => {
         const spans = findCoveringScoreSpans(shape, center);
@@ -81,7 +81,7 @@ describe('the scores around a place', () => {
       }),
     ));
 
-  it('are little of the map for a small shape', () => {
+  it('cover a small part of the map for a small shape', () => {
     const size = findCoveringScoreSpans(
       { kind: 'circle', radiusM: 1000 },
       { longitude: 13, latitude: 52 },

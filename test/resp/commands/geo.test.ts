@@ -4,8 +4,8 @@ import { isInstalled, RealRedis } from '../support/real-redis.js';
 
 const sicily = ['GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania', 2] as const;
 
-describe('commands on places', () => {
-  it('know where members are, and how far from each other', () =>
+describe('geospatial commands', () => {
+  it('return the positions of members and the distances between them', () =>
     expectReplies([
       sicily,
       ['GEOADD g CH 13.361389 38.115556 Palermo', 0],
@@ -15,7 +15,7 @@ describe('commands on places', () => {
       ['GEODIST g Palermo Catania', '166274.1516'],
       ['GEODIST g Palermo Catania km', '166.2742'],
       ['GEODIST g Palermo none', null],
-      // Any score may be in a sorted set.
+      // A sorted set may contain scores that are not valid geohashes.
       ['ZADD g inf far -1 near', 2],
       ['GEOPOS g far near', [null, null]],
       ['GEOSEARCH g FROMLONLAT 15 37 BYRADIUS 100 km WITHHASH', [['Catania', 3479447370796909]]],
@@ -35,7 +35,7 @@ describe('commands on places', () => {
       ['GEORADIUSBYMEMBER g Palermo 10 km', ['Palermo']],
     ]));
 
-  it('store what they find, with its place or its distance', () =>
+  it('store search results with their positions or distances', () =>
     expectReplies([
       sicily,
       ['GEOSEARCHSTORE to g FROMLONLAT 15 37 BYRADIUS 200 km', 2],
@@ -47,7 +47,7 @@ describe('commands on places', () => {
     ]));
 });
 
-describe('commands on places, compared with redis-server', () => {
+describe('geospatial commands, compared with redis-server', () => {
   let real: RealRedis | undefined;
 
   before(async function () {

@@ -28,7 +28,7 @@ describe('commands on hashes', () => {
     ]);
   });
 
-  it('find a hash without fields where there is none, and leave none behind', async () => {
+  it('treat a missing key as an empty hash, and delete a hash that becomes empty', async () => {
     await expectReplies([
       ['HGET h a', null],
       ['HMGET h a b', [null, null]],
@@ -40,12 +40,12 @@ describe('commands on hashes', () => {
       ['HSCAN h 0', ['0', []]],
       ['HSET h a 1', 1],
       ['HDEL h a', 1],
-      // A key without a value takes any type.
+      // The deleted key can be reused for another type.
       ['SADD h member', 1],
     ]);
   });
 
-  it('add whole numbers of 64 bits', async () => {
+  it('increment 64-bit integers', async () => {
     await expectReplies([
       ['HINCRBY h n 5', 5],
       ['HINCRBY h n -7', -2],
@@ -58,7 +58,7 @@ describe('commands on hashes', () => {
     ]);
   });
 
-  it('add decimals without rounding', async () => {
+  it('increment decimals without rounding errors', async () => {
     await expectReplies([
       ['HINCRBYFLOAT h n 0.1', '0.1'],
       ['HINCRBYFLOAT h n 0.2', '0.3'],
@@ -74,7 +74,7 @@ describe('commands on hashes', () => {
     ]);
   });
 
-  it('choose fields by chance', async () => {
+  it('pick random fields', async () => {
     const redis = new MemoryRedis();
     await redis.ask('HSET h a 1 b 2 c 3 d 4');
     const drawn = new Set<unknown>();
@@ -100,7 +100,7 @@ describe('commands on hashes', () => {
     ]);
   });
 
-  it('have maps and pairs in RESP3', async () => {
+  it('reply with maps and pairs in RESP3', async () => {
     const redis = new MemoryRedis();
     redis.version = 3;
     await redis.ask('HSET h a 1');
@@ -113,7 +113,7 @@ describe('commands on hashes', () => {
     );
   });
 
-  it('refuse a key of another type and words that are missing', async () => {
+  it('reject a key of the wrong type and missing arguments', async () => {
     const wrongType = '-WRONGTYPE Operation against a key holding the wrong kind of value';
     await expectReplies([
       ['SADD s a', 1],
@@ -167,7 +167,7 @@ describe('commands on hashes, compared with redis-server', () => {
           'DEL key',
           'HINCRBY key field value',
           'HINCRBYFLOAT key field value',
-          // More than there are: all come.
+          // A count above the size of the hash returns all fields.
           'HRANDFIELD key count randomOption*',
           'HSCAN key cursor scanOption*',
           'SADD other x',

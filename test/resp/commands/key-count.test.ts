@@ -3,7 +3,7 @@ import { KeyCount } from '../../../src/resp/commands/server/key-count.js';
 import { ManualClock } from '../../support/manual-clock.js';
 
 describe('the count of keys in INFO', () => {
-  it('is the last known one while a shard does not answer, and after a failure', async () => {
+  it('falls back to the last known value while a shard is unresponsive or after an error', async () => {
     const clock = new ManualClock();
     const asked: { resolve: (keys: number) => void; reject: (error: Error) => void }[] = [];
     const count = new KeyCount(

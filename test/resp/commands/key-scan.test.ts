@@ -18,7 +18,9 @@ const lowerHalf: readonly SlotSpan[] = [{ first: 0, last: 8191 }];
 const lowerNames = names.filter((name) => slotOf(Buffer.from(name)) <= 8191);
 const leaderless = new KvError('no leader', { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
 
-/** The cluster port of a node whose slots the test sets. It can read all slots. */
+/**
+ * The Redis Cluster port of a node whose slot assignment the test controls. It can read all slots.
+ */
 class Port {
   slots = lowerHalf;
   cursors = new ScanCursors();
@@ -79,13 +81,13 @@ describe('commands on all keys of a node', () => {
     port.slots = [];
   };
 
-  it('D68: SCAN finishes the slots that it began with, and the next one has the new slots', async () => {
+  it('D68: SCAN finishes the slots that it started with, and the next SCAN uses the new assignment', async () => {
     port.afterPage = loseSlots;
     expect(await port.scanAll()).to.include.members(lowerNames);
     expect(await port.scanAll()).to.deep.equal([]);
   });
 
-  it('D68: SCAN leaves out no key when the node has also forgotten its cursor', async () => {
+  it('D68: SCAN misses no key even if the node has evicted its cursor', async () => {
     port.afterPage = () => {
       loseSlots();
       port.cursors.find = () => undefined;
@@ -93,7 +95,7 @@ describe('commands on all keys of a node', () => {
     expect(await port.scanAll()).to.include.members(lowerNames);
   });
 
-  it('SCAN finds its place again after a restart of the node', async () => {
+  it('SCAN resumes from its cursor after a node restart', async () => {
     const remembered = await port.scanAll();
     port.cursors.find = () => undefined;
     expect(await port.scanAll()).to.deep.equal(remembered);

@@ -9,7 +9,7 @@ import { expectReplies } from '../support/expect-replies.js';
 import { expectSameReplies } from '../support/random-commands.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 
-/** Commands with their replies, one after the other on one keyspace. */
+/** Scenarios of commands and expected replies. Each runs in order on one keyspace. */
 const stories: Readonly<
   Record<string, readonly (readonly [command: string, reply: RedisValue])[]>
 > = {
@@ -115,10 +115,10 @@ const stories: Readonly<
   ],
 };
 
-describe('lists of Redis clients', () => {
+describe('Redis commands on lists', () => {
   for (const [title, steps] of Object.entries(stories)) it(title, () => expectReplies(steps));
 
-  it('change in few records when they are large', async () => {
+  it('write only a few records when they modify a large list', async () => {
     const list = new StoredCollection(ListValue);
     const elements = Array.from({ length: 3000 }, (_, at) => Buffer.from(String(at)));
     await list.value.splice(0, 0, elements);
@@ -165,7 +165,7 @@ describe('Redis commands on lists, compared with redis-server', () => {
     key: ['{t}a', '{t}b', '{t}c', '{t}none'],
     element: ['a', 'a', 'b', 'b', 'c', '', '17', '-1', 'x'.repeat(200)],
     number: ['-9223372036854775808', 'rank', 'rank', 'rank', 'rank', 'rank', 'rank'],
-    // Redis 7.0 finds any element with the lowest rank, whose opposite is over its limit.
+    // Redis 7.0 mishandles the minimum 64-bit rank, whose negation overflows.
     rank: '0 1 2 3 -1 -2 -3 7 -9 1000 9223372036854775807 9223372036854775808 1.5 x +1 01 -0'
       .split(' ')
       .concat(''),

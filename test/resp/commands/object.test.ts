@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { MemoryRedis } from '../support/memory-redis.js';
 
 describe('OBJECT', () => {
-  it('names the encoding that Redis would have chosen', async () => {
+  it('reports the encoding that Redis would use', async () => {
     const redis = new MemoryRedis();
     const long = 'v'.repeat(45);
     const items = Array.from({ length: 129 }, (_, n) => `${n} m${n}`).join(' ');

@@ -5,7 +5,7 @@ import {
   type SampleSource,
 } from '../../../src/resp/commands/support/random-sample.js';
 
-describe('the choice of random elements', () => {
+describe('random sampling of elements', () => {
   const all = ['a', 'b', 'c', 'd'];
   const generator = new Random(1);
   const random = (): number => generator.nextInt(2 ** 30) / 2 ** 30;
@@ -20,7 +20,7 @@ describe('the choice of random elements', () => {
     sampleElements(from(elements), count, random);
 
   for (const count of [0, 1, 2, 3, 4, 5])
-    it(`of ${count} brings different ones, each as often as others`, async () => {
+    it(`returns distinct, uniformly distributed elements for a count of ${count}`, async () => {
       const draws = 2000;
       const times = new Map(all.map((each) => [each, 0]));
       for (let draw = 0; draw < draws; draw++) {
@@ -32,7 +32,7 @@ describe('the choice of random elements', () => {
       for (const found of times.values()) expect(found).to.be.closeTo(expected, 100);
     });
 
-  it('of a negative count brings exactly so many, and all in turn', async () => {
+  it('returns exactly that many uniformly distributed elements for a negative count', async () => {
     const chosen = await choose(-400);
     expect(chosen).to.have.length(400);
     for (const each of all)
@@ -40,7 +40,7 @@ describe('the choice of random elements', () => {
     expect(await choose(-5, [])).to.deep.equal([]);
   });
 
-  it('reads no more of many than it needs, and brings different ones of them', async () => {
+  it('returns distinct elements of a large collection without reading more than it needs', async () => {
     const many = Array.from({ length: 5000 }, (_, n) => `e${n}`);
     const all = (): never => expect.fail('all were read');
     const chosen = await sampleElements({ ...from(many), listAll: all }, 1000, random);
@@ -50,7 +50,7 @@ describe('the choice of random elements', () => {
     );
   });
 
-  it('refuses a count that would fill the memory', async () => {
+  it('rejects a count that would exhaust memory', async () => {
     const error = await choose(-1_000_000).catch((reason: unknown) => reason);
     expect(String(error)).to.include('take more than 16777216 bytes');
   });

@@ -6,7 +6,7 @@ import { buildCommandStatsSection, info } from '../../../src/resp/commands/serve
 describe('INFO', () => {
   const counts = new CommandCounts();
   const facts = { Server: { quorate_node: 7 }, CPU: { used_cpu_user: 0.5 } };
-  // It asks for nothing else.
+  // INFO uses no other part of the context.
   const context = {
     info: () => ({ ...facts, Commandstats: buildCommandStatsSection(counts.stats()) }),
   } as unknown as CommandContext;
@@ -17,18 +17,18 @@ describe('INFO', () => {
     return reply.kind === 'bulk' ? Buffer.from(reply.value).toString() : reply.kind;
   };
 
-  it('tells the sections that are asked for, whatever their case', () => {
+  it('returns the requested sections, matching their names case-insensitively', () => {
     expect(ask('cpu')).to.equal('# CPU\r\nused_cpu_user:0.5\r\n');
     expect(ask('CLUSTER', 'cpu', 'none').split('\r\n\r\n').length).to.equal(2);
     expect(ask('none')).to.equal('');
   });
 
-  it('tells everything when no section is named', () => {
+  it('returns the default sections when none is named', () => {
     expect(ask()).to.equal(ask('default'));
     expect(ask()).to.include('redis_version:7.0.15\r\nredis_mode:standalone\r\nquorate_node:7\r\n');
   });
 
-  it('counts the commands since the last reset where that is asked for, as /metrics does', () => {
+  it('reports command stats since the last reset on request, counted as in /metrics', () => {
     counts.add('get', '', 0.000_010);
     counts.add('get', 'WRONGTYPE', 0.000_005);
     counts.add('get', 'MOVED', 0);

@@ -7,7 +7,7 @@ import { isInstalled, RealRedis } from '../support/real-redis.js';
 const wrongType = '-WRONGTYPE Operation against a key holding the wrong kind of value';
 
 describe('commands on sets', () => {
-  it('add and remove members, and know them', async () => {
+  it('add, remove and look up members', async () => {
     await expectReplies([
       ['SADD s a b a', 2],
       ['SADD s b c', 1],
@@ -21,7 +21,7 @@ describe('commands on sets', () => {
     ]);
   });
 
-  it('find an empty set where there is none, and leave none behind', async () => {
+  it('treat a missing key as an empty set, and delete a set that becomes empty', async () => {
     await expectReplies([
       ['SMEMBERS s', []],
       ['SCARD s', 0],
@@ -32,12 +32,12 @@ describe('commands on sets', () => {
       ['SRANDMEMBER s -2', []],
       ['SADD s a', 1],
       ['SREM s a', 1],
-      // A key without a value takes any type.
+      // The deleted key can be reused for another type.
       ['HSET s field value', 1],
     ]);
   });
 
-  it('move a member, and change nothing where that cannot be', async () => {
+  it('move a member, and change nothing if the move is impossible', async () => {
     await expectReplies([
       ['SADD from{t} a b', 2],
       ['SMOVE from{t} to{t} a', 1],
@@ -52,7 +52,7 @@ describe('commands on sets', () => {
     ]);
   });
 
-  it('combine sets', async () => {
+  it('compute unions, intersections and differences', async () => {
     await expectReplies([
       ['SADD one{t} a b c d', 4],
       ['SADD two{t} b c x', 3],
@@ -69,7 +69,7 @@ describe('commands on sets', () => {
     ]);
   });
 
-  it('store what they combine, whatever the key held', async () => {
+  it('store a combined set, overwriting a destination of any type', async () => {
     await expectReplies([
       ['SADD one{t} a b', 2],
       ['SADD two{t} b c', 2],
@@ -86,7 +86,7 @@ describe('commands on sets', () => {
     ]);
   });
 
-  it('refuse mistakes in numbers and options', async () => {
+  it('reject invalid numbers and options', async () => {
     const [noKeys, tooMany, negative] = [
       '-ERR numkeys should be greater than 0',
       "-ERR Number of keys can't be greater than number of args",
@@ -107,7 +107,7 @@ describe('commands on sets', () => {
     ]);
   });
 
-  it('choose members by chance, and take them away', async () => {
+  it('pick and pop random members', async () => {
     const redis = new MemoryRedis();
     await redis.ask('SADD s a b c d e');
     expect(await redis.ask('SRANDMEMBER s -20')).to.have.length(20);
@@ -157,7 +157,7 @@ describe('commands on sets, compared with redis-server', () => {
           'SCARD key',
           'SMOVE key key member',
           'DEL key',
-          // A set of one member, or a count of all: no choice is left.
+          // The result is deterministic if the set has one member or the count covers all members.
           'SADD single x',
           'SPOP single',
           'SRANDMEMBER single count*',

@@ -3,7 +3,7 @@ import { expectSameReplies } from '../support/random-commands.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 
 describe('Redis commands on strings', () => {
-  it('SET writes under conditions, and tells the old value', () =>
+  it('SET supports conditions, and returns the previous value', () =>
     expectReplies([
       ['SET a 1 XX', null],
       ['SET a 1 NX GET', null],
@@ -39,7 +39,7 @@ describe('Redis commands on strings', () => {
       ['GETEX a EX 1 PERSIST', '-ERR syntax error'],
     ]));
 
-  it('counts exactly with 64 bits', () =>
+  it('increments 64-bit integers exactly', () =>
     expectReplies([
       ['SET a 9223372036854775806', 'OK'],
       ['INCR a', 2 ** 63],
@@ -48,7 +48,7 @@ describe('Redis commands on strings', () => {
       ['DECRBY b -9223372036854775808', '-ERR decrement would overflow'],
     ]));
 
-  it('counts fractions without the noise of doubles', () =>
+  it('increments decimals without floating-point rounding errors', () =>
     expectReplies([
       ['INCRBYFLOAT a 0.1', '0.1'],
       ['INCRBYFLOAT a 0.2', '0.3'],
@@ -65,7 +65,7 @@ describe('Redis commands on strings', () => {
       ['MGET a b c', ['1', '2', null]],
     ]));
 
-  it('refuses strings that do not count elements', () =>
+  it('rejects strings that are not valid HyperLogLogs', () =>
     expectReplies([
       ['SET a x', 'OK'],
       ['PFADD a 1', '-WRONGTYPE Key is not a valid HyperLogLog string value.'],
@@ -75,7 +75,7 @@ describe('Redis commands on strings', () => {
       ['PFCOUNT a', Number.MAX_SAFE_INTEGER],
     ]));
 
-  it('refuses a string that no node would take, before it fills the memory', () =>
+  it('rejects an oversized string before allocating it', () =>
     expectReplies([
       ['SETRANGE a 536870908 b', '-ERR string exceeds maximum allowed size (proto-max-bulk-len)'],
       ['EXISTS a', 0],
@@ -137,7 +137,7 @@ describe('Redis commands on strings, compared with redis-server', () => {
       },
     }));
 
-  it('gives the same replies about bits', () =>
+  it('gives the same replies for bit operations', () =>
     expectSameReplies(real, {
       seed: 2,
       count: 3000,
@@ -196,7 +196,7 @@ describe('Redis commands on strings, compared with redis-server', () => {
       },
     }));
 
-  it('estimates the same numbers of elements', () =>
+  it('gives the same HyperLogLog estimates', () =>
     expectSameReplies(real, {
       seed: 4,
       count: 3000,

@@ -4,7 +4,10 @@ import { MemoryRedis } from '../support/memory-redis.js';
 import { expectSameReplies } from '../support/random-commands.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 
-/** Words of random commands. Members are compared by their bytes only where all have one score, as in `flat`. */
+/**
+ * Arguments for random commands. Lexicographic ranges are used only on sets with equal scores, such
+ * as `flat`.
+ */
 const words = {
   key: ['a', 'b', 'c'],
   any: ['key', 'key', 'key', 'key', 'flat', 'set', 'string', 'none'],
@@ -78,7 +81,7 @@ const commands = [
 ];
 
 describe('Redis commands on sorted sets', () => {
-  it('are found by their bytes also with other scores, where the bytes have the same order', () =>
+  it('support lexicographic ranges over differing scores if both orders agree', () =>
     expectReplies([
       ['ZADD z 1 a 2 b 3 c 4 d', 4],
       ['ZRANGE z [b [c BYLEX', ['b', 'c']],
@@ -89,7 +92,7 @@ describe('Redis commands on sorted sets', () => {
       ['ZREMRANGEBYLEX z - (c', 2],
     ]));
 
-  it('ZADD writes under conditions, and counts what it has changed', () =>
+  it('ZADD supports conditions, and counts the changed members', () =>
     expectReplies([
       ['ZADD z 1 a 2 b', 2],
       ['ZADD z NX 5 a 3 c', 1],
@@ -103,7 +106,7 @@ describe('Redis commands on sorted sets', () => {
       ['ZADD z INCR 1 a 2 b', '-ERR INCR option supports a single increment-element pair'],
     ]));
 
-  it('a command with a mistake changes nothing', () =>
+  it('an invalid command changes nothing', () =>
     expectReplies([
       ['ZADD z 1 a x b', '-ERR value is not a valid float'],
       ['ZCARD z', 0],
@@ -113,7 +116,7 @@ describe('Redis commands on sorted sets', () => {
       ['ZSCORE z a', 'inf'],
     ]));
 
-  it('orders members by score, then by their bytes', () =>
+  it('orders members by score, then lexicographically', () =>
     expectReplies([
       ['ZADD z 1 b 1 B 1 ba 0 c -inf d', 5],
       ['ZRANGE z 0 -1', ['d', 'c', 'B', 'b', 'ba']],
@@ -122,7 +125,7 @@ describe('Redis commands on sorted sets', () => {
       ['ZREVRANGE z 1 2', ['b', 'B']],
     ]));
 
-  it('finds ranges by score and by bytes', () =>
+  it('finds score ranges and lexicographic ranges', () =>
     expectReplies([
       ['ZADD z 1 a 2 b 3 c 4 d', 4],
       ['ZRANGEBYSCORE z (1 3', ['b', 'c']],
@@ -148,7 +151,7 @@ describe('Redis commands on sorted sets', () => {
       ['ZCARD x', 0],
     ]));
 
-  it('ZMPOP takes members from the first sorted set that has some', () =>
+  it('ZMPOP pops from the first non-empty sorted set', () =>
     expectReplies([
       ['ZADD y 1 a 2 b 3 c', 3],
       [
@@ -165,7 +168,7 @@ describe('Redis commands on sorted sets', () => {
       ['ZMPOP 2 x y MIN', null],
     ]));
 
-  it('ZRANDMEMBER chooses different members, or any', async () => {
+  it('ZRANDMEMBER picks distinct members, or allows repeats', async () => {
     const redis = new MemoryRedis();
     await redis.ask('ZADD z 1 a 2 b 3 c 4 d');
     const different = await redis.ask('ZRANDMEMBER z 3');
@@ -178,7 +181,7 @@ describe('Redis commands on sorted sets', () => {
     expect(['a', 'b', 'c', 'd']).to.include(await redis.ask('ZRANDMEMBER z'));
   });
 
-  it('ZSCAN brings each member of a large set once', async () => {
+  it('ZSCAN returns each member of a large set once', async () => {
     const redis = new MemoryRedis(true);
     const pairs = Array.from({ length: 100 }, (_, n) => `${n / 2} member${n}`);
     await redis.ask(`ZADD z ${pairs.join(' ')}`);

@@ -22,7 +22,7 @@ describe('admission of Redis clients', () => {
   let listener: RespListener;
   let clients: RedisClient[];
 
-  /** The budget has 8 connections, 6 of them for clients. */
+  /** Starts a listener with a limit of 8 connections, 6 of them for clients. */
   async function listen(silentMsMax = 30_000): Promise<void> {
     state = { rights: rightsOf({ ann: { read: [''] } }) };
     clients = [];
@@ -70,7 +70,7 @@ describe('admission of Redis clients', () => {
     return client;
   }
 
-  /** Returns the last of so many replies, once the node has ended the connection. */
+  /** Sends `text`, waits until the node disconnects, and returns the last of `count` replies. */
   async function lastReply(text: string, count = 1): Promise<RedisValue | undefined> {
     const client = connect();
     const replies = Promise.all(Array.from({ length: count }, () => client.reply()));
@@ -79,7 +79,7 @@ describe('admission of Redis clients', () => {
     return (await replies).at(-1);
   }
 
-  it('closes a client that begins a large command before its login (D77)', async () => {
+  it('disconnects a client that starts a large command before authenticating (D77)', async () => {
     await listen();
     const tooLong = '-ERR Protocol error: unauthenticated bulk length';
     const tooMany = '-ERR Protocol error: unauthenticated multibulk length';
@@ -91,12 +91,12 @@ describe('admission of Redis clients', () => {
     expect(await lastReply('AUTH wrong\r\n*11\r\n', 2)).to.equal(tooMany);
   });
 
-  it('closes a client after 256 commands without a login (D77)', async () => {
+  it('disconnects a client after 256 unauthenticated commands (D77)', async () => {
     await listen();
     expect(await lastReply('PING\r\n'.repeat(1000), 257)).to.match(/^-NOAUTH more than 256 /);
   });
 
-  it('takes a large command right behind AUTH, or with a certificate', async () => {
+  it('accepts a large command directly after AUTH, or with a client certificate', async () => {
     await listen();
     const value = 'x'.repeat(100_000);
     expect(await connect().askAll([auth, `ECHO ${value}`])).to.deep.equal(['OK', value]);
@@ -106,7 +106,7 @@ describe('admission of Redis clients', () => {
     expect(await connect().ask(`ECHO ${value}`)).to.equal(value);
   });
 
-  it('closes a client that stalls within a command, and keeps an idle one', async () => {
+  it('disconnects a client that stalls in the middle of a command, but keeps an idle one', async () => {
     await listen(20);
     state.identity = certificate;
     const [idle, stalled] = [connect(), connect()];
@@ -116,7 +116,7 @@ describe('admission of Redis clients', () => {
     expect(await idle.ask('PING')).to.equal('PONG');
   });
 
-  it('makes room by closing idle clients without a login, and refuses users beyond their share (D76)', async () => {
+  it('evicts idle unauthenticated clients when full, and rejects users over their connection quota (D76)', async () => {
     await listen();
     const user = connect();
     await user.ask(auth);
@@ -129,7 +129,7 @@ describe('admission of Redis clients', () => {
     expect(await user.ask('PING')).to.equal('PONG');
   });
 
-  it('closes clients and subscribers whose certificate has expired, unless they have a token (D78)', async () => {
+  it('disconnects clients and subscribers whose certificate has expired, unless they have a token (D78)', async () => {
     await listen();
     state.identity = certificate;
     const [client, subscriber, withToken] = [connect(), connect(), connect()];

@@ -25,10 +25,10 @@ const limits = {
 };
 const valueBytes = 1000;
 
-/** A store in memory that answers when the test says so, or a turn later. */
+/** An in-memory store that replies when the test releases it, or in the next event-loop tick. */
 class HeldStore {
   readonly values = new Map<string, string>();
-  /** Reads and writes that have begun, and those that are not answered. */
+  /** Counters of the started and of the unanswered reads and writes. */
   begun = 0;
   running = 0;
   runningMost = 0;
@@ -93,12 +93,15 @@ class HeldStore {
   }
 }
 
-/** Client and server share this event loop, so its turns measure their progress on a machine of any speed. */
+/**
+ * Waits for some event-loop ticks. Client and server share the loop, so this is independent of
+ * machine speed.
+ */
 async function passTurns(): Promise<void> {
   for (let turn = 0; turn < 1000; turn++) await new Promise(setImmediate);
 }
 
-describe('the connection of a Redis client', () => {
+describe('a Redis connection', () => {
   let store: HeldStore;
   let listener: RespListener;
   let client: RedisClient;
@@ -142,7 +145,7 @@ describe('the connection of a Redis client', () => {
     await listener.close();
   });
 
-  it('gets its replies in the order of its commands, whichever is done first', async () => {
+  it('returns replies in command order, regardless of completion order', async () => {
     let letFirst: () => void = () => undefined;
     store.hold = (key) =>
       key === 'a'
@@ -160,7 +163,7 @@ describe('the connection of a Redis client', () => {
     ['keeps its half of a closed connection', 'QUIT\r\n'],
     ['reads no replies', 'GET large\r\n'.repeat(64)],
   ] as const)
-    it(`is cut off when it ${what}, while an idle client stays`, async () => {
+    it(`is closed when its client ${what}, while an idle client stays connected`, async () => {
       const strict = await RespListener.open({
         ...listenerOptions(),
         limits: { ...limits, stallTimeoutMs: 20 },
@@ -181,19 +184,19 @@ describe('the connection of a Redis client', () => {
       }
     });
 
-  it('gets the replies that are ready together in one piece', async () => {
+  it('sends replies that are ready at the same time in one write', async () => {
     let pieces = 0;
     client.socket.on('data', () => pieces++);
     const replies = await client.askAll(Array.from({ length: 16 }, (_, n) => `SET k${n} ${n}`));
     expect([new Set(replies), pieces]).to.deep.equal([new Set(['OK']), 1]);
   });
 
-  it('sees its own writes: a command waits for earlier ones of its slot', async () => {
+  it('reads its own writes: a command waits for earlier commands on its slot', async () => {
     const replies = await client.askAll(['SET a 1', 'GET a', 'SET a 2', 'GET a', 'MGET b a']);
     expect(replies).to.deep.equal(['OK', '1', 'OK', '2', [null, '2']]);
   });
 
-  /** Keeps the first read or write back until the returned function is called. */
+  /** Delays the first read or write until the returned function is called. */
   function holdFirst(): () => void {
     let release: () => void = () => undefined;
     const held = new Promise<void>((resolve) => (release = resolve));
@@ -213,7 +216,7 @@ describe('the connection of a Redis client', () => {
     expect(store.values.get('a')).to.equal('2');
   });
 
-  it('D69: publishes in order and after its earlier writes, and holds up no later write', async () => {
+  it('D69: publishes in order and after its earlier writes, without delaying later writes', async () => {
     const subscriber = new RedisClient(listener.port);
     await subscriber.ask('SUBSCRIBE c');
     const heard = Promise.all([1, 2, 3].map(() => subscriber.reply()));
@@ -235,7 +238,7 @@ describe('the connection of a Redis client', () => {
     subscriber.close();
   });
 
-  it('has the commands of a pipeline on one slot carried out together, in their order', async () => {
+  it('executes pipelined commands on one slot as a batch, in order', async () => {
     const replies = await client.askAll([
       'SET a 0',
       ...Array.from({ length: 50 }, () => 'INCR a'),
@@ -255,23 +258,23 @@ describe('the connection of a Redis client', () => {
     expect(store.begun).to.be.below(10);
   });
 
-  it('can send any number of commands at once, of which a limited number run', async () => {
+  it('accepts a pipeline of any length, but limits the commands in flight', async () => {
     const commands = Array.from({ length: 5000 }, (_, n) => `SET k${n} ${n}`);
     const replies = await client.askAll(commands);
     expect(new Set(replies)).to.deep.equal(new Set(['OK']));
     expect(store.runningMost).to.equal(limits.keysInFlightMax);
   });
 
-  it('that reads no replies is served no further than the limit', async () => {
+  it('applies backpressure when its client does not read replies', async () => {
     store.values.set('k', 'v'.repeat(valueBytes));
     client.socket.pause();
     void client.askAll(Array.from({ length: 50_000 }, () => 'GET k'));
     await untilIdle();
-    // Sockets hold some megabytes on their way.
+    // The socket buffers hold a few more megabytes.
     expect(store.begun * valueBytes).to.be.within(limits.unreadBytesMax, 20_000_000);
   });
 
-  it('that has gone leaves nothing behind: what has not begun is dropped', async () => {
+  it('drops its queued commands when the client disconnects', async () => {
     void client.askAll(Array.from({ length: 1000 }, () => 'GET k'));
     while (store.begun === 0) await new Promise(setImmediate);
     client.close();
@@ -281,7 +284,7 @@ describe('the connection of a Redis client', () => {
     expect(store.begun - begun).to.be.at.most(1);
   });
 
-  it('gets a reply to each applied write when the node stops, while it goes on sending', async () => {
+  it('replies to every applied write during shutdown, even if the client keeps sending', async () => {
     let replies = '';
     let turn = 0;
     const sendMore = (): void => {
@@ -299,7 +302,7 @@ describe('the connection of a Redis client', () => {
     expect(replies.match(/^:\d+\r$/gm)).to.have.length(applied);
   });
 
-  it('has a share of the limit for the replies that all clients have not read', async () => {
+  it('gets a share of the node-wide limit on unread replies', async () => {
     store.values.set('k', 'v'.repeat(valueBytes));
     const own = { ...limits, unreadBytesMax: 1_000_000_000 };
     const options = { ...listenerOptions(), limits: own, allUnreadBytesMax: 1_000_000 };
@@ -315,7 +318,7 @@ describe('the connection of a Redis client', () => {
     await shared.close();
   });
 
-  it('that has gone leaves the rest of its pipeline undone', async () => {
+  it('does not execute the rest of a pipeline after the client disconnects', async () => {
     let letFirst: () => void = () => undefined;
     store.hold = () =>
       new Promise((resolve) => {
@@ -331,13 +334,13 @@ describe('the connection of a Redis client', () => {
     expect([store.begun, store.values.get('a')]).to.deep.equal([1, '1']);
   });
 
-  it('that has said its last word gets all replies', async () => {
+  it('delivers all replies after the client half-closes the socket', async () => {
     const replies = client.askAll(['SET a 1', 'GET a']);
     client.socket.end();
     expect(await replies).to.deep.equal(['OK', '1']);
   });
 
-  it('ends behind QUIT, and behind bytes that are no command', async () => {
+  it('closes after QUIT or a protocol error', async () => {
     const ended = new Promise((resolve) => client.socket.once('end', resolve));
     const replies = [client.reply(), client.reply()];
     client.socket.write('PING\r\nQUIT\r\nSET a 1\r\n');
@@ -346,7 +349,7 @@ describe('the connection of a Redis client', () => {
     expect(store.begun).to.equal(0);
   });
 
-  it('is cut off when it goes on behind its last reply', async () => {
+  it('is closed forcibly if the client keeps sending after the final reply', async () => {
     const { socket } = client;
     socket.on('error', () => undefined);
     const closed = new Promise((resolve) => socket.once('close', resolve));
@@ -358,7 +361,7 @@ describe('the connection of a Redis client', () => {
     clearInterval(writing);
   });
 
-  it('hears of a command that is too large without harm to others in its pipeline', async () => {
+  it('rejects an oversized command without affecting the rest of the pipeline', async () => {
     const replies = await client.askAll(['SET a 1', 'INCR a', 'SETRANGE {a}b 1500000 x', 'INCR a']);
     expect(replies.map((reply) => String(reply).slice(0, 12))).to.deep.equal([
       'OK',
@@ -368,12 +371,12 @@ describe('the connection of a Redis client', () => {
     ]);
   });
 
-  it('has its commands counted, with the first word of each error', async () => {
+  it('counts its commands, labelled with the first word of each error', async () => {
     await client.askAll(['SET a x', 'INCR a', 'LPOP a', 'PING']);
     expect(counted.sort()).to.deep.equal(['incr ERR', 'lpop WRONGTYPE', 'ping', 'set']);
   });
 
-  it('is told which words of a command are keys', async () => {
+  it('reports which arguments of a command are keys', async () => {
     const asked = [
       ['GETKEYS ZUNIONSTORE to 2 a b WEIGHTS 1 2', ['to', 'a', 'b']],
       ['GETKEYS EVAL return 0', []],
@@ -388,7 +391,7 @@ describe('the connection of a Redis client', () => {
     );
   });
 
-  it('chooses its version of the protocol', async () => {
+  it('negotiates the protocol version', async () => {
     const [, missing, hello] = await client.askAll(['HELLO 3', 'GET none', 'HELLO 2']);
     expect([missing, hello]).to.deep.equal([
       null,
@@ -420,7 +423,7 @@ describe('the connection of a Redis client', () => {
     ['KV_DISK_FULL', 'notApplied', '-OOM'],
     ['KV_NOT_INTEGER', 'notApplied', '-ERR'],
   ] as readonly (readonly [ErrorCode, Outcome, string])[])
-    it(`hears ${first.slice(1)} for ${code}, ${outcome}`, async () => {
+    it(`replies ${first.slice(1)} for ${code}, ${outcome}`, async () => {
       store.fails = new KvError('as the test says', { code, outcome });
       expect(String(await client.ask('SET a 1')).split(' ')[0]).to.equal(first);
     });

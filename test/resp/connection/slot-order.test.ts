@@ -2,10 +2,10 @@ import { expect } from 'chai';
 import { SlotOrder } from '../../../src/resp/connection/slot-order.js';
 import { slot, type Slot } from '../../../src/slots/slot.js';
 
-describe('the order of commands on slots', () => {
+describe('per-slot command ordering', () => {
   const [a, b, c] = [slot(1), slot(2), slot(3)];
 
-  it('lets a command wait for the last one of each of its slots, and for no other', async () => {
+  it('makes a command wait only for the previous command on each of its slots', async () => {
     const order = new SlotOrder();
     const free: Slot[] = [];
     const first = order.begin([a, b]);

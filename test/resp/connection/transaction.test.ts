@@ -7,7 +7,7 @@ import { ShardRedis } from '../support/shard-redis.js';
 const spoilt = '-EXECABORT Transaction discarded because of previous errors.';
 const wrongType = '-WRONGTYPE Operation against a key holding the wrong kind of value';
 
-describe('a transaction of a Redis client', () => {
+describe('a Redis MULTI transaction', () => {
   let redis: ShardRedis;
   let client: RedisClient;
   let other: RedisClient;
@@ -17,7 +17,7 @@ describe('a transaction of a Redis client', () => {
   });
   afterEach(() => redis.close());
 
-  /** Sends all commands in one piece. */
+  /** Sends all commands as one pipeline, and checks their replies. */
   const expectReplies = async (
     table: readonly (readonly [command: string, reply: unknown])[],
   ): Promise<void> => {
@@ -26,7 +26,7 @@ describe('a transaction of a Redis client', () => {
     );
   };
 
-  it('is carried out by EXEC as one entry of the log, with a reply for each command', async () => {
+  it('is executed by EXEC as one log entry, with a reply for each command', async () => {
     await expectReplies([
       ['MULTI', 'OK'],
       ['SET {t}a 1', 'QUEUED'],
@@ -50,21 +50,21 @@ describe('a transaction of a Redis client', () => {
       ['LPUSH {t}b 1', 'QUEUED'],
       ['EXEC', null],
       ['LLEN {t}b', 0],
-      // They are not watched any more.
+      // EXEC has cleared the watched keys.
       ['MULTI', 'OK'],
       ['LPUSH {t}b 1', 'QUEUED'],
       ['EXEC', [1]],
     ]);
   });
 
-  it('sees a change of a watched key that is in the same round of work', async () => {
+  it('detects a change to a watched key made in the same batch of jobs', async () => {
     await client.askAll(['WATCH k', 'MULTI', 'RPUSH k mine']);
     const [, reply] = await Promise.all([other.ask('RPUSH k theirs'), client.ask('EXEC')]);
     const elements = await client.ask('LRANGE k 0 -1');
     expect(reply === null ? ['theirs'] : ['mine', 'theirs']).to.deep.equal(elements);
   });
 
-  it('keeps the first look at a key that is watched again, and does not keep the second', async () => {
+  it('ignores a repeated WATCH of the same key, and limits the number of watched keys', async () => {
     const logged = (): number => redis.served.group.reads.length;
     await client.ask('WATCH k');
     await other.ask('RPUSH k 1');
@@ -83,7 +83,7 @@ describe('a transaction of a Redis client', () => {
     expect(replies[2000]).to.match(/^-ERR a connection can watch 10000 keys/);
   });
 
-  it('is not harmed by changes before WATCH, or behind UNWATCH or DISCARD', () =>
+  it('is not aborted by changes before WATCH, or after UNWATCH or DISCARD', () =>
     expectReplies([
       ['RPUSH a 1', 1],
       ['WATCH a', 'OK'],
@@ -104,7 +104,7 @@ describe('a transaction of a Redis client', () => {
       ['EXEC', [3]],
     ]));
 
-  it('is not carried out when a command was refused', () =>
+  it('is aborted if a queued command was rejected', () =>
     expectReplies([
       ['MULTI', 'OK'],
       ['RPUSH a 1', 'QUEUED'],
@@ -117,7 +117,7 @@ describe('a transaction of a Redis client', () => {
       ['EXEC', '-ERR EXEC without MULTI'],
     ]));
 
-  it('ends with RESET', () =>
+  it('is discarded by RESET', () =>
     expectReplies([
       ['WATCH a', 'OK'],
       ['RPUSH a 1', 1],
@@ -128,7 +128,7 @@ describe('a transaction of a Redis client', () => {
       ['EXEC', []],
     ]));
 
-  it('has limits for its length and its bytes', async () => {
+  it('is limited in command count and in bytes', async () => {
     const element = 'x'.repeat(9000);
     const replies = await client.askAll([
       'MULTI',

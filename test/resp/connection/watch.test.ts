@@ -14,7 +14,7 @@ import { ShardRedis } from '../support/shard-redis.js';
 const lock = '{t}lock';
 const comeAndGo = (key: string) => [write(put(key, 'v')), write(remove(key))];
 
-describe('WATCH of a key that has no value', () => {
+describe('WATCH of a missing key', () => {
   let redis: ShardRedis;
   let client: RedisClient;
   let other: RedisClient;
@@ -44,7 +44,7 @@ describe('WATCH of a key that has no value', () => {
     });
 
   for (const isRemoved of [false, true])
-    it(`D67: aborts EXEC when the key came and expired, and is ${isRemoved ? 'removed' : 'still stored'}`, async () => {
+    it(`D67: aborts EXEC when the key was created and expired, and is ${isRemoved ? 'removed' : 'still stored'}`, async () => {
       const { served } = redis;
       await client.ask(`WATCH ${lock}`);
       await other.ask(`SET ${lock} 1 PX 1000`);
@@ -67,7 +67,7 @@ describe('WATCH of a key that has no value', () => {
     expect(await exec()).to.deep.equal(['OK']);
   });
 
-  it('D67: aborts EXEC when the key comes and goes in entries that are not applied yet', async () => {
+  it('D67: aborts EXEC when the key is created and deleted by entries that are not yet applied', async () => {
     const { served } = redis;
     await client.ask(`WATCH ${lock}`);
     await exec();
@@ -81,7 +81,7 @@ describe('WATCH of a key that has no value', () => {
     expect(await reply).to.equal(null);
   });
 
-  it('D67: lets no write to the slot overtake a transaction that is being planned', async () => {
+  it('D67: lets no write to the slot overtake a transaction that is executing', async () => {
     const { served } = redis;
     const act = (): Promise<void> => {
       served.write(...comeAndGo(lock));
@@ -94,7 +94,7 @@ describe('WATCH of a key that has no value', () => {
     await served.until('the writes', () => historyOf(served.replica).position().endsWith('@2'));
   });
 
-  it('D67: plans a transaction again if another node may have led meanwhile', async () => {
+  it('D67: re-executes a transaction if another node may have been leader meanwhile', async () => {
     const { group, shard } = redis.served;
     let plans = 0;
     const act = (): Promise<number> => {
@@ -114,12 +114,12 @@ function historyOf({ machine }: { readonly machine: ShardMachine }): SlotHistory
   return openHistory(machine, slot, machine.slotState(slot));
 }
 
-describe('the history of a slot', function () {
+describe('the history of deleted keys in a slot', function () {
   this.timeout(30_000);
   const hadValue = (replica: Replica, position: string): boolean =>
     historyOf(replica).hadValueSince(position, bytes(lock), 0);
 
-  it('D67: misses no key after a restart, and doubts only earlier positions', async () => {
+  it('D67: assumes a change for positions before a restart, but not for later ones', async () => {
     const replica = Replica.fresh();
     const before = historyOf(replica).position();
     await replica.write(comeAndGo(lock));
@@ -128,7 +128,7 @@ describe('the history of a slot', function () {
     expect([hadValue(restarted, before), hadValue(restarted, after)]).to.deep.equal([true, false]);
   });
 
-  it('D67: misses no key that it has forgotten, and is not disturbed by other slots', async () => {
+  it('D67: assumes a change for keys that it has evicted, and is unaffected by other slots', async () => {
     const replica = Replica.fresh();
     const before = historyOf(replica).position();
     await replica.write(comeAndGo(lock));
@@ -138,7 +138,7 @@ describe('the history of a slot', function () {
     expect([hadValue(replica, before), hadValue(replica, after)]).to.deep.equal([true, false]);
   });
 
-  it('D67: misses no key that came and went before a migration', async () => {
+  it('D67: detects a key that was created and deleted before a migration', async () => {
     const shards = new TwoShards([slotOf(bytes(lock))]);
     const before = historyOf(shards.source).position();
     await shards.source.write(comeAndGo(lock));
@@ -147,7 +147,7 @@ describe('the history of a slot', function () {
     expect(hadValue(shards.target, historyOf(shards.target).position())).to.equal(false);
   });
 
-  it('D67: misses no key that came and went in a pin', async () => {
+  it('D67: detects a key that was created and deleted while pinned', async () => {
     const replica = Replica.fresh();
     const pin = { slot: toSlotOrPin(16_384), key: bytes(lock), isPrefix: false };
     const before = historyOf(replica).position();

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
-describe('a Redis client that waits for a value', () => {
+describe('a Redis client in a blocking command', () => {
   let redis: ShardRedis;
   let other: RedisClient;
   beforeEach(async () => {
@@ -11,12 +11,12 @@ describe('a Redis client that waits for a value', () => {
   });
   afterEach(() => redis.close());
 
-  /** One that waits by now; `replies` has what it has got. */
+  /** Connects a client and waits until it is blocked. `replies` collects its replies. */
   async function waiting(
     ...commands: readonly string[]
   ): Promise<{ client: RedisClient; replies: RedisValue[] }> {
     const { served } = redis;
-    // The timer of all deadlines runs by then.
+    // This first command starts the shared deadline timer.
     await other.ask('LLEN any');
     const timers = served.clock.timersSet;
     const client = redis.client();
@@ -30,7 +30,7 @@ describe('a Redis client that waits for a value', () => {
   const until = (replies: readonly RedisValue[], count = 1): Promise<void> =>
     redis.served.until('the reply', () => replies.length >= count);
 
-  it('gets the next value, in the order in which the clients came', async () => {
+  it('is served in arrival order', async () => {
     const first = await waiting('BLPOP {t}none {t}l 0');
     const second = await waiting('BRPOP {t}l 0');
     const third = await waiting('BLMPOP 0 2 {t}none {t}l LEFT COUNT 2');
@@ -44,7 +44,7 @@ describe('a Redis client that waits for a value', () => {
     expect(await other.ask('LLEN {t}l')).to.equal(0);
   });
 
-  it('is told when its time is over', async () => {
+  it('gets a reply when its timeout expires', async () => {
     const { replies } = await waiting('BLMOVE {t}a {t}b LEFT LEFT 7.5');
     await redis.served.pass(7400);
     expect(replies).to.deep.equal([]);
@@ -54,7 +54,7 @@ describe('a Redis client that waits for a value', () => {
     expect(await other.ask('RPUSH {t}a 1')).to.equal(1);
   });
 
-  it('keeps its place, however long it waits', async () => {
+  it('keeps its queue position, however long it waits', async () => {
     const first = await waiting('BLPOP l 0');
     await redis.served.pass(3000);
     const second = await waiting('BLPOP l 0');
@@ -66,7 +66,7 @@ describe('a Redis client that waits for a value', () => {
     expect([first.replies, second.replies]).to.deep.equal([[['l', 'a']], [['l', 'b']]]);
   });
 
-  it('gets what another one that has waited passes on', async () => {
+  it('receives an element that another unblocked client moves to its list', async () => {
     const last = await waiting('BRPOP {t}c 0');
     const middle = await waiting('BLMOVE {t}b {t}c LEFT LEFT 0');
     const first = await waiting('BRPOPLPUSH {t}a {t}b 0');
@@ -81,21 +81,21 @@ describe('a Redis client that waits for a value', () => {
     expect(redis.served.group.proposed.length).to.equal(logged + 1);
   });
 
-  it('leaves the value to others when it has gone', async () => {
+  it('consumes no element after it disconnects', async () => {
     const { client } = await waiting('BLPOP l 0');
     client.close();
     await redis.served.until('its end', () => redis.listener.connections === 1);
     expect(await other.askAll(['RPUSH l a', 'LPOP l'])).to.deep.equal([1, 'a']);
   });
 
-  it('does not see what is gone behind the command or transaction that brought it', async () => {
+  it('does not see an element that is added and removed within one command or transaction', async () => {
     const { replies } = await waiting('BLPOP l 0');
     await other.askAll(['MULTI', 'RPUSH l a', 'DEL l', 'SET l text', 'EXEC', 'DEL l', 'RPUSH l b']);
     await until(replies);
     expect(replies).to.deep.equal([['l', 'b']]);
   });
 
-  it('gets an error, and no element is lost, when the target is no list', async () => {
+  it('gets an error, and no element is lost, if the destination is not a list', async () => {
     const { replies } = await waiting('BLMOVE {t}a {t}b LEFT LEFT 0');
     await other.askAll(['SET {t}b text', 'RPUSH {t}a x']);
     await until(replies);
@@ -103,7 +103,7 @@ describe('a Redis client that waits for a value', () => {
     expect(await other.ask('LRANGE {t}a 0 -1')).to.deep.equal(['x']);
   });
 
-  it('takes members of sorted sets, and no elements of lists', async () => {
+  it('on a sorted set is not served by a list under the same key', async () => {
     const [lowest, highest] = [await waiting('BZPOPMIN z 0'), await waiting('BZPOPMAX z 0')];
     const some = await waiting('BZMPOP 0 1 z MIN COUNT 2');
     await other.askAll(['RPUSH z x', 'DEL z', 'ZADD z 1 a 2 b 3 c 4 d 5 e']);
@@ -123,7 +123,7 @@ describe('a Redis client that waits for a value', () => {
     ]);
   });
 
-  it('is told its mistakes at once', async () => {
+  it('gets an immediate error for invalid arguments', async () => {
     await other.ask('SET k text');
     const replies = await other.askAll([
       'BLPOP l -1',
@@ -148,7 +148,7 @@ describe('a Redis client that waits for a value', () => {
     ]);
   });
 
-  it('can be let go by another client', async () => {
+  it('can be unblocked by another client', async () => {
     for (const [reason, reply] of [
       ['', null],
       [' ERROR', '-UNBLOCKED client unblocked via CLIENT UNBLOCK'],
@@ -164,13 +164,13 @@ describe('a Redis client that waits for a value', () => {
     expect(await other.askAll(['RPUSH l a', 'LPOP l'])).to.deep.equal([1, 'a']);
   });
 
-  it('does not wait in a transaction', async () => {
+  it('does not block inside a transaction', async () => {
     const commands = ['BLPOP l 0', 'BLMOVE l l LEFT LEFT 0', 'BLMPOP 0 1 l LEFT', 'BZPOPMIN l 0'];
     const replies = await other.askAll(['MULTI', ...commands, 'EXEC']);
     expect(replies.at(-1)).to.deep.equal([null, null, null, null]);
   });
 
-  it('has its later commands carried out behind the wait', async () => {
+  it('has its later commands executed after it is unblocked', async () => {
     const { replies } = await waiting('BLPOP l 0', 'RPUSH m 1', 'PING');
     expect(await other.ask('LLEN m')).to.equal(0);
     await other.ask('RPUSH l a');
@@ -178,7 +178,7 @@ describe('a Redis client that waits for a value', () => {
     expect(replies).to.deep.equal([['l', 'a'], 1, 'PONG']);
   });
 
-  it('hears nothing of a new leader', async () => {
+  it('stays blocked across a leader change, and is served afterwards', async () => {
     const { served } = redis;
     const { replies } = await waiting('BLPOP l 0');
     served.group.stepDown({ kind: 'notApplied', reason: 'notLeader' });
@@ -190,7 +190,7 @@ describe('a Redis client that waits for a value', () => {
     expect(replies).to.deep.equal([['l', 'a']]);
   });
 
-  it('does not keep a node from stopping', async () => {
+  it('does not prevent the node from shutting down', async () => {
     const { client, replies } = await waiting('BLPOP l 0');
     const ended = new Promise((resolve) => client.socket.once('end', resolve));
     await Promise.all([redis.listener.close(), ended]);

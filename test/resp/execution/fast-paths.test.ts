@@ -1,14 +1,14 @@
 import { expect } from 'chai';
 import { ShardRedis } from '../support/shard-redis.js';
 
-describe('plain writes of Redis clients', () => {
+describe('simple Redis writes on the fast path', () => {
   let redis: ShardRedis;
   beforeEach(async () => {
     redis = await ShardRedis.open();
   });
   afterEach(() => redis.close());
 
-  it('go into the log as they are, those of all clients together', async () => {
+  it('are logged directly, batched across all clients', async () => {
     const clients = [redis.client(), redis.client()];
     await Promise.all(clients.map((client) => client.ask('PING')));
     const { length } = redis.served.group.proposed;
@@ -20,7 +20,7 @@ describe('plain writes of Redis clients', () => {
     expect(redis.served.group.proposed.length - length).to.be.at.most(2);
   });
 
-  it('may be parts of one command, whose keys are in several slots', async () => {
+  it('also serve a multi-key command that spans several slots', async () => {
     const client = redis.client();
     await client.ask('PING');
     const { length } = redis.served.group.proposed;
@@ -31,7 +31,7 @@ describe('plain writes of Redis clients', () => {
     expect(redis.served.group.proposed.length - length).to.equal(1);
   });
 
-  it('have the counters of Redis: 64 bits, and its errors', async () => {
+  it('implement Redis counters, with 64-bit range and the same errors', async () => {
     const client = redis.client();
     expect(
       await client.askAll([

@@ -14,7 +14,7 @@ import { Call, ServedShard } from '../../shard/served-shard.js';
 import { reportOf } from '../../shard/two-shards.js';
 
 const keys = ['{t}a', '{t}b', '{t}c'];
-/** Other clients write it all the time: work that has read it is planned again. */
+/** Other clients write this key constantly, so jobs that read it conflict and are retried. */
 const busyKey = '{t}busy';
 const pin = { slot: toSlotOrPin(16_384), key: bytes('{t}a'), isPrefix: false };
 
@@ -33,14 +33,14 @@ function workOf(words: readonly string[]): Job<Replies> {
 const textOf = (reply: Reply | undefined): string | undefined =>
   reply?.kind === 'bulk' ? Buffer.from(reply.value).toString() : undefined;
 
-/** Clients of lists in one slot, and all that can come between them. */
+/** Simulates list clients on one slot, with random faults and interleavings. */
 class Run {
   readonly served = ServedShard.leading();
-  /** Elements in lists and on their way, by what clients were told. */
+  /** The elements that are stored or in flight, according to the replies that clients received. */
   private readonly stored = new Set<string>();
-  /** The keys of each client that waits. */
+  /** The keys of each blocked client. */
   private readonly waiting = new Map<object, readonly string[]>();
-  /** Clients that were let go: they ask again. */
+  /** The commands of clients that were unblocked without a result and will retry. */
   private readonly again: (readonly string[])[] = [];
   private isPinned = false;
   private pushed = 0;
@@ -93,7 +93,7 @@ class Run {
         return work.execute(keyspace);
       },
     };
-    // It may be taken before its client knows that it is stored.
+    // An element may be popped before its push is acknowledged.
     for (const element of elements) this.stored.add(element);
     this.served.shard.execute(isBusy ? reading : work, new Call()).catch((error: unknown) => {
       this.expectPassing(error);
@@ -108,7 +108,10 @@ class Run {
     }, this.expectPassing);
   }
 
-  /** Adds or takes an element, and then fails, or its caller is gone before that is logged. */
+  /**
+   * Pushes or pops an element in a job that then fails, or whose caller disconnects before the
+   * commit.
+   */
   private fail(isGone: boolean): void {
     const work = workOf(
       this.random.nextInt(2) === 0 ? ['RPUSH', this.one(), 'never'] : ['LPOP', this.one()],
@@ -135,7 +138,7 @@ class Run {
       },
       (error: unknown) => {
         this.waiting.delete(client);
-        // Only some of its keys are pinned now.
+        // The command is rejected if only some of its keys are pinned.
         if (error instanceof KvError && error.code === 'KV_INVALID') return;
         this.expectPassing(error);
         this.again.push(names);
@@ -175,8 +178,8 @@ class Run {
   }
 }
 
-describe('clients that wait for values', () => {
-  it('never wait while there is one, and no element is lost or taken twice, whatever happens', async function () {
+describe('blocked Redis clients', () => {
+  it('never stay blocked while an element is available, and no element is lost or popped twice under random faults', async function () {
     this.timeout(60_000);
     for (let seed = 1; seed <= 30; seed++) {
       const run = new Run(seed);
@@ -188,10 +191,10 @@ describe('clients that wait for values', () => {
     }
   });
 
-  it('get the value that a client before them would have taken, had it not gone', async () => {
+  it('receive the element that an earlier, disconnected client would have popped', async () => {
     const served = ServedShard.leading();
     const { shard, group } = served;
-    // Both clients come while this is logged, and are planned together behind it.
+    // Both clients arrive while this write is being logged, so they are executed in the next batch.
     group.atOnce = false;
     void shard.execute(workOf(['RPUSH', 'l', 'x']), new Call());
     await served.settle();
@@ -213,9 +216,9 @@ describe('clients that wait for values', () => {
     expect(reply?.kind === 'array' && textOf(reply.items[1])).to.equal('x');
   });
 
-  it('are all served by one command that brings enough for all', async () => {
+  it('are all served by one command that pushes enough elements', async () => {
     const { shard } = ServedShard.leading();
-    // More keys than are read for one plan.
+    // The clients use more keys than one batch reads.
     const clients = Array.from({ length: 1000 }, (_, n) =>
       shard.execute(workOf(['BLPOP', '{t}l', `{t}${n}`, '0']), new Call()),
     );
@@ -227,7 +230,7 @@ describe('clients that wait for values', () => {
     );
   });
 
-  it('get what a former leader has stored, also if that is not applied here yet', async () => {
+  it('receive an element that a former leader stored, even if it is not yet applied locally', async () => {
     const [former, next] = [ServedShard.leading(), ServedShard.leading()];
     await former.shard.execute(workOf(['RPUSH', 'l', 'x']), new Call());
     next.group.readsAtOnce = false;
@@ -239,7 +242,7 @@ describe('clients that wait for values', () => {
     expect(reply?.kind).to.equal('array');
   });
 
-  it('are sent on when their slot has gone to another shard', async () => {
+  it('are redirected when their slot migrates to another shard', async () => {
     const { shard, replica } = ServedShard.leading();
     const slot = slotOf(bytes('l'));
     const step = (kind: SlotStepKind, terms = { ...emptyStepArgs, slot }): Promise<unknown> =>

@@ -14,7 +14,7 @@ import { slotOf } from '../../../src/slots/slot.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { RedisClient } from '../../support/redis-client.js';
 
-/** Every command with the right that it needs. A new command needs a place here. */
+/** The permission that each command requires. Add every new command here. */
 const expected: Readonly<Record<CommandPermission, string>> = {
   open: 'auth hello quit reset',
   user: `acl asking client cluster command discard echo exec info multi ping readonly readwrite script select
@@ -48,8 +48,8 @@ const users = {
   all: { read: [''], write: [''] },
 };
 
-describe('the rights that Redis commands need', () => {
-  it('are stated for each command', () => {
+describe('the permissions that Redis commands require', () => {
+  it('are declared for every command', () => {
     const found = new Map<CommandPermission, string[]>();
     for (const command of commands.values())
       found.set(command.permission, [...(found.get(command.permission) ?? []), command.name]);
@@ -132,7 +132,7 @@ describe('the rights that Redis commands need', () => {
       expect(allowed(`${command} r${sets}`), command).to.equal('reader both all');
   });
 
-  it('depend on the keys, and on options that tell of a value', () => {
+  it('depend on the keys, and on options that reveal a value', () => {
     expect({
       'get r': allowed('get r'),
       'mget r w': allowed('mget r w'),
@@ -184,7 +184,7 @@ describe('the rights that Redis commands need', () => {
 const work = ({ job: { execute: act, keys } }: RedisJobRequest): ReturnType<typeof act> =>
   act(new Keyspace({ nowMs: 1, random: () => 0, found: keys.map((key) => [key, undefined]) }));
 
-describe('a Redis client of a cluster with rights', () => {
+describe('a Redis client with access control enabled', () => {
   const state = { rights: rightsOf(users) };
   const control = new TestControl(state);
   let listener: RespListener;
@@ -248,7 +248,7 @@ describe('a Redis client of a cluster with rights', () => {
   const codes = async (...asked: readonly string[]): Promise<readonly string[]> =>
     (await client.askAll(asked)).map((reply) => String(reply).split(/[ ,]/)[0] ?? '');
 
-  it('says who it is with AUTH or HELLO', async () => {
+  it('authenticates with AUTH or HELLO', async () => {
     const [reader, all] = [tokenOf('reader'), tokenOf('all')];
     expect(
       await codes('GET r', 'PING', 'HELLO 3', `AUTH all ${reader}`, 'AUTH wrong', 'ACL WHOAMI'),
@@ -265,7 +265,7 @@ describe('a Redis client of a cluster with rights', () => {
     expect(await codes(`HELLO 2 AUTH default ${all}`, 'SET r 1')).to.deep.equal(['server', 'OK']);
   });
 
-  it('loses its rights with its token, also within a transaction', async () => {
+  it('loses its permissions when its token is revoked, even within a transaction', async () => {
     await client.ask(`AUTH ${tokenOf('both')}`);
     expect(await codes('MULTI', 'SET w 1', 'SET r 1', 'EXEC')).to.deep.equal([
       'OK',
@@ -282,7 +282,7 @@ describe('a Redis client of a cluster with rights', () => {
     expect(await codes('PING')).to.deep.equal(['-NOAUTH']);
   });
 
-  it('is cut off when it listens and may not any more', async () => {
+  it('is disconnected when its permission to subscribe is revoked', async () => {
     await client.ask(`AUTH ${tokenOf('all')}`);
     await client.ask('SUBSCRIBE news');
     listener.recheckPermissions();
@@ -294,7 +294,7 @@ describe('a Redis client of a cluster with rights', () => {
   });
 
   for (const subscribe of ['SUBSCRIBE', 'PSUBSCRIBE', 'SSUBSCRIBE'])
-    it(`stays connected after ${subscribe} until it loses the prefix of a channel`, async () => {
+    it(`stays connected after ${subscribe} until it loses permission for a channel's prefix`, async () => {
       await client.askAll([
         `AUTH ${tokenOf('both')}`,
         `${subscribe} r:news`,
@@ -309,13 +309,13 @@ describe('a Redis client of a cluster with rights', () => {
       await closed;
     });
 
-  it('looks at no key outside its pattern, even with a made-up cursor', async () => {
+  it('scans no key outside its pattern, even with a forged cursor', async () => {
     await client.ask(`AUTH ${tokenOf('reader')}`);
     expect(await client.ask('SCAN 12345 MATCH r*')).to.deep.equal(['0', []]);
     expect([...scanned]).to.deep.equal(['r']);
   });
 
-  it('needs no password while rights are off', async () => {
+  it('needs no password while access control is disabled', async () => {
     state.rights = { ...state.rights, enabled: false };
     control.reload();
     expect(await codes('GET r', 'AUTH x', 'AUTH default x', 'ACL WHOAMI')).to.deep.equal([
@@ -326,7 +326,7 @@ describe('a Redis client of a cluster with rights', () => {
     ]);
   });
 
-  it('is known by the token that it sent before rights were on', async () => {
+  it('is identified by a token that it sent before access control was enabled', async () => {
     state.rights = { ...state.rights, enabled: false };
     control.reload();
     expect(await codes(`AUTH default ${tokenOf('reader')}`, 'AUTH reader x')).to.deep.equal([

@@ -6,8 +6,8 @@ import { RequestBatcher } from '../../../src/resp/execution/request-batcher.js';
 const failure = (code: ErrorCode, outcome: Outcome = 'notApplied'): KvError =>
   new KvError(code, { code, outcome });
 
-describe('requests for single keys of one turn', () => {
-  /** What was asked, in one text for each time. */
+describe('single-key requests in one event-loop tick', () => {
+  /** One string per batch that was sent. */
   let asked: string[];
   let answer: (request: string, together: number) => string | KvError;
   let bytesOf: (request: string) => number;
@@ -41,14 +41,14 @@ describe('requests for single keys of one turn', () => {
     return ended.map((each) => (each instanceof KvError ? each.code : each));
   };
 
-  it('go together to their shard, and each gets its own answer', async () => {
+  it('are batched per shard, and each gets its own reply', async () => {
     expect(await results('a1', 'b1', 'a2', 'b2')).to.deep.equal(['A1', 'B1', 'A2', 'B2']);
     expect(asked).to.deep.equal(['a1 a2', 'b1 b2']);
     expect(await results('a3')).to.deep.equal(['A3']);
     expect(asked).to.have.length(3);
   });
 
-  it('go alone where their slot has moved, or the reply had no room', async () => {
+  it('are retried individually if their slot has moved or the reply was full', async () => {
     answer = (request, together) => {
       if (together === 1) return 'alone';
       if (request === 'a2') return failure('KV_WRONG_SHARD');
@@ -57,14 +57,14 @@ describe('requests for single keys of one turn', () => {
     expect(await results('a1', 'a2', 'a3')).to.deep.equal(['together', 'alone', 'alone']);
   });
 
-  it('are never asked twice when the outcome is unknown, nor when alone', async () => {
+  it('are not retried if the outcome is unknown or they were sent alone', async () => {
     answer = (request) =>
       request === 'a1' ? failure('KV_MOVING', 'unknown') : failure('KV_MOVING');
     expect(await results('a1', 'a2')).to.deep.equal(['KV_MOVING', 'KV_MOVING']);
     expect(asked).to.deep.equal(['a1 a2', 'a2']);
   });
 
-  it('all fail when asking fails', async () => {
+  it('all fail if their batch fails', async () => {
     answer = () => {
       throw failure('KV_UNAVAILABLE');
     };
@@ -72,7 +72,7 @@ describe('requests for single keys of one turn', () => {
     expect(asked).to.have.length(1);
   });
 
-  it('are cut by their bytes and by their number', async () => {
+  it('are split into batches by size and count', async () => {
     bytesOf = (request) => (request === 'a2' ? 1000 * KiB : 1);
     await results('a1', 'a2', 'a3', 'a4');
     expect(asked).to.deep.equal(['a1', 'a2', 'a3 a4']);

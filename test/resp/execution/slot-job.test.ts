@@ -8,7 +8,7 @@ import { Keyspace } from '../../../src/shard/values/keyspace.js';
 const key = Buffer.from('k');
 const wordsOf = (line: string): Buffer[] => line.split(' ').map((word) => Buffer.from(word));
 
-/** Replies to commands on one key, which holds a string. */
+/** Executes commands on one key that holds a string, and returns their replies. */
 async function replies(value: Buffer, ...lines: readonly string[]): Promise<readonly Reply[]> {
   const work = buildJobRequest({ commands: lines.map(wordsOf), version: 2 }, defaultLimits);
   const found = [[key, { value, expiresAtMs: 0 }]] as const;
@@ -22,8 +22,8 @@ async function messageOf(work: Promise<unknown>): Promise<string> {
   );
 }
 
-describe('commands on the values of a slot', () => {
-  it('see one another, and one that is refused does not harm the others', async () => {
+describe('Redis commands in one slot job', () => {
+  it("see each other's writes, and a rejected command does not affect the others", async () => {
     const [first, refused, last] = await replies(Buffer.from('1'), 'INCR k', 'LPOP k', 'GET k');
     expect(first).to.deep.equal({ kind: 'integer', value: 2n });
     expect(refused)
@@ -32,7 +32,7 @@ describe('commands on the values of a slot', () => {
     expect(last).to.deep.equal({ kind: 'bulk', value: Buffer.from('2') });
   });
 
-  it('are undone together when a value or the reply becomes too large', async () => {
+  it('are rolled back together when a value or the reply becomes too large', async () => {
     const mebibyte = Buffer.alloc(1024 * 1024);
     expect(await messageOf(replies(mebibyte, 'INCR k', 'APPEND k x'))).to.contain(
       'size of a value',
@@ -43,7 +43,7 @@ describe('commands on the values of a slot', () => {
 });
 
 describe('the reply of another node', () => {
-  it('can be read again', () => {
+  it('round-trips through its encoding', () => {
     const items: readonly Reply[] = [
       { kind: 'integer', value: -1n },
       { kind: 'bulk', value: Buffer.from('a\r\nb') },

@@ -8,13 +8,13 @@ import { Call } from '../../shard/served-shard.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
-describe('the end of a blocking command', () => {
+describe('unblocking a blocking command', () => {
   let redis: ShardRedis;
   let other: RedisClient;
   beforeEach(async () => {
     redis = await ShardRedis.open();
     other = redis.client();
-    // The timer of all deadlines runs from here on.
+    // This first command starts the shared deadline timer.
     await other.ask('LLEN any');
   });
   afterEach(() => redis.close());
@@ -26,7 +26,7 @@ describe('the end of a blocking command', () => {
     await served.until('a client that waits', () => served.clock.timersSet > timers);
   }
 
-  /** A blocking pop of `l` at the shard; `during` runs each time it has looked at the list. */
+  /** Runs a blocking pop of `l` on the shard. `during` is called after each read of the list. */
   function pop(signal: AbortSignal | undefined, during: () => void): Promise<string> {
     const keys = [bytes('l')];
     const act = async (keyspace: Keyspace): Promise<Buffer | undefined> => {
@@ -41,7 +41,7 @@ describe('the end of a blocking command', () => {
       .then(String, (error: unknown) => `${(error as KvError).code} ${(error as KvError).outcome}`);
   }
 
-  it('D66: drops the rest of the pipeline of a client that has gone', async () => {
+  it('D66: drops the rest of the pipeline of a disconnected client', async () => {
     await other.ask('RPUSH b 1 2');
     const client = redis.client();
     await block(client, 'BLPOP a 0\r\nBLPOP b 0\r\nLPOP b\r\n');
@@ -50,7 +50,7 @@ describe('the end of a blocking command', () => {
     expect(await other.ask('LLEN b')).to.equal(2);
   });
 
-  it('D66: gives the client an element that is already in the log, and CLIENT UNBLOCK says 0', async () => {
+  it('D66: delivers an element whose pop is already logged, and CLIENT UNBLOCK returns 0', async () => {
     const { served } = redis;
     const client = redis.client();
     const id = await client.ask('CLIENT ID');
@@ -65,19 +65,19 @@ describe('the end of a blocking command', () => {
     expect([await pushed, await reply, await unblocked]).to.deep.equal([1, ['l', 'a'], 0]);
   });
 
-  it('D66: takes nothing when its first attempt failed after the client had gone', async () => {
+  it('D66: pops nothing if the first attempt conflicts after the client has disconnected', async () => {
     await other.ask('RPUSH l a');
     const ending = new AbortController();
     const popped = pop(ending.signal, () => {
       if (ending.signal.aborted) return;
       ending.abort();
-      // This write reaches the log first, so the pop is planned again.
+      // This write reaches the log first, so the pop is retried.
       redis.served.write(write(put('l', 'text')));
     });
     expect(await popped).to.equal('KV_CANCELLED notApplied');
   });
 
-  it('does not begin to wait when the client went while it looked', async () => {
+  it('does not block if the client disconnected during the first attempt', async () => {
     const ending = new AbortController();
     const popped = pop(ending.signal, () => {
       ending.abort();
@@ -85,7 +85,7 @@ describe('the end of a blocking command', () => {
     expect(await popped).to.equal('undefined');
   });
 
-  it('does not begin to wait when the leader changed while it looked', async () => {
+  it('does not block if the leader changed during the first attempt', async () => {
     const { group } = redis.served;
     const popped = pop(undefined, () => {
       group.stepDown({ kind: 'notApplied', reason: 'notLeader' });
@@ -95,14 +95,14 @@ describe('the end of a blocking command', () => {
     expect(await popped).to.equal('KV_UNAVAILABLE notApplied');
   });
 
-  it('does not begin to wait when slots moved while it looked', async () => {
+  it('does not block if slots migrated during the first attempt', async () => {
     const popped = pop(undefined, redis.served.replica.machine.onSlotsMoved);
     await redis.served.settle();
     await redis.served.pass(1000);
     expect(await popped).to.equal('KV_UNAVAILABLE notApplied');
   });
 
-  it('D66: ends a forwarded wait, also when the request to end it comes first', () => {
+  it('D66: cancels a forwarded blocking command, even if the cancellation arrives first', () => {
     const waits = new ForwardedWaits();
     const controllers = ['early', 'late', 'never'].map((id) => {
       const controller = new AbortController();
@@ -114,7 +114,7 @@ describe('the end of a blocking command', () => {
     expect(controllers.map(({ signal }) => signal.aborted)).to.deep.equal([true, true, false]);
   });
 
-  it('forgets a forwarded wait whose call has ended without an answer', () => {
+  it('releases a forwarded blocking command whose RPC ended without a reply', () => {
     const waits = new ForwardedWaits();
     const forgotten = new AbortController();
     waits.add(bytes('old'), forgotten, { ended: true });

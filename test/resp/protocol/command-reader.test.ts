@@ -4,7 +4,7 @@ import { CommandReader, type ParsedCommand } from '../../../src/resp/protocol/co
 
 const limits = { argumentBytesMax: 100, commandBytesMax: 250, argumentsMax: 5 };
 
-/** Everything that is read when the bytes come cut at these places. */
+/** Parses `bytes`, split into chunks at the offsets in `cuts`, and returns all commands. */
 function readAll(bytes: Buffer, cuts: readonly number[] = []): readonly ParsedCommand[] {
   const reader = new CommandReader(limits);
   const places = [0, ...[...cuts].sort((a, b) => a - b), bytes.byteLength];
@@ -23,8 +23,8 @@ const textsOf = (commands: readonly ParsedCommand[]): unknown =>
   );
 const ping = encoded([Buffer.from('PING')]);
 
-describe('commands from the bytes of a Redis client', () => {
-  it('are the same wherever the bytes are cut', () => {
+describe('the RESP command parser', () => {
+  it('returns the same commands however the input is split into chunks', () => {
     const words = fc.array(fc.uint8Array({ maxLength: 40 }), { minLength: 1, maxLength: 5 });
     fc.assert(
       fc.property(fc.array(words, { maxLength: 5 }), fc.array(fc.nat(400)), (all, cuts) => {
@@ -37,7 +37,7 @@ describe('commands from the bytes of a Redis client', () => {
     );
   });
 
-  it('can be typed by hand, with quotes and escapes', () => {
+  it('parses inline commands with quotes and escapes', () => {
     const typed = `PING\r\n\r\nset k "a b\\x21\\n"\nset k 'it\\'s'\r\n`;
     expect(textsOf(readAll(Buffer.from(typed)))).to.deep.equal([
       ['PING'],
@@ -51,7 +51,7 @@ describe('commands from the bytes of a Redis client', () => {
     ['size of a command in bytes', [1, 2, 3].map(() => Buffer.alloc(90)), 250],
     ['number of arguments', [1, 2, 3, 4, 5, 6].map(() => Buffer.alloc(1)), 5],
   ] as const)
-    it(`over the limit are skipped, and the next one is read: ${what}`, () => {
+    it(`skips an oversized command and parses the next one: ${what}`, () => {
       const bytes = Buffer.concat([encoded(words), ping]);
       for (const cuts of [[], [3, 20, 60, 100]])
         expect(textsOf(readAll(bytes, cuts))).to.deep.equal([
@@ -69,7 +69,7 @@ describe('commands from the bytes of a Redis client', () => {
     ['set k "a\r\n', 'unbalanced quotes in request'],
     ['x'.repeat(70_000), 'too big inline request'],
   ] as const)
-    it(`end with an error, and nothing behind it counts: ${why}`, () => {
+    it(`reports a protocol error and ignores all later input: ${why}`, () => {
       const all = Buffer.concat([ping, Buffer.from(bytes)]);
       expect(textsOf(readAll(Buffer.concat([all, ping]), [all.byteLength]))).to.deep.equal([
         ['PING'],
@@ -77,7 +77,7 @@ describe('commands from the bytes of a Redis client', () => {
       ]);
     });
 
-  it('are refused while all clients together have sent too much of unfinished ones', () => {
+  it('rejects commands while the incomplete commands of all clients exceed the memory budget', () => {
     const unfinished = { bytes: 0, bytesMax: 1000 };
     const wide = { argumentBytesMax: 1000, commandBytesMax: 2000, argumentsMax: 5, unfinished };
     const [one, other] = [new CommandReader(wide), new CommandReader(wide)];
@@ -101,7 +101,7 @@ describe('commands from the bytes of a Redis client', () => {
     expect(other.push(Buffer.from('PING\r\n'))).to.have.length(1);
   });
 
-  it('are refused when others have taken the room since they were announced, unless they are small (D77)', () => {
+  it('rejects a large command if other clients used up the budget after its header arrived (D77)', () => {
     const unfinished = { bytes: 0, bytesMax: 1000, exemptBytes: 100 };
     const wide = { argumentBytesMax: 1000, commandBytesMax: 2000, argumentsMax: 5, unfinished };
     const readers = Array.from({ length: 3 }, () => new CommandReader(wide));
@@ -119,7 +119,7 @@ describe('commands from the bytes of a Redis client', () => {
     expect(kinds).to.deep.equal(['command,command', 'tooLarge,command', 'tooLarge,command']);
   });
 
-  it('never throw, and never hold more than a command, whatever comes', () => {
+  it('never throws and buffers at most one command, for any input', () => {
     const pieces = fc.oneof(
       fc.constantFrom(
         '*',

@@ -16,12 +16,12 @@ describe('patterns of KEYS and SCAN', () => {
     ['*a*b', ['ab', 'xaxxb', 'aab'], ['ba', 'abx']],
     ['', [''], ['a']],
   ] as const)
-    it(`'${pattern}' takes ${yes.join(', ')} and not ${no.join(', ')}`, () => {
+    it(`'${pattern}' matches ${yes.join(', ')} and not ${no.join(', ')}`, () => {
       for (const text of yes) expect(matches(pattern, text), text).to.equal(true);
       for (const text of no) expect(matches(pattern, text), text).to.equal(false);
     });
 
-  it('of letters, ? and * are like regular expressions, and all matches begin with the prefix', () => {
+  it('with letters, ? and * match like regular expressions, and all matches start with the literal prefix', () => {
     const pattern = fc.array(fc.constantFrom('a', 'b', '?', '*'), { maxLength: 8 });
     const text = fc.array(fc.constantFrom('a', 'b'), { maxLength: 10 });
     fc.assert(
@@ -37,7 +37,7 @@ describe('patterns of KEYS and SCAN', () => {
     );
   });
 
-  it('with many stars take no longer than the product of both lengths', () => {
+  it('with many stars match in time bounded by pattern length times key length', () => {
     expect(matches(`${'a*'.repeat(2000)}b`, 'a'.repeat(4000))).to.equal(false);
   });
 });

@@ -48,7 +48,7 @@ async function listenerWith(messages: PubSubBroker): Promise<RespListener> {
   });
 }
 
-describe('messages between Redis clients', () => {
+describe('Redis pub/sub', () => {
   let listener: RespListener;
   let clients: RedisClient[];
   const client = (): RedisClient => {
@@ -67,7 +67,7 @@ describe('messages between Redis clients', () => {
     await listener.close();
   });
 
-  it('reach those that listen to the channel, or to a pattern of its name', async () => {
+  it('delivers a message to subscribers of its channel or of a matching pattern', async () => {
     const [one, other, speaker] = [client(), client(), client()];
     const confirmed = [one.ask('SUBSCRIBE news sport'), one.reply()];
     expect(await Promise.all(confirmed)).to.deep.equal([
@@ -88,14 +88,14 @@ describe('messages between Redis clients', () => {
     expect(await speaker.ask('PUBSUB NUMPAT')).to.equal(1);
   });
 
-  it('refuse a pattern over 4 KiB, and then subscribe to none of the others', async () => {
+  it("rejects a pattern over 4 KiB, and subscribes to none of the command's other patterns", async () => {
     const subscriber = client();
     const refusal = await subscriber.ask(`PSUBSCRIBE a* ${'b'.repeat(4097)}`);
     expect(refusal).to.equal('-ERR pattern is over the limit of 4096 bytes');
     expect(await subscriber.ask('PUBSUB NUMPAT')).to.equal(0);
   });
 
-  it('of SPUBLISH reach those of SSUBSCRIBE alone', async () => {
+  it('delivers SPUBLISH messages only to SSUBSCRIBE subscribers', async () => {
     const [one, other, speaker] = [client(), client(), client()];
     expect(await one.ask('SSUBSCRIBE news')).to.deep.equal(['ssubscribe', 'news', 1]);
     await other.ask('SUBSCRIBE news');
@@ -105,7 +105,7 @@ describe('messages between Redis clients', () => {
     expect(await speaker.ask('PUBSUB SHARDCHANNELS')).to.deep.equal(['news']);
   });
 
-  it('end with UNSUBSCRIBE, RESET and the connection', async () => {
+  it('ends subscriptions on UNSUBSCRIBE, RESET and disconnect', async () => {
     const [one, other, speaker] = [client(), client(), client()];
     await one.ask('SUBSCRIBE a');
     expect(await one.ask('UNSUBSCRIBE')).to.deep.equal(['unsubscribe', 'a', 0]);
@@ -119,7 +119,7 @@ describe('messages between Redis clients', () => {
     expect(await speaker.ask('PUBLISH a x')).to.equal(0);
   });
 
-  it('leave a client of RESP2 few commands, and one of RESP3 all', async () => {
+  it('restricts the commands of a RESP2 subscriber, but not of a RESP3 subscriber', async () => {
     const [old, modern] = [client(), client()];
     await old.ask('SUBSCRIBE a');
     expect(await old.ask('ECHO x')).to.match(/^-ERR Can't execute 'echo': only \(P\|S\)SUBSCRIBE/);
@@ -133,7 +133,7 @@ describe('messages between Redis clients', () => {
     ]);
   });
 
-  it('cut a client off that does not read them', async () => {
+  it('disconnects a subscriber that does not read its messages', async () => {
     const [deaf, speaker] = [client(), client()];
     await deaf.ask('SUBSCRIBE a');
     deaf.socket.pause();
@@ -143,7 +143,7 @@ describe('messages between Redis clients', () => {
   });
 });
 
-/** Calls to other nodes that the test answers. */
+/** A fake forwarder whose RPCs the test completes. */
 class HeldCalls implements RpcForwarder {
   readonly forwarded = 0;
   readonly held: { readonly request: ForwardRequest; readonly done: UnaryDone }[] = [];
@@ -157,14 +157,14 @@ class HeldCalls implements RpcForwarder {
   }
 }
 
-describe('messages to other nodes', () => {
+describe('pub/sub messages to other nodes', () => {
   const message = (text: string) => ({
     channel: Buffer.from('c'),
     payload: Buffer.from(text),
     isSharded: false,
   });
 
-  it('go one call after the other, in their order, and arrive there', async () => {
+  it('are delivered in order, with one RPC in flight at a time', async () => {
     const [calls, clock, heard] = [new HeldCalls(), new ManualClock(), [] as string[]];
     const relay = new PubSubRelay({ calls, clock, addresses: () => ['n2:7400'] });
     const there = new PubSubBroker(() => expect.fail('it is passed on again'));
@@ -188,7 +188,7 @@ describe('messages to other nodes', () => {
     expect(heard).to.deep.equal(['1', '2', '3', '4']);
   });
 
-  it('are dropped also when they are empty, as each takes memory', async () => {
+  it('count towards the queue limit even if they are empty', async () => {
     const [calls, clock] = [new HeldCalls(), new ManualClock()];
     const relay = new PubSubRelay({ calls, clock, addresses: () => ['n2:7400'] });
     for (let n = 0; n < 200_000; n++) relay.send(message(''));
@@ -201,7 +201,7 @@ describe('messages to other nodes', () => {
     expect(sent).to.be.within(50_000, 100_000);
   });
 
-  it('are dropped, not kept without end, when a node does not answer', async () => {
+  it('are dropped instead of queued without limit when a node is unresponsive', async () => {
     const [calls, clock] = [new HeldCalls(), new ManualClock()];
     const relay = new PubSubRelay({ calls, clock, addresses: () => ['n2:7400'] });
     for (let n = 0; n < 40; n++) relay.send(message('x'.repeat(2 ** 20)));

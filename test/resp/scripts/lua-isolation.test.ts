@@ -11,7 +11,7 @@ async function run(source: string, host = noCalls): Promise<LuaValue> {
   return result.kind === 'value' ? result.value : result.text;
 }
 
-/** Runs a script, and lets `meanwhile` happen while it waits for the reply of its second call. */
+/** Runs a script, and calls `meanwhile` while the script waits for the reply to its second call. */
 function runAround(source: string, meanwhile: () => Promise<unknown>): Promise<LuaValue> {
   let calls = 0;
   return run(source, async () => {
@@ -21,8 +21,8 @@ function runAround(source: string, meanwhile: () => Promise<unknown>): Promise<L
   });
 }
 
-describe('a script beside those of other users', () => {
-  /** It uses all that another script could try to change. */
+describe('a Lua script that shares the interpreter with other users', () => {
+  /** This script uses all the global state that another script could try to modify. */
   const observer = `
     local first = math.random(1e9) redis.call("a") redis.call("b")
     return table.concat({
@@ -48,7 +48,7 @@ describe('a script beside those of other users', () => {
       expect(await runAround(observer, () => Promise.resolve()), 'afterwards').to.equal(alone);
     });
 
-  it('finds the garbage collector running, and the memory of the last script free (D64)', async () => {
+  it("starts with the garbage collector running and the previous script's memory freed (D64)", async () => {
     const hog = `collectgarbage("stop") collectgarbage("setpause", 1e6)
       local t, text = {}, string.rep("x", 2 ^ 20) for at = 1, 100 do t[at] = text .. at end`;
     const churn = `redis.call("a") redis.call("b")
@@ -58,8 +58,8 @@ describe('a script beside those of other users', () => {
     expect(hogged).to.equal('ERR not enough memory');
   });
 
-  describe('whose thread another script ends', () => {
-    /** The pattern overflows the stack of the interpreter, which ends the thread at once. */
+  describe('whose worker thread is crashed by another script', () => {
+    /** Crashes the worker thread with a pattern that overflows the interpreter's stack. */
     async function crash(): Promise<void> {
       const script = 'return string.rep("a", 1e6):find(string.rep("a?", 1e6))';
       const problem: unknown = await run(script).catch((error: unknown) => error);

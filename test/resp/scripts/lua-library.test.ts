@@ -103,7 +103,7 @@ const scripts: Readonly<Record<string, readonly string[]>> = {
     'return #cjson.encode(cjson.decode(string.rep("[", 1000) .. string.rep("]", 1000)))',
     'return {pcall(cjson.decode, string.rep("[", 1001))}',
   ],
-  // In Redis a setting outlasts the script, so each is set back.
+  // In Redis a cjson setting persists after the script, so each script restores it.
   'the settings of cjson': [
     ['encode_sparse_array', 'true, 2, 3', 'false, 2, 10', 'encode, {[5] = 1}'],
     ['encode_max_depth', '1', '1000', 'encode, {{}}'],
@@ -135,7 +135,7 @@ const scripts: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
-describe("Lua's library in scripts", () => {
+describe('the Lua standard library in scripts', () => {
   it('formats a time in milliseconds', async () => {
     const script = 'return string.format("%d %x", 1798208384123, tonumber("1a2ad926c7b", 16))';
     expect(await run(new MemoryRedis(), script)).to.equal('$25\r\n1798208384123 1a2ad926c7b\r\n');
@@ -146,7 +146,7 @@ describe("Lua's library in scripts", () => {
     expect(await run(new MemoryRedis(), script)).to.equal(':1000001\r\n');
   });
 
-  it('decodes more numbers than a function of Lua can have constants', async () => {
+  it("decodes more numbers than Lua's limit on constants per function", async () => {
     const json = JSON.stringify(Array.from({ length: 2 ** 18 + 1 }, (_, at) => at));
     expect(await run(new MemoryRedis(), 'return #cjson.decode(ARGV[1])', json)).to.equal(
       ':262145\r\n',

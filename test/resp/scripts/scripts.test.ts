@@ -6,7 +6,7 @@ import { isInstalled, RealRedis } from '../support/real-redis.js';
 
 const keys = ['k', 'z', 'none'];
 
-/** Sends a script with three keys, and the words behind it. Resolves to the bytes of the reply. */
+/** Runs a script with three keys and further arguments. Resolves to the raw reply. */
 async function run(
   redis: MemoryRedis | RealRedis,
   script: string,
@@ -22,9 +22,9 @@ async function ask(redis: MemoryRedis, ...words: string[]): Promise<string> {
 
 const hashOf = (script: string): string => createHash('sha1').update(script).digest('hex');
 
-/** Scripts that must bring the same bytes from this version and from redis-server. */
+/** Scripts whose replies must match those of redis-server byte for byte. */
 const scripts = [
-  // Values of Lua as replies.
+  // Conversion of Lua values to replies.
   'return {1, 2.9, "x", true, false, {3}, nil, 4}',
   'return -1.5',
   'return 1e300',
@@ -40,13 +40,13 @@ const scripts = [
   'return _G',
   'redis.setresp(3) return {true, false, 1}',
   'return "a\\0b\\r\\n\\255"',
-  // Replies as values of Lua.
+  // Conversion of replies to Lua values.
   'return cjson.encode({redis.call("set", KEYS[1], "v"), redis.call("get", KEYS[1]), redis.call("get", "none")})',
   'redis.call("zadd", "z", 1.5, "b", 2, "c") return cjson.encode(redis.call("zrange", "z", 0, -1, "withscores"))',
   'redis.setresp(3) return cjson.encode({redis.call("zscore", "z", "b"), redis.call("zrange", "z", 0, -1, "withscores")})',
   'redis.setresp(3) return redis.call("zrange", "z", 0, -1, "withscores")',
   'return {type(redis.call("get", "none")), type(redis.call("strlen", "k"))}',
-  // Numbers as words of commands.
+  // Numbers as command arguments.
   'redis.call("set", "k", 10 / 2) return redis.call("get", "k")',
   'redis.call("set", "k", 0.1) return redis.call("get", "k")',
   'redis.call("set", "k", 9007199254740991) return redis.call("get", "k")',
@@ -71,13 +71,13 @@ const scripts = [
   'local isFine, problem = pcall(function() redis.call("incr", "z") end) return {tostring(isFine), problem}',
   'return {pcall(function(...) return redis.call("get", "k"), ... end, 1, 2)}',
   'return {xpcall(function() error("a", 0) end, function(problem) return problem .. "b" end)}',
-  // Parts of Lua that scripts use.
+  // Commonly used Lua features.
   'local f = coroutine.wrap(function() for at = 1, 3 do coroutine.yield(redis.call("get", "k") .. at) end end) return {f(), f()}',
   'return loadstring("return KEYS[1]")()',
   'return ("a,b"):gsub(",", "%%") .. string.format("%5.1f|%q", 3.14159, "x")',
   'local t = {3, 1, 2} table.sort(t, function(a, b) return a > b end) return t',
   'return {#ARGV, ARGV[1], KEYS[3]}',
-  // What Redis adds to Lua.
+  // The Redis extensions to Lua.
   'return redis.sha1hex("a")',
   'return {bit.band(255, 15), bit.bnot(0), bit.lshift(1, 31), bit.rshift(-1, 28), bit.ror(1, 1), bit.bswap(1)}',
   'return {bit.tohex(255), bit.tohex(-1, -4), bit.tobit(4294967295), bit.arshift(-8, 1), bit.bxor(1, 2, 4)}',
@@ -85,7 +85,7 @@ const scripts = [
   'return cjson.encode({[1] = 1, [5] = 1})',
   'return cjson.decode("[1, null, {\\"a\\": [true, \\"\\\\u00e9\\\\ud83d\\\\ude00\\"]}]")[3].a[2]',
   'return {pcall(cjson.encode, 0 / 0)}',
-  // The first line.
+  // The shebang line.
   '#!lua flags=no-writes\nlocal reply = redis.call("set", "k", 1)',
   '#!lua flags=other\nreturn 1',
   '#!lua name=x\nreturn 1',
@@ -93,8 +93,8 @@ const scripts = [
   '#!lua',
 ];
 
-describe('scripts of Redis clients', () => {
-  it('are remembered by their hash, until they are forgotten', async () => {
+describe('Redis Lua scripts', () => {
+  it('are cached by their hash until the cache is flushed', async () => {
     const redis = new MemoryRedis();
     const [noScript, hash] = [
       '-NOSCRIPT No matching script. Please use EVAL.\r\n',
@@ -112,7 +112,7 @@ describe('scripts of Redis clients', () => {
     expect(await ask(redis, 'EVALSHA', hash, '0')).to.equal(noScript);
   });
 
-  it('change nothing with EVAL_RO', async () => {
+  it('cannot write under EVAL_RO', async () => {
     const redis = new MemoryRedis();
     const script = 'local reply = redis.call("set", KEYS[1], 1)';
     expect(await ask(redis, 'EVAL_RO', script, '1', 'k')).to.match(
@@ -121,14 +121,14 @@ describe('scripts of Redis clients', () => {
     expect(await ask(redis, 'EXISTS', 'k')).to.equal(':0\r\n');
   });
 
-  it('reach only the keys that they were given', async () => {
+  it('can access only their declared keys', async () => {
     const redis = new MemoryRedis();
     expect(await run(redis, 'return redis.call("get", "other")')).to.match(
       /^-ERR Script attempted to access the key 'other', which it was not given/,
     );
   });
 
-  it('tell the time by which keys expire', async () => {
+  it('get the clock that determines key expiry from TIME', async () => {
     const redis = new MemoryRedis();
     redis.nowMs = 1_700_000_000_123;
     expect(await run(redis, 'return table.concat(redis.call("time"), ".")')).to.equal(
@@ -143,7 +143,7 @@ describe('scripts of Redis clients', () => {
     'coroutine.wrap(function() while true do end end)()',
     'redis.call("set", KEYS[1], "new") while true do redis.call("get", KEYS[1]) end',
   ])
-    it(`are stopped, and change nothing: ${endless}`, async () => {
+    it(`are aborted without any effect if they do not terminate: ${endless}`, async () => {
       const redis = new MemoryRedis();
       await ask(redis, 'SET', 'k', 'old');
       const problem: unknown = await run(redis, endless).catch((error: unknown) => error);
@@ -151,7 +151,7 @@ describe('scripts of Redis clients', () => {
       expect(await ask(redis, 'GET', 'k')).to.equal('$3\r\nold\r\n');
     });
 
-  it('hold up neither the node nor the scripts behind them, even by a search without an end (D65)', async () => {
+  it('block neither the node nor queued scripts, even with an endless pattern match (D65)', async () => {
     const redis = new MemoryRedis();
     let turns = 0;
     const timer = setInterval(() => turns++, 50);
@@ -167,25 +167,25 @@ describe('scripts of Redis clients', () => {
     expect(await run(redis, 'return 1')).to.equal(':1\r\n');
   });
 
-  it('keep their status replies in one line', async () => {
+  it('cannot put line breaks into status replies', async () => {
     const redis = new MemoryRedis();
     expect(await run(redis, 'return {ok="a\\r\\n+b"}')).to.equal('+a +b\r\n');
   });
 
-  it('are stopped when their result is too large to copy', async () => {
+  it('are aborted when their result is too large to copy', async () => {
     const script = 'local t = {string.rep("x", 1e6)} for _ = 1, 40 do t = {t, t} end return t';
     const problem: unknown = await run(new MemoryRedis(), script).catch((error: unknown) => error);
     expect(String(problem)).to.include('a value is over the limit of 67108864 bytes');
   });
 
-  it('have a limit of memory, and leave it to the next one', async () => {
+  it('have a memory limit, and release their memory for the next script', async () => {
     const redis = new MemoryRedis();
     const script = 'local text = "x" while true do text = text .. text end';
     expect(await run(redis, script)).to.match(/^-ERR not enough memory/);
     expect(await run(redis, 'return #string.rep("x", 1000000)')).to.equal(':1000000\r\n');
   });
 
-  it('see neither files nor processes nor what other scripts have left', async () => {
+  it('cannot access files, processes or state left by other scripts', async () => {
     const redis = new MemoryRedis();
     for (const name of [
       'io',

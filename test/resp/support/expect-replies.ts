@@ -1,14 +1,14 @@
-/** Commands with the replies that they must get. */
+/** Table-driven checks of Redis commands and their expected replies. */
 import { deepStrictEqual } from 'node:assert/strict';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 import { MemoryRedis } from './memory-redis.js';
 import { connectToFollower } from './through-follower.js';
 
-/** Sends all commands of the table in their order, and begins without keys. */
+/** Runs the table's commands in order on an empty keyspace, and checks each reply. */
 export async function expectReplies(
   table: readonly (readonly [command: string, reply: RedisValue])[],
 ): Promise<void> {
-  // An exact time to live needs a clock that stands still, so such a table never goes to a real node.
+  // An exact TTL needs a fixed clock, so such a table never runs against a real node.
   const needsFixedClock = table.some(
     ([command, reply]) => /^P?TTL /.test(command) && Number(reply) > 0,
   );

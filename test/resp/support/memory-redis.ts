@@ -1,6 +1,6 @@
 /**
- * The commands of a slot on values in memory. Between two commands each value is encoded and decoded, as on the disk: a
- * collection as one record, or with a record for each element.
+ * Executes Redis commands on in-memory values. Between commands, each value is encoded and decoded
+ * as it would be on disk: a collection either as one record or as one record per element.
  */
 import { CommandError, extractKeys, type SlotCommand } from '../../../src/resp/command.js';
 import { commands } from '../../../src/resp/command-table.js';
@@ -33,18 +33,18 @@ export class MemoryRedis {
   private readonly hasRecords: boolean;
   private readonly stored = new Map<string, Stored>();
 
-  /** `hasRecords`: each element of a collection has one, however small it is. */
+  /** If `hasRecords` is true, even small collections are stored as one record per element. */
   constructor(hasRecords = false) {
     this.hasRecords = hasRecords;
   }
 
-  /** The reply of one command, e.g. 'HSET key field value'; no word has a blank. */
+  /** Executes a space-separated command such as 'HSET key field value', and returns its reply. */
   async ask(command: string): Promise<RedisValue> {
     const bytes = await this.send(command.split(' ').map((word) => Buffer.from(word, 'latin1')));
     return parse(bytes.toString('latin1'), 0)?.value ?? null;
   }
 
-  /** The bytes of the reply. */
+  /** Executes a command and returns its raw reply. */
   async send(words: readonly Buffer[]): Promise<Buffer> {
     const name = words[0]?.toString('latin1').toLowerCase() ?? '';
     const command = commands.get(name);
@@ -61,7 +61,7 @@ export class MemoryRedis {
       const keyspace = new Keyspace({
         nowMs: this.nowMs,
         found: keys.map((key) => [Buffer.from(key, 'latin1'), this.find(key)]),
-        // Some numbers that are spread well, and the same in each run.
+        // The golden-ratio sequence is evenly distributed and deterministic.
         random: () => (this.draws++ * 0.618_033_988_749) % 1,
       });
       const reply = await command.execute(words.slice(1), keyspace);
@@ -82,7 +82,7 @@ export class MemoryRedis {
     const stored = this.stored.get(key);
     if (stored === undefined) return { ...held, value: restored(held.value) };
     stored.reopen();
-    // It was made of such a value.
+    // The cast is safe, because the stored collection was created from a Value.
     return { ...held, value: stored.value as Value };
   }
 
@@ -97,7 +97,7 @@ export class MemoryRedis {
         const { value } = change.entry;
         this.held.set(key, change.entry);
         if (!this.hasRecords || Buffer.isBuffer(value)) continue;
-        // Under another key it is the same collection.
+        // A renamed collection keeps its identity.
         const kind: CollectionClass<CollectionValue> = classes[value.type];
         const stored = before.find((each) => each.value === value) ?? new StoredCollection(kind);
         stored.value = value;

@@ -1,4 +1,7 @@
-/** Random commands that must bring the same bytes from this version's commands as from redis-server. */
+/**
+ * Differential testing: random commands must get byte-identical replies from Quorate and
+ * redis-server.
+ */
 import { strictEqual } from 'node:assert/strict';
 import { Random } from '../../../raft/random.js';
 import type { RespVersion } from '../../../src/resp/protocol/reply.js';
@@ -10,22 +13,25 @@ export interface RandomCommands {
   readonly seed: number;
   readonly count: number;
   readonly version?: RespVersion;
-  /** For example 'SET key value option*'. */
+  /** Command templates, for example 'SET key value option*'. */
   readonly commands: readonly string[];
   /**
-   * Choices for words of `commands`, by name. A choice may have several words, and names in turn. With a star behind it
-   * a name stands for none to three choices.
+   * The choices for each placeholder in `commands`. A choice may have several arguments and further
+   * placeholders. A trailing star expands to between zero and three choices.
    */
   readonly words: Readonly<Record<string, readonly string[]>>;
   /** Names of commands that may reply with their elements in another order. */
   readonly unordered?: readonly string[];
 }
 
-/** Collections with a record for each element have an order and cursors of their own. */
+/** Collections with one record per element differ from Redis in element order and cursors. */
 const ownOrder = /^(H|S|SORT_RO|DUMP)/i;
 const scans = /SCAN$/i;
 
-/** Begins with no keys on either side, first with small collections, then with a record for each of their elements. */
+/**
+ * Compares replies from an empty keyspace, first with single-record collections, then with one
+ * record per element.
+ */
 export async function expectSameReplies(
   real: RealRedis | undefined,
   commands: RandomCommands,

@@ -1,4 +1,4 @@
-/** redis-server, where it is installed: replies of this version's commands are compared with it, byte for byte. */
+/** Runs redis-server, if it is installed, as the reference for byte-for-byte reply comparisons. */
 import { spawn, spawnSync, type ChildProcess } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { connect, type Socket } from 'node:net';
@@ -19,7 +19,7 @@ export class RealRedis extends RawConnection {
     this.directory = directory;
   }
 
-  /** `flags`: as redis-server takes them, for example a port. */
+  /** Starts redis-server with additional command-line flags, such as a port. */
   static async start(flags: readonly string[] = []): Promise<RealRedis> {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-real-redis-'));
     const path = join(directory, 'socket');

@@ -1,4 +1,4 @@
-/** A port for Redis clients over one shard, whose group and clock belong to the test. */
+/** A Redis port on a single shard, whose Raft group and clock the test controls. */
 import { defaultLimits } from '../../../src/config/limits.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';

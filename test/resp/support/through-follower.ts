@@ -30,8 +30,8 @@ export const mochaHooks: RootHookObject = {
 };
 
 /**
- * Connects to a follower, or returns undefined when these hooks are not in use. All keys get a new hash tag, which the
- * replies lose again: so a test begins without keys, and its keys share a slot.
+ * Connects to a follower, or returns undefined when these hooks are not in use. A fresh hash tag is
+ * added to all keys and stripped from replies, so each test starts with no keys and uses one slot.
  */
 export async function connectToFollower(version: RespVersion): Promise<CommandTarget | undefined> {
   if (fixture === undefined) return undefined;
