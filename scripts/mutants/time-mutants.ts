@@ -68,7 +68,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/expiry-sweep.ts',
     find: 'this.bytesLeft -= due.key.length;',
     replace: '',
-    checks: [tests('shard/expiry-sweep', 'by bytes')],
+    checks: [tests('shard/expiry-sweep', 'size of a log entry')],
   },
   {
     name: 'new-member-beyond-the-edges',

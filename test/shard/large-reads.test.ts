@@ -31,7 +31,7 @@ class CountingEngine extends MemoryEngine {
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
     if (this.looks.length > 0) await this.between();
     const { looks } = this;
-    // Discard the reads that the in-memory engine has recorded so far.
+    // The in-memory engine reads all values internally. Do not count that read.
     this.looks = [];
     const values = await super.getManyWithinBytes(wanted, bytesMax);
     this.looks = [...looks, bytesOf(values)];

@@ -101,7 +101,7 @@ describe('a scan over pinned keys', () => {
             ({ done, cursor } = page);
             const change = changes.pop();
             if (change === undefined) continue;
-            // Pins must not overlap, so a change either applies fully or not at all.
+            // Pins must not overlap, so remove the existing pin before adding the next.
             const [key, isPrefix] = pinnable[change] ?? pinnable[0];
             for (const pin of pins.splice(0)) await unpinKeys(served.replica, pin);
             const pin = rule(next++, key, isPrefix);
