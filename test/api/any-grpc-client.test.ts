@@ -1,4 +1,4 @@
-/** What clients of gRPC in other languages send, and HTTP clients that are none of gRPC. */
+/** Tests the requests that gRPC clients in other languages send, and plain HTTP requests. */
 import { gzipSync } from 'node:zlib';
 import { Client, credentials, Metadata, status, type ServiceError } from '@grpc/grpc-js';
 import { expect } from 'chai';
@@ -25,7 +25,10 @@ const replies = createCodec<PutReply>('quorate.v1.PutReply');
 const putPath = '/quorate.v1.KV/Put';
 const HEADERS = 1;
 
-/** Answers with the length of the value; a key that is a word is an error with that word, many times over. */
+/**
+ * Replies with the length of the value. A key that is a word causes an error that repeats that word
+ * many times.
+ */
 const put: UnaryMethod = (bytes, _call, done) => {
   const { key, value } = requests.decode(bytes);
   if (key.byteLength > 1) {
@@ -57,7 +60,7 @@ function sendPut(
 }
 
 for (const kind of endpointKinds) {
-  describe(`any client of gRPC, ${kind} endpoint`, () => {
+  describe(`third-party gRPC clients on the ${kind} endpoint`, () => {
     let port: TestPort;
     before(async () => {
       port = await openPort({
@@ -96,14 +99,14 @@ for (const kind of endpointKinds) {
       ['deflate', 1],
       ['gzip', 2],
     ] as const)
-      it(`may compress its requests with ${name}`, async () => {
+      it(`accepts requests compressed with ${name}`, async () => {
         const client = connect({ 'grpc.default_compression_algorithm': algorithm });
         const request = { key: Buffer.from('k'), value: Buffer.alloc(50_000) };
         expect((await sendPut(client, request)).revision).to.equal(50_000);
         client.close();
       });
 
-    it('is told which compression is supported, and that the limit counts uncompressed bytes', async () => {
+    it('reports the supported compression, and applies the size limit to uncompressed bytes', async () => {
       const large = gzipSync(Buffer.alloc(200_000));
       const unknown = await post(framed(large, 1), { 'grpc-encoding': 'snappy' });
       expect(unknown.status).to.equal(String(status.UNIMPLEMENTED));
@@ -115,7 +118,7 @@ for (const kind of endpointKinds) {
       expect(damaged.status).to.equal(String(status.INVALID_ARGUMENT));
     });
 
-    it('gets back the batch id that it chose, up to 2^64 - 1', async () => {
+    it('echoes the batch id chosen by the client, up to 2^64 - 1', async () => {
       for (const id of [1n, 2n ** 53n - 1n, 2n ** 53n + 1n, 2n ** 64n - 1n]) {
         const field = Buffer.concat([Buffer.of(0x10), varint(id)]);
         const client = connect();
@@ -134,7 +137,7 @@ for (const kind of endpointKinds) {
       }
     });
 
-    it('gets errors whose trailers fit into 8 KiB, whatever their message contains', async () => {
+    it('keeps error trailers within 8 KiB, whatever the error message contains', async () => {
       for (const word of ['word', 'ünï%']) {
         const call = await post(
           framed(requests.encode({ key: Buffer.from(word), value: Buffer.of() })),
@@ -147,7 +150,7 @@ for (const kind of endpointKinds) {
       }
     });
 
-    it('may send metadata twice', async () => {
+    it('accepts duplicate metadata headers', async () => {
       const body = framed(Buffer.alloc(0));
       const peer = await RawPeer.connect(port.port, hello);
       const fields = [
@@ -164,7 +167,7 @@ for (const kind of endpointKinds) {
       peer.close();
     });
 
-    it('is told to stop sending when the answer comes before the end of its request', async () => {
+    it('tells the client to stop sending when the reply precedes the end of the request', async () => {
       for (const path of [putPath, '/quorate.v1.KV/NoSuchMethod']) {
         const peer = await RawPeer.connect(port.port, hello);
         const fields = [
@@ -181,7 +184,7 @@ for (const kind of endpointKinds) {
       }
     });
 
-    it('must speak gRPC: other requests get an HTTP error status', async () => {
+    it('answers non-gRPC requests with an HTTP error status', async () => {
       const json = await post(Buffer.from('{}'), { 'content-type': 'application/json' });
       expect(json.headers[':status']).to.equal(415);
       const wrong = await post(framed(Buffer.alloc(0)), { ':method': 'PUT' });

@@ -13,9 +13,9 @@ const hourMs = 3_600_000;
 class Node {
   readonly clock = new ManualClock();
   isDiskFull = false;
-  /** For how long the read of a slot blocks. */
+  /** Duration for which reading a slot blocks the event loop. */
   readMs = 0;
-  /** Views that are open, by the order in which they were opened. */
+  /** The open engine snapshots, numbered in the order in which they were opened. */
   readonly open = new Set<number>();
   private opened = 0;
   private readonly service = new BackupService({
@@ -67,7 +67,7 @@ async function failureOf(call: Promise<unknown>): Promise<string> {
   );
 }
 
-describe('the views of a node for backups', () => {
+describe('the engine snapshots of the backup service', () => {
   let node: Node;
   beforeEach(() => {
     node = new Node();
@@ -77,7 +77,7 @@ describe('the views of a node for backups', () => {
     expect(node.open.size).to.equal(0);
   });
 
-  it('bring slots one after the other, up to one that has more parts', async () => {
+  it('returns consecutive slots in one read, stopping at a slot that has more parts', async () => {
     const view = await node.openView();
     const parts = await node.read(view, [1, 2, 9, 3]);
     expect(parts.map(({ slot, end }) => [slot, end])).to.deep.equal([
@@ -93,7 +93,7 @@ describe('the views of a node for backups', () => {
     expect(await failureOf(node.read(view, [65_534]))).to.match(/KV_INVALID.*slot must be/);
   });
 
-  it('end an hour after they were last read', async () => {
+  it('expires a snapshot one hour after its last read', async () => {
     const [used, unused] = [await node.openView(), await node.openView()];
     node.clock.jump(0.9 * hourMs);
     await node.read(used, []);
@@ -103,7 +103,7 @@ describe('the views of a node for backups', () => {
     expect(await failureOf(node.read(unused, [1]))).to.match(/this view has ended/);
   });
 
-  it('make room for newer ones: the one that was not read for the longest time ends', async () => {
+  it('evicts the least recently read snapshot when the limit is reached', async () => {
     const first = await node.openView();
     for (let n = 0; n < 2; n++) await node.openView();
     await node.read(first, []);
@@ -111,7 +111,7 @@ describe('the views of a node for backups', () => {
     expect([...node.open]).to.deep.equal([1, 3, 4]);
   });
 
-  it('end when the disk is nearly full, and none is opened then', async () => {
+  it('closes all snapshots and opens no new one when the disk is nearly full', async () => {
     await node.openView();
     node.isDiskFull = true;
     expect(await failureOf(node.openView())).to.match(/KV_DISK_FULL/);
@@ -120,11 +120,11 @@ describe('the views of a node for backups', () => {
     expect(node.open.size).to.equal(0);
   });
 
-  it('are of shards that have a replica there', async () => {
+  it('opens snapshots only for shards that have a replica on the node', async () => {
     expect(await failureOf(node.openView(2))).to.match(/KV_INVALID.*no replica of shard 2/);
   });
 
-  it('R48: give the event loop turns between the slots of one read', async () => {
+  it('R48: yields to the event loop between the slots of one read', async () => {
     const slow = new Node();
     slow.readMs = 1;
     const view = await slow.openView();

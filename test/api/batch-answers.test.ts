@@ -25,15 +25,15 @@ const key = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 const put = (name: string): OperationMessage => ({ put: { key: key(name), value: key('v') } });
 
 /**
- * A shard that runs all operations, but answers only when the test wants it. All its values have the same
- * size.
+ * A fake shard that executes all operations but replies only on demand. All its values have the
+ * same size.
  */
 class SlowShard implements ShardAccess {
   readonly id = 1;
   readonly isLeader = true;
   readonly leaderNode = 1;
   answer: () => void = () => undefined;
-  /** Values that were read, all reads together. */
+  /** Total number of values read. */
   valuesRead = 0;
   private readonly revision: number;
   private readonly valueBytes: number;
@@ -97,7 +97,7 @@ interface Asked {
   readonly mapVersion?: number;
 }
 
-/** The reply to a batch at a node that leads all shards. */
+/** Sends a batch to a node that leads all shards, and collects the reply. */
 function ask(
   operations: OperationMessage[],
   { shardOf, isDiskFull = false, mapVersion = 0 }: Asked,
@@ -137,8 +137,8 @@ function ask(
 const codes = ({ results }: BatchReply): string[] =>
   (results ?? []).map(({ error }) => error?.code ?? '');
 
-describe('the answers of a batch', () => {
-  it('R51: come in the order of its operations, whichever shard answers first', async () => {
+describe('the results of a batch', () => {
+  it('R51: returns results in operation order, whichever shard replies first', async () => {
     const [one, two] = [new SlowShard(1), new SlowShard(2)];
     const slotOfOne = slotOf(key('one'));
     const shardOf = (slot: Slot): ShardAccess => (slot === slotOfOne ? one : two);
@@ -149,7 +149,7 @@ describe('the answers of a batch', () => {
     expect(results?.map((result) => result.put?.revision)).to.deep.equal([1, 2]);
   });
 
-  it('R46: include deletes on a nearly full disk, even next to a refused put', async () => {
+  it('R46: executes deletes on a nearly full disk, even in a batch with a rejected put', async () => {
     const shard = new SlowShard(1);
     const operations = [{ delete: { key: key('{s}old') } }, put('{s}new')];
     const reply = ask(operations, { shardOf: () => shard, isDiskFull: true });
@@ -157,7 +157,7 @@ describe('the answers of a batch', () => {
     expect(codes(await reply)).to.deep.equal(['', 'KV_DISK_FULL']);
   });
 
-  it('fit into a gRPC message: each value beyond the limit becomes an error', async () => {
+  it('replaces each value that exceeds the gRPC message limit with an error', async () => {
     const shard = new SlowShard(1, 1_000_000);
     const operations = ['a', 'b', 'c', 'd', 'e', 'f'].map((name) => ({ get: { key: key(name) } }));
     const reply = await ask(operations, { shardOf: () => shard });
@@ -167,7 +167,7 @@ describe('the answers of a batch', () => {
     expect(codes(all)).to.deep.equal(['', '', '', '', '', '']);
   });
 
-  it('hold as many small values as fit', async () => {
+  it('returns as many small values as fit in the reply', async () => {
     const shard = new SlowShard(1, 1000);
     const operations = Array.from({ length: 10_000 }, (_, n) => ({ get: { key: key(`k${n}`) } }));
     const found = codes(await ask(operations, { shardOf: () => shard }));
@@ -175,7 +175,7 @@ describe('the answers of a batch', () => {
     expect(new Set(found)).to.deep.equal(new Set(['', 'KV_TOO_LARGE']));
   });
 
-  it('need no reads of values that do not fit, whichever shards have them', async () => {
+  it('does not read values that would not fit in the reply, across all shards', async () => {
     const shards = [new SlowShard(1, 1_000_000), new SlowShard(2, 1_000_000)] as const;
     const operations = Array.from({ length: 1000 }, (_, n) => ({ get: { key: key(`k${n}`) } }));
     const reply = await ask(operations, { shardOf: (slot) => shards[slot % 2 === 0 ? 0 : 1] });
@@ -184,7 +184,7 @@ describe('the answers of a batch', () => {
     expect(codes(reply).filter((code) => code === 'KV_TOO_LARGE')).to.have.length(996);
   });
 
-  it('D04: drop read values first, and still report that a write was applied', async () => {
+  it('D04: drops read values from an oversized reply first, and still reports applied writes', async () => {
     const shard = new SlowShard(1, 1_000_000);
     const removes = [1, 2, 3, 4, 5].map((n) => ({
       delete: { key: key(`{s}${n}`), returnPrevious: true },

@@ -58,7 +58,7 @@ function serviceOf(routeOf: (slot: number) => Route, onAsked: () => void): Batch
 }
 
 describe('the outcome of a batch over several shards', () => {
-  it('D04: is unknown if one shard may have applied its part, even if another has not', async () => {
+  it('D04: reports an unknown outcome if any shard may have applied its part of the batch', async () => {
     const remote = { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined };
     let attempts = 0;
     const service = serviceOf(
@@ -80,7 +80,8 @@ describe('the outcome of a batch over several shards', () => {
     const batch = request.encode({ operations: [put('here'), put('elsewhere')] });
     service.unary(batch, call, () => undefined);
     const deadline = Date.now() + 20_000;
-    // The dead leader refused, again and again: between two attempts the deadline may pass.
+    // Connections to the dead leader are refused repeatedly, so the deadline may pass between two
+    // attempts.
     while (attempts < 3 && Date.now() < deadline) {
       expect(call.mayHaveApplied, 'the put here may have been applied').to.equal(true);
       await new Promise<void>((resolve) => {

@@ -16,8 +16,8 @@ async function* requests(): AsyncGenerator<BatchRequest> {
   }
 }
 
-describe('a stream of batches', () => {
-  it('runs as fast as its client reads, and bounds the memory of waiting replies', async () => {
+describe('a Pipeline stream of batches', () => {
+  it('applies backpressure to a slow reader, bounding the memory of queued replies', async () => {
     const clock = new ManualClock();
     const limits = { ...defaultLimits, unreadBytesMax: 1_000_000 };
     const deadlines = new Deadlines(clock);
@@ -43,7 +43,7 @@ describe('a stream of batches', () => {
     );
     const served = pipeline.serve(requests());
     await clock.settle();
-    // 32 may begin before the size of replies is known.
+    // Up to 32 batches may start before the reply size is known.
     expect(begun).to.be.within(10, 32 + 10);
     let isOver = false;
     void served.then(() => (isOver = true));
@@ -55,7 +55,7 @@ describe('a stream of batches', () => {
     expect(deadlines.size).to.equal(0);
   });
 
-  it('ends when a reply cannot be sent, though the client sends nothing more', async () => {
+  it('closes the stream when a reply cannot be sent, even if the client is idle', async () => {
     const clock = new ManualClock();
     const terms = { clock, limits: defaultLimits, deadlines: new Deadlines(clock) };
     const silent: AsyncIterable<BatchRequest> = {

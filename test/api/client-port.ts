@@ -1,4 +1,7 @@
-/** A client port of either kind over methods that a test writes, and a client that sends any headers. */
+/**
+ * Test support: a client port (either endpoint) that serves test-defined methods, and a client that
+ * sends arbitrary headers.
+ */
 import {
   connect,
   type ClientHttp2Session,
@@ -23,7 +26,7 @@ export interface TestPort {
   readonly port: number;
   readonly grpcEndpoint: GrpcEndpoint;
   readonly budget: RequestBudget;
-  /** Status of each call that has ended, as the metrics get it. */
+  /** The status of each finished RPC, as reported to the metrics. */
   readonly counted: readonly string[];
   close(): Promise<void>;
 }
@@ -75,7 +78,7 @@ export async function openPort(options: {
     budget: listener.requestBudget,
     counted,
     async close() {
-      // Its connections are closed by the tests.
+      // The tests close their own connections.
       await listener.close(100);
       deadlines.close();
     },
@@ -89,7 +92,10 @@ export function framed(message: Uint8Array, flag = 0): Buffer {
   return Buffer.concat([prefix, message]);
 }
 
-/** One call with headers and a body of the test's choice, now or by `end`; its answer fills in as it comes. */
+/**
+ * An RPC with arbitrary headers and body. The body is sent immediately or by `end`; the response
+ * fields fill in as data arrives.
+ */
 export class RawCall {
   headers: IncomingHttpHeaders = {};
   bytes = 0;

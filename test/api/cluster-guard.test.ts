@@ -16,7 +16,7 @@ const key = Buffer.from('k');
 for (const kind of endpointKinds)
   describe(`a node of cluster dev/2, through the ${kind} endpoint`, () => {
     /**
-     * Sends each kind of call as a client of `cluster`; returns the results, and how many calls were
+     * Sends each kind of RPC as a client of `cluster`. Returns the results and the number of RPCs
      * executed.
      */
     const asked = async (
@@ -69,9 +69,9 @@ for (const kind of endpointKinds)
       return { codes: [...codes, ofNode], carriedOut };
     };
 
-    it('refuses requests of clients and nodes for another cluster of the same name', async () => {
+    it('rejects client and node requests addressed to a different cluster with the same name', async () => {
       const { codes, carriedOut } = await asked('dev/1');
-      // To a node it is the leader that cannot be reached there.
+      // A forwarding node sees this error as an unreachable leader.
       const wrong = 'KV_WRONG_CLUSTER';
       expect(codes).to.deep.equal([wrong, wrong, wrong, 'KV_UNAVAILABLE']);
       expect(carriedOut).to.equal(0);

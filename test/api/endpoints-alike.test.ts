@@ -1,4 +1,6 @@
-/** What clients and metrics get from `node:http2`, they get from the lean endpoint, too. */
+/**
+ * Checks that the lean endpoint and the `node:http2` endpoint look the same to clients and metrics.
+ */
 import { once } from 'node:events';
 import { constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import { expect } from 'chai';
@@ -24,7 +26,7 @@ const empty = framed(Buffer.alloc(0));
 const answer: UnaryMethod = (_request, _call, done) => done(undefined, Buffer.alloc(0));
 
 for (const kind of endpointKinds) {
-  describe(`the ${kind} endpoint, like the other one,`, () => {
+  describe(`behaviour common to both endpoints: ${kind}`, () => {
     let port: TestPort;
     let session: ClientHttp2Session;
     let onPipeline: StreamMethods['pipeline'];
@@ -65,12 +67,12 @@ for (const kind of endpointKinds) {
 
     const ping = (): Promise<Error | null> => new Promise((resolve) => session.ping(resolve));
 
-    it('takes 60 KiB of metadata', async () => {
+    it('accepts 60 KiB of metadata', async () => {
       for (const path of [put, status])
         expect(await statusOf(path, { 'x-trace': '~'.repeat(60 * 1024) })).to.equal('0');
     });
 
-    it('takes 100 large requests whose ends all come last', async () => {
+    it('accepts 100 concurrent large requests that all stay incomplete until the end', async () => {
       const body = framed(Buffer.alloc(1_000_000));
       const streams = Array.from({ length: 100 }, () => begin(put));
       for (const stream of streams) await new Promise((resolve) => stream.write(body, resolve));
@@ -79,12 +81,12 @@ for (const kind of endpointKinds) {
       expect(new Set(port.counted)).to.deep.equal(new Set(['OK']));
     });
 
-    it('serves a connection on which many streams are not read', async () => {
+    it('keeps serving a connection that has many unread streams', async () => {
       const operations = [{ put: { key: Buffer.of(1), value: Buffer.alloc(100) } }];
       const batch = framed(
         createCodec<BatchRequest>('quorate.v1.BatchRequest').encode({ operations }),
       );
-      // Each fits in the window of its stream; together they exceed that of the connection.
+      // Each body fits in its stream window, but together they exceed the connection window.
       const body = Buffer.alloc(8000 * batch.length, batch);
       let written = 0;
       for (let n = 1; n <= 16; n++) {
@@ -94,7 +96,7 @@ for (const kind of endpointKinds) {
       expect(await statusOf(put)).to.equal('0');
     });
 
-    it('keeps nothing of a stream that the service ends before the client does', async () => {
+    it('releases a stream that the service ends before the client does', async () => {
       const { grpcEndpoint } = port;
       const request = grpcEndpoint.request.bind(grpcEndpoint);
       let inner: ClientHttp2Stream | undefined;
@@ -105,7 +107,7 @@ for (const kind of endpointKinds) {
           if (replies) await sink.send({});
           throw new Error('enough');
         };
-        // With a deadline both endpoints pass it on.
+        // With a deadline, both endpoints relay the stream to grpc-js.
         const stream = begin(pipeline, { 'grpc-timeout': '1H' });
         stream.write(empty);
         await once(stream, replies ? 'trailers' : 'response');
@@ -114,11 +116,11 @@ for (const kind of endpointKinds) {
       }
     });
 
-    it('answers keepalive pings without calls, however many', async () => {
+    it('answers any number of keepalive pings on an idle connection', async () => {
       for (let n = 0; n < 1200; n++) expect(await ping()).to.equal(null);
     });
 
-    it('counts each call once, with its status', async () => {
+    it('counts each RPC once in the metrics, with its status', async () => {
       await statusOf(put);
       await statusOf(status);
       await statusOf('/quorate.v1.KV/None');
@@ -136,12 +138,12 @@ for (const kind of endpointKinds) {
       );
     });
 
-    it('announces its stop with GOAWAY, and answers the calls in progress', async () => {
+    it('sends GOAWAY on shutdown, and completes the RPCs in flight', async () => {
       const calls = [put, status].map((path) => new RawCall(session, path, undefined));
       await statusOf(put);
       const told = once(session, 'goaway');
       const closed = port.close();
-      // Only the lean endpoint can name the last stream a round trip later.
+      // Only the lean endpoint can defer announcing the last stream id by one round trip.
       const last = kind === 'lean' ? 2 ** 31 - 1 : 5;
       expect((await told).slice(0, 2)).to.deep.equal([constants.NGHTTP2_NO_ERROR, last]);
       for (const call of calls) {

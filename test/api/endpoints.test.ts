@@ -139,7 +139,7 @@ async function openEndpoint(kind: Kind): Promise<Endpoint> {
     onCall: () => () => undefined,
   });
   const client = new Client(`127.0.0.1:${listener.port}`, credentials.createInsecure(), {
-    // One connection of its own for each endpoint.
+    // Gives each endpoint a separate connection.
     'grpc.use_local_subchannel_pool': 1,
   });
   return {
@@ -189,7 +189,7 @@ interface RawReply {
   readonly rstCode: number;
 }
 
-/** Sends a POST with any body, like a client that breaks the rules. */
+/** Sends a POST with an arbitrary body, like a client that violates the protocol. */
 async function rawPost(
   session: ClientHttp2Session,
   path: string,
@@ -222,7 +222,7 @@ async function waitUntil(what: string, done: () => boolean): Promise<void> {
 }
 
 for (const kind of ['http2', 'lean', 'grpc'] as const) {
-  describe(`client port, unary calls through the ${kind} endpoint`, () => {
+  describe(`unary RPCs through the ${kind} endpoint of the client port`, () => {
     let endpoint: Endpoint;
     beforeEach(async () => {
       endpoint = await openEndpoint(kind);
@@ -235,13 +235,13 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       expect(reply.kv?.revision).to.equal(7);
     });
 
-    it('answers many calls on one connection', async () => {
+    it('serves many RPCs on one connection', async () => {
       const keys = Array.from({ length: 300 }, (_, n) => `key-${n}`);
       const replies = await Promise.all(keys.map((key) => get(endpoint, key)));
       expect(replies.map((reply) => text(reply.kv?.key ?? Buffer.from('')))).to.deep.equal(keys);
     });
 
-    it('reads more on one connection than its flow control windows hold', async () => {
+    it('receives more data on one connection than its flow-control windows hold', async () => {
       const session = connect(`http://127.0.0.1:${endpoint.port}`);
       // An unknown field, which protobuf skips: 60 KiB in each of 160 requests.
       const body = frame(
@@ -258,7 +258,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       session.destroy();
     });
 
-    it('reports status, code, outcome and leader of a refusal, with text in any language', async () => {
+    it('reports the status, code, outcome and leader of an error, including non-ASCII text', async () => {
       const error = await failure(get(endpoint, 'refuse'));
       expect(error.code).to.equal(status.UNAVAILABLE);
       expect(error.details).to.equal('ask 100 % of node 3 – ünïcode');
@@ -269,7 +269,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       expect(kvError.fields.leaderAddress).to.equal('x:1');
     });
 
-    it('ends a call at its deadline and says that nothing was applied', async () => {
+    it('fails an RPC at its deadline with the outcome notApplied', async () => {
       const error = await failure(get(endpoint, 'hang', { timeoutMs: 60 }));
       expect(error.code).to.equal(status.DEADLINE_EXCEEDED);
     });
@@ -281,12 +281,13 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
         'grpc-timeout': '50m',
       });
       session.destroy();
-      // grpc-js ends an expired call by itself, without our details; then unknown is assumed.
+      // grpc-js fails an expired RPC itself, without Quorate's error details. Clients then assume
+      // an unknown outcome.
       expect(headers['grpc-status']).to.equal(String(status.DEADLINE_EXCEEDED));
       if (kind !== 'grpc') expect(headers['grpc-message']).to.contain('may have been applied');
     });
 
-    it('passes the deadline and the forwarded flag of a call to the service', async () => {
+    it('passes the deadline and the forwarded flag of an RPC to the service', async () => {
       const metadata = new Metadata();
       metadata.set('x-quorate-forwarded', '1');
       await get(endpoint, 'a', { timeoutMs: 3000, metadata });
@@ -294,7 +295,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       expect(endpoint.service.seen[0]?.deadlineInMs).to.be.within(1000, 3000);
     });
 
-    it('refuses a call whose deadline has passed before the service sees it', async () => {
+    it('rejects an already expired RPC without invoking the service', async () => {
       const session = connect(`http://127.0.0.1:${endpoint.port}`);
       const body = frame(getRequest.encode({ key: Buffer.from('a') }));
       const { headers } = await rawPost(session, '/quorate.v1.KV/Get', body, {
@@ -304,7 +305,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       expect(headers['grpc-status']).to.equal(String(status.DEADLINE_EXCEEDED));
     });
 
-    it('refuses malformed protobuf', async () => {
+    it('rejects malformed protobuf', async () => {
       const session = connect(`http://127.0.0.1:${endpoint.port}`);
       const { headers } = await rawPost(
         session,
@@ -315,7 +316,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       expect(headers['grpc-status']).to.equal(String(status.INVALID_ARGUMENT));
     });
 
-    it('refuses a request over the limit', async () => {
+    it('rejects a request over the size limit', async () => {
       const session = connect(`http://127.0.0.1:${endpoint.port}`);
       const { headers } = await rawPost(
         session,
@@ -339,7 +340,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       expect(headers['grpc-status']).to.equal(String(status.UNIMPLEMENTED));
     });
 
-    it('streams pages, and fails a stream with its error', async () => {
+    it('streams scan pages, and reports a service error on the stream', async () => {
       const pages = await scan(endpoint, 5);
       expect(pages.length).to.equal(5);
       const error = await failure(scan(endpoint, 13));
@@ -366,7 +367,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       session.destroy();
     });
 
-    it('pauses a stream that is not read, serves others meanwhile, and reports a cancellation to the service', async () => {
+    it('pauses an unread stream while serving others, and reports its cancellation to the service', async () => {
       const session = connect(`http://127.0.0.1:${endpoint.port}`);
       session.on('error', () => undefined);
       const before = { ...scans };
@@ -383,7 +384,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       await waitUntil('pages are sent', () => scans.pages > before.pages + 64);
       for (let n = 0; n < 50; n++) await get(endpoint, 'meanwhile');
       expect(session.destroyed).to.equal(false);
-      // Windows of 64 KiB and 1 MiB, and what streams hold themselves: a few thousand pages at most.
+      // The windows (64 KiB and 1 MiB) and the stream buffers hold a few thousand pages at most.
       expect(scans.pages - before.pages).to.be.below(5000);
       stream.close(constants.NGHTTP2_CANCEL);
       await waitUntil('the scan is over', () => scans.over === before.over + 1);
@@ -394,7 +395,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       expect(await pipeline(endpoint, 50)).to.deep.equal(Array.from({ length: 50 }, (_, id) => id));
     });
 
-    it('passes admin calls through', async () => {
+    it('relays admin RPCs to their service', async () => {
       const reply = await new Promise((resolve, reject) => {
         endpoint.client.makeUnaryRequest(
           '/quorate.v1.Admin/Status',
@@ -410,7 +411,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       expect(reply).to.equal(5);
     });
 
-    it('ends a call when its client disconnects', async () => {
+    it('cancels an RPC when its client disconnects', async () => {
       const session = connect(`http://127.0.0.1:${endpoint.port}`);
       const stream = session.request({
         ':method': 'POST',
@@ -431,7 +432,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
 
 for (const kind of ['http2', 'lean'] as const) {
   describe(`client port with the ${kind} endpoint`, () => {
-    it('names the address and the remedy when its port is in use', async () => {
+    it('reports the address and a remedy when the port is in use', async () => {
       const blocker = createServer().listen(0, '127.0.0.1');
       await once(blocker, 'listening');
       const address = blocker.address();
@@ -514,7 +515,7 @@ async function pipeline(endpoint: Endpoint, count: number): Promise<number[]> {
   return ids;
 }
 
-it('a port outlives connections that it cannot accept', async () => {
+it('a listener keeps running after it fails to accept a connection', async () => {
   const server = createServer();
   await listen(server, { host: '127.0.0.1', port: 0 });
   for (let time = 0; time < 2; time++) server.emit('error', new Error('accept EMFILE'));

@@ -25,7 +25,7 @@ const elsewhere: KvErrorFields = {
   size: 9,
 };
 
-/** Starts a node that refuses every request. */
+/** Starts a node that rejects every request. */
 function refusing(error: KvError): Promise<Http2Server> {
   const server = createServer();
   const { code, message, details } = toStatusTrailers(error);
@@ -48,7 +48,10 @@ function refusing(error: KvError): Promise<Http2Server> {
   });
 }
 
-/** Forwards a read, and returns its error and the owners that this node learns from it. */
+/**
+ * Forwards a read. Returns its error and the slot owners that the forwarding node learns from the
+ * error.
+ */
 async function passedOn(
   fields: KvErrorFields,
 ): Promise<{ error: KvError | undefined; learned: Map<Slot, Omit<OwnerHint, 'node'>> }> {
@@ -80,7 +83,7 @@ async function passedOn(
         destination: place,
         keys: [key],
         level: { kind: 'linearizable' },
-        // One attempt, as an ended call is not retried.
+        // The request has already ended, so it is attempted once and not retried.
         call: {
           deadlineMs: systemClock.monotonicMs() + 60_000,
           forwarded: false,
@@ -100,31 +103,31 @@ async function passedOn(
 }
 
 describe('the error of a forwarded request', () => {
-  it('D31: updates the owner of the pin that it names, but not of the hash slot', async () => {
+  it('D31: an error that names a pin updates the owner of the pin, not of the hash slot', async () => {
     const { error, learned } = await passedOn({ ...elsewhere, pinSlot: pin });
     expect([...learned]).to.deep.equal([[pin, { shard: 2, epoch: 5 }]]);
     expect(error?.fields).to.deep.include({ ...elsewhere, pinSlot: pin });
   });
 
-  it('D31: updates the owner of the hash slot if it names no pin, and reaches the client unchanged', async () => {
+  it('D31: an error that names no pin updates the owner of the hash slot, and reaches the client unchanged', async () => {
     const { error, learned } = await passedOn(elsewhere);
     expect([...learned]).to.deep.equal([[home, { shard: 2, epoch: 5 }]]);
     expect(error?.fields).to.deep.include(elsewhere);
     expect(error?.fields).to.not.have.property('pinSlot');
   });
 
-  it('names no leader to a client that did not ask for redirects', async () => {
+  it('omits the leader hint for a client that did not ask for redirects', async () => {
     const { error } = await passedOn({ ...elsewhere, code: 'KV_NOT_LEADER' });
     expect([error?.code, error?.outcome]).to.deep.equal(['KV_UNAVAILABLE', 'notApplied']);
   });
 
-  it('does not blame the client where the leader does not know this node', async () => {
+  it('does not report a client error when the leader does not recognise the forwarding node', async () => {
     const { error } = await passedOn({ code: 'KV_UNAUTHENTICATED', outcome: 'notApplied' });
     expect([error?.code, error?.outcome]).to.deep.equal(['KV_UNAVAILABLE', 'notApplied']);
     expect(error?.message).to.include('certificate of the node');
   });
 
-  it("D31: gets an owner from this node's own map if the other node named none", () => {
+  it('D31: fills in the slot owner from the local slot map if the remote error has none', () => {
     const known = new Map<Slot, OwnerHint>([
       [home, { shard: 4, epoch: 1, node: undefined }],
       [toSlotOrPin(0), { shard: 9, epoch: 9, node: undefined }],

@@ -7,7 +7,7 @@ import { connectTo, endpointKinds, framed, openPort, RawCall, waitUntil } from '
 const origin = { identity: '', isUser: false };
 
 describe('the internal connection to grpc-js', () => {
-  it('opens a new session before its stream ids run out', async () => {
+  it('opens a new HTTP/2 session before stream ids run out', async () => {
     const endpoint = new GrpcEndpoint({
       server: new Server(),
       publicServer: new Server(),
@@ -29,7 +29,7 @@ describe('the internal connection to grpc-js', () => {
     const first = endpoint.request({ ':method': 'POST', ':path': '/x' }, origin);
     first?.on('error', () => undefined).resume();
     await waitUntil('the session', () => first?.session?.connecting === false);
-    // Three more streams have a number.
+    // Leaves only three more stream ids.
     const session: unknown = first?.session;
     (session as { setNextStreamID(id: number): void }).setNextStreamID(2 ** 31 - 5);
     const sessions = new Set<unknown>();
@@ -39,7 +39,7 @@ describe('the internal connection to grpc-js', () => {
   });
 });
 
-/** The timer of the only connection that a local port has accepted, as the system tells it. */
+/** Returns the kernel's TCP timer state for the only connection accepted on a local port. */
 function timerOf(port: number): string | undefined {
   const local = `:${port.toString(16).toUpperCase().padStart(4, '0')}`;
   const rows = readFileSync('/proc/net/tcp', 'utf8').split('\n').slice(1);
@@ -51,7 +51,7 @@ function timerOf(port: number): string | undefined {
   return undefined;
 }
 
-// Elsewhere the system does not tell.
+// Only Linux exposes the TCP timer state.
 if (process.platform === 'linux')
   for (const kind of endpointKinds)
     it(`the ${kind} endpoint enables TCP keep-alive`, async () => {
@@ -59,7 +59,8 @@ if (process.platform === 'linux')
       const session = connectTo(port.port);
       const call = new RawCall(session, '/quorate.v1.Admin/Status', framed(new Uint8Array()));
       await call.closed;
-      // 2: keepalive; 1, the repetition of what was sent last, goes away with its acknowledgement.
+      // Timer 2 is keepalive. Timer 1 (retransmission) clears once the last segment is
+      // acknowledged.
       await waitUntil('its timer', () => timerOf(port.port)?.startsWith('02:') === true);
       session.destroy();
       await port.close();

@@ -19,7 +19,7 @@ function method(name: 'Check' | 'List' | 'Watch'): NonNullable<(typeof service)[
   return found;
 }
 
-/** The service behind a real gRPC server, and a client of it. */
+/** The health service on a real gRPC server, with a client. */
 class Stage {
   readonly health = new Health();
   private readonly server = new Server();
@@ -43,7 +43,7 @@ class Stage {
     this.server.forceShutdown();
   }
 
-  /** The reply, or the error as `error CODE`. */
+  /** Returns the reply, or the error as `error CODE`. */
   private ask<T>(name: 'Check' | 'List', request: object): Promise<T | string> {
     const { path, requestSerialize, responseDeserialize } = method(name);
     return new Promise((resolve) => {
@@ -68,7 +68,7 @@ class Stage {
     return this.ask('List', {});
   }
 
-  /** Each change of a service, in order. */
+  /** Watches a service. `next` returns each status change in order. */
   watch(name: string): { next: () => Promise<string>; stop: () => void } {
     const { path, requestSerialize, responseDeserialize } = method('Watch');
     const call: ClientReadableStream<Reply> = this.client.makeServerStreamRequest(
@@ -78,7 +78,7 @@ class Stage {
       { service: name },
     );
     call.on('error', () => {
-      // It was cancelled.
+      // The watch was cancelled.
     });
     const told = call[Symbol.asyncIterator]() as AsyncIterator<Reply>;
     const next = async (): Promise<string> => {
@@ -128,7 +128,7 @@ describe('gRPC health', () => {
     expect(await stage.check('shard/3')).to.equal('SERVING');
   });
 
-  it('lists the node and its replicas', async () => {
+  it('lists the health of the node and of each replica', async () => {
     stage.health.update(true, [restoring]);
     expect(await stage.list()).to.deep.equal({
       statuses: {
@@ -139,7 +139,7 @@ describe('gRPC health', () => {
     });
   });
 
-  it('tells a watcher each change once, and the end', async () => {
+  it('notifies a watcher once per status change, including shutdown and removal of the shard', async () => {
     stage.health.update(true, [restoring]);
     const { next, stop } = stage.watch('shard/3');
     expect(await next()).to.equal('NOT_SERVING');

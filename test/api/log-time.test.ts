@@ -8,7 +8,7 @@ import { noWork } from './no-work.js';
 
 const key = Buffer.from('k');
 
-/** One read of a shard that has a replica here. */
+/** Performs one read on a shard that has a local replica. */
 function read(
   { clock, shard }: { readonly clock: ManualClock; readonly shard: ShardAccess },
   wantLogTime: boolean,
@@ -46,7 +46,10 @@ function read(
   return asked;
 }
 
-/** Makes a shard that answers reads at once. It leads or follows node 2, and the test sets its log time. */
+/**
+ * Creates a fake shard that answers reads immediately. It is the leader or a follower of node 2,
+ * and the test sets its log time.
+ */
 function shardThat(isLeader: boolean, logTimeMs: () => number): ShardAccess {
   return {
     id: 1,
@@ -68,7 +71,7 @@ function shardThat(isLeader: boolean, logTimeMs: () => number): ShardAccess {
 }
 
 describe('a read that asks for the log time', () => {
-  it('D21: is answered by the leader; a follower names the leader, and answers other reads itself', () => {
+  it('D21: only the leader returns the log time; a follower redirects that read but serves others', () => {
     const at = { clock: new ManualClock(), shard: shardThat(false, () => 0) };
     const { error } = read(at, true).answer ?? {};
     expect([error?.code, error?.fields.leaderAddress]).to.deep.equal([

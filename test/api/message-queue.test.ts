@@ -4,7 +4,7 @@ import { MessageQueue } from '../../src/api/endpoints/message-queue.js';
 import { frameMessage } from '../../src/wire/grpc-frame.js';
 
 describe('the queue of a streaming request', () => {
-  it('gives the messages that were sent, wherever the body is cut and whenever they are taken', () => {
+  it('yields the sent messages, however the body is chunked and whenever they are consumed', () => {
     const anyMessages = fc.array(fc.uint8Array({ maxLength: 60, size: 'max' }));
     const anySteps = fc.infiniteStream(fc.tuple(fc.integer({ min: 1, max: 40 }), fc.boolean()));
     fc.assert(

@@ -17,7 +17,10 @@ const slot = 7 as Slot;
 const key = Buffer.from('k');
 const stored = encodeValue({ revision: 3, ordinal: 0, expiresAtMs: 0, bytes: key });
 
-/** What the target's leader answers to a step, and what reached its log. */
+/**
+ * Sends a step to the target shard's leader. Returns the reply and the entries that reached its
+ * log.
+ */
 async function sent(
   step: MigrationStep | Uint8Array,
   isDiskFull = false,
@@ -52,7 +55,7 @@ function chunk(record: MigrationRecord): MigrationStep {
 }
 
 describe('a migration step sent to the target', () => {
-  it('D73: is refused before the handover if different log times would expire keys early', async () => {
+  it('D73: rejects a step before the handover if log time skew would expire keys early', async () => {
     const begin = { kind: 'importBegin', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;
     for (const [logTimeMs, atSource, atTarget, isRefused] of [
       [103_000, false, true, true],
@@ -72,14 +75,14 @@ describe('a migration step sent to the target', () => {
     }
   });
 
-  it('is logged if it is a step for targets', async () => {
+  it('appends a step meant for the target shard to the log', async () => {
     const good = chunk({ kind: KeyKind.value, key, change: 3, stored });
     expect(await sent(good)).to.deep.equal({ problem: undefined, logged: ['chunk'] });
     const begin = { kind: 'importBegin', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;
     expect((await sent(begin)).logged).to.deep.equal(['importBegin']);
   });
 
-  it('D16: is refused if its records are unreadable, as they would stop every replica', async () => {
+  it('D16: rejects a step with unreadable records, which would halt every replica', async () => {
     for (const bad of [Buffer.from([9, 9, 9]), Buffer.alloc(0), stored.subarray(0, 10)]) {
       const { problem, logged } = await sent(
         chunk({ kind: KeyKind.value, key, change: 3, stored: bad }),
@@ -93,7 +96,7 @@ describe('a migration step sent to the target', () => {
     expect(session.problem).to.include({ code: 'KV_INVALID' });
   });
 
-  it('is refused if it is a step for sources, names no valid slot, or cannot be decoded', async () => {
+  it('rejects a step that is meant for the source, names an invalid slot, or cannot be decoded', async () => {
     const handover = { kind: 'handover', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;
     expect(String((await sent(handover)).problem)).to.contain('only the source itself');
     const far = { kind: 'seal', id: 1, peer: 1, slots: toEmptyStepArgs([65_534 as Slot]) } as const;
@@ -101,7 +104,7 @@ describe('a migration step sent to the target', () => {
     expect((await sent(Buffer.from([77]))).problem).to.include({ code: 'KV_INVALID' });
   });
 
-  it('is refused if it brings data and the disk is nearly full', async () => {
+  it('rejects a step that carries data when the disk is nearly full', async () => {
     const good = chunk({ kind: KeyKind.value, key, change: 3, stored });
     expect((await sent(good, true)).problem).to.include({ code: 'KV_DISK_FULL' });
     const seal = { kind: 'seal', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;

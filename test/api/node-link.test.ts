@@ -4,15 +4,15 @@ import { NodeLink } from '../../src/router/node-link.js';
 import { toKvError } from '../../src/wire/status.js';
 import { ManualClock } from '../support/manual-clock.js';
 
-/** The way to a node that is cut off: nothing comes back, and nothing breaks. */
+/** Simulates a partitioned node: no reply arrives, and the connection reports no error. */
 const silence: RpcForwarder = {
   forward: () => undefined,
   forwarded: 0,
   close: () => undefined,
 };
 
-describe('a call to another node', () => {
-  it('R79: ends early if the node is silent, so that the caller can ask another one', async () => {
+describe('an RPC to another node', () => {
+  it('R79: times out early on an unresponsive node, so that the caller can try another one', async () => {
     const clock = new ManualClock();
     const link = new NodeLink(silence, clock);
     const asked = link.changeCluster('10.0.0.9:7400', { command: '{}' }).then(

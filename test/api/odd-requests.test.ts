@@ -15,7 +15,7 @@ const host = [':authority', 'localhost'] as const;
 const grpc = ['content-type', 'application/grpc'] as const;
 const message = Buffer.alloc(5);
 
-/** Well-formed for HTTP/2, and more than the next hop takes. */
+/** Requests that are valid HTTP/2 but exceed what the next hop accepts. */
 const odd: readonly (readonly [string, Buffer])[] = [
   ['the field http2-settings', requestBlock(path, [host, grpc, ['http2-settings', 'AAMAAABk']])],
   ['a repeated field that may occur only once', requestBlock(path, [host, grpc, grpc])],
@@ -83,14 +83,14 @@ async function openPort(kind: Kind): Promise<{ port: number; close(): Promise<vo
 }
 
 for (const kind of ['http2', 'lean'] as const) {
-  describe(`client port with the ${kind} endpoint, odd requests`, () => {
+  describe(`unusual requests to the ${kind} endpoint of the client port`, () => {
     let port: Awaited<ReturnType<typeof openPort>>;
     beforeEach(async () => {
       port = await openPort(kind);
     });
     afterEach(() => port.close());
 
-    it('closes the connection of streams that outlast the grace period, without a reset', async () => {
+    it('closes the connection without a reset when streams outlast the shutdown grace period', async () => {
       const own = await openPort(kind);
       const peer = await RawPeer.connect(own.port, hello);
       const asked = requestBlock('/grpc.health.v1.Health/Watch', [host, grpc, ['te', 'trailers']]);
@@ -103,10 +103,10 @@ for (const kind of ['http2', 'lean'] as const) {
       expect(peer.of(FrameType.RST_STREAM)).to.deep.equal([]);
     });
 
-    it('ends a connection on which calls are cancelled again and again', async () => {
+    it('closes a connection that cancels RPCs repeatedly', async () => {
       const peer = await RawPeer.connect(port.port, hello);
       const asked = requestBlock('/grpc.health.v1.Health/Watch', [host, grpc, ['te', 'trailers']]);
-      // Some that are in progress when the connection is ended, and end with it.
+      // Some RPCs are still in flight when the connection closes, and end with it.
       const [inProgress, ids] = [50, 1500].map((length) =>
         Array.from({ length }, (_, n) => 2 * n + 1),
       );
@@ -150,7 +150,7 @@ for (const kind of ['http2', 'lean'] as const) {
 }
 
 describe('client port with the lean endpoint', () => {
-  it('resets a call with more fields than grpc-js accepts with the code that grpc-js uses', async () => {
+  it('resets an RPC with too many header fields, using the same error code as grpc-js', async () => {
     const port = await openPort('lean');
     const peer = await RawPeer.connect(port.port, hello);
     const many = Array.from({ length: 130 }, (_, n) => [`x-${n}`, 'v'] as const);
@@ -162,11 +162,11 @@ describe('client port with the lean endpoint', () => {
     await port.close();
   });
 
-  it('refuses requests of very many tiny frames, and forgets them', async () => {
+  it('rejects requests made of very many tiny frames, and frees their memory', async () => {
     const port = await openPort('lean');
     const peer = await RawPeer.connect(port.port, hello);
     const asked = requestBlock('/echo', [host, grpc]);
-    // 64 MiB of pieces of one byte, each of which is an object.
+    // Each one-byte frame costs an object, so 64 MiB of them would exhaust memory.
     const pieces = Buffer.concat(
       Array.from({ length: 10_000 }, () => data(1, Buffer.from('x'), 0)),
     );
@@ -182,13 +182,13 @@ describe('client port with the lean endpoint', () => {
     await port.close();
   });
 
-  it('resets a stream of tiny frames that are not consumed, and no other call', async () => {
+  it('resets a stream of unconsumed tiny frames without affecting other RPCs', async () => {
     const port = await openPort('lean');
     const peer = await RawPeer.connect(port.port, hello);
     peer.send(
       frame(FrameType.HEADERS, WHOLE, 1, requestBlock('/quorate.v1.KV/Pipeline', [host, grpc])),
     );
-    // Messages of no bytes, in five pieces each.
+    // Sends empty messages, each split into five frames.
     const pieces = Buffer.concat(Array.from({ length: 10_000 }, () => data(1, Buffer.of(0), 0)));
     for (let n = 0; n < 60 && peer.resetOf(1) === undefined; n++) {
       peer.send(pieces, frame(FrameType.PING, 0, 0, Buffer.alloc(8)));

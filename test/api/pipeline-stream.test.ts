@@ -1,4 +1,4 @@
-/** The lean endpoint serves Pipeline itself. Most cases run against grpc-js, too. */
+/** Tests the lean endpoint's own Pipeline implementation. Most cases also run against grpc-js. */
 import { once } from 'node:events';
 import type { ClientHttp2Session } from 'node:http2';
 import { gzipSync } from 'node:zlib';
@@ -86,7 +86,7 @@ for (const kind of endpointKinds) {
       return call;
     }
 
-    it('answers batches of any size, also above the window, and ends after the client', async () => {
+    it('answers batches of any size, even above the flow-control window, and ends when the client does', async () => {
       const call = begin(
         Buffer.concat([0, 3 * MiB, 10, 3 * MiB, 0].map((size, n) => batchOf(n + 1, size))),
       );
@@ -107,17 +107,17 @@ for (const kind of endpointKinds) {
         expect(ids).to.deep.equal([]);
       });
 
-    it('takes compressed batches', async () => {
+    it('accepts compressed batches', async () => {
       const body = framed(gzipSync(batchOf(9).subarray(5)), 1);
       expect(await statusOf(begin(body, { 'grpc-encoding': 'gzip' }))).to.equal('0');
       expect(ids).to.deep.equal([9]);
     });
 
-    it('ends at its deadline', async () => {
+    it('ends the stream at its deadline', async () => {
       expect(await statusOf(begin(undefined, { 'grpc-timeout': '1m' }))).to.equal('4');
     });
 
-    it('holds up a client whose batches the service does not take yet', async () => {
+    it('applies backpressure to the client while the service is not consuming batches', async () => {
       let start = (): void => undefined;
       service = (requests, sink) =>
         new Promise<void>((resolve) => (start = resolve)).then(() => echo(requests, sink));
@@ -129,7 +129,7 @@ for (const kind of endpointKinds) {
       expect(ids).to.have.length(600);
     });
 
-    it('holds up the service until the client reads', async () => {
+    it('applies backpressure to the service until the client reads', async () => {
       const call = await unreadCall();
       call.stream.resume();
       expect(await statusOf(call)).to.equal('0');
@@ -137,9 +137,10 @@ for (const kind of endpointKinds) {
       expect(call.bytes).to.be.above(39 * MiB);
     });
 
-    it('ends when the client reads nothing for too long', async () => {
+    it('ends the stream when the client reads nothing for too long', async () => {
       const call = await unreadCall();
-      // Its window may fill after the wait has begun, which counts as reading in the first period.
+      // The client's window may fill after the timer has started, which counts as progress in the
+      // first period.
       clock.jump(unreadMsMax);
       clock.jump(unreadMsMax);
       await waitUntil('the service returns', () => hasReturned);
@@ -147,7 +148,7 @@ for (const kind of endpointKinds) {
       expect(await statusOf(call)).to.equal('10');
     });
 
-    it('keeps a client that leaves a few large replies unread for long', async () => {
+    it('keeps the stream open when the client leaves only a few large replies unread', async () => {
       service = async (_requests, sink) => {
         for (let n = 0; n < 8; n++) await sink.send(largeReply);
       };
@@ -162,10 +163,10 @@ for (const kind of endpointKinds) {
     });
 
     if (kind === 'lean') {
-      it('keeps a client that reads slowly', async () => {
+      it('keeps the stream open for a client that reads slowly', async () => {
         const call = await unreadCall();
         for (let n = 0; n < 4; n++) {
-          // More than its window, so that the node sees it.
+          // Reads more than the flow-control window, so that the node notices the progress.
           const wanted = call.bytes + MiB / 4;
           call.stream.resume();
           await waitUntil('it has read a part', () => call.bytes >= wanted);
@@ -176,7 +177,7 @@ for (const kind of endpointKinds) {
         expect(await statusOf(call)).to.equal('0');
       });
 
-      it('gives other work its turn among batches that are answered at once', async () => {
+      it('yields to the event loop between batches that complete immediately', async () => {
         const call = begin(Buffer.alloc(5 * 10_000));
         await waitUntil('batches arrive', () => ids.length > 0);
         expect(ids.length).to.be.below(1000);
@@ -185,13 +186,13 @@ for (const kind of endpointKinds) {
       });
     }
 
-    it('lets go of a service that waits to send when the client leaves', async () => {
+    it('unblocks a service waiting to send when the client disconnects', async () => {
       (await unreadCall()).stream.destroy(new Error('given up'));
       await waitUntil('the service returns', () => hasReturned);
       expect(port.counted).to.deep.equal(['CANCELLED']);
     });
 
-    it('lets go of a service that waits for a batch when the client leaves', async () => {
+    it('unblocks a service waiting for a batch when the client disconnects', async () => {
       begin().stream.write(batchOf(1));
       await waitUntil('the batch arrives', () => ids.length > 0);
       session.destroy();

@@ -1,4 +1,4 @@
-/** A node that stops answers all that it has begun. */
+/** Tests graceful shutdown: a node answers every batch that it has started. */
 import { once } from 'node:events';
 import type { ClientHttp2Session } from 'node:http2';
 import { expect } from 'chai';
@@ -21,13 +21,13 @@ const replyBytes = 7;
 const graceMs = 1000;
 
 for (const kind of endpointKinds)
-  describe(`a Pipeline on the ${kind} endpoint of a node that stops`, () => {
+  describe(`a Pipeline on the ${kind} endpoint during graceful shutdown`, () => {
     let port: TestPort;
     let clock: ManualClock;
     let session: ClientHttp2Session;
     let pipelines: StoppablePipelines;
     let call: RawCall;
-    /** For each batch that has begun, what lets it end. */
+    /** One callback per started batch, which completes that batch. */
     let begun: (() => void)[];
 
     beforeEach(async () => {
@@ -59,7 +59,7 @@ for (const kind of endpointKinds)
       return [ending.bytes / replyBytes, code, outcome];
     }
 
-    it('answers the batches that have begun, and says that the others were not applied', async () => {
+    it('answers the batches already started, and reports the others as not applied', async () => {
       pipelines.stop(graceMs);
       call.stream.write(batchOf(3));
       const late = new RawCall(session, rpc.pipeline.path, batchOf(4));
@@ -69,13 +69,13 @@ for (const kind of endpointKinds)
       expect(begun).to.have.length(2);
     });
 
-    it('sends the last replies and the status to a client that sends nothing more', async () => {
+    it('sends the final replies and the status to an idle client', async () => {
       pipelines.stop(graceMs);
       for (const end of begun) end();
       expect(await endOf(call)).to.deep.equal([2, 'KV_UNAVAILABLE', 'notApplied']);
     });
 
-    it('says that the outcome is unknown when a batch takes too long', async () => {
+    it('reports an unknown outcome when a batch takes too long', async () => {
       pipelines.stop(graceMs);
       begun[0]?.();
       await waitUntil('the first reply', () => call.bytes === replyBytes);

@@ -17,7 +17,7 @@ interface Answer {
   fileDescriptorResponse?: { fileDescriptorProto: Buffer[] };
 }
 
-/** Asks the port for its description. */
+/** Sends a gRPC reflection request to the port. */
 function ask(port: TestPort, question: object, version = 'v1'): Promise<Answer> {
   const service = files[`grpc.reflection.${version}.ServerReflection`];
   const method = service && 'ServerReflectionInfo' in service && service['ServerReflectionInfo'];
@@ -35,7 +35,7 @@ function ask(port: TestPort, question: object, version = 'v1'): Promise<Answer> 
   });
 }
 
-describe('reflection', () => {
+describe('gRPC server reflection', () => {
   let port: TestPort;
   before(async () => {
     port = await openPort({ kind: 'http2', unaryMethods: new Map() });
@@ -53,7 +53,7 @@ describe('reflection', () => {
     ]);
   });
 
-  it('answers older tools, too', async () => {
+  it('supports the older version of the reflection protocol', async () => {
     const { listServicesResponse } = await ask(port, { listServices: '*' }, 'v1alpha');
     expect(listServicesResponse?.service.map(({ name }) => name)).to.include('quorate.v1.KV');
   });
@@ -62,7 +62,7 @@ describe('reflection', () => {
     const asked = { fileContainingSymbol: 'grpc.health.v1.HealthListResponse' };
     const { fileDescriptorResponse } = await ask(port, asked);
     const text = Buffer.concat(fileDescriptorResponse?.fileDescriptorProto ?? []).toString();
-    // Once for the type, and once for its field.
+    // The name appears once for the type and once for its field.
     expect(text.match(/StatusesEntry/g)).to.have.length(2);
   });
 

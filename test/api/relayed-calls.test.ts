@@ -1,4 +1,4 @@
-/** Calls that both endpoints pass on to grpc-js, over one session inside the process. */
+/** Tests the RPCs that both endpoints relay to grpc-js over one in-process HTTP/2 session. */
 import { mkdirSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { once } from 'node:events';
 import { constants, type ClientHttp2Session } from 'node:http2';
@@ -29,7 +29,7 @@ const page = {
 };
 
 for (const kind of endpointKinds)
-  describe(`a call that the ${kind} endpoint passes on`, () => {
+  describe(`an RPC that the ${kind} endpoint relays to grpc-js`, () => {
     let port: TestPort;
     let clock: ManualClock;
     let session: ClientHttp2Session;
@@ -66,7 +66,7 @@ for (const kind of endpointKinds)
       for (let n = 0; n < 50; n++) await new Promise((resolve) => session.ping(resolve));
     }
 
-    it('D74: survives any number of calls that other clients cancel', async () => {
+    it('D74: keeps an RPC alive however many RPCs other clients cancel', async () => {
       let finish = (): void => undefined;
       scan = () => new Promise((resolve) => (finish = resolve));
       const bystander = new RawCall(session, scanPath, empty);
@@ -83,9 +83,9 @@ for (const kind of endpointKinds)
       expect(await statusOf(bystander)).to.equal('0');
     });
 
-    it('is cancelled, also before it has reached grpc-js', async () => {
+    it('propagates a cancellation, even before the RPC has reached grpc-js', async () => {
       const headers = { ':method': 'POST', ':path': scanPath, 'content-type': 'application/grpc' };
-      // The first call finds the session still connecting.
+      // The first RPC starts while the session is still connecting.
       for (let n = 0; n < 2; n++) {
         const inner = port.grpcEndpoint.request(headers, { identity: '', isUser: false });
         if (inner === undefined) throw new Error('no stream');
@@ -95,13 +95,13 @@ for (const kind of endpointKinds)
       }
     });
 
-    it('may have a deadline of 30 days', async () => {
+    it('accepts a deadline of 30 days', async () => {
       scan = roundTrips;
       const call = new RawCall(session, scanPath, empty, { 'grpc-timeout': '720H' });
       expect(await statusOf(call)).to.equal('0');
     });
 
-    it('goes on for as long as the client of a scan reads', async () => {
+    it('keeps a scan running as long as its client reads', async () => {
       const call = new RawCall(session, scanPath, empty);
       for (let n = 0; n < 4; n++) {
         const wanted = call.bytes + 1536 * KiB;
@@ -114,7 +114,7 @@ for (const kind of endpointKinds)
       expect(await statusOf(call)).to.equal('0');
     });
 
-    it('ends with KV_SLOW_CLIENT when the client of a scan reads nothing', async () => {
+    it('fails a scan with KV_SLOW_CLIENT when its client stops reading', async () => {
       const call = new RawCall(session, scanPath, empty);
       call.stream.pause();
       await waitUntil('the scan runs', () => sinks.length === 1);
@@ -137,20 +137,21 @@ describe('the socket of the session with grpc-js', () => {
   });
 
   for (const name of process.platform === 'linux' ? ['data', 'long'.repeat(40)] : ['data'])
-    it(`falls back to a directory with a name of ${name.length} bytes, and leaves nothing there`, async () => {
+    it(`falls back to a directory with a ${name.length}-byte name, and leaves no socket file there`, async () => {
       const data = join(directory, name);
       mkdirSync(data);
       const outside = createSocketPair([join(directory, 'missing'), data], (inside) =>
         inside.write('hi'),
       );
       expect(String(await once(outside, 'data'))).to.equal('hi');
-      // The connection is still open: a process that is killed now leaves nothing behind.
+      // The socket file is gone while the connection is still open, so a killed process leaves
+      // nothing behind.
       expect(readdirSync(data)).to.deep.equal([]);
       outside.destroy();
       expect(readdirSync(directory)).to.deep.equal([name]);
     });
 
-  it('names the remedy when no directory takes it', () => {
+  it('suggests setting TMPDIR when the socket cannot be created in any directory', () => {
     expect(() => createSocketPair([join(directory, 'missing')], () => undefined)).to.throw(
       'set TMPDIR',
     );

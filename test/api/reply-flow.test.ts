@@ -8,7 +8,7 @@ const largeBytes = 20 * 1024;
 const unreadBytesMax = 256 * 1024;
 const unreadMsMax = 5000;
 
-/** A service with a large value for each get and a small reply to each put. */
+/** A fake service that returns a large value for each get and a small reply for each put. */
 class Service {
   gets = 0;
   puts = 0;
@@ -20,7 +20,8 @@ class Service {
   private answer(count: 'gets' | 'puts', bytes: number): UnaryMethod {
     return (_request, _call, done) => {
       this[count] += 1;
-      // Answers later, as the product does, so that many calls are in progress before the first reply.
+      // Replies asynchronously, like the real service, so that many RPCs are in flight before the
+      // first reply.
       setImmediate(() => {
         done(undefined, Buffer.alloc(bytes));
       });
@@ -34,7 +35,7 @@ const calls = (session: ClientHttp2Session, count: number, headers = {}): RawCal
   Array.from({ length: count }, () => call(session, 'Get', headers));
 
 for (const kind of endpointKinds) {
-  describe(`replies that the client has not read, ${kind} endpoint`, () => {
+  describe(`backpressure from unread replies on the ${kind} endpoint`, () => {
     async function withPort(
       run: (given: {
         readonly service: Service;
@@ -63,7 +64,7 @@ for (const kind of endpointKinds) {
       }
     }
 
-    it('all reach a client that reads, however many it requests at once', () =>
+    it('delivers all replies to a reading client, however many it requests at once', () =>
       withPort(async ({ connect }) => {
         const all = calls(connect(), 300);
         await Promise.all(all.map(({ closed }) => closed));
@@ -71,13 +72,13 @@ for (const kind of endpointKinds) {
         expect(all.every(({ bytes }) => bytes === largeBytes + 5)).to.equal(true);
       }));
 
-    it('delay further calls of that client, so that their memory is bounded', () =>
+    it('delays further RPCs of a client with unread replies, to bound memory', () =>
       withPort(async ({ service, connect, clock }) => {
         const session = connect(0);
         const all = calls(session, 500);
         await waitUntil('full', () => service.gets * largeBytes > unreadBytesMax);
         await clock.settle();
-        // 32 may begin before the size of replies is known.
+        // Up to 32 RPCs may start before the reply size is known.
         expect(service.gets).to.be.at.most(32 + unreadBytesMax / largeBytes);
         const others = call(connect(), 'Get');
         await others.closed;
@@ -87,7 +88,7 @@ for (const kind of endpointKinds) {
         expect(all.filter(({ status }) => status === '0')).to.have.length(500);
       }));
 
-    it('do not delay writes', () =>
+    it('does not delay writes while replies are unread', () =>
       withPort(async ({ service, connect, clock }) => {
         const session = connect(0);
         calls(session, 100);
@@ -97,7 +98,7 @@ for (const kind of endpointKinds) {
         await waitUntil('the put is carried out', () => service.puts === 1);
       }));
 
-    it('end the connection of a client that reads nothing for long, but not of a slow one', () =>
+    it('disconnects a client that reads nothing for a long time, but not a slow reader', () =>
       withPort(async ({ service, connect, clock }) => {
         const [silent, slow] = [connect(0), connect(0)];
         calls(silent, 50);
@@ -114,7 +115,7 @@ for (const kind of endpointKinds) {
         expect(slow.destroyed).to.equal(false);
       }));
 
-    it('never end the connection of another node, which carries the calls of many clients', () =>
+    it('never disconnects another node, whose connection carries the RPCs of many clients', () =>
       withPort(async ({ service, connect, clock }) => {
         const node = connect(0);
         const all = calls(node, 50, { 'x-quorate-forwarded': '1' });
@@ -129,7 +130,7 @@ for (const kind of endpointKinds) {
         expect(all.every(({ status }) => status === '0')).to.equal(true);
       }));
 
-    it('are not computed for calls that were cancelled while they waited', () =>
+    it('does not execute RPCs that were cancelled while queued', () =>
       withPort(async ({ service, connect, clock }) => {
         const session = connect(0);
         calls(session, 40, { 'grpc-timeout': '1S' });

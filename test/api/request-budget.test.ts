@@ -1,4 +1,6 @@
-/** What unfinished requests and callers without a login may hold of a node, on both endpoints. */
+/**
+ * Tests the resource limits for incomplete requests and unauthenticated callers on both endpoints.
+ */
 import { once } from 'node:events';
 import type { ClientHttp2Session } from 'node:http2';
 import { Socket } from 'node:net';
@@ -36,7 +38,7 @@ const watch = '/grpc.health.v1.Health/Watch';
 const reflection = '/grpc.reflection.v1.ServerReflection/ServerReflectionInfo';
 const login = { authorization: `Bearer ${tokenOf('ann')}` };
 const empty = framed(Buffer.alloc(0));
-/** A valid message of every type: it has one unknown field of 100 KiB. */
+/** A message that is valid for every type, because it has only one unknown field of 100 KiB. */
 const large = framed(
   Buffer.concat([Buffer.of(0xfa, 0x7f, 0x80, 0xa0, 6), Buffer.alloc(100 * KiB)]),
 );
@@ -81,7 +83,7 @@ for (const kind of endpointKinds)
       for (let n = 0; n < 5; n++) await new Promise((resolve) => session.ping(resolve));
     }
 
-    /** Sends all but the last byte of a large request, and waits until the node holds it. */
+    /** Sends all but the last byte of a large request, and waits until the node has buffered it. */
     async function stall(path: string, headers: object): Promise<RawCall> {
       const expected = port.budget.bytes + large.length - 1;
       const call = new RawCall(session, path, undefined, { ...login, ...headers });
@@ -96,7 +98,7 @@ for (const kind of endpointKinds)
       ['Pipelines', rpc.pipeline.path, {}, aborted],
       ['Pipelines with a deadline', rpc.pipeline.path, { 'grpc-timeout': '1H' }, aborted],
     ] as const)
-      it(`D75: bounds unfinished ${what} of all connections, and stalled ones give way`, async () => {
+      it(`D75: limits the memory of incomplete ${what} across connections, and evicts stalled ones`, async () => {
         const [first, second] = [await stall(path, headers), await stall(path, headers)];
         const next = (): RawCall => new RawCall(other, path, large, { ...login, ...headers });
         expect(await statusOf(next())).to.equal(evicted);
@@ -110,7 +112,7 @@ for (const kind of endpointKinds)
         await waitUntil('all bytes are given back', () => port.budget.bytes === 0);
       });
 
-    it('counts only the unfinished batch of a Pipeline', async () => {
+    it('counts only the incomplete batch of a Pipeline against the budget', async () => {
       const body = Buffer.concat(Array.from({ length: 2 }, () => large));
       const call = new RawCall(session, rpc.pipeline.path, undefined, login);
       for (let n = 1; n <= 3; n++) {
@@ -120,7 +122,7 @@ for (const kind of endpointKinds)
       expect(port.budget.bytes).to.equal(0);
     });
 
-    it('refuses an open call by the size of its message, also after decompression', async () => {
+    it('rejects an oversized unauthenticated RPC, also if it is oversized only after decompression', async () => {
       const unfinished = new RawCall(session, check, undefined);
       unfinished.stream.write(large.subarray(0, KiB));
       const packed = framed(gzipSync(large.subarray(5)), 1);
@@ -129,13 +131,13 @@ for (const kind of endpointKinds)
       expect(await statusOf(compressed)).to.equal(exhausted);
     });
 
-    it('ends an open call that sends small messages without end', async () => {
+    it('ends an unauthenticated RPC that sends an endless stream of small messages', async () => {
       const call = new RawCall(session, reflection, undefined);
       call.stream.write(Buffer.alloc(5 * 1000));
       expect(await statusOf(call)).to.equal(invalid);
     });
 
-    it('ends an open call whose request does not end, but not a health watch', async () => {
+    it('times out an unauthenticated RPC whose request never completes, but not a health watch', async () => {
       const [unfinished, watcher] = [undefined, empty].map(
         (body) => new RawCall(session, watch, body),
       );
@@ -145,7 +147,7 @@ for (const kind of endpointKinds)
       expect(watcher?.stream.closed).to.equal(false);
     });
 
-    it('D75: gives up the oldest calls without a login, and serves health checks and users', async () => {
+    it('D75: evicts the oldest unauthenticated RPCs, and keeps serving health checks and users', async () => {
       const ofUser = new RawCall(other, watch, empty, login);
       const watcher = new RawCall(other, watch, empty, { authorization: 'Bearer wrong' });
       await waitUntil('both watch', () => ofUser.bytes > 0 && watcher.bytes > 0);
@@ -162,7 +164,7 @@ for (const kind of endpointKinds)
     });
 
     if (kind === 'lean')
-      it('refuses callers without a login while their cancelled calls pile up', () => {
+      it('rejects unauthenticated callers while their cancelled RPCs accumulate', () => {
         const request = (isAnonymous: boolean): void => {
           const origin = { identity: '', isUser: false, isAnonymous };
           port.grpcEndpoint.request({ ':path': check }, origin)?.on('error', () => undefined);
@@ -172,7 +174,7 @@ for (const kind of endpointKinds)
         expect(() => request(false)).not.to.throw();
       });
 
-    it('reads a refused request to its end before it answers, for a limited time', async () => {
+    it('drains a rejected request for a limited time before responding', async () => {
       const slow = new RawCall(session, rpc.put.path, undefined);
       const endless = new RawCall(session, rpc.put.path, undefined);
       await roundTrips();
@@ -183,12 +185,12 @@ for (const kind of endpointKinds)
       expect(await statusOf(endless)).to.equal(unauthenticated);
     });
 
-    it('refuses a Pipeline at once, because its client waits for a reply', async () => {
+    it('rejects a Pipeline immediately, because its client is waiting for a reply', async () => {
       const call = new RawCall(session, rpc.pipeline.path, undefined);
       expect(await statusOf(call)).to.equal(unauthenticated);
     });
 
-    it('names the whole size of a request that is too large', async () => {
+    it('reports the full size of an oversized request', async () => {
       const call = new RawCall(session, rpc.put.path, framed(Buffer.alloc(2_000_000)), login);
       expect(await statusOf(call)).to.equal(invalid);
       expect(call.headers['grpc-message']).to.contain('request is 2000000 bytes');

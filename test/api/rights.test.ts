@@ -17,10 +17,10 @@ const rights = rightsOf({ ann: { read: ['a/'] }, boss: { operate: true } });
 const [ok, forbidden, unauthenticated, unimplemented] = ['0', '7', '16', '12'];
 
 for (const kind of endpointKinds)
-  describe(`rights at the ${kind} endpoint`, () => {
+  describe(`access control at the ${kind} endpoint`, () => {
     const state: { rights: typeof rights; identity?: Identity } = { rights };
     const control = new TestControl(state);
-    /** What the services learn of each call. */
+    /** The caller information that the services received with each RPC. */
     let seen: { readonly user: string | undefined; readonly forwarded: boolean }[] = [];
 
     const ask = async (calls: readonly (readonly [path: string, headers?: object])[]) => {
@@ -52,14 +52,14 @@ for (const kind of endpointKinds)
       return statuses;
     };
 
-    it('refuse unknown callers everything but health', async () => {
+    it('denies unauthenticated callers everything except health checks', async () => {
       const paths = [rpc.get.path, rpc.status.path, rpc.transferLeader.path, '/quorate.v1.KV/Scan'];
       const statuses = await ask([...paths.map((path) => [path] as const), [healthPath]]);
       expect(statuses).to.deep.equal([...paths.map(() => unauthenticated), ok]);
       expect(seen).to.deep.equal([]);
     });
 
-    it('tell services who calls, and refuse calls for operators and nodes', async () => {
+    it('passes the user to services, and denies RPCs reserved for operators and nodes', async () => {
       const statuses = await ask([
         [rpc.get.path, bearer('ann')],
         [rpc.status.path, bearer('ann')],
@@ -75,7 +75,7 @@ for (const kind of endpointKinds)
       ]);
     });
 
-    it('refuse an expired certificate, and make its client connect again (D78)', async () => {
+    it('rejects an expired certificate, and forces its client to reconnect (D78)', async () => {
       const expiring = { rights, nowMs: 0, identity: { kind: 'node', expiresAtMs: 10 } as const };
       const port = await openPort({
         kind,
@@ -100,7 +100,7 @@ for (const kind of endpointKinds)
       }
     });
 
-    it('tell the services behind grpc-js when a certificate expires (D78)', () => {
+    it("passes the certificate's expiry time to the services behind grpc-js (D78)", () => {
       const identity = { kind: 'user', name: 'ann', expiresAtMs: 10 } as const;
       const terms = {
         accessControl: new TestControl({ rights, identity }),
@@ -114,7 +114,7 @@ for (const kind of endpointKinds)
       expect(decodeIdentity(entrance.identity)).to.deep.equal(identity);
     });
 
-    it('trust what only nodes may say when a node says it', async () => {
+    it('trusts the forwarding and identity headers only from nodes', async () => {
       const claims = { [forwardedHeader]: '1', [identityHeader]: 'node:Infinity:' };
       const calls = [rpc.get.path, rpc.transferLeader.path] as const;
       const asked = (headers: object) => ask(calls.map((path) => [path, headers] as const));
@@ -127,7 +127,7 @@ for (const kind of endpointKinds)
       delete state.identity;
     });
 
-    it('end with the token, also for calls whose requests come later than their headers', async () => {
+    it('denies an RPC whose auth token is revoked between its headers and its body', async () => {
       let changes = 0;
       const put: UnaryMethod = (_, __, done) => {
         changes++;
@@ -144,7 +144,8 @@ for (const kind of endpointKinds)
       const late = [rpc.transferLeader, rpc.put].map(
         ({ path }) => new RawCall(session, path, undefined, bearer('boss')),
       );
-      // Behind it on the same connection: its headers have arrived.
+      // This RPC follows on the same connection, so its reply proves that the earlier headers have
+      // arrived.
       await new RawCall(session, rpc.status.path, body, bearer('boss')).closed;
       state.rights = { ...rights, tokens: [] };
       control.reload();

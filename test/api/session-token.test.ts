@@ -30,12 +30,12 @@ function refusal(run: () => unknown): KvError {
 }
 
 describe('a session token at the endpoint', () => {
-  it('D24: names no position if it is empty', () => {
+  it('D24: decodes an empty token to no positions', () => {
     for (const header of [undefined, null, {}, { token: new Uint8Array() }])
       expect(decodeToken(header, 'here').size).to.equal(0);
   });
 
-  it('D24: is refused if it belongs to another cluster, and the error names both', () => {
+  it('D24: rejects a token from another cluster with an error that names both clusters', () => {
     const error = refusal(() => decodeToken(tokenOf('there', position({})), 'here'));
     expect(error).to.include({ code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' });
     expect(error.message).to.include("'there'").and.include("'here'");
@@ -59,7 +59,7 @@ describe('a session token at the endpoint', () => {
     expect([...decodeToken(header, 'here', slot(1)).values()]).to.deep.equal([furthest]);
   });
 
-  it('is refused if it is malformed or names impossible positions', () => {
+  it('rejects a malformed token or one with impossible positions', () => {
     const wrong = [
       { token: Buffer.from('nonsense') },
       tokenOf('here', position({ slot: 65_534 })),
@@ -69,7 +69,7 @@ describe('a session token at the endpoint', () => {
       expect(refusal(() => decodeToken(header, 'here')).code).to.equal('KV_INVALID');
   });
 
-  it('D24: is returned only on request, for this cluster, with one position for each slot', () => {
+  it('D24: returns a token only on request, with the cluster id and one position per slot', () => {
     const places = (): SlotPosition[] =>
       [3, 4].map((revision) => ({ ...position({ revision }), slot: slot(1) }));
     expect(buildReplyToken(undefined, 'here', places)).to.deep.equal({});

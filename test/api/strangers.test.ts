@@ -89,7 +89,7 @@ const strange: Readonly<Record<string, Answer>> = {
   },
 };
 
-/** Runs with a server that gives this answer to every request. */
+/** Runs a test against a server that gives this response to every request. */
 async function withStranger(
   answer: Answer,
   run: (address: string, forwarder: Forwarder) => Promise<void>,
@@ -110,7 +110,7 @@ async function withStranger(
   }
 }
 
-/** The results of a batch whose shard is at this address, as far as the node knows. */
+/** Executes a batch on a node that believes the shard to be at this address. */
 async function batchAt(address: string, forwarder: Forwarder): Promise<BatchReply> {
   const clock = systemClock;
   const key = Buffer.from('k');
@@ -134,7 +134,7 @@ async function batchAt(address: string, forwarder: Forwarder): Promise<BatchRepl
   });
   const deadlines = new Deadlines(clock);
   const service = new BatchService({ dispatch, limits: defaultLimits, clock, deadlines });
-  // The time is over, so there is only one attempt.
+  // The deadline has passed, so there is only one attempt.
   const call = {
     deadlineMs: clock.monotonicMs() + 10_000,
     forwarded: false,
@@ -154,19 +154,19 @@ async function batchAt(address: string, forwarder: Forwarder): Promise<BatchRepl
 const errorOf = (asked: Promise<unknown>): Promise<KvError> =>
   asked.then(() => new KvError('none', { code: 'KV_INTERNAL', outcome: 'unknown' }), toKvError);
 
-describe("another program that answers at a node's address", () => {
+describe("a foreign server listening at a node's address", () => {
   for (const [what, answer] of Object.entries(strange))
-    it(`makes only the one call fail when it sends ${what}`, () =>
+    it(`fails only the affected RPC when the server sends ${what}`, () =>
       withStranger(answer, async (address, forwarder) => {
         const link = new NodeLink(forwarder, systemClock);
         expect((await errorOf(link.getTopology(address))).message).to.not.equal('none');
         const { results = [] } = await batchAt(address, forwarder);
         expect(results.map(({ error }) => error?.code ?? 'none')).to.not.include('none');
-        // The next call is made over the same connection, or a new one.
+        // The next RPC may use the same connection or a new one.
         expect((await errorOf(link.getStatus(address))).message).to.not.equal('none');
       }));
 
-  it('D04: leaves the outcome unknown when it says "unavailable", as a proxy may have passed on the write', () =>
+  it('D04: treats "unavailable" as an unknown outcome, because a proxy may have forwarded the write', () =>
     withStranger(refusal({ 'grpc-message': '100%25 busy' }), async (address, forwarder) => {
       const { results } = await batchAt(address, forwarder);
       const { code, outcome, message } = results?.[0]?.error ?? {};
@@ -177,7 +177,7 @@ describe("another program that answers at a node's address", () => {
 
 describe('an invalid node address', () => {
   for (const address of ['', 'no address', 'a:1:2', '[::1', '127.0.0.1:99999'])
-    it(`makes the call fail: '${address}'`, async () => {
+    it(`fails an RPC to the address '${address}'`, async () => {
       const forwarder = new Forwarder(systemClock);
       const error = await errorOf(new NodeLink(forwarder, systemClock).getTopology(address));
       expect([error.code, error.outcome]).to.deep.equal(['KV_UNAVAILABLE', 'notApplied']);

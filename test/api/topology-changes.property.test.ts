@@ -24,7 +24,10 @@ const moving = fc
     peerAddress: `moved-${host}:7401`,
     clientAddress: `moved-${host}:7400`,
   }));
-/** Random migration commands seldom fit one another. A handover makes those that move slots. */
+/**
+ * An action that issues the matching commands to move slots. Random migration commands rarely do
+ * so.
+ */
 interface Handover {
   readonly kind: 'handover';
   readonly from: number;
@@ -43,7 +46,10 @@ const anyCommand = fc.oneof(
   { arbitrary: handover, weight: 10 },
   ...[command, migrating, pinning].map((arbitrary) => ({ arbitrary, weight: 10 })),
 );
-/** Events, each of several topologies, each after a batch of commands. */
+/**
+ * Generates watch events. Each covers several topologies, and each topology follows a batch of
+ * commands.
+ */
 const events = fc.array(
   fc.array(fc.array(anyCommand, { maxLength: 5 }), { minLength: 1, maxLength: 3 }),
   { minLength: 25, maxLength: 30 },
@@ -66,7 +72,7 @@ function act(topology: Topology, action: Action): Topology {
   return act(started, { kind: 'moveSlots', id, slots, keys: 1, bytes: 1, freezeMs: 1, nowMs: 2 });
 }
 
-/** The topology as a node has it after a restart: other objects, with another order of fields. */
+/** Returns the topology as reloaded after a restart: new objects with a different field order. */
 function reloaded(topology: Topology): Topology {
   const pieces = [...diffTopologyRecords(emptyTopology, topology)].map(
     ([name, text = '']) => [name, text] as const,
@@ -74,7 +80,7 @@ function reloaded(topology: Topology): Topology {
   return decodeTopology(pieces.toSorted(([a], [b]) => (a < b ? -1 : 1)));
 }
 
-/** What a client does with the borders of all ranges and with all pins of these topologies. */
+/** Returns the client's routes for all range boundaries and pins of these topologies. */
 function waysOf(routes: Routes, topologies: readonly Topology[]): unknown {
   const pins = topologies.flatMap((each) => each.pins);
   const borders = topologies.flatMap(({ slots }) =>
@@ -96,7 +102,10 @@ function waysOf(routes: Routes, topologies: readonly Topology[]): unknown {
   };
 }
 
-/** Compares a node and a client with the whole topology after each event. Notes which lists had news. */
+/**
+ * Compares a node and a client against the full topology after each event. Records in `seen` which
+ * lists changed.
+ */
 async function play(init: MetaCommand, history: Action[][][], seen: Set<string>): Promise<void> {
   let topology = after(emptyTopology, init);
   const [source, node, routes] = [
@@ -126,11 +135,11 @@ async function play(init: MetaCommand, history: Action[][][], seen: Set<string>)
   expect(digestTopology(node.view.topology)).to.equal(digestTopology(reloaded(topology)));
 }
 
-describe('any changes of the topology', () => {
-  it('give nodes and clients the same as the whole topology does', async () => {
+describe('random topology deltas', () => {
+  it('nodes and clients reach the same state from deltas as from the full topology', async () => {
     const seen = new Set<string>();
     const property = fc.asyncProperty(first, events, (init, history) => play(init, history, seen));
-    // With a fixed seed first, so that the cases that occur do not depend on chance.
+    // Runs with a fixed seed first, so that case coverage is deterministic.
     await fc.assert(property, { numRuns: 30, seed: 1 });
     expect([...seen]).to.include.members([
       'nodes',
@@ -143,7 +152,7 @@ describe('any changes of the topology', () => {
     await fc.assert(property, { numRuns: 20 });
   });
 
-  it('are right for lists in any order', () => {
+  it('computes correct deltas for lists in any order', () => {
     const list = fc.array(fc.record({ id: fc.nat(5), value: fc.nat(1) }));
     fc.assert(
       fc.property(list, list, (before, now) => {

@@ -27,8 +27,8 @@ async function watching(known = v1): Promise<{ source: Source; node: Follower }>
   return { source, node };
 }
 
-describe('changes of the topology, sent to a node', () => {
-  it('take less than 1 KB for one of 1,024 shards, and leave the other records in place', async () => {
+describe('topology deltas sent to a node', () => {
+  it('encodes a change to one of 1,024 shards in under 1 KB, and reuses the other records', async () => {
     const large = clusterOf(3, { shards: 1024 });
     const { source, node } = await watching(large);
     await source.take(after(large, { kind: 'removeReplica', shard: 500, node: 1 }));
@@ -40,7 +40,7 @@ describe('changes of the topology, sent to a node', () => {
     expect(slots).to.equal(large.slots);
   });
 
-  it('reach a slow watcher in one event', async () => {
+  it('delivers several deltas to a slow watcher in one event', async () => {
     const { source, node } = await watching();
     let read = (): void => undefined;
     source.reading = new Promise((resolve) => (read = resolve));
@@ -55,7 +55,7 @@ describe('changes of the topology, sent to a node', () => {
     ['too many', 256, deltasMax],
     ['larger than it', 4, 6],
   ] as const)
-    it(`give way to the whole topology when they are ${why}`, async () => {
+    it(`sends the full topology instead when the deltas are ${why}`, async () => {
       const { source, node } = await watching(clusterOf(3, { shards }));
       for (const count of [most, most + 1, 1])
         await source.take(...versionsAfter(source.topology, count));
@@ -63,7 +63,7 @@ describe('changes of the topology, sent to a node', () => {
       expect(node.view.topology).to.deep.equal(source.topology);
     });
 
-  it('continue at another node, whether that is ahead or behind', async () => {
+  it('resumes deltas from another node, whether that node is ahead or behind', async () => {
     const { source, node } = await watching();
     const [ahead, behind] = [new Source(v1), new Source(v1)];
     await source.take(v2);
@@ -75,7 +75,7 @@ describe('changes of the topology, sent to a node', () => {
     expect(node.view.topology).to.deep.equal(v4);
   });
 
-  it('answer its questions, and do not disturb a watch that is behind', async () => {
+  it('answers a topology request with deltas, without breaking a watch that lags behind', async () => {
     const { source, node } = await watching();
     const other = new Source(v1);
     await other.take(v2, v3);
@@ -87,7 +87,7 @@ describe('changes of the topology, sent to a node', () => {
     expect(node.view.topology).to.deep.equal(v4);
   });
 
-  it('D07: are not sent for another topology of the same version', async () => {
+  it('D07: sends no deltas to a node that has a different topology with the same version', async () => {
     const [source, node] = [new Source(v2), new Follower(weighed(v1, 77))];
     await node.watch(source);
     await source.take(v3);
@@ -95,7 +95,7 @@ describe('changes of the topology, sent to a node', () => {
     expect(node.view.topology).to.deep.equal(v3);
   });
 
-  it('D07: begin again with the whole topology after a forced recovery', async () => {
+  it('D07: sends the full topology after a forced recovery', async () => {
     const { source, node } = await watching();
     const members = [{ replica: 1, node: 1 }];
     await source.take(after(v1, { kind: 'recoverGroup', group: 0, generation: 9, members }));
@@ -104,7 +104,7 @@ describe('changes of the topology, sent to a node', () => {
     expect(node.view.topology).to.deep.equal(source.topology);
   });
 
-  it('are refused if the result is wrong, and the next watch brings the whole topology', async () => {
+  it('rejects deltas that yield a wrong topology, and gets the full topology on the next watch', async () => {
     const { source, node } = await watching();
     source.alter = ({ topology, patches = [] }) => ({
       topology,
@@ -119,13 +119,13 @@ describe('changes of the topology, sent to a node', () => {
     expect(node.view.topology).to.deep.equal(v3);
   });
 
-  it('bring the version of the rights, by which the node knows to fetch them', async () => {
+  it('includes the permissions version in deltas, so that the node knows when to refetch permissions', async () => {
     const { source, node } = await watching();
     await source.take({ ...v1, version: 2, rightsVersion: 2 });
     expect([source.sent, node.view.topology.rightsVersion]).to.deep.equal([[1], 2]);
   });
 
-  it('are not expected from an old node', async () => {
+  it('accepts full topologies from an older node that sends no deltas', async () => {
     const [old, node] = [new Source(v1), new Follower(v1)];
     old.isOld = true;
     await old.take(v2);
@@ -136,7 +136,7 @@ describe('changes of the topology, sent to a node', () => {
     expect(node.view.topology).to.deep.equal(v3);
   });
 
-  it('are not sent to an old watcher', async () => {
+  it('sends no deltas to a watcher of an older version', async () => {
     const source = new Source(v1);
     source.watch({ withDocument: true }, () => undefined);
     await source.take(v2);
@@ -144,7 +144,7 @@ describe('changes of the topology, sent to a node', () => {
   });
 });
 
-describe('changes of the topology, sent to a client', () => {
+describe('topology deltas sent to a client', () => {
   let node: FakeNode;
   let source: Source;
   let client: QuorateClient;
@@ -168,7 +168,7 @@ describe('changes of the topology, sent to a client', () => {
     node.kill();
   });
 
-  it('continue after the watch has broken', async () => {
+  it('resumes deltas after the watch stream breaks', async () => {
     await source.take(weighed(source.topology, 2));
     for (const watcher of node.watchers) watcher.end();
     await until('the next watch', () => node.watches.length === 2);
@@ -177,7 +177,7 @@ describe('changes of the topology, sent to a client', () => {
     expect(source.sent).to.deep.equal(['whole', 1, 1]);
   });
 
-  it('are refused after a gap, and the next watch brings the whole topology', async () => {
+  it('rejects deltas after a version gap, and gets the full topology on the next watch', async () => {
     source.alter = (event) => ({ ...event, changes: event.changes?.slice(1) ?? [] });
     await source.take(...versionsAfter(source.topology, 2));
     await until('the next watch', () => source.sent.length === 3);

@@ -9,14 +9,14 @@ import { FakeNode, type Watcher } from '../client/support/fake-node.js';
 import { clusterOf } from '../meta/clusters.js';
 import { ManualClock } from '../support/manual-clock.js';
 
-/** Answer of a node: a topology, or an error because it is unreachable. */
+/** A fake node's response: it returns a topology, or throws if the node is unreachable. */
 type Answer = (knownVersion: number) => TopologyReply;
 
 const unreachable: Answer = () => {
   throw new Error('connection refused');
 };
 
-/** A feed on node 9, which has no replica of the metadata group; that is on nodes 1, 2 and 3. */
+/** A topology feed on node 9, which is not in the metadata group (nodes 1, 2 and 3). */
 class Stage {
   readonly clock = new ManualClock();
   readonly view = new ClusterView();
@@ -79,7 +79,7 @@ async function until(what: string, isSo: () => boolean): Promise<void> {
   }
 }
 
-describe('a node that asks others for the topology', () => {
+describe('a node that fetches the topology from other nodes', () => {
   let stage: Stage;
   beforeEach(() => {
     stage = new Stage();
@@ -88,14 +88,14 @@ describe('a node that asks others for the topology', () => {
     stage.feed.close();
   });
 
-  it('asks only when it hears of a newer version', async () => {
+  it('fetches the topology only after learning of a newer version', async () => {
     stage.answers.set('one', () => buildTopologyReply(stage.topology(7)));
     expect(await stage.name(5)).to.deep.equal([]);
     expect(await stage.name(7)).to.deep.equal(['one']);
     expect(stage.view.version).to.equal(7);
   });
 
-  it('asks the next node if one is unreachable, has nothing new, or sends an invalid document', async () => {
+  it('tries the next node if one is unreachable, has no newer topology, or sends an invalid document', async () => {
     stage.answers.set('one', unreachable);
     stage.answers.set('two', () => ({ ...buildTopologyReply(stage.topology(7)), document: '{' }));
     stage.answers.set('three', () => buildTopologyReply(stage.topology(6)));
@@ -103,7 +103,7 @@ describe('a node that asks others for the topology', () => {
     expect(stage.view.version).to.equal(6);
   });
 
-  it('doubles the pause after each round that finds no newer topology', async () => {
+  it('doubles the backoff after each round that finds no newer topology', async () => {
     const known = buildTopologyReply(stage.topology(5));
     for (const address of ['one', 'two', 'three']) stage.answers.set(address, () => known);
     const rounds: number[] = [];
@@ -112,12 +112,12 @@ describe('a node that asks others for the topology', () => {
       stage.clock.stall(50);
     }
     expect(stage.view.version).to.equal(5);
-    // 0.25 s at first, doubled each time, 30 s at most: not one question for each request.
+    // The backoff starts at 0.25 s and doubles up to 30 s, so not every request causes a fetch.
     expect(rounds.length).to.be.within(8, 12);
     expect((rounds.at(-1) ?? 0) - (rounds.at(-2) ?? 0)).to.be.within(25_000, 31_000);
   });
 
-  it('asks again at once after a round that found a newer topology', async () => {
+  it('resets the backoff after a round that found a newer topology', async () => {
     stage.answers.set('one', unreachable);
     for (let round = 0; round < 6; round++) {
       await stage.name(7);
@@ -140,7 +140,7 @@ describe('a node that asks others for the topology', () => {
   });
 });
 
-describe('a node that watches the topology of others', function () {
+describe('a node that watches the topology on other nodes', function () {
   this.timeout(60_000);
   const nodes: FakeNode[] = [];
   let stage: Stage | undefined;
@@ -163,7 +163,7 @@ describe('a node that watches the topology of others', function () {
 
   const send = (node: FakeNode, watcher: Watcher, topology: Topology): void => {
     const { version } = topology;
-    // Seldom heard: time passes here in jumps, and no watch is to end by silence.
+    // The heartbeat interval is long, so that the test's clock jumps do not time out a watch.
     node.tell(watcher, { topology: buildTopologyReply(topology), version, heartbeatMs: 3_600_000 });
   };
 
@@ -184,7 +184,7 @@ describe('a node that watches the topology of others', function () {
     expect(two.watches[0]).to.include({ withDocument: true });
   });
 
-  it('changes to another node after a while, even if the first one answers: it may be partitioned', async () => {
+  it('periodically switches to another node, because a responsive node may still be partitioned', async () => {
     const {
       stage: made,
       one,

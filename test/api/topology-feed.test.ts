@@ -10,7 +10,10 @@ import { ManualClock } from '../support/manual-clock.js';
 const known = clusterOf(3, { shards: 1 });
 const newer: Topology = { ...known, version: known.version + 1_000_000, generation: 7 };
 
-/** Node 2, whose own replica of the metadata group tells it what is new; node 1 knows `there`. */
+/**
+ * Creates the feed of node 2, which gets updates from its own metadata replica. Node 1 has the
+ * topology `there`.
+ */
 function feedAt(
   there: Topology,
   own?: Topology,
@@ -64,18 +67,18 @@ function feedAt(
   };
 }
 
-describe('the topology that a node gets from others', () => {
-  it('D07: is requested even while its own metadata group answers, which may be an old majority', async () => {
+describe('polling other nodes for the topology', () => {
+  it('D07: polls even while the local metadata group responds, because it may be a stale majority', async () => {
     const { view, pass, close } = feedAt(newer, known);
     await pass(1000);
     expect(view.topology.generation).to.equal(7);
     close();
   });
 
-  it('is requested every ten seconds, and at once after a hint', async () => {
+  it('polls every ten seconds, and immediately after a version hint', async () => {
     const { asked, pass, hint, close } = feedAt(known, known);
     await pass(60_000);
-    // Each time the two others.
+    // Each round polls the two other nodes.
     expect(asked).to.have.length.within(10, 14);
     const before = asked.length;
     hint(known.version + 1);
@@ -84,14 +87,14 @@ describe('the topology that a node gets from others', () => {
     close();
   });
 
-  it('is requested from the other first nodes while this node knows none', async () => {
+  it('polls the other bootstrap nodes while this node has no topology', async () => {
     const { view, pass, close } = feedAt(newer);
     await pass(1000);
     expect(view.version).to.equal(newer.version);
     close();
   });
 
-  it('R24, D01: is not used by a node whose disk was wiped, as it would start its old replicas again', async () => {
+  it('R24, D01: a node with a wiped disk ignores a fetched topology, which would restart its old replicas', async () => {
     const { view, asked, logged, pass, close } = feedAt(newer, undefined, directoryOf(9));
     await pass(30_000);
     expect(asked).to.include('node-1:7400');
@@ -100,7 +103,7 @@ describe('the topology that a node gets from others', () => {
     close();
   });
 
-  it('is never taken from another cluster, even while this node knows none', async () => {
+  it('never adopts the topology of another cluster, even while this node has none', async () => {
     const { view, asked, pass, close } = feedAt({ ...newer, clusterId: 'another' });
     await pass(1000);
     expect(asked).to.include('node-1:7400');
@@ -108,7 +111,7 @@ describe('the topology that a node gets from others', () => {
     close();
   });
 
-  it('causes one log line when a node cannot be watched, until it can be again', () => {
+  it('logs a failing watch only once until it recovers', () => {
     const clock = new ManualClock();
     const view = new ClusterView();
     view.update(known);

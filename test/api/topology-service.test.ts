@@ -9,7 +9,10 @@ import type { Clock } from '../../src/observe/clock.js';
 
 const codec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
-/** Describes an event as "v3 +map 1:2@5": version, map sent, shard:leader@term. */
+/**
+ * Formats an event as "v3 +map 1:2@5": the version, whether the slot map is included, and
+ * shard:leader@term.
+ */
 function shown(bytes: Uint8Array): string {
   const { version = 0, topology, leaders = [] } = codec.decode(bytes);
   const told = leaders.map(({ shardId, nodeId, term }) => `${shardId}:${nodeId}@${term}`);
@@ -20,7 +23,7 @@ class Sink implements ReplySink<Uint8Array> {
   readonly access = (): undefined => undefined;
   ended = false;
   readonly told: string[] = [];
-  /** Called when the test lets a slow watcher read on. */
+  /** Called when the test lets a slow watcher resume reading. */
   private waiting: (() => void) | undefined;
   private slow = false;
 
@@ -96,7 +99,7 @@ function world(): {
 }
 
 describe('Topology.Watch', () => {
-  it('sends newer topologies, changed leaders and heartbeats, each in its shortest form', async () => {
+  it('sends newer topologies, leader changes and heartbeats, each in its most compact form', async () => {
     const { service, change, lead, pass } = world();
     const sink = new Sink();
     void service.watch({}, sink);
@@ -132,7 +135,7 @@ describe('Topology.Watch', () => {
     service.close();
   });
 
-  it('accepts a limited number of watchers, and a new one when another has left', async () => {
+  it('limits the number of watchers, and accepts a new one after another disconnects', async () => {
     const { service, pass } = world();
     const sinks = [new Sink(), new Sink()];
     for (const sink of sinks) void service.watch({}, sink);
@@ -147,7 +150,7 @@ describe('Topology.Watch', () => {
     service.close();
   });
 
-  it('sends the current version to a watcher that names a higher one, and reports that version', async () => {
+  it('sends the current version to a watcher that claims a higher one, and reports the claimed version', async () => {
     const { service, change, named } = world();
     await change(3);
     const sink = new Sink();

@@ -1,4 +1,7 @@
-/** A node that serves its topology, and a node that follows it. All messages pass through their bytes. */
+/**
+ * Test support: a node that serves its topology and a node that follows it. All messages are
+ * encoded and decoded.
+ */
 import { createCodec } from '../../proto/definitions.js';
 import type { TopologyReply, WatchEvent, WatchRequest } from '../../proto/messages.js';
 import { buildTopologyUpdate } from '../../src/api/admin-service.js';
@@ -15,14 +18,14 @@ export const turn = (): Promise<void> => new Promise((resolve) => setImmediate(r
 
 export class Source {
   topology: Topology;
-  /** Each message that had news: "whole", or the number of its changes. */
+  /** One entry per update sent: "whole" for a full topology, or the number of deltas. */
   readonly sent: ('whole' | number)[] = [];
   lastBytes = 0;
-  /** It ignores the fields of requests that release 0.1.0 does not know. */
+  /** If true, the node ignores request fields that release 0.1.0 does not know. */
   isOld = false;
   /** Watchers read no further event until this resolves. */
   reading: Promise<void> = Promise.resolve();
-  /** Changes events on their way. */
+  /** A hook that modifies events in transit. */
   alter = (event: WatchEvent): WatchEvent => event;
   private readonly service: TopologyService;
 
@@ -37,7 +40,9 @@ export class Source {
     });
   }
 
-  /** Takes these topologies in one turn, so that watchers get them in one event. */
+  /**
+   * Applies these topologies in one event-loop tick, so that watchers receive them in one event.
+   */
   async take(...topologies: readonly Topology[]): Promise<void> {
     await turn();
     for (const topology of topologies) {
@@ -119,14 +124,14 @@ export class Follower {
     });
   }
 
-  /** Lets time pass until the feed turns to the next node, which is this one. */
+  /** Advances the clock until the feed switches to the next node, which is `source`. */
   async watch(source: Source): Promise<void> {
     this.watched = source;
     this.clock.jump(15_500);
     await turn();
   }
 
-  /** Names a newer version, for which the feed asks this node. */
+  /** Announces a newer version, so that the feed fetches it from `source`. */
   async ask(source: Source): Promise<void> {
     this.asked = source;
     this.feed.onMapVersion(this.view.version + 1);

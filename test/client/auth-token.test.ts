@@ -7,8 +7,8 @@ import { until } from './support/fake-cluster.js';
 
 const key = Buffer.from('a');
 
-describe('the token of a client', () => {
-  it('goes with every call, stream and topology watch', async () => {
+describe('the auth token of a client', () => {
+  it('sends the auth token with every RPC, stream and topology watch', async () => {
     const seen = new Map<string, unknown>();
     const server = createServer((request, response) => {
       seen.set(request.url, request.headers.authorization);
@@ -34,7 +34,7 @@ describe('the token of a client', () => {
     }
   });
 
-  it('is refused if no header can hold it, and not shown', () => {
+  it('rejects a token that is not a valid header value, without revealing it', () => {
     const token = 'qt-1-secret\n';
     expect(() => new QuorateClient({ endpoints: ['127.0.0.1:1'], token })).to.throw(
       RangeError,

@@ -6,7 +6,7 @@ import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
 const put = (key: string): OperationMessage => ({ put: { key: bytes(key), value: bytes('v') } });
 
-/** "put a", "get b" */
+/** Formats the operations of a batch, for example "put a" and "get b". */
 function shown({ operations = [] }: BatchRequest): string[] {
   return operations.map(({ get, put: p, delete: d, increment }) => {
     const kind = get ? 'get' : p ? 'put' : d ? 'delete' : 'increment';
@@ -14,7 +14,7 @@ function shown({ operations = [] }: BatchRequest): string[] {
   });
 }
 
-/** Puts of one turn: their number is their key. */
+/** Starts puts in one event-loop tick, using their indexes as keys. */
 function puts(
   client: { put(request: { key: Uint8Array; value: Uint8Array }): Promise<PutReply> },
   count: number,
@@ -24,8 +24,8 @@ function puts(
   );
 }
 
-describe('operations begun in one turn of the event loop', () => {
-  it('are sent as one batch over one stream, in their order', () =>
+describe('client batching of operations started in one event-loop tick', () => {
+  it('sends the operations in order as one batch on one stream', () =>
     withNodes({}, async ({ client, node }) => {
       await client.put({ key: bytes('first'), value: bytes('1') });
       node.batches.length = 0;
@@ -45,7 +45,7 @@ describe('operations begun in one turn of the event loop', () => {
       expect(node.unary).to.deep.equal([]);
     }));
 
-  it('include those that are started by answers in that turn', () =>
+  it('also batches operations that are started by replies in the same tick', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 2);
       node.batches.length = 0;
@@ -61,7 +61,7 @@ describe('operations begun in one turn of the event loop', () => {
       ]);
     }));
 
-  it('are separate calls when batching is off', () =>
+  it('sends separate RPCs when batching is disabled', () =>
     withNodes({ batching: false }, async ({ client, node }) => {
       await puts(client, 3);
       await client.get({ key: bytes('k1') });
@@ -72,7 +72,7 @@ describe('operations begun in one turn of the event loop', () => {
       expect(node.streams).to.equal(0);
     }));
 
-  it('get the results of their own batch even if answers arrive in another order', () =>
+  it('matches results to their batch even if replies arrive out of order', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 1);
       const held: BatchCall[] = [];
@@ -87,7 +87,7 @@ describe('operations begun in one turn of the event loop', () => {
       expect((await first).value).to.equal(11);
     }));
 
-  it('fail one by one: a refusal concerns only its own operation', () =>
+  it('fails only the rejected operation of a batch', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 1);
       node.onBatch = ({ request, reply }) => {
@@ -109,7 +109,7 @@ describe('operations begun in one turn of the event loop', () => {
       expect(error.fields.attempts).to.have.length(1);
     }));
 
-  it('can be 10,000, sent in batches of up to 1,000 and applied once each', () =>
+  it('splits 10,000 operations into batches of up to 1,000, and applies each once', () =>
     withNodes({}, async ({ client, node, store }) => {
       const replies = await puts(client, 10_000);
       expect(replies.every(({ applied }) => applied)).to.equal(true);
@@ -121,7 +121,7 @@ describe('operations begun in one turn of the event loop', () => {
       expect(node.unary.map(({ method }) => method)).to.deep.equal(['Get']);
     }));
 
-  it('D21: run at most 500 ahead of the oldest write to their slot, so that its session record still exists', () =>
+  it('D21: sends at most 500 writes past the oldest pending write to a slot, so that its session record is retained', () =>
     withNodes({}, async ({ client, node, store }) => {
       await puts(client, 1);
       node.batches.length = 0;
@@ -144,7 +144,7 @@ describe('operations begun in one turn of the event loop', () => {
       expect(store.values.get('hot')).to.equal('1200');
     }));
 
-  it('are limited, both those without an answer and those waiting in the client', () =>
+  it('limits both the operations in flight and those queued in the client', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 1);
       node.batches.length = 0;
@@ -161,16 +161,16 @@ describe('operations begun in one turn of the event loop', () => {
       expect(errors.every((each) => /KV_OVERLOADED \(nothing was applied\)/.test(each))).to.equal(
         true,
       );
-      // 600 x 512 KiB against 256 MiB.
+      // 600 values of 512 KiB exceed the limit of 256 MiB.
       expect(errors.length).to.be.within(85, 95);
       await until('the stream is full', () => node.batches.length >= 16);
       client.close();
       await Promise.all(waiting);
-      // 8 MiB without an answer, and the one that goes over it.
+      // At most 8 MiB are in flight, plus the batch that crosses the limit.
       expect(node.batches.length).to.be.at.most(17);
     }));
 
-  it('are sent alone if they are large', () =>
+  it('sends a large operation on its own', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 1);
       node.batches.length = 0;
@@ -181,7 +181,7 @@ describe('operations begun in one turn of the event loop', () => {
       expect(node.unary.map(({ method }) => method)).to.deep.equal(['Batch']);
     }));
 
-  it('are sent one by one after a batch is refused as a whole', () =>
+  it('resends operations individually after a whole batch is rejected', () =>
     withNodes({}, async ({ client, node, store }) => {
       node.onBatch = (call) => {
         const { operations = [] } = call.request;
@@ -193,8 +193,8 @@ describe('operations begun in one turn of the event loop', () => {
     }));
 });
 
-describe('deadlines and signals within a batch', () => {
-  it('D04: end only their own operation, with an unknown outcome if a write was sent', () =>
+describe('deadlines and abort signals within a batch', () => {
+  it('D04: a deadline fails only its own operation, with an unknown outcome if a write was sent', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 1);
       const held: BatchCall[] = [];
@@ -210,7 +210,7 @@ describe('deadlines and signals within a batch', () => {
       expect(held).to.have.length(1);
     }));
 
-  it('D04: report aborted writes as unknown if they were sent, else as not applied', () =>
+  it('D04: reports an aborted write as unknown if it was sent, and otherwise as not applied', () =>
     withNodes({}, async ({ client, node, store }) => {
       await puts(client, 1);
       const held: BatchCall[] = [];
@@ -235,7 +235,7 @@ describe('deadlines and signals within a batch', () => {
       expect(store.applied.filter((each) => /late|unsent/.test(each))).to.deep.equal([]);
     }));
 
-  it('allow one signal for 10,000 operations', () =>
+  it('allows 10,000 operations to share one abort signal', () =>
     withNodes({}, async ({ client }) => {
       const warnings: string[] = [];
       const onWarning = (warning: Error): number => warnings.push(warning.message);
@@ -244,13 +244,13 @@ describe('deadlines and signals within a batch', () => {
       await Promise.all(
         Array.from({ length: 10_000 }, (_, n) => client.get({ key: bytes(`k${n}`) }, { signal })),
       );
-      // Warnings are told on a later turn.
+      // Node emits process warnings on a later tick.
       await new Promise((resolve) => setImmediate(resolve));
       process.off('warning', onWarning);
       expect(warnings).to.deep.equal([]);
     }));
 
-  it('make the client leave a silent node for another one', () =>
+  it('switches to another node when requests to an unresponsive node time out', () =>
     withNodes({ nodes: 2, timeoutMs: 10_000 }, async ({ client, nodes, store }) => {
       await puts(client, 1);
       const [silent, other] = nodes;
@@ -260,13 +260,13 @@ describe('deadlines and signals within a batch', () => {
       expect(replies).to.have.length(20);
       expect(new Set(store.applied).size).to.equal(20);
       await until('the stream is cut', () => silent.openStreams === 0);
-      // Timers of one moment may take two turns.
+      // Timers with the same due time may fire across two ticks.
       expect(other.batches).to.have.length.below(4);
     })).timeout(15_000);
 });
 
 describe('a batch of any length', () => {
-  it('is split, and returns its results in order', () =>
+  it('splits a long batch, and returns the results in order', () =>
     withNodes({}, async ({ client, node }) => {
       const operations = Array.from({ length: 25_000 }, (_, n): OperationMessage =>
         n % 2 === 0
@@ -282,7 +282,7 @@ describe('a batch of any length', () => {
       expect(Math.max(...lengths)).to.be.at.most(1000);
     })).timeout(20_000);
 
-  it('has failures with their outcomes among its results', () =>
+  it('returns failed operations with their outcomes among the results', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 1);
       node.onUnary = () => refusal('KV_INVALID');

@@ -5,8 +5,8 @@ import { OutcomeCode, type IncrementReply } from '../../proto/messages.js';
 import { refusal, type BatchCall } from './support/fake-node.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
-describe('a stream that breaks', () => {
-  it('R50: applies no write twice if its batch had been applied', () =>
+describe('a client whose Pipeline stream breaks', () => {
+  it('R50: does not apply a write twice if its batch was applied before the stream broke', () =>
     withNodes({}, async ({ client, node, store }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       const from = node.batches.length;
@@ -27,7 +27,7 @@ describe('a stream that breaks', () => {
       expect(sessions[1]).to.deep.equal(sessions[0]);
     }));
 
-  it('R50: applies each write once, by a retry, if its batch had not been applied', () =>
+  it('R50: retries and applies each write once if its batch was not applied', () =>
     withNodes({}, async ({ client, node, store }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       const from = node.batches.length;
@@ -44,7 +44,7 @@ describe('a stream that breaks', () => {
     { how: 'broken', lose: (call: BatchCall) => call.breakStream() },
     { how: 'ended by the node', lose: (call: BatchCall) => call.endStream() },
   ]) {
-    it(`D04, R52: leaves the outcome unknown if every later attempt is refused: ${how}`, () =>
+    it(`D04, R52: reports an unknown outcome if every retry is rejected: ${how}`, () =>
       withNodes({}, async ({ client, node }) => {
         await client.put({ key: bytes('a'), value: bytes('1') });
         const from = node.batches.length;
@@ -63,7 +63,7 @@ describe('a stream that breaks', () => {
       }));
   }
 
-  it('D04: keeps an unknown outcome over later refusals, but never for a read', () =>
+  it("D04: keeps a write's unknown outcome despite later rejections, but never reports one for a read", () =>
     withNodes({}, async ({ client, node }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       const from = node.batches.length;
@@ -80,12 +80,12 @@ describe('a stream that breaks', () => {
       expect((await read).outcome).to.equal('notApplied');
     }));
 
-  it('means "not applied" if it was never open, and the error names every endpoint with its cause', () =>
+  it('reports "not applied" if the stream never opened, and lists the error of every endpoint', () =>
     withNodes({ nodes: 2, timeoutMs: 400 }, async ({ client, nodes }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       for (const node of nodes) node.kill();
       await until('no stream', () => nodes.every(({ openStreams }) => openStreams === 0));
-      // A node that had a connection may have got it; later ones meet closed ports only.
+      // A connected node may have received the first write. Later writes only reach closed ports.
       const failed = (key: string): Promise<KvError> =>
         errorOf(client.put({ key: bytes(key), value: bytes('2') }));
       let error = await failed('b');
@@ -104,7 +104,7 @@ describe('a stream that breaks', () => {
       expect(String(error)).to.contain('nothing was applied');
     }));
 
-  it('is reopened when the node is up again', () =>
+  it('reopens the stream when the node is back up', () =>
     withNodes({}, async ({ client, node, store }) => {
       await client.increment({ key: bytes('n'), delta: 1 });
       node.kill();
@@ -114,7 +114,7 @@ describe('a stream that breaks', () => {
       expect(store.values.get('n')).to.equal('2');
     }));
 
-  it('ends every operation when the client closes, and tells which may have been applied', () =>
+  it('fails all pending operations on close, and reports which may have been applied', () =>
     withNodes({}, async ({ client, node }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       const held: BatchCall[] = [];
@@ -129,12 +129,13 @@ describe('a stream that breaks', () => {
       expect([late.code, late.outcome]).to.deep.equal(['KV_CANCELLED', 'notApplied']);
     }));
 
-  it('D04, R50: leaves a counter between the acknowledged increments and those plus the unknown ones', async () => {
+  it('D04, R50: a counter includes all acknowledged increments, plus at most those with an unknown outcome', async () => {
     const fate = fc.constantFrom('answer', 'lose reply', 'lose request', 'refuse', 'unknown');
     await fc.assert(
       fc.asyncProperty(fc.array(fate, { maxLength: 12 }), (fates) =>
         withNodes({ nodes: 2, timeoutMs: 300 }, async ({ client, nodes, store }) => {
-          // Connects, and asks the time: that is not what is to fail.
+          // Connects and fetches the log time first, so that the injected faults do not hit the
+          // setup.
           await client.put({ key: bytes('a'), value: bytes('1') }, { timeoutMs: 20_000 });
           const script = [...fates];
           const onBatch = (call: BatchCall): void => {

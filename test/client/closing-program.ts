@@ -1,4 +1,6 @@
-/** A program that uses the client at `endpoint`, and must end by itself: run by closing.test.ts. */
+/**
+ * A program that uses the client at `endpoint` and must exit on its own. closing.test.ts runs it.
+ */
 import { QuorateClient } from '../../src/client/index.js';
 import { KvError } from '../../src/errors.js';
 
@@ -8,7 +10,7 @@ const client = new QuorateClient({ endpoints: [endpoint], timeoutMs: 40_000 });
 
 if (mode === 'connecting') {
   const get = client.get({ key }).catch((error: unknown) => String(error));
-  // By then the connection is being opened.
+  // Waits until the client is connecting.
   await new Promise((resolve) => setTimeout(resolve, 300));
   client.close();
   process.stdout.write(`${String(await get)}\n`);
@@ -32,7 +34,7 @@ async function closeInTheMiddle(): Promise<void> {
       (error: unknown) => (error instanceof KvError ? error.code : String(error)),
     ),
   );
-  // By then the call is sent.
+  // Waits until the request has been sent.
   await new Promise((resolve) => setTimeout(resolve, 100));
   client.close();
   process.stdout.write(`${(await Promise.all(codes)).join(' ')}\n`);

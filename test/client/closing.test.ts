@@ -32,7 +32,7 @@ const isRead = (name: string): boolean => ['get', 'scan', 'topology'].includes(n
 
 for (const batching of [true, false])
   describe(`closing a client that sends ${batching ? 'batches' : 'single calls'}`, () => {
-    it('ends all operations in progress with a clear error, and refuses later ones', () =>
+    it('fails all operations in flight with a clear error, and rejects later ones', () =>
       withNodes({ batching, timeoutMs: 40_000 }, async ({ client, node }) => {
         await client.put({ key, value });
         node.onBatch = () => undefined;
@@ -59,7 +59,7 @@ for (const batching of [true, false])
         client.close();
       }));
 
-    it('ends a call that waits before a retry, and one that waits for the log time', () =>
+    it('fails a request that is in retry backoff, and one that is waiting for the log time', () =>
       withNodes({ batching, timeoutMs: 40_000 }, async ({ client, node }) => {
         node.kill();
         const begun = Object.values(calls).map((call) => errorOf(call(client, node.endpoint)));
@@ -68,7 +68,7 @@ for (const batching of [true, false])
         for (const error of begun.slice(0, -4)) expect((await error).code).to.equal('KV_CANCELLED');
       }));
 
-    it('ends scans', () =>
+    it('ends running scans', () =>
       withNodes({ batching }, async ({ client, node, store }) => {
         for (let n = 0; n < 10; n++) store.values.set(`k${n}`, 'v');
         node.pageLengthMax = 2;
@@ -79,7 +79,10 @@ for (const batching of [true, false])
       }));
   });
 
-/** Listens, and never accepts: once two connections wait there, the system drops what asks for another. */
+/**
+ * A server that listens but never accepts. Once two connections fill its backlog, the kernel drops
+ * further attempts.
+ */
 const swallower = `
   const server = require('node:net').createServer().listen({ port: 0, host: '127.0.0.1', backlog: 1 }, () => {
     require('node:fs').writeSync(1, String(server.address().port));
@@ -110,7 +113,7 @@ describe('a process with a client', () => {
   ): Promise<{ readonly code: unknown; readonly out: string; readonly lingeredMs: number }> => {
     const child = spawn(process.execPath, [...process.execArgv, program, ...args], {
       stdio: ['ignore', 'pipe', 'inherit'],
-      // Nothing listens there: a client that asked it would reach nobody.
+      // Nothing listens on this port, so a client that used the proxy would fail.
       env: { ...process.env, http_proxy: 'http://127.0.0.1:9' },
     });
     let out = '';
@@ -128,7 +131,7 @@ describe('a process with a client', () => {
   it('exits by itself once the client is closed, whatever was in progress', () =>
     withNodes({}, async ({ node }) => {
       node.onBatch = (call) => {
-        // The first two are answered: what follows hangs.
+        // Answers the first two requests; later ones hang.
         if (call.number < 2) call.answer();
       };
       node.onUnary = ({ method }) => (method === 'Get' ? undefined : 'silence');
@@ -148,7 +151,7 @@ describe('a process with a client', () => {
       expect(lingeredMs).to.be.below(10_000);
     })).timeout(90_000);
 
-  it('exits by itself even with an open client, if no call is in progress', () =>
+  it('exits by itself even with an open client, if no request is in flight', () =>
     withNodes({}, async ({ node }) => {
       const { code, out } = await run('idle', node.endpoint);
       expect([code, out.trim()]).to.deep.equal([0, 'idle']);

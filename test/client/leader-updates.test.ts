@@ -30,8 +30,8 @@ const topology: TopologyReply = {
   migrations: [],
 };
 
-describe('news about leaders', () => {
-  it('is ignored if it is from a lower term', () => {
+describe('leader updates in the client', () => {
+  it('ignores a leader update from a lower term', () => {
     const routes = new Routes(['a:1', 'b:1']);
     routes.applyTopology(topology);
     routes.applyLeaders([{ shardId: 1, nodeId: 2, term: 5 }]);
@@ -44,7 +44,7 @@ describe('news about leaders', () => {
 });
 
 describe('the topology of another cluster', () => {
-  it('is ignored, even with the same name and a newer version', () => {
+  it("ignores another cluster's topology, even with the same name and a newer version", () => {
     const routes = new Routes(['a:1', 'b:1']);
     routes.applyTopology({ ...topology, identity: 'c/1' });
     const others = [
@@ -53,14 +53,14 @@ describe('the topology of another cluster', () => {
     ];
     for (const other of others) routes.applyTopology({ ...other, version: 9 });
     expect([routes.mapVersion, routes.clusterIdentity]).to.deep.equal([1, 'c/1']);
-    // A node of this cluster that is not upgraded yet.
+    // Simulates a node of this cluster that has not been upgraded yet.
     routes.applyTopology({ ...topology, version: 2 });
     expect([routes.mapVersion, routes.clusterIdentity]).to.deep.equal([2, 'c/1']);
   });
 });
 
 describe('a client whose node reports another cluster', () => {
-  it('asks the other nodes, and fails at once if all of them report that', () =>
+  it('tries the other nodes, and fails immediately if all of them belong to another cluster', () =>
     withNodes({ nodes: 2, timeoutMs: 20_000, batching: false }, async ({ client, nodes }) => {
       const [first, second] = nodes;
       if (first === undefined || second === undefined) throw new Error('two nodes');

@@ -10,8 +10,8 @@ const refused = (code: ErrorCode): KvError =>
 
 const within = (ms: number, signal?: AbortSignal) => ({ deadline: Date.now() + ms, signal });
 
-describe('the log time that a client needs', () => {
-  it("is requested from the write's shard, once for all waiting writes", async () => {
+describe('fetching the log time in the client', () => {
+  it("fetches the log time from the write's shard, once for all waiting writes", async () => {
     const book = new SessionTracker();
     const asked: string[] = [];
     const time = new LogTimeFetcher(book, async (key) => {
@@ -24,7 +24,7 @@ describe('the log time that a client needs', () => {
     expect(asked).to.deep.equal(['a']);
   });
 
-  it("is available although one shard has no leader; only that shard's writes wait", async () => {
+  it('delays only the writes of a leaderless shard while fetching the log time', async () => {
     const book = new SessionTracker();
     const asked: string[] = [];
     const time = new LogTimeFetcher(book, async (key) => {
@@ -37,7 +37,7 @@ describe('the log time that a client needs', () => {
     expect(asked).to.deep.equal(['lost', 'led']);
   });
 
-  it('fails only for a key that is refused', async () => {
+  it('fails only the write whose key is rejected during the log time fetch', async () => {
     const book = new SessionTracker();
     const time = new LogTimeFetcher(book, (key) => {
       if (key.byteLength === 0) return Promise.reject(refused('KV_INVALID'));
@@ -51,7 +51,7 @@ describe('the log time that a client needs', () => {
     await right;
   });
 
-  it('can arrive until the deadline or the signal, however quickly nodes refuse', async () => {
+  it('retries the log time fetch until the deadline or an abort, however quickly nodes reject it', async () => {
     const time = new LogTimeFetcher(new SessionTracker(), () =>
       Promise.reject(refused('KV_UNAVAILABLE')),
     );
@@ -66,7 +66,7 @@ describe('the log time that a client needs', () => {
     );
   });
 
-  it('comes only from the leader', () =>
+  it('takes the log time only from the leader', () =>
     withNodes({}, async ({ client, node, store }) => {
       node.logTimeMs = () => 0;
       await client.get({ key: bytes('k') });
@@ -81,7 +81,7 @@ describe('the log time that a client needs', () => {
       expect(store.applied).to.deep.equal(['put k']);
     }));
 
-  it('R50: delays no writes to other shards', () =>
+  it('R50: does not delay writes to other shards while waiting for the log time', () =>
     withNodes({ timeoutMs: 20_000 }, async ({ client, node, store }) => {
       node.onUnary = ({ method, request }) =>
         method === 'Get' && text((request as { key: Uint8Array }).key) === 'lost'
@@ -94,7 +94,7 @@ describe('the log time that a client needs', () => {
       expect(store.applied).to.have.members(['put lost', 'put led']);
     }));
 
-  it('is requested without the value of the key, which may be large', () =>
+  it("fetches the log time without reading the key's value, which may be large", () =>
     withNodes({}, async ({ client, node }) => {
       await client.put({ key: bytes('k'), value: bytes('v') });
       const [question] = node.unary.filter(({ method }) => method === 'Get');

@@ -12,7 +12,7 @@ const tokenCodec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 const key = bytes('k');
 const value = bytes('v');
 
-/** The map says that a node of this address leads everything, and the node itself follows. */
+/** Makes the node a follower whose topology names the given address as the leader of everything. */
 function tellLeader(node: FakeNode, clientAddress: string): void {
   const info = { peerAddress: '', labels: [], weight: 100, state: 'up', stateSinceMs: 0 };
   Object.assign(node, {
@@ -34,7 +34,7 @@ const odd = ['', 'no address', 'a:1:2', 'http://x', '[::1', '127.0.0.1:99999'];
 describe('an invalid leader address', () => {
   for (const address of odd)
     for (const batching of [true, false])
-      it(`is ignored: '${address}', ${batching ? 'batches' : 'single calls'}`, () =>
+      it(`ignores the leader address '${address}' with ${batching ? 'batches' : 'single calls'}`, () =>
         withNodes({ batching }, async ({ client, node, store }) => {
           tellLeader(node, address);
           await client.get({ key });
@@ -46,7 +46,7 @@ describe('an invalid leader address', () => {
           expect(store.applied).to.have.length(6);
         }));
 
-  it('is named in the error of a call to it', () =>
+  it('includes the invalid address in the error of a request to it', () =>
     withNodes({}, async ({ client }) => {
       for (const address of odd) {
         const error = await errorOf(client.status(address, { timeoutMs: 500 }));
@@ -54,7 +54,7 @@ describe('an invalid leader address', () => {
       }
     }));
 
-  it('ends only the watch of the topology', async () => {
+  it('fails only the topology watch when the address is invalid', async () => {
     for (const endpoint of odd) {
       const reasons: string[] = [];
       const stop = watchTopology({
@@ -79,7 +79,7 @@ describe('an invalid leader address', () => {
 });
 
 describe('an invalid topology event', () => {
-  it('ends its watch with a reason, but not the process', () =>
+  it('ends the watch with an error instead of crashing the process', () =>
     withNodes({}, async ({ node }) => {
       node.version = 3;
       const reasons: string[] = [];
@@ -100,9 +100,9 @@ describe('an invalid topology event', () => {
     }));
 });
 
-describe('a reply whose token does not fit the session', () => {
+describe('a reply with an incompatible session token', () => {
   for (const batching of [true, false])
-    it(`D04: never makes an applied write look as not applied, ${batching ? 'batches' : 'single calls'}`, () =>
+    it(`D04: never reports an applied write as not applied, with ${batching ? 'batches' : 'single calls'}`, () =>
       withNodes({ batching }, async ({ client, node, store }) => {
         const token = new SessionToken();
         const position = { slot: 1, epoch: 1, revision: 1, logTimeMs: 0 };
@@ -128,15 +128,15 @@ describe('a reply whose token does not fit the session', () => {
 });
 
 describe('an error with invalid details', () => {
-  it('is reported by its status', () => {
+  it('falls back to the gRPC status when the error details are invalid', () => {
     const status = { 'grpc-status': '12', 'grpc-status-details-bin': '////' };
     expect(statusToError(status, 'a:1').code).to.equal('KV_UNIMPLEMENTED');
   });
 });
 
-describe('an error that names a slot beyond all pins', () => {
+describe('an error that names an out-of-range slot', () => {
   for (const batching of [true, false])
-    it(`ends its attempt, but not the process: ${batching ? 'batches' : 'single calls'}`, () =>
+    it(`fails the attempt instead of crashing the process, with ${batching ? 'batches' : 'single calls'}`, () =>
       withNodes({ batching, timeoutMs: 20_000 }, async ({ client, node }) => {
         const enough = new AbortController();
         let answers = 0;
@@ -158,14 +158,14 @@ describe('the status RESOURCE_EXHAUSTED without details', () => {
   const codeOf = (message: string): string =>
     statusToError({ 'grpc-status': '8', 'grpc-message': message }, 'x:1').code;
 
-  it('means an overloaded node, unless it names a message over the limit', () => {
+  it('treats RESOURCE_EXHAUSTED as overload, unless it reports an oversized message', () => {
     expect(codeOf('Bandwidth exhausted or memory limit exceeded')).to.equal('KV_OVERLOADED');
     expect(codeOf('Received message larger than max (5 vs 4)')).to.equal('KV_TOO_LARGE');
   });
 });
 
-describe('a read without an answer in time', () => {
-  it('reports that, without a word about applied writes', () =>
+describe('a read that times out', () => {
+  it('reports a read timeout without mentioning a write outcome', () =>
     withNodes({ batching: false }, async ({ client, node }) => {
       node.onUnary = () => 'silence';
       const error = await errorOf(client.get({ key }, { timeoutMs: 200 }));

@@ -7,7 +7,7 @@ const value = bytes('v');
 
 type Call = (client: QuorateClient, number: number) => Promise<unknown>;
 
-/** Calls with an invalid number, by its field. */
+/** Client calls that take an invalid number, by field name. */
 const calls: readonly (readonly [string, Call])[] = [
   ['ttlMs', (client, ttlMs) => client.put({ key, value, ttlMs })],
   ['ttlMs', (client, ttlMs) => client.increment({ key, delta: 1, ttlMs })],
@@ -20,9 +20,9 @@ const calls: readonly (readonly [string, Call])[] = [
   ['pageBytes', (client, pageBytes) => client.scan({ pageBytes }).next()],
 ];
 
-describe('a number that a field cannot hold', () => {
+describe('a number that is invalid for its field', () => {
   for (const batching of [true, false])
-    it(`is refused with its value, and nothing is sent: ${batching ? 'batches' : 'single calls'}`, () =>
+    it(`rejects the number with an error that shows it, and sends nothing: ${batching ? 'batches' : 'single calls'}`, () =>
       withNodes({ batching }, async ({ client, node }) => {
         for (const number of [NaN, 0.5, Infinity, -1, 2 ** 53])
           for (const [field, call] of calls) {
@@ -37,7 +37,7 @@ describe('a number that a field cannot hold', () => {
         expect(node.store.applied).to.deep.equal([]);
       }));
 
-  it('is refused as a timeout, too', () =>
+  it('rejects an invalid number as a timeout', () =>
     withNodes({}, async ({ client, node }) => {
       const options = { timeoutMs: NaN };
       for (const call of [

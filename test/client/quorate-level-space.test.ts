@@ -32,7 +32,10 @@ async function keysOf(level: BytesLevel): Promise<string[]> {
   return (await level.keys().all()).map((key) => Buffer.from(key).toString());
 }
 
-/** Another name whose keys lie in the same slot, so that only the prefix keeps them apart. */
+/**
+ * Returns another space name that maps to the same slot, so that only the prefix separates their
+ * keys.
+ */
 function neighbourOf(space: string): string {
   const slot = slotOf(bytes(`{${space}}`));
   for (let n = 0; n < 1_000_000; n++) {
@@ -61,7 +64,7 @@ function inRange(key: Uint8Array, query: Query): boolean {
   );
 }
 
-/** What an iterator must give, from a plain list. */
+/** Computes the expected iterator output from a plain list. */
 function expected(keys: readonly Uint8Array[], query: Query): Uint8Array[] {
   const { target, reverse, limit } = query;
   if (target !== undefined && !inRange(target, query)) return [];
@@ -87,7 +90,10 @@ async function actual(level: BytesLevel, query: Query): Promise<Uint8Array[]> {
   return iterator.all();
 }
 
-/** Few bytes, the lowest and the highest among them: many keys touch or prefix each other. */
+/**
+ * Generates keys from a few byte values, including the lowest and highest, so that many keys are
+ * adjacent or prefixes of each other.
+ */
 const keyArbitrary = fc
   .array(fc.constantFrom(0, 1, 0x61, 0x62, 0x7d, 0xfe, 0xff), { maxLength: 4 })
   .map((parts) => Uint8Array.from(parts));
@@ -102,7 +108,7 @@ const queryArbitrary: fc.Arbitrary<Query> = fc.record({
   target: boundArbitrary,
 });
 
-describe('a key space as a store, on one node', () => {
+describe('QuorateLevel on one node', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-space-'));
   let cluster: LocalCluster | undefined;
   let client = new QuorateClient({ endpoints: ['127.0.0.1:1'] });
@@ -139,7 +145,7 @@ describe('a key space as a store, on one node', () => {
     );
   });
 
-  it('begins exactly at its lower bound, even with keys right below it', async () => {
+  it('starts iterating exactly at the lower bound, even with keys immediately below it', async () => {
     const level = open(client, 'close');
     const long = new Uint8Array(2_000).fill(0x62);
     const belowLong = Uint8Array.from([...long.subarray(0, -1), 0x61, 0xff]);
@@ -168,12 +174,12 @@ describe('a key space as a store, on one node', () => {
     for (const other of others) expect(await other.get(bytes('k'))).to.equal('theirs');
   });
 
-  it('refuses a name that could end the tag early', () => {
+  it('rejects a space name that could close the hash tag early', () => {
     for (const space of ['', 'a}b', 'a{b', 'x'.repeat(257)])
       expect(() => open(client, space), space).to.throw(RangeError, 'space must have');
   });
 
-  it('refuses a batch over a limit as a whole, and names limit and size', async () => {
+  it('rejects a whole batch that exceeds a limit, and reports the limit and the size', async () => {
     const level = open(client, 'large');
     const tooMany = Array.from({ length: 10_001 }, (_, n) => numbered(n));
     const many = await failureOf(
@@ -198,7 +204,7 @@ describe('a key space as a store, on one node', () => {
     expect(await keysOf(level)).to.deep.equal([]);
   });
 
-  it('applies a batch of the maximum length in order, so that the last write to a key counts', async () => {
+  it('applies a maximum-length batch in order, so that the last write to a key wins', async () => {
     const level = open(client, 'full');
     const puts = Array.from({ length: 9_998 }, (_, n) => ({
       type: 'put' as const,
@@ -210,12 +216,12 @@ describe('a key space as a store, on one node', () => {
       { type: 'put' as const, key: numbered(2), value: 'again' },
     ];
     await level.batch([...puts, ...twice]);
-    // Ten pages: order and completeness across the seams.
+    // The keys span ten pages, which checks order and completeness across page boundaries.
     const keys = await keysOf(level);
     expect(keys).to.deep.equal(
       puts.filter((_, n) => n !== 1).map(({ key }) => Buffer.from(key).toString()),
     );
-    // Three calls.
+    // Reading these keys takes three RPCs.
     const asked = Array.from({ length: 100 }, (_, n) => numbered(n));
     const values = await level.getMany(asked);
     expect(values.slice(0, 4)).to.deep.equal(['v0', undefined, 'again', 'v3']);
@@ -228,7 +234,7 @@ describe('a key space as a store, on one node', () => {
     expect(await keysOf(level)).to.deep.equal([]);
   });
 
-  it('limits the memory of a backward read, and names an alternative', async () => {
+  it('limits the memory of a reverse iteration, and suggests an alternative', async () => {
     const level = open(client, 'backwards', 20_000);
     const value = 'x'.repeat(1_000);
     await level.batch(
@@ -245,7 +251,7 @@ describe('a key space as a store, on one node', () => {
     ]);
   });
 
-  it('refuses snapshots and synchronous reads, which it does not support', async () => {
+  it('rejects snapshots and synchronous reads as unsupported', async () => {
     const level = open(client, 'refusals');
     await level.open();
     expect(() => level.snapshot())
@@ -264,7 +270,7 @@ describe('a key space as a store, on one node', () => {
   });
 });
 
-describe('a key space as a store, on three nodes', function () {
+describe('QuorateLevel on three nodes', function () {
   this.timeout(60_000);
 
   it('continues iterating and writing when the leader is killed', async () => {
@@ -291,7 +297,7 @@ describe('a key space as a store, on three nodes', function () {
     });
   });
 
-  it('continues a scan that began after a key when its node is killed', async () => {
+  it('resumes a scan with an exclusive start key when its node is killed', async () => {
     await withCluster({}, async ({ cluster, client }) => {
       const keys = Array.from({ length: 800 }, (_, n) => bytes(`{s}${String(n).padStart(4, '0')}`));
       for (let from = 0; from < keys.length; from += 100)
@@ -300,7 +306,7 @@ describe('a key space as a store, on three nodes', function () {
             .slice(from, from + 100)
             .map((key) => ({ put: { key, value: new Uint8Array(10_000) } })),
         );
-      // A client of its own begins at the first endpoint.
+      // A new client connects to the first endpoint first.
       const own = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
       const first = keys[0] ?? new Uint8Array();
       const seen: string[] = [];
@@ -312,7 +318,7 @@ describe('a key space as a store, on three nodes', function () {
         pageBytes: 20_000,
       })) {
         for (const { key } of page.kvs ?? []) seen.push(Buffer.from(key).toString());
-        // 8 MB do not fit into the windows between: most pages are still to come.
+        // 8 MB exceed the flow-control windows, so most pages have not been sent yet.
         if (++pages === 1) await cluster.kill(1);
       }
       own.close();
@@ -321,8 +327,8 @@ describe('a key space as a store, on three nodes', function () {
   });
 });
 
-describe('a batch of a store whose first reply was lost', () => {
-  /** Each transaction ends as a repetition does whose result was not kept. */
+describe('a QuorateLevel batch whose first reply was lost', () => {
+  /** A client whose transactions all fail like a retry whose original result was not retained. */
   class ForgetfulClient extends QuorateClient {
     fields: { readonly limit?: number } = {};
 

@@ -1,4 +1,7 @@
-/** abstract-level's own suite over a real cluster of one node: a space of its own for each store. */
+/**
+ * Runs abstract-level's test suite against a real one-node cluster, with a separate key space per
+ * store.
+ */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
@@ -14,17 +17,18 @@ interface SuiteOptions {
   readonly factory: (options?: Options) => QuorateLevel;
 }
 
-/** The suite comes without types. */
+/** Loads the suite, which has no type declarations. */
 function loadSuite(): (options: SuiteOptions) => void {
   const loaded: unknown = createRequire(import.meta.url)('abstract-level/test');
   if (typeof loaded !== 'function') throw new TypeError('abstract-level/test is no function');
   return loaded as (options: SuiteOptions) => void;
 }
 
-describe('abstract-level: its contract suite over one node', () => {
+describe('the abstract-level contract suite on one node', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-level-'));
   let cluster: LocalCluster | undefined;
-  // While tests are declared the suite makes a store to look at its manifest, and calls nothing.
+  // While declaring tests, the suite creates a store only to read its manifest. It sends no
+  // request.
   let client = new QuorateClient({ endpoints: ['127.0.0.1:1'] });
   let spaces = 0;
 

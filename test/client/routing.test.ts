@@ -8,7 +8,7 @@ import type { FakeNode } from './support/fake-node.js';
 import { refusal, type BatchCall } from './support/fake-node.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
-/** Answers like a node that does not lead: forwards unless a redirect is wanted. */
+/** Responds like a follower: forwards the request unless the client asks for a redirect. */
 const follow =
   (leader: () => string) =>
   (call: BatchCall): void => {
@@ -29,8 +29,8 @@ function pair(nodes: readonly FakeNode[]): [FakeNode, FakeNode] {
 const lengths = (node: FakeNode): number[] =>
   node.batches.map(({ operations = [] }) => operations.length);
 
-describe('the route to the leader', () => {
-  it('is learnt from a redirect and used from then on', () =>
+describe('client routing to the leader', () => {
+  it('learns the leader from a redirect and sends later requests there', () =>
     withNodes({ nodes: 2 }, async ({ client, nodes }) => {
       const [follower, leader] = pair(nodes);
       follower.onBatch = follow(() => leader.endpoint);
@@ -42,7 +42,7 @@ describe('the route to the leader', () => {
       expect(leader.batches).to.have.length(6);
     }));
 
-  it('is found again through the endpoints when the leader is gone, and no write is lost or doubled', () =>
+  it('rediscovers the leader through the endpoints after it fails, without losing or duplicating writes', () =>
     withNodes({ nodes: 2 }, async ({ client, nodes, store }) => {
       const [first, leader] = pair(nodes);
       first.onBatch = follow(() => leader.endpoint);
@@ -59,7 +59,7 @@ describe('the route to the leader', () => {
       expect((await client.increment({ key: bytes('n'), delta: 1 })).value).to.equal(3);
     }));
 
-  it("is left to the nodes if only they can reach the leader's address", () =>
+  it("lets the nodes forward requests if the client cannot reach the leader's address", () =>
     withNodes({}, async ({ client, node }) => {
       node.onBatch = follow(() => '127.0.0.1:1');
       await client.put({ key: bytes('a'), value: bytes('1') });
@@ -67,7 +67,7 @@ describe('the route to the leader', () => {
       expect(node.batches.at(-1)?.header?.redirect).to.equal(false);
     }));
 
-  it('does not go in circles when two nodes name each other', () =>
+  it('does not loop when two nodes redirect to each other', () =>
     withNodes({ nodes: 2 }, async ({ client, nodes, store }) => {
       const [a, b] = pair(nodes);
       a.onBatch = follow(() => b.endpoint);
@@ -76,7 +76,7 @@ describe('the route to the leader', () => {
       expect(store.applied).to.deep.equal(['put a']);
     }));
 
-  it('is kept for each shard once the slot map is known', () =>
+  it('tracks a leader per shard once the slot map is known', () =>
     withNodes({ nodes: 2 }, async ({ client, nodes }) => {
       const [a, b] = pair(nodes);
       const half = slotCount / 2;
@@ -84,7 +84,7 @@ describe('the route to the leader', () => {
         { first: 0, last: half - 1, shardId: 1, epoch: 1 },
         { first: half, last: slotCount - 1, shardId: 2, epoch: 1 },
       ];
-      /** a leads shard 1, b leads shard 2. */
+      /** Node a leads shard 1, and node b leads shard 2. */
       const lead =
         (mine: number, other: FakeNode) =>
         ({ request, reply }: BatchCall): void => {
@@ -116,7 +116,7 @@ describe('the route to the leader', () => {
       expect(watched()).to.equal(1);
     }));
 
-  it('D31: is learnt for a pinned key, not for its hash slot, from an error that names the pin', () =>
+  it('D31: learns the route of a pinned key from an error, without changing the route of its hash slot', () =>
     withNodes({ nodes: 2 }, async ({ client, nodes }) => {
       const [a, b] = pair(nodes);
       const slots = [{ first: 0, last: slotCount - 1, shardId: 1, epoch: 1 }];
@@ -127,7 +127,7 @@ describe('the route to the leader', () => {
         leaderNode: 2,
         leaderAddress: b.endpoint,
       });
-      /** Answers like a node that owns either the pinned key alone or all other keys. */
+      /** Responds like a node that owns either only the pinned key or all other keys. */
       const having =
         (isPin: boolean) =>
         ({ request, reply }: BatchCall): void => {
@@ -166,7 +166,7 @@ describe('the route to the leader', () => {
       }
     }));
 
-  it('is used by single calls, too', () =>
+  it('routes unbatched requests to the leader as well', () =>
     withNodes({ nodes: 2, batching: false }, async ({ client, nodes }) => {
       const [follower, leader] = pair(nodes);
       follower.onUnary = ({ method }) =>
@@ -180,11 +180,11 @@ describe('the route to the leader', () => {
     }));
 });
 
-describe('the routes of a client', () => {
+describe("the client's routing table", () => {
   const error = (fields: Partial<KvError['fields']>): KvError =>
     new KvError('refused', { code: 'KV_NOT_LEADER', outcome: 'notApplied', ...fields });
 
-  it('find the shard of every slot, whatever the ranges', () => {
+  it('finds the shard of every slot for any set of ranges', () => {
     fc.assert(
       fc.property(
         fc.uniqueArray(fc.integer({ min: 1, max: slotCount - 1 }), { maxLength: 50 }),
@@ -219,14 +219,14 @@ describe('the routes of a client', () => {
     );
   });
 
-  it('are forgotten with their node, and avoid failing endpoints', () => {
+  it('drops the routes to a failed node, and avoids failing endpoints', () => {
     const routes = new Routes(['a:1', 'b:1']);
     routes.onFailure(slot(1), 'a:1', error({ leaderAddress: 'c:1' }));
     expect(routes.pickLeaderEndpoint(slot(1))).to.equal('c:1');
     expect(routes.pickLeaderEndpoint(slot(2))).to.equal('a:1');
     routes.onFailure(slot(1), 'c:1', error({ unreachable: true }));
     expect(routes.pickLeaderEndpoint(slot(1))).to.equal('a:1');
-    // The client has just tried this node, and avoids it for a moment.
+    // The client briefly avoids a node that it has recently tried.
     routes.onFailure(slot(1), 'a:1', error({ leaderAddress: 'c:1' }));
     expect(routes.pickLeaderEndpoint(slot(1))).to.equal('a:1');
     for (let n = 0; n < 3; n++) routes.onFailure(slot(2), 'a:1', error({ unreachable: true }));
@@ -235,7 +235,7 @@ describe('the routes of a client', () => {
     expect(['a:1', 'b:1']).to.include(routes.pickLeaderEndpoint(slot(2)));
   });
 
-  it('keep an overloaded leader', () => {
+  it('keeps routing to an overloaded leader', () => {
     const routes = new Routes(['a:1', 'b:1']);
     routes.onFailure(slot(1), 'a:1', error({ leaderAddress: 'b:1' }));
     routes.onFailure(slot(1), 'b:1', error({ code: 'KV_OVERLOADED' }));
@@ -245,8 +245,8 @@ describe('the routes of a client', () => {
   });
 });
 
-describe('errors of a client', () => {
-  it('name code, outcome, message, and the results of the last eight attempts', () =>
+describe('client errors', () => {
+  it('an error shows its code, outcome, message and the last eight attempts', () =>
     withNodes({ timeoutMs: 2_000 }, async ({ client, node }) => {
       await client.get({ key: bytes('a') });
       node.onBatch = ({ request, reply }) => {
@@ -257,7 +257,8 @@ describe('errors of a client', () => {
       expect(attempts).to.have.length(8);
       expect(attemptCount).to.be.greaterThan(8);
       const lines = String(failed).split('\n');
-      // The time may also have run out before the next attempt was sent, or while it was under way.
+      // The deadline may also have passed before the next attempt was sent, or while it was in
+      // flight.
       expect(lines[0]).to.match(
         /^KvError (KV_UNAVAILABLE: refused: KV_UNAVAILABLE|KV_DEADLINE: .+)$/,
       );
@@ -267,14 +268,14 @@ describe('errors of a client', () => {
       );
     }));
 
-  it('name an unknown outcome and the remedy', () => {
+  it('an error with an unknown outcome says so and suggests a remedy', () => {
     const failed = new KvError('lost', { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
     expect(String(failed)).to.equal(
       'KvError KV_UNKNOWN_OUTCOME (it may have been applied: read before you write again): lost',
     );
   });
 
-  it('refuse a key that is not bytes before it is sent', () =>
+  it('rejects a key that is not a byte array before sending it', () =>
     withNodes({}, async ({ client, node, store }) => {
       const key: unknown = 'text';
       const request = { key: key as Uint8Array, value: bytes('v') };

@@ -12,13 +12,13 @@ import { bytes, errorOf, until, withNodes, type FakeCluster } from './support/fa
 import { refusal, text, type FakeNode } from './support/fake-node.js';
 
 const third = Math.ceil(slotCount / 3);
-/** Finds the shard of a slot: three shards, 1 to 3, in the order of their slots. */
+/** Returns the shard of a slot. Shards 1 to 3 each own a consecutive third of the slots. */
 const shardOf = (at: number): number => Math.floor(at / third) + 1;
 
-/** Node n leads shard n of three and owns its slots; each shard has a replica on the next node too. */
+/** Three fake shards. Node n leads shard n, which also has a replica on the next node. */
 class Shards {
   readonly nodes: readonly FakeNode[];
-  /** Slots that have another owner than the map says, by node id. */
+  /** Maps each slot whose owner differs from the slot map to the id of its actual node. */
   readonly moved = new Map<number, number>();
   version = 3;
 
@@ -113,8 +113,8 @@ async function scanned(
   return keys;
 }
 
-describe('a scan of a client', () => {
-  it("asks only the leader of each slot's shard for pages", () =>
+describe('a client scan', () => {
+  it("requests pages only from the leader of each slot's shard", () =>
     withShards(async (cluster) => {
       const { client, shards, nodes } = cluster;
       await informed(cluster);
@@ -130,7 +130,7 @@ describe('a scan of a client', () => {
       ).to.equal(true);
     }));
 
-  it('asks the replicas of that shard in turn at weaker levels', () =>
+  it("rotates among the shard's replicas at weaker consistency levels", () =>
     withShards(async (cluster) => {
       const { client, shards, nodes } = cluster;
       for (const node of nodes) node.owns = () => true;
@@ -142,20 +142,20 @@ describe('a scan of a client', () => {
       expect(shards.pagesAsked).to.deep.equal([2, 2, 0]);
     }));
 
-  it('returns each key once when slots move meanwhile', () =>
+  it('returns each key once when slots move during the scan', () =>
     withShards(async (cluster) => {
       const { client, shards } = cluster;
       await informed(cluster);
       let pages = 0;
       const keys = await scanned(client, {}, () => {
         pages += 1;
-        // From the middle of the first shard on to the third one, back and forth.
+        // Moves slots of the first shard back and forth between the other two shards.
         for (let at = 1000; at < 3000; at++) shards.moved.set(at, pages % 2 === 0 ? 3 : 2);
       });
       expect(keys).to.deep.equal(inOrder);
     }));
 
-  it('continues at another node when its node is gone', () =>
+  it('continues on another node when its node fails', () =>
     withShards(async (cluster) => {
       const { client, shards, nodes } = cluster;
       await informed(cluster);
@@ -168,7 +168,7 @@ describe('a scan of a client', () => {
       expect(shards.moved.size).to.be.greaterThan(0);
     }));
 
-  it('can be continued from its cursor, also by another client', () =>
+  it('can be resumed from its cursor, even by another client', () =>
     withShards(async (cluster) => {
       const { client, nodes } = cluster;
       const keys: string[] = [];
@@ -185,7 +185,7 @@ describe('a scan of a client', () => {
       expect(keys).to.deep.equal(inOrder);
     }));
 
-  it('ends at its limit with a cursor, and can start after a key', () =>
+  it('stops at its limit with a cursor, and can start after a given key', () =>
     withShards(async (cluster) => {
       await informed(cluster);
       const { client } = cluster;
@@ -201,14 +201,14 @@ describe('a scan of a client', () => {
       expect(await scanned(client, { afterKey })).to.deep.equal(inOrder.slice(41));
     }));
 
-  it('asks any node while it has no topology, and follows its redirects', () =>
+  it('uses any node until it has a topology, and follows redirects', () =>
     withShards(async ({ client, shards, nodes }) => {
       for (const node of nodes) node.version = 0;
       expect(await scanned(client)).to.deep.equal(inOrder);
       expect(shards.pagesAsked.every((count) => count > 0)).to.equal(true);
     }));
 
-  it('fails at a page that has neither a cursor nor an end mark', () =>
+  it('fails on a page that has neither a cursor nor an end marker', () =>
     withNodes({}, async ({ client, node, store }) => {
       store.page = () => ({ kvs: [] });
       const error = await errorOf(scanned(client));
@@ -216,19 +216,19 @@ describe('a scan of a client', () => {
       expect(node.unary.filter(isPage)).to.have.length(1);
     }));
 
-  it('fails within its timeout if no replica can read the next slot, and names each error', () =>
+  it('fails within its timeout if no replica can read the next slot, and lists each error', () =>
     withShards(async ({ client, nodes }) => {
       for (const node of nodes) node.onUnary = () => refusal('KV_UNAVAILABLE');
       const scan = client.scan({}, { timeoutMs: 300 });
       const error = await errorOf(scan.next());
-      // The timeout may run out while an answer is awaited, or between two of them.
+      // The timeout may expire while waiting for a reply, or between two attempts.
       expect(['KV_UNAVAILABLE', 'KV_DEADLINE']).to.include(error.code);
       expect(error.outcome).to.equal('notApplied');
       const refused = error.fields.attempts?.filter(({ code }) => code === 'KV_UNAVAILABLE');
       expect(new Set(refused?.map(({ endpoint }) => endpoint)).size).to.equal(2);
     }));
 
-  it('returns every key once and in order, whatever moves and fails between pages', async () => {
+  it('returns every key once and in order despite slot moves and failures between pages', async () => {
     const event = fc.constantFrom('none', 'none', 'move', 'refuse', 'forget');
     await fc.assert(
       fc.asyncProperty(
@@ -259,8 +259,8 @@ describe('a scan of a client', () => {
   }).timeout(30_000);
 });
 
-describe('reads that any replica may answer', () => {
-  it('are sent to nodes with a replica once the topology is known', () =>
+describe('follower reads', () => {
+  it('sends follower reads to nodes with a replica once the topology is known', () =>
     withShards(async (cluster) => {
       const { client, nodes } = cluster;
       await informed(cluster);

@@ -39,7 +39,7 @@ function refusal(run: () => unknown): KvError {
 }
 
 describe('a session token of the client', () => {
-  it('D24: has the highest position of each slot that a reply brought', () => {
+  it('D24: keeps the highest position that any reply reported for each slot', () => {
     const token = new SessionToken();
     token.learn(reply('c', at(1, 5), at(2, 1)));
     token.learn(reply('c', at(1, 3, { epoch: 2, logTimeMs: 9 })));
@@ -60,7 +60,7 @@ describe('a session token of the client', () => {
     expect(sent(token, 'none')).to.deep.equal([]);
   });
 
-  it('can be written as text and read back', () => {
+  it('round-trips through its text form', () => {
     const token = new SessionToken();
     expect(SessionToken.parse(String(token))).to.deep.equal(token);
     token.learn(reply('c', at(16_383, 2 ** 50)));
@@ -70,7 +70,7 @@ describe('a session token of the client', () => {
     expect(copy).to.not.deep.equal(token);
   });
 
-  it('can be merged with another token of its cluster, but not of another one', () => {
+  it('merges with a token from the same cluster, but not from another cluster', () => {
     const [token, other] = [new SessionToken(), new SessionToken()];
     other.learn(reply('c', at(1, 5)));
     token.merge(other);
@@ -86,14 +86,14 @@ describe('a session token of the client', () => {
     expect(token, 'unchanged').to.deep.equal(other);
   });
 
-  it('refuses invalid text', () => {
+  it('rejects invalid token text', () => {
     for (const text of ['not a token!', 'bm9uc2Vuc2U', 'CgE'])
       expect(refusal(() => SessionToken.parse(text)).code, text).to.equal('KV_INVALID');
   });
 });
 
-describe('reads that any replica may answer', () => {
-  it('go to each endpoint in turn, except one that was unreachable a moment ago', () => {
+describe('follower reads', () => {
+  it('rotates among the endpoints, skipping one that was recently unreachable', () => {
     const endpoints = ['a:1', 'b:1', 'c:1'];
     const routes = new Routes(endpoints);
     const turns = (): string[] => Array.from({ length: 6 }, () => routes.pickReplicaEndpoint());

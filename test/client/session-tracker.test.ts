@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { SessionTracker } from '../../src/client/session-tracker.js';
 
-describe('the sessions of a client', () => {
-  it('D21: give each write a new number under one random client id', () => {
+describe("the client's session tracker", () => {
+  it('D21: gives each write a new sequence number under one random client id', () => {
     const book = new SessionTracker();
     book.recordLogTime(1000);
     const [a, b] = [book.begin(), book.begin()];
@@ -14,7 +14,7 @@ describe('the sessions of a client', () => {
     );
   });
 
-  it('D21: report the lowest sequence number that is still open', () => {
+  it('D21: reports the lowest sequence number that is still pending', () => {
     const book = new SessionTracker();
     book.recordLogTime(1000);
     const [a, b, c] = [book.begin(), book.begin(), book.begin()];
@@ -24,7 +24,7 @@ describe('the sessions of a client', () => {
     expect(book.begin().firstUnacknowledged).to.equal(c.sequence);
   });
 
-  it('D21: end about 50 s after the current log time', () => {
+  it('D21: makes a write expire about 50 s after the current log time', () => {
     const book = new SessionTracker();
     expect(book.knowsLogTime).to.equal(false);
     book.recordLogTime(5_000_000);
@@ -33,7 +33,7 @@ describe('the sessions of a client', () => {
     expect(book.begin().notAfterMs).to.be.within(5_050_000, 5_051_000);
   });
 
-  it('D21: end by the log time of their own shard if that lags behind the others', () => {
+  it("D21: bases a write's expiry on its own shard's log time if that shard lags", () => {
     const book = new SessionTracker();
     book.recordLogTime(5_000_000);
     book.markShardLagging(2, 1_000_000);

@@ -1,4 +1,4 @@
-/** Shards whose log times differ by hours, which they keep doing (D21). */
+/** Tests shards whose log times permanently differ by hours (D21). */
 import { expect } from 'chai';
 import { OutcomeCode, type ErrorDetail, type PutRequest } from '../../proto/messages.js';
 import { slotCount, slotOf } from '../../src/slots/slot.js';
@@ -9,14 +9,14 @@ const half = slotCount / 2;
 const hourMs = 3_600_000;
 const limit = 60_000;
 
-/** Judges a write by the shard's own log time, like a real shard. */
+/** Validates a write against the shard's own log time, like a real shard. */
 function judge(node: FakeNode, { session }: PutRequest): ErrorDetail | undefined {
   const size = (session?.notAfterMs ?? 0) - node.logTimeMs();
   if (size > limit) return refusal('KV_INVALID', { limit, size });
   return size < 0 ? refusal('KV_SESSION_EXPIRED', { outcome: OutcomeCode.UNKNOWN }) : undefined;
 }
 
-/** Creates a shard on each node, and returns the keys of refused writes in order. */
+/** Creates a shard on each node, and returns the keys of rejected writes in order. */
 function makeShards({ nodes }: FakeCluster): string[] {
   const refused: string[] = [];
   const infos = nodes.map(({ endpoint }, n) => ({
@@ -62,7 +62,7 @@ function makeShards({ nodes }: FakeCluster): string[] {
   return refused;
 }
 
-/** Finds names of keys in a shard. */
+/** Returns key names that belong to a shard. */
 const keysOf = (shard: number, count: number): string[] => {
   const keys: string[] = [];
   for (let n = 0; keys.length < count; n++)
@@ -72,7 +72,7 @@ const keysOf = (shard: number, count: number): string[] => {
 
 describe('shards whose log times are far apart', () => {
   for (const batching of [true, false])
-    it(`D21: both accept writes in ${batching ? 'batches' : 'single calls'}, after one refusal at most`, () =>
+    it(`D21: both shards accept writes in ${batching ? 'batches' : 'single calls'}, after at most one rejection`, () =>
       withNodes({ nodes: 2, batching }, async (cluster) => {
         const { client, nodes, store } = cluster;
         const [fast, slow] = nodes;
@@ -83,7 +83,7 @@ describe('shards whose log times are far apart', () => {
         if (fast === undefined || slow === undefined) throw new RangeError('two nodes');
         let aheadMs = 2 * hourMs;
         fast.logTimeMs = () => Date.now() + aheadMs;
-        // What is asked of a node comes to the shard that is there, once the client has the map.
+        // Once the client has the slot map, each node receives only the requests for its own shard.
         const asked = (node: FakeNode): number => node.batches.length + node.unary.length;
         await client.get({ key: bytes(a) });
         const before = asked(slow);
@@ -94,7 +94,7 @@ describe('shards whose log times are far apart', () => {
         expect(store.applied).to.deep.equal([a, c, b, d].map((key) => `put ${key}`));
         expect(refused).to.deep.equal([c]);
 
-        // Now the slow one is the fast one: it cannot tell whether the write had been applied before.
+        // The lagging shard is now ahead, so it cannot tell whether the write was applied earlier.
         aheadMs = 0;
         slow.logTimeMs = () => Date.now() + 3 * hourMs;
         expect((await errorOf(put(e))).code).to.equal('KV_SESSION_EXPIRED');

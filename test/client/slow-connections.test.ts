@@ -29,7 +29,7 @@ for (const batching of [true, false])
     const gets = (node: FakeNode): number =>
       batching ? node.batches.length : node.unary.filter(({ method }) => method === 'Get').length;
 
-    it('lets a long reply finish while its bytes arrive', () =>
+    it('does not drop the connection while a long reply is still arriving', () =>
       overLine({ batching, bytesPerSecond: 1_000_000 }, async (client, node) => {
         node.store.values.set('k', 'v'.repeat(4_500_000));
         const { kv } = await client.get({ key });
@@ -37,7 +37,7 @@ for (const batching of [true, false])
         expect(gets(node)).to.equal(1);
       })).timeout(60_000);
 
-    it('is replaced when it dies silently, and a write is applied once', () =>
+    it('replaces a connection that dies silently, and applies the write once', () =>
       overLine({ batching }, async (client, node, line) => {
         await client.increment({ key, delta: 1 });
         line.forgetConnections();

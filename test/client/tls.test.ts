@@ -19,7 +19,7 @@ describe('a client with TLS', () => {
   const at = (name: string): string => join(directory, name);
   const servers: Server[] = [];
 
-  /** Answers each call with a status of its own; returns its address. */
+  /** Starts a server that answers each RPC with a distinctive status, and returns its address. */
   async function serve(server: Server): Promise<string> {
     servers.push(server);
     server.listen(0, '127.0.0.1');
@@ -48,7 +48,7 @@ describe('a client with TLS', () => {
       ),
     );
 
-  /** What becomes of a call: 'heard' if the server got it. */
+  /** Sends a request and returns its result, which is 'heard' if the server received it. */
   async function ask(
     endpoint: string,
     options: Partial<ClientOptions>,
@@ -82,7 +82,7 @@ describe('a client with TLS', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('reaches a node by a folder, by its contents, and with the CA alone', async () => {
+  it('connects with a certificate directory, with its file contents, or with only the CA', async () => {
     const endpoint = await withFolder(at('node'));
     const text = (name: string): string => readFileSync(join(at('ann'), name), 'utf8');
     const contents = { ca: text('ca.crt'), cert: text('tls.crt'), key: text('tls.key') };
@@ -91,7 +91,7 @@ describe('a client with TLS', () => {
         expect((await ask(endpoint, { tls, batching })).message).to.match(/heard/);
   });
 
-  it('learns at once what must change, and nothing was applied', async () => {
+  it('fails immediately on a TLS misconfiguration, with a remedy and the outcome notApplied', async () => {
     const tls = at('ann');
     const cases: [string, Partial<ClientOptions>, RegExp][] = [
       [
@@ -121,7 +121,7 @@ describe('a client with TLS', () => {
     }
   });
 
-  it('waits for other nodes when only one has a wrong certificate', () => {
+  it('keeps trying other nodes when only one has a wrong certificate', () => {
     const [code, outcome] = ['KV_UNAVAILABLE', 'notApplied'] as const;
     const expired = new KvError('expired', { code, outcome, tlsFailed: true });
     const leaderless = new KvError('no leader', { code, outcome });
@@ -138,7 +138,7 @@ describe('a client with TLS', () => {
       expect(attempts.recordFailure(endpoint, error, deadline)).to.be.a('number');
   });
 
-  it('takes a new certificate with its next connection', async () => {
+  it('uses a renewed certificate on its next connection', async () => {
     const endpoint = await withFolder(at('node'));
     await createUser({ directory: at('eve'), ca: at('other-ca'), name: 'eve' });
     const client = new QuorateClient({ endpoints: [endpoint], tls: at('eve') });
@@ -152,7 +152,7 @@ describe('a client with TLS', () => {
     }
   });
 
-  it('names the file of its own that is missing or does not fit', async () => {
+  it('reports which of its TLS files is missing or mismatched', async () => {
     const endpoints = ['127.0.0.1:1'];
     await createUser({ directory: at('dan'), ca: at('ca'), name: 'dan' });
     unlinkSync(join(at('dan'), 'tls.key'));
@@ -164,17 +164,17 @@ describe('a client with TLS', () => {
     expect(() => new QuorateClient({ endpoints, tls: at('dan') })).to.throw(/not the key of/);
   });
 
-  it('is needed for a token that leaves this machine', () => {
+  it('requires TLS to send an auth token to a remote host', () => {
     const options = { endpoints: ['127.0.0.1:7400', '10.0.0.1:7400'], token: 'qt-1-secret' };
     expect(() => new QuorateClient(options)).to.throw(RangeError, /10\.0\.0\.1:7400 only with TLS/);
     new QuorateClient({ ...options, tls: at('ann') }).close();
   });
 
-  it('is needed for a token at the address of a leader, too, if that is elsewhere', async () => {
+  it('also requires TLS to send an auth token to a leader at a remote address', async () => {
     const here = await serve(answering(createPlain()));
     const connections = new Connections(undefined, { token: 'qt-1-secret' });
     connections.getConnection(here);
-    // The same port by a name that may stand for another machine.
+    // The same port, under an address that the client treats as remote.
     const elsewhere = here.replace('127.0.0.1', '0.0.0.0');
     expect(() => connections.getConnection(elsewhere)).to.throw(
       KvError,
@@ -184,7 +184,7 @@ describe('a client with TLS', () => {
   });
 });
 
-/** As a node's port that requires TLS: settings, then GOAWAY with the code INADEQUATE_SECURITY. */
+/** Imitates a port that requires TLS: sends SETTINGS, then GOAWAY with INADEQUATE_SECURITY. */
 function refusingPlain(): Server {
   const settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
   const goaway = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 12];

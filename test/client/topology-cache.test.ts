@@ -6,7 +6,10 @@ import { slot, slotCount } from '../../src/slots/slot.js';
 import { FakeNode, FakeStore, refusal } from './support/fake-node.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
-/** Node n of the list has id n + 1; one shard on all of them, led by the first unless told. */
+/**
+ * Gives the nodes a topology with one shard on all of them, led by the first by default. The node
+ * at index n has id n + 1.
+ */
 function describeCluster(
   nodes: readonly FakeNode[],
   version: number,
@@ -66,8 +69,8 @@ const nodeAt = (nodes: readonly FakeNode[], n: number): FakeNode => {
   return node;
 };
 
-describe('the topology of a client', () => {
-  it('is watched from the first use on until the client closes', () =>
+describe("the client's topology cache", () => {
+  it('watches the topology from first use until the client closes', () =>
     withSeed(1, async (client, _nodes, seed) => {
       expect(seed.watches).to.have.length(0);
       await get(client);
@@ -78,7 +81,7 @@ describe('the topology of a client', () => {
       await until('its end', () => seed.watchers.size === 0);
     }));
 
-  it('leads requests to the leaders, also after a change', () =>
+  it('routes requests to the leaders, also after a topology change', () =>
     withSeed(3, async (client, nodes, seed) => {
       describeCluster(nodes, 3);
       const leader = (nodeId: number, term: number): object => ({
@@ -95,7 +98,7 @@ describe('the topology of a client', () => {
       expect(headers).to.include(3);
     }));
 
-  it('gives the client other nodes when its endpoints are gone', () =>
+  it('falls back to other nodes of the topology when the configured endpoints are down', () =>
     withSeed(3, async (client, nodes, seed) => {
       describeCluster(nodes, 3);
       await get(client);
@@ -105,7 +108,7 @@ describe('the topology of a client', () => {
       await until('a watch elsewhere', () => nodes.slice(1).some((node) => node.watchers.size > 0));
     }));
 
-  it('keeps the client away from a removed node, even if that still answers', () =>
+  it('stops using a removed node, even if it still responds', () =>
     withSeed(2, async (client, nodes, seed) => {
       describeCluster(nodes, 3);
       await get(client);
@@ -118,7 +121,7 @@ describe('the topology of a client', () => {
       expect(seed.batches).to.have.length(before);
     }));
 
-  it('is watched at another node when a connected node falls silent', () =>
+  it('moves the watch to another node when the watched node stops responding', () =>
     withSeed(2, async (client, nodes, seed) => {
       describeCluster(nodes, 3);
       seed.onWatch = (watcher) => {
@@ -129,7 +132,7 @@ describe('the topology of a client', () => {
       expect(nodeAt(nodes, 1).watches[0]?.fromVersion).to.equal(3);
     }));
 
-  it('is fetched from a node that reports a newer version if the watch does not bring that', () =>
+  it('fetches the topology from a node that reports a newer version than the watch has delivered', () =>
     withSeed(2, async (client, nodes, seed) => {
       const other = nodeAt(nodes, 1);
       describeCluster(nodes, 3);
@@ -143,7 +146,7 @@ describe('the topology of a client', () => {
       expect(seed.watchers.size).to.equal(0);
     }));
 
-  it('gives the client other replicas to ask while no leader is known', () =>
+  it('tries other replicas while no leader is known', () =>
     withSeed(3, async (client, nodes, seed) => {
       describeCluster(nodes, 3);
       await get(client);
@@ -158,7 +161,7 @@ describe('the topology of a client', () => {
       expect(nodeAt(nodes, 1).batches).to.have.length(6);
     }));
 
-  it('is rarely requested for a version that no node has', () =>
+  it('backs off when requesting a topology version that no node has', () =>
     withSeed(1, async (client, nodes, seed) => {
       describeCluster(nodes, 3);
       await get(client);
@@ -168,14 +171,14 @@ describe('the topology of a client', () => {
       await get(client);
       await until('the question', () => seed.watches.length === 2);
       for (let n = 0; n < 50; n++) await get(client);
-      // The client asks once a second at first, and then less and less often.
+      // The client retries once a second at first, and then backs off.
       expect(seed.watches).to.have.length.below(5);
       expect(seed.batches.at(-1)?.header?.mapVersion).to.equal(3);
     }));
 });
 
-describe('the topology that a client asks for', () => {
-  it('has its own changes, also where another node answers', () =>
+describe('reading the topology after a cluster change', () => {
+  it("returns a topology that includes the client's own changes, even if one node is stale", () =>
     withNodes({ nodes: 2 }, async ({ client, nodes }) => {
       describeCluster(nodes, 5);
       const [behind, ahead] = [nodeAt(nodes, 0), nodeAt(nodes, 1)];
@@ -185,14 +188,14 @@ describe('the topology that a client asks for', () => {
       expect(ahead.unary.map(({ method }) => method)).to.include('GetTopology');
     }));
 
-  it('is refused as long as no node knows its changes', () =>
+  it("fails while no node has a topology that includes the client's changes", () =>
     withNodes({ nodes: 2 }, async ({ client, nodes }) => {
       describeCluster(nodes, 5);
       await client.changeCluster({ kind: 'drain', node: 1 });
       describeCluster(nodes, 4);
       const { fields } = await errorOf(client.topology({ timeoutMs: 300 }));
       const messages = fields.attempts?.map(({ message }) => message) ?? [];
-      // The last attempt may have no answer before the time is over.
+      // The deadline may pass before the last attempt gets a reply.
       expect(messages.slice(0, 1).join()).to.include('knows version 4 of the topology');
     }));
 });
@@ -224,7 +227,7 @@ describe("D31: hints about a slot's owner", () => {
       leaderAddress,
     });
 
-  it('are used if their epoch is higher, whatever the version of the map', () => {
+  it('applies an owner hint with a higher epoch, regardless of the map version', () => {
     const routes = new Routes(['a:1']);
     routes.applyTopology(topology(5, 2));
     routes.onFailure(slot(7), 'a:1', wrong(2, 3, 'b:1'));
@@ -239,7 +242,7 @@ describe("D31: hints about a slot's owner", () => {
     expect(routes.findShard(slot(7)), 'the map has caught up').to.equal(1);
   });
 
-  it('R72: are followed until the request is answered, under one request id', () =>
+  it('R72: follows owner hints until the request succeeds, keeping one request id', () =>
     withSeed(2, async (client, nodes, seed) => {
       const other = nodeAt(nodes, 1);
       describeCluster(nodes, 3);

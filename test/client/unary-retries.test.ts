@@ -3,13 +3,13 @@ import { OutcomeCode, type IncrementRequest } from '../../proto/messages.js';
 import { bytes, withNodes } from './support/fake-cluster.js';
 import { refusal } from './support/fake-node.js';
 
-describe('a write as a single call', () => {
-  it('R50: keeps its session number in all attempts, so that it is applied once', () =>
+describe('an unbatched write', () => {
+  it('R50: keeps its sequence number across retries, so that it is applied once', () =>
     withNodes({ batching: false, timeoutMs: 20_000 }, async ({ client, node, store }) => {
       let lost = 2;
       node.onUnary = ({ method, request }) => {
         if (method !== 'Increment' || lost-- <= 0) return undefined;
-        // Carried out, and the client does not hear of it.
+        // The write is applied, but the client gets no reply.
         store.run({ increment: request as IncrementRequest });
         return refusal('KV_UNKNOWN_OUTCOME', { outcome: OutcomeCode.UNKNOWN });
       };
@@ -18,7 +18,7 @@ describe('a write as a single call', () => {
     }));
 });
 
-describe('a change of the cluster whose reply was lost', () => {
+describe('a cluster change whose reply was lost', () => {
   const asked = async (command: object): Promise<number> => {
     let count = 0;
     await withNodes({ timeoutMs: 20_000 }, async ({ client, node }) => {
@@ -31,7 +31,7 @@ describe('a change of the cluster whose reply was lost', () => {
     return count;
   };
 
-  it('is repeated, unless it creates a shard', async () => {
+  it('retries the change, unless it creates a shard', async () => {
     expect(await asked({ kind: 'setWeight', node: 1, weight: 5 })).to.equal(2);
     expect(await asked({ kind: 'createShard', replication: 3 })).to.equal(1);
   });

@@ -5,8 +5,8 @@ import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
 /** Plain JavaScript can pass anything. */
 const untyped = (value: unknown): never => value as never;
 
-describe('a call of the client with arguments in the wrong form', () => {
-  it('is refused with an example of the right form, and nothing is sent', () =>
+describe('a client call with malformed arguments', () => {
+  it('rejects the call with an example of the correct form, and sends nothing', () =>
     withNodes({}, async ({ client, node }) => {
       for (const wrong of ['name', '', bytes('name'), ['name'], 7, null].map(untyped))
         for (const [example, call] of Object.entries({
@@ -33,7 +33,7 @@ describe('a call of the client with arguments in the wrong form', () => {
       ]).to.eql([]);
     }));
 
-  it('is refused by the constructor, too', () => {
+  it('rejects malformed constructor arguments as well', () => {
     for (const wrong of ['127.0.0.1:7400', { endpoints: '127.0.0.1:7400' }])
       expect(() => new QuorateClient(untyped(wrong))).to.throw(RangeError, '{ endpoints: [');
   });

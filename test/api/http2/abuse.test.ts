@@ -28,7 +28,9 @@ const many = (count: number, make: (n: number) => Buffer): Buffer[] =>
   Array.from({ length: count }, (_, n) => make(n));
 const none = { burst: 20, perSecond: 0 };
 
-/** Each is stopped by ENHANCE_YOUR_CALM, and not by the number of frames just below. */
+/**
+ * Each flood must trigger ENHANCE_YOUR_CALM, while a slightly smaller number of frames must not.
+ */
 const floods: readonly {
   readonly title: string;
   readonly limits: Partial<Http2Limits>;
@@ -120,7 +122,7 @@ const floods: readonly {
 
 describe('the lean HTTP/2 server under abuse', () => {
   for (const { title, limits, allowed, tooMuch } of floods) {
-    it(`ends a connection of ${title}`, async () => {
+    it(`closes a connection that sends ${title}`, async () => {
       const server = await echoServer(limits);
       const peer = await RawPeer.connect(
         server.port,
@@ -140,7 +142,7 @@ describe('the lean HTTP/2 server under abuse', () => {
     });
   }
 
-  it('renews the allowance over time', async () => {
+  it('refills the flood allowance over time', async () => {
     const server = await echoServer({ idleFrames: { burst: 1, perSecond: 1_000_000 } });
     const peer = await RawPeer.connect(server.port, hello);
     for (let n = 0; n < 10; n++) {
@@ -162,7 +164,7 @@ describe('the lean HTTP/2 server under abuse', () => {
       headers(5),
       opened(7),
     );
-    // The client could not know yet: what it sends on a refused stream is no error.
+    // The client cannot know of the refusal yet, so data on a refused stream is not an error.
     peer.send(data(7, Buffer.from('a')), data(3, Buffer.from('b')));
     await peer.until('the second ends', () => peer.isAnswered(3));
     expect([peer.resetOf(5), peer.resetOf(7)]).to.deep.equal([
@@ -176,7 +178,7 @@ describe('the lean HTTP/2 server under abuse', () => {
     server.close();
   });
 
-  it('refuses a request with too many fields, and decodes the next one with the same table', async () => {
+  it('rejects a request with too many header fields, and keeps the HPACK table usable for the next one', async () => {
     const server = await echoServer({ headerListBytesMax: 4000 });
     const writer = new HpackWriter();
     const choice = { form: 'incremental', huffman: true, nameIndexed: true } as const;
@@ -194,7 +196,7 @@ describe('the lean HTTP/2 server under abuse', () => {
     server.close();
   });
 
-  it('ends a connection that never sends the preface', async () => {
+  it('closes a connection that never sends the preface', async () => {
     const server = await echoServer({ prefaceMsMax: 30 });
     const silent = await RawPeer.connect(server.port, preface.subarray(0, 10));
     const half = await RawPeer.connect(server.port, preface);
@@ -204,7 +206,7 @@ describe('the lean HTTP/2 server under abuse', () => {
     server.close();
   });
 
-  it('forgets a broken connection and its calls', async () => {
+  it('releases a broken connection and its RPCs', async () => {
     const server = await echoServer();
     const peer = await RawPeer.connect(server.port, hello, headers(1, '/hang'), opened(3));
     await peer.until('in progress', () => server.service.hanging.size === 1);
@@ -217,7 +219,7 @@ describe('the lean HTTP/2 server under abuse', () => {
     server.close();
   });
 
-  it('writes little to a socket that does not drain, and closes it when too much waits', async () => {
+  it('limits writes to a socket that does not drain, and closes it when the backlog is too large', async () => {
     const socket = new MemorySocket({ stuck: true });
     const service = new EchoService();
     const connection = connectionOn(socket, service);
@@ -232,7 +234,7 @@ describe('the lean HTTP/2 server under abuse', () => {
     socket.destroy();
   });
 
-  it('sends GOAWAY to a slow peer after the data that waits before it', async () => {
+  it('sends GOAWAY to a slow peer after the data already queued', async () => {
     const socket = new MemorySocket({ stuck: true });
     const connection = connectionOn(socket, new EchoService());
     socket.emit('data', hello);
@@ -263,7 +265,7 @@ describe('the lean HTTP/2 server under abuse', () => {
     socket.release();
     await new Promise((resolve) => setImmediate(resolve));
     expect(Buffer.concat(socket.sent).length).to.be.greaterThan(10 * 17);
-    // The first was on its way before anything waited.
+    // The first chunk was written before there was a backlog.
     expect(Math.max(...socket.heldBytes.slice(1))).to.be.below(200);
     socket.destroy();
   });

@@ -28,7 +28,7 @@ const hanging = (streamId: number): Buffer => headers(streamId, '/hang');
 const rawRequest = (text: string): Buffer =>
   frame(HEADERS, WHOLE | END, 1, Buffer.from(text, 'hex'));
 
-/** A body that is longer than announced, without an end. */
+/** A body that exceeds its declared length and never ends. */
 const cutByServer = [
   frame(HEADERS, WHOLE, 1, block([['content-length', '2']])),
   data(1, bytes(3), 0),
@@ -124,7 +124,7 @@ const cases: readonly Case[] = [
     { answered: '' },
   ],
   [
-    // grpc-java does: its queue may have a body behind the end of its call.
+    // grpc-java does this: its write queue may still hold a body after the RPC has ended.
     '5.1: DATA on a stream that the client has reset is ignored',
     [
       opened(1),
@@ -424,7 +424,7 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     peer.close();
   });
 
-  it('6.7: answers each PING with its content', async () => {
+  it('6.7: echoes the payload of each PING', async () => {
     const peer = await RawPeer.connect(server.port, hello);
     peer.send(
       frame(PING, 0, 0, Buffer.from('12345678')),
@@ -438,7 +438,7 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     peer.close();
   });
 
-  it('6.8: answers calls in progress after a GOAWAY of the client, then closes', async () => {
+  it('6.8: completes RPCs in flight after a GOAWAY from the client, then closes', async () => {
     const peer = await RawPeer.connect(
       server.port,
       hello,
@@ -451,7 +451,7 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     expect(peer.goaway).to.equal(undefined);
   });
 
-  it('6.8: answers calls in progress after a GOAWAY with an unknown code', async () => {
+  it('6.8: completes RPCs in flight after a GOAWAY with an unknown code', async () => {
     const peer = await RawPeer.connect(
       server.port,
       hello,
@@ -463,7 +463,7 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     expect(peer.bodyOf(1).toString()).to.equal('last');
   });
 
-  it('5.1: ends a connection that sends on a closed stream', async () => {
+  it('5.1: closes a connection that sends on a closed stream', async () => {
     for (const late of [data(1, bytes(1)), headers(1)]) {
       const peer = await RawPeer.connect(server.port, hello, headers(1));
       await peer.until('answered', () => peer.isAnswered(1));
@@ -472,7 +472,7 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     }
   });
 
-  it('6.8: names the last accepted stream when it stops, refuses later ones, and closes after the last', async () => {
+  it('6.8: on shutdown, announces the last accepted stream, refuses later ones, and closes when all are done', async () => {
     const own = await echoServer();
     const peer = await RawPeer.connect(own.port, hello, hanging(1));
     await peer.until('in progress', () => own.service.hanging.size === 1);
@@ -489,12 +489,12 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     own.close();
   });
 
-  it('6.8: serves streams that cross its first GOAWAY, and names the last one a round trip later', async () => {
+  it('6.8: serves streams that race with the first GOAWAY, and announces the last stream id a round trip later', async () => {
     const own = await echoServer();
     const peer = await RawPeer.connect(own.port, hello, headers(1));
     await peer.until('answered', () => peer.isAnswered(1));
     for (const connection of own.connections) connection.beginGracefulShutdown();
-    // They are on their way before the peer has heard of the stop.
+    // The peer sends these frames before it has received the GOAWAY.
     peer.send(headers(3), frame(PING, ACK, 0, Buffer.alloc(8)));
     await peer.until('closed', () => peer.closed);
     own.close();
@@ -503,7 +503,7 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     expect(named).to.deep.equal([2 ** 31 - 1, 3]);
   });
 
-  it('6.8: names no higher stream in a second GOAWAY', async () => {
+  it('6.8: does not raise the last stream id in a second GOAWAY', async () => {
     const own = await echoServer();
     const peer = await RawPeer.connect(own.port, hello, hanging(1));
     await peer.until('in progress', () => own.service.hanging.size === 1);
@@ -514,7 +514,7 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     expect(peer.of(GOAWAY).map(({ payload }) => payload.readUInt32BE(0))).to.deep.equal([1, 1]);
   });
 
-  it('6.4: tells the service when the client resets a call', async () => {
+  it('6.4: notifies the service when the client resets a stream', async () => {
     const own = await echoServer();
     const peer = await RawPeer.connect(
       own.port,

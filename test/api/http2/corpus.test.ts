@@ -5,7 +5,7 @@ import { checkInput } from './fuzzing/check-input.js';
 import { Corpus, corpusPath, readInputs } from './fuzzing/corpus.js';
 
 describe('the corpus of `npm run fuzz`', () => {
-  it('is read as the models read it, and breaks no rule of a connection', async () => {
+  it('parses every input as the reference models do, and violates no connection invariant', async () => {
     const inputs = readInputs(join(projectRoot, corpusPath));
     expect(inputs.length).to.be.greaterThan(100);
     for (const [at, input] of inputs.entries())
@@ -14,7 +14,7 @@ describe('the corpus of `npm run fuzz`', () => {
       });
   });
 
-  it('keeps the shortest input of each feature, and stores none for a count alone', () => {
+  it('keeps the shortest input per coverage feature, and stores none that only changes a hit count', () => {
     const corpus = new Corpus();
     corpus.offer(Buffer.from('long'), ['a*1']);
     corpus.offer(Buffer.from('s'), ['a*1']);

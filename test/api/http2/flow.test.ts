@@ -32,7 +32,7 @@ describe('flow control of the lean HTTP/2 server', () => {
     server.close();
   });
 
-  /** Everything that the server does at once is done when it has acknowledged this. */
+  /** Waits for a ping round trip, after which the server has finished all immediate work. */
   async function settle(): Promise<void> {
     const before = peer.of(FrameType.PING).length;
     peer.send(frame(FrameType.PING, 0, 0, Buffer.alloc(8)));
@@ -66,7 +66,7 @@ describe('flow control of the lean HTTP/2 server', () => {
     expect(sum()).to.equal(400_000);
   });
 
-  it('waits while a window is negative because the client has lowered it', async () => {
+  it('pauses sending while the client has lowered a window below zero', async () => {
     peer.send(window(100), headers(1, '/size/300'));
     await peer.until('100 bytes', () => peer.bodyOf(1).length === 100);
     peer.send(window(50), grant(1, 50));
@@ -79,7 +79,7 @@ describe('flow control of the lean HTTP/2 server', () => {
     expect(peer.bodyOf(1).length).to.equal(300);
   });
 
-  it('uses the last of two window sizes in one frame', async () => {
+  it('uses the last of two window sizes in one SETTINGS frame', async () => {
     peer.send(settings([Setting.INITIAL_WINDOW_SIZE, 100], [Setting.INITIAL_WINDOW_SIZE, 2]));
     peer.send(headers(1, '/size/10'));
     await peer.until('2 bytes', () => peer.bodyOf(1).length === 2);
@@ -87,7 +87,7 @@ describe('flow control of the lean HTTP/2 server', () => {
     expect(peer.bodyOf(1).length).to.equal(2);
   });
 
-  it('sends answers without a body even when windows are empty', async () => {
+  it('sends responses without a body even when the windows are exhausted', async () => {
     peer.send(window(0), headers(1, '/size/0'));
     await peer.until('answered', () => peer.isAnswered(1));
   });
@@ -98,7 +98,7 @@ describe('flow control of the lean HTTP/2 server', () => {
     expect(peer.isAnswered(1)).to.equal(false);
   });
 
-  it('finishes a short answer before long ones that began earlier', async () => {
+  it('finishes a short response before long ones that started earlier', async () => {
     const long = [1, 3, 5, 7, 9, 11, 13];
     peer.send(
       window(10_000_000),
@@ -130,7 +130,7 @@ describe('flow control of the lean HTTP/2 server', () => {
     expect(decoder.decode(block)?.at(-1)?.value.length).to.equal(40_000);
   });
 
-  it('enlarges the windows of stream and connection as bodies are consumed', async () => {
+  it('replenishes the stream and connection windows as request bodies are consumed', async () => {
     const piece = Buffer.alloc(16_384, 'p');
     peer.send(window(1_000_000), grant(0, 1_000_000), opened(1));
     let room = 65_535;
@@ -161,7 +161,7 @@ describe('flow control of the lean HTTP/2 server', () => {
     expect(peer.goaway).to.equal(undefined);
   });
 
-  it('opens the window of the connection for data that its streams have not consumed', async () => {
+  it('replenishes the connection window even for data that streams have not consumed', async () => {
     for (const streamId of [1, 3]) {
       peer.send(opened(streamId, '/hoard'));
       for (let sent = 0; sent < 3; sent++) peer.send(data(streamId, Buffer.alloc(16_384), 0));
@@ -178,20 +178,21 @@ describe('flow control of the lean HTTP/2 server', () => {
       if (over) await peer.until('over', () => peer.resetOf(1) === ErrorCode.NO_ERROR);
       for (let sent = 0; sent < 300; sent++) peer.send(data(1, padded, Flag.PADDED));
       await settle();
-      // Behind the first, which makes the window as large as it is.
+      // Skips the first WINDOW_UPDATE, which sets the initial window size.
       const [, second] = peer.of(WINDOW_UPDATE, 0);
       expect(second?.payload.readUInt32BE(0)).to.be.at.least(50_000);
       expect(peer.goaway).to.equal(undefined);
     });
   }
 
-  it('sends all frames of one event-loop turn in few writes', async () => {
+  it('coalesces the frames of one event-loop tick into few socket writes', async () => {
     let writes = 0;
     peer.socket.on('data', () => (writes += 1));
     const requests = Array.from({ length: 50 }, (_, n) => headers(2 * n + 1, '/size/20'));
     peer.send(...requests);
     await peer.until('all', () => peer.isAnswered(99));
-    // The requests come in one piece or two; SETTINGS and its acknowledgement may have a write of their own.
+    // The requests arrive in one or two chunks, and SETTINGS and its acknowledgement may need
+    // separate writes.
     expect(writes).to.be.at.most(6);
     expect(peer.of(DATA).length).to.equal(50);
     expect(peer.of(SETTINGS).length).to.equal(2);

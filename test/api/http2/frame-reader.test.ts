@@ -21,7 +21,7 @@ function frameOf(length: number, type: number, streamId: number): Buffer {
   return frame;
 }
 
-/** What was read, as text: one line for each frame. */
+/** Parses the chunks, and returns one line of text per frame. */
 function read(chunks: readonly Buffer[]): string[] {
   const lines: string[] = [];
   const reader = new FrameReader(({ length, type, flags, streamId }, payload) => {
@@ -89,7 +89,7 @@ describe('FrameReader', () => {
     ],
   ];
   for (const [title, chunks, code] of refused) {
-    it(`refuses ${title}`, () => {
+    it(`rejects ${title}`, () => {
       expect(() => read(chunks))
         .to.throw(ConnectionError)
         .with.property('code', code);

@@ -1,4 +1,4 @@
-/** Bytes by chance into a connection in memory: what it does is a function of the seed. */
+/** Feeds random bytes to an in-memory connection. Each run is determined by its seed. */
 import { once } from 'node:events';
 import { connect as connectHttp2, constants } from 'node:http2';
 import { connect, createServer, type AddressInfo } from 'node:net';
@@ -39,7 +39,7 @@ interface Outcome {
   readonly unread: number;
 }
 
-/** One connection that reads these chunks in one turn each, or all in one. */
+/** Feeds the chunks to one connection, either one per event-loop tick or all in the same tick. */
 async function play(chunks: readonly Buffer[], turnEach: boolean): Promise<Outcome> {
   const socket = new MemorySocket();
   const service = new EchoService();
@@ -65,7 +65,7 @@ async function play(chunks: readonly Buffer[], turnEach: boolean): Promise<Outco
     onClosed: () => undefined,
   });
   for (const chunk of chunks) {
-    // As a socket does it: the bytes of a turn, at once.
+    // Delivers the bytes synchronously, as a socket does.
     socket.emit('data', chunk);
     expect(connection.streamCount).to.be.at.most(limits.streamsMax);
     if (turnEach) endTurn();
@@ -75,7 +75,7 @@ async function play(chunks: readonly Buffer[], turnEach: boolean): Promise<Outco
   const outcome = {
     out: Buffer.concat(socket.sent),
     ended: socket.writableEnded,
-    // Copies: the end of the socket tells those that are left.
+    // Copies the lists, because closing the socket cancels the remaining streams.
     gone: [...service.gone],
     requests: [...service.ended],
     hanging: [...service.hanging.keys()],
@@ -86,7 +86,7 @@ async function play(chunks: readonly Buffer[], turnEach: boolean): Promise<Outco
   return outcome;
 }
 
-/** Types of the frames that were sent, which must be whole. */
+/** Returns the types of the frames sent, which must all be complete. */
 function typesOf(out: Buffer): number[] {
   const types: number[] = [];
   let at = 0;
@@ -111,13 +111,13 @@ function cut(bytes: Buffer, lengths: readonly number[]): Buffer[] {
 const payload = fc.uint8Array({ maxLength: 40 }).map((bytes) => Buffer.from(bytes));
 const path = fc.constantFrom('/echo', '/hang', '/early', '/size/50000', '/size/10', '/head/20000');
 
-/** Bytes, given the id of the next stream that a peer in its right mind would open. */
+/** Generates input bytes from the id of the next stream that a well-behaved peer would open. */
 type Part = { readonly opens: boolean; readonly bytes: (next: number) => Buffer };
 
 const part = (bytes: (next: number) => Buffer, opens = false): Part => ({ bytes, opens });
 const back = fc.constantFrom(2, 2, 2, 4, 6, 8);
 
-/** What such a peer might send, and what it would not. */
+/** Generates both valid and invalid input. */
 const somePart: fc.Arbitrary<Part> = fc.oneof(
   {
     weight: 8,
@@ -197,7 +197,7 @@ function mutated(
 ): Buffer {
   let result = Buffer.from(bytes);
   for (const { at: anywhere, kind, bytes: some } of changes) {
-    // The hello stays: what comes after it is of interest.
+    // Leaves the connection preface intact, so that the bytes after it are parsed.
     const at = hello.length + (anywhere % Math.max(1, result.length - hello.length));
     const before = result.subarray(0, at);
     const [first] = some;
@@ -215,16 +215,19 @@ function checkBounds(outcome: Outcome): void {
   expect(outcome.unread).to.equal(0);
   if (outcome.ended) {
     expect(outcome.streamCount).to.equal(0);
-    // Either it has told the peer what is wrong, or the peer has said goodbye itself.
+    // Either the server has reported an error, or the peer has sent GOAWAY itself.
     expect(types.length).to.be.greaterThan(0);
   }
-  // Who is told that nobody waits any more is told once.
+  // The service is notified at most once of each cancelled stream.
   const gone = outcome.gone.map(([id]) => id);
   expect(new Set(gone).size).to.equal(gone.length);
   for (const id of outcome.hanging) expect(gone).not.to.include(id);
 }
 
-/** What Node's own client sends for calls of all kinds: its tables, Huffman codes, windows and frames. */
+/**
+ * Records the bytes that Node's HTTP/2 client sends for all kinds of RPCs, including HPACK tables,
+ * Huffman codes and window updates.
+ */
 async function recordedSession(): Promise<Buffer> {
   const server = await echoServer();
   const recorded: Buffer[] = [];
@@ -261,8 +264,8 @@ async function recordedSession(): Promise<Buffer> {
   return Buffer.concat(recorded);
 }
 
-describe('the lean HTTP/2 server given any bytes', () => {
-  it('stays within its limits, sends whole frames, and reports each event once', async () => {
+describe('the lean HTTP/2 server with random input', () => {
+  it('stays within its limits, sends only complete frames, and reports each event once', async () => {
     await fc.assert(
       fc.asyncProperty(
         session,
@@ -277,7 +280,7 @@ describe('the lean HTTP/2 server given any bytes', () => {
     );
   });
 
-  it('answers noise with GOAWAY alone', async () => {
+  it('responds to random noise with GOAWAY only', async () => {
     const noise = fc.uint8Array({ minLength: 24, maxLength: 200 });
     await fc.assert(
       fc.asyncProperty(noise, lengths, async (bytes, parts) => {
@@ -290,7 +293,7 @@ describe('the lean HTTP/2 server given any bytes', () => {
     );
   });
 
-  it('sends the same bytes however the input of a turn is split', async () => {
+  it('sends the same bytes however the input of one tick is chunked', async () => {
     await fc.assert(
       fc.asyncProperty(
         session,
@@ -310,7 +313,7 @@ describe('the lean HTTP/2 server given any bytes', () => {
     );
   });
 
-  it('stays within its limits when the session of a real client is damaged anywhere', async () => {
+  it('stays within its limits when a recorded client session is corrupted at any offset', async () => {
     const recorded = await recordedSession();
     const undamaged = await play([recorded], true);
     expect(undamaged.requests).to.include.members([1, 3, 5, 11]);

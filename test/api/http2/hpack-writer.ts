@@ -1,6 +1,6 @@
 /**
- * An HPACK encoder with every representation of RFC 7541, chosen by whoever calls it: the slow,
- * obvious counterpart of the decoder under test.
+ * A simple HPACK encoder for testing the decoder. The caller chooses among all representations of
+ * RFC 7541.
  */
 import { codeLengths } from '../../../src/api/http2/huffman.js';
 import { staticFields } from '../../../src/api/http2/hpack-table.js';
@@ -11,11 +11,11 @@ export type Form = 'indexed' | 'incremental' | 'without' | 'never';
 export interface Choice {
   readonly form: Form;
   readonly huffman: boolean;
-  /** Refers to a name in the tables where there is one. */
+  /** Whether to encode the name as a table index if the tables contain it. */
   readonly nameIndexed: boolean;
 }
 
-/** Codes as strings of 0 and 1, assigned by the canonical rule. */
+/** The canonical Huffman codes, as strings of 0 and 1. */
 export const codes: ReadonlyMap<number, string> = (() => {
   const bySymbol = new Map<number, string>();
   let code = 0n;
@@ -58,7 +58,7 @@ export function string(text: string, coded: boolean): Buffer {
 const sizeOf = ([name, value]: Field): number => name.length + value.length + 32;
 
 export class HpackWriter {
-  /** Newest first. */
+  /** The dynamic table, newest entry first. */
   private readonly table: Field[] = [];
   private limit = 4096;
 

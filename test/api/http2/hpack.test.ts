@@ -12,7 +12,7 @@ import { huffman, HpackWriter, integer, string, type Field } from './hpack-write
 
 const limits = { tableBytesMax: 4096, listBytesMax: 65_536 };
 
-/** "8286 84": hexadecimal, blanks as in the RFC. */
+/** Parses hexadecimal text with spaces, as printed in the RFC: "8286 84". */
 const hex = (text: string): Buffer => Buffer.from(text.replace(/\s/g, ''), 'hex');
 
 function decode(decoder: HpackDecoder, block: Buffer): Field[] {
@@ -62,7 +62,10 @@ const response3: Field[] = [
   ['set-cookie', 'foo=ASDJKHQKBZXOQWEOPIUAXQWEOIU; max-age=3600; version=1'],
 ];
 
-/** Blocks of one connection each, with the size of the dynamic table behind each of them. */
+/**
+ * Each example lists the header blocks of one connection, with the dynamic table size after each
+ * block.
+ */
 const examples: readonly {
   readonly name: string;
   readonly tableBytesMax?: number;
@@ -156,7 +159,7 @@ describe('HPACK', () => {
     });
   }
 
-  it('has a complete Huffman code: every sequence of bits has a meaning', () => {
+  it('has a complete Huffman code, in which every bit sequence decodes', () => {
     const sum = codeLengths.reduce((total, length) => total + 2 ** -length, 0);
     expect(sum).to.equal(1);
     expect(codeLengths.length).to.equal(257);
@@ -221,7 +224,7 @@ describe('HPACK', () => {
     const bound = server.address();
     const port = typeof bound === 'object' ? bound?.port : undefined;
     const session = connect(`http://127.0.0.1:${port}`);
-    // Short codes around each character, so that the encoder finds the Huffman code worth while.
+    // Surrounds each character with short codes, so that the encoder chooses Huffman coding.
     const characters = Array.from({ length: 256 }, (_, code) => String.fromCharCode(code));
     const sendable = characters.filter((one) => /[\t -~]/.test(one) && one.trim() === one);
     const sent = sendable.map((one, n): Field[] => [
@@ -299,14 +302,14 @@ describe('HPACK', () => {
     expect(decode(decoder, hex('be'))).to.deep.equal([large]);
   });
 
-  it('marks names and values that HTTP/2 forbids', () => {
+  it('flags header names and values that HTTP/2 forbids', () => {
     const validity = (name: string, value: string): boolean | undefined => {
       const block = Buffer.concat([hex('00'), string(name, false), string(value, false)]);
       return new HpackDecoder(limits).decode(block)?.[0]?.valid;
     };
     expect(validity('x-a', 'with blank')).to.equal(true);
     expect(validity('x-a', '')).to.equal(true);
-    // RFC 9113 forbids them; gRPC lets clients send them, and they do.
+    // RFC 9113 forbids surrounding whitespace, but gRPC allows it and clients send it.
     for (const value of [' a', 'a\t', ' ']) expect(validity('x-a', value)).to.equal(true);
     expect(validity(':path', ' /a')).to.equal(false);
     for (const name of ['X-A', 'a b', 'a:b', '', 'ü']) expect(validity(name, 'v')).to.equal(false);
@@ -315,7 +318,7 @@ describe('HPACK', () => {
     }
   });
 
-  it('writes blocks that its decoder reads, with lengths around the steps of the integer encoding', () => {
+  it('round-trips header blocks whose lengths are at the boundaries of the integer encoding', () => {
     for (const length of [0, 1, 126, 127, 128, 254, 255, 16_510, 16_511, 20_000]) {
       const fields: Field[] = [
         [':status', '200'],

@@ -1,4 +1,4 @@
-/** Requests as messages (RFC 9113, section 8): what is a well-formed one. */
+/** Tests which HTTP requests count as well-formed (RFC 9113, section 8). */
 import { expect } from 'chai';
 import { ErrorCode, FrameType } from '../../../src/api/http2/frames.js';
 import {
@@ -105,7 +105,7 @@ const cases: readonly Case[] = [
   ['8.3.1: two methods', [rawRequest('83838684')], { reset: PROTOCOL_ERROR }],
 ];
 
-describe('messages to the lean HTTP/2 server', () => {
+describe('request validation in the lean HTTP/2 server', () => {
   let server: EchoServer;
   before(async () => {
     server = await echoServer();
@@ -122,7 +122,7 @@ describe('messages to the lean HTTP/2 server', () => {
     });
   }
 
-  it('8.1: resets an unfinished request with NO_ERROR after its answer, and ignores the rest', async () => {
+  it('8.1: resets an unfinished request with NO_ERROR after responding, and ignores its remaining frames', async () => {
     const peer = await RawPeer.connect(server.port, hello, headers(1, '/early', WHOLE));
     await peer.until('answered and cut', () => peer.resetOf(1) !== undefined);
     expect(peer.isAnswered(1)).to.equal(true);

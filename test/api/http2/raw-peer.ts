@@ -1,4 +1,4 @@
-/** A client that writes any bytes, and a service to write them to: what HTTP/2 does is under test. */
+/** Support for HTTP/2 tests: a client that writes arbitrary bytes, and an echo service. */
 import { once } from 'node:events';
 import { connect, createServer, type Socket } from 'node:net';
 import { Duplex } from 'node:stream';
@@ -19,7 +19,7 @@ export interface Frame {
   readonly payload: Buffer;
 }
 
-/** The bytes of any frame, also of those that nobody should send. */
+/** Encodes an arbitrary frame, valid or not. */
 export function frame(
   type: number,
   flags: number,
@@ -40,7 +40,7 @@ export const u32 = (value: number): Buffer => {
   return bytes;
 };
 
-/** POST, http and a path: as short as it gets, without the table. */
+/** Encodes a minimal header block (POST, http and a path) without the dynamic table. */
 export function requestBlock(
   path: string,
   fields: readonly (readonly [string, string])[] = [],
@@ -76,7 +76,10 @@ export const hello = Buffer.concat([preface, settings()]);
 const okHead = encodeHeaderBlock([[':status', '200']]);
 const okTail = encodeHeaderBlock([['grpc-status', '0']]);
 
-/** Echoes bodies; '/hang' waits, '/early' answers before the body, '/size/N' answers N bytes, '/head/N' a field of N characters. */
+/**
+ * Echoes request bodies. '/hang' never responds, '/early' responds before the body arrives,
+ * '/size/N' returns N bytes, and '/head/N' returns a header field of N characters.
+ */
 export class EchoService {
   readonly hanging = new Map<number, ServerStream>();
   readonly gone: [stream: number, code: number][] = [];
@@ -87,7 +90,7 @@ export class EchoService {
     this.lastHead = head;
     const parts: Buffer[] = [];
     const [, kind, length] = head.path.split('/');
-    // A path may come damaged.
+    // Fuzzing may have corrupted the path.
     const size = Math.max(0, Math.min(Math.trunc(Number(length)) || 0, 1_000_000));
     if (kind === 'early') stream.end(okHead);
     return {
@@ -200,7 +203,7 @@ export class RawPeer {
     return Buffer.concat(this.of(FrameType.DATA, streamId).map(({ payload }) => payload));
   }
 
-  /** The response has come to its end, by trailers. */
+  /** Returns whether the response has ended with trailers. */
   isAnswered(streamId: number): boolean {
     return this.of(FrameType.HEADERS, streamId).some(({ flags }) => (flags & END) !== 0);
   }
@@ -209,7 +212,7 @@ export class RawPeer {
     return this.of(FrameType.RST_STREAM, streamId)[0]?.payload.readUInt32BE(0);
   }
 
-  /** Its code, and the last stream that it names. */
+  /** The error code and last stream id of the received GOAWAY, if any. */
   get goaway(): { readonly code: number; readonly last: number } | undefined {
     const payload = this.of(FrameType.GOAWAY)[0]?.payload;
     return payload && { code: payload.readUInt32BE(4), last: payload.readUInt32BE(0) };
@@ -231,12 +234,12 @@ export class RawPeer {
   }
 }
 
-/** A socket without a network; the test emits its 'data'. */
+/** An in-memory socket. The test emits its 'data' events. */
 export class MemorySocket extends Duplex {
   readonly sent: Buffer[] = [];
-  /** Memory that each of them kept from being freed. */
+  /** The number of bytes that each written chunk kept from being freed. */
   readonly heldBytes: number[] = [];
-  /** The other end does not read. */
+  /** True while the peer is not reading. */
   private stuck: boolean;
   private waiting: (() => void) | undefined;
 
@@ -246,7 +249,7 @@ export class MemorySocket extends Duplex {
   }
 
   override _read(): void {
-    // Pushed by whoever plays the peer.
+    // The test pushes the incoming data.
   }
 
   override _write(chunk: Buffer, _encoding: string, done: () => void): void {
@@ -256,7 +259,7 @@ export class MemorySocket extends Duplex {
     else done();
   }
 
-  /** The other end reads again. */
+  /** Lets the peer resume reading. */
   release(): void {
     this.stuck = false;
     this.waiting?.();

@@ -1,13 +1,13 @@
-/** The reaction of a server to a session, and how a test observes it. */
+/** Describes and checks the expected reaction of the server to a sequence of frames. */
 import { expect } from 'chai';
 import { data, headers, requestBlock, WHOLE, type RawPeer } from './raw-peer.js';
 
-/** Reaction of the server: it ends the connection, ends a stream, or answers. */
+/** The expected reaction: the server closes the connection, resets a stream, or responds. */
 export type Verdict =
   { readonly goaway: number } | { readonly reset: number } | { readonly answered: string };
 export type Case = readonly [title: string, bytes: readonly Buffer[], verdict: Verdict];
 
-/** A request whose body has not come. */
+/** A request whose body has not been sent yet. */
 export const opened = (streamId: number): Buffer => headers(streamId, '/echo', WHOLE);
 export const block = (fields: readonly (readonly [string, string])[]): Buffer =>
   requestBlock('/echo', fields);
@@ -19,7 +19,7 @@ export async function check(peer: RawPeer, verdict: Verdict): Promise<void> {
     expect(peer.goaway?.code).to.equal(verdict.goaway);
     return;
   }
-  // The connection goes on whatever became of the stream, and in order.
+  // The connection must remain usable, whatever happened to the stream.
   peer.send(opened(7), data(7, Buffer.from('still here')));
   await peer.until('a later request is answered', () => peer.isAnswered(7));
   expect(peer.bodyOf(7).toString()).to.equal('still here');

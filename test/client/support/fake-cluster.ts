@@ -29,7 +29,7 @@ export async function withNodes(
   }
 }
 
-/** Gets the error of a promise that must reject. */
+/** Returns the error of a promise that must reject. */
 export async function errorOf(promise: Promise<unknown>): Promise<KvError> {
   const reason: unknown = await promise.then(
     () => new Error('it did not fail'),

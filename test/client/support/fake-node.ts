@@ -1,4 +1,4 @@
-/** A node whose answers a test scripts, over a real gRPC server: a small store with sessions. */
+/** A scriptable fake node on a real gRPC server, backed by a small store with sessions. */
 import {
   Metadata,
   Server,
@@ -34,20 +34,20 @@ import { OutcomeCode } from '../../../proto/messages.js';
 import { slot, slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 
 type Stream = ServerDuplexStream<BatchRequest, BatchReply>;
-/** One Topology.Watch. */
+/** The server side of one Topology.Watch stream. */
 export type Watcher = ServerWritableStream<WatchRequest, WatchEvent>;
 
-/** What a test can do with a batch from a stream. */
+/** A batch received on a stream, with the ways in which a test can handle it. */
 export interface BatchCall {
   readonly request: BatchRequest;
-  /** Number of the batch on this node, from 0. */
+  /** Zero-based index of the batch on this node. */
   readonly number: number;
-  /** Runs the operations and answers. */
+  /** Executes the operations and replies. */
   answer(): void;
   reply(results: OperationResultMessage[]): void;
-  /** Runs the operations without an answer. */
+  /** Executes the operations without replying. */
   apply(): void;
-  /** Breaks the stream, with everything in progress on it. */
+  /** Breaks the stream, including all batches in flight on it. */
   breakStream(): void;
   /** Ends the stream normally, even though operations are in progress on it. */
   endStream(): void;
@@ -65,19 +65,20 @@ const statusCodec = createCodec<object>('google.rpc.Status');
 export class FakeStore {
   readonly values = new Map<string, string>();
   readonly records = new Map<number, OperationResultMessage>();
-  /** Operations that changed something, in order: "put a=1". */
+  /** The applied writes in order, for example "put a=1". */
   readonly applied: string[] = [];
   revision = 0;
 
   /**
-   * One page, of at most so many keys; it ends before the first slot that is not owned. Undefined: its
-   * first slot is not.
+   * Returns one scan page, which ends at the key limit or before the first slot not owned. Returns
+   * undefined if the first slot is not owned.
    */
   page(
     { cursor, afterKey, limit = 0, slot: only }: ScanRequest,
     { owns, lengthMax }: { readonly owns: (slot: Slot) => boolean; readonly lengthMax: number },
   ): ScanReply | undefined {
-    // Not what real nodes give: a client must take cursors as they are.
+    // The cursor format differs from that of real nodes, because clients must treat cursors as
+    // opaque.
     const told = JSON.parse(text(cursor) || '{}') as { slot?: number; after?: string };
     const after = afterKey?.byteLength ? text(afterKey) : told.after;
     const start = afterKey?.byteLength ? slotOf(afterKey) : slot(told.slot ?? only ?? 0);
@@ -102,7 +103,7 @@ export class FakeStore {
     return { kvs, cursor: Buffer.from(JSON.stringify(next)), nextSlot: next.slot ?? 0 };
   }
 
-  /** Keys in the order of a scan. */
+  /** Returns the keys in scan order. */
   private entries(): { readonly slot: Slot; readonly key: string }[] {
     return [...this.values.keys()]
       .map((key) => ({ slot: slotOf(Buffer.from(key)), key }))
@@ -152,16 +153,19 @@ export class FakeNode {
   readonly unary: Unary[] = [];
   streams = 0;
   openStreams = 0;
-  /** Handles a batch; absent: the node answers it. */
+  /** Handles a batch. By default the node executes it and replies. */
   onBatch: (call: BatchCall) => void = (call) => {
     call.answer();
   };
-  /** Handles a unary call by returning an error; undefined: the node answers it. */
+  /**
+   * Intercepts a unary RPC by returning an error. If it returns undefined, the node replies
+   * normally.
+   */
   onUnary: (call: Unary) => ErrorDetail | 'silence' | undefined = () => undefined;
-  /** Pages of scans are of the slots it owns, and of so many keys at most. */
+  /** Selects the slots that the node owns. Scan pages contain only those slots. */
   owns: (slot: Slot) => boolean = () => true;
   pageLengthMax = 1000;
-  /** Log time and token for every reply header. */
+  /** Supplies the log time for every reply header. */
   logTimeMs = (): number => Date.now();
   token: Uint8Array = new Uint8Array();
   version = 0;
@@ -171,7 +175,7 @@ export class FakeNode {
   pins: PinInfo[] = [];
   readonly watches: WatchRequest[] = [];
   readonly watchers = new Set<Watcher>();
-  /** Handles a watch; absent: the node sends the topology. */
+  /** Handles a watch. By default the node sends the topology. */
   onWatch: (watcher: Watcher) => void = (watcher) => {
     this.tell(watcher);
   };
@@ -268,7 +272,7 @@ export class FakeNode {
     });
     stream.on('close', () => (this.openStreams -= 1));
     stream.on('error', () => {
-      // The client went away.
+      // The client has disconnected.
     });
   }
 

@@ -1,17 +1,17 @@
-/** What abstract-level's suite uses of tape, as mocha tests with chai's comparisons. */
+/** Implements the part of tape that abstract-level's suite uses, on top of mocha and chai. */
 import { expect } from 'chai';
 
 type Run = (t: TapeCase) => unknown;
 
-/** Stands in for tape's `test(name, [options], run)`. */
+/** Replaces tape's `test(name, [options], run)`. */
 export function tapeTest(name: string, ...rest: readonly [object, Run] | readonly [Run]): void {
   const run = rest.length === 1 ? rest[0] : rest[1];
   it(name, () => new TapeCase().run(run));
 }
 
 /**
- * A test ends with its planned number of assertions; without a plan with its promise, or by end().
- * One assertion more than planned fails it, as it would in tape.
+ * A tape test ends after its planned number of assertions or, without a plan, when its promise
+ * settles or end() is called. As in tape, an extra assertion fails it.
  */
 export class TapeCase {
   private planned: number | undefined;
@@ -94,7 +94,7 @@ export class TapeCase {
     });
   }
 
-  /** A failure ends the test even where the suite would swallow what is thrown. */
+  /** Runs an assertion. A failure ends the test even if the suite swallows the exception. */
   private assert(check: () => unknown): void {
     this.count += 1;
     try {

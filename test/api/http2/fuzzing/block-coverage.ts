@@ -1,10 +1,16 @@
-/** Asks V8 which blocks have run. It counts only in code that is loaded after `watchBlocks`. */
+/** Collects V8 block coverage. Only code loaded after `watchBlocks` is counted. */
 import { Session } from 'node:inspector/promises';
 
-/** A block, and about how often an input ran it: 0, 1, 2 to 3, 4 to 7, and so on up to 32 and more. */
+/**
+ * A code block and its bucketed hit count for one input: 0, 1, 2 to 3, 4 to 7, and so on up to 32
+ * or more.
+ */
 export type Feature = `${string}*${number}`;
 
-/** Returns a function that takes the features since its last call, in files whose URL has `folder`. */
+/**
+ * Returns a function that collects the coverage features since its previous call, for files whose
+ * URL contains `folder`.
+ */
 export async function watchBlocks(folder: string): Promise<() => Promise<Feature[]>> {
   const session = new Session();
   session.connect();
@@ -23,7 +29,7 @@ export async function watchBlocks(folder: string): Promise<() => Promise<Feature
   };
 }
 
-/** Keeps only whether the block ran. */
+/** Reduces a feature's hit count to whether the block ran. */
 export function withoutCount(feature: Feature): string {
   return feature.replace(/\*[1-9]$/, '');
 }

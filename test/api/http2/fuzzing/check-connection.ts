@@ -1,4 +1,6 @@
-/** Plays an input into a connection in memory, and checks what its service and its client see. */
+/**
+ * Feeds an input to an in-memory connection, and checks what the service and the client observe.
+ */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { Slab } from '../../../../src/api/http2/frame-sender.js';
@@ -10,7 +12,7 @@ import { ManualClock } from '../../../support/manual-clock.js';
 import { EchoService, END, MemorySocket, type Frame } from '../raw-peer.js';
 import { framesIn } from './models.js';
 
-/** Small, so that short inputs reach them. */
+/** The limits are small, so that short inputs reach them. */
 const limits: Http2Limits = {
   ...defaultHttp2Limits,
   streamsMax: 3,
@@ -24,7 +26,10 @@ const limits: Http2Limits = {
 };
 const slab = new Slab();
 
-/** `sent`: the frames in `chunks`. A request for the path `/` makes the server stop. */
+/**
+ * Runs the check. `sent` lists the frames in `chunks`. A request for the path `/` shuts the server
+ * down.
+ */
 export async function checkConnection(
   chunks: readonly Buffer[],
   sent: readonly Frame[],

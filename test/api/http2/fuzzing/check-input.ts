@@ -1,4 +1,4 @@
-/** What must hold for any input: the bytes that a client sends behind its preface. */
+/** Checks the invariants that must hold for any bytes that a client sends after its preface. */
 import assert from 'node:assert/strict';
 import { FrameReader } from '../../../../src/api/http2/frame-reader.js';
 import {
@@ -14,10 +14,15 @@ import { checkConnection } from './check-connection.js';
 import { BadBlock, framesIn, HpackModel, sizeOf } from './models.js';
 
 const chunkSizes = [5, 9, 14, 33, 100, 400, 10_000];
-/** Small, so that short inputs evict entries and exceed the list. */
+/**
+ * The HPACK limits are small, so that short inputs evict table entries and exceed the header list
+ * size.
+ */
 const hpackLimits = { tableBytesMax: 256, listBytesMax: 1000 };
 
-/** Rejects if a reader or the connection does wrong. The length of the input decides how it is cut. */
+/**
+ * Rejects if a parser or the connection misbehaves. The length of the input selects the chunk size.
+ */
 export async function checkInput(input: Buffer): Promise<void> {
   const bytes = Buffer.concat([preface, input]);
   const size = chunkSizes[input.length % chunkSizes.length] ?? 1;

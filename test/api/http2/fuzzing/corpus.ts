@@ -1,8 +1,8 @@
-/** The inputs that are worth keeping. A file has one input a line, in base64. */
+/** The fuzzing corpus. A corpus file holds one base64-encoded input per line. */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { withoutCount, type Feature } from './block-coverage.js';
 
-/** From the project's root. */
+/** The path is relative to the project root. */
 export const corpusPath = 'test/data/http2-corpus.txt';
 
 export function readInputs(file: string): Buffer[] {
@@ -27,7 +27,7 @@ interface Entry {
   readonly features: readonly Feature[];
 }
 
-/** Keeps the shortest input for each feature. */
+/** Keeps the shortest input for each coverage feature. */
 export class Corpus {
   inputs: readonly Buffer[] = [];
   private readonly shortest = new Map<Feature, Entry>();
@@ -46,7 +46,10 @@ export class Corpus {
     this.inputs = [...new Set(this.shortest.values())].map((each) => each.input);
   }
 
-  /** Returns few inputs that together run and skip the same blocks as all do, however often. */
+  /**
+   * Returns a small set of inputs with the same block coverage as the whole corpus, ignoring hit
+   * counts.
+   */
   essence(): Buffer[] {
     const seen = new Set<string>();
     const entries = [...new Set(this.shortest.values())].sort(

@@ -1,9 +1,12 @@
-/** Slow, obvious readers of frames and header blocks, which the real ones are compared with. */
+/**
+ * Slow but simple reference parsers for frames and header blocks, against which the real parsers
+ * are compared.
+ */
 import { staticFields } from '../../../../src/api/http2/hpack-table.js';
 import { codes, type Field } from '../hpack-writer.js';
 import type { Frame } from '../raw-peer.js';
 
-/** Returns the whole frames up to the first that is too large, and the bytes behind them. */
+/** Returns the complete frames up to the first oversized one, and the remaining bytes. */
 export function framesIn(bytes: Buffer): { frames: Frame[]; rest: Buffer; isTooLarge: boolean } {
   const frames: Frame[] = [];
   let rest = bytes;
@@ -45,7 +48,7 @@ function fromHuffman(bytes: readonly number[]): number[] {
 }
 
 export class HpackModel {
-  /** Newest first. */
+  /** The dynamic table, newest entry first. */
   readonly table: Field[] = [];
   private readonly tableBytesMax: number;
   private limit: number;
@@ -56,7 +59,7 @@ export class HpackModel {
     this.limit = tableBytesMax;
   }
 
-  /** Throws BadBlock. */
+  /** Decodes a header block, or throws BadBlock. */
   decode(block: Buffer): Field[] {
     const fields: Field[] = [];
     this.rest = [...block];
@@ -94,7 +97,10 @@ export class HpackModel {
     return String.fromCharCode(...(isCoded ? fromHuffman(bytes) : bytes));
   }
 
-  /** Takes four bytes behind the prefix at most: RFC 7541, 5.1 leaves that limit to the decoder. */
+  /**
+   * Reads an integer of at most four bytes after the prefix. RFC 7541, 5.1 leaves that limit to the
+   * decoder.
+   */
   private integer(prefixBits: number): number {
     let value = this.byte() % 2 ** prefixBits;
     if (value < 2 ** prefixBits - 1) return value;

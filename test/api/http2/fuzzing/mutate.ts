@@ -1,4 +1,7 @@
-/** Changes inputs, mostly frame by frame: a wrong length would hide everything behind it. */
+/**
+ * Mutates fuzzing inputs, mostly frame by frame, because a wrong frame length would mask all later
+ * frames.
+ */
 import { FrameType } from '../../../../src/api/http2/frames.js';
 import type { SimRandom } from '../../../sim/random.js';
 import { integer, string } from '../hpack-writer.js';
@@ -28,7 +31,7 @@ const paths = '/ /echo /hang /early /hoard /size/9 /size/70000 /head/17000'.spli
 const names = 'te content-length connection :authority :path x X'.split(' ');
 const values = ['', '0', '3', 'trailers', '\n', ' \xff', 'v'.repeat(90)];
 
-/** `other` gives frames to the result. */
+/** Returns a mutation of `input`, which may include frames taken from `other`. */
 export function mutate(input: Buffer, other: Buffer, random: SimRandom): Buffer {
   const { frames } = framesIn(input);
   do changeFrames(frames, other, random);
@@ -100,7 +103,7 @@ function changeBytes(bytes: Buffer, random: SimRandom): Buffer {
   return Buffer.concat([bytes.subarray(0, at), added, bytes.subarray(at + removed)]);
 }
 
-/** Returns noise, a number, a setting or a part of a header block. */
+/** Returns random bytes, a number, a setting or a fragment of a header block. */
 function piece(random: SimRandom): Buffer {
   const number = random.pick(numbers) ?? 0;
   const text = (from: readonly string[]): Buffer =>

@@ -45,7 +45,7 @@ const literals = forms.flatMap(([form, fate]) =>
     ]),
   ),
 );
-/** A whole request whose answer waits for a window. */
+/** A complete request whose response is blocked by a zero flow-control window. */
 const held = [initialWindow(0), headers(1, '/size/3'), hasSent(0)];
 
 describeCases('generic', {

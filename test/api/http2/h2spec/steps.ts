@@ -1,6 +1,7 @@
 /**
- * The cases of h2spec (github.com/summerwind/h2spec), written anew as steps of a client. Sections and the order within
- * them are h2spec's, which counts by RFC 7540. Where h2spec allows several reactions, a case expects this server's.
+ * The h2spec cases (github.com/summerwind/h2spec), reimplemented as client steps. Section numbers
+ * and order follow h2spec, which uses RFC 7540. Where h2spec allows several reactions, a case
+ * expects the one that this server has.
  */
 import { expect } from 'chai';
 import { ErrorCode, Flag, FrameType, Setting } from '../../../../src/api/http2/frames.js';
@@ -18,11 +19,14 @@ import {
 } from '../raw-peer.js';
 import { block } from '../verdict.js';
 
-/** Bytes to send, or something to wait for and check. */
+/** A step either sends bytes or waits for a condition and checks it. */
 export type Step = Buffer | ((peer: RawPeer, server: EchoServer) => Promise<void> | void);
 export type Case = readonly [title: string, ...steps: Step[]];
 
-/** Makes a test of each case. Its steps begin when the server has acknowledged the client's SETTINGS. */
+/**
+ * Declares a test for each case. The steps start once the server has acknowledged the client's
+ * SETTINGS.
+ */
 export function describeCases(
   suite: string,
   sections: Readonly<Record<string, readonly Case[]>>,
@@ -53,12 +57,12 @@ export const text = (characters: string): Buffer => Buffer.from(characters);
 export const hex = (digits: string): Buffer => Buffer.from(digits.replaceAll(' ', ''), 'hex');
 /** The fields of a valid request. */
 export const fields = block([]);
-/** Returns a whole request on stream 1 with this header block. */
+/** Returns a complete request on stream 1 with this header block. */
 export const request = (...parts: Buffer[]): Buffer =>
   frame(FrameType.HEADERS, WHOLE | END, 1, Buffer.concat(parts));
-/** A request whose header block must continue. */
+/** A request whose header block needs a CONTINUATION frame. */
 export const unfinished = frame(FrameType.HEADERS, END, 1, fields);
-/** A whole request that gets no answer. */
+/** A complete request that the service never answers. */
 export const hanging = headers(1, '/hang');
 export const continuation = (flags: number, streamId = 1): Buffer =>
   frame(FrameType.CONTINUATION, flags, streamId, hex('00 01 78 01 79'));
@@ -92,7 +96,10 @@ export function echoesPing(flags = 0, streamId = 0): (peer: RawPeer) => Promise<
   };
 }
 
-/** Waits for all that the earlier frames cause. That takes two pings, because an echo overtakes responses. */
+/**
+ * Waits for all effects of the earlier frames. This takes two pings, because a PING reply overtakes
+ * responses.
+ */
 async function settle(peer: RawPeer): Promise<void> {
   await echoesPing()(peer);
   await echoesPing()(peer);
@@ -123,7 +130,7 @@ export function answers(body = ''): Step {
   };
 }
 
-/** Expects exactly so much of the response's body by now. */
+/** Expects that exactly this many bytes of the response body have arrived. */
 export function hasSent(bytes: number): Step {
   return async (peer) => {
     await noError(peer);
@@ -131,7 +138,7 @@ export function hasSent(bytes: number): Step {
   };
 }
 
-/** Expects that the service has got the request with this field. */
+/** Expects that the service has received the request with this header field. */
 export function delivers(name: string, value: string): Step {
   return async (peer, { service }) => {
     await noError(peer);
@@ -145,7 +152,7 @@ export function delivers(name: string, value: string): Step {
   };
 }
 
-/** Expects that the service has lost its call, and that the client gets no reaction. */
+/** Expects that the service sees its RPC cancelled, and that the server sends no reaction. */
 export function dropsCall(code: number = ErrorCode.CANCEL): Step {
   return async (peer, { service }) => {
     await noError(peer);
@@ -162,7 +169,7 @@ export function resets(code: number, streamId = 1): Step {
   };
 }
 
-/** Expects the end of the connection, after a GOAWAY with this code or without one. */
+/** Expects the connection to close, after a GOAWAY with this code or without a GOAWAY. */
 export function closes(code?: number): (peer: RawPeer) => Promise<void> {
   return async (peer) => {
     await peer.until('the connection ends', () => peer.closed);
