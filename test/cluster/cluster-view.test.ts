@@ -23,7 +23,7 @@ const half = (version: number, low: number, high: number): Topology => ({
   ],
 });
 
-/** All orders of the items. */
+/** Returns all permutations of the items. */
 function ordersOf<T>(items: readonly T[]): readonly (readonly T[])[] {
   if (items.length === 0) return [[]];
   return items.flatMap((first, at) =>
@@ -32,11 +32,11 @@ function ordersOf<T>(items: readonly T[]): readonly (readonly T[])[] {
 }
 
 describe("a node's view of the cluster", () => {
-  it('knows no shard before there is a cluster', () => {
+  it('knows no shards before the cluster is bootstrapped', () => {
     expect(new ClusterView().findOwningShard(slot(5))).to.equal(undefined);
   });
 
-  it('takes newer topologies and ignores older ones', () => {
+  it('accepts newer topologies and ignores older ones', () => {
     const view = new ClusterView();
     view.update(half(3, 1, 2));
     expect(view.findOwningShard(slot(0))?.id).to.equal(1);
@@ -47,7 +47,7 @@ describe("a node's view of the cluster", () => {
     expect(view.version).to.equal(4);
   });
 
-  it('D31: knows the pins of the map, and pins from hints until a map includes them', () => {
+  it('D31: knows the pins in the slot map, and keeps hinted pins until a map includes them', () => {
     const view = new ClusterView();
     const key = Buffer.from('a');
     const pin = {
@@ -79,7 +79,7 @@ describe("a node's view of the cluster", () => {
     expect(view.findOwner(pin.slot), 'it is gone').to.equal(undefined);
   });
 
-  it('D31: keeps the owner with the highest epoch, whatever the version of the map', () => {
+  it('D31: keeps the slot owner with the highest epoch, regardless of the map version', () => {
     const view = new ClusterView();
     view.update(half(3, 1, 2));
     view.learnOwner(slot(5), { shard: 2, epoch: 3 });
@@ -95,7 +95,7 @@ describe("a node's view of the cluster", () => {
     expect(view.findOwner(slot(5))).to.include({ shard: 1, epoch: 4 });
   });
 
-  it('R74: agrees with other nodes on the owner, whatever hints each got, in any order', () => {
+  it("R74: converges with other nodes on a slot's owner, for any hints in any order", () => {
     const news: readonly ((view: ClusterView) => void)[] = [
       (view) => view.update(half(3, 1, 2)),
       (view) => view.update(half(4, 1, 2)),
@@ -111,7 +111,7 @@ describe("a node's view of the cluster", () => {
     }
   });
 
-  it('D31: keeps a hint from before the first map if the slot has moved since', () => {
+  it('D31: keeps an owner hint received before the first slot map if the hint is newer', () => {
     const view = new ClusterView();
     view.learnOwner(slot(5), { shard: 2, epoch: 3 });
     view.learnOwner(slot(6), { shard: 2, epoch: 1 });
@@ -122,7 +122,7 @@ describe("a node's view of the cluster", () => {
     ]);
   });
 
-  it('asks the last known leader of a remote shard first, and unreachable nodes last', () => {
+  it('tries the last known leader of a remote shard first, and unreachable nodes last', () => {
     const remote = new RemoteReplicas(shard(1, [1, 2, 3]));
     expect(remote.bestNode).to.equal(1);
     remote.avoid(1);
@@ -135,7 +135,7 @@ describe("a node's view of the cluster", () => {
     expect(remote.bestNode).to.equal(2);
   });
 
-  it('never names this node as a remote replica', () => {
+  it('never lists the local node as a remote replica', () => {
     const remote = new RemoteReplicas(shard(1, [1, 2, 3]), nodeId(1));
     expect(remote.bestNode).to.equal(2);
     remote.avoid(2);
@@ -143,7 +143,7 @@ describe("a node's view of the cluster", () => {
     expect(remote.bestNode).to.equal(2);
   });
 
-  it('keeps what it knows of the remaining nodes when replicas change', () => {
+  it("keeps its knowledge of the remaining nodes when a shard's replicas change", () => {
     const remote = new RemoteReplicas(shard(1, [1, 2, 3]));
     remote.learnLeader(2);
     remote.update(shard(1, [5, 3, 2]));

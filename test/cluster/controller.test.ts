@@ -13,7 +13,7 @@ interface LogLine {
   readonly message: string;
 }
 
-/** A controller on node 1, with a metadata group that applies commands at once. */
+/** A controller on node 1, with a fake metadata group that applies commands immediately. */
 class Stage {
   readonly clock = new ManualClock();
   readonly away = new Set<number>();
@@ -22,7 +22,7 @@ class Stage {
   readonly asked: number[] = [];
   topology: Topology = after(clusterOf(3, { shards: 1 }), joinOf(4));
   isLeader = true;
-  /** Called instead of running the next commands. */
+  /** If set, this hook runs in place of the next commands. */
   obstacle: (() => Promise<void>) | undefined;
   report = (shard: GroupId): Promise<MembershipReport | undefined> =>
     Promise.resolve(this.said(shard));
@@ -104,8 +104,8 @@ async function onStage(play: (stage: Stage) => Promise<void>): Promise<void> {
   }
 }
 
-describe('the controller of the cluster', () => {
-  it('does nothing and asks no shard while all nodes are up', () =>
+describe('the cluster controller', () => {
+  it('issues no commands and queries no shard while all nodes are up', () =>
     onStage(async (stage) => {
       await stage.pass(20);
       expect(stage.ran).to.deep.equal([]);
@@ -141,7 +141,7 @@ describe('the controller of the cluster', () => {
       expect(infos.length).to.equal(5);
     }));
 
-  it('D06: counts down-times from the start of its leadership', () =>
+  it('D06: measures node downtime from the start of its leadership', () =>
     onStage(async (stage) => {
       stage.isLeader = false;
       stage.away.add(2);
@@ -154,7 +154,7 @@ describe('the controller of the cluster', () => {
       expect(stage.stateOf(2)).to.equal('suspect');
     }));
 
-  it('D06: restarts down-times after the process was paused', () =>
+  it('D06: resets downtime timers after the process was paused', () =>
     onStage(async (stage) => {
       stage.away.add(2);
       await stage.pass(9);
@@ -171,7 +171,7 @@ describe('the controller of the cluster', () => {
       expect(stage.stateOf(2)).to.equal('down');
     }));
 
-  it('D06: restarts down-times after a round that took too long', () =>
+  it('D06: resets downtime timers after a round that took too long', () =>
     onStage(async (stage) => {
       stage.away.add(2);
       let release: () => void = () => undefined;
@@ -188,7 +188,7 @@ describe('the controller of the cluster', () => {
       expect(stage.stateOf(2)).to.equal('down');
     }));
 
-  it('D06: restarts down-times when a command reports that leadership was lost', () =>
+  it('D06: resets downtime timers when a command reports that leadership was lost', () =>
     onStage(async (stage) => {
       stage.away.add(2);
       await stage.pass(9);
@@ -205,7 +205,7 @@ describe('the controller of the cluster', () => {
       expect(stage.stateOf(2)).to.equal('down');
     }));
 
-  it('logs a refusal once, runs the other commands, and tries again', () =>
+  it('logs a rejected command once, executes the other commands, and retries', () =>
     onStage(async (stage) => {
       stage.away.add(2).add(3);
       stage.obstacle = () => {
@@ -223,7 +223,7 @@ describe('the controller of the cluster', () => {
       expect(stage.stateOf(2)).to.equal('suspect');
     }));
 
-  it('is not delayed by a shard that does not answer or answers with an error', () =>
+  it('is not delayed by a shard that is unresponsive or returns an error', () =>
     onStage(async (stage) => {
       stage.topology = after(stage.topology, { kind: 'drain', node: 3, nowMs: 3_000 });
       stage.report = () => new Promise(() => undefined);
@@ -243,11 +243,11 @@ describe('the controller of the cluster', () => {
       expect(stage.ran.length).to.equal(1);
     }));
 
-  it('decides again before each command, with the newest facts', () =>
+  it('re-evaluates its decision with the latest state before each command', () =>
     onStage(async (stage) => {
       stage.away.add(2);
       await stage.pass(299);
-      // The node comes back while the shard is being asked.
+      // The node comes back while the shard is being queried.
       const { report } = stage;
       stage.report = (shard) => {
         stage.away.delete(2);
@@ -259,7 +259,7 @@ describe('the controller of the cluster', () => {
       expect(stage.ran.map(({ kind }) => kind)).to.not.include('replaceReplica');
     }));
 
-  it('stops at once, even within a round, when leadership is lost or it is closed', () =>
+  it('stops immediately, even mid-round, when it loses leadership or is closed', () =>
     onStage(async (stage) => {
       stage.away.add(2).add(3);
       stage.obstacle = async () => {
@@ -275,7 +275,7 @@ describe('the controller of the cluster', () => {
       expect(stage.ran.length).to.equal(2);
     }));
 
-  it('identifies a replacement by the ids of its replicas, not by its nodes', () =>
+  it('identifies a replacement by replica ids rather than node ids', () =>
     onStage(async (stage) => {
       stage.topology = after(stage.topology, {
         kind: 'replaceReplica',
@@ -290,7 +290,7 @@ describe('the controller of the cluster', () => {
       expect(stage.ran).to.deep.equal([]);
     }));
 
-  it('logs once that a migration makes no progress, and again when it stalls again', () =>
+  it('logs a stalled migration once per stall', () =>
     onStage(async (stage) => {
       const slots = [{ first: 0, last: 9 }];
       stage.topology = after(

@@ -1,4 +1,4 @@
-/** Short descriptions of situations and of the decisions about them. */
+/** Helpers that describe cluster states and the expected controller decisions concisely. */
 import { expect } from 'chai';
 import { nodeId, replicaId } from '../../raft/index.js';
 import {
@@ -15,18 +15,21 @@ export const nowMs = 10_000_000;
 export const wallMs = 5_000;
 export const replaceAfterMs = 300_000;
 
-/** A situation: by default one shard with replicas on nodes 1, 2 and 3, and the spare nodes 4 and 5. */
+/**
+ * A cluster state. The default is one shard with replicas on nodes 1, 2 and 3, and the spare nodes
+ * 4 and 5.
+ */
 export interface World {
   readonly topology: Topology;
-  /** Milliseconds without a connection, by node. */
+  /** How long each node has been disconnected, in milliseconds. */
   readonly silent?: Readonly<Record<number, number>>;
   readonly leadingMs?: number;
-  /** Voters and learners of shard 1. Default: those in the topology; null: no report. */
+  /** The voters that shard 1 reports. Defaults to those in the topology; null means no report. */
   readonly voters?: readonly number[] | null;
   readonly learners?: readonly number[];
-  /** Voters and learners of the metadata group. Default: no report. */
+  /** The voters and learners that the metadata group reports. By default there is no report. */
   readonly metadata?: { readonly voters: readonly number[]; readonly learners?: readonly number[] };
-  /** Nodes with members of the metadata group. Default: those in the topology. */
+  /** The nodes that host members of the metadata group. Defaults to those in the topology. */
   readonly metadataNodes?: readonly number[];
 }
 

@@ -1,6 +1,7 @@
 /**
- * A small world for the decisions of the metadata leader: nodes that are there or not, shards that
- * follow the topology late and report late, one step a second. Topologies change by the real rules.
+ * A simulated cluster for testing the metadata leader's decisions, in steps of one second. Nodes go
+ * up and down, and shards apply the topology and report with a delay. Topology changes use the real
+ * state machine rules.
  */
 import { expect } from 'chai';
 import { nodeId, replicaId, type GroupId, type NodeId } from '../../raft/index.js';
@@ -28,7 +29,7 @@ export const replaceAfterMs = 8_000;
 const replication = 3;
 /** Ticks that a learner needs to catch up. */
 const buildTicks = 3;
-/** Limit in ticks for the age of a shard's topology, and of the reports about shards. */
+/** Maximum staleness, in ticks, of a shard's topology and of the shard reports. */
 export const delayMax = 2;
 
 export type WorldEvent =
@@ -42,9 +43,9 @@ interface Members {
   readonly learners: ReadonlySet<number>;
 }
 
-/** The Raft groups, reduced to their members, without logs. */
+/** A model of a Raft group that has only a membership and no log. */
 class ShardModel {
-  /** Memberships, the oldest first. The last one is the current one. */
+  /** The memberships from oldest to current. */
   readonly history: Members[];
   private readonly caughtUp = new Map<number, number>();
 
@@ -103,7 +104,7 @@ function majority(voters: ReadonlySet<number>, isLive: (id: number) => boolean):
 
 export class DecisionWorld {
   topology: Topology;
-  /** How often each thing happened. */
+  /** Counts how often each kind of event occurred. */
   readonly happened: Map<string, number>;
   private readonly check = new TopologyCheck();
   private readonly shards = new Map<GroupId, ShardModel>();
@@ -133,7 +134,7 @@ export class DecisionWorld {
 
   happen(event: WorldEvent): void {
     this.change(event);
-    // Even a short connection counts.
+    // Even a brief connection resets the node's downtime.
     this.look();
   }
 
@@ -147,7 +148,7 @@ export class DecisionWorld {
           this.stoppedAtMs.delete(event.node);
         return;
       case 'newLeader':
-        // What is known of the time before must not count, even where it is known.
+        // A new leader must not count downtime from before its leadership.
         this.leadingSinceMs = this.nowMs;
         return;
       case 'delay':
@@ -182,7 +183,7 @@ export class DecisionWorld {
     else this.leadingSinceMs = this.nowMs + tickMs;
   }
 
-  /** Lets the group's leader act on the newest topology, as long as there is a leader. */
+  /** Lets the metadata group's leader, if there is one, act on the latest topology. */
   private stepMetadata(): void {
     const { metadata, next } = this.topology;
     for (const { replica, node } of metadata) this.nodeOfReplica.set(replica, node);
@@ -190,7 +191,7 @@ export class DecisionWorld {
     this.shards.get(metadataGroup)?.step(wanted, next.replica, (each) => this.isLive(each));
   }
 
-  /** Checks the final state, when all nodes have returned except those that are lost for good. */
+  /** Checks the final state, after all nodes except the permanently lost ones have returned. */
   expectWhole(): void {
     for (const { id, replicas } of this.topology.shards) {
       const what = `shard ${id}`;
@@ -238,7 +239,7 @@ export class DecisionWorld {
     return true;
   }
 
-  /** D06: a node that comes back in time costs nothing, and neither does a new leader. */
+  /** Checks D06: neither a node that returns in time nor a leader change causes a replacement. */
   private expectReason(command: MetaCommand): void {
     if (command.kind === 'addReplica') this.expectQuorum(command.shard);
     if (command.kind === 'setMetadata') this.expectSafeMetadata(command.nodes);
@@ -251,7 +252,10 @@ export class DecisionWorld {
     expect(this.nowMs - this.leadingSinceMs).to.be.at.least(replaceAfterMs);
   }
 
-  /** Checks that the old replica does not count when the operation ends, as its node then deletes it. */
+  /**
+   * Checks that the old replica is no longer needed when the operation ends, because its node then
+   * deletes it.
+   */
   private expectLeft(operation: number): void {
     const { replacement, node } = this.topology.operations.find(({ id }) => id === operation) ?? {};
     if (replacement === undefined) {
@@ -267,8 +271,8 @@ export class DecisionWorld {
   }
 
   /**
-   * Checks that only lost or drained replicas are replaced, and that the others have a majority with one
-   * more voter.
+   * Checks that only lost or drained replicas are replaced, and that the others still form a
+   * majority once a voter is added.
    */
   private expectSafeMetadata(nodes: readonly number[]): void {
     const present = this.topology.metadata.map(({ node }) => node);
@@ -281,13 +285,13 @@ export class DecisionWorld {
       else expect(isLost || this.isUp(node), `node ${node} is there`).to.equal(true);
     }
     if (shrinks) expect(nodes.length, 'it shrinks to 3').to.equal(3);
-    // Those that vote now need not be those that are named: one of them may still be on its way.
+    // The current voters may differ from those in the topology, because one may still be joining.
     this.expectQuorum(metadataGroup);
     const live = nodes.filter((node) => this.isUp(node)).length;
     expect(2 * live, 'the metadata group can decide in the end').to.be.greaterThan(nodes.length);
   }
 
-  /** Checks that there is a majority even with one more voter. */
+  /** Checks that the live voters still form a majority once a voter is added. */
   private expectQuorum(shard: number): void {
     const { voters } = this.membersOf(shard);
     const live = [...voters].filter((id) => this.isLive(id)).length;
@@ -310,7 +314,9 @@ export class DecisionWorld {
     }
   }
 
-  /** Returns reports as the Controller gets them: possibly old, and only of shards with a leader. */
+  /**
+   * Returns the controller's input. Reports may be stale, and exist only for shards with a leader.
+   */
   private situation(): DecisionInput {
     const { topology, seen, nowMs, leadingSinceMs } = this;
     const metadataNodes = this.metadataNodes().map(nodeId);

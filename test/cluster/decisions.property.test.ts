@@ -11,10 +11,10 @@ import {
 } from './decision-world.js';
 
 const ticksMax = 80;
-/** Ticks that are enough to move five shards twice, one after another. */
+/** Enough ticks to move five shards twice, one after another. */
 const ticksToSettle = 200;
 
-/** Node 1 has the metadata group, so it stays. */
+/** Node 1 hosts the metadata group, so it stays. */
 const node = fc.integer({ min: 1, max: nodeCount });
 const other = fc.integer({ min: 2, max: nodeCount });
 const tick = fc.integer({ min: 0, max: ticksMax - 1 });
@@ -25,7 +25,7 @@ interface Happening {
   readonly event: WorldEvent;
 }
 
-/** Outages and drains of nodes, each for some ticks. */
+/** Generates node outages and drains that each last some ticks. */
 const outage = fc
   .tuple(tick, node, fc.integer({ min: 1, max: 40 }))
   .map(([from, id, ticks]): readonly Happening[] => [
@@ -66,7 +66,7 @@ const happenings = fc
   )
   .map((each) => each.flat());
 
-/** A node that is lost for good, removed by force, or drained; or none. */
+/** Generates an optional node that is permanently lost, forcibly removed, or drained. */
 const loss = fc.record({
   kind: fc.constantFrom('stop' as const, 'remove' as const, 'drain' as const, undefined),
   node: other,
@@ -81,7 +81,7 @@ function play(world: DecisionWorld, all: readonly Happening[], lost: Loss): void
     if (lost.tick === now && lost.kind === 'remove') world.happen({ ...lost, kind: lost.kind });
     world.tick();
   }
-  // From here on only the cluster itself acts.
+  // No faults are injected after this point.
   world.happen({ kind: 'repairsMax', value: 2 });
   for (let id = 1; id <= nodeCount; id++) {
     world.happen({ kind: 'start', node: id });
@@ -91,10 +91,10 @@ function play(world: DecisionWorld, all: readonly Happening[], lost: Loss): void
   for (let now = 0; now < ticksToSettle; now++) world.tick();
 }
 
-/** Histories that once found a bug. */
+/** Regression cases: histories that once revealed a bug. */
 const examples: [Happening[], Loss][] = [
-  // The replica of the metadata group that was on its way to a node was lost with a voter, while the one
-  // that it was to take over from was back, and voted.
+  // A joining metadata replica was lost together with a voter, while the replica that it was
+  // replacing had returned and was voting.
   [
     [
       { tick: 0, event: { kind: 'stop', node: 3 } },
@@ -110,7 +110,8 @@ const examples: [Happening[], Loss][] = [
     ],
     { kind: 'stop', node: 2, tick: 0 },
   ],
-  // A shard that was counted as a repair before it was begun left room for another one.
+  // A shard was counted as a repair before its repair had started, which left capacity for another
+  // one.
   [
     [
       { tick: 0, event: { kind: 'stop', node: 1 } },
@@ -120,7 +121,7 @@ const examples: [Happening[], Loss][] = [
     ],
     { kind: 'remove', node: 3, tick: 0 },
   ],
-  // Shards that could not be built on the node that was lost held back their own replacement.
+  // Shards whose new replicas could not be built on the lost node blocked their own replacement.
   [
     [
       { tick: 0, event: { kind: 'delay', ticks: 1 } },
@@ -129,7 +130,7 @@ const examples: [Happening[], Loss][] = [
     ],
     { kind: 'stop', node: 2, tick: 0 },
   ],
-  // A node went away for good before its replica of the metadata group voted.
+  // A node was permanently lost before its metadata replica became a voter.
   [
     [
       { tick: 64, event: { kind: 'stop', node: 8 } },
@@ -147,10 +148,10 @@ const examples: [Happening[], Loss][] = [
   ],
 ];
 
-describe('the decisions of the metadata leader over time', function () {
+describe("the metadata leader's decisions in a simulated cluster", function () {
   this.timeout(120_000);
 
-  it('D06: keep replicas on different hosts and a majority in each shard, and end with complete shards', () => {
+  it('D06: keeps replicas on distinct hosts and a majority in each shard, and ends with fully replicated shards', () => {
     const happened = new Map<string, number>();
     const played = fc.property(happenings, loss, (all, lost) => {
       const world = new DecisionWorld(happened);
@@ -159,10 +160,10 @@ describe('the decisions of the metadata leader over time', function () {
     });
     fc.assert(played, { numRuns: examples.length + cases(40), examples });
     if (!isFullSize) return;
-    // The counts must not depend on chance.
+    // Resets the counts, which must come from a deterministic run.
     happened.clear();
     fc.assert(played, { numRuns: 40, seed: 1 });
-    // A rule is tested only if its case has occurred.
+    // Checks that each case occurred, because otherwise its rule was not tested.
     for (const what of [
       'setNodeState',
       'replaceReplica',
@@ -179,7 +180,7 @@ describe('the decisions of the metadata leader over time', function () {
       expect(happened.get(what) ?? 0, `${what} happened`).to.be.greaterThan(0);
   });
 
-  it('D06: leave nodes alone that are away for less than replaceAfterMs', () => {
+  it('D06: replaces no replicas of nodes that are down for less than replaceAfterMs', () => {
     const short = fc
       .tuple(fc.nat(), node, fc.integer({ min: 1, max: replaceAfterMs / tickMs - 1 }))
       .map(([from, id, ticks]) => ({ from: from % ticksMax, id, ticks }));
@@ -187,11 +188,12 @@ describe('the decisions of the metadata leader over time', function () {
       fc.property(fc.array(short, { minLength: 1, maxLength: 10 }), (outages) => {
         const happened = new Map<string, number>();
         const world = new DecisionWorld(happened);
-        // The metadata group reaches its size before a node is away.
+        // Lets the metadata group reach its full size before any outage.
         for (let now = 0; now < 40; now++) world.tick();
         happened.clear();
         for (let now = 0; now < 2 * ticksMax; now++) {
-          // Each outage has its own node and time; where two touch, the node starts in between.
+          // Each outage has its own node and time. If two are adjacent, the node restarts between
+          // them.
           for (const { from, id, ticks } of outages) {
             if (now === from + ticks) world.happen({ kind: 'start', node: id });
             const isAway = outages.some(

@@ -86,7 +86,7 @@ describe('decisions about nodes', () => {
       expect(decided(world).map(brief)).to.deep.equal(expected);
     });
 
-  it('say nothing about a node without connection data, or without a cluster', () => {
+  it('makes no decision about a node without connection data, or before bootstrap', () => {
     const situation = situationOf({ topology: after(three, down(2)) });
     expect(decide({ ...situation, connections: new Map() })).to.deep.equal([]);
     const { topology } = situation;
@@ -189,7 +189,7 @@ describe('decisions about lost replicas', () => {
       expect(decided(world).map(brief)).to.deep.equal(expected);
     });
 
-  it('start as many replacements as repairsMax allows, for the shards with the fewest live replicas first', () => {
+  it('starts up to repairsMax replacements, beginning with the shards that have the fewest live replicas', () => {
     const cluster = after(
       clusterOf(7, { shards: 12, replication: 5 }),
       setting('repairsMax', 3),
@@ -206,8 +206,8 @@ describe('decisions about lost replicas', () => {
   });
 });
 
-describe('decisions about a replacement under way', () => {
-  // Operation 1: replica 5 on node 2 gives way to a new one on node 4.
+describe('decisions about a replacement in progress', () => {
+  // Operation 1 replaces replica 5 on node 2 with a new replica on node 4.
   const begun = spareCluster(down(2), replace(2, 4));
   const before = replicasOf(spareCluster());
   const [to = 0] = replicasOf(begun).filter((replica) => !before.includes(replica));
@@ -405,33 +405,33 @@ describe('decisions about a drain', () => {
     });
 });
 
-describe('the groups whose members the leader asks for', () => {
+describe('the groups whose membership the metadata leader queries', () => {
   const asked = (world: World): readonly number[] => listGroupsNeedingReports(situationOf(world));
   const cluster = after(clusterOf(3, { shards: 2 }), joinOf(4));
 
-  it('are none while all nodes are up', () => {
+  it('queries no group while all nodes are up', () => {
     expect(asked({ topology: cluster })).to.deep.equal([]);
     expect(asked({ topology: after(cluster, down(2)), silent: { 2: 20_000 } })).to.deep.equal([]);
   });
 
-  it('are those with replicas on lost or draining nodes', () => {
+  it('queries the groups with replicas on lost or draining nodes', () => {
     const lost = after(cluster, down(2));
     expect(asked({ topology: lost, silent: { 2: replaceAfterMs } })).to.deep.equal([0, 1, 2]);
     expect(asked({ topology: after(cluster, drain(1)) })).to.deep.equal([0, 1, 2]);
     expect(asked({ topology: after(cluster, drain(4)) })).to.deep.equal([]);
   });
 
-  it('are only those being repaired when repairsMax is reached', () => {
+  it('queries only the groups under repair once repairsMax is reached', () => {
     const moving = after(cluster, drain(1), setting('repairsMax', 1), replace(1, 4));
     expect(asked({ topology: moving })).to.deep.equal([0, 1]);
   });
 
-  it('are those with too few replicas', () => {
+  it('queries under-replicated groups', () => {
     const forced: MetaCommand = { kind: 'removeNode', node: 2, force: true, nowMs: 3_000 };
     expect(asked({ topology: after(cluster, forced) })).to.deep.equal([0, 1, 2]);
   });
 
-  it('count an added replica as a repair until it votes', () => {
+  it('counts an added replica as a repair until it becomes a voter', () => {
     const forced: MetaCommand = { kind: 'removeNode', node: 2, force: true, nowMs: 3_000 };
     const topology = after(cluster, forced, setting('repairsMax', 1));
     const commands = decided({ topology });
@@ -441,7 +441,7 @@ describe('the groups whose members the leader asks for', () => {
 });
 
 describe('nodes on one host', () => {
-  it('never get two replicas of a shard, even if no other host is free', () => {
+  it('never places two replicas of a shard on one host, even if no other host is free', () => {
     const topology = after(
       clusterOf(3, { shards: 1 }),
       joinOf(4, { labels: { host: 'a' } }),
@@ -450,7 +450,7 @@ describe('nodes on one host', () => {
     );
     expect(nodesOf(topology)).to.have.members([1, 2, 3].map(nodeId));
     expect(decided({ topology, silent: { 2: replaceAfterMs } })).to.deep.equal([]);
-    // The one that leaves is no companion.
+    // The replica being replaced does not count as occupying its host.
     const other = after(topology, up(2, 4_000), down(3, 4_500));
     const commands = decided({ topology: other, silent: { 3: replaceAfterMs } });
     expect(commands.map(brief)).to.deep.equal(['shard 1: 3 -> 4']);

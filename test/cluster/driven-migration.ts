@@ -1,4 +1,6 @@
-/** The driver of a migration between two shards of one replica each, with a manual clock. */
+/**
+ * Test support: runs the migration driver between two single-replica shards, with a manual clock.
+ */
 import { groupId } from '../../raft/index.js';
 import { MigrationDriver } from '../../src/cluster/migration/driver.js';
 import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/spec.js';
@@ -15,7 +17,7 @@ import { sourceShard, targetShard, TwoShards } from '../shard/two-shards.js';
 /** Interval at which a node checks its migrations. */
 const lookEveryMs = 200;
 const stepMs = 10;
-/** Number of event-loop turns that complete everything started at one time. */
+/** Number of event-loop ticks needed to complete all work started at one instant. */
 const turns = 12;
 
 export class DrivenMigration {
@@ -35,7 +37,7 @@ export class DrivenMigration {
     pausedChangesMax: 100,
   };
   isTargetAway: () => boolean = () => false;
-  /** Until the target's answer comes. */
+  /** Delay until the target replies. */
   targetMs = 0;
   metadataIsAway = false;
   /** Steps in the source's log that its new leader has not applied yet. */
@@ -93,7 +95,10 @@ export class DrivenMigration {
     void this.driver.run().then(() => (this.ended = true));
   }
 
-  /** Lets time pass until the condition holds or the limit is reached, and returns the milliseconds. */
+  /**
+   * Advances the clock until the condition holds or the limit is reached, and returns the elapsed
+   * milliseconds.
+   */
   async until(isSo: () => boolean, msMax = 60_000): Promise<number> {
     const { clock } = this;
     const sinceMs = clock.monotonicMs();

@@ -1,18 +1,18 @@
 import { expect } from 'chai';
 import { shardId, withShardCluster, type ShardCluster } from './shard-cluster.js';
 
-/** Leaders hand over every three seconds at most; by then each had its chance twice. */
+/** Leadership transfers are at least three seconds apart, so this duration allows two attempts. */
 const handOverTicks = 700;
 
 const leadingNode = (cluster: ShardCluster): number | undefined => cluster.leader?.id;
 
-/** Tells whether the shard has disk space, as its leader reports it. */
+/** Returns whether the shard has disk space, as reported by its leader. */
 function hasRoom(cluster: ShardCluster): boolean | undefined {
   return cluster.leader?.running?.shards.hasDiskCapacity(shardId);
 }
 
 describe('a shard with replicas on nearly full disks', () => {
-  it('is led by a replica with free space, and by its first replica again once that has space', () =>
+  it('moves leadership to a replica with free space, and back to the preferred replica once that has space', () =>
     withShardCluster({}, async (cluster) => {
       const [first, second, third] = cluster.replicas.map(({ node }) => node);
       if (first === undefined || second === undefined || third === undefined)

@@ -6,7 +6,7 @@ import type { Topology } from '../../src/meta/topology/topology.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 import { decided, drain, replace, setting, situationOf } from './decision-cases.js';
 
-/** Makes a cluster of three hosts whose further instances have just joined. */
+/** Creates a cluster of three hosts whose additional instances have newly joined. */
 function hostsOf(instances: number, shards: number, label = 'host-instance'): Topology {
   let topology = clusterOf(3, { shards, level: 4 });
   for (let node = 1; node <= 3 * instances; node++) {
@@ -19,7 +19,7 @@ function hostsOf(instances: number, shards: number, label = 'host-instance'): To
   return topology;
 }
 
-describe('the balancing of instances', () => {
+describe('balancing replicas across the instances of a host', () => {
   it('gives each of 3 x 16 instances three replicas and a leader, without waiting for spreadAfterMs', () => {
     let topology = hostsOf(16, 48);
     for (let round = 0; round < 50; round++) {
@@ -46,7 +46,7 @@ describe('the balancing of instances', () => {
     expect(decided({ topology: after(topology, setting('spreadMax', 0)) })).to.have.length(0);
   });
 
-  it('hurries only the moves that give one host two voters', () => {
+  it('expedites only the replica moves that put two voters on one host', () => {
     const topology = after(hostsOf(2, 2), joinOf(7));
     expect(
       listShardsMovingWithinHost(after(topology, replace(1, 4))).map(({ id }) => id),
@@ -54,18 +54,18 @@ describe('the balancing of instances', () => {
     expect(listShardsMovingWithinHost(after(topology, replace(1, 7)))).to.deep.equal([]);
   });
 
-  it('pauses the drain of an instance while its host may be stopping', () => {
+  it('pauses the drain of an instance while its host may be shutting down', () => {
     const topology = after(hostsOf(2, 1), drain(1));
     const moves = (silent: Record<number, number>): boolean =>
       decided({ topology, silent }).some(({ kind }) => kind === 'replaceReplica');
     expect([moves({}), moves({ 1: 0 }), moves({ 1: 10_000 })]).to.deep.equal([true, false, true]);
   });
 
-  it('waits while a node is not connected', () => {
+  it('moves no replicas while a node is disconnected', () => {
     expect(decided({ topology: hostsOf(4, 12), silent: { 12: 1 } })).to.deep.equal([]);
   });
 
-  it('leaves nodes alone that only share a host label', () => {
+  it('does not treat nodes as instances merely because they share a host label', () => {
     expect(decided({ topology: hostsOf(4, 12, 'rack') })).to.deep.equal([]);
   });
 });

@@ -196,7 +196,10 @@ const table: readonly (readonly [string, Situation, MembershipStep | undefined])
   ],
 ];
 
-/** Simulates how the core and the network carry out the steps. `choose` picks one of the possible events. */
+/**
+ * Simulates how Raft and the network execute membership steps. `choose` picks one of the possible
+ * events.
+ */
 class Model {
   membership: Membership;
   leader: ReplicaId;
@@ -219,7 +222,7 @@ class Model {
     this.follow(next);
   }
 
-  /** A learner caught up, and became a voter. */
+  /** Promotes a learner that has caught up to a voter. */
   promote(): boolean {
     const [first] = this.membership.learners;
     const caughtUp = this.membership.members.find(({ id }) => id === first);
@@ -238,14 +241,14 @@ class Model {
 
 const ids = fc.uniqueArray(fc.integer({ min: 1, max: idMax }), { minLength: 1, maxLength: idMax });
 
-describe('the members of a shard', () => {
+describe('shard membership changes', () => {
   for (const [title, situation, expected] of table) {
     it(title, () => {
       expect(stepIn(situation)).to.deep.equal(expected);
     });
   }
 
-  it('D06: change from any members to any wanted ones in few steps, with none removed too early', () => {
+  it('D06: reaches any target membership in a bounded number of steps, without removing a replica too early', () => {
     fc.assert(
       fc.property(ids, ids, ids, fc.nat(), (voters, learners, wanted, seed) => {
         const learning = learners.filter((id) => !voters.includes(id));
@@ -264,7 +267,8 @@ describe('the members of a shard', () => {
             for (const { replica } of replicas)
               expect(membership.incoming, 'voters before a removal').to.include(replica);
           }
-          // One to add, one for each learner to become a voter, one to hand over, one to remove.
+          // The bound allows one step to add, one per learner promotion, one to transfer
+          // leadership, and one to remove.
           expect(++steps).to.be.at.most(3 + 2 * idMax);
         }
         const named = [...wanted].sort((a, b) => a - b);

@@ -22,8 +22,8 @@ async function driven(
 
 const kindsOf = ({ told }: DrivenMigration): readonly string[] => told.map(({ kind }) => kind);
 
-describe('the driver of a migration', () => {
-  it('keeps to its rate, and follows a new rate at once', () =>
+describe('the migration driver', () => {
+  it('respects its rate limit, and applies a new rate immediately', () =>
     driven({ keys: 80, size: 10_000 }, async (migration) => {
       migration.change({ bytesPerSecond: 40_000 });
       migration.begin();
@@ -36,7 +36,7 @@ describe('the driver of a migration', () => {
       expect(migration.atTarget).to.equal(SlotOwnership.owned);
     }));
 
-  it('R73: retries with pauses while keys move between the slot and a pin, and fails in the end', () =>
+  it('R73: retries with pauses while keys move between the slot and a pin, and eventually fails', () =>
     driven({ keys: 1, size: 1 }, async (migration) => {
       const { source } = migration.two;
       const between = { slot: toSlotOrPin(16_384), key: bytes('{a}0'), isPrefix: false };
@@ -50,7 +50,7 @@ describe('the driver of a migration', () => {
       expect(kindsOf(migration)).to.include('failMigration');
     }));
 
-  it('ends without waiting for its rate when it is cancelled', () =>
+  it('stops without waiting for the rate limiter when it is cancelled', () =>
     driven({ keys: 80, size: 10_000 }, async (migration) => {
       migration.change({ bytesPerSecond: 1024 });
       migration.begin();
@@ -62,7 +62,7 @@ describe('the driver of a migration', () => {
       expect(migration.atTarget).to.equal(SlotOwnership.absent);
     }));
 
-  it("R72: records the slot's owner before it ends the migration, also under a leader that has yet to apply the handover", () =>
+  it("R72: records the slot's owner before ending the migration, even under a leader that has not applied the handover yet", () =>
     driven({ keys: 3, size: 10 }, async (migration) => {
       const { two, slot } = migration;
       await two.begin();
@@ -79,7 +79,7 @@ describe('the driver of a migration', () => {
       expect(migration.atTarget).to.equal(SlotOwnership.owned);
     }));
 
-  it('R77: does not report a slot as lost under a leader that has yet to apply the handover', () =>
+  it('R77: does not report a slot as lost under a leader that has not applied the handover yet', () =>
     driven({ keys: 3, size: 10 }, async (migration) => {
       const { two, slot } = migration;
       await two.begin();
@@ -94,7 +94,7 @@ describe('the driver of a migration', () => {
           slots: [{ ...reportOf(slot, ready), logTimeMs: 1000 }],
         },
       );
-      // The old leader has come so far that the target serves.
+      // The old leader got far enough for the target to serve the slot.
       const terms = { ...reportOf(slot, ready), logTimeMs: 1000 };
       await two.tell(two.target, 'seal', [terms]);
       await two.tell(two.target, 'activate', [{ ...terms, epoch: 2 }]);
@@ -105,7 +105,7 @@ describe('the driver of a migration', () => {
       expect(migration.atSource).to.equal(SlotOwnership.absent);
     }));
 
-  it('R79: continues without the metadata group for any time, and fails only when the target stays away', () =>
+  it('R79: tolerates a metadata group outage of any length, and fails only if the target stays unreachable', () =>
     driven({ keys: 3, size: 10 }, async (migration) => {
       migration.metadataIsAway = true;
       migration.begin();
@@ -115,7 +115,7 @@ describe('the driver of a migration', () => {
       expect(kindsOf(migration)).to.deep.equal(['moveSlots']);
     }));
 
-  it("fails when the target stays away too long, keeps the slot served, and deletes the target's copy", () =>
+  it("fails when the target is unreachable for too long, keeps serving the slot, and deletes the target's copy", () =>
     driven({ keys: 80, size: 10_000 }, async (migration) => {
       migration.change({ bytesPerSecond: 100_000 });
       migration.begin();
@@ -135,7 +135,7 @@ describe('the driver of a migration', () => {
       expect(migration.atTarget).to.equal(SlotOwnership.absent);
     }));
 
-  it('hands over under writes even if its rate makes it wait for seconds after each piece', () =>
+  it('completes the handover under writes even if the rate limit forces seconds of waiting after each chunk', () =>
     driven({ keys: 40, size: 10_000 }, async (migration) => {
       migration.change({ bytesPerSecond: 20_000 });
       migration.afterTarget = async () => {
@@ -146,7 +146,7 @@ describe('the driver of a migration', () => {
       expect(kindsOf(migration)).to.deep.equal(['moveSlots']);
     }));
 
-  it('D32: completes after the handover even if the target was away for longer than freezeMsMax', () =>
+  it('D32: completes after the handover even if the target was unreachable for longer than freezeMsMax', () =>
     driven({ keys: 3, size: 10 }, async (migration) => {
       migration.change({ freezeMsMax: 500 });
       migration.targetMs = 50;
@@ -161,7 +161,7 @@ describe('the driver of a migration', () => {
       expect(migration.atTarget).to.equal(SlotOwnership.owned);
     }));
 
-  it('R70: keeps every change while paused, and fails when there are too many; the source serves all the time', () =>
+  it('R70: buffers changes while paused and fails when there are too many, while the source keeps serving', () =>
     driven({ keys: 80, size: 10_000 }, async (migration) => {
       migration.change({ bytesPerSecond: 100_000 });
       migration.begin();
@@ -188,7 +188,7 @@ describe('the driver of a migration', () => {
       expect((await migration.two.source.get('{a}99'))?.value.byteLength).to.equal(20);
     }));
 
-  it('R70: copies what was written during a pause', () =>
+  it('R70: copies the writes made during a pause', () =>
     driven({ keys: 80, size: 10_000 }, async (migration) => {
       migration.change({ bytesPerSecond: 100_000 });
       migration.begin();
@@ -202,12 +202,12 @@ describe('the driver of a migration', () => {
       expect((await migration.two.target.get('{a}99'))?.value.byteLength).to.equal(20);
     }));
 
-  it('fails without repeated freezes when the remaining changes do not become fewer', () =>
+  it('fails without freezing repeatedly when the backlog of changes does not shrink', () =>
     driven({ keys: 2, size: 10 }, async (migration) => {
       migration.change({ freezeMsMax: 100, giveUpMs: 5000 });
       let freezes = 0;
       migration.afterTarget = () => {
-        // Each answer takes longer than slots may be frozen.
+        // Each reply takes longer than the maximum freeze duration.
         migration.clock.stall(150);
         if (migration.atSource === SlotOwnership.frozen) freezes++;
         return Promise.resolve();

@@ -28,7 +28,7 @@ async function open(cluster: ShardCluster): Promise<BackupSnapshot> {
   return settled(cluster, shard.openBackupSnapshot());
 }
 
-/** Sends a write to the leader. Returns what became of it so far. */
+/** Sends a write to the leader. Returns an object that tracks its current outcome. */
 function begin(cluster: ShardCluster, key: string): { outcome: string } {
   const state = { outcome: 'open' };
   const call = { deadlineMs: Infinity, mayHaveApplied: false };
@@ -50,11 +50,11 @@ function has(moment: BackupSnapshot, key: string): boolean {
   return false;
 }
 
-describe('a moment of a shard', () => {
-  it('D50: has what was on its way to the log, and lets later writes wait until it is released', () =>
+describe('a backup snapshot of a shard and its write barrier', () => {
+  it('D50: includes the writes already in flight, and blocks later writes until the barrier is released', () =>
     withShardCluster({}, async (cluster) => {
       const before = begin(cluster, 'before');
-      // It is in the log at the end of this turn.
+      // The write is appended to the log at the end of this event-loop tick.
       await new Promise<void>(cluster.clock.atEndOfTick.bind(cluster.clock));
       const moment = await open(cluster);
       const during = begin(cluster, 'during');
@@ -66,7 +66,7 @@ describe('a moment of a shard', () => {
       moment.close();
     }));
 
-  it('is not kept when its writes have waited for a second: they continue by themselves', () =>
+  it('invalidates the snapshot and resumes writes once the barrier has blocked them for a second', () =>
     withShardCluster({}, async (cluster) => {
       const moment = await open(cluster);
       const during = begin(cluster, 'during');
@@ -75,7 +75,7 @@ describe('a moment of a shard', () => {
       moment.close();
     }));
 
-  it('is not kept when another replica leads, though this one does not know it yet', () =>
+  it('invalidates the snapshot if another replica has become leader, even before the old leader notices', () =>
     withShardCluster({}, async (cluster) => {
       const moment = await open(cluster);
       const old = leaderOf(cluster);
@@ -88,7 +88,7 @@ describe('a moment of a shard', () => {
       moment.close();
     }));
 
-  it('lets no second one begin, nor leadership go, while it holds the writes', () =>
+  it('rejects a second snapshot and a leadership transfer while the barrier is held', () =>
     withShardCluster({}, async (cluster) => {
       const moment = await open(cluster);
       const { shard, group } = leaderOf(cluster).shard ?? {};

@@ -39,8 +39,8 @@ async function say(
   return logTimeMs;
 }
 
-describe('the owner of a slot, as the shard reports it', () => {
-  it('D31: is reported by every replica to its node at the handover, and again after a restart', () =>
+describe('slot ownership reported by a shard', () => {
+  it('D31: every replica reports the new owner to its node at the handover, and again after a restart', () =>
     withShardCluster({}, async (cluster) => {
       const replicas = cluster.nodes.filter(({ shard }) => shard !== undefined);
       await say(cluster, 'exportBegin');
@@ -58,13 +58,13 @@ describe('the owner of a slot, as the shard reports it', () => {
       expect(restarted?.owners.at(-1)).to.equal(gone);
     }));
 
-  it('D31: is not reported again for writes', () =>
+  it('D31: writes do not cause the owner to be reported again', () =>
     withShardCluster({}, async (cluster) => {
       await cluster.write(20);
       for (const { owners } of cluster.nodes) expect(owners).to.deep.equal([]);
     }));
 
-  it('D31: is the target, for the source from the handover on, and for the target from the activation on', async () => {
+  it('D31: the source reports the target as owner from the handover on, and the target does so from activation on', async () => {
     const two = new TwoShards([slot(7)]);
     const told: string[] = [];
     const tell = (shard: number) => (_: unknown, state: SlotState) => {

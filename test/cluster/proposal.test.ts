@@ -37,11 +37,11 @@ function refusal(...given: Parameters<typeof proposed>): KvError {
   throw new Error('it would be proposed');
 }
 
-describe('D16: the metadata leader proposes', () => {
+describe('D16: checks by the metadata leader before it proposes a command', () => {
   const cluster = clusterOf(3);
   const setLevel = { kind: 'setLevel', level: 4 } as const;
 
-  it('a higher level only if every node in the topology supports it, and only for that topology', () => {
+  it('raises the cluster level only if every node supports it, and only for the topology that it checked', () => {
     const { version } = cluster;
     const all = { 1: 4, 2: 4, 3: 4 };
     expect(proposed(setLevel, cluster, all)).to.deep.equal({
@@ -53,7 +53,7 @@ describe('D16: the metadata leader proposes', () => {
     expect(proposed(setLevel, removed, { 1: 4, 2: 5 }).command).to.equal(setLevel);
   });
 
-  it('rights only with TLS, unless there is only one node', () => {
+  it('accepts permission commands only with TLS, unless the cluster has a single node', () => {
     const enable = { kind: 'enableRights', enabled: true } as const;
     const ready = after(cluster, setLevel);
     expect(refusal(enable, ready, {}).message).to.contain('start each node with --tls');
@@ -65,7 +65,7 @@ describe('D16: the metadata leader proposes', () => {
     expect(proposed(enable, alone, {}).command).to.equal(enable);
   });
 
-  it('no higher level while nodes do not support it, and names them', () => {
+  it('rejects a cluster level that some nodes do not support, and lists those nodes', () => {
     const old = refusal(setLevel, cluster, { 1: 4, 2: 3 });
     expect(old.code).to.equal('KV_INVALID');
     expect(old.message)
@@ -76,7 +76,7 @@ describe('D16: the metadata leader proposes', () => {
     expect(silent.message).to.contain('node 3 is not connected').and.not.contain('node 2');
   });
 
-  it('no address that other nodes cannot connect to', () => {
+  it('rejects an address that other nodes cannot connect to', () => {
     const bad = ['0.0.0.0:7400', '0:7400', '[::]:7400', 'node-1:0'];
     for (const clientAddress of bad) {
       const node = firstNode(1, { clientAddress });
@@ -92,7 +92,7 @@ describe('D16: the metadata leader proposes', () => {
     expect(proposed(reachable, cluster, {}).command).to.equal(reachable);
   });
 
-  it('a new address only from level 4 on, as older programs do not know the command', () => {
+  it('accepts an address change only from cluster level 4 on, because older versions lack the command', () => {
     const { directoryId } = firstNode(2);
     const addresses = { peerAddress: 'b:1', clientAddress: 'b:2' };
     const move = { kind: 'moveNode', directoryId, ...addresses } as const;
@@ -106,7 +106,7 @@ describe('D16: the metadata leader proposes', () => {
     expect(reasonOf(apply(raised, foreign).result), 'another cluster').to.equal('unknownNode');
   });
 
-  it('no unpin while the pin migrates', () => {
+  it('rejects an unpin while the pin is migrating', () => {
     const key = Buffer.from('k').toString('base64');
     const pinned = after(
       cluster,
@@ -132,7 +132,7 @@ describe('D16: the metadata leader proposes', () => {
     expect(proposed(unpin, there, {}).ifVersion).to.equal(there.version);
   });
 
-  it('a new cluster with the highest level that all its nodes support', () => {
+  it('bootstraps a cluster at the highest level that all its nodes support', () => {
     const init = initOf(firstNodes(3));
     const levelWith = (levels: Levels): number | undefined => {
       const { command } = proposed(init, emptyTopology, levels);

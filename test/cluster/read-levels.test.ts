@@ -49,12 +49,12 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   },
 );
 
-/** Finds the nodes with a replica that does not lead. */
+/** Returns the nodes that host a follower replica. */
 function followersOf(cluster: ShardCluster): readonly ShardNode[] {
   return cluster.nodes.filter((node) => node !== cluster.leader && node.shard !== undefined);
 }
 
-/** A read from a node, with its answer; undefined: none yet. */
+/** A read sent to a node. Its answer is undefined while it is pending. */
 interface Asked {
   readonly answer:
     { readonly error: Error | undefined; readonly value: string | undefined } | undefined;
@@ -88,7 +88,7 @@ const stale = (maxStalenessMs: number): ReadLevel => ({ kind: 'stale', maxStalen
 describe('reads from lagging replicas', function () {
   this.timeout(60_000);
 
-  it('D24: never go back within a session and include its own writes, on any replica', () =>
+  it("D24: session reads are monotonic and include the session's own writes, on any replica", () =>
     fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 20, maxLength: 60 }), fc.nat(), (steps, seed) =>
         withShardCluster({ seed }, async (cluster) => {
@@ -139,7 +139,7 @@ describe('reads from lagging replicas', function () {
     );
   }
 
-  it('are never older than the bound of a stale read, even while the follower is partitioned', () =>
+  it('stale reads never exceed their staleness bound, even while the follower is partitioned', () =>
     withShardCluster({}, async (cluster) => {
       const [follower] = followersOf(cluster);
       if (follower === undefined) throw new Error('no follower');
@@ -175,12 +175,12 @@ describe('reads from lagging replicas', function () {
       expect(answered).to.equal(before + 5);
     }));
 
-  it('include every acknowledged write or get no answer, if they are linearizable', () =>
+  it('linearizable reads either include every acknowledged write or do not complete', () =>
     withShardCluster({}, async (cluster) => {
       const [lagging, other] = followersOf(cluster);
       if (lagging === undefined || other === undefined) throw new Error('no followers');
       for (let n = 0; n < 30; n++) {
-        // Its appends are lost in every other round; what confirms a read comes through.
+        // Drops the follower's appends in every other round, but delivers read index confirmations.
         cluster.network.filter = (_from, to, { message }) =>
           to === lagging.id && n % 2 === 1 && message.type === 'append' ? 'lose' : 'pass';
         expect(await acknowledged(cluster, 'k', String(n))).to.equal(true);

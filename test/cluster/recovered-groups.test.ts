@@ -27,7 +27,7 @@ import { clusterOf, firstNode, initOf, joinOf } from '../meta/clusters.js';
 
 const clock = new ManualClock();
 
-/** A metadata group of one, on node 1, of the given generation; it leads. */
+/** Creates a single-member metadata group of the given generation, led by node 1. */
 async function metadataOf(generation: number): Promise<{ metadata: MetadataService; host: Host }> {
   const fail = (error: Error): void => {
     throw error;
@@ -104,7 +104,7 @@ describe('D07: a recovered metadata group', () => {
 });
 
 describe('the leader of the metadata group', () => {
-  it('answers a repeated request with its first result', async () => {
+  it('answers a retried request with its original result', async () => {
     const { metadata, host } = await metadataOf(0);
     const init = { metadata: [{ replica: 1, node: 1 }], replication: 1 };
     await outcomeOf(metadata.run(initOf([firstNode(1)], init)));
@@ -120,7 +120,7 @@ describe('the leader of the metadata group', () => {
   });
 });
 
-// ---- shards
+// Tests of recovered shards follow.
 
 const shard = groupId(1);
 
@@ -128,7 +128,10 @@ function memberOn(node: number, replica = node): Member {
   return { id: replicaId(replica), node: nodeId(node) };
 }
 
-/** What the leader of a recovered shard, replica 1 on node 1, says to the topology. */
+/**
+ * Returns the topology after the leader of a recovered shard (replica 1 on node 1) has reported its
+ * members.
+ */
 function topologyAfter(
   topology: Topology,
   membership: Membership,
@@ -174,7 +177,7 @@ function replicasIn(topology: Topology): readonly number[] {
 describe('D07: the member list that a recovered shard reports', () => {
   const topology = clusterOf(4, { shards: 1 });
 
-  it('has all committed members, also those added since the recovery', () => {
+  it('includes all committed members, even those added since the recovery', () => {
     const members = [memberOn(1), memberOn(2, 1_000_010), memberOn(4, 1_000_011)];
     const told = topologyAfter(topology, createMembership(members));
     expect(replicasIn(told)).to.have.members([1, 1_000_010, 1_000_011]);
@@ -182,7 +185,7 @@ describe('D07: the member list that a recovered shard reports', () => {
     expect(told.next.replica).to.equal(1_000_012);
   });
 
-  it('is withheld while its members change', () => {
+  it('is not reported during a membership change', () => {
     const membership = createMembership([memberOn(1), memberOn(2, 10)]);
     const pending = topologyAfter(topology, membership, { commitIndex: 6 });
     expect(pending).to.equal(topology);
@@ -190,14 +193,14 @@ describe('D07: the member list that a recovered shard reports', () => {
     expect(topologyAfter(topology, joint)).to.equal(topology);
   });
 
-  it('has no more members than wanted: it omits the replaced replica, or the new one while that is a learner', () => {
+  it('omits the replaced replica, or its replacement while that is a learner, to stay within the wanted size', () => {
     const voters = [memberOn(1), memberOn(2), memberOn(3), memberOn(4, 10)];
     expect(replicasIn(topologyAfter(topology, createMembership(voters)))).to.deep.equal([1, 10, 3]);
     const building = createMembership(voters.slice(0, 3), voters.slice(3));
     expect(replicasIn(topologyAfter(topology, building))).to.deep.equal([1, 3, 2]);
   });
 
-  it('omits a member on a node that the metadata group has forgotten', () => {
+  it('omits a member whose node the metadata group no longer knows', () => {
     const members = [memberOn(1), memberOn(99, 20)];
     expect(replicasIn(topologyAfter(topology, createMembership(members)))).to.deep.equal([1]);
   });

@@ -83,7 +83,7 @@ class LoneNode {
 }
 
 describe('a node that reopens its replicas', () => {
-  it('opens none of them twice when a topology arrives meanwhile', async () => {
+  it('opens no replica twice when a topology arrives during the reopening', async () => {
     const node = new LoneNode();
     const topology: Topology = {
       ...clusterOf(1, { shards: 5, replication: 1 }),
@@ -99,7 +99,7 @@ describe('a node that reopens its replicas', () => {
 
     const { log, host, shards } = await node.open();
     const recovering = shards.recover(log.recovered);
-    // The metadata group, which is the first of all, has applied it by now.
+    // The metadata group is opened first, so it has already applied this topology.
     shards.applyTopology(topology);
     await recovering;
     await node.settle();

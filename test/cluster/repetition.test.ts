@@ -37,7 +37,7 @@ const replace = (topology: Topology): MetaCommand => ({
   nowMs,
 });
 
-describe('a repeated change of the cluster whose first reply was lost', () => {
+describe('a retried cluster change whose first reply was lost', () => {
   const repeated: Record<string, readonly [MetaCommand, ...MetaCommand[]]> = {
     'a migration': [start(move)],
     'two migrations': [start(move, other)],
@@ -50,7 +50,7 @@ describe('a repeated change of the cluster whose first reply was lost', () => {
     ],
   };
   for (const [name, [command, ...meanwhile]] of Object.entries(repeated))
-    it(`gets its first result: ${name}`, () => {
+    it(`returns the original result: ${name}`, () => {
       const first = apply(cluster, command);
       const now = after(first.topology, ...meanwhile);
       expect(apply(now, command).result.kind).to.equal('refused');
@@ -64,7 +64,7 @@ describe('a repeated change of the cluster whose first reply was lost', () => {
       });
     });
 
-  it('gets its first result even if it names the old map version', () => {
+  it('returns the original result even if the retry names the old map version', () => {
     const command: MetaCommand = { kind: 'setWeight', node: 1, weight: 7 };
     const now = after(cluster, command);
     expect(apply(now, command, cluster.version).result).to.include({ reason: 'versionMoved' });
@@ -84,12 +84,12 @@ describe('a repeated change of the cluster whose first reply was lost', () => {
     ],
   };
   for (const [name, [topology, command]] of Object.entries(others))
-    it(`is not confused with another migration: ${name}`, () => {
+    it(`does not mistake a different migration for a retry: ${name}`, () => {
       expect(apply(topology, command).result.kind).to.equal('refused');
       expect(findPreviousResult(topology, command)).to.equal(undefined);
     });
 
-  it('is not confused with another merge or split', () => {
+  it('does not mistake a different merge or split for a retry', () => {
     const merging = after(cluster, { kind: 'mergeShard', shard: 1, into: [2], nowMs });
     const commands: readonly MetaCommand[] = [
       { kind: 'mergeShard', shard: 1, into: [2, 3], nowMs },

@@ -3,7 +3,10 @@ import { noReplica, replicaId, type Message } from '../../raft/index.js';
 import { shardId, withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';
 import { tickMs } from '../group/cluster.js';
 
-/** Looks at the topology come once a second: farewells take ten, and two more are enough. */
+/**
+ * Ticks until a removed replica is deleted. Nodes check the topology once a second; deletion takes
+ * ten checks, and two more add a margin.
+ */
 const farewellTicks = 1200;
 
 async function leaderOf(cluster: ShardCluster): Promise<ShardNode> {
@@ -47,8 +50,8 @@ async function expectWhole(cluster: ShardCluster): Promise<void> {
   for (const { fatal } of cluster.nodes) expect(fatal).to.equal(undefined);
 }
 
-describe('the replacement of a replica', () => {
-  it('lets requests pass to another node when a removed replica returns', () =>
+describe('replica replacement', () => {
+  it('does not serve requests from a removed replica whose node comes back', () =>
     withShardCluster({}, async (cluster) => {
       const [from, to] = [await followerOf(cluster), cluster.spare];
       from.kill();
@@ -56,14 +59,14 @@ describe('the replacement of a replica', () => {
       await cluster.until('the members are those of the topology', () => cluster.isAsWanted);
       cluster.end('done');
       await from.start();
-      // The replica exists but hears no member, so another node must be asked.
+      // The replica exists but hears from no member, so requests must go to another node.
       expect(from.shard?.group.replica).to.equal(replica.old);
       expect(from.running?.shards.findServingShard(shardId)).to.equal(undefined);
       expect(to.running?.shards.findServingShard(shardId)?.group.replica).to.equal(replica.new);
       await expectGone(cluster, from, replica.old);
     }));
 
-  it('lets the old replica answer only while it leads, and the new one once it votes', () =>
+  it('serves from the old replica only while it leads, and from the new one once it is a voter', () =>
     withShardCluster({}, async (cluster) => {
       await cluster.write(60);
       const answers = (node: ShardNode): boolean =>
@@ -87,7 +90,7 @@ describe('the replacement of a replica', () => {
       }
     }));
 
-  it("makes a learner, sends it a snapshot, lets it vote, and deletes the old replica's data", () =>
+  it("adds a learner, sends it a snapshot, promotes it to voter, and deletes the old replica's data", () =>
     withShardCluster({}, async (cluster) => {
       await cluster.write(60);
       const [from, to] = [await followerOf(cluster), cluster.spare];
@@ -97,7 +100,7 @@ describe('the replacement of a replica', () => {
         const status = cluster.leader?.shard?.group.status();
         const { learners = [], incoming = [] } = status?.membership.membership ?? {};
         wasLearner ||= learners.includes(replicaId(replica.new));
-        // D06: the old replica counts until its successor does.
+        // D06: the old replica stays a voter until its replacement is one.
         if (!incoming.includes(replicaId(replica.new)))
           expect(incoming).to.include(replicaId(replica.old));
         return cluster.isAsWanted;
@@ -113,7 +116,7 @@ describe('the replacement of a replica', () => {
       await expectWhole(cluster);
     }));
 
-  it('makes the leader hand over first if it is the one to go, and continues under the next', () =>
+  it('transfers leadership first when the leader is being replaced, and continues under the new leader', () =>
     withShardCluster({}, async (cluster) => {
       await cluster.write(20);
       const [from, to] = [await leaderOf(cluster), cluster.spare];
@@ -130,7 +133,7 @@ describe('the replacement of a replica', () => {
       await expectWhole(cluster);
     }));
 
-  it('D01: is final: no late message, old topology or restart brings the old replica back', () =>
+  it('D01: no late message, stale topology or restart resurrects a removed replica', () =>
     withShardCluster({}, async (cluster) => {
       const [from, to] = [await followerOf(cluster), cluster.spare];
       const before = cluster.topology;
@@ -157,13 +160,13 @@ describe('the replacement of a replica', () => {
         expect(from.fatal).to.equal(undefined);
       };
       await expectNothing();
-      // Its copy of the topology is from before the replacement: it names the replica that it had.
+      // The node's cached topology predates the replacement, and still lists its old replica.
       from.kill();
       await from.start(before);
       await expectNothing();
     }));
 
-  it('D06: keeps the old replica while that hears a leader, as its successor may never vote', () =>
+  it('D06: keeps the old replica while it hears from a leader, because its replacement may never become a voter', () =>
     withShardCluster({}, async (cluster) => {
       const [from, to] = [await followerOf(cluster), cluster.spare];
       to.kill();
@@ -193,7 +196,7 @@ describe('the replacement of a replica', () => {
       await expectWhole(cluster);
     }));
 
-  it('D01: deletes the rest of the old data when the node restarts after a kill', () =>
+  it('D01: finishes deleting the old data when the node restarts after being killed', () =>
     withShardCluster({}, async (cluster) => {
       const [from, to] = [await followerOf(cluster), cluster.spare];
       const replica = cluster.replace(from, to);
@@ -211,7 +214,7 @@ describe('the replacement of a replica', () => {
       await expectWhole(cluster);
     }));
 
-  it('deletes no replica because of a topology that is older than it', () =>
+  it('deletes no replica because of a topology that predates the replica', () =>
     withShardCluster({}, async (cluster) => {
       const [from, to] = [await followerOf(cluster), cluster.spare];
       const before = cluster.topology;
@@ -250,14 +253,14 @@ describe('the replacement of a replica', () => {
     }));
 
   for (const quietTicks of [0, 50]) {
-    it(`R22: lets no replica that was away when it was removed disturb the group (${quietTicks ? 'quiet' : 'never quiet'})`, () =>
+    it(`R22: a replica removed while offline cannot disrupt the group (${quietTicks ? 'quiet' : 'never quiet'})`, () =>
       withShardCluster({ quietTicks }, async (cluster) => {
         const [from, to] = [await followerOf(cluster), cluster.spare];
         from.kill();
         const replica = cluster.replace(from, to);
         await cluster.until('the members are as wanted', () => cluster.isAsWanted);
         cluster.end('done');
-        // The replica named first takes the lead when it can: that is over by then.
+        // Waits until the preferred (first) replica has taken over leadership.
         await cluster.tick(400);
         const { leader } = cluster;
         const term = leader?.shard?.group.term;
@@ -270,7 +273,7 @@ describe('the replacement of a replica', () => {
       }));
   }
 
-  it('D23: makes a scan in progress on the old replica fail, instead of ending it early', () =>
+  it('D23: fails a running scan on the old replica instead of truncating it', () =>
     withShardCluster({}, async (cluster) => {
       await cluster.write(5);
       const [from, to] = [await followerOf(cluster), cluster.spare];

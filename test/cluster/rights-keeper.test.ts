@@ -6,7 +6,7 @@ import { ManualClock } from '../support/manual-clock.js';
 const rightsAt = (version: number): Permissions => ({ ...emptyPermissions, version });
 const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
-describe('the rights that a node knows', () => {
+describe('the permissions cached by a node', () => {
   const state = { wanted: 0, answer: emptyPermissions };
   const clock = new ManualClock();
 
@@ -21,14 +21,15 @@ describe('the rights that a node knows', () => {
       fetchPermissions: () => Promise.resolve(state.answer),
     });
 
-  it('stay those of before until it has a change', async () => {
+  it('keeps the previous permissions until it has fetched the change', async () => {
     Object.assign(state, { wanted: 0, answer: emptyPermissions });
     const node = keeper();
     node.refresh();
     state.wanted = 5;
     node.refresh();
     await nextTurn();
-    // Nobody needed a right, and the change has not arrived: no user must be refused meanwhile.
+    // No permissions were required before, and the change has not arrived, so no user may be denied
+    // meanwhile.
     expect([node.areMissing, node.known.version]).to.deep.equal([false, 0]);
     expect(() => node.current).to.throw('ask another node');
     state.answer = rightsAt(5);
@@ -37,7 +38,7 @@ describe('the rights that a node knows', () => {
     expect([node.areMissing, node.current.version]).to.deep.equal([false, 5]);
   });
 
-  it('are missing where they were changed before it came', async () => {
+  it('treats permissions as missing if they changed before the node first fetched them', async () => {
     Object.assign(state, { wanted: 5, answer: emptyPermissions });
     const node = keeper();
     node.refresh();

@@ -1,6 +1,7 @@
 /**
- * A session over a cluster in one process whose followers lag, are cut off and start anew: what it
- * writes and reads at any replica, and everything it saw that it should not have.
+ * Runs a client session against an in-process cluster whose followers lag, are partitioned and
+ * restart. The session writes and reads on any replica, and every consistency violation is
+ * recorded.
  */
 import { nodeId } from '../../raft/index.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
@@ -10,18 +11,21 @@ import { bytes, put, remove, write } from '../shard/command-texts.js';
 import type { ShardCluster, ShardNode } from './shard-cluster.js';
 
 export type Step =
-  /** `own`: the session writes; otherwise another client, whose replies the session does not see. */
+  /**
+   * If `own` is true, the session writes. Otherwise another client writes, and the session does not
+   * see its replies.
+   */
   | {
       readonly kind: 'put' | 'brief' | 'delete';
       readonly key: string;
       readonly own: boolean;
     }
   | { readonly kind: 'read'; readonly key: string; readonly at: number }
-  /** `lag`: appends to the node are lost, but all other messages arrive. */
+  /** `lag` drops the appends to the node, but delivers all other messages. */
   | { readonly kind: 'cut' | 'lag' | 'heal' | 'restart'; readonly at: number }
   | { readonly kind: 'tick'; readonly ticks: number };
 
-/** What the session has seen of a key. It must not be shown an older state. */
+/** The latest state of a key that the session has seen. Reads must never return an older one. */
 interface Floor {
   readonly revision: number;
   /** True if that revision was deleted or has expired. */
@@ -32,7 +36,7 @@ interface Floor {
 interface Truth {
   readonly deletes: number[];
   readonly brief: Set<number>;
-  /** A write of unknown outcome may have done anything, at any time. */
+  /** True after a write with an unknown outcome, which may take effect at any time. */
   unknown: boolean;
 }
 
@@ -142,7 +146,7 @@ export class SessionPlay {
     this.judge(key, answer.result.values[0]?.revision, node);
   }
 
-  /** `revision` undefined: no such key. */
+  /** Checks the result of a read. An undefined `revision` means that the key was not found. */
   private judge(key: string, revision: number | undefined, node: ShardNode): void {
     const floor = this.floors.get(key) ?? nothing;
     const { deletes, brief: briefs, unknown } = this.truthOf(key);
@@ -153,7 +157,7 @@ export class SessionPlay {
       this.floors.set(key, { revision: Math.max(revision, floor.revision), isGone: false });
       return;
     }
-    // Any later put would have ended a brief one too.
+    // A later put would also have replaced a value with a short TTL.
     const mayBeGone =
       unknown ||
       floor.isGone ||

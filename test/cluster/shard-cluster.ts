@@ -1,6 +1,6 @@
 /**
- * Nodes in one process that follow a topology, which the test changes: real hosts, shards and Raft
- * logs over simulated disks, engines and network. No metadata group and no endpoints.
+ * An in-process cluster whose topology the test controls. It runs real hosts, shards and Raft logs
+ * on simulated disks, engines and network, without a metadata group or endpoints.
  */
 import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
 import { KiB } from '../../src/bytes.js';
@@ -56,7 +56,7 @@ export class ShardNode {
   running: Running | undefined;
   /** Reason why the node stopped by itself. */
   fatal: Error | undefined;
-  /** Owners that the node's shard has reported: "slot: shard@epoch". */
+  /** The slot owners that the node's shard has reported, as "slot: shard@epoch". */
   readonly owners: string[] = [];
   private readonly cluster: ShardCluster;
 
@@ -122,14 +122,14 @@ export class ShardNode {
     );
   }
 
-  /** Reads what a restart would now find of the shard in the Raft log. */
+  /** Returns the shard state that a restart would now recover from the Raft log. */
   async recoverable(): Promise<{ replica: number | undefined; floor: number }> {
     const log = await this.openLog(this.disk.copy(), () => undefined);
     const found = log.recovered.find(({ group }) => group === shardId);
     return { replica: found?.replica, floor: log.highestRemovedReplica(shardId) };
   }
 
-  /** Reads everything that the engine has of a replica, including its marks. */
+  /** Returns all engine entries of a replica, including its markers. */
   async pairsOf(replica: number): Promise<readonly Pair[]> {
     const range = replicaRange(replicaPrefix(shardId, replicaId(replica)));
     const iterator = this.engine.iterate({ ...range, pageBytesMax: 1e9 });
@@ -140,12 +140,12 @@ export class ShardNode {
     }
   }
 
-  /** Stops the node like kill -9: everything written stays. */
+  /** Stops the node like kill -9. All written data is retained. */
   kill(): void {
     const { running } = this;
     this.running = undefined;
     running?.shards.close();
-    // The ticker stops and the network forgets the node; what is under way ends nowhere.
+    // Stops the ticker and disconnects the node. Work in flight is dropped.
     if (running !== undefined) void running.host.close();
     this.disk.kill();
     this.engine = this.engine.crash(this.engine.unsyncedLength);
@@ -163,14 +163,14 @@ export class ShardCluster {
   readonly network = new MemoryNetwork({ clock: this.clock });
   readonly random: () => number;
   readonly nodes: readonly ShardNode[];
-  /** One shard; as many nodes as replicas, and one more. */
+  /** The topology has one shard, a node for each of its replicas, and one spare node. */
   topology: Topology;
-  /** Nodes with nearly full disks, which all nodes know. */
+  /** The nodes with nearly full disks. All nodes see this set. */
   readonly fullDisks = new Set<NodeId>();
   /** Acknowledged values by key. */
   readonly written = new Map<string, string>();
 
-  /** See `RaftOptions`; 0: groups never fall quiet. */
+  /** See `RaftOptions`. 0 means that groups never become quiescent. */
   readonly quietTicks: number;
 
   private constructor({ replicas = 3, seed = 1, quietTicks = 0 }: ShardClusterOptions) {
@@ -231,7 +231,7 @@ export class ShardCluster {
     this.change({ kind: 'endOperation', id, state, progress: '', nowMs: 4_000 });
   }
 
-  /** Tells whether the leader reports exactly the members in the topology, all of them voters. */
+  /** Whether the leader reports exactly the members in the topology, all of them as voters. */
   get isAsWanted(): boolean {
     const status = this.leader?.shard?.group.status();
     if (status === undefined || status.membership.index > status.commitIndex) return false;
@@ -244,7 +244,7 @@ export class ShardCluster {
     );
   }
 
-  /** Writes a number of keys of 400 bytes through the leader, with retries. */
+  /** Writes `count` keys with 400-byte values through the leader, with retries. */
   async write(count: number): Promise<void> {
     for (let n = 0; n < count; n++) {
       const key = `key-${this.written.size}`;

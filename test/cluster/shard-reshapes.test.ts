@@ -31,10 +31,10 @@ const cancel = (id: number): MetaCommand => ({
   nowMs,
 });
 
-describe('decisions about shards that are merged or split', () => {
+describe('decisions about shard merges and splits', () => {
   const merging = after(clusterOf(3), { kind: 'mergeShard', shard: 2, into: [3, 4], nowMs });
 
-  it('report the progress of a merge, and remove the shard once it is empty', () => {
+  it('reports the progress of a merge, and removes the shard once it is empty', () => {
     const begun = settled(merging);
     expect(begun.operations[0]?.progress).to.equal(
       '0 of 4096 slots have moved; migrations: 1 running, 1 queued',
@@ -49,7 +49,7 @@ describe('decisions about shards that are merged or split', () => {
     expect(whole.removedShards).to.deep.equal([2]);
   });
 
-  it('continue where another leader stopped between the removal and the end of the operation', () => {
+  it('finishes a merge whose previous leader stopped after removing the shard', () => {
     const whole = after(merging, moved(1, 4096, 6143), moved(2, 6144, 8191), {
       kind: 'removeShard',
       shard: 2,
@@ -57,7 +57,7 @@ describe('decisions about shards that are merged or split', () => {
     expect(settled(whole).operations[0]?.state).to.equal('done');
   });
 
-  it('fail an operation when one of its migrations fails or is cancelled', () => {
+  it('fails an operation when one of its migrations fails or is cancelled', () => {
     const failed = settled(after(merging, cancel(2)));
     expect(failed.operations[0]).to.deep.include({
       state: 'failed',
@@ -68,14 +68,14 @@ describe('decisions about shards that are merged or split', () => {
     expect(failed.shards).to.have.length(4);
   });
 
-  it('remove a shard that never had slots', () => {
+  it('removes a shard that never had slots', () => {
     const created = after(clusterOf(3), { kind: 'createShard', replication: 1 });
     const merged = settled(after(created, { kind: 'mergeShard', shard: 5, into: [1], nowMs }));
     expect(merged.removedShards).to.deep.equal([5]);
     expect(merged.operations[0]?.state).to.equal('done');
   });
 
-  it('end a split once the new shards have their slots', () => {
+  it('completes a split once the new shards own their slots', () => {
     const splitting = after(clusterOf(3), { kind: 'splitShard', shard: 1, into: 2, nowMs });
     expect(settled(splitting).operations[0]?.state).to.equal('running');
     const done = settled(after(splitting, moved(1, 2048, 4095)));

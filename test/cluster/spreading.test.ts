@@ -6,7 +6,7 @@ import type { ShardRecord, Topology } from '../../src/meta/topology/topology.js'
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 import { brief, decided, down, drain, setting, up, type World } from './decision-cases.js';
 
-/** Replicas of each node, by id. */
+/** Returns the number of replicas on each node, ordered by node id. */
 function loadsOf({ nodes, shards }: Topology): readonly number[] {
   const all = shards.flatMap(({ replicas }) => replicas);
   return nodes.map(({ id }) => all.filter(({ node }) => node === id).length);
@@ -16,7 +16,7 @@ function leadsOf({ nodes, shards }: Topology): readonly number[] {
   return nodes.map(({ id }) => shards.filter(({ replicas }) => replicas[0]?.node === id).length);
 }
 
-/** Applies a move, and ends its operation. */
+/** Applies a replica move, and completes its operation. */
 function moved(topology: Topology, move: ReturnType<typeof nextReplicaMove>): Topology {
   if (move === undefined) return topology;
   const { shard, from, to } = move;
@@ -36,7 +36,7 @@ function spread(start: Topology): { readonly topology: Topology; readonly moves:
   }
 }
 
-/** Shards with randomly placed replicas, each on different nodes. */
+/** Generates shards whose replicas are placed randomly on distinct nodes. */
 const placementsBy = (weight: fc.Arbitrary<number>): fc.Arbitrary<Topology> =>
   fc
     .record({
@@ -58,13 +58,13 @@ const placementsBy = (weight: fc.Arbitrary<number>): fc.Arbitrary<Topology> =>
       return { ...whole, nodes, shards: placed };
     });
 
-/** Computes the unevenness that each move lowers. */
+/** Computes the imbalance that each move must reduce. */
 function unevenness(topology: Topology): number {
   const loads = loadsOf(topology);
   return topology.nodes.reduce((sum, { weight }, at) => sum + (loads[at] ?? 0) ** 2 / weight, 0);
 }
 
-describe('the balancing of replicas', () => {
+describe('replica balancing', () => {
   it('gives a new node its share of replicas and leaders', () => {
     const start = after(clusterOf(3, { shards: 8 }), joinOf(4));
     expect(loadsOf(start)).to.deep.equal([8, 8, 8, 0]);
@@ -74,7 +74,7 @@ describe('the balancing of replicas', () => {
     expect(leadsOf(topology)).to.deep.equal([2, 2, 2, 2]);
   });
 
-  it('moves only as many replicas as nodes have too many, and none twice', () => {
+  it('moves only the surplus replicas of each node, and none twice', () => {
     fc.assert(
       fc.property(placementsBy(fc.constant(100)), (start) => {
         const { topology, moves } = spread(start);
@@ -86,7 +86,7 @@ describe('the balancing of replicas', () => {
     );
   });
 
-  it('makes the load more even with each move, and so ends from any placement', () => {
+  it('reduces the imbalance with each move, and so terminates from any placement', () => {
     fc.assert(
       fc.property(placementsBy(fc.integer({ min: 1, max: 1000 })), (start) => {
         let topology = start;
@@ -110,13 +110,13 @@ describe('the balancing of replicas', () => {
     expect(loadsOf(spread(start).topology)).to.deep.equal([2, 6, 6, 2, 2]);
   });
 
-  it('moves nothing between nodes that are one replica apart', () => {
+  it('moves nothing between nodes whose replica counts differ by one', () => {
     expect(nextReplicaMove(after(clusterOf(3, { shards: 1 }), joinOf(4)))).to.equal(undefined);
   });
 });
 
-describe('the balancing of leaders', () => {
-  it('takes one step', () => {
+describe('leader balancing', () => {
+  it('balances all leaders in a single step', () => {
     fc.assert(
       fc.property(placementsBy(fc.integer({ min: 1, max: 1000 })), (start) => {
         const moves = planLeaderMoves(start);
@@ -129,7 +129,9 @@ describe('the balancing of leaders', () => {
 });
 
 describe('decisions about unbalanced replicas', () => {
-  /** Nodes 1 to 3 have four shards, and node 4 nothing; all of them are up for 3 s and more. */
+  /**
+   * Nodes 1 to 3 host four shards and node 4 hosts none. All nodes have been up for at least 3 s.
+   */
   const uneven = after(
     clusterOf(3, { shards: 4 }),
     { kind: 'setLevel', level: 4 },
@@ -185,7 +187,7 @@ describe('decisions about unbalanced replicas', () => {
       expect(moves.map(brief)).to.deep.equal(expected);
     });
 
-  it('balance leaders once replicas are balanced', () => {
+  it('balances leaders once the replicas are balanced', () => {
     const topology = after(
       clusterOf(3, { shards: 3 }),
       { kind: 'setLevel', level: 4 },

@@ -2,8 +2,8 @@ import { expect } from 'chai';
 import { ClientBackoff, Throttle } from '../../src/cluster/migration/throttle.js';
 import { ManualClock } from '../support/manual-clock.js';
 
-describe('the pace of a migration', () => {
-  it('follows its current rate', () => {
+describe('migration throttling', () => {
+  it('paces the transfer at the currently configured rate', () => {
     const clock = new ManualClock();
     const throttle = new Throttle(clock);
     throttle.add(100_000);
@@ -15,7 +15,7 @@ describe('the pace of a migration', () => {
     expect(throttle.waitMs(1_000_000)).to.equal(0);
   });
 
-  it('rests after each piece for as long as the piece took, at most a second, if clients are busy', () => {
+  it('under client load, pauses after each chunk for as long as the chunk took, up to one second', () => {
     const clock = new ManualClock();
     const courtesy = new ClientBackoff(clock);
     courtesy.begin(1000);
@@ -26,7 +26,7 @@ describe('the pace of a migration', () => {
     expect(courtesy.backoffMs(9000)).to.equal(1000);
   });
 
-  it('counts the waits for its rate as rest', () => {
+  it('counts rate-limit waits towards the pause after a chunk', () => {
     const clock = new ManualClock();
     const courtesy = new ClientBackoff(clock);
     courtesy.begin(0);

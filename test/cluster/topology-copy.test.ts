@@ -6,12 +6,12 @@ import { mock } from 'node:test';
 import { readTopologyCache, writeTopologyCache } from '../../src/cluster/topology-cache.js';
 import { emptyTopology } from '../../src/meta/topology/topology.js';
 
-describe('the copy of the topology', () => {
-  it('R45: is synced before it replaces the old file, and its directory afterwards', () => {
+describe('the topology cache file', () => {
+  it('R45: fsyncs the new file before it replaces the old one, and the directory afterwards', () => {
     const directory = fs.mkdtempSync(join(tmpdir(), 'quorate-topology-'));
     const versions: (number | undefined)[] = [];
     const { fsyncSync } = fs;
-    // writeFileSync calls it through the module's exports.
+    // writeFileSync calls fsyncSync through the module's exports, so the spy sees that call.
     const spy = mock.method(fs, 'fsyncSync', (file: number) => {
       versions.push(readTopologyCache(directory)?.version);
       fsyncSync(file);

@@ -14,7 +14,7 @@ class Stage {
 }
 
 describe("the topology on a node's disk", () => {
-  it('is written at once if the last write is more than a second ago', () => {
+  it('writes the topology immediately if the last write was more than a second ago', () => {
     const { clock, keeper, written } = new Stage();
     keeper.save(at(1));
     expect(written).to.deep.equal([1]);
@@ -23,7 +23,7 @@ describe("the topology on a node's disk", () => {
     expect(written).to.deep.equal([1, 2]);
   });
 
-  it('is written at most once a second, always in its newest version', () => {
+  it('writes the topology at most once a second, always in its latest version', () => {
     const { clock, keeper, written } = new Stage();
     for (let version = 1; version <= 40; version++) {
       keeper.save(at(version));
@@ -35,7 +35,7 @@ describe("the topology on a node's disk", () => {
     expect(clock.timersSet).to.equal(0);
   });
 
-  it('is written before the node closes, not afterwards', () => {
+  it('flushes the topology when the node closes, and writes nothing afterwards', () => {
     const { clock, keeper, written } = new Stage();
     keeper.save(at(1));
     keeper.save(at(2));

@@ -12,7 +12,7 @@ import {
 } from '../../src/instances/directories.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 
-describe('the folders of instances', () => {
+describe('the data directories of instances', () => {
   let root = '';
   beforeEach(() => {
     root = mkdtempSync(join(tmpdir(), 'quorate-folders-'));
@@ -28,7 +28,7 @@ describe('the folders of instances', () => {
     return directory;
   }
 
-  it('count while they have a node, and a link to another disk outlasts it', async () => {
+  it('lists only directories that hold a node, and keeps a symlink when deleting the node behind it', async () => {
     nodeFolder('instance-10', 4);
     nodeFolder('instance-3.copy', 5);
     symlinkSync(nodeFolder('disk', 6), join(root, 'instance-2'));
@@ -40,7 +40,7 @@ describe('the folders of instances', () => {
     expect(readdirSync(join(root, 'disk'))).to.deep.equal([]);
   });
 
-  it('keep the files of others when their node is deleted', async () => {
+  it("keeps unrelated files when deleting a node's data", async () => {
     const folder = nodeFolder('instance-2', 4);
     writeTopologyCache(folder, clusterOf(3));
     mkdirSync(join(folder, 'photos'));
@@ -48,11 +48,11 @@ describe('the folders of instances', () => {
     expect(readdirSync(folder)).to.deep.equal(['photos']);
   });
 
-  it('never take a node of the same id in another directory for their own', () => {
+  it('does not match a node that has the same id but a different directory id', () => {
     expect(findNodeInDirectory(nodeFolder('instance-2', 2), clusterOf(3))).to.equal(undefined);
   });
 
-  it('give a new instance 1 the host label of the others', () => {
+  it('gives a new instance 1 the host label of the other instances', () => {
     const folder = nodeFolder('instance-2', 4);
     const directoryId = Identity.readDirectoryId(folder) ?? '';
     writeTopologyCache(

@@ -11,8 +11,8 @@ function hostWith(flags: Record<string, unknown> = {}): Config {
 
 const upTo = (count: number): number[] => Array.from({ length: count }, (_, at) => at + 1);
 
-describe('the options of instances', () => {
-  it('give 256 instances four different ports each', () => {
+describe('the configuration of instances', () => {
+  it('gives each of 256 instances four distinct ports', () => {
     const host = hostWith();
     const ports = upTo(256).flatMap((instance) =>
       listInstancePorts(host, instance).map(({ port }) => port),
@@ -22,7 +22,7 @@ describe('the options of instances', () => {
     expect(validateLayout(host, upTo(256))).to.deep.equal([]);
   });
 
-  it('make the further instances of a first node join, and shift every address', () => {
+  it('makes the additional instances of a bootstrap node join, and offsets every address', () => {
     const host = hostWith({
       initialCluster: '1=127.0.0.1:7401/127.0.0.1:7400,2=b:7401/b:7400',
       httpAddress: 'a:0',
@@ -59,17 +59,17 @@ describe('the options of instances', () => {
     [{ initialCluster: '1=a:7401/a:7400' }, 2, 'make them equal'],
   ] as const;
   for (const [flags, count, text] of refusals)
-    it(`refuse ${JSON.stringify(flags)} from ${count} instances on`, () => {
+    it(`rejects ${JSON.stringify(flags)} with ${count} or more instances`, () => {
       expect(validateLayout(hostWith(flags), upTo(count - 1))).to.deep.equal([]);
       expect(validateLayout(hostWith(flags), upTo(count)).join()).to.include(text);
     });
 
-  it('refuse a number that is none, or out of range', () => {
+  it('rejects an instance count that is not a number or is out of range', () => {
     for (const instances of ['0', '257', '1.5', 'all', '', true])
       expect(() => hostWith({ instances })).to.throw('must be auto or an integer from 1 to 256');
   });
 
-  it('take cores, memory and the quota of a container into account for auto', () => {
+  it('derives the "auto" count from cores, memory and the container quota', () => {
     const auto = (cores: number, memoryMib: number): number =>
       resolveInstanceCount(hostWith({ instances: 'auto' }), { cores, memoryMib });
     expect([auto(16, 65_536), auto(16, 2048), auto(16, 100), auto(192, 1e6)]).to.deep.equal([

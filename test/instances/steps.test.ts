@@ -17,7 +17,10 @@ const labelled = after(clusterOf(3), { kind: 'setLabels', node: 1, labels: label
 const joined = after(labelled, joinOf(4, { labels: labelsOf(2) }));
 const draining = after(joined, drain(4));
 
-/** Decides for a host whose instances are the nodes 1 and 4; by default for the second. */
+/**
+ * Returns the next step on a host whose instances are nodes 1 and 4, by default for the second
+ * instance.
+ */
 function stepOf(topology: Topology, facts: Partial<InstanceFacts> = {}): InstanceStep {
   const first = findNode(topology, 1);
   if (first === undefined) throw new Error('no node 1');
@@ -34,8 +37,8 @@ function stepOf(topology: Topology, facts: Partial<InstanceFacts> = {}): Instanc
   });
 }
 
-describe('the next step of an instance', () => {
-  it('labels instance 1 before another one joins', () => {
+describe("the supervisor's next step for an instance", () => {
+  it('sets the host label of instance 1 before another instance joins', () => {
     expect(stepOf(clusterOf(3)).kind).to.equal('none');
     expect(stepOf(clusterOf(3), { instance: 1 })).to.deep.include({
       labels: labelsOf(1, 'node-1'),
@@ -46,13 +49,13 @@ describe('the next step of an instance', () => {
     expect(stepOf(labelled).kind).to.equal('join');
   });
 
-  it('follows the host label that instance 1 has in the cluster', () => {
+  it('uses the host label that instance 1 has in the cluster', () => {
     expect(stepOf(joined, { labels: { host: 'b' } }).kind).to.equal('none');
     const renamed = after(joined, { kind: 'setLabels', node: 1, labels: labelsOf(1, 'b') });
     expect(stepOf(renamed)).to.deep.equal({ kind: 'label', node: 4, labels: labelsOf(2, 'b') });
   });
 
-  it('deletes a surplus instance only after its drain and its removal', () => {
+  it('deletes a surplus instance only after it is drained and removed', () => {
     const empty = after(draining, {
       kind: 'endOperation',
       id: 1,
@@ -69,18 +72,18 @@ describe('the next step of an instance', () => {
     expect(stepOf(removed).kind, 'removed by an operator').to.equal('stop');
   });
 
-  it('takes its own drain back, but not that of an operator', () => {
+  it("cancels a drain that it started itself, but not an operator's drain", () => {
     expect(stepOf(draining, { isLeaving: true }).kind).to.equal('undrain');
     expect(stepOf(draining).kind).to.equal('none');
   });
 
-  it('names the nodes that a drain waits for', () => {
+  it('reports the nodes that a drain is waiting for', () => {
     expect(stepOf(after(draining, down(3)), { count: 1 }))
       .to.have.property('reason')
       .that.includes('start or replace node 3');
   });
 
-  it('delays a stop only for moves within the host', () => {
+  it('delays shutdown only for replica moves within the host', () => {
     const moving = after(joined, replace(1, 4));
     expect(listReceivingNodes(moving, [1, 4])).to.deep.equal([4]);
     expect(listReceivingNodes(moving, [2, 4])).to.deep.equal([]);

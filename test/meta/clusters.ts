@@ -54,7 +54,7 @@ export function apply(
   return applyCommand(topology, ifVersion === undefined ? { command } : { command, ifVersion });
 }
 
-/** Applies commands one after another; each must change something. */
+/** Applies commands in order. Each must change the topology. */
 export function after(topology: Topology, ...commands: readonly MetaCommand[]): Topology {
   return commands.reduce((now, command) => {
     const { topology: next, result } = apply(now, command);

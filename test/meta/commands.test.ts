@@ -33,7 +33,7 @@ function replicasOf(topology: Topology, shard: number): readonly string[] {
 }
 
 describe('nodes of the cluster', () => {
-  it('D40: a repeated join makes no second node', () => {
+  it('D40: a retried join does not create a second node', () => {
     const cluster = clusterOf(3);
     expect(issuedBy(cluster, joinOf(8))).to.deep.equal({ changed: true, node: 4 });
     const joined = after(cluster, joinOf(8));
@@ -52,7 +52,7 @@ describe('nodes of the cluster', () => {
     expect(moved.nodes).to.have.length(3);
   });
 
-  it('D40: a first node without a directory id reports it only once', () => {
+  it('D40: a bootstrap node without a directory id can set it only once', () => {
     const nodes = [firstNode(1, { directoryId: '' }), firstNode(2, { directoryId: '' })];
     const cluster = after(emptyTopology, initOf(nodes));
     const known = after(cluster, joinOf(2));
@@ -62,7 +62,7 @@ describe('nodes of the cluster', () => {
     expect(issuedBy(known, wiped)).to.equal('addressTaken');
   });
 
-  it('never uses the id of a removed node again', () => {
+  it('never reuses the id of a removed node', () => {
     const removed = after(clusterOf(3), joinOf(4), {
       kind: 'removeNode',
       node: 4,
@@ -77,14 +77,14 @@ describe('nodes of the cluster', () => {
     ).to.deep.equal({ changed: false });
   });
 
-  it('the topology keeps the time since a node is down, also when that is reported again', () => {
+  it('keeps the time at which a node went down when it is reported down again', () => {
     const down = after(clusterOf(3), { kind: 'setNodeState', node: 2, state: 'down', nowMs: 50 });
     expect(findNode(down, 2)).to.deep.include({ state: 'down', stateSinceMs: 50 });
     const { topology } = apply(down, { kind: 'setNodeState', node: 2, state: 'down', nowMs: 60 });
     expect(topology).to.equal(down);
   });
 
-  it('a repeated drain is one operation, and undraining ends it', () => {
+  it('a repeated drain creates only one operation, and undraining ends it', () => {
     const draining = after(clusterOf(3), { kind: 'drain', node: 2, nowMs: 5 });
     expect(findNode(draining, 2)?.state).to.equal('draining');
     expect(issuedBy(draining, { kind: 'drain', node: 2, nowMs: 6 })).to.deep.equal({
@@ -97,7 +97,7 @@ describe('nodes of the cluster', () => {
     expect(apply(back, { kind: 'undrain', node: 2, nowMs: 8 }).topology).to.equal(back);
   });
 
-  it('a drain to a named node cannot be changed to another node', () => {
+  it('the target node of a drain cannot be changed', () => {
     const cluster = after(clusterOf(3), joinOf(4), joinOf(5));
     const draining = after(cluster, { kind: 'drain', node: 2, to: 4, nowMs: 5 });
     expect(draining.operations[0]).to.deep.include({
@@ -135,7 +135,7 @@ describe('nodes of the cluster', () => {
     expect(ended('done')).to.equal('draining');
   });
 
-  it("a forced removal gives up the node's replicas, and its operation lists them", () => {
+  it("a forced removal drops the node's replicas, and lists them in its operation", () => {
     const removed = after(clusterOf(4, { shards: 2 }), {
       kind: 'removeNode',
       node: 1,
@@ -151,7 +151,7 @@ describe('nodes of the cluster', () => {
     expect(removed.operations.at(-1)?.progress).to.contain('metadata, shard 1');
   });
 
-  it('a forced removal completes replacements away from the node, and reverts those onto it', () => {
+  it('a forced removal completes replacements from the node, and reverts replacements onto it', () => {
     const cluster = after(clusterOf(3, { shards: 2 }), joinOf(4), joinOf(5), {
       kind: 'replaceReplica',
       shard: 1,
@@ -168,7 +168,7 @@ describe('nodes of the cluster', () => {
     expect(replicasOf(force(4), 1)).to.deep.equal(before);
   });
 
-  it("label names such as 'constructor' are plain names or refused", () => {
+  it("label names such as 'constructor' are treated as ordinary names or rejected", () => {
     const cluster = clusterOf(1);
     const labels = { constructor: 'x', hasownproperty: 'y' };
     const named = after(cluster, { kind: 'setLabels', node: 1, labels });
@@ -183,14 +183,14 @@ describe('nodes of the cluster', () => {
     expect(Object.getPrototypeOf(findNode(topology, 1)?.labels)).to.equal(Object.prototype);
   });
 
-  it('a node without a host label counts as a host of its own', () => {
+  it('a node without a host label counts as a separate host', () => {
     const nodes = [firstNode(1), firstNode(2, { labels: { host: '1' } })];
     expect(after(emptyTopology, initOf(nodes)).shards[0]?.replicas).to.have.length(2);
   });
 });
 
 describe('slot map of a topology', () => {
-  it('has the version and ranges of the topology, once a cluster exists', () => {
+  it("has the topology's version and slot ranges once the cluster is bootstrapped", () => {
     expect(toSlotMap(emptyTopology)).to.equal(undefined);
     const { slots } = clusterOf(3, { shards: 2 });
     expect(toSlotMap(clusterOf(3, { shards: 2 }))).to.deep.equal({ version: 1, ranges: slots });
@@ -210,7 +210,7 @@ describe('shards and their replicas', () => {
     expect(findShard(again, 1)?.founders).to.deep.equal(findShard(cluster, 1)?.founders);
   });
 
-  it("the wanted number of replicas follows the operator's changes, so that repair does not undo them", () => {
+  it("the target replica count follows the operator's changes, so that repair does not undo them", () => {
     const more = after(cluster, { kind: 'addReplica', shard: 1, node: 4 });
     expect(findShard(more, 1)?.replication).to.equal(4);
     const less = after(
@@ -234,7 +234,7 @@ describe('shards and their replicas', () => {
   const replace: MetaCommand = { kind: 'replaceReplica', shard: 1, from: 1, to: 4, nowMs: 1 };
   const at = findShard(cluster, 1)?.replicas.findIndex(({ node }) => node === 1) ?? -1;
 
-  it("D01: a replacement puts a new replica in the old one's place and opens an operation", () => {
+  it('D01: a replacement swaps in a new replica and starts an operation', () => {
     const replacing = after(cluster, replace);
     const id = cluster.next.replica;
     expect(replicasOf(replacing, 1)[at]).to.equal(`${id} on 4`);
@@ -248,7 +248,7 @@ describe('shards and their replicas', () => {
     });
   });
 
-  it('D06: a cancelled replacement restores the shard, and its replica id is not used again', () => {
+  it('D06: a cancelled replacement restores the shard, and its replica id is never reused', () => {
     for (const state of ['cancelled', 'failed'] as const) {
       const back = after(cluster, replace, {
         kind: 'endOperation',
@@ -263,7 +263,7 @@ describe('shards and their replicas', () => {
     }
   });
 
-  it('the next replacement can begin when one is done', () => {
+  it('a new replacement can start once the previous one is done', () => {
     const done = after(
       cluster,
       replace,
@@ -275,7 +275,7 @@ describe('shards and their replicas', () => {
     expect(nodes).to.have.members([3, 4, 5]);
   });
 
-  it('the topology keeps running operations and the last 100 that ended', () => {
+  it('the topology retains running operations and the last 100 finished ones', () => {
     const begun = after(cluster, replace);
     const many = Array.from({ length: 150 }, (): MetaCommand[] => [
       { kind: 'drain', node: 5, nowMs: 1 },

@@ -19,33 +19,33 @@ describe('D16: the cluster level in the topology', () => {
   const old = clusterOf(3);
   const raised = after(old, { kind: 'setLevel', level: 4 });
 
-  it('only rises', () => {
+  it('the cluster level never decreases', () => {
     expect([old.level, raised.level]).to.deep.equal([3, 4]);
     for (const level of [3, 4])
       expect(apply(raised, { kind: 'setLevel', level }).topology).to.equal(raised);
   });
 
-  it('appears in no written bytes before it rises', () => {
+  it('the cluster level is not serialised until it is raised', () => {
     expect(versionOf(initOf(firstNodes(3)))).to.equal('1');
     expect(headOf(old))
       .to.match(/^\{"format":1,/)
       .and.not.contain('level');
   });
 
-  it('stops older programs once it has risen, by a command and a head that they do not know', () => {
+  it('a raised level stops older versions, through a command version and a header format that they do not know', () => {
     expect(versionOf({ kind: 'setLevel', level: 4 })).to.equal('4');
     expect(versionOf(initOf(firstNodes(3), { level: 4 }))).to.equal('4');
     expect(headOf(raised)).to.match(/^\{"format":4,/);
   });
 
-  it('survives a restart and a snapshot, and is 3 by default', () => {
+  it('the cluster level survives a restart and a snapshot, and defaults to 3', () => {
     expect(decodeTopology(piecesOf(raised)).level).to.equal(4);
     expect(decodeTopology(piecesOf(old)).level).to.equal(3);
     const { level: _, ...released } = old;
     expect(parseTopology(JSON.stringify(released)).level).to.equal(3);
   });
 
-  it('lets programs keep records of unknown kinds, and send them in snapshots', async () => {
+  it('preserves records of unknown kinds, and includes them in snapshots', async () => {
     const engine = new MemoryEngine();
     const machine = new MetaMachine(engine, replicaPrefix(groupId(0), replicaId(1)));
     const batch = engine.batch();
@@ -58,18 +58,18 @@ describe('D16: the cluster level in the topology', () => {
     expect([Buffer.compare(start, key), Buffer.compare(key, end)]).to.deep.equal([-1, -1]);
   });
 
-  it('can be part of init, which is recognised as the same with and without it', () => {
+  it('init may include a level, and counts as the same init with or without it', () => {
     const born = clusterOf(3, { level: 4 });
     expect(born).to.deep.equal({ ...old, level: 4 });
     expect(apply(born, initOf(firstNodes(3))).topology).to.equal(born);
   });
 });
 
-describe('a cluster for a restore', () => {
+describe('a cluster bootstrapped for a restore', () => {
   const restoring = initOf(firstNodes(3), { level: 4, restoring: 'backup-1' });
   const born = after(emptyTopology, restoring);
 
-  it('has shards without slots, a map that says where they belong, and a free migration number', () => {
+  it("has shards without slots, a map of the slots' intended owners, and a reserved migration id", () => {
     const plain = clusterOf(3, { level: 4 });
     expect(born.slots).to.deep.equal(plain.slots);
     expect(born.shards.flatMap(({ birthSlots }) => birthSlots)).to.deep.equal([]);
@@ -77,7 +77,7 @@ describe('a cluster for a restore', () => {
     expect(versionOf(restoring)).to.equal('4');
   });
 
-  it('takes a repetition with the same backup, and refuses another one', () => {
+  it('accepts a retry with the same backup, and rejects a different backup', () => {
     expect(apply(born, restoring).topology).to.equal(born);
     for (const other of [initOf(firstNodes(3)), { ...restoring, restoring: 'backup-2' }])
       expect(reasonOf(apply(born, other).result)).to.equal('initTwice');

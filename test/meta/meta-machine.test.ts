@@ -30,7 +30,7 @@ async function open(engine: Engine, at = prefix): Promise<MetaMachine> {
   return machine;
 }
 
-/** Applies commands like the applier: one batch, which then becomes visible. */
+/** Applies commands as the Raft applier does: in one batch, which then becomes visible. */
 async function apply(
   machine: MetaMachine,
   engine: Engine,
@@ -72,7 +72,7 @@ function moved(id: number, slot: number): MetaCommand {
   return { kind: 'moveSlots', id, slots, keys: 3, bytes: 500, freezeMs: 12, nowMs: 9 };
 }
 
-/** Commands that write, change and delete every kind of piece. */
+/** Commands that create, update and delete every kind of stored record. */
 const history: readonly MetaCommand[] = [
   initOf(firstNodes(4), { shards: 5 }),
   joinOf(9),
@@ -116,7 +116,7 @@ const history: readonly MetaCommand[] = [
 ];
 
 describe('state machine of the metadata group', () => {
-  it('D40: keeps the first cluster and refuses every other init, in the same batch and later', async () => {
+  it('D40: keeps the first cluster and rejects any other init, in the same batch or later', async () => {
     const engine = new MemoryEngine();
     const machine = await open(engine);
     expect(machine.topology).to.deep.equal(emptyTopology);
@@ -127,7 +127,7 @@ describe('state machine of the metadata group', () => {
     expect(machine.topology).to.deep.equal(clusterOf(3, { clusterId: 'one' }));
   });
 
-  it('D40: accepts a repetition of the same init, and writes nothing', async () => {
+  it('D40: accepts a retry of the same init, and writes nothing', async () => {
     const engine = new MemoryEngine();
     const machine = await open(engine);
     await apply(machine, engine, [initNamed('one')]);
@@ -142,7 +142,7 @@ describe('state machine of the metadata group', () => {
     expect(await hashReplica(engine, machine.range)).to.deep.equal(before);
   });
 
-  it('publishes a topology only when its batch is in the engine', async () => {
+  it('publishes a topology only after its batch is written to the engine', async () => {
     const engine = new MemoryEngine();
     const machine = await open(engine);
     const seen: number[] = [];
@@ -157,7 +157,7 @@ describe('state machine of the metadata group', () => {
     expect(seen).to.deep.equal([1]);
   });
 
-  it('R41: stores equal bytes for equal entries, however they are batched, on every replica', async () => {
+  it('R41: stores identical bytes on every replica, however the log entries are batched', async () => {
     const commands = history.map((command) => encodeMetaCommand(command));
     const hashes = await Promise.all(
       [commands.length, 1, 2, 3, 7].map(async (size, n) => {
@@ -184,7 +184,7 @@ describe('state machine of the metadata group', () => {
     expect(reasonOf(await resultOf(again, engine, initNamed('other')))).to.equal('initTwice');
   });
 
-  it('D15: replaces its whole state by that of a snapshot', async () => {
+  it('D15: replaces its whole state when it installs a snapshot', async () => {
     const [from, to] = [new MemoryEngine(), new MemoryEngine()];
     await apply(await open(from), from, [initNamed('one')]);
     const machine = await open(to);
@@ -226,7 +226,7 @@ describe('state machine of the metadata group', () => {
     ['no content', ''],
   ];
   for (const [what, text] of bad) {
-    it(`D16: stops at a command with ${what}, instead of skipping it`, async () => {
+    it(`D16: halts at a command with ${what} instead of skipping it`, async () => {
       const engine = new MemoryEngine();
       const machine = await open(engine);
       const batch = engine.batch();
@@ -239,7 +239,7 @@ describe('state machine of the metadata group', () => {
     });
   }
 
-  it('D16: writes a command with the lowest version that supports it, and reads commands of older programs', async () => {
+  it('D16: encodes a command with the lowest version that supports it, and reads commands from older releases', async () => {
     const versionOf = (command: MetaCommand): string | undefined =>
       /"version":(\d+)/.exec(textOf(encodeMetaCommand(command)))?.[1];
     expect(versionOf({ kind: 'setSetting', name: 'repairsMax', value: 5 })).to.equal('1');
@@ -260,7 +260,7 @@ describe('state machine of the metadata group', () => {
     expect(reasonOf(await resultOf(machine, engine, setting))).to.equal('badSetting');
   });
 
-  it('D16: stays readable for programs without migrations until the first migration', async () => {
+  it('D16: stays readable by releases without migration support until the first migration', async () => {
     const engine = new MemoryEngine();
     const machine = await open(engine);
     const formatOf = (): unknown => {
@@ -281,12 +281,12 @@ describe('state machine of the metadata group', () => {
     expect(formatOf()).to.equal(2);
   });
 
-  it('D16: refuses to encode a command of the wrong shape, so that it cannot reach the log', () => {
+  it('D16: refuses to encode a malformed command, so that it cannot reach the log', () => {
     for (const weight of [Number.NaN, Number.POSITIVE_INFINITY])
       expect(() => encodeMetaCommand({ kind: 'setWeight', node: 1, weight })).to.throw();
   });
 
-  it('reports changes of leadership to its owner', async () => {
+  it('reports leadership changes to its owner', async () => {
     const machine = await open(new MemoryEngine());
     const seen: boolean[] = [];
     machine.onLeading = ({ leading }) => seen.push(leading);

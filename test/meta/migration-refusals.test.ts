@@ -2,7 +2,7 @@ import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { after, clusterOf } from './clusters.js';
 import { refuses } from './refusal-rows.js';
 
-describe('refusals about migrations', () => {
+describe('rejected migration commands', () => {
   const span = (from: number, to = from): { first: number; last: number } => ({
     first: from,
     last: to,

@@ -56,7 +56,7 @@ function ownerOf({ slots }: Topology, slot: number): { shard: number; epoch: num
 describe('a migration in the topology', () => {
   const running = after(cluster, start());
 
-  it('starts at once if it may, with adjacent ranges joined', () => {
+  it('starts immediately if the limits allow, and merges adjacent ranges', () => {
     const slots = [5, 3, 4, 9].map((slot) => ({ first: slot, last: slot }));
     const { topology, result } = apply(cluster, start([{ slots, source: 1, target: 2 }]));
     expect(result).to.have.deep.property('issued', { migrations: [1] });
@@ -72,14 +72,14 @@ describe('a migration in the topology', () => {
     });
   });
 
-  it('does not start if another move of the same command is refused', () => {
+  it('does not start if another move in the same command is rejected', () => {
     const good = { slots: [{ first: 0, last: 9 }], source: 1, target: 2 };
     const { topology, result } = apply(cluster, start([good, { ...good, target: 3 }]));
     expect(reasonOf(result)).to.equal('slotMigrating');
     expect(topology).to.equal(cluster);
   });
 
-  it('D31: gives its slots to the target with the next epoch, and is done after the last one', () => {
+  it('D31: assigns its slots to the target with the next epoch, and completes after the last slot', () => {
     const half = after(running, moved(0, 49));
     expect(ownerOf(half, 49)).to.deep.equal({ shard: 2, epoch: 2 });
     expect(ownerOf(half, 50)).to.deep.equal({ shard: 1, epoch: 1 });
@@ -100,7 +100,7 @@ describe('a migration in the topology', () => {
     ]);
   });
 
-  it('D30: ignores a repeated report', () => {
+  it('D30: ignores a duplicate report', () => {
     const half = after(running, moved(0, 49));
     expect(apply(half, moved(0, 49)).topology).to.equal(half);
     const more = after(half, moved(40, 59));
@@ -117,7 +117,7 @@ describe('a migration in the topology', () => {
     expect(ownerOf(back, 0)).to.deep.equal({ shard: 1, epoch: 3 });
   });
 
-  it('leaves moved slots at the target when it is cancelled, and ends when its source reports that', () => {
+  it('leaves moved slots at the target when cancelled, and ends once the source confirms', () => {
     const cancelling = after(running, moved(0, 9), set('cancel'));
     expect(migrationOf(cancelling)).to.deep.include({ state: 'cancelling', reason: 'cancel it' });
     const ended = after(cancelling, moved(10, 19), end);
@@ -128,7 +128,7 @@ describe('a migration in the topology', () => {
     expect(migrationOf(after(cancelling, moved(10, 99))).state).to.equal('done');
   });
 
-  it('fails when its source reports that, and keeps the reason', () => {
+  it('fails when the source reports a failure, and records the reason', () => {
     const failing = after(running, fail);
     expect(migrationOf(failing)).to.deep.include({ state: 'failing', reason: 'no room' });
     expect(migrationOf(after(failing, end))).to.deep.include({ state: 'failed', endedMs: 8_000 });
@@ -152,7 +152,7 @@ describe('a migration in the topology', () => {
       expect(apply(topology, command).topology, command.kind).to.equal(topology);
   });
 
-  it('ends at once when it is cancelled before it ran', () => {
+  it('ends immediately when cancelled before it has started', () => {
     const queued = after(cluster, limit(0), start());
     expect(statesOf(queued)).to.deep.equal(['queued']);
     const paused = after(queued, set('pause'));
@@ -165,13 +165,13 @@ describe('a migration in the topology', () => {
       });
   });
 
-  it('ends only after a cleanup by its source if it ran before, even if it is queued again', () => {
+  it("waits for the source's cleanup before ending if it has ever run, even when queued again", () => {
     const queued = after(running, set('pause'), limit(0), set('resume'));
     expect(migrationOf(queued)).to.deep.include({ state: 'queued', hasRun: true });
     expect(migrationOf(after(queued, set('cancel'))).state).to.equal('cancelling');
   });
 
-  it('is kept while it is open, with the last 100 that ended', () => {
+  it('retains all open migrations and the last 100 finished ones', () => {
     let topology = after(cluster, start(), limit(0));
     for (let round = 0; round < 120; round++) {
       const slots = [{ first: 5000, last: 5000 }];
@@ -184,7 +184,7 @@ describe('a migration in the topology', () => {
     ]);
   });
 
-  it('D07: stays open when its source or target is recovered by force', () => {
+  it('D07: stays open when its source or target undergoes a forced recovery', () => {
     const half = after(running, moved(0, 49));
     const [survivor] = half.shards[0]?.replicas ?? [];
     if (survivor === undefined) throw new Error('shard 1 has no replica');
@@ -195,11 +195,11 @@ describe('a migration in the topology', () => {
   });
 });
 
-describe('the queue of migrations', () => {
+describe('the migration queue', () => {
   const move = (source: number, target: number, first: number): MetaCommand =>
     start([{ slots: [{ first, last: first }], source, target }]);
 
-  it('runs as many at a time as migrationsMax allows, in the order of their ids', () => {
+  it('runs up to migrationsMax migrations at a time, in id order', () => {
     const four = after(
       cluster,
       limit(2),
@@ -227,7 +227,7 @@ describe('the queue of migrations', () => {
     expect(statesOf(after(four, limit(0)))).to.deep.equal(statesOf(four));
   });
 
-  it('runs at most one from each source and two to each target', () => {
+  it('runs at most one migration per source and two per target', () => {
     const topology = after(
       cluster,
       limit(64),
@@ -246,8 +246,8 @@ describe('the queue of migrations', () => {
   });
 });
 
-describe('shards that are merged, split and removed', () => {
-  it('a merge gives all slots to the others in equal, contiguous shares', () => {
+describe('merging, splitting and removing shards', () => {
+  it('a merge distributes all slots to the other shards in equal, contiguous shares', () => {
     const merging = after(cluster, { kind: 'mergeShard', shard: 2, into: [4, 1], nowMs });
     expect(merging.migrations.map(({ target, slots }) => ({ target, slots }))).to.deep.equal([
       { target: 4, slots: [{ first: 4096, last: 6143 }] },
@@ -262,7 +262,7 @@ describe('shards that are merged, split and removed', () => {
     });
   });
 
-  it('a split gives equal shares to the new shards, and the shard keeps the first share', () => {
+  it('a split gives equal shares to the new shards, and the original shard keeps the first share', () => {
     const splitting = after(cluster, { kind: 'splitShard', shard: 1, into: 3, nowMs });
     expect(splitting.shards.map(({ id }) => id)).to.deep.equal([1, 2, 3, 4, 5, 6]);
     expect(splitting.shards[5]?.replicas).to.have.length(3);
@@ -274,7 +274,7 @@ describe('shards that are merged, split and removed', () => {
     expect(few.shards[4]?.replicas).to.have.length(1);
   });
 
-  it('a cancelled merge cancels its migrations', () => {
+  it('cancelling a merge cancels its migrations', () => {
     const merging = after(cluster, { kind: 'mergeShard', shard: 2, into: [4, 1], nowMs });
     const cancelled = after(merging, {
       kind: 'endOperation',
@@ -286,7 +286,7 @@ describe('shards that are merged, split and removed', () => {
     expect(statesOf(cancelled)).to.deep.equal(['cancelling', 'cancelled']);
   });
 
-  it('D01: a shard without slots can be removed: its id is not used again, and its replacement ends', () => {
+  it('D01: removing a shard without slots ends its replacement, and its id is never reused', () => {
     const created = after(cluster, { kind: 'createShard', replication: 3 });
     const [first] = created.shards[4]?.replicas ?? [];
     const free = created.nodes.find(

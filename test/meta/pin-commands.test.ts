@@ -50,7 +50,7 @@ function only({ pins }: Topology): Topology['pins'][number] {
 }
 
 describe('a pin in the metadata group', () => {
-  it('D25: begins in the shard of its hash slot, and migrates to the target once it has its keys', () => {
+  it('D25: starts in the shard of its hash slot, and migrates to the target once it holds its keys', () => {
     const begun = after(cluster, pin('a', 2));
     expect(only(begun)).to.include({ slot: 16_384, state: 'pinning', shard: 4, epoch: 0 });
     expect(hashSlotOfPin(only(begun))).to.equal(slotOfA);
@@ -64,7 +64,7 @@ describe('a pin in the metadata group', () => {
     expect(arrived.slots, 'hash slots stay').to.equal(cluster.slots);
   });
 
-  it('D25: returns to the shard of its hash slot when it is unpinned, and its id is never used again', () => {
+  it('D25: returns to the shard of its hash slot when unpinned, and its id is never reused', () => {
     const there = after(cluster, pin('a', 2), filled(16_384), moved(2, 16_384));
     const elsewhere = after(there, start(slotOfA, 4, 3), moved(3, slotOfA));
     const back = after(elsewhere, unpin('a'));
@@ -84,7 +84,7 @@ describe('a pin in the metadata group', () => {
     expect(apply(there, { kind: 'pinGone', slot: 16_384 }).topology).to.equal(there);
     const failed = after(there, { kind: 'failMigration', id: 2, reason: 'x' });
     const ended = after(failed, { kind: 'endMigration', id: 2, nowMs: 14 });
-    // At home already: nothing to migrate.
+    // The pin is already in the shard of its hash slot, so no migration is needed.
     const back = after(ended, unpin('a'));
     expect(back.migrations).to.have.length(1);
     expect(apply(back, unpin('a')).topology).to.equal(back);

@@ -20,7 +20,7 @@ function spread(values: readonly number[]): number {
   return Math.max(...values) - Math.min(...values);
 }
 
-describe('placement of replicas', () => {
+describe('replica placement', () => {
   it('gives nodes of equal weight the same number of replicas and leaders, plus or minus one', () => {
     const sizes = fc.record({
       hosts: fc.integer({ min: 1, max: 10 }),
@@ -43,7 +43,7 @@ describe('placement of replicas', () => {
     );
   });
 
-  it('gives nodes of unequal weight their shares of replicas and leaders, within 1.5', () => {
+  it('gives nodes a share of replicas and leaders proportional to their weight, within 1.5', () => {
     const weights = fc.array(fc.integer({ min: 50, max: 200 }), { minLength: 3, maxLength: 10 });
     fc.assert(
       fc.property(
@@ -67,7 +67,7 @@ describe('placement of replicas', () => {
     );
   });
 
-  it('gives even a very heavy node only one replica of each shard', () => {
+  it('gives a node only one replica of each shard, however high its weight', () => {
     const nodes = [firstNode(1, { weight: 1000 }), firstNode(2), firstNode(3)];
     const topology = after(emptyTopology, initOf(nodes, { shards: 10, replication: 2 }));
     expect(sharesOf(topology).map(({ replicas }) => replicas)).to.deep.equal([10, 5, 5]);

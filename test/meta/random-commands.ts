@@ -4,7 +4,7 @@ import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { firstNode, initOf, joinOf } from './clusters.js';
 
-/** Small ranges of ids, so that commands affect each other. */
+/** Ids come from a small range, so that commands affect each other. */
 const number = fc.integer({ min: 1, max: 7 });
 const shard = fc.integer({ min: 1, max: 4 });
 const nowMs = fc.integer({ min: 0, max: 10_000 });
@@ -59,7 +59,10 @@ const anything: fc.Arbitrary<MetaCommand> = fc.oneof(
   fc.constant(initOf([firstNode(1)])),
 );
 
-/** Commands by weight: those that depend on others or on chance are more frequent. */
+/**
+ * Generates weighted commands. Those that depend on other commands or on luck to succeed are more
+ * frequent.
+ */
 export const command: fc.Arbitrary<MetaCommand> = fc.oneof(
   { weight: 6, arbitrary: anything },
   {
@@ -103,7 +106,7 @@ export const command: fc.Arbitrary<MetaCommand> = fc.oneof(
   },
 );
 
-/** Slots of the first shards and at their borders, a few at a time. */
+/** Generates a few slots at a time, from the first shards and their boundaries. */
 const slots = fc
   .uniqueArray(fc.constantFrom(0, 3, 4, 8, 5461, 8190, 8192, 16_380), {
     minLength: 1,
@@ -116,7 +119,7 @@ const slots = fc
   );
 const migration = fc.integer({ min: 1, max: 8 });
 
-/** A tag whose keys have this slot. */
+/** Returns a hash tag that maps to this slot. */
 function tagIn(slot: number): string {
   for (let n = 0; ; n++) if (slotOf(Buffer.from(`{${n}}`)) === slot) return `{${n}}`;
 }

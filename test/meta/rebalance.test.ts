@@ -28,7 +28,7 @@ function finished(topology: Topology): Topology {
   return finished(after(topology, { kind: 'moveSlots', id, slots, ...counts, nowMs }));
 }
 
-/** Slots given to shards 1 to `count` at random, in ranges. */
+/** Generates topologies whose slot ranges are randomly assigned to shards 1 to `count`. */
 const scattered = (count: number): fc.Arbitrary<Topology> => {
   const base = clusterOf(3, { shards: count });
   return fc
@@ -50,8 +50,8 @@ const scattered = (count: number): fc.Arbitrary<Topology> => {
 
 const settingMax: MetaCommand = { kind: 'setSetting', name: 'migrationsMax', value: 64 };
 
-describe('the plan of a rebalance', () => {
-  it('gives every shard its share by weight within one slot, and moves no slot needlessly', () => {
+describe('the rebalance plan', () => {
+  it('gives every shard its weighted share to within one slot, and moves no slot needlessly', () => {
     const weights = fc.array(fc.integer({ min: 0, max: 5 }), { minLength: 6, maxLength: 6 });
     fc.assert(
       fc.property(scattered(6), weights, (topology, given) => {
@@ -83,7 +83,8 @@ describe('the plan of a rebalance', () => {
 
   it('rounds shares up where that avoids a move', () => {
     const base = clusterOf(3, { shards: 3 });
-    // 5461 1/3 each: one of the shards may have one more, and it is one that would have to give it away.
+    // Each share is 5461 1/3. One shard may keep an extra slot, and the plan picks a shard that
+    // already has it.
     const slots: readonly SlotRange[] = [
       { first: 0, last: 4999, shard: 1, epoch: 1 },
       { first: 5000, last: 10_921, shard: 2, epoch: 1 },
@@ -93,7 +94,7 @@ describe('the plan of a rebalance', () => {
     expect(moves.reduce((sum, move) => sum + countSlots(move.slots), 0)).to.equal(461);
   });
 
-  it('leaves shards alone whose share is within the threshold', () => {
+  it('skips shards whose share is within the threshold', () => {
     const base = clusterOf(3, { shards: 2 });
     const cut = (at: number): Topology => ({
       ...base,
@@ -107,7 +108,7 @@ describe('the plan of a rebalance', () => {
     expect(planRebalance(cut(8193), { thresholdPercent: 0 }).moves).to.have.length(1);
   });
 
-  it('gives a new shard its share as one range from each of the others', () => {
+  it('gives a new shard its share as one range from each other shard', () => {
     const topology = after(clusterOf(3, { shards: 3 }), { kind: 'createShard', replication: 3 });
     const { moves, shares } = planRebalance(topology);
     expect(moves.map(({ source, target, slots }) => [source, target, slots.length])).to.deep.equal([
@@ -118,7 +119,7 @@ describe('the plan of a rebalance', () => {
     expect(shares.map(({ share }) => share)).to.deep.equal([4096, 4096, 4096, 4096]);
   });
 
-  it('uses the weight of its nodes for a shard by default', () => {
+  it("derives a shard's default weight from the weights of its nodes", () => {
     const topology = after(clusterOf(2, { shards: 2, replication: 1 }), {
       kind: 'setWeight',
       node: 1,
@@ -142,7 +143,7 @@ describe('the plan of a rebalance', () => {
     expect(plan.moves.some(({ target }) => target === 2)).to.equal(false);
   });
 
-  it('leaves migrating slots alone, and counts them at their target', () => {
+  it('does not move migrating slots, and counts them towards their target', () => {
     const topology = after(clusterOf(3, { shards: 2 }), {
       kind: 'startMigrations',
       moves: [{ slots: [{ first: 0, last: 8191 }], source: 1, target: 2 }],
@@ -174,7 +175,7 @@ describe('the plan of a rebalance', () => {
     expect(new Set(moves.map(({ target }) => target)).size).to.equal(slotCount - 1);
   });
 
-  it('refuses invalid options', () => {
+  it('rejects invalid options', () => {
     const cluster = clusterOf(3, { shards: 2 });
     const said = (weights: readonly (readonly [number, number])[], thresholdPercent = 2): unknown =>
       validateRebalanceOptions(cluster, { weights: new Map(weights), thresholdPercent });

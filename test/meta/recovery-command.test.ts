@@ -18,8 +18,8 @@ function recovered(topology: Topology, group: number, generation: number): Topol
   return applyCommand(topology, { command }).topology;
 }
 
-describe('D07: the topology after a recovery', () => {
-  it('names only the survivor, wants as many replicas as before, and ignores a repeated report', () => {
+describe('D07: the topology after a forced recovery', () => {
+  it('lists only the surviving replica, keeps the target replica count, and ignores a duplicate report', () => {
     const now = recovered(three, 1, 1);
     const [before] = three.shards;
     expect(now.shards).to.deep.equal([
@@ -29,7 +29,7 @@ describe('D07: the topology after a recovery', () => {
     expect(recovered(recovered(three, 1, 2), 1, 1).shards[0]?.generation).to.equal(2);
   });
 
-  it('D01: issues no id and has no version that the lost majority may have used', () => {
+  it('D01: skips all ids and versions that the lost majority may have used', () => {
     const now = recovered(three, 0, 1);
     expect(now.metadata).to.have.length(1);
     expect(now.version).to.be.greaterThan(three.version + 1_000_000);
@@ -37,7 +37,7 @@ describe('D07: the topology after a recovery', () => {
       expect(now.next[kind]).to.equal(three.next[kind] + 1_000_001);
   });
 
-  it('D01 D16: issues no pin id that the lost majority may have used, unless a program without pins wrote the command', () => {
+  it('D01 D16: skips the pin ids that the lost majority may have used, unless the command is from a release without pins', () => {
     const members = three.metadata.slice(0, 1);
     const command: MetaCommand = { kind: 'recoverGroup', group: 0, generation: 1, members };
     const idAfter = (version?: 2): number =>
@@ -46,7 +46,7 @@ describe('D07: the topology after a recovery', () => {
     expect(idAfter(2), 'as that program has applied it').to.equal(three.next.pin);
   });
 
-  it('D01: is newer after the later of two recoveries of the metadata group, and issues other ids', () => {
+  it('D01: the later of two metadata group recoveries yields a newer topology and different ids', () => {
     const [one, other] = [1_900_000_000 * 2 ** 20 + 5, 1_900_000_001 * 2 ** 20 + 70_000];
     const earlier = recovered(three, 0, one);
     const later = recovered(three, 0, other);
@@ -55,11 +55,11 @@ describe('D07: the topology after a recovery', () => {
     expect(later.next.replica).to.be.below(three.next.replica + 2_000_000);
   });
 
-  it('takes the members of each shard again, as the metadata group may have forgotten changes', () => {
+  it('adopts the members that each shard reports, because the metadata group may have lost changes', () => {
     const now = recovered(three, 0, 5);
     const told = (members: readonly { replica: number; node: number }[]): Topology =>
       after(now, { kind: 'recoverGroup', group: 1, generation: 0, members: [...members] });
-    // The lost nodes had replaced replica 3 on its node, which no other node knew.
+    // The lost nodes had replaced replica 3 on the same node, without any other node knowing.
     const [one, two] = three.shards[0]?.replicas ?? [];
     if (one === undefined || two === undefined) throw new Error('three replicas');
     const moved = told([one, two, { replica: three.next.replica + 7, node: 3 }]);
@@ -74,7 +74,7 @@ describe('D07: the topology after a recovery', () => {
     expect(same.shards).to.deep.equal(three.shards);
   });
 
-  it('is the same after it was stored and loaded', () => {
+  it('is unchanged after being stored and loaded', () => {
     for (const now of [recovered(recovered(three, 0, 1), 1, 3), recovered(three, 0, 1)])
       expectReadBack(now);
   });

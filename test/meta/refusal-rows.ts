@@ -1,4 +1,4 @@
-/** Rows of commands that must be refused, one test each. */
+/** Declares one test for each table row of a command that must be rejected. */
 import { expect } from 'chai';
 import type { MetaCommand, RejectionReason } from '../../src/meta/commands/schema.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
@@ -15,7 +15,7 @@ export type Row = readonly [
 export function refuses(topology: Topology, rows: readonly Row[]): void {
   deeplyFrozen(topology);
   for (const [name, command, reason, says] of rows) {
-    it(`refuses ${name} (${reason}) and changes nothing`, () => {
+    it(`rejects ${name} (${reason}) and changes nothing`, () => {
       const { topology: left, result } = apply(topology, command);
       expect(reasonOf(result)).to.equal(reason);
       expect(result.kind === 'refused' ? result.message : '').to.contain(says);

@@ -17,7 +17,7 @@ import { refuses } from './refusal-rows.js';
 const three = firstNodes(3);
 const onOneHost = three.map((node) => ({ ...node, labels: { host: 'a' } }));
 
-describe('init of a cluster', () => {
+describe('the init command', () => {
   refuses(emptyTopology, [
     ['every other command before it', joinOf(1), 'noCluster', 'quorate cluster init'],
     ['no shards', initOf(three, { shards: 0 }), 'badShardCount', 'from 1 to 1024, got 0'],
@@ -87,7 +87,7 @@ describe('init of a cluster', () => {
     ],
   ]);
 
-  it('D40: is accepted again, even if the cluster has changed since', () => {
+  it('D40: accepts a retried init, even if the cluster has changed since', () => {
     const moved = after(cluster, joinOf(4), { kind: 'setWeight', node: 1, weight: 7 });
     for (const command of [
       initOf(three),
@@ -99,7 +99,7 @@ describe('init of a cluster', () => {
     }
   });
 
-  it('D01: issues each replica id once, above those of the metadata group', () => {
+  it('D01: issues unique replica ids, higher than those of the metadata group', () => {
     const ids = cluster.shards.flatMap(({ replicas }) => replicas.map(({ replica }) => replica));
     expect(ids).to.deep.equal(ids.map((_, at) => at + 4));
     expect(cluster.next).to.deep.equal({
@@ -113,7 +113,7 @@ describe('init of a cluster', () => {
   });
 });
 
-describe('refusals about nodes', () => {
+describe('rejected node commands', () => {
   const cluster = after(
     clusterOf(4),
     joinOf(5),
@@ -290,7 +290,7 @@ describe('refusals about nodes', () => {
   ]);
 });
 
-describe('refusals about shards, settings and operations', () => {
+describe('rejected shard, setting and operation commands', () => {
   const cluster = after(
     clusterOf(3),
     joinOf(4, { labels: { host: 'a' } }),
@@ -439,7 +439,7 @@ describe('refusals about shards, settings and operations', () => {
     ],
   ]);
 
-  it('refuses a command for another map version, lower or higher', () => {
+  it('rejects a command for a different map version, whether lower or higher', () => {
     const { version } = cluster;
     const command: MetaCommand = { kind: 'setWeight', node: 1, weight: 5 };
     expect(reasonOf(apply(cluster, command, version - 1).result)).to.equal('versionMoved');
@@ -451,7 +451,7 @@ describe('refusals about shards, settings and operations', () => {
     });
   });
 
-  it('refuses the 257th node', () => {
+  it('rejects the 257th node', () => {
     const nodes = Array.from({ length: 256 }, (_, at) => firstNode(at + 1));
     const filled = after(emptyTopology, initOf(nodes, { shards: 1 }));
     const { result } = apply(filled, joinOf(300));

@@ -15,7 +15,7 @@ import { clusterOf, firstNodes, initOf } from './clusters.js';
 const hash = 'a1'.repeat(32);
 const role = { kind: 'setRole', read: [''], write: [], backup: false, operate: false } as const;
 
-/** One of each kind, each of which changes something. */
+/** One command of each kind. Every command changes the permissions. */
 const history: readonly PermissionCommand[] = [
   { ...role, name: 'reader' },
   { ...role, name: 'other', operate: true },
@@ -49,8 +49,8 @@ function refusal(command: MetaCommand, rights: Permissions): string {
   return result.kind === 'refused' ? result.reason : result.kind;
 }
 
-describe('The rights in the metadata group', () => {
-  it('change by commands, each of which raises the map version', () => {
+describe('permissions in the metadata group', () => {
+  it('applies permission commands, each of which raises the map version', () => {
     const { version, ...rights } = after(history);
     const { kind: _, ...reader } = { ...role, name: 'reader' };
     expect(version).to.be.greaterThan(0);
@@ -58,12 +58,12 @@ describe('The rights in the metadata group', () => {
       enabled: true,
       roles: [reader],
       users: [{ name: 'ann', roles: ['reader'] }],
-      // Those of bob are gone with him.
+      // Deleting bob also deleted his auth tokens.
       tokens: [{ id: 'aaaaaaaa', user: 'ann', hash, expiresAtMs: 0 }],
     });
   });
 
-  it('refuse what is malformed, unknown or in use, and change nothing then', () => {
+  it('rejects commands about malformed, unknown or in-use items, and changes nothing', () => {
     const rights = after(history.slice(0, 8));
     const cases: readonly (readonly [PermissionCommand, string])[] = [
       [{ ...role, name: 'No Name' }, 'badRight'],
@@ -81,7 +81,7 @@ describe('The rights in the metadata group', () => {
       expect(refusal(command, rights), JSON.stringify(command)).to.equal(reason);
   });
 
-  it('need cluster level 4, and no topology tells them', () => {
+  it('requires cluster level 4, and keeps permissions out of the topology', () => {
     expect(history.map(requiredCommandVersion)).to.deep.equal(history.map(() => 4));
     const [first] = history;
     if (first === undefined) throw new Error('no command');
@@ -89,7 +89,7 @@ describe('The rights in the metadata group', () => {
     expect(JSON.stringify(topology)).not.to.include('reader');
   });
 
-  it('R41: are in the engine, whatever the batches, and so in snapshots', async () => {
+  it('R41: stores the same permissions in the engine however entries are batched, so that snapshots include them', async () => {
     const prefix = replicaPrefix(groupId(0), replicaId(1));
     const hashes: string[] = [];
     for (const size of [1, 4, history.length]) {

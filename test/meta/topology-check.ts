@@ -1,4 +1,4 @@
-/** Checks every topology, and each step to the next one, in a slow and obvious way. */
+/** Checks the invariants of every topology and of each transition, using slow but simple code. */
 import { expect } from 'chai';
 import { pinsOverlap } from '../../src/slots/pins.js';
 import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
@@ -13,7 +13,7 @@ import {
   type Topology,
 } from '../../src/meta/topology/topology.js';
 
-/** Remembers what each id meant during a whole history. */
+/** Tracks what each id has referred to over a whole history. */
 export class TopologyCheck {
   private readonly replicas = new Map<number, string>();
   private readonly nodes = new Map<number, string>();
@@ -27,7 +27,7 @@ export class TopologyCheck {
 
   check(topology: Topology): void {
     const { before } = this;
-    // Values are never changed in place, so the same object was checked before.
+    // Topologies are immutable, so an identical object has already been checked.
     if (topology.slots !== before?.slots) this.checkSlots(topology);
     this.checkNodes(topology);
     this.checkShards(topology);
@@ -41,7 +41,10 @@ export class TopologyCheck {
     this.before = topology;
   }
 
-  /** Checks that an existing shard owns each slot exactly once, and that the map has its only form. */
+  /**
+   * Checks that each slot is owned by exactly one existing shard, and that the slot map is in
+   * canonical form.
+   */
   private checkSlots({ slots, shards }: Topology): void {
     let next = 0;
     slots.forEach(({ first, last, shard, epoch }, at) => {
@@ -57,7 +60,7 @@ export class TopologyCheck {
     expect(next, 'all slots').to.equal(slotCount);
   }
 
-  /** Checks that epochs never fall, and that each one has a single owner. */
+  /** Checks that epochs never decrease, and that each epoch has a single owner. */
   private checkOwner(slot: number, shard: number, epoch: number): void {
     const [owner = 0, known = 0] = [this.owners[slot], this.epochs[slot]];
     if (epoch < known || (epoch === known && owner !== shard))

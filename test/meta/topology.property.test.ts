@@ -13,7 +13,10 @@ import { after, firstNode, initOf } from './clusters.js';
 import { command, first, migrating, pinning } from './random-commands.js';
 import { deeplyFrozen, TopologyCheck } from './topology-check.js';
 
-/** Runs a history with every check after every command, and counts what happened. */
+/**
+ * Applies a history, checks all invariants after every command, and counts the events that
+ * occurred.
+ */
 function play(commands: readonly MetaCommand[], happened?: Map<string, number>): Topology {
   const check = new TopologyCheck();
   const pieces = new Map<string, string>();
@@ -44,7 +47,10 @@ function play(commands: readonly MetaCommand[], happened?: Map<string, number>):
   return topology;
 }
 
-/** Plays random histories, then those of a fixed seed, whose counts do not depend on chance. Undefined: not at full size. */
+/**
+ * Runs random histories, then fixed-seed histories, and returns the deterministic event counts of
+ * the latter. Returns undefined in a reduced run.
+ */
 function playMany(histories: fc.Arbitrary<MetaCommand[]>): Map<string, number> | undefined {
   const happened = new Map<string, number>();
   const played = fc.property(first, histories, (init, commands) => {
@@ -58,10 +64,10 @@ function playMany(histories: fc.Arbitrary<MetaCommand[]>): Map<string, number> |
 }
 
 describe('any sequence of metadata commands', () => {
-  it('D01: keeps one owner for each slot, replicas on different hosts, and ids unique, also over restarts', () => {
+  it('D01: keeps one owner per slot, replicas on distinct hosts, and ids unique, even across restarts', () => {
     const happened = playMany(fc.array(command, { minLength: 20, maxLength: 60 }));
     if (happened === undefined) return;
-    // A rule is tested only if its case has occurred.
+    // Checks that each case occurred, because otherwise its rule was not tested.
     for (const kind of [
       'init',
       'addNode',
@@ -91,7 +97,7 @@ describe('any sequence of metadata commands', () => {
       expect(happened.get(kind) ?? 0, `${kind} happened`).to.be.greaterThan(0);
   });
 
-  it('D30: keeps each slot in one shard and at most one migration, with epochs and ids that never fall', () => {
+  it('D30: keeps each slot in one shard and at most one migration, and never lowers epochs or ids', () => {
     const happened = playMany(fc.array(migrating, { minLength: 30, maxLength: 80 }));
     if (happened === undefined) return;
     for (const kind of [
@@ -118,7 +124,7 @@ describe('any sequence of metadata commands', () => {
       expect(happened.get(kind) ?? 0, `${kind} happened`).to.be.greaterThan(0);
   });
 
-  it('D25: keeps pins disjoint, each in one shard, with ids that are never used again', () => {
+  it('D25: keeps pins disjoint and each in one shard, and never reuses their ids', () => {
     const some = fc.oneof({ weight: 5, arbitrary: pinning }, { weight: 2, arbitrary: migrating });
     const happened = playMany(fc.array(some, { minLength: 30, maxLength: 80 }));
     if (happened === undefined) return;
@@ -136,7 +142,7 @@ describe('any sequence of metadata commands', () => {
       expect(happened.get(kind) ?? 0, `${kind} happened`).to.be.greaterThan(0);
   });
 
-  it('R41: makes equal topologies from equal commands, down to the order of fields', () => {
+  it('R41: produces identical topologies from identical commands, including field order', () => {
     fc.assert(
       fc.property(
         first,

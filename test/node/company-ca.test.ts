@@ -11,7 +11,7 @@ import { ManualClock } from '../support/manual-clock.js';
 
 const twoNodes = '1=a:1/a:2,2=b:1/b:2';
 
-describe("a node with a certificate of a company's CA", () => {
+describe('a node with a certificate from a corporate CA', () => {
   let directory: string;
   let root: Signed;
   let middle: Signed;
@@ -48,7 +48,7 @@ describe("a node with a certificate of a company's CA", () => {
 
   const openCredentials = (): Credentials => new Credentials(directory, Date.now, 'node.quorate');
 
-  it('reads certificates that share a line, and ignores the expiry of a CA outside its chain', async () => {
+  it('reads PEM certificates with no line break between them, and ignores the expiry of a CA outside its chain', async () => {
     await install(middle, [otherRoot, root]);
     const tls = await start();
     assert.deepEqual([tls.status().warnings, Math.round(tls.daysLeft)], [[], 300]);
@@ -89,7 +89,7 @@ describe("a node with a certificate of a company's CA", () => {
       assert.equal(credentials.context, context);
     });
 
-  it('starts and renews with a certificate for servers only if it has no peers, and warns', async () => {
+  it('accepts a server-only certificate at startup and reload only if the node has no peers, and warns', async () => {
     await install(middle, [root], ['serverAuth']);
     const tls = await start('1=a:1/a:2');
     assert.match(tls.status().warnings.join(), /^no other node can work with .*clientAuth/);

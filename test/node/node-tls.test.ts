@@ -11,7 +11,7 @@ function configOf(flags: Readonly<Record<string, string>>): Config {
   return loadConfig({ flags: { ...first, ...flags }, environment: {}, file: undefined });
 }
 
-describe('what a node says of its TLS', () => {
+describe("a node's TLS status and warnings", () => {
   let certificates: Certificates;
   let clock: ManualClock;
   let lines: string[];
@@ -35,7 +35,7 @@ describe('what a node says of its TLS', () => {
       log: (level, _, message) => lines.push(`${level} ${message}`),
     });
 
-  it('warns if other machines reach it without TLS', () => {
+  it('warns if other machines can reach the node without TLS', () => {
     for (const flags of [
       { clientAddress: '10.0.0.1:7400' },
       { peerAddress: 'db1:7401' },
@@ -49,7 +49,7 @@ describe('what a node says of its TLS', () => {
     }
   });
 
-  it('is silent on one machine, and with TLS', () => {
+  it('does not warn on a single machine, or when TLS is enabled', () => {
     for (const flags of [{}, { tls: certificates.anyNode, listenHost: '0.0.0.0' }]) {
       const tls = open(flags);
       expect(tls.status().warnings).to.deep.equal([]);
@@ -59,7 +59,7 @@ describe('what a node says of its TLS', () => {
     expect(lines).to.deep.equal([]);
   });
 
-  it('warns each day from 30 days before the end of its certificate', () => {
+  it('warns daily from 30 days before its certificate expires', () => {
     const tls = open({ tls: certificates.anyNode });
     clock.jump(300 * dayMs);
     expect(lines).to.deep.equal([]);
@@ -74,7 +74,7 @@ describe('what a node says of its TLS', () => {
     tls.close();
   });
 
-  it('counts connections without TLS while it takes them', () => {
+  it('reports the number of plaintext connections while it still accepts them', () => {
     const tls = open({ tls: certificates.anyNode, tlsMode: 'prefer' });
     expect(tls.status()).to.deep.include({ tls: 'prefer', plainConnections: 0 });
     expect(tls.status().warnings.join()).to.include('0 are open: when no node has any');

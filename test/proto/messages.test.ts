@@ -4,8 +4,8 @@ import { expect } from 'chai';
 import { protoFiles, protoDirectory, lookupMessageType } from '../../proto/definitions.js';
 
 /**
- * The source of the interfaces, beside the .proto files. Types are gone at run time, so their text is
- * compared: one field a line, as the formatter keeps it.
+ * The source text of the message interfaces. Types do not exist at run time, so the tests parse the
+ * text, which the formatter keeps at one field per line.
  */
 const source = ['messages.ts', 'backup-messages.ts']
   .map((file) => readFileSync(join(protoDirectory, file), 'utf8'))
@@ -13,7 +13,7 @@ const source = ['messages.ts', 'backup-messages.ts']
 
 interface Interface {
   readonly name: string;
-  /** Field name to its type as written, with `?` in front of it where it may be left out. */
+  /** Maps each field name to its declared type, prefixed with `?` if the field is optional. */
   readonly fields: ReadonlyMap<string, string>;
 }
 
@@ -21,7 +21,7 @@ function interfacesOf(text: string): readonly Interface[] {
   return [...text.matchAll(/^export interface (\w+) \{\n([^}]*)\}/gm)].map(([, name, body]) => {
     const lines = (body ?? '').matchAll(/^ {2}(readonly )?(\w+)(\??): (.+);$/gm);
     const fields = [...lines]
-      // Which member of a oneof was sent, and what keeps an empty message from being anything.
+      // Skips the oneof discriminators and the placeholder fields of empty messages.
       .filter(([, readonly]) => readonly === undefined)
       .map(([, , field, mark, type]): [string, string] => [
         field ?? '',
@@ -31,16 +31,18 @@ function interfacesOf(text: string): readonly Interface[] {
   });
 }
 
-/** Where the interface has another name than the message, because the short one says too little. */
+/**
+ * Returns the interface name for a message. It differs where the message name alone is too vague.
+ */
 function interfaceNameOf(message: string): string {
   const named = new Set(interfacesOf(source).map(({ name }) => name));
   return named.has(message) ? message : `${message}Message`;
 }
 
-/** Messages that only other programs and the handshake read; they have no interface here. */
+/** Messages that have no interface, because only other programs and the handshake read them. */
 const handshake = new Set(['Hello', 'HelloReply']);
 
-/** Names of all messages of package quorate.v1, in file order. */
+/** Returns the names of all messages in package quorate.v1, in file order. */
 function messageNames(): readonly string[] {
   return protoFiles.flatMap((file) =>
     [...readFileSync(join(protoDirectory, file), 'utf8').matchAll(/^message (\w+)/gm)].map(
@@ -84,7 +86,10 @@ function protoFieldsOf(message: string): readonly ProtoField[] {
   });
 }
 
-/** The field as the interface must write it; a `?` in front is the interface's own choice. */
+/**
+ * Returns the type that the interface must declare for a field. The interface may also make the
+ * field optional.
+ */
 function typeTextOf({ type, repeated, message, inOneof }: ProtoField): string {
   if (repeated) return `${type}[]`;
   return message || inOneof ? `Optional<${type}>` : type;
@@ -94,20 +99,20 @@ describe('the TypeScript types of the messages', () => {
   const interfaces = new Map(interfacesOf(source).map((each) => [each.name, each]));
   const messages = messageNames().filter((name) => !handshake.has(name));
 
-  it('exist for every message, with its name', () => {
+  it('every protobuf message has an interface of the same name', () => {
     expect(messages).to.have.length.above(20);
     expect([...interfaces.keys()].sort()).to.deep.equal(messages.map(interfaceNameOf).sort());
   });
 
   for (const message of messages) {
-    it(`have the fields and types of the .proto file: ${message}`, () => {
+    it(`the interface has the same fields and types as the .proto file: ${message}`, () => {
       const fields = interfaces.get(interfaceNameOf(message))?.fields ?? new Map<string, string>();
       const written = [...fields].map(([name, type]) => `${name}: ${type.replace('?', '')}`);
       const declared = protoFieldsOf(message).map((field) => `${field.name}: ${typeTextOf(field)}`);
       expect(written.sort()).to.deep.equal(declared.sort());
     });
 
-    it(`make fields optional that are null when they were not sent: ${message}`, () => {
+    it(`the interface marks fields as optional if they decode to null when absent: ${message}`, () => {
       const fields = interfaces.get(interfaceNameOf(message))?.fields ?? new Map<string, string>();
       for (const field of protoFieldsOf(message)) {
         if (field.repeated || !(field.message || field.inOneof)) continue;
@@ -116,7 +121,7 @@ describe('the TypeScript types of the messages', () => {
     });
   }
 
-  it('have the enumeration values of the .proto files', () => {
+  it('the enums have the same values as in the .proto files', () => {
     const root = lookupMessageType('quorate.v1.GetRequest').root;
     for (const [constant, name] of [
       ['ReadLevel', 'quorate.v1.ReadLevel'],

@@ -2,11 +2,11 @@ import { expect } from 'chai';
 import { createCodec } from '../../proto/definitions.js';
 import type { CompareMessage, PutRequest } from '../../proto/messages.js';
 
-describe('a field that was not sent', () => {
+describe('an absent protobuf field', () => {
   const compare = createCodec<CompareMessage>('quorate.v1.Compare');
   const key = Buffer.from('k');
 
-  it('is null in a oneof, unlike a field that was sent', () => {
+  it('decodes an absent oneof member to null, unlike one that was sent', () => {
     const read = (message: CompareMessage): unknown => {
       const { exists, revision, value } = compare.decode(compare.encode(message));
       return { exists, revision, value };
@@ -21,7 +21,7 @@ describe('a field that was not sent', () => {
     expect(read({ key })).to.deep.equal(none);
   });
 
-  it('is null if it is optional, and empty if it is bytes', () => {
+  it('decodes an absent optional field to null, and absent bytes to an empty buffer', () => {
     const put = createCodec<PutRequest>('quorate.v1.PutRequest');
     const { ifRevision, value } = put.decode(new Uint8Array());
     expect(ifRevision).to.equal(null);

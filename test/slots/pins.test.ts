@@ -19,7 +19,7 @@ const rule = (slot: number, key: string, isPrefix = false): PinRule => ({
 describe('the pins of a slot map', () => {
   const pins = new Pins([rule(16_384, 'a'), rule(16_385, '{t}x', true), rule(16_386, '{t}y')]);
 
-  it('give pinned keys and all keys with a pinned prefix their pin, and others their hash slot', () => {
+  it('maps pinned keys and keys with a pinned prefix to their pin, and other keys to their hash slot', () => {
     for (const [key, slot] of [
       ['a', 16_384],
       ['ab', slotOf(bytes('ab'))],
@@ -33,7 +33,7 @@ describe('the pins of a slot map', () => {
       expect(pins.findSlot(bytes(key)), key).to.equal(slot);
   });
 
-  it('overlap if a key could belong to both', () => {
+  it('treats two pins as overlapping if a key could match both', () => {
     expect(pinsOverlap(rule(1, '{t}', true), rule(2, '{t}x'))).to.equal(true);
     expect(pinsOverlap(rule(1, '{t}x'), rule(2, '{t}', true))).to.equal(true);
     expect(pinsOverlap(rule(1, '{t}x'), rule(2, '{t}x', true))).to.equal(true);
@@ -41,7 +41,7 @@ describe('the pins of a slot map', () => {
     expect(pinsOverlap(rule(1, '{t}x', true), rule(2, '{t}y', true))).to.equal(false);
   });
 
-  it('divide the keys of a hash slot into ordered segments', () => {
+  it('divides the keys of a hash slot into ordered segments', () => {
     const anyByte = fc.constantFrom(0, 0x61, 0x62, 0xff);
     const anyKey = fc
       .array(anyByte, { maxLength: 3 })
@@ -60,7 +60,7 @@ describe('the pins of a slot map', () => {
         expect(slot).to.equal(wanted);
         if (end === undefined) return;
         expect(Buffer.compare(end, key)).to.equal(1);
-        // Up to its end a segment is of one slot, and there it is over.
+        // A segment belongs to one slot up to its end key, where a different segment starts.
         expect(findSegment(home, rules, end)).to.not.deep.equal({ slot, end });
       }),
     );

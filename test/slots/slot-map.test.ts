@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { findSlotRange, type SlotMap, type SlotRange } from '../../src/slots/slot-map.js';
 import { slot, slotCount } from '../../src/slots/slot.js';
 
-/** A map from the slots at which a new range begins. */
+/** Builds a slot map from the first slot of each range. */
 function mapOf(cuts: readonly number[]): SlotMap {
   const firsts = [0, ...new Set(cuts)].sort((a, b) => a - b);
   const ranges = firsts.map((first, n): SlotRange => ({
@@ -32,7 +32,7 @@ describe('a slot map', () => {
     );
   });
 
-  it('names a slot that it does not cover if it is damaged', () => {
+  it('reports the uncovered slot if the map is corrupt', () => {
     const gap: SlotMap = {
       version: 4,
       ranges: [

@@ -16,7 +16,10 @@ function slowCrc16(key: Uint8Array): number {
   return crc;
 }
 
-/** The rule for tags, word for word: the first brace, then the first closing brace behind it. */
+/**
+ * A literal implementation of the hash tag rule: the first opening brace, then the first closing
+ * brace after it.
+ */
 function slowSlot(key: Uint8Array): number {
   const text = Buffer.from(key).toString('latin1');
   const [, tag] = /\{([^}]*)\}/s.exec(text.slice(Math.max(0, text.indexOf('{')))) ?? [];
@@ -38,7 +41,7 @@ describe('the slot of a key', () => {
     ['{user1000}.followers', 3443],
   ];
   for (const [key, expected] of known) {
-    it(`is the same as in Redis Cluster for ${key}`, () => {
+    it(`matches the Redis Cluster slot for ${key}`, () => {
       expect(slotOf(bytes(key))).to.equal(expected);
     });
   }
@@ -51,18 +54,18 @@ describe('the slot of a key', () => {
     ['braces the wrong way round', '}foo{'],
   ];
   for (const [what, key] of wholes) {
-    it(`depends on the whole key with ${what}`, () => {
+    it(`hashes the whole key if it has ${what}`, () => {
       expect(slotOf(bytes(key))).to.equal(slowCrc16(bytes(key)) % slotCount);
     });
   }
 
-  it('depends on the text up to the first closing brace: {{bar}} has the tag {bar', () => {
+  it('ends the hash tag at the first closing brace: {{bar}} has the tag {bar', () => {
     expect(slotOf(bytes('foo{{bar}}zap'))).to.equal(slowCrc16(bytes('{bar')) % slotCount);
     expect(slotOf(bytes('foo{bar}{zap}'))).to.equal(slotOf(bytes('bar')));
     expect(slotOf(bytes('}{a}'))).to.equal(slotOf(bytes('a')));
   });
 
-  it('agrees with the bit-by-bit definition for any bytes', () => {
+  it('matches the bit-by-bit reference implementation for any bytes', () => {
     const byte = fc.oneof(
       { weight: 3, arbitrary: fc.constantFrom(0x7b, 0x7d) },
       { weight: 5, arbitrary: fc.nat(255) },
@@ -76,12 +79,12 @@ describe('the slot of a key', () => {
     );
   });
 
-  it('is the same for a part of a larger buffer', () => {
+  it('computes the same slot for a key that is a view into a larger buffer', () => {
     const buffer = Buffer.from('xx{tag}yy');
     expect(slotOf(buffer.subarray(2, 7))).to.equal(slotOf(bytes('tag')));
   });
 
-  it('is an integer below 16384, and other numbers are refused', () => {
+  it('accepts only integers below 16384 as slots', () => {
     expect(slot(0)).to.equal(0);
     expect(slot(16383)).to.equal(16383);
     for (const bad of [-1, 16384, 1.5, Number.NaN, Number.POSITIVE_INFINITY])

@@ -11,12 +11,14 @@ import { Line } from '../support/line.js';
 interface Node {
   readonly address: string;
   readonly sessions: ServerHttp2Session[];
-  /** Asks it over a forwarder of its own; resolves with what went wrong. */
+  /**
+   * Sends a request to the node through a dedicated forwarder, and resolves with the error, if any.
+   */
   ask(): Promise<KvError | undefined>;
   readonly forwarder: Forwarder;
 }
 
-/** A node that says yes to everything, reached over `line` if there is one. */
+/** Runs a test against a node that accepts every request, optionally reached over `line`. */
 async function withNode(run: (node: Node, line: Line) => Promise<void>): Promise<void> {
   const sessions: ServerHttp2Session[] = [];
   const server = createServer();
@@ -50,17 +52,17 @@ async function withNode(run: (node: Node, line: Line) => Promise<void>): Promise
 }
 
 describe('the connection to a node', () => {
-  it('has large receive windows, for each stream and in total', () =>
+  it('uses large receive windows, per stream and per connection', () =>
     withNode(async ({ ask, sessions }) => {
       expect(await ask()).to.equal(undefined);
-      // What came before the second call has been read by then.
+      // Once the second RPC completes, all earlier frames have been read.
       expect(await ask()).to.equal(undefined);
       const [{ remoteSettings, state } = {}] = sessions;
       expect(remoteSettings?.initialWindowSize).to.be.at.least(8_000_000);
       expect(state?.remoteWindowSize).to.be.at.least(8_000_000);
     }));
 
-  it('is replaced for the next call if it dies silently', () =>
+  it('reconnects for the next RPC if the connection dies silently', () =>
     withNode(async ({ ask, sessions }, line) => {
       expect(await ask()).to.equal(undefined);
       line.forgetConnections();
@@ -71,12 +73,12 @@ describe('the connection to a node', () => {
       expect(sessions).to.have.length(2);
     })).timeout(60_000);
 
-  it('is replaced when its stream ids run out, and the failed call reports "not applied"', () =>
+  it('reconnects when stream ids run out, and reports the failed RPC as "not applied"', () =>
     withNode(async ({ ask, sessions, forwarder }, line) => {
       expect(await ask()).to.equal(undefined);
       const connections = Reflect.get(forwarder, 'connections') as NodeConnections;
       const session: unknown = Reflect.get(connections.getConnection(line.endpoint), 'session');
-      // As after 2^30 calls.
+      // Simulates the state after 2^30 RPCs.
       (session as { setNextStreamID(id: number): void }).setNextStreamID(2 ** 31 - 1);
       const errors = [await ask(), await ask(), await ask()].filter((each) => each !== undefined);
       expect(errors.map(({ code, outcome }) => [code, outcome])).to.deep.equal([
@@ -85,7 +87,7 @@ describe('the connection to a node', () => {
       expect(sessions).to.have.length(2);
     }));
 
-  it('is not opened while this node is stopping', () =>
+  it('opens no connection while the local node is shutting down', () =>
     withNode(async ({ ask, sessions, forwarder }) => {
       forwarder.close();
       const error = await ask();

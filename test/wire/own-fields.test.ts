@@ -8,20 +8,20 @@ describe('a reply with filled defaults', () => {
   const results = [{ get: { found: true, kv } }, { increment: { value: 0, revision: 1 } }];
   const bytes = Buffer.from(rpc.batch.reply.encode({ results }));
 
-  it('keeps empty and zero fields in a spread, at every depth', () => {
+  it('keeps empty and zero fields when the reply is spread, at every depth', () => {
     const [read, counted] = fillDefaults(rpc.batch.reply.decode(bytes)).results ?? [];
     expect({ ...read?.get?.kv }).to.deep.equal(kv);
     expect({ ...counted?.increment }).to.deep.equal({ value: 0, revision: 1 });
   });
 
-  it('can be the reply of any call', () => {
+  it('fills defaults in the reply of any RPC', () => {
     for (const [name, { reply }] of Object.entries(rpc)) {
       const empty: object = reply.decode(Buffer.alloc(0));
       expect(fillDefaults(empty), name).to.equal(empty);
     }
   });
 
-  it('has the same oneof members, and encodes to the same bytes', () => {
+  it('keeps the same oneof members, and encodes to the same bytes', () => {
     const reply = fillDefaults(rpc.batch.reply.decode(bytes));
     expect(reply.results?.map(({ result }) => result)).to.deep.equal(['get', 'increment']);
     expect(Buffer.from(rpc.batch.reply.encode(reply))).to.deep.equal(bytes);

@@ -5,7 +5,7 @@ import { expect } from 'chai';
 import { MiB } from '../../src/bytes.js';
 import { withSharedReads } from '../../src/wire/shared-reads.js';
 
-describe('sockets that read into one buffer', () => {
+describe('sockets that share one read buffer', () => {
   let server: Server;
   let open: Socket[];
 
@@ -39,7 +39,7 @@ describe('sockets that read into one buffer', () => {
     return [client, shared];
   }
 
-  it('each get their own bytes in order, however they pause', async () => {
+  it('delivers each socket its own bytes in order, however the sockets are paused', async () => {
     const pairs = [await pair(), await pair()];
     await Promise.all(
       pairs.map(async ([client, shared]) => {
@@ -57,7 +57,7 @@ describe('sockets that read into one buffer', () => {
     );
   });
 
-  it('take little while they are paused', async () => {
+  it('reads only a bounded amount from a paused socket', async () => {
     const [[client, paused], [other, flowing]] = [await pair(), await pair()];
     paused.pause();
     for (const each of [client, other]) each.end(Buffer.alloc(16 * MiB));
@@ -65,7 +65,7 @@ describe('sockets that read into one buffer', () => {
     expect(paused.bytesRead).to.be.within(1, MiB);
   });
 
-  it('read no more while much waits, however often they resume', async () => {
+  it('stops reading while much data is buffered, however often the socket is resumed', async () => {
     const [client, shared] = await pair();
     shared.on('data', () => shared.pause()).pause();
     client.setNoDelay();
@@ -81,14 +81,14 @@ describe('sockets that read into one buffer', () => {
     expect(shared.readableLength).to.be.below(MiB);
   });
 
-  it('notice a reset while they are paused', async () => {
+  it('detects a connection reset on a paused socket', async () => {
     const [client, shared] = await pair();
     shared.pause();
     client.resetAndDestroy();
     expect(await once(shared, 'error')).to.have.nested.property('0.code', 'ECONNRESET');
   });
 
-  it('can write after the client has ended its half', async () => {
+  it('allows writing after the client has half-closed the connection', async () => {
     const [client, shared] = await pair();
     client.end();
     await once(shared.resume(), 'end');
@@ -97,7 +97,7 @@ describe('sockets that read into one buffer', () => {
     expect(String(await once(client, 'data'))).to.equal('late');
   });
 
-  it('do not replace a socket that has read something', async () => {
+  it('does not replace a socket that has already read data', async () => {
     const [client, accepted] = await accept();
     open.push(accepted);
     client.write('first');
