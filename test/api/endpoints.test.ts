@@ -269,7 +269,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       expect(kvError.fields.leaderAddress).to.equal('x:1');
     });
 
-    it('fails an RPC at its deadline with the outcome notApplied', async () => {
+    it('fails an RPC with DEADLINE_EXCEEDED at its deadline', async () => {
       const error = await failure(get(endpoint, 'hang', { timeoutMs: 60 }));
       expect(error.code).to.equal(status.DEADLINE_EXCEEDED);
     });

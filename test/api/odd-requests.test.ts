@@ -162,11 +162,11 @@ describe('client port with the lean endpoint', () => {
     await port.close();
   });
 
-  it('rejects requests made of very many tiny frames, and frees their memory', async () => {
+  it('rejects a request made of very many tiny frames, and serves the next one', async () => {
     const port = await openPort('lean');
     const peer = await RawPeer.connect(port.port, hello);
     const asked = requestBlock('/echo', [host, grpc]);
-    // Each one-byte frame costs an object, so 64 MiB of them would exhaust memory.
+    // Each one-byte frame costs an object, so it takes far more memory than its payload.
     const pieces = Buffer.concat(
       Array.from({ length: 10_000 }, () => data(1, Buffer.from('x'), 0)),
     );

@@ -99,7 +99,7 @@ for (const kind of endpointKinds) {
     for (const [what, body, status] of [
       ['no batch', Buffer.alloc(0), '0'],
       ['half a batch', batchOf(1).subarray(0, 8), '0'],
-      ['bytes that are no batch', framed(Buffer.of(0xff)), '13'],
+      ['an undecodable batch', framed(Buffer.of(0xff)), '13'],
       ['a batch above the limit', Buffer.of(0, 1, 0, 0, 0), '8'],
     ] as const)
       it(`ends with status ${status} after ${what}`, async () => {

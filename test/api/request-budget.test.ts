@@ -199,9 +199,9 @@ for (const kind of endpointKinds)
 
 describe('a connection whose client leaves its socket unread', () => {
   for (const [what, path, authorization, looks, isClosed] of [
-    ['is closed without a login', check, undefined, [true, true], true],
-    ['stays if it reads in between', check, undefined, [true, false, true], false],
-    ['stays with a login', rpc.put.path, login.authorization, [true, true], false],
+    ['is closed if unauthenticated', check, undefined, [true, true], true],
+    ['stays open if the client reads at times', check, undefined, [true, false, true], false],
+    ['stays open if authenticated', rpc.put.path, login.authorization, [true, true], false],
   ] as const)
     it(what, () => {
       const clock = new ManualClock();

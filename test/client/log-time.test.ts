@@ -24,7 +24,7 @@ describe('fetching the log time in the client', () => {
     expect(asked).to.deep.equal(['a']);
   });
 
-  it('delays only the writes of a leaderless shard while fetching the log time', async () => {
+  it('fetches the log time from another shard if one shard has no leader', async () => {
     const book = new SessionTracker();
     const asked: string[] = [];
     const time = new LogTimeFetcher(book, async (key) => {

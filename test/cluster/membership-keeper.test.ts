@@ -102,26 +102,26 @@ const joint = enterChange(createMembership([1, 2, 3].map(member)), {
 });
 
 const table: readonly (readonly [string, Situation, MembershipStep | undefined])[] = [
-  ['everything is as wanted: nothing', { voters: [1, 2, 3], wanted: [1, 2, 3] }, undefined],
-  ['one is missing: added as a learner', { voters: [1, 2, 3], wanted: [1, 2, 4] }, adds(4)],
-  ['two are missing: added in one change', { voters: [1, 2], wanted: [3, 1, 4] }, adds(3, 4)],
+  ['does nothing if the members match', { voters: [1, 2, 3], wanted: [1, 2, 3] }, undefined],
+  ['adds a missing replica as a learner', { voters: [1, 2, 3], wanted: [1, 2, 4] }, adds(4)],
+  ['adds two replicas in one change', { voters: [1, 2], wanted: [3, 1, 4] }, adds(3, 4)],
   [
-    'D06: an old replica on the node of a wanted one is removed first',
+    'D06: first removes an old replica that shares a node with a wanted one',
     { voters: [1, 2, 3], learners: [13], wanted: [1, 2, 13] },
     removes(3),
   ],
   [
-    'D06: two such old replicas are removed before others are added',
+    'D06: removes two old replicas on the nodes of wanted ones before adding any',
     { voters: [1, 2, 3, 4, 5], wanted: [3, 4, 5, 11, 12], leader: 3 },
     removes(1, 2),
   ],
   [
-    'D06: a leader that is such an old replica hands leadership over',
+    'D06: transfers leadership if the leader shares a node with a wanted replica',
     { voters: [1, 2, 3], learners: [11], wanted: [2, 3, 11], behind: { 11: 0 } },
     handsOverTo(2),
   ],
   [
-    'D06: such an old replica stays if there is no majority without it',
+    'D06: keeps an old replica on the node of a wanted one if the majority needs it',
     { voters: [1, 2, 3], learners: [13], wanted: [1, 2, 13], down: [2] },
     undefined,
   ],
@@ -141,12 +141,12 @@ const table: readonly (readonly [string, Situation, MembershipStep | undefined])
     removes(2, 3, 5),
   ],
   [
-    'an unwanted leader hands over to the first wanted replica with an equal log',
+    'an unwanted leader transfers leadership to the first wanted replica with an equal log',
     { voters: [1, 2, 3, 4], wanted: [3, 2, 4] },
     handsOverTo(3),
   ],
   [
-    'an unwanted leader hands over to no replica that is away or behind the commit index',
+    'transfers leadership to no replica that is disconnected or behind the commit index',
     { voters: [1, 2, 3, 4, 5], wanted: [3, 2, 4, 5], down: [3], behind: { 2: 99 } },
     handsOverTo(4),
   ],
@@ -156,7 +156,7 @@ const table: readonly (readonly [string, Situation, MembershipStep | undefined])
     undefined,
   ],
   [
-    'an unwanted replica that is away is removed if two of the remaining three are connected',
+    'a disconnected unwanted replica is removed if two of the remaining three are connected',
     { voters: [1, 2, 3, 4], wanted: [1, 2, 4], down: [2, 3] },
     removes(3),
   ],
@@ -176,7 +176,7 @@ const table: readonly (readonly [string, Situation, MembershipStep | undefined])
     undefined,
   ],
   [
-    'nothing changes while leadership is handed over',
+    'nothing changes during a leadership transfer',
     { voters: [1, 2, 3], wanted: [1, 2, 4], status: { transferTo: replicaId(2) } },
     undefined,
   ],

@@ -22,20 +22,20 @@ describe('decisions about the metadata group', () => {
     after(spareCluster(), metadataOn(...nodes)).metadata.map(({ replica }) => replica);
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
     {
-      title: 'D40: grow it from 1 to 3 nodes',
+      title: 'D40: grows the metadata group from 1 to 3 nodes',
       ...one,
       metadata: { voters: [1] },
       expected: ['metadata: 1, 2, 3'],
     },
-    { title: 'wait for a report of its members', ...one, expected: [] },
+    { title: 'changes nothing until the metadata group reports its members', ...one, expected: [] },
     {
-      title: 'D40: grow it from 3 to 5 nodes',
+      title: 'D40: grows the metadata group from 3 to 5 nodes',
       topology: spareCluster(),
       ...three,
       expected: ['metadata: 1, 2, 3, 4, 5'],
     },
     {
-      title: 'keep 3 nodes rather than 4, or 5 with two on one host',
+      title: 'keeps 3 members rather than 4, or 5 with two on one host',
       topology: after(
         clusterOf(3, { shards: 1 }),
         joinOf(4),
@@ -48,20 +48,20 @@ describe('decisions about the metadata group', () => {
       expected: ['1 done: the node has no replicas left: it can be removed'],
     },
     {
-      title: 'keep it unchanged while one of its nodes is away, even briefly',
+      title: 'keeps the group unchanged while a member is even briefly disconnected',
       topology: spareCluster(),
       ...three,
       silent: { 3: 1 },
       expected: [],
     },
     {
-      title: 'wait until an earlier membership change has ended',
+      title: 'waits until an earlier membership change has finished',
       topology: spareCluster(),
       metadata: { voters: [1, 2, 3], learners: [9] },
       expected: [],
     },
     {
-      title: 'replace a node that stays away',
+      title: 'replaces a member whose node stays down',
       topology: spareCluster(down(2)),
       ...three,
       silent: { 2: replaceAfterMs },
@@ -69,7 +69,7 @@ describe('decisions about the metadata group', () => {
       expected: ['metadata: 1, 4, 3'],
     },
     {
-      title: 'shrink it from 5 to 3 nodes when no other node can replace a lost one',
+      title: 'shrinks the group from 5 to 3 nodes when no node can replace a lost member',
       topology: after(spareCluster(), metadataOn(1, 2, 3, 4, 5), down(4)),
       metadata: { voters: replicasOn(1, 2, 3, 4, 5) },
       silent: { 4: replaceAfterMs },
@@ -77,7 +77,7 @@ describe('decisions about the metadata group', () => {
       expected: ['metadata: 1, 2, 3'],
     },
     {
-      title: 'keep 3 nodes, one of them lost, when no other node can replace it',
+      title: 'keeps a lost member in a group of 3 when no node can replace it',
       topology: after(clusterOf(3, { shards: 1 }), down(2)),
       ...three,
       silent: { 2: replaceAfterMs },
@@ -85,14 +85,14 @@ describe('decisions about the metadata group', () => {
       expected: [],
     },
     {
-      title: 'wait until replaceAfterMs has passed',
+      title: 'replaces no member before replaceAfterMs has passed',
       topology: spareCluster(down(2)),
       ...three,
       silent: { 2: replaceAfterMs - 1 },
       expected: [],
     },
     {
-      title: 'D06: ignore silence from before this leader led',
+      title: 'D06: ignores downtime from before this leadership',
       topology: spareCluster(down(2)),
       ...three,
       silent: { 2: replaceAfterMs * 2 },
@@ -100,7 +100,7 @@ describe('decisions about the metadata group', () => {
       expected: [],
     },
     {
-      title: 'replace a draining node, and continue the drain until that has left',
+      title: 'replaces a draining member, and continues the drain until it has left',
       topology: spareCluster(drain(2)),
       ...three,
       voters: null,
@@ -110,7 +110,7 @@ describe('decisions about the metadata group', () => {
       ],
     },
     {
-      title: 'replace a draining node with the target of its drain',
+      title: 'replaces a draining member with the target of its drain',
       topology: spareCluster({ kind: 'drain', node: 2, to: 5, nowMs: 3_000 }),
       ...three,
       voters: null,
@@ -120,7 +120,7 @@ describe('decisions about the metadata group', () => {
       ],
     },
     {
-      title: "continue a drain while the node's replica still counts in a quorum",
+      title: "continues a drain while the node's replica still counts towards a quorum",
       topology: after(
         clusterOf(3, { shards: 1, replication: 1 }),
         joinOf(4),
@@ -132,7 +132,7 @@ describe('decisions about the metadata group', () => {
       expected: ['1 running: its metadata replica is moving'],
     },
     {
-      title: 'continue a drain until the group has reported its members',
+      title: 'continues a drain until the group has reported its members',
       topology: after(
         clusterOf(3, { shards: 1, replication: 1 }),
         joinOf(4),
@@ -143,7 +143,7 @@ describe('decisions about the metadata group', () => {
       expected: ['1 running: its metadata replica is moving'],
     },
     {
-      title: 'end a drain while the group still changes because of another node',
+      title: 'completes a drain while the group is changing because of another node',
       topology: after(spareCluster(), metadataOn(1, 4, 3), drain(5)),
       metadata: { voters: [1, 2, 3] },
       metadataNodes: [1, 2, 3, 4],
@@ -151,14 +151,14 @@ describe('decisions about the metadata group', () => {
       expected: ['4 down', '1 done: the node has no replicas left: it can be removed'],
     },
     {
-      title: 'add a node in place of one that was removed by force',
+      title: 'adds a member in place of one that was forcibly removed',
       topology: spareCluster(forced),
       metadata: { voters: [1, 3] },
       voters: null,
       expected: ['metadata: 1, 3, 4'],
     },
     {
-      title: 'keep it unchanged while repairs are paused',
+      title: 'keeps the group unchanged while repairs are paused',
       topology: spareCluster(down(2), setting('repairsMax', 0)),
       ...three,
       silent: { 2: replaceAfterMs },

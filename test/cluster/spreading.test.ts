@@ -130,7 +130,7 @@ describe('leader balancing', () => {
 
 describe('decisions about unbalanced replicas', () => {
   /**
-   * Nodes 1 to 3 host four shards and node 4 hosts none. All nodes have been up for at least 3 s.
+   * Nodes 1 to 3 host four shards, node 4 none. All have been up for at least 3 s.
    */
   const uneven = after(
     clusterOf(3, { shards: 4 }),
@@ -139,40 +139,49 @@ describe('decisions about unbalanced replicas', () => {
     joinOf(4),
   );
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
-    { title: 'move one replica at a time', topology: uneven, expected: ['shard 1: 1 -> 4'] },
     {
-      title: 'move as many replicas at a time as spreadMax allows',
+      title: 'moves one replica at a time by default',
+      topology: uneven,
+      expected: ['shard 1: 1 -> 4'],
+    },
+    {
+      title: 'moves up to spreadMax replicas at a time',
       topology: after(uneven, setting('spreadMax', 2)),
       expected: ['shard 1: 1 -> 4', 'shard 3: 2 -> 4'],
     },
     {
-      title: 'move none when spreadMax is 0',
+      title: 'moves no replica when spreadMax is 0',
       topology: after(uneven, setting('spreadMax', 0)),
       expected: [],
     },
     {
-      title: 'move none below level 4',
+      title: 'moves no replica below cluster level 4',
       topology: after(clusterOf(3, { shards: 4 }), joinOf(4)),
       expected: [],
     },
     {
-      title: 'move none to a node that has just joined',
+      title: 'moves no replica to a newly joined node',
       topology: after(uneven, setting('spreadAfterMs', 3_001)),
       expected: [],
     },
     {
-      title: 'move none while a node flaps',
+      title: 'moves no replica while a node is flapping',
       topology: after(uneven, down(3, 3_000), up(3, 4_000)),
       expected: [],
     },
-    { title: 'move none while a node is silent', topology: uneven, silent: { 4: 1 }, expected: [] },
     {
-      title: 'move none while another operation runs',
+      title: 'moves no replica while a node is disconnected',
+      topology: uneven,
+      silent: { 4: 1 },
+      expected: [],
+    },
+    {
+      title: 'starts no balancing move during a drain',
       topology: after(uneven, drain(3)),
       expected: ['shard 1: 3 -> 4', 'shard 2: 3 -> 4'],
     },
     {
-      title: 'move none while slots migrate',
+      title: 'moves no replica while slots are migrating',
       topology: after(uneven, {
         kind: 'startMigrations',
         moves: [{ slots: [{ first: 0, last: 0 }], source: 1, target: 2 }],

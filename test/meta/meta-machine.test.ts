@@ -221,8 +221,8 @@ describe('state machine of the metadata group', () => {
       'a kind that version 3 does not have',
       '{"version":3,"command":{"kind":"setLevel","level":4}}',
     ],
-    ['a field of a newer program', textOf(initNamed('x')).replace('{', '{"colour":"red",')],
-    ['a part of a newer program', textOf(initNamed('x')).replace('"weight"', '"a":1,"weight"')],
+    ['a field of a newer release', textOf(initNamed('x')).replace('{', '{"colour":"red",')],
+    ['a part of a newer release', textOf(initNamed('x')).replace('"weight"', '"a":1,"weight"')],
     ['no content', ''],
   ];
   for (const [what, text] of bad) {

@@ -54,7 +54,12 @@ describe('rejected migration commands', () => {
       'there is no pin 16384: slots are 0 to 16383',
     ],
     ['slot -1', start({ slots: [span(-1, 4)], source: 1, target: 2 }), 'badSlots', 'got -1'],
-    ['half a slot', start({ slots: [span(1.5, 4)], source: 1, target: 2 }), 'badSlots', 'got 1.5'],
+    [
+      'a fractional slot',
+      start({ slots: [span(1.5, 4)], source: 1, target: 2 }),
+      'badSlots',
+      'got 1.5',
+    ],
     [
       'a reversed range',
       start({ slots: [span(9, 4)], source: 1, target: 2 }),
@@ -89,13 +94,13 @@ describe('rejected migration commands', () => {
       'shard 1 is both source and target',
     ],
     [
-      'a source that is not there',
+      'a source that does not exist',
       start({ slots: [span(10)], source: 9, target: 1 }),
       'unknownShard',
       'no shard 9',
     ],
     [
-      'a target that is not there',
+      'a target that does not exist',
       start({ slots: [span(10)], source: 1, target: 9 }),
       'unknownShard',
       'no shard 9',
@@ -124,22 +129,22 @@ describe('rejected migration commands', () => {
       'tooManyMigrations',
       'the limit of 1000',
     ],
-    ['to pause an unknown migration', set(77, 'pause'), 'unknownMigration', 'no migration 77'],
+    ['pausing an unknown migration', set(77, 'pause'), 'unknownMigration', 'no migration 77'],
     [
-      'to pause a migration that is done',
+      'pausing a migration that is done',
       set(2, 'pause'),
       'migrationEnded',
       'migration 2 is done: all its slots belong to shard 1; start one in the other direction',
     ],
     [
-      'to cancel a migration that is done',
+      'cancelling a migration that is done',
       set(2, 'cancel'),
       'migrationEnded',
       'in the other direction',
     ],
-    ['to resume a cancelled migration', set(3, 'resume'), 'migrationEnded', 'start a new one'],
+    ['resuming a cancelled migration', set(3, 'resume'), 'migrationEnded', 'start a new one'],
     [
-      'to pause a migration that is being cancelled',
+      'pausing a migration that is being cancelled',
       set(5, 'pause'),
       'migrationEnded',
       'is cancelling',
@@ -209,15 +214,15 @@ describe('rejected migration commands', () => {
     nowMs: 5,
   });
   refuses(single, [
-    ['to remove an unknown shard', { kind: 'removeShard', shard: 9 }, 'unknownShard', 'no shard 9'],
+    ['removing an unknown shard', { kind: 'removeShard', shard: 9 }, 'unknownShard', 'no shard 9'],
     [
-      'to remove a shard with slots',
+      'removing a shard with slots',
       { kind: 'removeShard', shard: 4 },
       'shardInUse',
       'shard 4 has 4096 slots: merge it into other shards',
     ],
     [
-      'to remove a shard that gets slots',
+      'removing a shard that gets slots',
       { kind: 'removeShard', shard: 5 },
       'shardInUse',
       'shard 5 is part of migration 7',

@@ -114,7 +114,7 @@ describe('a pin in the metadata group', () => {
     ['a prefix without a tag', pin('user:', 1, true), 'badPin', 'has no complete {tag}'],
     ['a prefix with half a tag', pin('{user', 1, true), 'badPin', 'has no complete {tag}'],
     ['a prefix with an empty tag', pin('{}user', 1, true), 'badPin', 'has no complete {tag}'],
-    ['a shard that is not there', pin('b', 9), 'unknownShard', 'no shard 9'],
+    ['an unknown shard', pin('b', 9), 'unknownShard', 'no shard 9'],
     ['a second pin of a key', pin('a', 3), 'pinExists', 'migration start --slots 16384 --to SHARD'],
     ['a prefix that overlaps a pin', pin('{t}', 1, true), 'pinExists', 'unpin the latter first'],
     [
@@ -123,21 +123,26 @@ describe('a pin in the metadata group', () => {
       'slotMigrating',
       'is being pinned: wait',
     ],
-    ['to unpin a key without a pin', unpin('b'), 'unknownPin', "key 'b' is not pinned"],
-    ['to unpin what is still being pinned', unpin('{t}x'), 'slotMigrating', 'wait until that ends'],
+    ['unpinning a key without a pin', unpin('b'), 'unknownPin', "key 'b' is not pinned"],
     [
-      'to migrate the slot of an unfinished pin',
+      'unpinning what is still being pinned',
+      unpin('{t}x'),
+      'slotMigrating',
+      'wait until that ends',
+    ],
+    [
+      'migrating the slot of an unfinished pin',
       start(slotOf(Buffer.from('{t}')), only({ ...busy, pins: busy.pins.slice(1) }).shard, 3),
       'slotMigrating',
       'is being pinned: wait',
     ],
     [
-      'to migrate an unfinished pin',
+      'migrating an unfinished pin',
       start(16_385, busy.pins[1]?.shard ?? 0, 3),
       'slotMigrating',
       'pin 16385',
     ],
-    ['to remove the shard of a pin', { kind: 'removeShard', shard: 2 }, 'shardInUse', 'merge it'],
+    ['removing the shard of a pin', { kind: 'removeShard', shard: 2 }, 'shardInUse', 'merge it'],
   ]);
 
   const migrating = after(cluster, start(slotOfA, 4, 3));

@@ -22,7 +22,7 @@ describe('the init command', () => {
     ['every other command before it', joinOf(1), 'noCluster', 'quorate cluster init'],
     ['no shards', initOf(three, { shards: 0 }), 'badShardCount', 'from 1 to 1024, got 0'],
     ['too many shards', initOf(three, { shards: 1025 }), 'badShardCount', '1025'],
-    ['half a shard', initOf(three, { shards: 1.5 }), 'badShardCount', '1.5'],
+    ['a fractional shard count', initOf(three, { shards: 1.5 }), 'badShardCount', '1.5'],
     ['no replicas', initOf(three, { replication: 0 }), 'badReplication', 'from 1 to 7, got 0'],
     ['8 replicas', initOf(three, { replication: 8 }), 'badReplication', 'got 8'],
     [
@@ -185,7 +185,7 @@ describe('rejected node commands', () => {
       'at most 16 labels',
     ],
     [
-      'to call a removed node up',
+      'marking a removed node up',
       { kind: 'setNodeState', node: 5, state: 'up', nowMs: 7 },
       'nodeRemoved',
       'node 5',
@@ -249,7 +249,7 @@ describe('rejected node commands', () => {
   const draining = after(clusterOf(3), joinOf(4), { kind: 'drain', node: 4, nowMs: 3 });
   refuses(draining, [
     [
-      'to call a draining node down',
+      'marking a draining node down',
       { kind: 'setNodeState', node: 4, state: 'down', nowMs: 4 },
       'nodeDraining',
       'undrain it first',
@@ -432,7 +432,7 @@ describe('rejected shard, setting and operation commands', () => {
   const limping = after(clusterOf(3), { kind: 'setNodeState', node: 3, state: 'down', nowMs: 1 });
   refuses(limping, [
     [
-      'to remove one of two replicas that are up',
+      'removing one of two replicas that are up',
       { kind: 'removeReplica', shard: 1, node: 1 },
       'quorumAtRisk',
       'those on nodes that are up (1) would be no majority',

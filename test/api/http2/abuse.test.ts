@@ -52,13 +52,13 @@ const floods: readonly {
     tooMuch: [frame(HEADERS, WHOLE | END, 51, Buffer.of(0x83))],
   },
   {
-    title: 'streams beyond the limit, again and again',
+    title: 'streams beyond the concurrency limit',
     limits: { resets: none, streamsMax: 1 },
     allowed: [headers(1, '/hang'), ...many(20, (n) => headers(2 * n + 3))],
     tooMuch: [headers(51)],
   },
   {
-    title: 'CONTINUATION without an end (CVE-2024-27316)',
+    title: 'endless CONTINUATION frames (CVE-2024-27316)',
     limits: { continuationsMax: 5 },
     allowed: [
       frame(HEADERS, END, 1, requestBlock('/echo')),
@@ -68,7 +68,7 @@ const floods: readonly {
     tooMuch: [frame(HEADERS, END, 3), ...many(6, () => frame(CONTINUATION, 0, 3))],
   },
   {
-    title: 'a header block without an end',
+    title: 'an endless header block',
     limits: { headerBlockBytesMax: 30_000 },
     allowed: [],
     tooMuch: [
@@ -95,7 +95,7 @@ const floods: readonly {
     tooMuch: [frame(PRIORITY, 0, 1, Buffer.alloc(5))],
   },
   {
-    title: 'SETTINGS, again and again',
+    title: 'repeated SETTINGS',
     limits: { idleFrames: none },
     allowed: many(20, (n) => settings([Setting.INITIAL_WINDOW_SIZE, n])),
     tooMuch: [settings([Setting.INITIAL_WINDOW_SIZE, 1])],
@@ -107,13 +107,13 @@ const floods: readonly {
     tooMuch: [frame(0x55, 0, 0)],
   },
   {
-    title: 'PING, many within one turn (CVE-2019-9512)',
+    title: 'PING frames in one event-loop tick (CVE-2019-9512)',
     limits: { controlFramesMax: 50 },
     allowed: [],
     tooMuch: many(2000, () => frame(PING, 0, 0, Buffer.alloc(8))),
   },
   {
-    title: 'SETTINGS, many within one turn (CVE-2019-9515)',
+    title: 'SETTINGS frames in one event-loop tick (CVE-2019-9515)',
     limits: { controlFramesMax: 50 },
     allowed: [],
     tooMuch: many(2000, () => settings([Setting.INITIAL_WINDOW_SIZE, 1])),
@@ -122,7 +122,7 @@ const floods: readonly {
 
 describe('the lean HTTP/2 server under abuse', () => {
   for (const { title, limits, allowed, tooMuch } of floods) {
-    it(`closes a connection that sends ${title}`, async () => {
+    it(`closes a connection that floods it with ${title}`, async () => {
       const server = await echoServer(limits);
       const peer = await RawPeer.connect(
         server.port,

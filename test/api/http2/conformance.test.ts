@@ -89,7 +89,7 @@ const cases: readonly Case[] = [
     [hanging(1), data(1, bytes(1))],
     { reset: STREAM_CLOSED },
   ],
-  ['5.1: HEADERS behind the end of a request', [hanging(1), headers(1)], { reset: STREAM_CLOSED }],
+  ['5.1: HEADERS after the end of a request', [hanging(1), headers(1)], { reset: STREAM_CLOSED }],
   [
     '5.1: CONTINUATION after the end of a request',
     [hanging(1), frame(CONTINUATION, WHOLE, 1, block([]))],
@@ -189,7 +189,7 @@ const cases: readonly Case[] = [
     { goaway: PROTOCOL_ERROR },
   ],
   [
-    '5.3.1: PRIORITY of any weight, exclusive, and on streams that are not there yet',
+    '5.3.1: PRIORITY of any weight, exclusive, and on streams that are still idle',
     [
       frame(PRIORITY, 0, 1, Buffer.concat([u32(0), Buffer.of(255)])),
       frame(PRIORITY, 0, 7, Buffer.concat([u32(2 ** 31 + 5), Buffer.of(0)])),
@@ -258,7 +258,7 @@ const cases: readonly Case[] = [
   ],
   ['6.4: RST_STREAM on stream 0', [frame(RST_STREAM, 0, 0, u32(8))], { goaway: PROTOCOL_ERROR }],
   [
-    '6.3: PRIORITY of 6 bytes on a stream that is not there yet',
+    '6.3: PRIORITY of 6 bytes on a stream that is still idle',
     [frame(PRIORITY, 0, 1, bytes(6))],
     { goaway: FRAME_SIZE_ERROR },
   ],
@@ -299,7 +299,7 @@ const cases: readonly Case[] = [
   ['6.6: PUSH_PROMISE', [frame(PUSH_PROMISE, WHOLE, 1, u32(2))], { goaway: PROTOCOL_ERROR }],
   ['6.7: PING on a stream', [frame(PING, 0, 1, bytes(8))], { goaway: PROTOCOL_ERROR }],
   ['6.7: PING of 7 bytes', [frame(PING, 0, 0, bytes(7))], { goaway: FRAME_SIZE_ERROR }],
-  ['6.7: an answer to no PING', [frame(PING, ACK, 0, bytes(8)), headers(1)], { answered: '' }],
+  ['6.7: an unsolicited PING ACK', [frame(PING, ACK, 0, bytes(8)), headers(1)], { answered: '' }],
   ['6.8: GOAWAY on a stream', [frame(GOAWAY, 0, 1, bytes(8))], { goaway: PROTOCOL_ERROR }],
   ['6.8: GOAWAY of 7 bytes', [frame(GOAWAY, 0, 0, bytes(7))], { goaway: FRAME_SIZE_ERROR }],
   [

@@ -259,16 +259,16 @@ describe('HPACK', () => {
   const broken: readonly (readonly [string, Buffer])[] = [
     ['2.3.3: an index of 0', hex('80')],
     ['2.3.3: an index beyond both tables', hex('be')],
-    ['2.3.3: the name of an entry that is not there', hex('7f20 0161')],
+    ['2.3.3: the name of a nonexistent entry', hex('7f20 0161')],
     ['5.1: an integer of too many bytes', hex('ffff ffff ffff ff7f')],
     ['5.1: an integer that ends with its block', hex('ff80')],
     ['5.2: a string longer than its block', hex('0005 61')],
     ['5.2: the code of EOS', Buffer.concat([hex('00 84'), hex('ffff fffc')])],
     ['5.2: padding of 8 bits', Buffer.concat([hex('00'), hex('82 1fff'), hex('0161')])],
     ['5.2: padding that is not 1', Buffer.concat([hex('00'), hex('81 18'), hex('0161')])],
-    ['4.2: a table size behind a field', hex('82 20')],
+    ['4.2: a table size update after a field', hex('82 20')],
     ['6.3: a table size over the limit', integer(4097, 5, 0x20)],
-    ['a block that ends behind a name', Buffer.concat([hex('00'), string('a', false)])],
+    ['a block that ends after a name', Buffer.concat([hex('00'), string('a', false)])],
   ];
   for (const [title, block] of broken) {
     it(`answers COMPRESSION_ERROR to RFC 7541, ${title}`, () => {

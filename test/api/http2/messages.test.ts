@@ -64,14 +64,14 @@ const cases: readonly Case[] = [
     { reset: PROTOCOL_ERROR },
   ],
   [
-    '8.1.1: a content-length that is no number',
+    '8.1.1: a non-numeric content-length',
     [requestWith(['content-length', '+1'])],
     { reset: PROTOCOL_ERROR },
   ],
   ['8.2.1: a name in upper case', [requestWith(['X-Upper', 'a'])], { reset: PROTOCOL_ERROR }],
   ['8.2.1: a value with a line break', [requestWith(['x', 'a\r\nb'])], { reset: PROTOCOL_ERROR }],
   [
-    '8.2.2: a field of the connection',
+    '8.2.2: a connection-specific header field',
     [requestWith(['connection', 'close'])],
     { reset: PROTOCOL_ERROR },
   ],
