@@ -25,54 +25,54 @@ import {
 describe('decisions about nodes', () => {
   const three = clusterOf(3, { shards: 1 });
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
-    { title: 'change nothing while all nodes are connected', topology: three, expected: [] },
-    { title: 'ignore a short silence', topology: three, silent: { 2: 2_999 }, expected: [] },
+    { title: 'changes nothing while all nodes are connected', topology: three, expected: [] },
+    { title: 'ignores a brief disconnection', topology: three, silent: { 2: 2_999 }, expected: [] },
     {
-      title: 'call a node suspect after suspectAfterMs',
+      title: 'marks a node suspect after suspectAfterMs',
       topology: three,
       silent: { 2: 3_000 },
       expected: ['2 suspect'],
     },
     {
-      title: 'call a node down after downAfterMs',
+      title: 'marks a node down after downAfterMs',
       topology: three,
       silent: { 2: 10_000 },
       expected: ['2 down'],
     },
     {
-      title: 'call a suspect node down after downAfterMs',
+      title: 'marks a suspect node down after downAfterMs',
       topology: after(three, { kind: 'setNodeState', node: 2, state: 'suspect', nowMs: 3_000 }),
       silent: { 2: 10_000 },
       expected: ['2 down'],
     },
     {
-      title: 'call connected nodes up',
+      title: 'marks a reconnected node up',
       topology: after(three, down(2)),
       expected: ['2 up'],
     },
     {
-      title: 'D06: count silence only since this leader leads',
+      title: "D06: counts a node's downtime only from the start of this leadership",
       topology: three,
       silent: { 2: 600_000 },
       leadingMs: 2_999,
       expected: [],
     },
     {
-      title: 'D06: make a new leader wait as long as the old one',
+      title: 'D06: a new leader marks a node suspect after the full suspectAfterMs',
       topology: three,
       silent: { 2: 600_000 },
       leadingMs: 3_000,
       expected: ['2 suspect'],
     },
     {
-      title: 'leave a node down when a new leader has not counted its silence yet',
+      title: 'keeps a node down while a new leader is still measuring its downtime',
       topology: after(three, down(2)),
       silent: { 2: 600_000 },
       leadingMs: 5_000,
       expected: [],
     },
     {
-      title: 'keep the state of a draining node',
+      title: 'keeps a disconnected node in the draining state',
       topology: after(three, drain(2)),
       silent: { 2: 100_000 },
       expected: [
@@ -86,7 +86,7 @@ describe('decisions about nodes', () => {
       expect(decided(world).map(brief)).to.deep.equal(expected);
     });
 
-  it('say nothing about a node without connection data, or without a cluster', () => {
+  it('makes no decision about a node without connection data, or before bootstrap', () => {
     const situation = situationOf({ topology: after(three, down(2)) });
     expect(decide({ ...situation, connections: new Map() })).to.deep.equal([]);
     const { topology } = situation;
@@ -100,41 +100,40 @@ describe('decisions about lost replicas', () => {
     findShard(spareCluster(), 1)?.replicas.find(({ node }) => node === 2)?.replica ?? 0;
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
     {
-      title: 'replace the replica of a node that stays down',
+      title: 'replaces the replica of a node that stays down',
       topology: spareCluster(down(2)),
       ...lost,
       expected: ['shard 1: 2 -> 4'],
     },
     {
-      title: 'D06: wait until replaceAfterMs has passed',
+      title: 'D06: replaces no replica before replaceAfterMs has passed',
       topology: spareCluster(down(2)),
       silent: { 2: replaceAfterMs - 1 },
       expected: [],
     },
     {
-      title: 'D06: wait until this leader itself has seen the node down for that long',
+      title: 'D06: replaces no replica until this leader has seen the node down that long',
       topology: spareCluster(down(2)),
       ...lost,
       leadingMs: replaceAfterMs - 1,
       expected: [],
     },
     {
-      title: 'wait for a report of the shard',
+      title: 'replaces no replica until the shard reports its members',
       topology: spareCluster(down(2)),
       ...lost,
       voters: null,
       expected: [],
     },
     {
-      title: 'wait until an earlier membership change has ended',
+      title: 'replaces no replica during an earlier membership change',
       topology: spareCluster(down(2)),
       ...lost,
       voters: [...replicasOf(spareCluster()), 99],
       expected: [],
     },
     {
-      title:
-        'replace the replica also if it no longer votes, because a replacement was cancelled too late',
+      title: 'replaces a lost replica that a late cancellation has left as a learner',
       topology: spareCluster(down(2)),
       ...lost,
       voters: [...replicasOf(spareCluster()).filter((id) => id !== lostReplica), 99],
@@ -142,43 +141,43 @@ describe('decisions about lost replicas', () => {
       expected: ['shard 1: 2 -> 4'],
     },
     {
-      title: 'wait until a replica that was added before votes',
+      title: 'replaces no replica until a previously added one is a voter',
       topology: spareCluster(down(2), { kind: 'addReplica', shard: 1, node: 4 }),
       ...lost,
       voters: replicasOf(spareCluster()),
       expected: [],
     },
     {
-      title: 'do nothing while the remaining replicas have no majority',
+      title: 'replaces no replica while the remaining ones have no majority',
       topology: spareCluster(down(2)),
       silent: { 2: replaceAfterMs, 3: 1 },
       expected: [],
     },
     {
-      title: 'choose no node that is silent at the moment',
+      title: 'does not place a replacement on a disconnected node',
       topology: spareCluster(down(2)),
       silent: { 2: replaceAfterMs, 4: 1 },
       expected: ['shard 1: 2 -> 5'],
     },
     {
-      title: 'do nothing when no other host is up',
+      title: 'replaces no replica when no other host is up',
       topology: after(clusterOf(3, { shards: 1 }), down(2)),
       ...lost,
       expected: [],
     },
     {
-      title: 'pause while repairsMax is 0',
+      title: 'pauses repairs while repairsMax is 0',
       topology: spareCluster(down(2), setting('repairsMax', 0)),
       ...lost,
       expected: [],
     },
     {
-      title: 'add a replica in place of one that was removed by force',
+      title: 'adds a replica in place of one that was forcibly removed',
       topology: spareCluster({ kind: 'removeNode', node: 2, force: true, nowMs: 3_000 }),
       expected: ['shard 1: + 4'],
     },
     {
-      title: 'wait until the shard has removed the old one',
+      title: 'adds no replica until the shard has dropped the forcibly removed one',
       topology: spareCluster({ kind: 'removeNode', node: 2, force: true, nowMs: 3_000 }),
       voters: replicasOf(spareCluster()),
       expected: [],
@@ -189,7 +188,7 @@ describe('decisions about lost replicas', () => {
       expect(decided(world).map(brief)).to.deep.equal(expected);
     });
 
-  it('start as many replacements as repairsMax allows, for the shards with the fewest live replicas first', () => {
+  it('starts up to repairsMax replacements, beginning with the shards that have the fewest live replicas', () => {
     const cluster = after(
       clusterOf(7, { shards: 12, replication: 5 }),
       setting('repairsMax', 3),
@@ -206,8 +205,8 @@ describe('decisions about lost replicas', () => {
   });
 });
 
-describe('decisions about a replacement under way', () => {
-  // Operation 1: replica 5 on node 2 gives way to a new one on node 4.
+describe('decisions about a replacement in progress', () => {
+  // Operation 1 replaces replica 5 on node 2 with a new replica on node 4.
   const begun = spareCluster(down(2), replace(2, 4));
   const before = replicasOf(spareCluster());
   const [to = 0] = replicasOf(begun).filter((replica) => !before.includes(replica));
@@ -215,14 +214,14 @@ describe('decisions about a replacement under way', () => {
   const away = { 2: 400_000 };
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
     {
-      title: 'report nothing before the shard has begun',
+      title: 'reports no progress before the shard has started the replacement',
       topology: begun,
       silent: away,
       voters: before,
       expected: [],
     },
     {
-      title: 'report that the new replica is catching up',
+      title: 'reports that the new replica is catching up',
       topology: begun,
       silent: away,
       voters: before,
@@ -230,53 +229,53 @@ describe('decisions about a replacement under way', () => {
       expected: [`1 running: replica ${to} is catching up`],
     },
     {
-      title: 'report that the old replica is leaving',
+      title: 'reports that the old replica is leaving',
       topology: begun,
       silent: away,
       voters: [...before, to],
       expected: [`1 running: replica ${to} is a voter, replica ${from} is leaving`],
     },
     {
-      title: 'end it when the voters are those in the topology',
+      title: 'completes the replacement when the voters match the topology',
       topology: begun,
       silent: away,
       expected: [`1 done: replica ${to} on node 4 has taken over`],
     },
     {
-      title: 'continue it while the shard has any other member',
+      title: 'continues the replacement while the shard has an extra member',
       topology: begun,
       silent: away,
       learners: [99],
       expected: [`1 running: replica ${to} is a voter, replica ${from} is leaving`],
     },
     {
-      title: 'D06: cancel it when the old node returns before the new replica votes',
+      title: 'D06: cancels the replacement if the old node returns before promotion',
       topology: begun,
       voters: before,
       learners: [to],
       expected: ['2 up', '1 cancelled: node 2 is up again'],
     },
     {
-      title: 'D06: continue it when the old node returns after the new replica votes',
+      title: 'D06: continues the replacement if the old node returns after promotion',
       topology: begun,
       voters: [...before, to],
       expected: ['2 up', `1 running: replica ${to} is a voter, replica ${from} is leaving`],
     },
     {
-      title: 'continue it when the old node was up all the time',
+      title: 'continues the replacement if the old node was never down',
       topology: spareCluster(replace(2, 4)),
       voters: before,
       learners: [to],
       expected: [`1 running: replica ${to} is catching up`],
     },
     {
-      title: 'wait for a report of the shard',
+      title: 'keeps the replacement open until the shard reports its members',
       topology: begun,
       voters: null,
       expected: ['2 up'],
     },
     {
-      title: 'fail it when its target goes down, and try another node',
+      title: 'fails the replacement when its target goes down, and tries another node',
       topology: begun,
       silent: { 2: 400_000, 4: 10_000 },
       voters: before,
@@ -287,7 +286,7 @@ describe('decisions about a replacement under way', () => {
       ],
     },
     {
-      title: 'fail it, and wait until the target has left the shard',
+      title: 'retries a failed replacement only after its target has left the shard',
       topology: begun,
       silent: { 2: 400_000, 4: 10_000 },
       voters: before,
@@ -295,7 +294,7 @@ describe('decisions about a replacement under way', () => {
       expected: ['4 down', '1 failed: node 4 went down: the cluster tries another node'],
     },
     {
-      title: 'continue it once the old replica has left, as that cannot return',
+      title: 'continues the replacement despite a down target once the old replica has left',
       topology: begun,
       silent: { 2: 400_000, 4: 10_000 },
       voters: replicasOf(begun),
@@ -303,7 +302,7 @@ describe('decisions about a replacement under way', () => {
       expected: ['4 down', `1 running: replica ${to} is a voter, replica ${from} is leaving`],
     },
     {
-      title: 'continue it during a short silence of its target',
+      title: 'continues the replacement while its target is briefly disconnected',
       topology: begun,
       silent: { 2: 400_000, 4: 9_999 },
       voters: before,
@@ -311,7 +310,7 @@ describe('decisions about a replacement under way', () => {
       expected: ['4 suspect', `1 running: replica ${to} is catching up`],
     },
     {
-      title: 'fail it when its target is drained before the new replica votes',
+      title: 'fails the replacement if its target is drained before promotion',
       topology: after(begun, drain(4)),
       silent: away,
       voters: before,
@@ -332,64 +331,64 @@ describe('decisions about a drain', () => {
   const noMetadata = metadataOn(1, 3);
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
     {
-      title: "replace the node's replicas at once",
+      title: "starts replacing a draining node's replicas immediately",
       topology: spareCluster(noMetadata, drain(2)),
       expected: ['shard 1: 2 -> 4', '1 running: replicas left: 1 (shard 1), moving: 1'],
     },
     {
-      title: 'replace its replicas also when the node is down',
+      title: "replaces a draining node's replicas even while it is disconnected",
       topology: spareCluster(noMetadata, drain(2)),
       silent: { 2: 1_000 },
       expected: ['shard 1: 2 -> 4', '1 running: replicas left: 1 (shard 1), moving: 1'],
     },
     {
-      title: 'use the requested target node, not the one with the fewest replicas',
+      title: 'uses the requested target node rather than the least loaded one',
       topology: spareCluster(noMetadata, drainTo(2, 5)),
       expected: ['shard 1: 2 -> 5', '1 running: replicas left: 1 (shard 1), moving: 1'],
     },
     {
-      title: 'wait while the requested target node is briefly away',
+      title: 'waits while the requested target node is briefly disconnected',
       topology: spareCluster(noMetadata, drainTo(2, 5)),
       silent: { 5: 1_000 },
       expected: ['1 running: replicas left: 1 (shard 1), moving: 0'],
     },
     {
-      title: 'use another node when the requested one is down',
+      title: 'uses another node when the requested target is down',
       topology: spareCluster(noMetadata, drainTo(2, 5), down(5)),
       silent: { 5: 100_000 },
       expected: ['shard 1: 2 -> 4', '1 running: replicas left: 1 (shard 1), moving: 1'],
     },
     {
-      title: 'leave a shard alone while another of its replicas is away',
+      title: 'skips a shard while another of its replicas is disconnected',
       topology: spareCluster(noMetadata, drain(2)),
       silent: { 3: 1_000 },
       expected: ['1 running: replicas left: 1 (shard 1), moving: 0'],
     },
     {
-      title: 'wait until the shard reports its members',
+      title: 'moves no replica until the shard reports its members',
       topology: spareCluster(noMetadata, drain(2)),
       voters: null,
       expected: ['1 running: replicas left: 1 (shard 1), moving: 0'],
     },
     {
-      title: 'pause while repairs are paused',
+      title: 'pauses the drain while repairs are paused',
       topology: spareCluster(noMetadata, drain(2), setting('repairsMax', 0)),
       expected: [
         '1 running: replicas left: 1 (shard 1), moving: 0; paused by the setting repairsMax',
       ],
     },
     {
-      title: 'end it when no replicas are left',
+      title: 'completes the drain when no replicas are left',
       topology: spareCluster(noMetadata, drain(4)),
       expected: ['1 done: the node has no replicas left: it can be removed'],
     },
     {
-      title: 'continue it while the node has a metadata replica',
+      title: 'continues the drain while the node has a metadata replica',
       topology: after(clusterOf(4, { shards: 1, replication: 1 }), drain(3)),
       expected: ['1 running: its metadata replica waits for a node on another host'],
     },
     {
-      title: 'cancel its replacements when the node is undrained',
+      title: "cancels the drain's replacements when the node is undrained",
       topology: spareCluster(noMetadata, drain(2), replace(2, 4), {
         kind: 'undrain',
         node: 2,
@@ -405,33 +404,33 @@ describe('decisions about a drain', () => {
     });
 });
 
-describe('the groups whose members the leader asks for', () => {
+describe('the groups whose membership the metadata leader queries', () => {
   const asked = (world: World): readonly number[] => listGroupsNeedingReports(situationOf(world));
   const cluster = after(clusterOf(3, { shards: 2 }), joinOf(4));
 
-  it('are none while all nodes are up', () => {
+  it('queries no group while all nodes are up', () => {
     expect(asked({ topology: cluster })).to.deep.equal([]);
     expect(asked({ topology: after(cluster, down(2)), silent: { 2: 20_000 } })).to.deep.equal([]);
   });
 
-  it('are those with replicas on lost or draining nodes', () => {
+  it('queries the groups with replicas on lost or draining nodes', () => {
     const lost = after(cluster, down(2));
     expect(asked({ topology: lost, silent: { 2: replaceAfterMs } })).to.deep.equal([0, 1, 2]);
     expect(asked({ topology: after(cluster, drain(1)) })).to.deep.equal([0, 1, 2]);
     expect(asked({ topology: after(cluster, drain(4)) })).to.deep.equal([]);
   });
 
-  it('are only those being repaired when repairsMax is reached', () => {
+  it('queries only the groups under repair once repairsMax is reached', () => {
     const moving = after(cluster, drain(1), setting('repairsMax', 1), replace(1, 4));
     expect(asked({ topology: moving })).to.deep.equal([0, 1]);
   });
 
-  it('are those with too few replicas', () => {
+  it('queries under-replicated groups', () => {
     const forced: MetaCommand = { kind: 'removeNode', node: 2, force: true, nowMs: 3_000 };
     expect(asked({ topology: after(cluster, forced) })).to.deep.equal([0, 1, 2]);
   });
 
-  it('count an added replica as a repair until it votes', () => {
+  it('counts an added replica as a repair until it becomes a voter', () => {
     const forced: MetaCommand = { kind: 'removeNode', node: 2, force: true, nowMs: 3_000 };
     const topology = after(cluster, forced, setting('repairsMax', 1));
     const commands = decided({ topology });
@@ -441,7 +440,7 @@ describe('the groups whose members the leader asks for', () => {
 });
 
 describe('nodes on one host', () => {
-  it('never get two replicas of a shard, even if no other host is free', () => {
+  it('never places two replicas of a shard on one host, even if no other host is free', () => {
     const topology = after(
       clusterOf(3, { shards: 1 }),
       joinOf(4, { labels: { host: 'a' } }),
@@ -450,7 +449,7 @@ describe('nodes on one host', () => {
     );
     expect(nodesOf(topology)).to.have.members([1, 2, 3].map(nodeId));
     expect(decided({ topology, silent: { 2: replaceAfterMs } })).to.deep.equal([]);
-    // The one that leaves is no companion.
+    // The replica being replaced does not count as occupying its host.
     const other = after(topology, up(2, 4_000), down(3, 4_500));
     const commands = decided({ topology: other, silent: { 3: replaceAfterMs } });
     expect(commands.map(brief)).to.deep.equal(['shard 1: 3 -> 4']);

@@ -50,7 +50,7 @@ function only({ pins }: Topology): Topology['pins'][number] {
 }
 
 describe('a pin in the metadata group', () => {
-  it('D25: begins in the shard of its hash slot, and migrates to the target once it has its keys', () => {
+  it('D25: starts in the shard of its hash slot, and migrates to the target once it holds its keys', () => {
     const begun = after(cluster, pin('a', 2));
     expect(only(begun)).to.include({ slot: 16_384, state: 'pinning', shard: 4, epoch: 0 });
     expect(hashSlotOfPin(only(begun))).to.equal(slotOfA);
@@ -64,7 +64,7 @@ describe('a pin in the metadata group', () => {
     expect(arrived.slots, 'hash slots stay').to.equal(cluster.slots);
   });
 
-  it('D25: returns to the shard of its hash slot when it is unpinned, and its id is never used again', () => {
+  it('D25: returns to the shard of its hash slot when unpinned, and its id is never reused', () => {
     const there = after(cluster, pin('a', 2), filled(16_384), moved(2, 16_384));
     const elsewhere = after(there, start(slotOfA, 4, 3), moved(3, slotOfA));
     const back = after(elsewhere, unpin('a'));
@@ -84,7 +84,7 @@ describe('a pin in the metadata group', () => {
     expect(apply(there, { kind: 'pinGone', slot: 16_384 }).topology).to.equal(there);
     const failed = after(there, { kind: 'failMigration', id: 2, reason: 'x' });
     const ended = after(failed, { kind: 'endMigration', id: 2, nowMs: 14 });
-    // At home already: nothing to migrate.
+    // The pin is already in the shard of its hash slot, so no migration is needed.
     const back = after(ended, unpin('a'));
     expect(back.migrations).to.have.length(1);
     expect(apply(back, unpin('a')).topology).to.equal(back);
@@ -114,7 +114,7 @@ describe('a pin in the metadata group', () => {
     ['a prefix without a tag', pin('user:', 1, true), 'badPin', 'has no complete {tag}'],
     ['a prefix with half a tag', pin('{user', 1, true), 'badPin', 'has no complete {tag}'],
     ['a prefix with an empty tag', pin('{}user', 1, true), 'badPin', 'has no complete {tag}'],
-    ['a shard that is not there', pin('b', 9), 'unknownShard', 'no shard 9'],
+    ['an unknown shard', pin('b', 9), 'unknownShard', 'no shard 9'],
     ['a second pin of a key', pin('a', 3), 'pinExists', 'migration start --slots 16384 --to SHARD'],
     ['a prefix that overlaps a pin', pin('{t}', 1, true), 'pinExists', 'unpin the latter first'],
     [
@@ -123,21 +123,26 @@ describe('a pin in the metadata group', () => {
       'slotMigrating',
       'is being pinned: wait',
     ],
-    ['to unpin a key without a pin', unpin('b'), 'unknownPin', "key 'b' is not pinned"],
-    ['to unpin what is still being pinned', unpin('{t}x'), 'slotMigrating', 'wait until that ends'],
+    ['unpinning a key without a pin', unpin('b'), 'unknownPin', "key 'b' is not pinned"],
     [
-      'to migrate the slot of an unfinished pin',
+      'unpinning what is still being pinned',
+      unpin('{t}x'),
+      'slotMigrating',
+      'wait until that ends',
+    ],
+    [
+      'migrating the slot of an unfinished pin',
       start(slotOf(Buffer.from('{t}')), only({ ...busy, pins: busy.pins.slice(1) }).shard, 3),
       'slotMigrating',
       'is being pinned: wait',
     ],
     [
-      'to migrate an unfinished pin',
+      'migrating an unfinished pin',
       start(16_385, busy.pins[1]?.shard ?? 0, 3),
       'slotMigrating',
       'pin 16385',
     ],
-    ['to remove the shard of a pin', { kind: 'removeShard', shard: 2 }, 'shardInUse', 'merge it'],
+    ['removing the shard of a pin', { kind: 'removeShard', shard: 2 }, 'shardInUse', 'merge it'],
   ]);
 
   const migrating = after(cluster, start(slotOfA, 4, 3));

@@ -17,12 +17,12 @@ import { refuses } from './refusal-rows.js';
 const three = firstNodes(3);
 const onOneHost = three.map((node) => ({ ...node, labels: { host: 'a' } }));
 
-describe('init of a cluster', () => {
+describe('the init command', () => {
   refuses(emptyTopology, [
     ['every other command before it', joinOf(1), 'noCluster', 'quorate cluster init'],
     ['no shards', initOf(three, { shards: 0 }), 'badShardCount', 'from 1 to 1024, got 0'],
     ['too many shards', initOf(three, { shards: 1025 }), 'badShardCount', '1025'],
-    ['half a shard', initOf(three, { shards: 1.5 }), 'badShardCount', '1.5'],
+    ['a fractional shard count', initOf(three, { shards: 1.5 }), 'badShardCount', '1.5'],
     ['no replicas', initOf(three, { replication: 0 }), 'badReplication', 'from 1 to 7, got 0'],
     ['8 replicas', initOf(three, { replication: 8 }), 'badReplication', 'got 8'],
     [
@@ -87,7 +87,7 @@ describe('init of a cluster', () => {
     ],
   ]);
 
-  it('D40: is accepted again, even if the cluster has changed since', () => {
+  it('D40: accepts a retried init, even if the cluster has changed since', () => {
     const moved = after(cluster, joinOf(4), { kind: 'setWeight', node: 1, weight: 7 });
     for (const command of [
       initOf(three),
@@ -99,7 +99,7 @@ describe('init of a cluster', () => {
     }
   });
 
-  it('D01: issues each replica id once, above those of the metadata group', () => {
+  it('D01: issues unique replica ids, higher than those of the metadata group', () => {
     const ids = cluster.shards.flatMap(({ replicas }) => replicas.map(({ replica }) => replica));
     expect(ids).to.deep.equal(ids.map((_, at) => at + 4));
     expect(cluster.next).to.deep.equal({
@@ -113,7 +113,7 @@ describe('init of a cluster', () => {
   });
 });
 
-describe('refusals about nodes', () => {
+describe('rejected node commands', () => {
   const cluster = after(
     clusterOf(4),
     joinOf(5),
@@ -185,7 +185,7 @@ describe('refusals about nodes', () => {
       'at most 16 labels',
     ],
     [
-      'to call a removed node up',
+      'marking a removed node up',
       { kind: 'setNodeState', node: 5, state: 'up', nowMs: 7 },
       'nodeRemoved',
       'node 5',
@@ -249,7 +249,7 @@ describe('refusals about nodes', () => {
   const draining = after(clusterOf(3), joinOf(4), { kind: 'drain', node: 4, nowMs: 3 });
   refuses(draining, [
     [
-      'to call a draining node down',
+      'marking a draining node down',
       { kind: 'setNodeState', node: 4, state: 'down', nowMs: 4 },
       'nodeDraining',
       'undrain it first',
@@ -290,7 +290,7 @@ describe('refusals about nodes', () => {
   ]);
 });
 
-describe('refusals about shards, settings and operations', () => {
+describe('rejected shard, setting and operation commands', () => {
   const cluster = after(
     clusterOf(3),
     joinOf(4, { labels: { host: 'a' } }),
@@ -432,14 +432,14 @@ describe('refusals about shards, settings and operations', () => {
   const limping = after(clusterOf(3), { kind: 'setNodeState', node: 3, state: 'down', nowMs: 1 });
   refuses(limping, [
     [
-      'to remove one of two replicas that are up',
+      'removing one of two replicas that are up',
       { kind: 'removeReplica', shard: 1, node: 1 },
       'quorumAtRisk',
       'those on nodes that are up (1) would be no majority',
     ],
   ]);
 
-  it('refuses a command for another map version, lower or higher', () => {
+  it('rejects a command for a different map version, whether lower or higher', () => {
     const { version } = cluster;
     const command: MetaCommand = { kind: 'setWeight', node: 1, weight: 5 };
     expect(reasonOf(apply(cluster, command, version - 1).result)).to.equal('versionMoved');
@@ -451,7 +451,7 @@ describe('refusals about shards, settings and operations', () => {
     });
   });
 
-  it('refuses the 257th node', () => {
+  it('rejects the 257th node', () => {
     const nodes = Array.from({ length: 256 }, (_, at) => firstNode(at + 1));
     const filled = after(emptyTopology, initOf(nodes, { shards: 1 }));
     const { result } = apply(filled, joinOf(300));

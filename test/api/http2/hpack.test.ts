@@ -12,7 +12,7 @@ import { huffman, HpackWriter, integer, string, type Field } from './hpack-write
 
 const limits = { tableBytesMax: 4096, listBytesMax: 65_536 };
 
-/** "8286 84": hexadecimal, blanks as in the RFC. */
+/** Parses hexadecimal text with spaces, as printed in the RFC: "8286 84". */
 const hex = (text: string): Buffer => Buffer.from(text.replace(/\s/g, ''), 'hex');
 
 function decode(decoder: HpackDecoder, block: Buffer): Field[] {
@@ -62,7 +62,10 @@ const response3: Field[] = [
   ['set-cookie', 'foo=ASDJKHQKBZXOQWEOPIUAXQWEOIU; max-age=3600; version=1'],
 ];
 
-/** Blocks of one connection each, with the size of the dynamic table behind each of them. */
+/**
+ * Each example lists the header blocks of one connection, with the dynamic table size after each
+ * block.
+ */
 const examples: readonly {
   readonly name: string;
   readonly tableBytesMax?: number;
@@ -156,7 +159,7 @@ describe('HPACK', () => {
     });
   }
 
-  it('has a complete Huffman code: every sequence of bits has a meaning', () => {
+  it('has a complete Huffman code, in which every bit sequence decodes', () => {
     const sum = codeLengths.reduce((total, length) => total + 2 ** -length, 0);
     expect(sum).to.equal(1);
     expect(codeLengths.length).to.equal(257);
@@ -221,7 +224,7 @@ describe('HPACK', () => {
     const bound = server.address();
     const port = typeof bound === 'object' ? bound?.port : undefined;
     const session = connect(`http://127.0.0.1:${port}`);
-    // Short codes around each character, so that the encoder finds the Huffman code worth while.
+    // Surrounds each character with short codes, so that the encoder chooses Huffman coding.
     const characters = Array.from({ length: 256 }, (_, code) => String.fromCharCode(code));
     const sendable = characters.filter((one) => /[\t -~]/.test(one) && one.trim() === one);
     const sent = sendable.map((one, n): Field[] => [
@@ -256,16 +259,16 @@ describe('HPACK', () => {
   const broken: readonly (readonly [string, Buffer])[] = [
     ['2.3.3: an index of 0', hex('80')],
     ['2.3.3: an index beyond both tables', hex('be')],
-    ['2.3.3: the name of an entry that is not there', hex('7f20 0161')],
+    ['2.3.3: the name of a nonexistent entry', hex('7f20 0161')],
     ['5.1: an integer of too many bytes', hex('ffff ffff ffff ff7f')],
     ['5.1: an integer that ends with its block', hex('ff80')],
     ['5.2: a string longer than its block', hex('0005 61')],
     ['5.2: the code of EOS', Buffer.concat([hex('00 84'), hex('ffff fffc')])],
     ['5.2: padding of 8 bits', Buffer.concat([hex('00'), hex('82 1fff'), hex('0161')])],
     ['5.2: padding that is not 1', Buffer.concat([hex('00'), hex('81 18'), hex('0161')])],
-    ['4.2: a table size behind a field', hex('82 20')],
+    ['4.2: a table size update after a field', hex('82 20')],
     ['6.3: a table size over the limit', integer(4097, 5, 0x20)],
-    ['a block that ends behind a name', Buffer.concat([hex('00'), string('a', false)])],
+    ['a block that ends after a name', Buffer.concat([hex('00'), string('a', false)])],
   ];
   for (const [title, block] of broken) {
     it(`answers COMPRESSION_ERROR to RFC 7541, ${title}`, () => {
@@ -299,14 +302,14 @@ describe('HPACK', () => {
     expect(decode(decoder, hex('be'))).to.deep.equal([large]);
   });
 
-  it('marks names and values that HTTP/2 forbids', () => {
+  it('flags header names and values that HTTP/2 forbids', () => {
     const validity = (name: string, value: string): boolean | undefined => {
       const block = Buffer.concat([hex('00'), string(name, false), string(value, false)]);
       return new HpackDecoder(limits).decode(block)?.[0]?.valid;
     };
     expect(validity('x-a', 'with blank')).to.equal(true);
     expect(validity('x-a', '')).to.equal(true);
-    // RFC 9113 forbids them; gRPC lets clients send them, and they do.
+    // RFC 9113 forbids surrounding whitespace, but gRPC allows it and clients send it.
     for (const value of [' a', 'a\t', ' ']) expect(validity('x-a', value)).to.equal(true);
     expect(validity(':path', ' /a')).to.equal(false);
     for (const name of ['X-A', 'a b', 'a:b', '', 'ü']) expect(validity(name, 'v')).to.equal(false);
@@ -315,7 +318,7 @@ describe('HPACK', () => {
     }
   });
 
-  it('writes blocks that its decoder reads, with lengths around the steps of the integer encoding', () => {
+  it('round-trips header blocks whose lengths are at the boundaries of the integer encoding', () => {
     for (const length of [0, 1, 126, 127, 128, 254, 255, 16_510, 16_511, 20_000]) {
       const fields: Field[] = [
         [':status', '200'],

@@ -1,4 +1,4 @@
-/** Requests as messages (RFC 9113, section 8): what is a well-formed one. */
+/** Tests which HTTP requests count as well-formed (RFC 9113, section 8). */
 import { expect } from 'chai';
 import { ErrorCode, FrameType } from '../../../src/api/http2/frames.js';
 import {
@@ -64,14 +64,14 @@ const cases: readonly Case[] = [
     { reset: PROTOCOL_ERROR },
   ],
   [
-    '8.1.1: a content-length that is no number',
+    '8.1.1: a non-numeric content-length',
     [requestWith(['content-length', '+1'])],
     { reset: PROTOCOL_ERROR },
   ],
   ['8.2.1: a name in upper case', [requestWith(['X-Upper', 'a'])], { reset: PROTOCOL_ERROR }],
   ['8.2.1: a value with a line break', [requestWith(['x', 'a\r\nb'])], { reset: PROTOCOL_ERROR }],
   [
-    '8.2.2: a field of the connection',
+    '8.2.2: a connection-specific header field',
     [requestWith(['connection', 'close'])],
     { reset: PROTOCOL_ERROR },
   ],
@@ -105,7 +105,7 @@ const cases: readonly Case[] = [
   ['8.3.1: two methods', [rawRequest('83838684')], { reset: PROTOCOL_ERROR }],
 ];
 
-describe('messages to the lean HTTP/2 server', () => {
+describe('request validation in the lean HTTP/2 server', () => {
   let server: EchoServer;
   before(async () => {
     server = await echoServer();
@@ -122,7 +122,7 @@ describe('messages to the lean HTTP/2 server', () => {
     });
   }
 
-  it('8.1: resets an unfinished request with NO_ERROR after its answer, and ignores the rest', async () => {
+  it('8.1: resets an unfinished request with NO_ERROR after responding, and ignores its remaining frames', async () => {
     const peer = await RawPeer.connect(server.port, hello, headers(1, '/early', WHOLE));
     await peer.until('answered and cut', () => peer.resetOf(1) !== undefined);
     expect(peer.isAnswered(1)).to.equal(true);
