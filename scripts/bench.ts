@@ -1,6 +1,7 @@
 /**
- * `npm run bench`: the figures of docs/benchmarks.md. Three nodes and the load generator share this
- * machine; fsync is on. Each case is a process of its own, taken `--turns` times; medians are shown.
+ * `npm run bench` produces the figures in docs/benchmarks.md. Three nodes and the load generator
+ * share this machine, with fsync on. Each case runs `--turns` times in its own process, and the
+ * median is reported.
  */
 import { execFile } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -36,12 +37,15 @@ import { tracePut } from './bench/trace.js';
 
 const run = promisify(execFile);
 const shard = 1;
-/** Duration of the measurement of idle groups: a percent of a core is a third of a second. */
+/**
+ * Duration of the idle-group measurement. Over this time, 1 % of a core is about a third of a CPU
+ * second.
+ */
 const idleSeconds = 30;
 const awakeSeconds = 10;
 /** Size of the replica that is rebuilt. */
 const rebuiltMib = 128;
-/** How often all shards are opened at one moment. */
+/** Number of consistent cuts that the backup benchmark takes. */
 const momentsTaken = 50;
 /** Data written to measure the copy speed of a migration. */
 const migratedMib = 64;
@@ -57,7 +61,7 @@ interface Options {
   readonly ledis: string | undefined;
 }
 
-/** What has a cluster of its own, or needs none; `--only` takes these names too. */
+/** Benchmarks that start their own cluster or need none. `--only` accepts these names too. */
 const parts: Readonly<Record<string, (options: Options) => Promise<void>>> = {
   backups: () => measureBackups(momentsTaken),
   durability: measureDurability,
@@ -76,7 +80,7 @@ const parts: Readonly<Record<string, (options: Options) => Promise<void>>> = {
 /** These run only on demand: the trace needs h2load, and the catch-up takes minutes. */
 const namedParts: typeof parts = { ...parts, trace: tracePut, 'catch-up': measureCatchUp };
 
-/** What `--vs` takes beside the name of a commit. */
+/** The comparisons that `--vs` accepts, besides a commit name. */
 const races: Readonly<Record<string, (options: Options) => Promise<void>>> = {
   etcd: raceEtcd,
   redis: raceRedis,
@@ -113,7 +117,7 @@ interface Turn extends LoadResult {
   readonly cpuUsPerOperation: number;
 }
 
-/** CPU seconds of all nodes so far. */
+/** Returns the total CPU seconds that the nodes have used. */
 function cpuSecondsOf(cluster: LocalCluster): number {
   return cluster.nodes.reduce((sum, { node }) => sum + cpuSeconds(cluster.pid(node)), 0);
 }
@@ -132,10 +136,10 @@ async function loadCases(cluster: LocalCluster, options: Options): Promise<void>
   const rows: string[][] = [];
   for (const { name, spec } of chosen) {
     const turns: Turn[] = [];
-    // The leader's own address: forwarding is a case of its own.
+    // Connect directly to the leader; forwarding is measured as a separate case.
     const endpoints = [cluster.node((await cluster.leader(shard)) ?? 1).clientAddress];
     const load = { ...spec, endpoints, operationsMax: 0 };
-    // Each get of a batch must bring a value.
+    // Load the keys first, because every get in a batch must return a value.
     if (spec.batch > 1)
       await generateLoad({ ...load, operation: 'put', seconds: 60, operationsMax: spec.keys });
     await generateLoad({ ...load, seconds: warmUpSeconds });
@@ -160,8 +164,8 @@ async function loadCases(cluster: LocalCluster, options: Options): Promise<void>
 }
 
 /**
- * Milliseconds that the event loop of a node was late, p99.9 of the worst ten seconds of the last minute, of the
- * node where it was the longest.
+ * Returns the worst p99.9 event loop delay in milliseconds, over all nodes and the 10-second
+ * windows of the last minute.
  */
 async function loopDelay(cluster: LocalCluster): Promise<number> {
   const delays = await Promise.all(
@@ -174,7 +178,7 @@ async function loopDelay(cluster: LocalCluster): Promise<number> {
   return Math.max(...delays);
 }
 
-/** Milliseconds without a successful write around a kill -9 of the leader. */
+/** Kills the leader with SIGKILL, and returns the milliseconds without a successful write. */
 async function writeGap(cluster: LocalCluster): Promise<number> {
   const client = new QuorateClient({ endpoints: cluster.endpoints });
   const leader = (await cluster.leader(shard)) ?? 1;
@@ -309,7 +313,9 @@ async function main(): Promise<void> {
   for (const part of Object.values(parts)) await part(options);
 }
 
-/** Memory, the load cases, and what is measured on the cluster that they leave. */
+/**
+ * Measures memory, runs the load cases, and then runs the benchmarks that reuse the loaded cluster.
+ */
 async function measureLoads(options: Options): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-bench-'));
   const cluster = await LocalCluster.start({

@@ -1,13 +1,13 @@
-/** Another commit's program, built from the repository's history into `.build/`, once. */
+/** Builds another commit of this repository, and caches the build in `.build/`. */
 import { execFileSync } from 'node:child_process';
 import { existsSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from './project-root.js';
 
 export interface CommitBuild {
-  /** What `LocalCluster` starts. */
+  /** The server entry point for `LocalCluster`. */
   readonly server: string;
-  /** The client library's entry. */
+  /** The client library's entry point. */
   readonly client: string;
 }
 
@@ -17,7 +17,7 @@ function run(cwd: string, command: string, ...args: readonly string[]): string {
   return execFileSync(command, args, { cwd, stdio: 'pipe', encoding: 'utf8' }).trim();
 }
 
-/** `name` is anything that git takes for a commit. Returns a text when there is no build: the reason. */
+/** Builds the git revision `name`. On failure, returns the reason as a string. */
 export function buildCommit(name: string): CommitBuild | string {
   let commit: string;
   try {
@@ -42,7 +42,7 @@ export function buildCommit(name: string): CommitBuild | string {
   );
 }
 
-/** Only a whole build gets the name `folder`. */
+/** Builds a commit. The directory gets its final name only once the build is complete. */
 function build(commit: string, folder: string): string | undefined {
   const unfinished = `${folder}.unfinished`;
   rmSync(unfinished, { recursive: true, force: true });
@@ -63,7 +63,7 @@ function build(commit: string, folder: string): string | undefined {
   } catch (error) {
     return `the packages of commit ${commit} cannot be installed: ${String(error)}`;
   }
-  // Only the product is compiled, and without a type check, which the commit has passed before.
+  // Compile only the product, and skip the type check, which the commit has already passed.
   const include = ['proto', 'raft', 'storage', 'src'];
   const compilerOptions = { noCheck: true, declaration: false };
   const config = JSON.stringify({ extends: './tsconfig.json', compilerOptions, include });

@@ -1,12 +1,12 @@
 /**
- * Checks the house rules of imports: who may see whom, no cycles, and in `raft/` no word that a
- * compiler cannot ban. Part of `npm test`; its message names the rule.
+ * Checks the import rules: layering, no cycles, and no use in `raft/` of banned globals that the
+ * compiler cannot exclude. Part of `npm test`.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { dirname, join, normalize, relative } from 'node:path';
 import { projectRoot } from './project-root.js';
 
-/** The floors of the house, lowest first: a file may import from its own folder and from lower floors. */
+/** The layers, lowest first. A file may import from its own directory and from lower layers. */
 const floors: readonly (readonly string[])[] = [
   ['src/errors.ts', 'src/bytes.ts'],
   ['raft', 'proto', 'src/slots', 'src/observe', 'src/config'],
@@ -28,21 +28,24 @@ const floors: readonly (readonly string[])[] = [
 ];
 
 interface Rule {
-  /** Files under this folder (or this very file) ... */
+  /** The directory or file to which the rule applies. */
   readonly from: string;
-  /** ... may import only from these, and from their own folder. */
+  /** The paths that it may import, besides its own directory. */
   readonly may: readonly string[];
 }
 
-/** What may import less than its floor allows, or stands beside the house. A special rule comes first. */
+/**
+ * Rules for code that is more restricted than its layer, or outside the layers. More specific rules
+ * come first.
+ */
 const rules: readonly Rule[] = [
   { from: 'raft', may: [] },
   { from: 'proto', may: [] },
   { from: 'storage', may: ['raft'] },
   { from: 'src/client', may: ['src/errors.ts', 'proto', 'src/auth', 'src/wire', 'src/slots'] },
-  // `quorate server` loads the server's entry, and only then.
+  // Only `quorate server` loads the server's entry point.
   { from: 'src/cli/server-command.ts', may: ['src/main.ts'] },
-  // Works on the files of nodes that do not run.
+  // This code works on the files of stopped nodes.
   {
     from: 'src/cli/cluster/recovery.ts',
     may: [
@@ -53,7 +56,7 @@ const rules: readonly Rule[] = [
       'src/group/recovery-plan.ts',
     ],
   },
-  // Backups have the records of the shards, and a restore sends them as a migration does.
+  // Backups contain shard records, and a restore sends them as a migration does.
   {
     from: 'src/backup',
     may: [
@@ -101,19 +104,22 @@ const rules: readonly Rule[] = [
   { from: 'jepsen', may: ['src/client', 'src/errors.ts', 'src/config/find-up.ts', 'src/testing'] },
 ];
 
-/** Requests reach the log and the engine through `shard/` and `meta/` only. */
+/** Request handlers may reach the log and the engine only through `shard/` and `meta/`. */
 const closed = {
   from: ['src/router', 'src/api', 'src/resp'],
   to: ['raft', 'storage'],
 } as const;
 
-/** Tests and scripts put things together and may see everything. */
+/** Tests and scripts may import anything. */
 const free = ['test', 'scripts'];
 
 const bannedInRaft =
   /\b(async|await|Promise|Date|Math\.random|console|process|setTimeout|setInterval)\b/;
 
-/** None for a folder that has no files yet: git does not keep empty ones. */
+/**
+ * Lists the source files of a directory. The directory may be missing, because git does not track
+ * empty ones.
+ */
 function sources(folder: string): string[] {
   if (!existsSync(join(projectRoot, folder))) return [];
   return readdirSync(join(projectRoot, folder), { recursive: true, encoding: 'utf8' })
@@ -133,7 +139,7 @@ function importsOf(file: string, text: string): string[] {
 const under = (file: string, place: string): boolean =>
   file === place || file.startsWith(`${place}/`);
 
-/** Finds the floor by the longest folder name that holds the file; -1 for none. */
+/** Returns the layer of the longest directory prefix that matches the file, or -1. */
 function floorOf(file: string): number {
   const holders = floors.map((floor) => floor.filter((place) => under(file, place)));
   const lengths = holders.map((places) => Math.max(0, ...places.map((place) => place.length)));
@@ -164,7 +170,7 @@ function folderOf(file: string, floor: number): string | undefined {
   return floors[floor]?.find((place) => under(file, place));
 }
 
-/** The first cycle found, as the list of its files; type-only imports count as well. */
+/** Returns the files of the first import cycle found. Type-only imports count too. */
 function findCycle(graph: ReadonlyMap<string, readonly string[]>): readonly string[] | undefined {
   const done = new Set<string>();
   const path: string[] = [];

@@ -1,6 +1,6 @@
 /**
- * Checks the rule codes (D.. and R..): docs/rules.md defines each code that the project cites, names
- * a file that exists, and each rule has a test with the code in its title. Part of `npm test`.
+ * Checks the rule codes (D.. and R..): every cited code is defined in docs/rules.md, every file
+ * named there exists, and every rule has a test with the code in its title. Part of `npm test`.
  */
 import { execFileSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
@@ -12,7 +12,7 @@ const code = /\b[DR]\d{2}\b/g;
 const definition = /^\| ([DR]\d{2}) \| .+ \| `(.+)` \|$/gm;
 const testTitle = /\b(?:it|describe)\(\s*(['"`])((?:\\.|(?!\1)[\s\S])*?)\1/g;
 
-/** Files that people write; recorded data may contain such codes by chance. */
+/** Lists hand-written files only, because recorded data may contain such codes by chance. */
 function citingFiles(): readonly string[] {
   const patterns = ['*.ts', '*.md', '*.txt', '*.proto', `:!${page}`, ':!test/data'];
   const listed = execFileSync('git', ['ls-files', '-co', '--exclude-standard', '--', ...patterns], {
@@ -24,7 +24,7 @@ function citingFiles(): readonly string[] {
 
 const codesIn = (text: string): readonly string[] => text.match(code) ?? [];
 
-/** Titles of `it` and `describe`; a Raft scenario is titled by its file's name. */
+/** Finds the codes in `it` and `describe` titles. A Raft scenario's title is its file name. */
 function testedIn(file: string, text: string): readonly string[] {
   if (file.startsWith('test/raft/scenarios/')) return codesIn(basename(file).toUpperCase());
   if (!file.endsWith('.test.ts')) return [];

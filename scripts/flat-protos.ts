@@ -1,15 +1,19 @@
 /**
- * Writes proto/kv.proto and its neighbours, which are copies of the files in proto/quorate/v1/. Run it after a change to
- * those: `node dist/scripts/flat-protos.js`.
+ * Generates proto/kv.proto and its siblings as copies of the files in proto/quorate/v1/. Run it
+ * after changing those: `node dist/scripts/flat-protos.js`.
  *
- * Programs load and compile these paths, too. A stub with `import public` would not do for them, because protoc generates
- * the services, and for Go and Java all classes, only from the file that defines them.
+ * Existing clients load and compile the flat paths. A stub with `import public` would not work for
+ * them, because protoc generates services, and for Go and Java all classes, only from the defining
+ * file.
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { protoFiles, protoDirectory } from '../proto/definitions.js';
 
-/** Returns the text of each copy by its path. A copy has no `go_package`: its users name the package with protoc's `M` option. */
+/**
+ * Returns the text of each copy, keyed by path. Copies omit `go_package`, because their users set
+ * the package with protoc's `M` option.
+ */
 export function generateFlatProtos(): ReadonlyMap<string, string> {
   return new Map(
     protoFiles.map((file) => {

@@ -1,6 +1,6 @@
 /**
- * `npm run fuzz`: feeds changed inputs to the frame reader, the HPACK decoder and a connection of
- * `src/api/http2/`, and keeps changing those that reach new code. Stops at the first input that fails.
+ * `npm run fuzz` is a coverage-guided fuzzer for the frame reader, HPACK decoder and connection in
+ * `src/api/http2/`. It keeps mutating inputs that reach new code, and stops at the first failure.
  */
 import { randomInt } from 'node:crypto';
 import { mkdirSync } from 'node:fs';
@@ -12,7 +12,10 @@ import { SimRandom } from '../test/sim/random.js';
 import { projectRoot } from './project-root.js';
 
 const reportEveryMs = 60_000;
-/** Asking V8 for its counts costs as much as ten inputs, so most inputs run in batches. */
+/**
+ * Reading V8's coverage counters costs as much as running ten inputs, so most inputs run in
+ * batches.
+ */
 const batchLength = 32;
 
 const { values } = parseArgs({
@@ -30,7 +33,7 @@ if (!(minutes >= 0) || !Number.isInteger(seed)) {
 const takeFeatures = await watchBlocks('/src/api/http2/');
 const { checkInput } = await import('../test/api/http2/fuzzing/check-input.js');
 const { mutate } = await import('../test/api/http2/fuzzing/mutate.js');
-// Loading the modules is no merit of the first input.
+// Discard the coverage from module loading, so that it is not credited to the first input.
 await takeFeatures();
 
 const corpus = new Corpus();
@@ -51,7 +54,7 @@ async function measure(input: Buffer): Promise<void> {
   corpus.offer(input, await takeFeatures());
 }
 
-/** Measures each input of a batch only if the batch has reached something new. */
+/** Runs a batch, and measures its inputs individually only if the batch found new coverage. */
 async function screen(batch: readonly Buffer[]): Promise<void> {
   for (const input of batch) await execute(input);
   const before = screened.size;
@@ -69,7 +72,7 @@ function report(): void {
   );
 }
 
-// Sees failed checks, and also what a connection throws in a callback.
+// This catches both failed checks and exceptions thrown in a connection's callbacks.
 process.on('uncaughtExceptionMonitor', () => {
   console.error(`execution ${executions} failed; add this line to ${corpusPath} to repeat it:`);
   console.error(current.toString('base64'));
@@ -83,7 +86,7 @@ const pick = (): Buffer => random.pick(corpus.inputs) ?? current;
 const next = (): Buffer => mutate(pick(), pick(), random);
 while (process.uptime() < 60 * minutes) {
   await screen(Array.from({ length: batchLength }, next));
-  // Finds shorter inputs and new counts, which a batch hides.
+  // Measuring single inputs finds shorter inputs and new hit counts, which a batch would hide.
   await measure(next());
 }
 clearInterval(reports);

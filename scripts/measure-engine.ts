@@ -1,9 +1,9 @@
 /**
- * How long the event loop is blocked while the state engine writes on it:
- * `npm run measure:engine -- --seconds 45 --puts 30000`.
+ * Measures how long engine writes block the event loop: `npm run measure:engine -- --seconds 45
+ * --puts 30000`.
  *
- * Random 256-byte values under random keys, in unsynced batches of 100, and a small synced batch every
- * 8 MiB (rule D14), as the applier of a busy node does. The other core is kept busy, if asked.
+ * Like a busy node, it writes random 256-byte values under random keys in unsynced batches of 100,
+ * with a small synced batch every 8 MiB (D14). `--busy` also loads the other core.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';

@@ -1,13 +1,12 @@
 /**
- * Puts known bugs into the product, one at a time, and expects the checks to notice each:
+ * Mutation testing: injects known bugs one at a time, and expects the checks to catch each.
+ * - `npm run mutants` runs all mutants and writes docs/mutants.md.
+ * - `--slice 2/5` runs every fifth mutant, starting with the second.
+ * - `--slice rota/5` picks the slice by commit count, so five commits cover all mutants.
+ * - `--only NAME` runs one mutant with all its checks, or one section: raft, storage or service.
  *
- *   npm run mutants                      all of them; writes docs/mutants.md
- *   npm run mutants -- --slice 2/5       every fifth, from the second on
- *   npm run mutants -- --slice rota/5    the share that this commit's number chooses: five commits see all
- *   npm run mutants -- --only NAME       one, with all its checks; or a section: raft, storage, service
- *
- * Exit code 0 when all of them are caught (of a slice: nine of ten), and each check that caught one
- * passes without it.
+ * Exits with 0 if all mutants are caught (90 % for a slice), and each check that caught one passes
+ * on unmodified code.
  */
 import { execFileSync } from 'node:child_process';
 import { writeFileSync } from 'node:fs';
@@ -20,18 +19,18 @@ import { nameOf, runCheck, type CheckResult } from './mutants/run-check.js';
 import { Workplace } from './mutants/workplace.js';
 import { projectRoot } from './project-root.js';
 
-/** Share of the mutants that a slice must catch; a whole run must catch all. */
+/** Fraction of its mutants that a slice must catch. A full run must catch all. */
 const sliceShareMin = 0.9;
 
 export interface MutantResult {
   readonly mutant: Mutant;
-  /** In the order of the mutant's checks, up to the last one that was run. */
+  /** Results of the checks that ran, in the mutant's order. */
   readonly results: readonly CheckResult[];
 }
 
 interface Plan {
   readonly mutants: readonly Mutant[];
-  /** All checks of a mutant are run, also behind the one that has caught it. */
+  /** Runs the remaining checks even after one has caught the mutant. */
   readonly allChecks: boolean;
   readonly workers: number;
   readonly isWhole: boolean;
@@ -67,7 +66,7 @@ function readSlice(text: string): { readonly share: number; readonly of: number 
   return { share, of };
 }
 
-/** 0 where there is no history to count. */
+/** Returns the number of commits, or 0 if there is no git history. */
 function commitNumber(): number {
   try {
     const count = execFileSync('git', ['rev-list', '--count', 'HEAD'], { cwd: projectRoot });
@@ -93,7 +92,7 @@ async function runMutant(mutant: Mutant, place: Workplace, plan: Plan): Promise<
 const isCatch = ({ caughtBy }: CheckResult): boolean => caughtBy !== undefined;
 const isCaught = ({ results }: MutantResult): boolean => results.some(isCatch);
 
-/** Each worker has a workplace of its own, and takes what comes next. */
+/** Processes a shared queue with parallel workers, each with its own `Workplace`. */
 async function inWorkers<T, R>(
   items: readonly T[],
   places: readonly Workplace[],
@@ -112,7 +111,10 @@ async function inWorkers<T, R>(
   return [...results].sort(([a], [b]) => a - b).map(([, result]) => result);
 }
 
-/** The checks that have caught something, as far as they were run: they must pass without it. */
+/**
+ * Returns the checks that caught a mutant, limited to the part that ran. They must pass on
+ * unmodified code.
+ */
 function provingChecks(results: readonly MutantResult[]): readonly Check[] {
   const proving = new Map<string, Check>();
   for (const { mutant, results: done } of results) {
@@ -128,7 +130,7 @@ function provingChecks(results: readonly MutantResult[]): readonly Check[] {
   return [...proving.values()];
 }
 
-/** Simulations from one seed on: the longest of them says it for all. */
+/** Simulations with the same first seed share a key, because the longest run covers the others. */
 const keyOf = (check: Check): string =>
   check.kind === 'sim' ? `sim ${check.seedFrom}` : nameOf(check);
 

@@ -1,5 +1,5 @@
 import { dirname } from 'node:path';
 import { findUp } from '../src/config/find-up.js';
 
-/** The folder of package.json. */
+/** The directory that contains package.json. */
 export const projectRoot = dirname(findUp('package.json'));

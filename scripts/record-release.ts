@@ -1,7 +1,10 @@
 /**
- * Records what a release leaves on disk: `node dist/scripts/record-release.js CHECKOUT NAME`, with a built checkout
- * of its program. Writes test/data/releases/NAME.tar.gz, with the data directory of a node that was killed and
- * two backups, and NAME.json, what clients saw of them; test/release/ opens them with today's program.
+ * Records a release's on-disk data for compatibility tests: `node dist/scripts/record-release.js
+ * CHECKOUT NAME`, where CHECKOUT is a built checkout of the release.
+ *
+ * Writes test/data/releases/NAME.tar.gz, with a killed node's data directory and two backups, and
+ * NAME.json, with the state that clients observed. The tests in test/release/ open them with the
+ * current build.
  */
 import { execFileSync } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -27,7 +30,7 @@ import { projectRoot } from './project-root.js';
 const year2100Ms = Date.UTC(2100, 0, 1);
 const dayMs = 24 * 3_600_000;
 
-/** Everything that a client can write, under keys that begin so. */
+/** Performs every kind of write, on keys that begin with `prefix`. */
 async function writeAll(client: QuorateClient, prefix: string): Promise<void> {
   const put = (name: string, value: string | Uint8Array, ttlMs = 0): Promise<unknown> =>
     client.put({ key: bytesOf(`${prefix}${name}`), value: Buffer.from(value), ttlMs });
@@ -53,7 +56,7 @@ async function writeAll(client: QuorateClient, prefix: string): Promise<void> {
   await client.batch([{ put: { key: two, value: bytesOf('alone') } }, { delete: { key: one } }]);
 }
 
-/** An increment whose session is known, so that it can be sent again. */
+/** Sends an increment with a known session, so that a test can retry it. */
 async function writeInSession(endpoint: string): Promise<RecordedSession> {
   const key = 'in-session';
   const session = { clientId: randomBytes(16), sequence: 1, firstUnacknowledged: 1 };
@@ -62,7 +65,7 @@ async function writeInSession(endpoint: string): Promise<RecordedSession> {
   return { key, clientId: latin1(session.clientId), sequence: 1, notAfterMs, ...reply };
 }
 
-/** Leaves a migration half done: some slots have moved, and it is paused. */
+/** Leaves a migration paused after some of its slots have moved. */
 async function leaveMigration(cluster: LocalCluster, client: QuorateClient): Promise<void> {
   const moves = [{ source: 2, target: 1, slots: [{ first: 9000, last: 10_999 }] }];
   const { issued } = await client.changeCluster({ kind: 'startMigrations', moves });
@@ -106,7 +109,7 @@ async function record(checkout: string, directory: string): Promise<Recorded> {
     const { token } = JSON.parse(made) as { readonly token: string };
     const listed: unknown = JSON.parse(quorate('auth', 'list', '-o', 'json'));
     quorate('backup', 'create', join(directory, 'backup'));
-    // A clean stop: the engine writes its tables.
+    // A clean shutdown makes the engine flush its SST files.
     await cluster.terminate(1);
     cluster.startNode(1);
     await cluster.waitUntilReady(30_000);

@@ -1,6 +1,7 @@
 /**
- * Records what a release shows to the outside: `node dist/scripts/record-surface.js CHECKOUT NAME`, with a built
- * checkout of its program. Writes test/data/releases/NAME.surface.txt, which test/release/ holds today's against.
+ * Records a release's public interface: `node dist/scripts/record-surface.js CHECKOUT NAME`, where
+ * CHECKOUT is a built checkout of the release. Writes test/data/releases/NAME.surface.txt, which
+ * test/release/ compares with the current build.
  */
 import { writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';

@@ -1,6 +1,7 @@
 /**
- * `npm run redis-suite`: the checks of Redis 7.0, unchanged, against a Quorate cluster. A line for each
- * unit, and last `N passed, N failed`. What test/resp/redis-suite-skips.txt lists is skipped.
+ * `npm run redis-suite` runs the unmodified tests of Redis 7.0 against Quorate, except those listed
+ * in test/resp/redis-suite-skips.txt. It prints one line per unit, and finally `N passed, N
+ * failed`.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -13,10 +14,10 @@ import { readSkips, skipFile } from './redis-suite/skips.js';
 import { redisSource } from './redis-suite/source.js';
 import { runUnit, type Unit, type UnitRun } from './redis-suite/unit.js';
 
-/** `protocol` comes first: `list` leaves limits behind that it cannot bear. */
+/** `protocol` must run first, because `list` leaves configuration limits behind that break it. */
 const units: readonly Unit[] = [
   { name: 'protocol', checks: 19 },
-  // One more is for a server that uses jemalloc.
+  // The unit has one more test, which runs only on servers that use jemalloc.
   { name: 'type/string', checks: 71 },
   { name: 'type/incr', checks: 23 },
   { name: 'keyspace', checks: 41 },
@@ -34,7 +35,7 @@ const units: readonly Unit[] = [
   { name: 'bitops', checks: 45 },
   { name: 'geo', checks: 59 },
   { name: 'hyperloglog', checks: 16 },
-  // The unit writes 66,000 values for checks that it leaves out in cluster mode.
+  // The unit writes 66,000 values for tests that it skips in cluster mode.
   {
     name: 'sort',
     checks: 17,
@@ -42,16 +43,18 @@ const units: readonly Unit[] = [
   },
   { name: 'dump', checks: 11 },
   { name: 'pubsub', checks: 30 },
-  // The unit excludes itself on any server that it has not started.
+  // The unit is tagged to be skipped on external servers.
   { name: 'pubsubshard', checks: 9, edit: { find: ' external:skip', replace: '' } },
-  // The unit runs its checks twice under the same names, first with FUNCTION, which Quorate lacks.
+  // The unit runs its tests twice under the same names, first with FUNCTION, which Quorate lacks.
   { name: 'scripting', checks: 102, edit: { find: 'is_eval {0 1}', replace: 'is_eval {1}' } },
   { name: 'other', checks: 13 },
   { name: 'introspection', checks: 27 },
   { name: 'introspection-2', checks: 43 },
 ];
 
-/** One of the values has 4 MB, and one of the commands 20,000 words. */
+/**
+ * Raises the size limits, because the suite sends a 4 MB value and a command with 20,000 arguments.
+ */
 const flags = {
   'log-level': 'warn',
   'redis-flush': 'true',
@@ -83,7 +86,10 @@ function addressIn(text: string): Address {
   throw new InvalidArgumentError('must be HOST:PORT.');
 }
 
-/** Calls `use` with the address of a new cluster. It has one node: replicas change no reply, and take their time. */
+/**
+ * Calls `use` with the address of a new cluster. One node suffices, because replication only adds
+ * time and changes no reply.
+ */
 async function withCluster(use: (address: Address) => Promise<void>): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-redis-suite-'));
   try {
@@ -106,7 +112,7 @@ async function withCluster(use: (address: Address) => Promise<void>): Promise<vo
   }
 }
 
-/** How many checks each reason keeps from running. */
+/** Summarizes the number of skipped tests per reason. */
 function reasonsOf({ skipped }: UnitRun, skips: ReadonlyMap<string, string>): string {
   const counts = new Map<string, number>();
   for (const name of skipped) {
@@ -130,7 +136,7 @@ function report(runs: readonly UnitRun[], skips: ReadonlyMap<string, string>): v
   process.exitCode = failed === 0 ? 0 : 1;
 }
 
-/** The list must be short and true: what passes does not belong there. */
+/** Reports on the tests in the skip list. A test that passes should be removed from the list. */
 function reportListed(runs: readonly UnitRun[], skips: ReadonlyMap<string, string>): void {
   const passed = new Set(runs.flatMap((run) => run.passed));
   for (const name of passed) console.log(`passes: ${name}`);

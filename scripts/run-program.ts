@@ -1,14 +1,17 @@
-/** Runs a program in the project's folder. */
+/** Runs a program in the project's root directory. */
 import { spawn } from 'node:child_process';
 import { projectRoot } from './project-root.js';
 
 export interface Ended {
   readonly code: number;
-  /** Standard output and error, as they came. */
+  /** Standard output and standard error, interleaved. */
   readonly output: string;
 }
 
-/** `environment`: beside this process's own. Rejects when there is no such program. */
+/**
+ * Runs a command with `environment` added to this process's environment. Rejects if the executable
+ * does not exist.
+ */
 export function runProgram(
   [program, ...args]: readonly [string, ...string[]],
   environment: Readonly<Record<string, string | undefined>> = {},

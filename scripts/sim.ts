@@ -1,9 +1,10 @@
 /**
- * Runs seeds through a simulator: `npm run sim -- --kind node --seeds 1000 --seed-from 1`.
+ * Runs a range of seeds through a simulator: `npm run sim -- --kind node --seeds 1000 --seed-from
+ * 1`.
  *
- * Prints progress, seeds per minute, and how often each fault and each operation happened. A failing
- * seed is run again with its trace kept, and ends in one line that repeats it. Exit code 0 when all
- * seeds passed and, in a run of enough seeds, everything that can happen did at least once; else 1.
+ * Prints progress, seeds per minute, and the count of each fault and operation. A failing seed is
+ * rerun with tracing, and the command that reproduces it is printed. Exits with 0 if all seeds
+ * passed and, in a large enough run, every kind of event occurred at least once; otherwise with 1.
  */
 import { fork } from 'node:child_process';
 import { parseArgs } from 'node:util';
@@ -15,15 +16,15 @@ interface SimArguments {
   readonly kind: SimKind;
   readonly seeds: number;
   readonly seedFrom: number;
-  /** No seed is begun after so many; 0: there is no such end. */
+  /** No new seed starts after this many minutes. 0 means no time limit. */
   readonly minutes: number;
   readonly seconds: number;
   readonly workers: number;
   readonly failuresMax: number;
   readonly trace: boolean;
-  /** Print the trace hash of each seed: two runs of a seed must have the same. */
+  /** Prints each seed's trace hash, which must be the same in every run. */
   readonly hashes: boolean;
-  /** Each seed runs in two processes, and must take the same course in both. */
+  /** Checks determinism by running each seed in two processes and comparing the results. */
   readonly twice: boolean;
 }
 
@@ -74,12 +75,12 @@ function wholeNumber(name: string, text: string, min: number): number {
   return value;
 }
 
-/** Collects results, and says how it goes. */
+/** Collects simulation results and prints progress. */
 class Report {
   readonly coverage: Coverage<string>;
   readonly failures: SimResult[] = [];
   private done = 0;
-  /** Run once so far, of those that run twice. */
+  /** With `twice`, the results of seeds whose second run is still pending. */
   private readonly single = new Map<number, SimResult>();
   private readonly began = performance.now();
   private shownAt = this.began;
@@ -104,7 +105,7 @@ class Report {
     console.log(`${this.done}${of} seeds, ${this.seedsPerMinute} a minute`);
   }
 
-  /** Undefined for the first of the two results of a seed. */
+  /** Compares the two runs of a seed. Returns undefined until both results have arrived. */
   private compared(result: SimResult): SimResult | undefined {
     const other = this.single.get(result.seed);
     this.single.set(result.seed, result);
@@ -115,7 +116,7 @@ class Report {
     return { ...result, failure };
   }
 
-  /** No other seed is to be begun. */
+  /** True once no further seed should start. */
   get isOver(): boolean {
     const { failuresMax, minutes } = this.args;
     const isLate = minutes > 0 && performance.now() - this.began > minutes * 60_000;
@@ -126,7 +127,7 @@ class Report {
     return Math.round((this.done * 60_000) / (performance.now() - this.began));
   }
 
-  /** Prints all of it; true if there is nothing to complain about. */
+  /** Prints the summary, and returns true if the run passed. */
   async conclude(): Promise<boolean> {
     const { kind, seconds } = this.args;
     for (const what of kind.covered) {
@@ -163,7 +164,10 @@ async function runHere(args: SimArguments, report: Report): Promise<void> {
     report.add(await kind.run({ seed, seconds, traceLines: 0 }));
 }
 
-/** Each process takes every `workers`-th seed, or every one, and sends its results back. */
+/**
+ * Runs the seeds in worker processes. Each takes every `workers`-th seed, or all seeds with
+ * `twice`.
+ */
 async function runInWorkers(args: SimArguments, report: Report): Promise<void> {
   const workers = Array.from({ length: args.workers }, (_, share) =>
     fork(import.meta.filename, process.argv.slice(2), {

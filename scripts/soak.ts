@@ -1,7 +1,7 @@
 /**
- * `npm run soak -- --minutes 60`: does a cluster under full load keep its size? All that is written is deleted
- * again, so no figure of a node or of its clients may rise forever. Fails when one still rises in the last
- * third of the run, when writes leave objects behind in a heap, or when an operation fails.
+ * `npm run soak -- --minutes 60` looks for leaks in a cluster under full load. The data set is
+ * bounded, so no resource of a node or client may grow indefinitely. The run fails if a metric
+ * still rises in its last third, if writes leak heap objects, or if an operation fails.
  */
 import { fork, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
@@ -23,7 +23,7 @@ import {
 } from './soak/heap-census.js';
 import type { LoadReport, Order, WorkerOptions } from './soak/load-worker.js';
 
-/** Files and caches are small, so that they are full long before the last third. */
+/** Small files and caches reach their limits long before the last third of the run. */
 const flags = {
   'log-level': 'warn',
   'segment-mib': '1',
@@ -32,15 +32,18 @@ const flags = {
   'disk-reserve-mib': '64',
 };
 const clients = 'clients';
-/** How often the growing keys are emptied: twice in each window of the trend. */
+/** Number of times that the growing keys are deleted, which is twice per trend window. */
 const cycles = 24;
 const migrations = 6;
 const movedSlots = 256;
-/** When objects are counted for the first time: after the caches and sessions of the first minute. */
+/**
+ * Fraction of the run after which the first heap census is taken, once caches and sessions have
+ * filled up.
+ */
 const firstCensus = 0.45;
 const migrationMsMax = 120_000;
 const pausedMsMax = 60_000;
-/** Between two counts. */
+/** Minimum number of writes between two heap censuses. */
 const writesMin = 1000;
 
 class Soak {
@@ -69,7 +72,9 @@ class Soak {
     });
   }
 
-  /** Gives back what was wrong. The time in which objects are counted is not of the run. */
+  /**
+   * Runs the soak test and returns the problems found. Heap censuses do not count towards `runMs`.
+   */
   async run(runMs: number): Promise<readonly string[]> {
     await this.watch(firstCensus * runMs, runMs / migrations);
     const before = await this.countObjects();
@@ -94,7 +99,7 @@ class Soak {
       if (nowMs - startedMs > (migrated + 0.5) * migrateEveryMs) {
         migrated++;
         moving = moving.then(() => this.migrate());
-        // It is waited for below.
+        // The promise is awaited below; this only prevents an unhandled rejection.
         moving.catch(() => undefined);
       }
       await sleep(1000);
@@ -115,7 +120,9 @@ class Soak {
     this.worker.send(order);
   }
 
-  /** While nothing is under way: what is there then is kept. */
+  /**
+   * Takes the heap censuses with no request in flight, so that only retained objects are counted.
+   */
   private async countObjects(): Promise<{ writes: number; heaps: ReadonlyMap<string, Census> }> {
     this.isPaused = true;
     this.tell('pause');
@@ -136,13 +143,13 @@ class Soak {
     return { writes: this.last.writes, heaps };
   }
 
-  /** From where the slots are to the other shard. */
+  /** Migrates slots from their current shard to the other one. */
   private async migrate(): Promise<void> {
     const { slots, migrations: earlier } = await this.client.topology();
     const source = slots.find(({ first }) => first === 0)?.shardId ?? 1;
     const target = source === 1 ? 2 : 1;
     const moves = [{ source, target, slots: [{ first: 0, last: movedSlots - 1 }] }];
-    // When the first answer is lost the repetition is refused: what has begun stands in the topology.
+    // If the first reply is lost, the retry is rejected, so check the topology for the migration.
     const refusal = await this.client.changeCluster({ kind: 'startMigrations', moves }).then(
       () => '',
       (error: unknown) => String(error),

@@ -100,7 +100,7 @@ export function listTier(tier: FileTier): readonly string[] {
   return listTestFiles().filter((file) => patterns[rankOf(file)]?.tier === tier);
 }
 
-/** Names each file that has no tier, and each pattern that matches no file. */
+/** Reports each file that has no tier, and each pattern that matches no file. */
 export function findTierProblems(files: readonly string[]): readonly string[] {
   const unused = patterns.filter(({ name }) => !files.some((file) => matches(name, file)));
   return [

@@ -1,6 +1,6 @@
 /**
- * Checks what no linter does: length of files and functions, wording, names of files, share of
- * comments, tests that cannot be trusted. Part of `npm test`.
+ * Checks what the linter does not: file and function length, wording, file names, comment ratio,
+ * and unreliable test patterns. Part of `npm test`.
  */
 import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
@@ -29,7 +29,7 @@ function tracked(): string[] {
   return listed.split('\n').filter((name) => name.endsWith('.ts'));
 }
 
-/** Lines that hold nothing but comment. */
+/** Counts the lines that contain only a comment. */
 function commentLines(text: string): number {
   return text.split('\n').filter((line) => /^\s*(\/\/|\/\*|\*)/.test(line)).length;
 }

@@ -1,4 +1,7 @@
-/** The parts of each test tier, and which of them may run side by side. test/README.md describes the tiers. */
+/**
+ * Defines the parts of each test tier, and which of them may run in parallel. test/README.md
+ * describes the tiers.
+ */
 import { compiledPath, filterBySource, listTier } from './test-files.js';
 
 export interface Part {
@@ -7,7 +10,7 @@ export interface Part {
   readonly environment?: Readonly<Record<string, string>>;
 }
 
-/** The rows of a stage run side by side, and the parts of a row one after the other. */
+/** The rows of a stage run in parallel, and the parts of a row run sequentially. */
 export type Stage = readonly (readonly Part[])[];
 
 const script = (name: string, file: string, ...args: readonly string[]): Part => ({
@@ -15,13 +18,13 @@ const script = (name: string, file: string, ...args: readonly string[]): Part =>
   command: ['node', `dist/${file}.js`, ...args],
 });
 
-/** A check has no time limit, so it leaves the cores to the tests that run beside it. */
+/** Static checks have no timeout, so they yield the CPU to the tests that run in parallel. */
 const check = (name: string): Part => ({
   name,
   command: ['nice', '-n', '10', 'npm', 'run', '--silent', name],
 });
 
-/** Runs test files in two worker processes, and prints a line with the seconds of each file. */
+/** Runs test files in two worker processes, and prints the duration of each file. */
 function mocha(name: string, files: readonly string[], ...flags: readonly string[]): Part {
   const parallel = ['--parallel', '--jobs', '2', '--require', './dist/test/support/file-times.js'];
   return {
@@ -88,7 +91,7 @@ export const tiers = {
   ],
   faults: [
     [[script('jepsen', 'jepsen/jepsen', '--smoke')]],
-    // The soak runs alone, because its load must be the same from beginning to end.
+    // The soak test runs alone, because it needs a constant load throughout.
     [[script('soak', 'scripts/soak', '--minutes', '3')]],
     // The mutants run alone: a check that starves and times out would count as a caught mutant.
     [[script('mutants', 'scripts/mutants', '--slice', 'rota/8')]],
@@ -101,8 +104,9 @@ const simulation = (name: string, flags: string): Part => ({
 });
 
 /**
- * Simulations use a virtual clock, so they run beside all tiers at the lowest priority. They get as many
- * seeds as the idle CPU time of the tiers allows; docs/reliability.md has the commands for longer runs.
+ * Simulations use a virtual clock, so they can run alongside all tiers at the lowest priority. They
+ * run as many seeds as the idle CPU time allows; docs/reliability.md has the commands for longer
+ * runs.
  */
 export const simulations: readonly Part[] = [
   simulation('simulation', '--seeds 2000 --workers 2'),

@@ -9,15 +9,18 @@ import { projectRoot } from './project-root.js';
 import { runProgram } from './run-program.js';
 import { simulations, tiers, type Part, type Stage } from './tiers.js';
 
-/** Number of lines shown of a failed part's output. */
+/** Number of output lines shown for a failed part. */
 const tailLines = 150;
-/** The line with the seconds of a test file. */
+/** Matches the line that reports a test file's duration. */
 const fileTime = /^ *\d+\.\d s {2}\S+$/;
 const logDirectory = join(projectRoot, '.build/logs');
 
 const total = { passed: 0, failed: 0, skipped: 0 };
 
-/** A part that counts nothing itself counts as one test. `isLive` shows its output while it runs. */
+/**
+ * Runs one part, which counts as one test unless it reports its own counts. `isLive` streams its
+ * output.
+ */
 async function runPart({ name, command, environment }: Part, isLive: boolean): Promise<void> {
   const begunAt = performance.now();
   const show = (text: string): unknown => process.stdout.write(text);
@@ -28,7 +31,7 @@ async function runPart({ name, command, environment }: Part, isLive: boolean): P
   const last = lines.at(-1) ?? '';
   const [, passed = Number(code === 0), failed = 0, skipped = 0] =
     /^(\d+) passed, (\d+) failed(?:, (\d+) skipped)?/.exec(last) ?? [];
-  // A part that ends badly has failed, whatever it counted.
+  // A nonzero exit code counts as a failure, even if the part reported none.
   const failures = Math.max(Number(failed), Number(code !== 0));
   total.passed += Number(passed);
   total.failed += failures;
@@ -69,7 +72,8 @@ async function runStages(stages: readonly Stage[]): Promise<void> {
   for (const rows of stages) await Promise.all(rows.map(runRow));
 }
 
-// A whole run calls `npm test` as a user does, and starts the simulations after it so that its time is a user's.
+// A full run invokes `npm test` first and starts the simulations afterwards, so that its duration
+// is what a user would see.
 await runStages(
   only === undefined ? [[[{ name: 'npm-test', command: ['npm', '--silent', 'test'] }]]] : quick,
 );

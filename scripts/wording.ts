@@ -5,7 +5,9 @@ const ofComment = /(?:\/\/[ \t]*|\/\*[\s*]*)Of\b/g;
 const bannedWords = /\b(?:nobody|whoever|just now|goes on|stands still|for ever)\b/i;
 const bannedInComment = new RegExp(`(?:\\/\\/|\\/\\*|^\\s*\\*).*(${bannedWords.source})`, 'i');
 
-/** Names file, line and word of each problem. Only comments count in tests, which show no messages to users. */
+/**
+ * Returns the file, line and word of each problem. Test files are checked only for the "Of" rule.
+ */
 export function wordingProblems(file: string, source: ts.SourceFile): readonly string[] {
   const at = (position: number): string =>
     `${file}:${source.getLineAndCharacterOfPosition(position).line + 1}`;

@@ -1,8 +1,8 @@
 /**
- * What a backup costs while clients work: how long their requests wait when all shards are opened at one moment, and the
- * throughput that is left while the data is copied. Then, how fast it is restored. Run as a program of its own:
+ * Measures the cost of a backup under load: request latency during a consistent cut, throughput
+ * during the copy, and restore speed. It also runs standalone:
  *
- *   node dist/scripts/bench/backups.js --turns 50
+ * `node dist/scripts/bench/backups.js --turns 50`
  */
 import { randomBytes } from 'node:crypto';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -25,17 +25,17 @@ import { median } from './median.js';
 const settleMs = 3000;
 const baselineMs = 5000;
 const betweenMs = 100;
-/** Written before the backup, besides what the load has written. */
+/** Data written before the backup, in addition to the load's writes. */
 const copiedMib = 32;
 
 interface Waits {
-  /** How long writes were held for each moment, in the shard where that took longest. */
+  /** For each cut, the longest write barrier of any shard. */
   readonly held: readonly number[];
-  /** Slowest request around each moment. */
+  /** For each cut, the latency of the slowest request. */
   readonly slowest: readonly number[];
 }
 
-/** Both lists ascend. */
+/** Takes `turns` consistent cuts under load, and returns the delays sorted in ascending order. */
 async function waits(client: QuorateClient, load: Load, turns: number): Promise<Waits> {
   const [held, slowest]: [number[], number[]] = [[], []];
   for (let turn = 0; turn < turns; turn++) {
@@ -43,7 +43,7 @@ async function waits(client: QuorateClient, load: Load, turns: number): Promise<
     load.slowestMs = 0;
     const cut = await takeCut(createClusterAccess(client));
     held.push(cut.heldMs);
-    // Requests that have waited end a little later.
+    // Let the requests that the barrier delayed complete.
     await sleep(betweenMs);
     slowest.push(load.slowestMs);
     await cut.close();
@@ -60,7 +60,7 @@ function spread(sorted: readonly number[]): string {
   return `p50 ${median(sorted).toFixed(0)} ms, p99 ${at(0.99)} ms`;
 }
 
-/** Writes what a backup copies. */
+/** Writes the data for the backup to copy. */
 async function fill(client: QuorateClient): Promise<void> {
   for (let n = 0; n < copiedMib; n++)
     await client.batch(
@@ -70,7 +70,7 @@ async function fill(client: QuorateClient): Promise<void> {
     );
 }
 
-/** Into three new nodes with half as many shards. */
+/** Measures a restore into three new nodes with half as many shards. */
 async function measureRestore(folder: BackupRepository, directory: string): Promise<void> {
   const flags = { 'cluster-id': 'restored', 'log-level': 'warn' };
   const cluster = await LocalCluster.prepare({ nodes: 3, directory, basePort: 0, flags });
@@ -94,7 +94,7 @@ async function measureRestore(folder: BackupRepository, directory: string): Prom
   }
 }
 
-/** Prints its lines itself. */
+/** Runs the backup benchmark and prints the results. */
 export async function measureBackups(turns: number): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-backups-'));
   const flags = { 'log-level': 'warn' };

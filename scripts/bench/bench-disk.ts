@@ -1,18 +1,16 @@
 /**
- * Other disks under the Raft log, for the price of durability. Given to node with `--import` before the
- * server, so that the server itself has no way to be unsafe. BENCH_DISK chooses:
- *
- *   memory    files are in memory
- *   no-sync   files are written and never synced
- *   sync-each the bytes of each operation of the benchmark are written and synced by themselves, one
- *             after the other
+ * Replaces the Raft log's disk to measure the cost of durability. It is preloaded with `--import`,
+ * so the server itself needs no unsafe option. BENCH_DISK selects the mode:
+ * - `memory`: files are kept in memory.
+ * - `no-sync`: files are written but never synced.
+ * - `sync-each`: each operation's bytes are written and synced separately, without group commit.
  */
 import * as fs from 'node:fs/promises';
 import { realDisk, type Disk, type DiskFile } from '../../storage/index.js';
 
 type BenchDisk = 'memory' | 'no-sync' | 'sync-each';
 
-/** What a put of 256 bytes takes in the log when many share a write; 390 when it is alone. */
+/** Log bytes per 256-byte put under group commit. A put written alone takes 390. */
 const operationBytes = 295;
 
 class MemoryFile implements DiskFile {
@@ -113,7 +111,7 @@ const unsyncedDisk: Partial<Disk> = {
   syncDirectory: () => Promise.resolve(),
 };
 
-/** The whole write is durable when its last piece is. */
+/** Wraps a file so that each write is split into pieces that are synced one after another. */
 function syncedInPieces(file: DiskFile): DiskFile {
   return {
     read: (position, length) => file.read(position, length),
@@ -129,7 +127,7 @@ function syncedInPieces(file: DiskFile): DiskFile {
   };
 }
 
-/** As it was before any of it was exchanged. */
+/** A copy of the real disk functions, taken before they are replaced. */
 const machine: Disk = { ...realDisk };
 
 function benchDisk(kind: BenchDisk): Disk {
@@ -149,6 +147,6 @@ function benchDisk(kind: BenchDisk): Disk {
 
 const kind = process.env['BENCH_DISK'];
 if (kind === 'memory' || kind === 'no-sync' || kind === 'sync-each') {
-  // The object that the server's log opens its files with.
+  // The server's Raft log opens its files through `realDisk`.
   Object.assign(realDisk, benchDisk(kind));
 }

@@ -1,4 +1,7 @@
-/** One of three nodes misses 1 GiB of a shard, and returns under 4 MiB/s of writes. It should need one snapshot and cause no election. */
+/**
+ * Measures follower catch-up. One of three nodes misses 1 GiB of a shard's data, and rejoins under
+ * 4 MiB/s of writes. It should need one snapshot and cause no election.
+ */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -17,7 +20,10 @@ const catchUpMsMax = 900_000;
 const pollMs = 250;
 const probeEveryMs = 20;
 
-/** Prints its table itself. Sets exit code 1 unless there was one snapshot and no election. */
+/**
+ * Runs the benchmark and prints the results. Sets exit code 1 unless there was exactly one snapshot
+ * and no election.
+ */
 export async function measureCatchUp({ scale }: { readonly scale: number }): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-catch-up-'));
   const flags = { 'log-level': 'warn' };
@@ -97,7 +103,7 @@ async function waitForCatchUp(
   });
 }
 
-/** The longest wait for `/healthz`, which the node's event loop answers at once. */
+/** Measures the longest event loop stall of a node, as the slowest response to `/healthz`. */
 async function longestStall({ httpAddress }: LocalNode, signal: AbortSignal): Promise<number> {
   let longestMs = 0;
   while (!signal.aborted) {
@@ -109,7 +115,10 @@ async function longestStall({ httpAddress }: LocalNode, signal: AbortSignal): Pr
   return longestMs;
 }
 
-/** Snapshots of the shard that these nodes have sent, and the sum of the terms of the shard and the metadata group. */
+/**
+ * Returns the number of shard snapshots that the nodes have sent, and the sum of the shard's and
+ * the metadata group's terms.
+ */
 async function countersOf(
   nodes: readonly LocalNode[],
 ): Promise<{ readonly snapshots: number; readonly terms: number }> {

@@ -1,6 +1,7 @@
 /**
- * The price of durability: the same puts with the log in memory, not synced, synced for each operation,
- * and as the product does it. The server has no such switch; bench-disk.ts puts another disk under it.
+ * Measures the cost of durability. The same puts run with the Raft log in memory, unsynced, synced
+ * per operation, and with group commit. The server has no such option, so bench-disk.ts replaces
+ * its disk.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -67,7 +68,7 @@ async function turn({ disk, flags }: Kind, seconds: number): Promise<readonly Fi
   }
 }
 
-/** The log alone, without nodes: one write with one sync for so many entries. */
+/** Benchmarks the Raft log without a server: one write and sync for batches of different sizes. */
 async function printLogAlone(): Promise<void> {
   const rows: string[][] = [];
   for (const entriesPerSync of [1, 16, 128, 1024]) {
@@ -89,7 +90,7 @@ async function printLogAlone(): Promise<void> {
   printTable(['Raft log alone: entries of 256 B a sync', 'entries/s', 'p50 ms', 'p99 ms'], rows);
 }
 
-/** Prints its tables itself. */
+/** Runs the durability benchmark and prints the results. */
 export async function measureDurability({ seconds, turns }: DurabilityOptions): Promise<void> {
   const taken = kinds.map((): (readonly Figure[])[] => []);
   for (let n = 0; n < turns; n++)

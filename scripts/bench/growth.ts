@@ -1,7 +1,7 @@
 /**
- * How time and memory grow with the work: the main operations at a usual size and at ten times that. Ten times
- * the work may take ten times the time; more than that would be a loop in a loop somewhere. What is over a
- * limit has to be refused at once, however large it is.
+ * Measures how time and memory scale, by running the main operations at a typical size and at ten
+ * times that size. Worse than linear growth suggests a quadratic algorithm. Requests over a limit
+ * must be rejected quickly, whatever their size.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -17,7 +17,9 @@ import { median } from './median.js';
 import { rssMiB } from './process-figures.js';
 
 const larger = 10;
-/** Time for each unit of work, at ten times the size: above it the row is marked. */
+/**
+ * A row is flagged if the time per unit of work grows by more than this factor at the larger size.
+ */
 const growthMax = 1.5;
 const putsAtOnce = 500;
 
@@ -29,7 +31,7 @@ interface Bench {
 interface Case {
   readonly name: string;
   readonly usual: number;
-  /** Not measured. */
+  /** Setup that is excluded from the timing. */
   readonly prepare?: (bench: Bench, size: number) => Promise<void>;
   readonly run: (bench: Bench, size: number) => Promise<void>;
 }
@@ -74,7 +76,7 @@ const cases: readonly Case[] = [
     },
   },
   { name: 'slots in a migration', usual: 256, run: moveSlots },
-  // Last: what is left of so many clients would disturb the others.
+  // This case runs last, because the state left by its many clients would distort the others.
   {
     name: 'connections, one read on each',
     usual: 50,
@@ -102,7 +104,7 @@ async function putAll(client: QuorateClient, prefix: string, count: number): Pro
     );
 }
 
-/** To the other shard, from where they are. */
+/** Migrates slots from their current shard to the other one. */
 async function moveSlots({ client }: Bench, size: number): Promise<void> {
   const { slots } = await client.topology();
   const source = slots.find(({ first }) => first === 0)?.shardId ?? 1;
@@ -121,7 +123,7 @@ async function moveSlots({ client }: Bench, size: number): Promise<void> {
 
 interface Measured {
   readonly ms: number;
-  /** What all nodes have at the end. */
+  /** Memory of all nodes at the end of the case. */
   readonly mib: number;
 }
 
@@ -156,7 +158,7 @@ async function compare(bench: Bench, each: Case, turns: number): Promise<string[
   ];
 }
 
-/** Ten times what a request may bring: how long until it is refused. */
+/** Measures how quickly requests of ten times the size limit are rejected. */
 async function refusals({ client }: Bench): Promise<void> {
   const startedMs = performance.now();
   const value = Buffer.alloc(larger * KiB * KiB);

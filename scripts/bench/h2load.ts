@@ -1,7 +1,7 @@
 /**
- * Unary gRPC calls made by h2load (Debian: nghttp2-client), the same program against every store that is
- * raced: it is written in C and costs little. It repeats one body and sees only HTTP, so the caller
- * this checks what the calls did.
+ * Generates unary gRPC load with h2load (Debian package nghttp2-client), a low-overhead C program
+ * that is used for every compared store. It repeats one request body and sees only HTTP status
+ * codes, so the caller must verify the effects.
  */
 import { execFile } from 'node:child_process';
 import { readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -12,33 +12,33 @@ const run = promisify(execFile);
 const runMsMax = 300_000;
 
 export interface CallLoad {
-  /** host:port; several: one process for each body goes to the next of them. */
+  /** Target addresses as host:port. The h2load processes are assigned to them round-robin. */
   readonly addresses: readonly string[];
   readonly hasTls: boolean;
-  /** Token of the user who calls; undefined: no header names one. */
+  /** The auth token to send, if any. */
   readonly token: string | undefined;
-  /** /package.Service/Method */
+  /** The gRPC path, as /package.Service/Method. */
   readonly path: string;
-  /** Protobuf messages; a process of h2load for each, which repeats it. */
+  /** Encoded protobuf requests. Each is sent repeatedly by its own h2load process. */
   readonly bodies: readonly Uint8Array[];
-  /** Over all bodies; a multiple of their number. */
+  /** Total number of RPCs, which must be a multiple of the number of bodies. */
   readonly calls: number;
   readonly connections: number;
   readonly streams: number;
-  /** For files that live as long as the run. */
+  /** Directory for temporary files. */
   readonly directory: string;
 }
 
 export interface CallFigures {
-  /** By h2load's own watch, from the first connection on; of the slowest process. */
+  /** Duration of the slowest process, as measured by h2load from its first connection. */
   readonly seconds: number;
   readonly p50Us: number;
   readonly p99Us: number;
-  /** Size of the bodies of all replies, gRPC's framing included. */
+  /** Total size of the reply bodies, including gRPC framing. */
   readonly replyBytes: number;
 }
 
-/** gRPC's framing: not compressed, length, message. */
+/** Adds the gRPC message prefix: the compression flag (off) and the length. */
 function framed(message: Uint8Array): Buffer {
   const frame = Buffer.alloc(5 + message.byteLength);
   frame.writeUInt32BE(message.byteLength, 1);
@@ -84,7 +84,7 @@ async function runOne(load: CallLoad, at: number): Promise<Part> {
   return { seconds, replyBytes, latenciesUs };
 }
 
-/** Rejects when a call was not answered with HTTP 200. */
+/** Runs the load. Rejects if any RPC gets an HTTP status other than 200. */
 export async function makeCalls(load: CallLoad): Promise<CallFigures> {
   const parts = await Promise.all(load.bodies.map((_, at) => runOne(load, at)));
   const sorted = parts.flatMap(({ latenciesUs }) => latenciesUs).sort((a, b) => a - b);

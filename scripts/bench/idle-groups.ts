@@ -1,8 +1,8 @@
 /**
- * Measures the cost of groups without requests: time to serve after `cluster init`, CPU time and
- * memory of each of three nodes once all groups are quiet. Run as a program of its own:
+ * Measures the cost of idle Raft groups: the time from `cluster init` until they serve, and the CPU
+ * time and memory of each of three nodes once all groups are quiet. It also runs standalone:
  *
- *   node dist/scripts/bench/idle-groups.js --groups 1000 --seconds 30
+ * `node dist/scripts/bench/idle-groups.js --groups 1000 --seconds 30`
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -15,18 +15,18 @@ import { cpuSeconds, rssMiB } from './process-figures.js';
 export interface IdleOptions {
   readonly groups: number;
   readonly seconds: number;
-  /** More arguments for the nodes' node, e.g. --cpu-prof. */
+  /** Extra Node.js flags for the server processes, such as --cpu-prof. */
   readonly execArguments?: readonly string[];
 }
 
-/** From the last group's last entry until it is quiet, with some to spare, ms. */
+/** Time for all groups to become quiet after their last entry, with a margin. */
 const settleMs = 12_000;
 const startMsMax = 180_000;
 
 const cpuOf = (cluster: LocalCluster): readonly number[] =>
   cluster.nodes.map(({ node }) => cpuSeconds(cluster.pid(node)));
 
-/** Prints its lines itself. */
+/** Runs the idle-group benchmark and prints the results. */
 export async function measureIdleGroups({
   groups,
   seconds,

@@ -1,8 +1,9 @@
 /**
- * The load of the benchmark, run in a process of its own: real gRPC calls over raw HTTP/2 streams,
- * closed loop (each of connections x streams sends its next request when the last was answered).
+ * The benchmark's load generator, which runs in its own process. It sends gRPC requests over raw
+ * HTTP/2 streams in a closed loop: each stream sends its next request when the previous one is
+ * answered.
  *
- * Reads a LoadSpec as JSON from its argument, prints a LoadResult as JSON.
+ * It takes a JSON `LoadSpec` as its argument, and prints a JSON `LoadResult`.
  */
 import { connect, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import { once } from 'node:events';
@@ -25,14 +26,20 @@ export interface LoadSpec {
   /** Operations in one request; above 1 the requests are batches on Pipeline streams. */
   readonly batch: number;
   readonly seconds: number;
-  /** Ends earlier once so many operations are done; 0: no limit. */
+  /** Stops early after this many operations. 0 means no limit. */
   readonly operationsMax: number;
-  /** Keys are `key-%012d` from 0 to keys - 1; puts walk through them, gets draw at random. */
+  /**
+   * Number of keys, named `key-%012d` from 0. Puts use them sequentially, and gets pick them at
+   * random.
+   */
   readonly keys: number;
   readonly valueBytes: number;
   /** Read level of unary gets; linearizable if absent. */
   readonly level?: number;
-  /** Goes with unary gets, and one is asked for in return; base64url. */
+  /**
+   * A base64url session token to send with unary gets, which then also request a token in the
+   * reply.
+   */
   readonly token?: string;
 }
 
@@ -51,7 +58,10 @@ const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
 const batchRequest = createCodec<BatchRequest>('quorate.v1.BatchRequest');
 const batchReply = createCodec<BatchReply>('quorate.v1.BatchReply');
 
-/** Window of each stream and connection. The default of 64 KiB would hold only two replies to batches of gets. */
+/**
+ * HTTP/2 flow-control window of each stream and connection. The default of 64 KiB would hold only
+ * two replies to batched gets.
+ */
 const windowBytes = 8 * 1024 * 1024;
 
 function frame(message: Uint8Array): Buffer {
@@ -74,7 +84,7 @@ class Load {
   errors = 0;
   firstError = '';
   private issued = 0;
-  /** A batch with one operation. */
+  /** Cached encoding of a batch with one operation, used as a template. */
   private encoded: Buffer | undefined;
   private readonly spec: LoadSpec;
   private readonly value: Buffer;
@@ -99,18 +109,21 @@ class Load {
     return performance.now() >= this.endMs || (operationsMax > 0 && this.issued >= operationsMax);
   }
 
-  /** The next operation of the walk. */
+  /** Returns the next operation to send. */
   next(): OperationMessage {
     return this.operationOn(this.nextNumber());
   }
 
-  /** Returns a framed batch. Only the digits of its keys are new: the load shares its cores with the nodes. */
+  /**
+   * Returns a framed batch. It only patches the key digits into a template, because the generator
+   * shares its cores with the nodes.
+   */
   nextBatch(id: number): Buffer {
     const one = (this.encoded ??= Buffer.from(
       batchRequest.encode({ operations: [this.operationOn(0)] }),
     ));
     const lastDigitAt = one.indexOf(keyOf(0)) + keyOf(0).length - 1;
-    // Messages of protobuf that follow each other are one message.
+    // Concatenated protobuf messages decode as one merged message.
     const head = batchRequest.encode({ id });
     const bytes = Buffer.allocUnsafe(head.length + this.spec.batch * one.length).fill(
       one,
@@ -150,7 +163,7 @@ class Load {
 
 const unaryHeaders = { ':method': 'POST', 'content-type': 'application/grpc', te: 'trailers' };
 
-/** One stream after another until the load is over. */
+/** Sends unary requests one at a time until the load ends. */
 async function unaryLoop(session: ClientHttp2Session, load: Load): Promise<void> {
   await new Promise<void>((resolve) => {
     const send = (): void => {
@@ -184,7 +197,7 @@ function statusOf(headers: Record<string, unknown>): string | undefined {
   return typeof status === 'string' ? status : undefined;
 }
 
-/** Batches on one Pipeline stream, `streams` of them in flight. */
+/** Sends batches on one Pipeline stream, keeping `streams` of them in flight. */
 async function pipelineLoop(
   session: ClientHttp2Session,
   load: Load,
@@ -214,7 +227,7 @@ async function pipelineLoop(
   await once(stream, 'close');
 }
 
-/** Checks that each put was applied, and that each get brought a value. */
+/** Checks that each put was applied and that each get returned a value. */
 function problemOf(
   { results = [] }: BatchReply,
   { batch, valueBytes }: LoadSpec,
@@ -274,6 +287,6 @@ async function run(spec: LoadSpec): Promise<LoadResult> {
 
 const spec = process.argv[2];
 if (spec !== undefined) {
-  // The program that starts this one wrote it.
+  // The parent process produced this JSON, so it needs no validation.
   process.stdout.write(`${JSON.stringify(await run(JSON.parse(spec) as LoadSpec))}\n`);
 }

@@ -1,4 +1,4 @@
-/** The load generator as a process of its own. */
+/** Runs the load generator in a child process. */
 import { execFile } from 'node:child_process';
 import { extname, join } from 'node:path';
 import { promisify } from 'node:util';
@@ -13,7 +13,7 @@ export async function generateLoad(spec: LoadSpec): Promise<LoadResult> {
     [...process.execArgv, program, JSON.stringify(spec)],
     { timeout: (spec.seconds + 60) * 1000 },
   );
-  // Our own program's output.
+  // The load generator produced this JSON, so it needs no validation.
   const result = JSON.parse(stdout) as LoadResult;
   if (result.errors > 0)
     throw new Error(`${result.errors} operations failed: ${result.firstError}`);

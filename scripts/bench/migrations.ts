@@ -1,8 +1,8 @@
 /**
- * What moving a quarter of the slots costs: throughput of clients before and meanwhile, how long slots
- * stand still, how fast data is copied when nothing else happens. Run as a program of its own:
+ * Measures the cost of migrating a quarter of the slots: client throughput before and during the
+ * migration, freeze durations, and copy speed without load. It also runs standalone:
  *
- *   node dist/scripts/bench/migrations.js --turns 3 --mib 64
+ * `node dist/scripts/bench/migrations.js --turns 3 --mib 64`
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -17,7 +17,7 @@ import { median } from './median.js';
 
 export interface MigrationBenchOptions {
   readonly turns: number;
-  /** Amount of 1 KiB values for the copy speed; half of them move. */
+  /** MiB of 1 KiB values written for the copy speed measurement. Half of them are migrated. */
   readonly mib: number;
 }
 
@@ -28,10 +28,10 @@ const settleMs = 3000;
 const baselineMs = 5000;
 const endMsMax = 300_000;
 
-/** Closed loop: half puts, half linearizable gets, over keys of all slots. */
+/** A closed-loop load of half puts and half linearizable gets, on keys in all slots. */
 export class Load {
   operations = 0;
-  /** Time that the slowest one took, ms; may be set back to 0. */
+  /** Latency of the slowest request so far. Callers may reset it to 0. */
   slowestMs = 0;
   readonly failures: string[] = [];
   private readonly client: QuorateClient;
@@ -79,7 +79,7 @@ interface Moved {
   readonly freezeMsMax: number;
 }
 
-/** Until it is done. */
+/** Starts a migration and waits until it finishes. */
 async function move(client: QuorateClient, source: number, target: number): Promise<Moved> {
   const started = performance.now();
   const id = await start(client, source, target);
@@ -94,7 +94,7 @@ async function move(client: QuorateClient, source: number, target: number): Prom
     const live = exports.find(({ migrationId }) => migrationId === id);
     if (live !== undefined && live.freezes > 0)
       freezes = { freezeMsMedian: live.freezeMsMedian, freezeMsP99: live.freezeMsP99 };
-    // As often as somebody who watches it; the load and the questions share one process.
+    // Poll slowly, because the polling shares this process with the load.
     await sleep(500);
   }
 }
@@ -117,7 +117,7 @@ async function underLoad(client: QuorateClient, turns: number): Promise<void> {
       await sleep(baselineMs);
       const before = ((load.operations - from) * 1000) / baselineMs;
       from = load.operations;
-      // There and back again.
+      // Alternate the direction of the migration.
       const moved = turn % 2 === 0 ? await move(client, 1, 2) : await move(client, 2, 1);
       rows.push({ ...moved, before, during: (load.operations - from) / moved.seconds });
     }
@@ -138,7 +138,7 @@ async function underLoad(client: QuorateClient, turns: number): Promise<void> {
   if (load.failures.length > 0) throw new Error(`requests failed: ${load.failures[0]}`);
 }
 
-/** Half of what is written lies in the slots that move. */
+/** Measures the copy speed without load. Half of the written data is in the migrated slots. */
 async function copySpeed(client: QuorateClient, mib: number): Promise<void> {
   await client.changeCluster({
     kind: 'setSetting',
@@ -166,7 +166,7 @@ async function copySpeed(client: QuorateClient, mib: number): Promise<void> {
   );
 }
 
-/** Prints its lines itself. */
+/** Runs the migration benchmark and prints the results. */
 export async function measureMigrations({ turns, mib }: MigrationBenchOptions): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-migrations-'));
   const flags = { 'log-level': 'warn' };

@@ -1,4 +1,4 @@
-/** Programs that are not part of the project: only races with other stores need any. */
+/** Checks for the external programs that comparisons with other stores need. */
 import { accessSync, constants } from 'node:fs';
 import { delimiter, join } from 'node:path';
 
@@ -13,7 +13,10 @@ function isInstalled(program: string): boolean {
   });
 }
 
-/** `packages`: program -> Debian's package. Throws with the command that installs what is missing. */
+/**
+ * Throws an error with the install command if a program is missing. `packages` maps each program to
+ * its Debian package.
+ */
 export function requirePrograms(packages: Readonly<Record<string, string>>): void {
   const missing = Object.entries(packages).filter(([program]) => !isInstalled(program));
   if (missing.length === 0) return;

@@ -1,10 +1,10 @@
-/** What the operating system says of a process: Linux only. */
+/** Reads the CPU time and memory of a process from /proc. Works only on Linux. */
 import { readFileSync } from 'node:fs';
 
-/** Clock ticks a second in /proc/PID/stat: 100 on every Linux that Node runs on. */
+/** Clock ticks per second in /proc/PID/stat. This is 100 on every Linux that Node.js supports. */
 const ticksPerSecond = 100;
 
-/** User and system time of all its threads so far. */
+/** Returns the user and system CPU time of all threads of a process. */
 export function cpuSeconds(pid: number | undefined): number {
   const fields = readFileSync(`/proc/${pid}/stat`, 'utf8').split(') ')[1]?.split(' ') ?? [];
   return (Number(fields[11]) + Number(fields[12])) / ticksPerSecond;

@@ -1,6 +1,6 @@
 /**
- * `npm run bench -- --vs redis`: redis-benchmark against redis-server, against LedisDB if `--ledis` names its program, and
- * against three nodes of this project, in turns.
+ * `npm run bench -- --vs redis` runs redis-benchmark in alternating rounds against redis-server,
+ * three Quorate nodes, and LedisDB if `--ledis` gives its path.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -22,27 +22,30 @@ import {
 import { warmUpSeconds } from './warm-up.js';
 
 export interface RedisRaceOptions extends RaceOptions {
-  /** Path of ledis-server; undefined: it does not take part. */
+  /** Path of ledis-server, or undefined to leave LedisDB out. */
   readonly ledis: string | undefined;
 }
 
 interface Racer {
   readonly name: string;
-  /** The directory is its own. */
+  /** Starts the server in a directory reserved for it. */
   readonly start: (directory: string) => Promise<RespServer>;
 }
 
 interface RedisCase extends RedisTest {
-  /** Least share of Redis' rate. */
+  /** The target throughput as a fraction of Redis' rate, if this case has one. */
   readonly bar: number | undefined;
 }
 
-/** `names`: of keys, or of elements in the one collection of a test. */
+/** `names` is the number of keys, or of elements if a test uses a single collection. */
 const [calls, names] = [50_000, 100_000];
 
-/** By command; least shares of Redis' rate, by depth. */
+/** Target fractions of Redis' rate for each command, one per pipeline depth. */
 const bars: Readonly<Record<string, readonly number[]>> = { set: [0.3, 0.12], get: [0.6, 0.2] };
-/** Duration of a case with a bar, about. Redis is through with a fixed number of calls in a moment. */
+/**
+ * Approximate duration of a case with a target. With a fixed request count, Redis would finish too
+ * quickly to measure.
+ */
 const barSeconds = 3;
 const tests = [
   ...['set', 'get', 'incr', 'lpush', 'rpop', 'sadd', 'hset', 'zadd', 'mset'].map((name) => ({
@@ -54,7 +57,7 @@ const tests = [
   { name: 'lrange_100', command: 'lrange', calls: calls / 10, names },
 ];
 const depths = [1, 16];
-/** Before the others: most keys exist then, and V8 has compiled what it runs. */
+/** Warm-up load, which creates most keys and lets V8 compile the hot code. */
 const fill = ['set', 'get'].flatMap((name) =>
   depths.map((depth) => ({
     name,
@@ -77,7 +80,7 @@ async function startQuorate(directory: string): Promise<RespServer> {
   const metrics = async (): Promise<string> =>
     (await fetch(`http://${leader.httpAddress}/metrics`)).text();
   return {
-    // The plain port splits MSET, whose keys are in several slots.
+    // Use the plain port, which splits an MSET whose keys are in several slots.
     port: Number(leader.redisPlainAddress?.split(':').at(-1)),
     cpuSeconds: () =>
       cluster.nodes.reduce((sum, { node }) => sum + cpuSeconds(cluster.pid(node)), 0),
@@ -90,7 +93,7 @@ async function startQuorate(directory: string): Promise<RespServer> {
   };
 }
 
-/** Returns the figures of each case. */
+/** Runs one round against one server, and returns the results of each case. */
 async function turnOf(
   { start }: Racer,
   cases: readonly RedisCase[],
@@ -101,7 +104,7 @@ async function turnOf(
     const server = await start(directory);
     const drive = (test: RedisTest): Promise<RedisFigures> =>
       driveRedis(server, { ...test, calls: Math.round(test.calls * Math.min(1, scale)) });
-    /** Returns the last rate. */
+    /** Runs a warm-up load and returns its final rate. */
     const warmUp = async (load: readonly RedisTest[]): Promise<number> => {
       const warmAtMs = performance.now() + warmUpSeconds * 1000;
       let rate = 0;
@@ -113,9 +116,10 @@ async function turnOf(
       await warmUp(fill);
       const figures: RedisFigures[] = [];
       for (const test of cases) {
-        // RPOP takes what LPUSH has left.
+        // RPOP consumes the list that LPUSH built, so keep it.
         if (test.depth === depths[0] && test.name !== 'rpop') await clearCollections(server);
-        // Only cases with a bar warm up by themselves: the others would let their collections grow meanwhile.
+        // Only cases with a target get their own warm-up. In the others it would grow the
+        // collections.
         if (test.bar === undefined) figures.push(await drive(test));
         else {
           const calls = Math.ceil(barSeconds * (await warmUp([test])));
@@ -179,7 +183,10 @@ export async function raceRedis(options: RedisRaceOptions): Promise<void> {
   );
 }
 
-/** `figures`: by racer, of all turns; Redis is the first, this project the last. */
+/**
+ * Formats one result row. `figures` has all rounds for each server, with Redis first and Quorate
+ * last.
+ */
 function rowOf(
   { name, depth, bar }: RedisCase,
   figures: readonly (readonly RedisFigures[])[],

@@ -1,8 +1,12 @@
 /**
- * This project against itself: `npm run bench -- --vs lean` races the two HTTP/2 endpoints, `--vs tls`
- * a cluster without and with TLS, `--vs rights` one with TLS whose users need rights or do not, and `--vs COMMIT` this
- * build and the build of a commit. Calls and checks are those of the race with etcd. Both clusters run at once and take short turns, so that other work on the machine slows both
- * alike.
+ * Compares two variants of Quorate, selected by `npm run bench -- --vs NAME`:
+ * - `lean`: the two HTTP/2 implementations.
+ * - `tls`: plaintext and TLS.
+ * - `rights`: TLS without and with authorization.
+ * - A commit: that commit's build and this build.
+ *
+ * The load and checks are those of the etcd comparison. Both clusters run at once and alternate
+ * short rounds, so background load affects them equally.
  */
 import { printTable } from '../../src/cli/output.js';
 import type { CommitBuild } from '../build-commit.js';

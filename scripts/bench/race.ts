@@ -1,7 +1,8 @@
 /**
- * `npm run bench -- --vs etcd`: this project and another store under the same load from the same tool, in
- * turns, each on fresh directories. What counts is the ratio within a turn: absolute figures are the
- * machine's. That each put took effect and each get brought its value is checked.
+ * `npm run bench -- --vs etcd` runs the same load against Quorate and etcd in alternating rounds,
+ * each on fresh data directories. Only the ratio within a round is meaningful, because absolute
+ * figures depend on the machine. It verifies that each put was applied and that each get returned a
+ * value.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -19,7 +20,7 @@ import { warmUpCpuSeconds, warmUpSeconds } from './warm-up.js';
 
 export interface RaceOptions {
   readonly turns: number;
-  /** Share of the calls of each case: less is quicker and noisier. */
+  /** Scale factor for the request count of each case. Smaller values are faster but noisier. */
   readonly scale: number;
   readonly only: string | undefined;
 }
@@ -29,10 +30,10 @@ export interface RaceCase {
   readonly operation: 'put' | 'get';
   readonly connections: number;
   readonly streams: number;
-  /** Bodies, each on a key of its own, sent by a process of its own. */
+  /** Number of request bodies. Each has its own key and its own h2load process. */
   readonly bodies: number;
   readonly calls: number;
-  /** Times the other store's throughput; of one client its speed. */
+  /** Target ratio of Quorate's throughput to the other store's. */
   readonly bar: number;
 }
 
@@ -112,7 +113,7 @@ export const raceCases: readonly RaceCase[] = [
 ];
 
 const value = Buffer.alloc(256, 'v');
-/** Share of a case's calls that are made at once to warm up, on other keys. */
+/** Fraction of a case's requests in each warm-up burst, which uses separate keys. */
 const warmUpShare = 1 / 8;
 
 export interface Result {
@@ -122,15 +123,17 @@ export interface Result {
   readonly p99Us: number;
 }
 
-/** Required ratios for batches on Pipeline streams, as the client of this project sends them. */
+/**
+ * Target ratios for batches on Pipeline streams, which is how the client library sends requests.
+ */
 const batchBars = { put: 3, get: 10 };
 const batchSeconds = 8;
 
-/** Sixteen bytes each, in slots of their own. */
+/** Returns 16-byte keys, each in a different slot. */
 const keysOf = (name: 'race' | 'warm', count: number): string[] =>
   Array.from({ length: count }, (_, n) => `${name}-key-${String(n).padStart(7, '0')}`);
 
-/** Seconds, of all nodes. */
+/** Returns the total CPU seconds of the store's nodes. */
 const cpuOf = (store: RacedStore): number =>
   store.pids.reduce((sum, pid) => sum + cpuSeconds(pid), 0);
 
@@ -154,7 +157,7 @@ export async function measure(
   return { perSecond: calls / seconds, cpuUs, p50Us, p99Us };
 }
 
-/** The keys exist when this is done. */
+/** Creates the keys for a load before it is measured. */
 async function loadOn(
   keys: readonly string[],
   store: RacedStore,
@@ -171,7 +174,8 @@ async function loadOn(
     streams,
     directory,
   };
-  // Not by the client library: the end of its session would take a change number, and count as a put.
+  // Avoid the client library here: closing its session would consume a change number and be counted
+  // as a put.
   await makeCalls({ ...puts, calls: keys.length, connections: keys.length, streams: 1 });
   if (operation === 'put') return puts;
   return { ...puts, path: store.getPath, bodies: keys.map((key) => store.getBody(key)) };
@@ -194,7 +198,7 @@ function turnOf(start: StartStore, one: RaceCase): Promise<Result> {
 
 type StartStore = (directory: string) => Promise<RacedStore>;
 
-/** The store has a directory of its own, which is removed in the end. */
+/** Runs a store in a temporary directory, which is removed afterwards. */
 export async function withStore<T>(
   start: StartStore,
   work: (store: RacedStore, directory: string) => Promise<T>,
@@ -237,7 +241,10 @@ function rowOf(
   ];
 }
 
-/** Batches against the best figure of the other store, whose protocol has none for single keys. */
+/**
+ * Compares Quorate's batches with the best result of the other store, whose protocol cannot batch
+ * independent operations.
+ */
 async function batches(
   operation: 'put' | 'get',
   turns: number,
@@ -265,7 +272,7 @@ const batchLoad = {
   valueBytes: value.byteLength,
 };
 
-/** All keys exist when this is done. */
+/** Warms up the batch path, and creates all keys. */
 export async function warmUpBatches(store: RacedStore, operation: 'put' | 'get'): Promise<void> {
   const spec = { ...batchLoad, endpoints: store.addresses.slice(0, 1) };
   await generateLoad({ ...spec, operation: 'put', seconds: 60, operationsMax: spec.keys });
@@ -295,11 +302,11 @@ function shown(row: string[]): string[] {
 export const shownFigure = (figure: number, digits: number): string =>
   Number.isNaN(figure) ? '-' : figure.toFixed(digits);
 
-/** Median and spread. */
+/** Formats ratios as their median and range. */
 export const shownRatio = (ratios: readonly number[]): string =>
   `${median(ratios).toFixed(2)} (${Math.min(...ratios).toFixed(2)} to ${Math.max(...ratios).toFixed(2)})`;
 
-/** A multiple of what the case needs. */
+/** Scales a case's request count, rounded so that it divides evenly among the senders. */
 export function scaledCalls({ bodies, connections, calls }: RaceCase, scale: number): number {
   const unit = bodies * connections;
   return Math.max(1, Math.round((calls * scale) / unit)) * unit;

@@ -1,4 +1,7 @@
-/** etcd from Debian's package etcd-server, as it comes: fsync on, its own defaults. */
+/**
+ * Runs etcd from Debian's etcd-server package for comparison, with its default settings and fsync
+ * on.
+ */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdirSync, openSync } from 'node:fs';
@@ -33,7 +36,7 @@ async function ask(address: string, path: string, body: object): Promise<Record<
     body: JSON.stringify(body),
   });
   if (!response.ok) throw new Error(`etcd answers ${response.status} to ${path}`);
-  // etcd's own gateway: a JSON object.
+  // etcd's HTTP gateway always returns a JSON object.
   return (await response.json()) as Record<string, unknown>;
 }
 
@@ -89,7 +92,7 @@ async function statusOf(address: string): Promise<MemberStatus> {
   return { leader: String(leader), self };
 }
 
-/** The leader first, once all members know one. */
+/** Waits until all members know the leader, and returns their addresses with the leader's first. */
 async function inOrder(members: readonly Member[]): Promise<readonly string[]> {
   const deadline = performance.now() + startMsMax;
   let last: unknown;
@@ -139,7 +142,7 @@ export async function startEtcd(directory: string): Promise<RacedStore> {
     getPath: '/etcdserverpb.KV/Range',
     putBody: message,
     getBody: (key) => message(key),
-    // The store's revision: one more for each put, of whatever key.
+    // etcd's global revision increases by one with each put to any key.
     putsApplied: async () => {
       const { header } = await ask(leader, '/kv/range', { key: base64('no such key') });
       return Number((header as { readonly revision?: string }).revision);

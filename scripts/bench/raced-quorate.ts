@@ -1,4 +1,4 @@
-/** This project, for the race. */
+/** Starts Quorate clusters for the comparison benchmarks. */
 import { join } from 'node:path';
 import { createCodec } from '../../proto/definitions.js';
 import type { GetRequest, PutRequest } from '../../proto/messages.js';
@@ -11,12 +11,12 @@ import type { RacedStore } from './raced-store.js';
 const putRequest = createCodec<PutRequest>('quorate.v1.PutRequest');
 const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
 
-/** With `--http2 node`. */
+/** Starts a cluster with `--http2 node`. */
 export function startWithNodeHttp2(directory: string): Promise<RacedStore> {
   return startQuorate(directory, { flags: { http2: 'node' } });
 }
 
-/** With TLS on all ports. */
+/** Starts a cluster with TLS on all ports. */
 export async function startWithTls(
   directory: string,
   options: { readonly withRights?: boolean } = {},
@@ -27,7 +27,7 @@ export async function startWithTls(
   return startQuorate(directory, { ...options, flags: { tls } });
 }
 
-/** With TLS, and users who need rights: calls bring a token. */
+/** Starts a cluster with TLS and authorization, so requests carry an auth token. */
 export function startWithRights(directory: string): Promise<RacedStore> {
   return startWithTls(directory, { withRights: true });
 }
@@ -67,7 +67,7 @@ export async function startQuorate(
     getPath: '/quorate.v1.KV/Get',
     putBody: (key, value) => putRequest.encode({ key: Buffer.from(key), value }),
     getBody: (key) => getRequest.encode({ key: Buffer.from(key) }),
-    // A put takes the next change number of its slot; the keys of a race are in slots of their own.
+    // Each put increments its slot's change number, and each benchmark key is in a different slot.
     putsApplied: async (keys) => {
       const found = await Promise.all(keys.map((key) => client.get({ key: Buffer.from(key) })));
       return found.reduce((sum, { kv }) => sum + Number(kv?.revision ?? 0), 0);

@@ -1,4 +1,7 @@
-/** Rivals that speak the Redis protocol: one process, nothing replicated, every write synced before its answer. */
+/**
+ * Starts Redis-compatible servers for comparison. Each is one unreplicated process that syncs every
+ * write before it replies.
+ */
 import { execFile, spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdirSync, writeFileSync } from 'node:fs';
@@ -13,7 +16,7 @@ const run = promisify(execFile);
 const startMsMax = 10_000;
 const pollMs = 50;
 
-/** redis-server from Debian. */
+/** Starts Debian's redis-server. */
 export async function startRedis(directory: string): Promise<RespServer> {
   const port = await freePortBlock([0]);
   return RacedProcess.start(port, 'redis-server', [
@@ -34,7 +37,7 @@ export async function startRedis(directory: string): Promise<RespServer> {
   ]);
 }
 
-/** `program`: the path of ledis-server. */
+/** Starts LedisDB. `program` is the path of ledis-server. */
 export async function startLedis(program: string, directory: string): Promise<RespServer> {
   const port = await freePortBlock([0]);
   const [config, data] = [join(directory, 'ledis.toml'), join(directory, 'data')];
@@ -68,7 +71,7 @@ class RacedProcess implements RespServer {
     words: readonly string[],
   ): Promise<RacedProcess> {
     const child = spawn(program, words, { stdio: 'ignore' });
-    // Rejects when there is no such program.
+    // This rejects if the executable does not exist.
     await once(child, 'spawn');
     const server = new RacedProcess(port, child);
     const deadline = performance.now() + startMsMax;

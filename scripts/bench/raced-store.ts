@@ -1,19 +1,19 @@
-/** A store that is raced: three nodes on this machine, fsync on, made anew for each turn. */
+/** A store in a comparison benchmark: three local nodes with fsync on, recreated for each round. */
 export interface RacedStore {
   readonly name: string;
   readonly pids: readonly number[];
   /** Client addresses, the leader's first. */
   readonly addresses: readonly string[];
-  /** Calls go over TLS. */
+  /** True if requests must use TLS. */
   readonly hasTls?: boolean;
-  /** Sent with each call. */
+  /** The auth token to send with each request. */
   readonly token?: string | undefined;
   readonly putPath: string;
   readonly getPath: string;
-  /** The messages of a call. A get is linearizable. */
+  /** These methods encode request bodies. Gets are linearizable. */
   putBody(key: string, value: Uint8Array): Uint8Array;
   getBody(key: string): Uint8Array;
-  /** A count that each applied put of one of the keys raises by one, and nothing else does. */
+  /** Returns a counter that increases by exactly one for each applied put to one of the keys. */
   putsApplied(keys: readonly string[]): Promise<number>;
   stop(): Promise<void>;
 }

@@ -1,4 +1,7 @@
-/** What each read level costs: the same gets, asked of the leader alone and of all three nodes in turn. */
+/**
+ * Measures the cost of each read level, with gets sent either to the leader alone or to all three
+ * nodes.
+ */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -31,7 +34,7 @@ interface Figure {
 
 const base = { connections: 64, streams: 1, batch: 1, keys: 100_000, valueBytes: 256 } as const;
 
-/** Gets the token of a session that has written one key. */
+/** Writes one key and returns the resulting session token. */
 async function tokenOf(endpoints: readonly string[]): Promise<string> {
   const client = new QuorateClient({ endpoints });
   const token = new SessionToken();
@@ -62,7 +65,7 @@ async function turn(
   return { perSecond: operations / took, p50Ms: p50Us / 1000, p99Ms: p99Us / 1000, cpuUs };
 }
 
-/** Prints its table itself. */
+/** Runs the read level benchmark and prints the results. */
 export async function measureReadLevels({ seconds, turns }: ReadLevelOptions): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-levels-'));
   const flags = { 'log-level': 'warn', leases: 'true' };
@@ -80,7 +83,8 @@ export async function measureReadLevels({ seconds, turns }: ReadLevelOptions): P
         figures: new Array<Figure>(),
       },
     ]);
-    // In turns: what else the machine does meanwhile falls on all alike. The first one warms up.
+    // Interleave the cases so that background load affects all equally. The first round is a
+    // warm-up.
     for (const each of cases) await turn(cluster, { ...each, seconds });
     for (let n = 0; n < turns; n++)
       for (const each of cases) each.figures.push(await turn(cluster, { ...each, seconds }));

@@ -1,4 +1,7 @@
-/** Load of redis-benchmark on a server that speaks the Redis protocol, and how much of it that server has counted. */
+/**
+ * Runs redis-benchmark against a Redis-compatible server, and checks the result against the
+ * server's command counters.
+ */
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 
@@ -7,22 +10,25 @@ const runMsMax = 300_000;
 
 export interface RespServer {
   readonly port: number;
-  /** Seconds of CPU time of all its processes. */
+  /** Returns the total CPU seconds of the server's processes. */
   cpuSeconds(): number;
-  /** How many commands of this name it has carried out; undefined: it does not count them. */
+  /**
+   * Returns how often the server has executed the command, or undefined if it keeps no such
+   * counter.
+   */
   counted(command: string): Promise<number | undefined>;
   stop(): Promise<void>;
 }
 
 export interface RedisTest {
-  /** As redis-benchmark calls it. */
+  /** The test's name in redis-benchmark. */
   readonly name: string;
-  /** The command that it sends. */
+  /** The Redis command that the test sends. */
   readonly command: string;
   readonly calls: number;
   /** Number of keys, or of elements in the one collection that the test uses. */
   readonly names: number;
-  /** In flight on each connection. */
+  /** Pipeline depth: the number of requests in flight on each connection. */
   readonly depth: number;
 }
 
@@ -34,12 +40,12 @@ export interface RedisFigures {
 export const redisConnections = 50;
 export const redisValueBytes = 256;
 
-/** Deletes the collections that redis-benchmark has made. */
+/** Deletes the collections that redis-benchmark created. */
 export async function clearCollections({ port }: RespServer): Promise<void> {
   await run('redis-cli', ['-p', String(port), 'del', 'mylist', 'myset', 'myhash', 'myzset']);
 }
 
-/** Rejects when the server has counted fewer commands than the clients have sent. */
+/** Runs one test. Rejects if the server counted fewer commands than the clients sent. */
 export async function driveRedis(
   server: RespServer,
   { name, command, calls, names, depth }: RedisTest,
@@ -69,7 +75,7 @@ export async function driveRedis(
   const cpuUs = ((server.cpuSeconds() - cpuBefore) * 1e6) / calls;
   const done = before === undefined ? calls : ((await server.counted(command)) ?? 0) - before;
   if (done < calls) throw new Error(`the server counted ${done} of ${calls} ${command}`);
-  // "test","rps","avg", ...
+  // The CSV columns are "test", "rps", "avg" and so on.
   const line = stdout.split('\n').find((each) => each.startsWith(`"${name.toUpperCase()}`));
   const perSecond = Number(line?.split('","')[1]?.replaceAll('"', ''));
   if (!(perSecond > 0)) throw new Error(`redis-benchmark printed no rate of ${name}: ${stdout}`);

@@ -1,4 +1,7 @@
-/** What one change of a topology costs its sender, a node and a client, sent as a change and sent whole. */
+/**
+ * Measures the cost of one topology change for the sender, a node and a client, sent incrementally
+ * or in full.
+ */
 import { createCodec } from '../../proto/definitions.js';
 import type { WatchEvent } from '../../proto/messages.js';
 import { buildRoutingReply, buildTopologyReply } from '../../src/api/admin-service.js';
@@ -26,7 +29,7 @@ type Form = keyof typeof rounds;
 
 const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
-/** Moves one slot and changes one shard, so that both long lists change. */
+/** Moves one slot and changes one shard, so that both the slot list and the shard list change. */
 function changed(topology: Topology, round: number): Topology {
   const { version, shards, slots } = topology;
   const shard = shards[round];
@@ -57,7 +60,10 @@ class Sender {
   }
 }
 
-/** Includes what a node does for its own watchers, and the first request by the new map. */
+/**
+ * Processes an event as a node does, including the work for its own watchers and the first request
+ * routed by the new map.
+ */
 function readAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Array): void {
   const { topology, patches = [] } = eventCodec.decode(bytes);
   view.update(
@@ -73,7 +79,7 @@ function readAtClient(routes: Routes, bytes: Uint8Array): void {
   for (const change of changes) routes.applyChange(change);
 }
 
-/** Reads the CPU time of this process, which other programs disturb less than the clock. */
+/** Returns this process's CPU time, which background load affects less than wall-clock time. */
 function cpuMs(): number {
   const { user, system } = process.cpuUsage();
   return (user + system) / 1000;

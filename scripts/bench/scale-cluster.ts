@@ -1,6 +1,6 @@
 /**
- * Costs by the unit, of real nodes on this machine: a group that is awake and has nothing to do, the
- * death of a node with many leaders, a replica that is built anew.
+ * Measures unit costs on real local nodes: an idle group that still sends heartbeats, the failure
+ * of a node with many leaders, and the rebuild of a replica.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -13,11 +13,11 @@ import { generateLoad } from './load.js';
 import { cpuSeconds } from './process-figures.js';
 
 export interface ScaleOptions {
-  /** Shards, each with a replica on each of three nodes. */
+  /** Number of shards, each replicated on all three nodes. */
   readonly groups: number;
-  /** Duration of the measurement of awake groups. */
+  /** Duration of the heartbeat measurement. */
   readonly seconds: number;
-  /** Amount of 1 KiB values in the replica that is rebuilt. */
+  /** MiB of 1 KiB values in the replica that is rebuilt. */
   readonly mib: number;
 }
 
@@ -42,7 +42,7 @@ async function withNodes(
   }
 }
 
-/** Sent to other nodes by all nodes so far. */
+/** Returns the total peer traffic that the nodes have sent. */
 async function sentOf(cluster: LocalCluster): Promise<{ bytes: number; frames: number }> {
   const sent = { bytes: 0, frames: 0 };
   for (const { httpAddress } of cluster.nodes) {
@@ -58,7 +58,10 @@ async function sentOf(cluster: LocalCluster): Promise<{ bytes: number; frames: n
 const cpuOf = (cluster: LocalCluster): number =>
   cluster.nodes.reduce((sum, { node }) => sum + cpuSeconds(cluster.pid(node)), 0);
 
-/** Heartbeats of groups that are kept awake; then the death of the node that leads a third of them. */
+/**
+ * Measures the heartbeats of groups that never become quiet, and then the failure of the node that
+ * leads a third of them.
+ */
 async function awakeGroups({ groups, seconds }: ScaleOptions): Promise<void> {
   await withNodes({ nodes: 3, shards: groups, awake: true }, async (cluster) => {
     await sleep(settleMs);
@@ -85,7 +88,7 @@ async function awakeGroups({ groups, seconds }: ScaleOptions): Promise<void> {
   });
 }
 
-/** One replica goes to a fourth node. */
+/** Measures the move of one replica to a fourth node. */
 async function rebuilding({ mib }: ScaleOptions): Promise<void> {
   await withNodes({ nodes: 4, shards: 1, awake: false }, async (cluster) => {
     const client = new QuorateClient({ endpoints: cluster.endpoints });
@@ -118,7 +121,7 @@ async function rebuilding({ mib }: ScaleOptions): Promise<void> {
   });
 }
 
-/** Prints its lines itself. */
+/** Runs the scale benchmark and prints the results. */
 export async function measureScale(options: ScaleOptions): Promise<void> {
   await awakeGroups(options);
   await rebuilding(options);

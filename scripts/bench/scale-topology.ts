@@ -1,6 +1,6 @@
 /**
- * What a topology of many nodes and shards costs: its bytes, and the time that the event loop stands
- * still for it. In one process, by the functions that nodes and clients use.
+ * Measures the encoded size of large topologies, and how long processing them blocks the event
+ * loop. It calls the node's and client's functions in one process.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -35,7 +35,7 @@ const sizes = [
 const replication = 3;
 const repetitions = 5;
 
-/** The least of several, in milliseconds: what else the machine does is not of interest here. */
+/** Times several runs and returns the fastest, to exclude background load. */
 function timed<T>(run: () => T): { readonly ms: number; readonly made: T } {
   const times: number[] = [];
   let made = run();
@@ -54,8 +54,8 @@ function applied(topology: Topology, command: MetaCommand): Topology {
 }
 
 /**
- * As many joins, creations and migrations would leave it: more than `init` makes, and more nodes than
- * a cluster takes.
+ * Builds a topology as it would look after many joins, shard creations and migrations. It can
+ * exceed the limits of `init` and the maximum node count.
  */
 function clusterOf(nodeCount: number, shardCount: number): Topology {
   const memberOf = (id: number): NodeRecord => ({
@@ -76,7 +76,7 @@ function clusterOf(nodeCount: number, shardCount: number): Topology {
   const shards = Array.from({ length: shardCount }, (_, at): ShardRecord => {
     const replicas = Array.from({ length: replication }, (__, n) => ({
       replica: replicaId(next++),
-      // Neighbours, in another order each time round.
+      // Place replicas on nearby nodes, with a different stride on each pass over the nodes.
       node: nodeId(((at + n * (1 + Math.floor(at / nodeCount))) % nodeCount) + 1),
     }));
     const id = groupId(at + 1);
@@ -92,7 +92,9 @@ function clusterOf(nodeCount: number, shardCount: number): Topology {
   return { ...born, nodes, shards, slots, next: issued };
 }
 
-/** All is well, but for the nodes that are `away`, for an hour. */
+/**
+ * Builds the input for a healthy cluster in which `away` nodes have been unreachable for an hour.
+ */
 function situationOf(topology: Topology, away: number): DecisionInput {
   const nowMs = 10_000_000;
   const seen = new Map(
@@ -129,7 +131,7 @@ function down(topology: Topology, count: number): Topology {
 const kib = (bytes: number): string => (bytes / 1024).toFixed(0);
 const shown = (ms: number): string => ms.toFixed(ms < 10 ? 2 : 0);
 
-/** Once a change is committed: what each node does about it, and each client. */
+/** Measures the work that each node and each client does for a committed topology change. */
 function costsOf(nodes: number, shards: number, directory: string): readonly string[] {
   const before = clusterOf(nodes, shards);
   const pieces = diffTopologyRecords(emptyTopology, before);
@@ -153,7 +155,7 @@ function costsOf(nodes: number, shards: number, directory: string): readonly str
   ];
 }
 
-/** Prints its tables itself. */
+/** Runs the topology benchmark and prints the results. */
 export function measureTopologies(): void {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-scale-'));
   try {

@@ -1,4 +1,4 @@
-/** Sixteen shards against one: the same load on all three nodes, whose leaders then share the work. */
+/** Compares one shard with sixteen, whose leaders spread the same load over all three nodes. */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -17,7 +17,7 @@ const counts = [1, 16] as const;
 const base = { connections: 64, streams: 16, batch: 1, keys: 100_000, valueBytes: 256 } as const;
 const operations = ['put', 'get'] as const;
 
-/** Operations a second of puts, then of gets of what they wrote. */
+/** Returns the put rate, and then the get rate on the written keys, in operations per second. */
 async function turn(shards: number, seconds: number): Promise<readonly number[]> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-shards-'));
   const flags = { 'log-level': 'warn' };
@@ -37,7 +37,7 @@ async function turn(shards: number, seconds: number): Promise<readonly number[]>
   }
 }
 
-/** Prints its table itself. */
+/** Runs the shard count benchmark and prints the results. */
 export async function measureShardCounts({ seconds, turns }: ShardCountOptions): Promise<void> {
   const rates = counts.map((): (readonly number[])[] => []);
   for (let n = 0; n < turns; n++)

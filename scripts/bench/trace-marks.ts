@@ -1,6 +1,7 @@
 /**
- * Notes the time of each step of a put. Given to node with `--import` before the server, which itself has no such marks.
- * When the process ends, it writes its last marks into the folder BENCH_TRACE. All processes read the same clock.
+ * Records a timestamp at each step of a put. It is preloaded with `--import`, so the server itself
+ * needs no instrumentation. On exit it writes the latest timestamps to the directory BENCH_TRACE.
+ * All processes use the same clock.
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';

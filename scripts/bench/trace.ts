@@ -1,4 +1,6 @@
-/** `npm run bench -- --only trace`: when each step of one client's put happens, in the three processes. */
+/**
+ * `npm run bench -- --only trace` shows the timeline of one client's put across the three nodes.
+ */
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { extname, join } from 'node:path';
@@ -16,7 +18,7 @@ interface NodeMark extends Mark {
 
 interface Step extends Omit<NodeMark, 'atUs'> {
   readonly text: string;
-  /** The step runs beside the others, at any time after the request. */
+  /** Marks a step that runs concurrently with the others, at any time after the request. */
   readonly isBeside?: true;
 }
 
@@ -31,7 +33,7 @@ const steps: readonly Step[] = [
   { step: 'read', atLeader: true, text: 'the leader reads the next request' },
 ];
 
-/** Returns the marks of all nodes in their order. */
+/** Runs the load, and returns the marks of all nodes in chronological order. */
 async function record(directory: string): Promise<readonly NodeMark[]> {
   const program = join(import.meta.dirname, `trace-marks${extname(import.meta.filename)}`);
   const store = await startQuorate(directory, {
@@ -56,7 +58,9 @@ async function record(directory: string): Promise<readonly NodeMark[]> {
     .sort((a, b) => a.atUs - b.atUs);
 }
 
-/** Returns the time of each step since the first mark; undefined: the marks are not those of a put. */
+/**
+ * Returns each step's time since the first mark, or undefined if the marks do not belong to a put.
+ */
 function timesOf([request, ...marks]: readonly NodeMark[]): readonly number[] | undefined {
   const times: number[] = [];
   let from = 0;

@@ -1,9 +1,12 @@
 /**
- * A load is made for so long before it is measured: V8 keeps compiling under it for some ten seconds
- * where all cores are busy (puts of 64 x 1: 6,000 a second in the first 30,000, 10,000 from the third on),
- * and a server runs for longer than that.
+ * Duration of the warm-up before a measurement. With all cores busy, V8 keeps optimizing for about
+ * ten seconds: at 64 x 1, the first 30,000 puts run at 6,000 a second, and from the third 30,000 on
+ * at 10,000.
  */
 export const warmUpSeconds = 10;
 
-/** CPU time that the nodes of a race need for it, too: on a busy machine they get less in the same seconds. */
+/**
+ * Minimum CPU time that the nodes must also use during warm-up, because a busy machine gives them
+ * less CPU per second.
+ */
 export const warmUpCpuSeconds = 8;

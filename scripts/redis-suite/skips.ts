@@ -1,11 +1,17 @@
-/** The checks of Redis' tests that are not run, with reasons. The file goes to the tests as it is (`--skipfile`). */
+/**
+ * The list of skipped Redis tests, with reasons. The file is passed unchanged to the suite's
+ * `--skipfile`.
+ */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../project-root.js';
 
 export const skipFile = join(projectRoot, 'test/resp/redis-suite-skips.txt');
 
-/** Reasons by the name of the check. A line with # is the reason for the names below it. */
+/**
+ * Returns the reason for each skipped test, by name. A line that begins with # gives the reason for
+ * the names below it.
+ */
 export function readSkips(): ReadonlyMap<string, string> {
   const skips = new Map<string, string>();
   let reason = '';

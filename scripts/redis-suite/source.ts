@@ -1,6 +1,7 @@
 /**
- * Redis' own tests, from Debian's source package. They stay in .build for the next run, and nothing of them is in
- * this repository. Debian's images name no source packages, so the machine's own sources are copied and asked for them.
+ * Downloads Redis' test suite from Debian's source package, and caches it in .build; none of it is
+ * in this repository. Debian images configure no source repositories, so these are derived from the
+ * machine's apt sources.
  */
 import { execFile } from 'node:child_process';
 import { existsSync } from 'node:fs';
@@ -13,9 +14,12 @@ const name = 'redis-7.0.15';
 const build = join(projectRoot, '.build');
 const run = promisify(execFile);
 
-/** The folder that has `tests/`. Rejects with the reason why there is none. */
+/**
+ * Returns the directory that contains `tests/`. Rejects with the reason if the suite is
+ * unavailable.
+ */
 export async function redisSource(): Promise<string> {
-  // An empty program tells whether there is Tcl.
+  // Running an empty script checks that Tcl is installed.
   await run('tclsh', ['/dev/null']);
   const source = join(build, name);
   if (existsSync(source)) return source;
@@ -45,7 +49,7 @@ async function download(folder: string): Promise<void> {
     'Dir::Etc::SourceParts': sources,
     'Dir::State::Lists': join(folder, 'lists'),
     'Dir::Cache': folder,
-    // The archive is written to a folder of this user.
+    // Disable apt's sandbox user, because the download directory belongs to the current user.
     'APT::Sandbox::User': '',
   };
   const options = Object.entries(places).flatMap(([key, value]) => ['-o', `${key}=${value}`]);
@@ -53,7 +57,7 @@ async function download(folder: string): Promise<void> {
   await run('apt-get', [...options, 'source', '--download-only', 'redis'], { cwd: folder });
 }
 
-/** Files that tell apt where Debian's packages are. */
+/** Finds the apt source lists that name Debian's repositories. */
 async function debianSources(): Promise<ReadonlySet<string>> {
   const { stdout } = await run('apt-get', [
     'indextargets',
@@ -68,6 +72,9 @@ async function debianSources(): Promise<ReadonlySet<string>> {
   return found;
 }
 
-/** In both formats of apt. All else, such as the host and the keys, stays. */
+/**
+ * Converts binary apt sources to source-package entries, in either apt format. Hosts and keys are
+ * unchanged.
+ */
 const ofSource = (sources: string): string =>
   sources.replace(/^Types:.*$/gim, 'Types: deb-src').replace(/^deb(?=\s)/gm, 'deb-src');

@@ -1,4 +1,4 @@
-/** Runs one unit of Redis' tests against a server, in a process of its own. */
+/** Runs one unit of Redis' test suite against a server, in a child process. */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readFile, writeFile } from 'node:fs/promises';
@@ -7,38 +7,44 @@ import { createInterface } from 'node:readline';
 
 export interface Unit {
   readonly name: string;
-  /** That Redis itself passes in this way. */
+  /** Number of tests that Redis itself passes with the same options. */
   readonly checks: number;
-  /** Changes which parts of the file run, by replacing the first occurrence of a text in a copy. No check is changed. */
+  /**
+   * Changes which parts of the file run, by replacing the first occurrence of a text in a copy. The
+   * tests themselves are unchanged.
+   */
   readonly edit?: { readonly find: string; readonly replace: string };
 }
 
 export interface UnitRun {
   readonly unit: Unit;
-  /** Names of checks. */
+  /** Names of the tests that passed. */
   readonly passed: readonly string[];
   readonly skipped: readonly string[];
-  /** Number of checks, with those that an error of their unit kept from running. */
+  /** Number of failed tests, including those that never ran because the unit aborted. */
   readonly failed: number;
   readonly problems: readonly string[];
 }
 
 export interface Target {
-  /** The folder that has `tests/`. */
+  /** The directory that contains `tests/`. */
   readonly source: string;
   readonly host: string;
   readonly port: number;
-  /** More arguments for the tests. */
+  /** Extra arguments for the test runner. */
   readonly choice: readonly string[];
   readonly isVerbose: boolean;
 }
 
-/** A check that says nothing for so long ends the unit. */
+/** The unit is aborted if a test produces no output for this long. */
 const silentSecondsMax = 300;
-/** Shown of a failed check: its name, and what was expected; for some the second line has only a part of the error. */
+/** Output lines shown per failed test: its name and the expectation, which can take two lines. */
 const problemLines = 3;
 
-/** What every run leaves out: how Redis stores and replicates, and what only a server of the tests' own can show. */
+/**
+ * Flags for every run. They exclude tests of Redis' storage and replication, and tests that must
+ * start their own server.
+ */
 const common = [
   '--cluster-mode',
   '--durable',
@@ -58,7 +64,7 @@ export async function runUnit(unit: Unit, target: Target): Promise<UnitRun> {
   const child = spawn(
     'tclsh',
     ['tests/test_helper.tcl', ...server, ...common, ...choice, '--single', `unit/${name}`],
-    // No colours.
+    // TERM=dumb disables colours in the output.
     { cwd: source, env: { ...process.env, TERM: 'dumb' }, stdio: ['ignore', 'pipe', 'inherit'] },
   );
   const lines: string[] = [];
@@ -70,7 +76,7 @@ export async function runUnit(unit: Unit, target: Target): Promise<UnitRun> {
   return judge(unit, lines);
 }
 
-/** Returns the name of the file that is to run. */
+/** Applies the unit's edit, if any, and returns the name of the file to run. */
 async function prepareFile({ name, edit }: Unit, source: string): Promise<string> {
   if (edit === undefined) return name;
   const pathOf = (file: string): string => join(source, 'tests/unit', `${file}.tcl`);
@@ -80,7 +86,7 @@ async function prepareFile({ name, edit }: Unit, source: string): Promise<string
   return `${name}-edited`;
 }
 
-/** What the output of the tests says. */
+/** Parses the suite's output into a result. */
 export function judge(unit: Unit, lines: readonly string[]): UnitRun {
   const passed: string[] = [];
   const skipped: string[] = [];

@@ -1,4 +1,7 @@
-/** What is watched of each process of a soak run, second by second, and what is said of it at the end. */
+/**
+ * Defines the metrics that a soak run samples every second from each process, and evaluates their
+ * trends.
+ */
 import { readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { MiB } from '../../src/bytes.js';
@@ -10,9 +13,10 @@ interface Figure extends Tolerance {
   readonly unit: string;
 }
 
-/** Rises that are none: a machine that others use as well makes times differ by far more than memory. */
+/** The tolerated growth of each metric. On a shared machine, timings vary far more than memory. */
 const figures = {
-  // Sampled between collections, whose teeth can be longer than a window: the count of objects sees more.
+  // The heap's sawtooth between collections can be longer than a window, so the heap census is the
+  // more sensitive check.
   heap: { unit: 'MiB', share: 0.2, least: 8 },
   memory: { unit: 'MiB', share: 0.1, least: 16 },
   handles: { unit: '', share: 0, least: 4 },
@@ -28,9 +32,9 @@ const figures = {
 type Name = keyof typeof figures;
 export type Sample = Readonly<Partial<Record<Name, number>>>;
 
-/** From its HTTP port and its data directory. */
+/** Samples a node's metrics from its HTTP port and its data directory. */
 export async function sampleOfNode({ httpAddress, directory }: LocalNode): Promise<Sample> {
-  // A connection that is kept would be closed by the node while nothing is sampled.
+  // Avoid keep-alive, because the node would close the idle connection while sampling is paused.
   const headers = { connection: 'close' };
   const text = await (await fetch(`http://${httpAddress}/metrics`, { headers })).text();
   const read = (name: string): number => {
@@ -63,7 +67,7 @@ export function sampleOfClients(report: LoadReport): Sample {
   };
 }
 
-/** Files may go while they are looked at. */
+/** Returns the size of a directory, tolerating files that are deleted meanwhile. */
 function bytesIn(directory: string): number {
   return readdirSync(directory, { withFileTypes: true, recursive: true })
     .filter((entry) => entry.isFile())
@@ -77,7 +81,7 @@ export interface Verdict {
   readonly rises: boolean;
 }
 
-/** A line for each figure of a process. */
+/** Returns a verdict for each metric of a process. */
 export function judge(process: string, samples: readonly Sample[]): Verdict[] {
   return Object.entries(figures).flatMap(([name, { unit, ...tolerance }]) => {
     const values = samples.flatMap((sample) => sample[name as Name] ?? []);

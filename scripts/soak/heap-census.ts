@@ -1,6 +1,6 @@
 /**
- * How many objects of each class a process has after a garbage collection, from the snapshot that V8 writes
- * at a signal. Two of them tell what a write leaves behind, long before memory runs out.
+ * Counts a process's live objects per class, from a V8 heap snapshot triggered by a signal.
+ * Comparing two censuses reveals a per-write leak long before memory runs out.
  */
 import {
   closeSync,
@@ -16,10 +16,16 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 const signal = 'SIGUSR2';
 const pollMs = 200;
-/** A node does not run while it writes: a minute for a heap of a gigabyte on a busy machine. */
+/**
+ * Timeout for writing a heap snapshot, which blocks the node. A 1 GB heap takes a minute on a busy
+ * machine.
+ */
 const writtenMsMax = 120_000;
 
-/** For node itself: it writes a snapshot to this folder at each signal. */
+/**
+ * Returns the Node.js flags that make a process write a heap snapshot to the given directory on
+ * each signal.
+ */
 export function censusArguments(folder: string): readonly string[] {
   return [`--heapsnapshot-signal=${signal}`, `--diagnostic-dir=${folder}`];
 }
@@ -31,7 +37,7 @@ export interface ClassCount {
 
 export type Census = ReadonlyMap<string, ClassCount>;
 
-/** Asks a process that runs with `censusArguments`. Rejects when it writes nothing. */
+/** Takes a census of a process started with `censusArguments`. Rejects if no snapshot appears. */
 export async function takeCensus(pid: number, folder: string): Promise<Census> {
   process.kill(pid, signal);
   const deadline = performance.now() + writtenMsMax;
@@ -48,7 +54,10 @@ export async function takeCensus(pid: number, folder: string): Promise<Census> {
   }
 }
 
-/** V8 writes it piece by piece, and closes the outermost bracket last. */
+/**
+ * Checks whether a snapshot file is complete. V8 writes it incrementally, and the closing bracket
+ * comes last.
+ */
 function isWhole(file: string): boolean {
   const handle = openSync(file, 'r');
   try {
@@ -70,11 +79,17 @@ interface Meta {
   };
 }
 
-/** What V8 makes of the program itself, which grows while functions are compiled, and single numbers. */
+/**
+ * Node types to ignore: V8's code and internals, which grow as functions are compiled, and heap
+ * numbers.
+ */
 const ofCode = new Set(['code', 'hidden', 'synthetic', 'object shape', 'number']);
 const named = new Set(['object', 'native']);
 
-/** Reads the few parts that it needs of a file that may be too large for one string. */
+/**
+ * Counts objects per class. Only the needed parts are parsed, because the snapshot may be too large
+ * for one string.
+ */
 export function countClasses(snapshot: Buffer): Census {
   const [nodesAt, edgesAt, stringsAt] = ['"nodes":[', '"edges":[', '"strings":['].map((part) => {
     const at = snapshot.indexOf(part);
@@ -82,7 +97,7 @@ export function countClasses(snapshot: Buffer): Census {
     return at + part.length;
   }) as [number, number, number];
   const head = snapshot.toString('utf8', 0, nodesAt - '"nodes":['.length);
-  // V8's own output.
+  // V8 produced this JSON, so it needs no validation.
   const { meta } = (JSON.parse(`${head.trimEnd().replace(/,$/, '')}}`) as Meta).snapshot;
   const end = snapshot.lastIndexOf(']');
   const strings = JSON.parse(`[${snapshot.toString('utf8', stringsAt, end)}]`) as string[];
@@ -109,7 +124,7 @@ export function countClasses(snapshot: Buffer): Census {
   return classes;
 }
 
-/** Reads a list of unsigned numbers, up to its closing bracket. */
+/** Parses a JSON array of unsigned integers, up to its closing bracket. */
 function eachNumber(list: Buffer, take: (value: number, n: number) => void): void {
   let [value, n, isNumber] = [0, 0, false];
   for (const byte of list) {
@@ -131,16 +146,28 @@ export interface ClassGrowth {
   readonly bytes: number;
 }
 
-/** What the Raft log keeps in memory may still fill up: 4 MiB for each of the five groups, and some. */
+/**
+ * Growth below this size is tolerated, because the Raft log's cache may still be filling: 4 MiB for
+ * each of five groups, plus a margin.
+ */
 const grownBytesMin = 24 * 1024 * 1024;
 const bytesAWriteMin = 24;
-/** Writes share commands and batches: what each batch leaves behind is far fewer than the writes. */
+/**
+ * Leaked objects per write at which a class is reported. It is far below 1 because many writes
+ * share a batch.
+ */
 const objectsAWriteMin = 0.05;
 const objectsMin = 1000;
-/** These tell nothing by their number: entries of that log are among them. */
+/**
+ * Generic classes whose object counts are not evidence of a leak, because they include cached Raft
+ * log entries.
+ */
 const anonymous = /^(Object|Array|Buffer|ArrayBuffer|Uint8Array|\(.*|system \/ .*)$/;
 
-/** Classes that have grown with the writes between two counts, in bytes or in objects; the worst first. */
+/**
+ * Returns the classes that grew with the writes between two censuses, in bytes or in objects, worst
+ * first.
+ */
 export function grownClasses(before: Census, after: Census, writes: number): ClassGrowth[] {
   return [...after]
     .map(([name, { count, bytes }]) => {

@@ -1,21 +1,21 @@
 /**
- * The clients of a soak run, a process of their own so that their memory is watched as well. Everything that
- * they write is overwritten, expires or is deleted: the data has an upper bound, and nothing may grow forever.
+ * The clients of a soak run, in their own process so that their memory is monitored too. Everything
+ * that they write is overwritten, expires or is deleted, so the data set is bounded.
  */
 import { readdirSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { QuorateClient } from '../../src/client/index.js';
 
-/** What it is told; `stop` ends it. */
+/** A control message from the parent process. `stop` ends the worker. */
 export type Order = 'pause' | 'resume' | 'stop';
 
 export interface WorkerOptions {
   readonly endpoints: readonly string[];
-  /** The keys that only grow are all deleted this often, ms. */
+  /** Interval at which all growing keys are deleted. */
   readonly cycleMs: number;
 }
 
-/** Told once a second, and once more when it pauses. */
+/** Statistics sent to the parent once a second, and when the load pauses. */
 export interface LoadReport {
   readonly isPaused: boolean;
   readonly writes: number;
@@ -35,7 +35,7 @@ const fixedKeys = 10_000;
 const largeKeys = 20;
 const largeBytes = 256 * 1024;
 const timeoutMs = 30_000;
-/** A client that comes, asks for something and goes. */
+/** Interval at which a short-lived client connects, sends a request and disconnects. */
 const visitEveryMs = 1000;
 const deletionsAtOnce = 500;
 
@@ -53,7 +53,7 @@ class Load {
   private failures = 0;
   private firstFailure = '';
   private latencies: number[] = [];
-  /** Names of growing keys that may be there: below this number. */
+  /** Upper bound on the numbers of the growing keys that may exist. */
   private grown = 0;
   private emptyAtMs = 0;
 
@@ -97,7 +97,7 @@ class Load {
     };
   }
 
-  /** One thing after the other until it is stopped. */
+  /** Runs an operation repeatedly until the load stops. */
   private async loop(act: (n: number) => Promise<unknown>): Promise<void> {
     for (let n = 0; this.state !== 'stop'; n++) {
       if (this.state === 'pause') {
@@ -147,7 +147,7 @@ class Load {
     return this.timed(false, () => client.get({ key }));
   }
 
-  /** The first pages of a scan that is given up. */
+  /** Reads the first pages of a scan and then abandons it. */
   private async scanSome(): Promise<void> {
     let pages = 0;
     const prefix = Buffer.from('fixed/');
@@ -157,7 +157,7 @@ class Load {
 
   private async emptyGrown(): Promise<void> {
     if (performance.now() < this.emptyAtMs) {
-      // In short pieces: the caller that pauses the clients waits for them.
+      // Sleep in short steps, because a pause request waits for this loop.
       await sleep(100);
       return;
     }

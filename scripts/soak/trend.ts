@@ -1,30 +1,34 @@
 /**
- * Does a figure still rise at the end of a run? Noise and saw-teeth do not count: memory between two garbage
- * collections, a log between two truncations.
+ * Detects whether a metric is still rising at the end of a run. It ignores noise and sawtooth
+ * patterns, such as memory between garbage collections or a log between truncations.
  */
 
-/** Pieces of a run. Each is longer than a tooth, so that its lowest sample is the bottom of one: its floor. */
+/**
+ * Number of windows per run. Each is longer than a sawtooth period, so its minimum (its floor) is
+ * the metric's baseline.
+ */
 const windows = 12;
 const lastThird = windows / 3;
 
 export interface Tolerance {
-  /** A rise in the last third by less than this share of the level is none. */
+  /** Growth in the last third below this fraction of the baseline is ignored. */
   readonly share: number;
-  /** Nor is one by less than this. */
+  /** Growth below this absolute amount is ignored too. */
   readonly least: number;
 }
 
 export interface Trend {
-  /** What the figure falls back to: before the last third, and at the end. */
+  /** The metric's baseline before the last third, and at the end of the run. */
   readonly before: number;
   readonly after: number;
   readonly rises: boolean;
 }
 
 /**
- * True when the floor of every window of the last third is a new record of the whole run. For a series
- * without a trend that is one case in 11,880 (9 x 10 x 11 x 12), whatever its noise looks like. A series
- * that nears a limit sets records too, by ever less: that is what the tolerance is for.
+ * Reports a rise if the floor of every window in the last third is a new maximum for the run. For a
+ * series without a trend, that has a probability of 1 in 11,880 (9 x 10 x 11 x 12), whatever the
+ * noise distribution. A series that converges to a limit also sets new maxima, by shrinking
+ * amounts, which the tolerance filters out.
  */
 export function trendOf(samples: readonly number[], { share, least }: Tolerance): Trend {
   if (samples.length < 2 * windows)

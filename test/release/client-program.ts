@@ -1,6 +1,6 @@
 /**
- * A program as users of release 0.1.0 have written it, over everything that the package exports: it must go on
- * compiling, and working. Add nothing to it that is newer.
+ * A program written against release 0.1.0 that uses every export of the package. It must keep
+ * compiling and working. Do not add newer APIs to it.
  */
 import {
   KvError,
@@ -18,7 +18,7 @@ import {
 } from 'quorate';
 import type * as quorate from 'quorate';
 
-/** Their fields are those of the .proto files. */
+/** The exported message types, whose fields match the .proto files. */
 export type Messages = readonly [
   quorate.BatchReply,
   quorate.BatchRequest,
@@ -110,7 +110,7 @@ export const errorCodes: readonly ErrorCode[] = [
 const bytes = (text: string): Uint8Array => Buffer.from(text);
 const textOf = (value: Uint8Array | undefined): string => Buffer.from(value ?? []).toString();
 
-/** What it has seen, in order. */
+/** Exercises the whole API, and returns the observed results in order. */
 export async function useEverything(endpoints: readonly string[]): Promise<readonly unknown[]> {
   const options: ClientOptions = { endpoints, timeoutMs: 20_000, batching: true };
   const client = new QuorateClient(options);

@@ -4,11 +4,11 @@ import { expect } from 'chai';
 import { projectRoot } from '../../scripts/project-root.js';
 import { codesNow, type Codes } from './codes.js';
 
-/** REWRITE=1 adds what is missing here; what it has stays as it is. */
+/** The recorded encodings. REWRITE=1 adds missing entries, and never changes existing ones. */
 const file = join(projectRoot, 'test/data/codes.json');
 
-describe('D16: the stored bytes of earlier releases', () => {
-  it('keep their meaning: a changed effect needs a new code and the next cluster level', () => {
+describe('D16: the stored formats of earlier releases', () => {
+  it('keep their encodings, because changed behaviour needs a new code and cluster level', () => {
     const now = codesNow();
     const stored: Codes = JSON.parse(readFileSync(file, 'utf8'));
     if (process.env['REWRITE'] !== undefined)

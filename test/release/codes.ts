@@ -1,6 +1,6 @@
 /**
- * One example of everything that nodes write into logs, engines and messages to one another, by what it is.
- * The types ask for an example of each kind: one that is added is missing here until it has one.
+ * One example of every kind of record that nodes write to logs, engines and peer messages. The
+ * types require an example per kind, so a new kind does not compile until it has one.
  */
 import { EntryKind } from '../../raft/index.js';
 import { KeyKind } from '../../storage/index.js';
@@ -34,7 +34,10 @@ import { firstNode } from '../meta/clusters.js';
 import { encodeCommit } from '../../src/shard/apply/optimistic-commit.js';
 import { encodeElement, encodeGarbage } from '../../src/shard/values/element-codec.js';
 
-/** Text or number by name: numbers of constants, bytes as hexadecimal digits, metadata commands as JSON. */
+/**
+ * Maps names to encodings: constants as numbers, bytes as hexadecimal, and metadata commands as
+ * JSON.
+ */
 export type Codes = Readonly<Record<string, string | number>>;
 
 type ByKind<T extends { readonly kind: string }> = {
@@ -125,7 +128,7 @@ const commands: Readonly<
 
 const birth = Buffer.alloc(12, 7);
 const element = Buffer.concat([birth, key]);
-/** Collections with a record for each element. */
+/** Encodings of large collections, which have one record per element. */
 const ofElements: Readonly<Record<string, Uint8Array>> = {
   expire: codec.encodeExpire(
     (['element', 'garbage'] as const).map((kind) => ({
@@ -209,7 +212,7 @@ const results: ByKind<Exclude<WriteResult, { readonly kind: 'refused' | 'leftOut
     results: [{ kind: 'get', kv }],
   },
 };
-/** `resultForgotten` answers a repetition, and is stored nowhere. */
+/** `resultForgotten` is excluded because it only answers a retry, and is never stored. */
 const refusals: Readonly<Record<Exclude<RejectionReason, 'resultForgotten'>, true>> = {
   wrongShard: true,
   moving: true,
@@ -288,7 +291,7 @@ const metaCommands: { readonly [K in MetaCommand['kind']]: CommandOf<K> } = {
   removeToken: { kind: 'removeToken', id: 'abcdefgh' },
 };
 
-/** Lists the codes of this program. */
+/** Returns the encodings that the current build produces. */
 export function codesNow(): Codes {
   const step = (kind: SlotStepKind, pinned = false): Uint8Array => {
     const slotTerms = pinned ? { ...terms, pins: [slotPin], lastPin: pin } : terms;

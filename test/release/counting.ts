@@ -1,4 +1,7 @@
-/** Load that notices what is lost, doubled, stale or refused: counters, each counted up by one client. */
+/**
+ * A workload that detects lost, duplicated, stale or rejected operations. Each counter is
+ * incremented by exactly one client.
+ */
 import type { QuorateClient } from '../../src/client/index.js';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { bytes, text } from '../processes/support/fixture.js';
@@ -11,7 +14,7 @@ export class Counting {
   private readonly running: Promise<unknown>;
   private stopped = false;
 
-  /** `clients` by name. */
+  /** Starts the workload with the given clients, keyed by name. */
   constructor(clients: Readonly<Record<string, QuorateClient>>) {
     const work = Object.entries(clients).flatMap(([name, client]) =>
       Array.from({ length: countersPerClient }, (_, n) => this.count(client, `${name}-${n}`)),
@@ -34,7 +37,7 @@ export class Counting {
     }
   }
 
-  /** Until each counter has been counted up some more. */
+  /** Waits until every counter has advanced further. */
   async goesOn(cluster: LocalCluster): Promise<void> {
     const before = new Map(this.counts);
     await cluster.waitFor('every counter goes on', 30_000, () =>

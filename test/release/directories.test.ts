@@ -21,14 +21,14 @@ import {
   type ClusterState,
 } from './recorded-state.js';
 
-/** Settings that came later are no part of what was recorded. */
+/** Compares the cluster state with the recorded one, ignoring settings added after the release. */
 function expectState(now: ClusterState, recorded: ClusterState): void {
   const names = recorded.settings.map(({ name }) => name);
   const settings = now.settings.filter(({ name }) => names.includes(name));
   expect({ ...now, settings }).to.deep.equal(recorded);
 }
 
-/** Every field of a document by its path; the elements of a list count as one. */
+/** Lists the path of every field in a document. All elements of an array share one path. */
 function fieldsOf(value: unknown, path = ''): readonly string[] {
   if (typeof value !== 'object' || value === null) return [path];
   const entries = Array.isArray(value)
@@ -109,7 +109,7 @@ describe('the data directory of a release', function () {
   this.timeout(120_000);
 
   for (const release of releases) {
-    it(`has the same keys, expiry times, counters, pins, slots and sessions: ${release}`, () =>
+    it(`keeps its keys, expiry times, counters, pins, slots and sessions: ${release}`, () =>
       withRecordedDirectory(
         release,
         { wallMs: ({ recordedMs }) => recordedMs },
@@ -131,11 +131,11 @@ describe('the data directory of a release', function () {
         },
       ));
 
-    it(`is written whole by \`kv dump\`: ${release}`, () =>
+    it(`is exported completely by \`kv dump\`: ${release}`, () =>
       withRecordedDirectory(release, { wallMs: ({ recordedMs }) => recordedMs }, expectDump));
 
     if (readRecord(release).redis !== undefined)
-      it(`has the same Redis values and users, and its backup is restored whole: ${release}`, () =>
+      it(`keeps its Redis values and users, and its backup restores completely: ${release}`, () =>
         withRecordedDirectory(
           release,
           { wallMs: ({ recordedMs }) => recordedMs },
@@ -147,7 +147,7 @@ describe('the data directory of a release', function () {
           },
         ));
 
-    it(`R41 D16: gives the same bytes when its whole log is applied again: ${release}`, () =>
+    it(`R41 D16: reaches the same state hash when its whole log is replayed: ${release}`, () =>
       withRecordedDirectory(
         release,
         { wallMs: ({ recordedMs }) => recordedMs, flags: { engine: 'memory' } },
@@ -158,7 +158,7 @@ describe('the data directory of a release', function () {
         },
       ));
 
-    it(`works a month later: keys expire, the open migration ends, pins are removed: ${release}`, () =>
+    it(`expires keys, finishes the open migration and removes pins when opened a month later: ${release}`, () =>
       withRecordedDirectory(
         release,
         { wallMs: ({ recordedMs }) => recordedMs + 30 * 24 * 3_600_000 },

@@ -1,4 +1,7 @@
-/** Data directories that releases have left (scripts/record-release.ts), and a cluster over a copy of one. */
+/**
+ * Starts clusters on copies of the data directories recorded from releases
+ * (scripts/record-release.ts).
+ */
 import { execFileSync } from 'node:child_process';
 import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -11,8 +14,8 @@ import type { Recorded } from './recorded-state.js';
 export const recordsFolder = 'test/data/releases';
 
 /**
- * The data names the addresses of its node: client, peer and HTTP port follow one another from here. Below
- * all ports that tests choose by chance.
+ * The recorded node's client port; its peer and HTTP ports follow. The ports are fixed because the
+ * data contains them, and are below the range that tests allocate.
  */
 export const basePort = 8417;
 
@@ -34,7 +37,7 @@ export function readRecord(release: string): Recorded {
   return JSON.parse(readFileSync(file, 'utf8')) as Recorded;
 }
 
-/** Runs with today's program over the data of a release. `wallMs`: the time at which its clock begins. */
+/** Runs the current build on a release's data. The node's wall clock starts at `wallMs`. */
 export async function withRecordedDirectory(
   release: string,
   options: {
@@ -67,13 +70,16 @@ export async function withRecordedDirectory(
   }
 }
 
-/** The copy of the topology that the release's node has written: nodes send one another the same document. */
+/**
+ * Returns the topology cached by the release's node, which is the same document that nodes
+ * exchange.
+ */
 export function recordedTopology(release: string): unknown {
   const archive = join(projectRoot, recordsFolder, `${release}.tar.gz`);
   return JSON.parse(execFileSync('tar', ['-xzOf', archive, 'node-1/topology.json']).toString());
 }
 
-/** A module for --import: the process's wall clock begins at `wallMs`. */
+/** Returns a module for --import that makes the process's wall clock start at `wallMs`. */
 export function clockFrom(wallMs: number): string {
   const code = `const now = Date.now; const ahead = ${wallMs} - now(); Date.now = () => now() + ahead;`;
   return `data:text/javascript,${encodeURIComponent(code)}`;

@@ -1,4 +1,4 @@
-/** Redis values of every type in a recorded release: how they are written, and how they are read back. */
+/** Writes and reads back the Redis values of every type that a recorded release contains. */
 import { createHash } from 'node:crypto';
 import { Redis } from 'ioredis';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
@@ -13,10 +13,13 @@ export interface RedisEntry {
   readonly digest: string;
 }
 
-/** A collection of more than 128 elements is stored with a record for each element. */
+/**
+ * Element counts for both encodings: a collection of more than 128 elements has one record per
+ * element.
+ */
 const sizes = { small: 3, large: 400 } as const;
 
-/** Runs with a third-party client on the plain Redis port of node 1. */
+/** Runs a callback with an ioredis client connected to node 1's plain Redis port. */
 export async function withRedis<T>(
   cluster: LocalCluster,
   use: (redis: Redis) => Promise<T>,
@@ -25,7 +28,8 @@ export async function withRedis<T>(
     protocol: 2,
     enableReadyCheck: false,
   });
-  // The port opens shortly after the cluster serves. ioredis connects again, and a command fails if it gives up.
+  // The port opens shortly after the cluster is ready. ioredis reconnects, and commands fail if it
+  // gives up.
   redis.on('error', () => undefined);
   try {
     return await use(redis);

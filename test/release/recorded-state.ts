@@ -1,4 +1,7 @@
-/** What a test sees of a whole cluster through the client: written down once by a release, compared later. */
+/**
+ * The client-visible state of a cluster, recorded once with a release and compared with later
+ * builds.
+ */
 import type { SessionMessage } from '../../proto/messages.js';
 import { Connections } from '../../src/client/connections.js';
 import type { QuorateClient } from '../../src/client/index.js';
@@ -6,18 +9,21 @@ import { rpc } from '../../src/wire/rpc.js';
 import { callUnary } from '../../src/client/unary-call.js';
 import type { RedisEntry } from './recorded-redis.js';
 
-/** Bytes stand as text with one character for each (latin1). */
+/** The recorded state. Bytes are stored as latin1 strings. */
 export interface Recorded {
-  /** By the clock of the machine, just before the end. */
+  /** Wall-clock time shortly before the recording ended. */
   readonly recordedMs: number;
   readonly state: ClusterState;
-  /** A write whose record was kept: sent again, it is answered from there. */
+  /** A write whose session record was retained, so a retry returns the stored result. */
   readonly session: RecordedSession;
   /** Hash of each group's state, at an index of its log. */
   readonly hashes: readonly GroupHash[];
-  /** What a Redis client saw. Absent in 0.1.0, like the users and the backups. */
+  /** The values that a Redis client read. Absent in 0.1.0, as are users and backups. */
   readonly redis?: readonly RedisEntry[];
-  /** Roles, users and tokens, and the secret of the token of `ann`, who may read and write `first-`. */
+  /**
+   * Roles, users and auth tokens, and the token secret of `ann`, who may read and write the prefix
+   * `first-`.
+   */
   readonly users?: { readonly listed: unknown; readonly token: string };
 }
 
@@ -34,7 +40,7 @@ interface Entry {
   readonly key: string;
   readonly value: string;
   readonly revision: number;
-  /** 0: never. */
+  /** Expiry time, or 0 if the key does not expire. */
   readonly expiresAtMs: number;
 }
 
@@ -43,7 +49,7 @@ export interface RecordedSession {
   readonly clientId: string;
   readonly sequence: number;
   readonly notAfterMs: number;
-  /** What the counter became. */
+  /** The counter's value after the increment. */
   readonly value: number;
   readonly revision: number;
 }
@@ -77,7 +83,7 @@ export async function stateOf(client: QuorateClient): Promise<ClusterState> {
   };
 }
 
-/** One increment by 1 under a session that the caller chooses. */
+/** Increments a counter by 1, using the given session. */
 export async function incrementInSession(
   endpoint: string,
   key: string,
@@ -97,7 +103,7 @@ export async function incrementInSession(
   }
 }
 
-/** Has each group log an index at which its replica takes the hash of its state. */
+/** Makes each group hash its state at a log index. */
 export async function takeHashes(
   client: QuorateClient,
   endpoint: string,
@@ -111,7 +117,7 @@ export async function takeHashes(
   );
 }
 
-/** The hash that a replica took at an index; it may still be on its way there. */
+/** Returns a replica's state hash at an index, waiting until it is available. */
 export async function hashAt(
   client: QuorateClient,
   endpoint: string,

@@ -1,6 +1,7 @@
 /**
- * Runs commands of `quorate` one after the other in this one process, which takes a tenth of the time of a process
- * for each. Argument: the program's file. Standard input: a JSON array of their arguments; output: one of `Ran`.
+ * Runs `quorate` commands sequentially in one process, which is ten times as fast as a process per
+ * command. The argument is the CLI's entry file. It reads a JSON array of argument lists from
+ * stdin, and prints a JSON array of `Ran`.
  */
 import { text } from 'node:stream/consumers';
 import { pathToFileURL } from 'node:url';
@@ -23,7 +24,7 @@ for (const [n, words] of commands.entries()) {
   };
   process.argv = [process.execPath, program, ...words];
   process.exitCode = 0;
-  // The query makes it another module, which runs anew.
+  // The query string bypasses the module cache, so the CLI runs again.
   await import(`${pathToFileURL(program).href}?${n}`);
   ran.push({ words, code: Number(process.exitCode), out });
 }

@@ -1,6 +1,9 @@
-/** What the surface of a program is looked at with. */
+/** Sample options and commands that probe a build's public interface. */
 
-/** Every option of a server, all but `http2` away from their defaults. A node that joins has other ones than a first node. */
+/**
+ * Every server option, set to a non-default value except for `http2`. Joining nodes and initial
+ * nodes take different options.
+ */
 export const serverOptions: readonly Readonly<Record<string, string | number | boolean>>[] = [
   {
     clusterId: 'prod',
@@ -48,7 +51,10 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
   },
 ];
 
-/** Run in this order on a new cluster of two nodes with two shards, each with `-o json`, in an empty directory. */
+/**
+ * These commands run in order with `-o json`, in an empty directory, against a new cluster of two
+ * nodes and two shards.
+ */
 export const shownCommands: readonly string[] = [
   'kv put a 1 --previous',
   'kv put a 2 --previous --token new',

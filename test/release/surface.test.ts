@@ -7,7 +7,7 @@ import { useEverything } from './client-program.js';
 import { recordsFolder } from './recorded-directory.js';
 import { surfaceParts } from './surface.js';
 
-describe('the interface of releases', function () {
+describe('the public interface of earlier releases', function () {
   this.timeout(120_000);
   const folder = join(projectRoot, recordsFolder);
   const records = readdirSync(folder).filter((file) => file.endsWith('.surface.txt'));
@@ -26,7 +26,7 @@ describe('the interface of releases', function () {
       }
     });
 
-  it('still serves a program written for 0.1.0', () =>
+  it('still supports a program written for 0.1.0', () =>
     withCluster({ nodes: 1 }, async ({ cluster }) => {
       const ofKeys = ['2', true, 5, true, '6', true, ['{t}a', '{t}b'], true];
       const twoFirst = [

@@ -1,6 +1,6 @@
 /**
- * Everything of a built program that others rely on, one line for each thing, seen from outside: the .proto files,
- * the package's entries, help pages, and what commands and metrics show of a running cluster.
+ * Lists a build's public interface, one item per line: the .proto files, package exports, help
+ * pages, and the command output and metrics of a running cluster.
  */
 import { spawn } from 'node:child_process';
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
@@ -15,12 +15,15 @@ import { withRedis } from './recorded-redis.js';
 import type { Ran } from './run-commands.js';
 import { serverOptions, shownCommands } from './surface-samples.js';
 
-/** Each part by the first words of its lines. `root`: the folder of a built program's package.json. */
+/**
+ * The function that lists each part of the interface, keyed by the first words of its lines. `root`
+ * is the directory of the build's package.json.
+ */
 export const surfaceParts: Readonly<Record<string, (root: string) => Promise<readonly string[]>>> =
   {
     'rpc field enum export': async (root) => [
       ...protoLines(join(root, 'proto')),
-      // As a program finds it that names the package.
+      // Resolve the package by name, as a user's program would.
       ...(await exportLines(createRequire(join(root, 'package.json')).resolve('quorate'))),
     ],
     'command flag': (root) => helpLines(programOf(root)),
@@ -68,13 +71,13 @@ function fieldLine(field: protobuf.Field): string {
   return `field ${field.fullName.slice(1)} = ${field.id} ${repeated}${field.type}${oneof}`;
 }
 
-/** What lies below these names is held by client-program.ts, which must compile. */
+/** Lists the exported names. Their members are covered by client-program.ts, which must compile. */
 async function exportLines(entry: string): Promise<readonly string[]> {
   const found = (await import(pathToFileURL(entry).href)) as object;
   return Object.keys(found).map((name) => `export ${name}`);
 }
 
-/** `program` runs each of these; in one process, but for the server. */
+/** Runs CLI commands with `program`. All except the server share one process. */
 async function run(
   program: string,
   commands: readonly (readonly string[])[],
@@ -92,7 +95,7 @@ async function run(
   return (await json(child.stdout)) as readonly Ran[];
 }
 
-/** Commands with their arguments and flags; level by level, as each page names those below it. */
+/** Lists all commands with their arguments and flags, by walking the help pages breadth-first. */
 async function helpLines(program: string): Promise<readonly string[]> {
   const lines: string[] = [];
   let level: readonly (readonly string[])[] = [[]];
@@ -113,7 +116,7 @@ async function helpLines(program: string): Promise<readonly string[]> {
       const below = termsOf(out, 'Commands').flatMap(
         (term) => term.split(' ')[0]?.split('|') ?? [],
       );
-      // The server's help ends the process: `optionLines` looks at it.
+      // Skip the server's help, which exits the process. `optionLines` covers it.
       return below
         .filter((name) => name !== 'help' && name !== 'server')
         .map((name) => [...words.slice(0, -1), name]);
@@ -122,13 +125,13 @@ async function helpLines(program: string): Promise<readonly string[]> {
   return lines;
 }
 
-/** What stands on the left in a section of a help page. */
+/** Returns the left column of a section of a help page. */
 function termsOf(page: string, section: string): readonly string[] {
   const body = new RegExp(`^${section}:\\n((?: .*\\n)+)`, 'm').exec(page)?.[1] ?? '';
   return [...body.matchAll(/^ {2}(\S.*?)(?: {2,}.*)?$/gm)].map((match) => match[1] ?? '');
 }
 
-/** Every option of a server, as it is in force after it was set in each of three ways. */
+/** Lists the effective value of every server option, set in each of the three supported ways. */
 async function optionLines(program: string): Promise<readonly string[]> {
   const snake = (name: string): string => name.replace(/[A-Z]/g, (letter) => `_${letter}`);
   const variable = (name: string): string => `QUORATE_${snake(name).toUpperCase()}`;
@@ -164,7 +167,10 @@ async function optionLines(program: string): Promise<readonly string[]> {
   return lines;
 }
 
-/** Exit codes and JSON keys of commands, metrics and Redis commands of two nodes that run. */
+/**
+ * Lists the CLI's exit codes and JSON keys, the metrics and the Redis commands of a running
+ * two-node cluster.
+ */
 async function clusterLines(program: string, server: string): Promise<readonly string[]> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
   const options = { nodes: 2, shards: 2, replicas: 1, directory, basePort: 0, program: server };

@@ -42,7 +42,7 @@ async function expectRedisServes({ nodes }: LocalCluster): Promise<void> {
 }
 
 for (const [version, commit] of Object.entries(releases))
-  describe(`an upgrade node by node from ${version}`, function () {
+  describe(`a rolling upgrade from ${version}`, function () {
     this.timeout(180_000);
     let released: CommitBuild;
     let releasedClient: typeof client;
@@ -59,7 +59,10 @@ for (const [version, commit] of Object.entries(releases))
       releasedClient = (await import(pathToFileURL(found.client).href)) as typeof client;
     });
 
-    /** Runs over a cluster of the released program while its client and today's count. */
+    /**
+     * Runs a test on a cluster of the release, while the release's client and the current client
+     * increment counters.
+     */
     const whileCounting = (
       run: (cluster: LocalCluster, counting: Counting) => Promise<void>,
     ): Promise<void> =>
@@ -97,7 +100,7 @@ for (const [version, commit] of Object.entries(releases))
       }
     };
 
-    it('fails no call of old or new clients, and loses or doubles no write', () =>
+    it('fails no request of old or new clients, and neither loses nor duplicates a write', () =>
       whileCounting(async (cluster, counting) => {
         await restartAll(cluster, counting, ownProgram);
         await new QuorateCommand(cluster.endpoints).expect('cluster upgrade', 0, /ok/);
@@ -110,13 +113,13 @@ for (const [version, commit] of Object.entries(releases))
         }
       }));
 
-    it('can be reverted node by node without a loss', () =>
+    it('can be rolled back node by node without data loss', () =>
       whileCounting(async (cluster, counting) => {
         await restartAll(cluster, counting, ownProgram);
         await restartAll(cluster, counting, released.server);
       }));
 
-    it('can be reverted after kill -9, which leaves zeros behind the Raft log', () =>
+    it('can be rolled back after kill -9, which leaves zero padding at the end of the Raft log', () =>
       whileCounting(async (cluster, counting) => {
         await restartAll(cluster, counting, ownProgram);
         await restartAll(cluster, counting, released.server, 'kill');

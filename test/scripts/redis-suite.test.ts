@@ -7,8 +7,8 @@ import { judge } from '../../scripts/redis-suite/unit.js';
 
 const unit = { name: 'type/string', checks: 5 };
 
-describe("Runner of Redis' own tests", () => {
-  it('counts checks by their outcome, and shows what failed', () => {
+describe("the runner of Redis' test suite", () => {
+  it('counts tests by outcome, and reports the failures', () => {
     const run = judge(unit, [
       'Testing unit/type/string',
       '[ok]: SET and GET (1) (12 ms)',
@@ -31,7 +31,7 @@ describe("Runner of Redis' own tests", () => {
     });
   });
 
-  it('counts checks as failed that did not run', () => {
+  it('counts tests that did not run as failed', () => {
     const lines = ['[ok]: SET (1 ms)', '[exception]: Executing test client: lost'];
     expect(judge(unit, lines).failed).to.equal(4);
     expect(judge(unit, []).failed).to.equal(5);
@@ -47,7 +47,7 @@ describe("Runner of Redis' own tests", () => {
     expect(status).to.equal(1);
   });
 
-  it('knows a reason for each check that it skips', () => {
+  it('has a reason for each skipped test', () => {
     for (const [name, reason] of readSkips()) expect(reason, name).to.match(/\w/);
   });
 });

@@ -16,12 +16,12 @@ describe('the test tiers', () => {
     expect(words).to.include.members(files.map(compiledPath));
   });
 
-  it('name a file in a directory that has no tier', () => {
+  it('report a test file that belongs to no tier', () => {
     const files = [...listTestFiles(), 'novel/thing'];
     expect(findTierProblems(files)).to.deep.equal(['novel/thing has no tier']);
   });
 
-  it('fail in CI for a skipped test that is not listed', async () => {
+  it('fail in CI when a test is skipped without being on the allowlist', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
     const file = join(directory, 'skips.test.mjs');
     writeFileSync(file, "it('needs a program', function () { this.skip(); });");

@@ -6,8 +6,8 @@ function problemsOf(text: string, file = 'src/sample.ts'): readonly string[] {
   return wordingProblems(file, ts.createSourceFile(file, text, ts.ScriptTarget.Latest, true));
 }
 
-describe('the check of wording', () => {
-  // In two parts, or the check would find it in this file.
+describe('the wording check', () => {
+  // The word is split so that the check does not flag this file.
   const of = 'O' + 'f';
 
   for (const [kind, text, line] of [

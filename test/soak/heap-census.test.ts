@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { censusArguments, grownClasses, takeCensus } from '../../scripts/soak/heap-census.js';
 
-/** Keeps 400 bytes for each write that it is told of, as a leak does, and some garbage for a moment. */
+/** A program that leaks 400 bytes per simulated write, and also allocates short-lived garbage. */
 const leaky = `
 class Forgotten { constructor() { this.bytes = new Array(48).fill(0.5); } }
 class Passing { constructor() { this.n = 1.5; } }
@@ -18,8 +18,8 @@ process.on('message', (writes) => {
 process.send('ready');
 `;
 
-describe('the object count of a heap', () => {
-  it('names the class whose objects accumulate, without garbage', async function () {
+describe('the heap census', () => {
+  it('reports the class that leaks, and ignores short-lived garbage', async function () {
     this.timeout(120_000);
     const folder = mkdtempSync(join(tmpdir(), 'quorate-census-'));
     const program = join(folder, 'leaky.cjs');

@@ -1,4 +1,7 @@
-/** The only tests that may be skipped in CI, by a part of their full title. Any other skip fails there. */
+/**
+ * The only tests that may be skipped in CI, matched by a substring of the full title. Any other
+ * skip fails the run.
+ */
 const allowedSkips: readonly { readonly title: string; readonly reason: string }[] = [
   {
     title: 'a node whose disk is nearly full leads no shard',

@@ -6,5 +6,8 @@ export function cases(full: number): number {
   return isFullSize ? full : Math.ceil(full / 10);
 }
 
-/** False under `npm test`. A check that the cases have reached every situation holds only at full size. */
+/**
+ * False under `npm test`. Assertions that the random cases covered every situation hold only at
+ * full size.
+ */
 export const isFullSize: boolean = process.env['TEST_CASES'] !== 'tenth';

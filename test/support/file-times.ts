@@ -1,4 +1,7 @@
-/** Mocha root hooks that print the seconds of each test file. In parallel mode they run once for each file. */
+/**
+ * Mocha root hooks that print the duration of each test file. In parallel mode they run once per
+ * file.
+ */
 import type { Context, RootHookObject } from 'mocha';
 
 let begunAt = 0;

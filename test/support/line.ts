@@ -1,14 +1,17 @@
-/** The line between a client and a node: a TCP proxy on loopback that delays, throttles, and can go dead. */
+/**
+ * A loopback TCP proxy between a client and a node, which can add latency, limit bandwidth and
+ * silently drop connections.
+ */
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 
 export interface LineOptions {
-  /** host:port */
+  /** The address to forward to, as host:port. */
   readonly target: string;
   /** Delay in each direction, in milliseconds. */
   readonly delayMs?: number;
-  /** Speed of all connections together, from the target. */
+  /** Bandwidth from the target, shared by all connections. */
   readonly bytesPerSecond?: number;
-  /** Speed towards the target. */
+  /** Bandwidth towards the target. */
   readonly upBytesPerSecond?: number;
 }
 
@@ -16,7 +19,7 @@ export class Line {
   private readonly server: Server;
   private readonly options: LineOptions;
   private readonly sockets = new Set<Socket>();
-  /** Both ends of connections on which nothing arrives any more, and no end either. */
+  /** Sockets of black-holed connections, which forward neither data nor a close. */
   private readonly dead = new Set<Socket>();
   private readonly busyUntilMs = { up: 0, down: 0 };
 
@@ -37,7 +40,10 @@ export class Line {
     return `127.0.0.1:${(this.server.address() as AddressInfo).port}`;
   }
 
-  /** The connections of this moment die without a word, as behind a NAT that forgot them; new ones work. */
+  /**
+   * Black-holes the current connections, like a NAT that has lost its state. New connections still
+   * work.
+   */
   forgetConnections(): void {
     for (const socket of this.sockets) this.dead.add(socket);
   }
@@ -55,10 +61,15 @@ export class Line {
     this.carry(far, near, (length) => this.occupy('down', (length / bytesPerSecond) * 1000));
   }
 
-  /** `waitMs`: beyond the delay of the line. */
+  /**
+   * Forwards data in one direction. `waitMs` gives each chunk's delay in addition to the latency.
+   */
   private carry(from: Socket, to: Socket, waitMs: (length: number) => number): void {
     const { delayMs = 0 } = this.options;
-    /** Chunks in order, since timers of the same time may fire in any order. */
+    /**
+     * Chunks in flight. A queue preserves their order, because timers due at the same time may fire
+     * in any order.
+     */
     const onTheWay: { readonly dueMs: number; readonly arrive: () => void }[] = [];
     const deliver = (): void => {
       for (let [next] = onTheWay; next !== undefined; [next] = onTheWay) {
@@ -86,7 +97,10 @@ export class Line {
     });
   }
 
-  /** Milliseconds until the line has carried this, behind all that is on it. */
+  /**
+   * Reserves `ms` of transmission time after the data already queued, and returns the delay until
+   * it completes.
+   */
   private occupy(direction: 'up' | 'down', ms: number): number {
     const nowMs = performance.now();
     this.busyUntilMs[direction] = Math.max(this.busyUntilMs[direction], nowMs) + ms;

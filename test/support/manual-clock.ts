@@ -1,4 +1,4 @@
-/** A clock that moves only when a test says so. Turns of the event loop stay real. */
+/** A fake clock that advances only when a test tells it to. Event-loop ticks remain real. */
 import type { Cancel, Clock } from '../../src/observe/clock.js';
 
 interface Timer {
@@ -7,7 +7,7 @@ interface Timer {
   dueMs: number;
 }
 
-/** Turns without anything scheduled after which nothing is expected to come any more. */
+/** Number of consecutive idle event-loop ticks after which the system counts as settled. */
 const quietTurns = 6;
 const turnsMax = 20_000;
 
@@ -15,7 +15,7 @@ export class ManualClock implements Clock {
   private nowMs = 0;
   private readonly timers = new Set<Timer>();
   private scheduled = 0;
-  /** 2026-01-01, plus what passed; a test may move it. */
+  /** The wall clock is this offset plus the elapsed time. Tests may change it. */
   wallOffsetMs = Date.UTC(2026, 0, 1);
 
   monotonicMs(): number {
@@ -44,12 +44,12 @@ export class ManualClock implements Clock {
     setImmediate(run);
   }
 
-  /** Lets time pass during a stall of the event loop, so that no timer has fired yet. */
+  /** Advances time without firing timers, as during an event loop stall. */
   stall(ms: number): void {
     this.nowMs += ms;
   }
 
-  /** Lets time pass in one step, as after a stall of the event loop: each timer fires at most once. */
+  /** Advances time in one step, as after an event loop stall. Each timer fires at most once. */
   jump(ms: number): void {
     this.nowMs += ms;
     for (const timer of [...this.timers]) {
@@ -60,7 +60,7 @@ export class ManualClock implements Clock {
     }
   }
 
-  /** Waits until the event loop has been idle for some turns. */
+  /** Waits until the event loop has been idle for several ticks. */
   async settle(): Promise<void> {
     let seen = this.scheduled;
     for (let turn = 0, quiet = 0; quiet < quietTurns; turn++) {

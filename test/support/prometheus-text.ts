@@ -1,4 +1,4 @@
-/** A strict reader of the Prometheus text format: throws at the first thing that is not as it should be. */
+/** A strict parser of the Prometheus text format, which throws at the first violation. */
 
 export interface Sample {
   readonly name: string;
@@ -15,7 +15,10 @@ export interface Family {
 
 const suffixes = { counter: [''], gauge: [''], histogram: ['_bucket', '_sum', '_count'] } as const;
 
-/** Families by name. Every sample stands below the HELP and TYPE of its family, and none comes twice. */
+/**
+ * Parses metric families by name. Every sample must follow its family's HELP and TYPE lines, and
+ * must be unique.
+ */
 export function parseMetrics(text: string): ReadonlyMap<string, Family> {
   const families = new Map<string, Family>();
   const seen = new Set<string>();
@@ -65,7 +68,7 @@ function parseSample(line: string): Sample {
   return { name, labels, value };
 }
 
-/** The sum of the samples of a family that have these labels; throws when there is none. */
+/** Returns the sum of a family's samples that have the given labels. Throws if none matches. */
 export function valueOf(
   families: ReadonlyMap<string, Family>,
   name: string,

@@ -1,7 +1,7 @@
-/** A client of the Redis protocol that shares no code with the server: sends what it is told and reads replies. */
+/** A minimal Redis client that shares no code with the server. */
 import { connect, type Socket } from 'node:net';
 
-/** Errors come as text that begins with '-'. */
+/** A decoded reply. An error is a string that begins with '-'. */
 export type RedisValue = string | number | null | readonly RedisValue[];
 
 export class RedisClient {
@@ -27,7 +27,7 @@ export class RedisClient {
     return this.askAll([command]).then(([reply = null]) => reply);
   }
 
-  /** Sends all commands in one piece. */
+  /** Pipelines the commands in a single socket write. */
   askAll(commands: readonly string[]): Promise<readonly RedisValue[]> {
     const replies = commands.map(() => this.reply());
     this.socket.write(
@@ -62,7 +62,7 @@ interface Parsed {
   readonly end: number;
 }
 
-/** Reads a reply; undefined: it is incomplete. */
+/** Parses one reply, or returns undefined if it is incomplete. */
 export function parse(text: string, at: number): Parsed | undefined {
   const end = text.indexOf('\r\n', at);
   if (end < 0) return undefined;

@@ -1,6 +1,7 @@
 /**
- * Mocha's spec output (in parallel mode only the failures), and a last line that any CI can read: `N passed, N failed`.
- * Where the variable CI is set, a skipped test counts as failed unless `allowed-skips.ts` lists it.
+ * A Mocha reporter that prints the spec output (only failures in parallel mode), and finally `N
+ * passed, N failed`. If the variable CI is set, a skipped test counts as failed unless
+ * `allowed-skips.ts` lists it.
  */
 import Mocha from 'mocha';
 import { isAllowedSkip } from './allowed-skips.js';
@@ -21,7 +22,7 @@ export default class Reporter extends Mocha.reporters.Base {
     });
   }
 
-  /** Mocha calls this last, and exits with the number of failures that it is given. */
+  /** Mocha calls this last, and uses the failure count passed to `exit` as its exit code. */
   override done(failures: number, exit?: (failures: number) => void): void {
     for (const title of this.forbiddenSkips)
       console.log(`skipped in CI, and not listed in test/support/allowed-skips.ts: ${title}`);

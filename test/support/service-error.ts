@@ -1,4 +1,4 @@
-/** The error of a call over grpc-js as the client library would read it. */
+/** Converts a grpc-js error to a `KvError`, as the client library does. */
 import type { ServiceError } from '@grpc/grpc-js';
 import type { KvError } from '../../src/errors.js';
 import { statusToError } from '../../src/wire/status.js';

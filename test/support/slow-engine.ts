@@ -1,4 +1,7 @@
-/** An engine whose calls block the event loop, as RocksDB does on a slow disk, and a meter for the stalls that result. */
+/**
+ * An engine whose calls block the event loop, like RocksDB on a slow disk, and a helper that
+ * measures the resulting stalls.
+ */
 import {
   MemoryEngine,
   type EngineBatch,
@@ -8,7 +11,7 @@ import {
 import type { ManualClock } from './manual-clock.js';
 
 export class SlowEngine extends MemoryEngine {
-  /** What each page of an iterator and each write costs on the manual clock. */
+  /** Time by which each iterator page and each write advances the manual clock. */
   blockMs = 0;
   private readonly clock: ManualClock;
 
@@ -34,7 +37,7 @@ export class SlowEngine extends MemoryEngine {
   }
 }
 
-/** Runs `work`, and returns the longest time on the manual clock between two turns of the event loop. */
+/** Runs `work`, and returns the longest time on the manual clock between two event-loop ticks. */
 export async function longestStall(
   clock: ManualClock,
   work: () => Promise<unknown>,

@@ -1,5 +1,5 @@
 /**
- * Gives stack traces the lines of the TypeScript sources. The flag --enable-source-maps would do the same, but the nodes
- * and commands that tests start would inherit it, and each would need half as much CPU again to start.
+ * Maps stack traces to the TypeScript sources. Unlike --enable-source-maps, this is not inherited
+ * by the processes that tests start, whose startup would take 50 % more CPU.
  */
 process.setSourceMapsEnabled(true);
