@@ -16,6 +16,7 @@ const assignments: readonly (readonly [FileTier, readonly string[]])[] = [
     [
       'release/',
       'processes/compat/installed',
+      'processes/compat/client-package',
       'processes/compat/stock-clients',
       'processes/compat/other-language',
       'processes/security/security-page',
