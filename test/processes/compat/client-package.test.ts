@@ -133,7 +133,7 @@ describe('the quorate-client package', function () {
     const strict = ['--noEmit', '--strict', '--module', 'nodenext', '--target', 'es2022'];
     const types = ['--typeRoots', join(projectRoot, 'node_modules/@types'), '--types', 'node'];
     // Without --skipLibCheck, the compiler also reports a .d.ts file that the package lacks.
-    const args = [tsc, ...strict, ...types, 'typed.mts'];
+    const args = [tsc, ...strict, ...types, '--lib', 'es2022', 'typed.mts'];
     expect((await execute(process.execPath, args, { cwd: app })).stdout).to.equal('');
   });
 });
