@@ -60,8 +60,7 @@ import { connect, type ConnectOptions } from 'quorate-client';
 const options: ConnectOptions = { endpoints: ['127.0.0.1:7400'] };
 const kv = connect(options);
 export const value: string | undefined = await kv.get('greeting');
-// @ts-expect-error The values of the root store are strings.
-await kv.put('greeting', 1);
+export const acceptsNumbers: number extends Parameters<typeof kv.put>[1] ? true : false = false;
 `;
 
 describe('the quorate-client package', function () {
