@@ -141,7 +141,7 @@ function everyStep(two: TwoShards, id: number): readonly MigrationStep[] {
   const source = two.stateAt(two.source);
   const { change, keys, checksum: sum, migration } = source;
   const { logTimeMs = 0, from = change, through = change } = migration ?? {};
-  const terms = { ...emptyStepArgs, slot, epoch: 9, change, keys, sum, logTimeMs };
+  const terms = { ...emptyStepArgs, slot, epoch: 9, change, keys, checksum: sum, logTimeMs };
   const kinds = [...sourceSteps, 'importBegin', 'seal', 'activate', 'endImport'] as const;
   const records = [{ kind: KeyKind.value, key: bytes('{s}x'), change: 999, stored: undefined }];
   const cursor = two.stateAt(two.target).migration?.cursor ?? bytes('');

@@ -402,7 +402,7 @@ describe('state machine of a shard: the state visible to readers', () => {
     expect(seen(), 'written').to.deep.equal(before);
     machine.onWritten();
     const { bytes: stored, checksum: sum } = machine.slotState(slot);
-    const state = { ...bootstrapSlotState, change: 3, keys: 2, bytes: stored, sum };
+    const state = { ...bootstrapSlotState, change: 3, keys: 2, bytes: stored, checksum: sum };
     expect(seen(), 'told so').to.deep.equal([2000, 2, state]);
   });
 });
