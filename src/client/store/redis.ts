@@ -4,6 +4,7 @@ import { invalid, KvError, type ErrorCode } from '../../errors.js';
 import type { QuorateClient } from '../quorate-client.js';
 import { asBuffer, encodeText } from './codecs.js';
 import { checkArgument, stringRule, type Rule } from './options.js';
+import { checkArity } from './redis-arity.js';
 
 export type RedisArgument = string | number | bigint | Uint8Array;
 
@@ -69,6 +70,7 @@ export function parseCommand(commandName: string, args: readonly RedisArgument[]
     if (argument instanceof Uint8Array) return Buffer.from(argument);
     return encodeText(String(argument), 'an argument');
   });
+  checkArity(name, argv.length);
   const key = argv[firstKeyIndexes.find(([pattern]) => pattern.test(name))?.[1] ?? 1];
   // A node treats PUBLISH over gRPC as relayed by a peer, and would deliver it only to its own subscribers.
   if (key !== undefined && !/^s?publish$/.test(name)) return { name, key, argv };
