@@ -188,7 +188,7 @@ export class QuorateClient {
     options: CommandOptions = {},
   ): Promise<readonly Uint8Array[]> {
     checkCommands(key, commands);
-    const context = { ...this.createContext(options), key, once: true };
+    const context = { ...this.createContext(options), key, atMostOnce: true };
     const request = {
       commands: commands.map((argv) => ({ words: argv.map((argument) => Buffer.from(argument)) })),
       protocol: options.protocol ?? 2,

@@ -23,7 +23,7 @@ class Node {
     isDiskFull: () => this.isDiskFull,
     shard: (id) =>
       id === 1
-        ? ({ openMoment: () => Promise.resolve(this.moment()) } as unknown as Shard)
+        ? ({ openBackupSnapshot: () => Promise.resolve(this.moment()) } as unknown as Shard)
         : undefined,
   });
 

@@ -45,7 +45,7 @@ describe('the migration driver', () => {
       migration.begin();
       await migration.pass(1000);
       expect(source.index, 'entries in its log').to.be.below(30);
-      expect(migration.driver.stats.stallReason).to.match(/into a pin or back/);
+      expect(migration.driver.stats.stallReason).to.match(/being pinned or unpinned/);
       await migration.pass(15_000);
       expect(kindsOf(migration)).to.include('failMigration');
     }));

@@ -132,7 +132,7 @@ describe('collections stored as one record per element', () => {
     await two.activate();
     await two.say(two.source, 'collect');
     const moved = await checked(two.target);
-    for (const part of ['values', 'elements', 'garbage', 'scores', 'sum'] as const)
+    for (const part of ['values', 'elements', 'garbage', 'scores', 'checksum'] as const)
       expect(moved[part], part).to.deep.equal(wanted[part]);
     expect((await contentOf(two.source, slot)).dead).to.deep.equal([]);
 

@@ -63,8 +63,8 @@ async function filled(): Promise<{ served: ServedShard; engine: CountingEngine }
 describe('a read of many large values', () => {
   it('reads only what fits into the reply, and reports the other keys as not read', async () => {
     const { served, engine } = await filled();
-    const room = { bytesMax: 2 * MiB, bytes: 0 };
-    const call = Object.assign(new Call<ReadResult>(), { room });
+    const replyBudget = { bytesMax: 2 * MiB, bytes: 0 };
+    const call = Object.assign(new Call<ReadResult>(), { replyBudget });
     served.shard.read(keys.map(bytes), linearizable, call, call.done);
     await served.settle();
     expect(engine.bytes).to.be.within(2 * MiB, 4 * MiB);
@@ -75,7 +75,7 @@ describe('a read of many large values', () => {
     for (const error of refused.values())
       expect(error).to.include({ code: 'KV_TOO_LARGE', outcome: 'notApplied' });
     // A second read of the same request finds the reply budget exhausted.
-    const next = Object.assign(new Call<ReadResult>(), { room });
+    const next = Object.assign(new Call<ReadResult>(), { replyBudget });
     const before = engine.bytes;
     served.shard.read(keys.map(bytes), linearizable, next, next.done);
     await served.settle();
@@ -85,13 +85,13 @@ describe('a read of many large values', () => {
 
   it('releases the reply budget of values that are not returned to the caller', async () => {
     const { served } = await filled();
-    const room = { bytesMax: 2 * MiB, bytes: 0 };
+    const replyBudget = { bytesMax: 2 * MiB, bytes: 0 };
     served.group.leaseValid = false;
-    const call = Object.assign(new Call<ReadResult>(), { room });
+    const call = Object.assign(new Call<ReadResult>(), { replyBudget });
     served.shard.read(keys.slice(0, 4).map(bytes), { kind: 'lease' }, call, call.done);
     await served.settle();
     expect(call.error.code).to.equal('KV_UNAVAILABLE');
-    expect(room.bytes).to.equal(0);
+    expect(replyBudget.bytes).to.equal(0);
   });
 
   it('yields to other requests after about 1 MiB', async () => {

@@ -27,6 +27,6 @@ describe('the counters of a slot', () => {
       expect(state, field).to.deep.equal(isTaken ? next : bootstrapSlotState);
       return isTaken;
     });
-    expect(taken).to.deep.equal(['change', 'keys', 'bytes', 'sum']);
+    expect(taken).to.deep.equal(['change', 'keys', 'bytes', 'checksum']);
   });
 });

@@ -40,11 +40,11 @@ async function expectMoved(two: TwoShards, of: Slot): Promise<void> {
   expect((await two.handover()).mismatchedSlots).to.deep.equal([]);
   await two.activate();
   await two.say(two.source, 'collect');
-  const { values, sessions, sum } = await contentOf(two.target, of);
-  expect({ values, sessions, sum }).to.deep.equal({
+  const { values, sessions, checksum } = await contentOf(two.target, of);
+  expect({ values, sessions, checksum }).to.deep.equal({
     values: wanted.values,
     sessions: wanted.sessions,
-    checksum: wanted.sum,
+    checksum: wanted.checksum,
   });
   expect(two.stateAt(two.target, of).ownership).to.equal(SlotOwnership.owned);
 }
@@ -334,7 +334,7 @@ describe("the target's copy of a migrating slot", () => {
         await two.say(two.source, 'collect');
         expect(await two.target.count('{s}', KeyKind.tombstone), end).to.equal(0);
       } else {
-        expect(two.stateAt(two.source)).to.include({ ownership: SlotOwnership.owned, ended: 1 });
+        expect(two.stateAt(two.source)).to.include({ ownership: SlotOwnership.owned, lastEndedMigration: 1 });
         expect(two.stateAt(two.source).migration).to.equal(undefined);
       }
       expect(await two.source.count('{s}', KeyKind.change), end).to.equal(0);
@@ -393,7 +393,7 @@ describe("the target's copy of a migrating slot", () => {
     await two.copyAll();
     await two.source.apply([encodeExpire(await two.source.dueOf(slot), 2000)]);
     await two.copyAll();
-    expect(two.stateAt(two.target)).to.include({ keys: 0, sum: 0 });
+    expect(two.stateAt(two.target)).to.include({ keys: 0, checksum: 0 });
     expect(two.stateAt(two.target).migration?.through).to.equal(2);
     await two.freeze(2000);
     await two.seal();
@@ -414,7 +414,7 @@ describe("the target's copy of a migrating slot", () => {
       change: 0,
       keys: 0,
       bytes: 0,
-      sum: 0,
+      checksum: 0,
     });
   });
 

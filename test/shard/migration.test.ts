@@ -31,7 +31,7 @@ describe('a slot that migrates', () => {
       epoch: 2,
       change,
       keys: 20,
-      ended: 1,
+      lastEndedMigration: 1,
     });
     const left = two.stateAt(two.source);
     expect(left).to.include({
@@ -40,7 +40,7 @@ describe('a slot that migrates', () => {
       instance: 0,
       keys: 0,
       bytes: 0,
-      ended: 1,
+      lastEndedMigration: 1,
     });
     expect(two.source.machine.keys).to.equal(0);
     expect(two.target.machine.keys).to.equal(20);
@@ -274,7 +274,7 @@ describe('a slot that migrates', () => {
     expect((await two.tell(two.source, 'handover', [lost])).mismatchedSlots).to.deep.equal([slot]);
     expect(two.stateAt(two.source)).to.include({
       ownership: SlotOwnership.owned,
-      ended: 1,
+      lastEndedMigration: 1,
       epoch: 1,
     });
     expect(await two.source.one(write(put('{s}1', 'x')))).to.include({ applied: true });

@@ -49,7 +49,7 @@ describe('pinned collections', () => {
     expect(await contentOf(replica, home)).to.deep.include({
       values: before.values,
       elements: before.elements,
-      checksum: before.sum,
+      checksum: before.checksum,
     });
   });
 

@@ -401,8 +401,8 @@ describe('state machine of a shard: the state visible to readers', () => {
     await engine.write(batch, { sync: false });
     expect(seen(), 'written').to.deep.equal(before);
     machine.onWritten();
-    const { bytes: stored, checksum: sum } = machine.slotState(slot);
-    const state = { ...bootstrapSlotState, change: 3, keys: 2, bytes: stored, checksum: sum };
+    const { bytes: stored, checksum } = machine.slotState(slot);
+    const state = { ...bootstrapSlotState, change: 3, keys: 2, bytes: stored, checksum };
     expect(seen(), 'told so').to.deep.equal([2000, 2, state]);
   });
 });

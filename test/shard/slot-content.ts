@@ -35,7 +35,7 @@ export interface SlotContent {
   readonly wantedScores: readonly string[];
   readonly keys: number;
   readonly bytes: number;
-  readonly sum: number;
+  readonly checksum: number;
   /** The slot's obsolete keys: those of other instances, change indexes and tombstones. */
   readonly dead: readonly SlotKeyParts[];
 }
@@ -109,7 +109,7 @@ class Content implements SlotContent {
   readonly wantedScores: string[] = [];
   readonly dead: SlotKeyParts[] = [];
   bytes = 0;
-  sum = 0;
+  checksum = 0;
 
   get keys(): number {
     return this.values.size;
@@ -131,7 +131,7 @@ class Content implements SlotContent {
       if (score !== undefined) this.wantedScores.push(text(score));
     } else return;
     this.bytes += userKey.byteLength + stored.byteLength;
-    this.sum = addChecksum(this.sum, computeRecordChecksum(kind, userKey, stored));
+    this.checksum = addChecksum(this.checksum, computeRecordChecksum(kind, userKey, stored));
   }
 }
 
@@ -149,9 +149,9 @@ function shownValue(stored: Uint8Array): ContentValue {
 }
 
 export function expectCounted(replica: Replica, slot: Slot, content: SlotContent): void {
-  const { keys, bytes, checksum: sum } = replica.machine.slotState(slot);
-  const counted = { keys: content.keys, bytes: content.bytes, checksum: content.sum };
-  expect({ keys, bytes, sum }, `counts of slot ${slot}`).to.deep.equal(counted);
+  const { keys, bytes, checksum } = replica.machine.slotState(slot);
+  const counted = { keys: content.keys, bytes: content.bytes, checksum: content.checksum };
+  expect({ keys, bytes, checksum }, `counts of slot ${slot}`).to.deep.equal(counted);
   expect(content.dead, `dead keys of slot ${slot}`).to.deep.equal([]);
   expect(content.scores, `score index of slot ${slot}`).to.have.members(content.wantedScores);
 }

@@ -49,7 +49,7 @@ class Port {
     if (command === undefined) throw new Error(`there is no ${name}`);
     const context = {
       store: { scan: this.scan, write: this.write },
-      cluster: { ownSlots: () => this.slots },
+      cluster: { listOwnSlots: () => this.slots },
       scanCursors: this.cursors,
       isFlushEnabled: true,
     } as unknown as CommandContext;

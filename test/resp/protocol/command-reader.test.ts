@@ -55,7 +55,7 @@ describe('the RESP command parser', () => {
       const bytes = Buffer.concat([encoded(words), ping]);
       for (const cuts of [[], [3, 20, 60, 100]])
         expect(textsOf(readAll(bytes, cuts))).to.deep.equal([
-          { kind: 'tooLarge', what, limit },
+          { kind: 'tooLarge', limitName: what, limit },
           ['PING'],
         ]);
     });
@@ -73,41 +73,41 @@ describe('the RESP command parser', () => {
       const all = Buffer.concat([ping, Buffer.from(bytes)]);
       expect(textsOf(readAll(Buffer.concat([all, ping]), [all.byteLength]))).to.deep.equal([
         ['PING'],
-        { kind: 'broken', why },
+        { kind: 'broken', reason: why },
       ]);
     });
 
   it('rejects commands while the incomplete commands of all clients exceed the memory budget', () => {
-    const unfinished = { bytes: 0, bytesMax: 1000 };
-    const wide = { argumentBytesMax: 1000, commandBytesMax: 2000, argumentsMax: 5, unfinished };
+    const inputBudget = { bytes: 0, bytesMax: 1000 };
+    const wide = { argumentBytesMax: 1000, commandBytesMax: 2000, argumentsMax: 5, inputBudget };
     const [one, other] = [new CommandReader(wide), new CommandReader(wide)];
     const head = (length: number): Buffer => Buffer.from(`*2\r\n$3\r\nGET\r\n$${length}\r\n`);
     const value = Buffer.alloc(700, 'x');
     expect(one.push(Buffer.concat([head(701), value]))).to.deep.equal([]);
-    expect(unfinished.bytes).to.equal(703);
+    expect(inputBudget.bytes).to.equal(703);
     const refused = other.push(Buffer.concat([head(700), value, Buffer.from('\r\n')]));
     expect(refused).to.deep.equal([
       {
         kind: 'tooLarge',
-        what: 'size of the unfinished commands of all clients in bytes',
+        limitName: 'size of the unfinished commands of all clients in bytes',
         limit: 1000,
       },
     ]);
     expect(one.push(Buffer.from('x\r\n'))).to.have.length(1);
-    expect(unfinished.bytes).to.equal(0);
+    expect(inputBudget.bytes).to.equal(0);
     one.push(head(10));
     one.close();
-    expect(unfinished.bytes).to.equal(0);
+    expect(inputBudget.bytes).to.equal(0);
     expect(other.push(Buffer.from('PING\r\n'))).to.have.length(1);
   });
 
   it('rejects a large command if other clients used up the budget after its header arrived (D77)', () => {
-    const unfinished = { bytes: 0, bytesMax: 1000, exemptBytes: 100 };
-    const wide = { argumentBytesMax: 1000, commandBytesMax: 2000, argumentsMax: 5, unfinished };
+    const inputBudget = { bytes: 0, bytesMax: 1000, exemptBytes: 100 };
+    const wide = { argumentBytesMax: 1000, commandBytesMax: 2000, argumentsMax: 5, inputBudget };
     const readers = Array.from({ length: 3 }, () => new CommandReader(wide));
     for (const reader of readers) reader.push(Buffer.from('*2\r\n$3\r\nGET\r\n$990\r\n'));
     for (const reader of readers) reader.push(Buffer.alloc(989));
-    expect(unfinished.bytes).to.equal(992);
+    expect(inputBudget.bytes).to.equal(992);
     const small = Buffer.from('*2\r\n$3\r\nGET\r\n$10\r\n0123456789\r\n');
     expect(new CommandReader(wide).push(small)[0]?.kind).to.equal('command');
     const kinds = readers.map((reader) =>
