@@ -230,7 +230,8 @@ export class ExpirySweep {
       fromMs,
     );
     const [first] = found;
-    // Keep the slot scheduled: its records leave the expiry index only when the entry is applied.
+    // The sweep must visit this slot again, because its expired records stay in the expiry index
+    // until the log entry that removes them is applied.
     if (first !== undefined) machine.dueTimes.lowerTo(slot, first.dueMs);
     // Count a slot without expired records as one record, so that thousands of them cannot delay
     // the entry.

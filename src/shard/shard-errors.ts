@@ -35,7 +35,10 @@ export function notServedError(state: SlotState, slot: Slot): KvError {
   });
 }
 
-/** Builds the error for a key that was pinned or unpinned within this shard during a read. */
+/**
+ * Builds the error for a key that changed its slot during a read. That happens when an operator
+ * pins the key, which gives it a slot of its own, or removes the pin.
+ */
 export function keyMovedError(): KvError {
   return new KvError('the key moved to another slot during the read: try again', {
     code: 'KV_MOVING',

@@ -73,8 +73,8 @@ interface ActiveRead extends ReadyRead {
 }
 
 /**
- * One key of a read, with its slot and slot state from before the lookup. Writes update only the
- * counters of that state object; other changes replace it.
+ * One key of a read, with its slot and slot state from before the lookup. A migration or pin
+ * step replaces that state object, so comparing it afterwards detects a change of ownership.
  */
 interface KeyLookup {
   readonly key: Uint8Array;

@@ -53,7 +53,10 @@ export interface OwnIdentity {
 /** The information that a node needs to validate its peers. */
 export interface KnownPeers {
   readonly registry: DirectoryRegistry;
-  /** Returns the cluster level. A peer whose binary does not support it would stop at the next new entry. */
+  /**
+   * Returns the cluster level, which is the newest data format in use. A peer with an older binary
+   * is rejected, because it would stop at the first log entry that it cannot decode.
+   */
   readonly levelMin: () => number;
 }
 

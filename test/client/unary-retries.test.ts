@@ -36,3 +36,19 @@ describe('a cluster change whose reply was lost', () => {
     expect(await asked({ kind: 'createShard', replication: 3 })).to.equal(1);
   });
 });
+
+describe('a Redis command whose reply was lost', () => {
+  it('is not sent again, because no session deduplicates it', () =>
+    withNodes({ timeoutMs: 20_000 }, async ({ client, node }) => {
+      let count = 0;
+      node.onUnary = ({ method }) =>
+        method === 'Command' && ++count === 1
+          ? refusal('KV_UNKNOWN_OUTCOME', { outcome: OutcomeCode.UNKNOWN })
+          : undefined;
+      const error = await client
+        .command(bytes('list'), ['LPUSH', 'list', 'job'])
+        .catch((failure: unknown) => failure);
+      expect(error).to.include({ outcome: 'unknown' });
+      expect(count).to.equal(1);
+    }));
+});

@@ -3,6 +3,7 @@ export class InsertSequence {
   /** Every insert with a lower record number has succeeded or failed. */
   acknowledged: number;
   private nextRecord: number;
+  /** Holds the inserts above `acknowledged` that have ended, whether or not they failed. */
   private readonly finished = new Set<number>();
   private readonly failures = new Set<number>();
 

@@ -68,8 +68,9 @@ const stepCodes = {
   /** The source resumes serving, and the export continues. */
   thaw: 3,
   /**
-   * The source irrevocably gives up the slot if the target's copy matches. The args are the
-   * target's change, keys, checksum and freeze log time. Args from another freeze are ignored.
+   * The source irrevocably gives up the slot if the target's copy matches. The step carries
+   * the copy's change number, key count and checksum, and the log time of the freeze that it saw.
+   * A step that refers to another freeze is ignored.
    */
   handover: 4,
   /** The source ends the migration and keeps the slots that it has not handed over. */

@@ -97,7 +97,8 @@ export interface SlotHistory {
   position(): string;
   /**
    * Returns whether the key may have had a value since `position`; true when in doubt.
-   * `storedRevision` is the revision of an expired value that is still stored, or 0.
+   * `storedRevision` is the revision of an expired value that is still stored, or 0. If it is newer
+   * than `position`, the key was written since then.
    */
   hadValueSince(position: string, key: Uint8Array, storedRevision: number): boolean;
 }
