@@ -2,7 +2,8 @@
 import ts from 'typescript';
 
 const ofComment = /(?:\/\/[ \t]*|\/\*[\s*]*)Of\b/g;
-const bannedWords = /\b(?:nobody|whoever|just now|goes on|stands still|for ever)\b/i;
+const bannedWords =
+  /\b(?:nobody|whoever|just now|goes on|stands still|for ever|patience|farewell|estimated counts?)\b/i;
 const bannedInComment = new RegExp(`(?:\\/\\/|\\/\\*|^\\s*\\*).*(${bannedWords.source})`, 'i');
 
 /**

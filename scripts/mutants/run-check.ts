@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { projectRoot } from '../project-root.js';
 import type { Check, SimCheck, TestCheck } from './mutant.js';
 
-/** What noticed the mutant, for the table; undefined: nothing did. */
+/** The result of one check. `caughtBy` names the failure, and is undefined if the check passed. */
 export interface CheckResult {
   readonly caughtBy: string | undefined;
   /** Number of seeds that a simulation took. */

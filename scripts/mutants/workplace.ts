@@ -7,7 +7,7 @@ import { mutated, type Mutant } from './mutant.js';
 
 const places = join(projectRoot, '.build/mutants');
 
-/** What tsconfig.json makes of a single file: its types are gone, and nothing else is changed. */
+/** These options strip the types from a single file, as the build does, and change nothing else. */
 const compilerOptions: ts.CompilerOptions = {
   target: ts.ScriptTarget.ES2023,
   module: ts.ModuleKind.ESNext,

@@ -58,7 +58,8 @@ export class Store {
   constructor(options: StoreOptions) {
     this.options = options;
     const { dispatch, atEndOfTick } = options;
-    const findOwner = (key: Uint8Array): unknown => dispatch.getOwnerIdentity(dispatch.findSlot(key));
+    const findOwner = (key: Uint8Array): unknown =>
+      dispatch.getOwnerIdentity(dispatch.findSlot(key));
     this.reads = new RequestBatcher({
       getBatchKey: findOwner,
       atEndOfTick,
@@ -179,7 +180,7 @@ export class Store {
    */
   executeJob(request: RedisJobRequest): Promise<readonly Reply[]> {
     const { dispatch, limits, clock } = this.options;
-    const { keys, execute: act, blocking: patience } = request.job;
+    const { keys, execute: act, blocking } = request.job;
     const [first] = keys;
     if (first === undefined)
       return act(new Keyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }));
@@ -188,12 +189,12 @@ export class Store {
     return this.callWithDeadline<readonly Reply[]>((call, done, fail) => {
       // A blocking command waits for a leader as long as it would wait for an element, so it
       // survives a slow election.
-      const routingOptions = buildRoutingOptions(call, dispatch, patience?.timeoutMs);
+      const routingOptions = buildRoutingOptions(call, dispatch, blocking?.timeoutMs);
       dispatch.execute(Object.assign(routingOptions, request, { destination }), (error, result) => {
         if (result === undefined) fail(error ?? missingResultError());
         else done(result);
       });
-    }, patience?.timeoutMs);
+    }, blocking?.timeoutMs);
   }
 
   private callWithDeadline<T>(
@@ -233,7 +234,11 @@ function unwrapOutcome(outcome: WriteOutcome | undefined): Applied<WriteOutcome>
  * Returns the routing options of a Redis request. Redis clients have no session token and do not
  * follow gRPC redirects, so this node finds the leader for them.
  */
-function buildRoutingOptions(call: CallContext, dispatch: Dispatch, waitMs = leaderWaitMs): RequestContext {
+function buildRoutingOptions(
+  call: CallContext,
+  dispatch: Dispatch,
+  waitMs = leaderWaitMs,
+): RequestContext {
   const mapVersion = dispatch.mapVersion();
   return { call, redirect: false, mapVersion, wantPositions: false, retryTimeoutMs: waitMs };
 }

@@ -232,7 +232,7 @@ export class FakeNode {
         this.serve(stream);
       },
     };
-    for (const name of ['Get', 'Put', 'Increment', 'Batch', 'Txn', 'ScanPage']) {
+    for (const name of ['Get', 'Put', 'Increment', 'Batch', 'Txn', 'ScanPage', 'Command']) {
       kv[name] = (call: ServerUnaryCall<object, object>, done: sendUnaryData<object>) => {
         this.answerUnary(name, call.request, done);
       };
