@@ -1,8 +1,8 @@
 /** Bugs of collections that have a record for each element. */
 import { tests, type Mutant } from './mutant.js';
 
-const expanded = tests('shard/expanded');
-const pinned = tests('shard/pinned-collections');
+const expanded = tests('shard/values/expanded');
+const pinned = tests('shard/migration/pinned-collections');
 const lists = tests('shard/values/list-value');
 
 export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [

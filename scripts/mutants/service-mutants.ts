@@ -4,13 +4,13 @@ import { tests, type Mutant } from './mutant.js';
 const outcomes = tests('group/outcomes');
 const groupReads = tests('group/reads');
 const sessions = tests('shard/sessions');
-const steps = tests('shard/migration');
-const content = tests('shard/migration-content', 'R76|R70');
-const copies = tests('shard/migration-content', 'copy of a migrating slot');
+const steps = tests('shard/migration/migration');
+const content = tests('shard/migration/migration-content', 'R76|R70');
+const copies = tests('shard/migration/migration-content', 'copy of a migrating slot');
 const anyOrder = tests('shard/migration.property');
 const moments = tests('cluster/moments');
 const anyPin = tests('shard/pins.property');
-const migrationReads = tests('shard/migration-reads');
+const migrationReads = tests('shard/migration/migration-reads');
 
 export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   // ---- backups
@@ -86,7 +86,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/command-applier.ts',
     find: "if ((this.values.read(slot, key)?.revision ?? 0) !== revision) return 'changed';",
     replace: 'this.values.read(slot, key);',
-    checks: [tests('shard/planner')],
+    checks: [tests('shard/executor/optimistic-executor')],
   },
   {
     name: 'exec-over-a-watched-change',
@@ -304,7 +304,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-pin.ts',
     find: 'else if (isBack) mergeSession(state, record.key, { pin, home });',
     replace: 'else if (isBack) void mergeSession;',
-    checks: [tests('shard/pins', 'R76'), anyPin],
+    checks: [tests('shard/migration/pins', 'R76'), anyPin],
   },
   {
     name: 'pin-that-begins-twice',

@@ -2,7 +2,7 @@
 import { tests, type Mutant } from './mutant.js';
 
 const logTime = tests('shard/log-time');
-const plannedTime = tests('shard/planned-time');
+const plannedTime = tests('shard/executor/planned-time');
 
 export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -60,7 +60,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/executor/read-only-executor.ts',
     find: '(movedError ?? (lease',
     replace: '(undefined ?? (lease',
-    checks: [tests('shard/migration-reads', 'Redis command')],
+    checks: [tests('shard/migration/migration-reads', 'Redis command')],
   },
   {
     name: 'sweep-without-a-byte-limit',

@@ -11,7 +11,7 @@ import { writeBackup } from '../../src/backup/write-backup.js';
 import { decodeStep } from '../../src/shard/migration/migration-step.js';
 import { encodeSlotState, SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
-import { TwoShards } from '../shard/two-shards.js';
+import { TwoShards } from '../shard/support/two-shards.js';
 import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 
 /** A fake target shard that replies to a limited number of RPCs, and then loses the next reply. */

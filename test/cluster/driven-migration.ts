@@ -11,8 +11,8 @@ import type { MigrationStep } from '../../src/shard/migration/migration-step.js'
 import { readChangesPart, readScanPart, type ExportSource } from '../../src/shard/slot-export.js';
 import type { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { ManualClock } from '../support/manual-clock.js';
-import { bytes, put } from '../shard/command-texts.js';
-import { sourceShard, targetShard, TwoShards } from '../shard/two-shards.js';
+import { bytes, put } from '../shard/support/command-texts.js';
+import { sourceShard, targetShard, TwoShards } from '../shard/support/two-shards.js';
 
 /** Interval at which a node checks its migrations. */
 const lookEveryMs = 200;

@@ -2,9 +2,9 @@ import { expect } from 'chai';
 import { toEmptyStepArgs } from '../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { toSlotOrPin } from '../../src/slots/slot.js';
-import { bytes } from '../shard/command-texts.js';
-import { sayOfPin } from '../shard/pinning.js';
-import { reportOf, targetShard } from '../shard/two-shards.js';
+import { bytes } from '../shard/support/command-texts.js';
+import { sayOfPin } from '../shard/support/pinning.js';
+import { reportOf, targetShard } from '../shard/support/two-shards.js';
 import { DrivenMigration } from './driven-migration.js';
 
 async function driven(

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { ByteReader } from '../../src/bytes.js';
 import type { BackupSnapshot } from '../../src/shard/backup-snapshot.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { bytes, put, write } from '../shard/command-texts.js';
+import { bytes, put, write } from '../shard/support/command-texts.js';
 import { withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';
 
 const noBytes = new Uint8Array();

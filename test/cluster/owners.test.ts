@@ -9,7 +9,7 @@ import {
   type SlotStepArgs,
 } from '../../src/shard/migration/migration-step.js';
 import { absentSlotState, type SlotState } from '../../src/shard/migration/slot-state.js';
-import { sourceShard, targetShard, TwoShards } from '../shard/two-shards.js';
+import { sourceShard, targetShard, TwoShards } from '../shard/support/two-shards.js';
 import { withShardCluster, type ShardCluster } from './shard-cluster.js';
 
 /** A slot without writes, so the target's report is empty. */

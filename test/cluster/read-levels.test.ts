@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { nodeId } from '../../raft/index.js';
 import type { ReadLevel, ReadResult } from '../../src/shard/shard.js';
-import { bytes, put, text, write } from '../shard/command-texts.js';
+import { bytes, put, text, write } from '../shard/support/command-texts.js';
 import { SessionPlay, type Step } from './session-play.js';
 import { withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';
 import { tickMs } from '../group/cluster.js';

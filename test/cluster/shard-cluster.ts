@@ -25,7 +25,7 @@ import { silentLog } from '../../src/observe/log.js';
 import { MemoryNetwork, type MemoryTransport } from '../../src/transport/memory-transport.js';
 import { quickRaft, tickMs } from '../group/cluster.js';
 import { after, clusterOf } from '../meta/clusters.js';
-import { bytes, put, text } from '../shard/command-texts.js';
+import { bytes, put, text } from '../shard/support/command-texts.js';
 import { randomFrom, SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
 import { ManualClock } from '../support/manual-clock.js';
 

@@ -14,7 +14,7 @@ import { buildForwardedWrites } from '../../src/router/forwarded-request.js';
 import { toWriteOutcome, type WriteOutcome } from '../../src/router/outcomes.js';
 import { isWrite } from '../../src/wire/operations.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { anyResult, anyWrite } from '../shard/arbitraries.js';
+import { anyResult, anyWrite } from '../shard/support/arbitraries.js';
 
 const terms = {
   clusterId: 'test',

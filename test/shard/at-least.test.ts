@@ -5,10 +5,10 @@ import { decodeCursor, encodeCursor } from '../../src/shard/scan-cursor.js';
 import type { ReadLevel } from '../../src/shard/shard.js';
 import type { SlotPosition } from '../../src/shard/slot-position.js';
 import { SlotOwnership, type SlotState } from '../../src/shard/migration/slot-state.js';
-import { bytes, ifAbsent, put, remove, session, write } from './command-texts.js';
-import { HookedEngine } from './hooked-engine.js';
-import { entryOf, Replica } from './replica.js';
-import { ServedShard } from './served-shard.js';
+import { bytes, ifAbsent, put, remove, session, write } from './support/command-texts.js';
+import { HookedEngine } from './support/hooked-engine.js';
+import { entryOf, Replica } from './support/replica.js';
+import { ServedShard } from './support/served-shard.js';
 
 const slotOfK = slotOf(bytes('k'));
 

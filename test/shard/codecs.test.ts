@@ -26,8 +26,15 @@ import {
   encodeValue,
   valueHeaderBytes,
 } from '../../src/shard/apply/value-codec.js';
-import { anyCount, anyDamage, anyDue, anyResult, anyWrite, damaged } from './arbitraries.js';
-import { bytes, ifRevision, put, session, write } from './command-texts.js';
+import {
+  anyCount,
+  anyDamage,
+  anyDue,
+  anyResult,
+  anyWrite,
+  damaged,
+} from './support/arbitraries.js';
+import { bytes, ifRevision, put, session, write } from './support/command-texts.js';
 
 /** Checks that decoding corrupt bytes either returns a value or throws an expected error type. */
 function expectNoCrash(decode: () => unknown): void {

@@ -6,10 +6,10 @@ import fc from 'fast-check';
 import { MemoryEngine, RocksEngine } from '../../storage/index.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import { cases } from '../support/cases.js';
-import { plain } from './model.js';
-import { encode, Player } from './player.js';
-import { steps, type TimedStep } from './random-commands.js';
-import { Replica, WholeShard } from './replica.js';
+import { plain } from './support/model.js';
+import { encode, Player } from './support/player.js';
+import { steps, type TimedStep } from './support/random-commands.js';
+import { Replica, WholeShard } from './support/replica.js';
 
 /** Builds the log that a leader would write for these steps. */
 async function logOf(run: readonly TimedStep[]): Promise<readonly Uint8Array[]> {

@@ -2,10 +2,10 @@ import { expect } from 'chai';
 import { decodeCommand } from '../../src/shard/apply/command-codec.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { decodeSlotKey, MemoryEngine } from '../../storage/index.js';
-import { bytes, put, remove, write } from './command-texts.js';
-import { birth, create } from './expanded.js';
-import { Replica } from './replica.js';
-import { ServedShard } from './served-shard.js';
+import { bytes, put, remove, write } from './support/command-texts.js';
+import { birth, create } from './support/expanded.js';
+import { Replica } from './support/replica.js';
+import { ServedShard } from './support/served-shard.js';
 
 function lengthsOfEntries({ group }: ServedShard): number[] {
   return group.proposed

@@ -7,10 +7,10 @@ import {
   encodeWrites,
   type Command,
 } from '../../src/shard/apply/command-codec.js';
-import { bytes, increment, put, remove, session, text, write } from './command-texts.js';
-import { HookedEngine } from './hooked-engine.js';
-import { entryOf, Replica } from './replica.js';
-import { ServedShard } from './served-shard.js';
+import { bytes, increment, put, remove, session, text, write } from './support/command-texts.js';
+import { HookedEngine } from './support/hooked-engine.js';
+import { entryOf, Replica } from './support/replica.js';
+import { ServedShard } from './support/served-shard.js';
 
 /** Returns the expire commands that the leader has proposed. */
 function expires(served: ServedShard): readonly Extract<Command, { kind: 'expire' }>[] {

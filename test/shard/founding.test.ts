@@ -5,8 +5,8 @@ import { slot, slotOf } from '../../src/slots/slot.js';
 import { encodeBootstrap, encodeWrites } from '../../src/shard/apply/command-codec.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
-import { bytes, put, write } from './command-texts.js';
-import { entryOf } from './replica.js';
+import { bytes, put, write } from './support/command-texts.js';
+import { entryOf } from './support/replica.js';
 
 const everything = [{ first: 0, last: 16_383 }];
 const withoutA = [

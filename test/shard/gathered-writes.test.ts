@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import { put, write } from './command-texts.js';
-import { ServedShard } from './served-shard.js';
+import { put, write } from './support/command-texts.js';
+import { ServedShard } from './support/served-shard.js';
 
 describe('writes after a failed proposal', () => {
   it('R51: are proposed at the end of their event-loop tick, without a batching delay', async () => {

@@ -7,10 +7,10 @@ import { MemoryEngine } from '../../storage/index.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { ReadResult } from '../../src/shard/shard.js';
 import { readChangesPart } from '../../src/shard/slot-export.js';
-import { bytes, put, text, write } from './command-texts.js';
-import { Replica } from './replica.js';
-import { Call, linearizable, ServedShard } from './served-shard.js';
-import { TwoShards } from './two-shards.js';
+import { bytes, put, text, write } from './support/command-texts.js';
+import { Replica } from './support/replica.js';
+import { Call, linearizable, ServedShard } from './support/served-shard.js';
+import { TwoShards } from './support/two-shards.js';
 
 const valueBytes = 256 * 1024;
 const keys = Array.from({ length: 40 }, (_, n) => `{one}${n}`);

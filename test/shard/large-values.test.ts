@@ -7,8 +7,8 @@ import { expect } from 'chai';
 import { MemoryEngine } from '../../storage/index.js';
 import { encodeExpire, encodeWrites } from '../../src/shard/apply/command-codec.js';
 import type { WriteResult } from '../../src/shard/apply/command.js';
-import { entryOf, Replica } from './replica.js';
-import { get, put, remove, session, transaction, write } from './command-texts.js';
+import { entryOf, Replica } from './support/replica.js';
+import { get, put, remove, session, transaction, write } from './support/command-texts.js';
 
 const valueBytes = 256 * 1024;
 const count = 40;

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { bootstrapSlotState, tryUpdateCounters } from '../../src/shard/migration/slot-state.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { bytes, put, write } from './command-texts.js';
-import { Replica } from './replica.js';
+import { bytes, put, write } from './support/command-texts.js';
+import { Replica } from './support/replica.js';
 
 describe('the counters of a slot', () => {
   it('D23: are updated by a write in the live state, but not in copies returned earlier', async () => {

@@ -4,13 +4,13 @@ import { KeyKind } from '../../storage/index.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { encodeExpire } from '../../src/shard/apply/command-codec.js';
 import { cases, isFullSize } from '../support/cases.js';
-import { bytes, text } from './command-texts.js';
-import { sweptFrom } from './expanded.js';
-import { kvOf, Model, plain, type Plain } from './model.js';
-import { encode, Player, type Played } from './player.js';
-import { keys, steps, type TimedStep } from './random-commands.js';
-import { Replica } from './replica.js';
-import { contentOf, expectCounted, expectNoOrphans } from './slot-content.js';
+import { bytes, text } from './support/command-texts.js';
+import { sweptFrom } from './support/expanded.js';
+import { kvOf, Model, plain, type Plain } from './support/model.js';
+import { encode, Player, type Played } from './support/player.js';
+import { keys, steps, type TimedStep } from './support/random-commands.js';
+import { Replica } from './support/replica.js';
+import { contentOf, expectCounted, expectNoOrphans } from './support/slot-content.js';
 
 /** Counts events across all runs, to verify that the case of each rule was exercised. */
 class Seen {

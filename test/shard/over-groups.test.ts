@@ -15,12 +15,12 @@ import type { Applied } from '../../src/group/state-machine.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import { encodeWrites } from '../../src/shard/apply/command-codec.js';
-import { WholeShard } from './replica.js';
+import { WholeShard } from './support/replica.js';
 import { MemoryNetwork } from '../../src/transport/memory-transport.js';
 import { quickRaft, readIndex, smallLimits, withCluster } from '../group/cluster.js';
 import { SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
 import { ManualClock } from '../support/manual-clock.js';
-import { bytes, put, write } from './command-texts.js';
+import { bytes, put, write } from './support/command-texts.js';
 
 const yearMs = 365 * 86_400_000;
 

@@ -37,9 +37,9 @@ import {
   text,
   transaction,
   write,
-} from './command-texts.js';
-import { plain } from './model.js';
-import { entryOf, Replica } from './replica.js';
+} from './support/command-texts.js';
+import { plain } from './support/model.js';
+import { entryOf, Replica } from './support/replica.js';
 
 async function texts(replica: Replica, keys: readonly string[]): Promise<(string | undefined)[]> {
   const found = await Promise.all(keys.map((key) => replica.get(key)));

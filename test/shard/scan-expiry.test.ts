@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { slotOf } from '../../src/slots/slot.js';
-import { bytes, put, text, write } from './command-texts.js';
-import { ServedShard } from './served-shard.js';
+import { bytes, put, text, write } from './support/command-texts.js';
+import { ServedShard } from './support/served-shard.js';
 
 describe('a scan over keys that expire', () => {
   it('D22: hides a key only once log time has reached its expiry, even on the leader, as reads do', async () => {

@@ -5,10 +5,10 @@ import { decodeCursor, encodeCursor } from '../../src/shard/scan-cursor.js';
 import type { ScanPage, ScanPageRequest } from '../../src/shard/shard.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { cases } from '../support/cases.js';
-import { bytes, put, remove, text, write } from './command-texts.js';
-import { HookedEngine } from './hooked-engine.js';
-import { Replica } from './replica.js';
-import { ServedShard } from './served-shard.js';
+import { bytes, put, remove, text, write } from './support/command-texts.js';
+import { HookedEngine } from './support/hooked-engine.js';
+import { Replica } from './support/replica.js';
+import { ServedShard } from './support/served-shard.js';
 
 /** Reads all pages of a scan, each from the cursor of the previous one. */
 async function pages(

@@ -19,9 +19,9 @@ import {
   text,
   transaction,
   write,
-} from './command-texts.js';
-import { plain } from './model.js';
-import { Replica } from './replica.js';
+} from './support/command-texts.js';
+import { plain } from './support/model.js';
+import { Replica } from './support/replica.js';
 import { toRejectionError } from '../../src/router/rejections.js';
 
 const valueOf = async (replica: Replica, key: string): Promise<string | undefined> => {

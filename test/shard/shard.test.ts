@@ -6,11 +6,11 @@ import { decodeCommand, encodeTime } from '../../src/shard/apply/command-codec.j
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import type { ReadLevel } from '../../src/shard/shard.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
-import { bytes, increment, put, remove, session, write } from './command-texts.js';
-import { HookedEngine } from './hooked-engine.js';
-import { plain } from './model.js';
-import { Replica } from './replica.js';
-import { ServedShard } from './served-shard.js';
+import { bytes, increment, put, remove, session, write } from './support/command-texts.js';
+import { HookedEngine } from './support/hooked-engine.js';
+import { plain } from './support/model.js';
+import { Replica } from './support/replica.js';
+import { ServedShard } from './support/served-shard.js';
 
 type Lost = Exclude<ProposeOutcome<CommandResult>, { kind: 'applied' }>;
 

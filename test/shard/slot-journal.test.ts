@@ -4,9 +4,9 @@ import { prefixUpperBound, stateMachineKey, MemoryEngine, type Pair } from '../.
 import { decodeCommand, encodeJournal, encodeWrites } from '../../src/shard/apply/command-codec.js';
 import type { Write } from '../../src/shard/apply/command.js';
 import { cases } from '../support/cases.js';
-import { put, remove, write } from './command-texts.js';
-import { Replica } from './replica.js';
-import { ServedShard } from './served-shard.js';
+import { put, remove, write } from './support/command-texts.js';
+import { Replica } from './support/replica.js';
+import { ServedShard } from './support/served-shard.js';
 
 const puts = (count: number): Write[] =>
   Array.from({ length: count }, (_, n) => write(put(`k${n}`, 'v')));

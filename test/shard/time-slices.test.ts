@@ -4,9 +4,9 @@ import { pageMsMax } from '../../src/shard/shard-scans.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { longestStall, SlowEngine } from '../support/slow-engine.js';
-import { bytes, put, text, write } from './command-texts.js';
-import { Replica, WholeShard } from './replica.js';
-import { ServedShard } from './served-shard.js';
+import { bytes, put, text, write } from './support/command-texts.js';
+import { Replica, WholeShard } from './support/replica.js';
+import { ServedShard } from './support/served-shard.js';
 
 const keys = Array.from({ length: 300 }, (_, n) => `key-${n}`);
 /** One read may begin just before the slice ends. */

@@ -3,7 +3,7 @@ import { KiB } from '../../src/bytes.js';
 import { decodeCommand } from '../../src/shard/apply/command-codec.js';
 import { WriteBatcher } from '../../src/shard/write-batcher.js';
 import { ManualClock } from '../support/manual-clock.js';
-import { put, write } from './command-texts.js';
+import { put, write } from './support/command-texts.js';
 
 describe('writes queued behind unapplied commands', () => {
   /** Returns the number of writes in each proposed command. `sizes` are the value sizes in KiB. */

@@ -4,7 +4,7 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/errors.js';
 import { commands } from '../../../src/resp/command-table.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
-import { Call, ServedShard } from '../../shard/served-shard.js';
+import { Call, ServedShard } from '../../shard/support/served-shard.js';
 
 const keys = ['{1}k', '{1}l', '{1}m'];
 /** Boundary values for numeric arguments. */

@@ -8,8 +8,8 @@ import { encodeReply } from '../../../src/resp/protocol/reply.js';
 import type { Store } from '../../../src/resp/execution/store.js';
 import type { SlotSpan } from '../../../src/slots/slot-spans.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { put, write } from '../../shard/command-texts.js';
-import { ServedShard } from '../../shard/served-shard.js';
+import { put, write } from '../../shard/support/command-texts.js';
+import { ServedShard } from '../../shard/support/served-shard.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 
 const names = Array.from({ length: 40 }, (_, n) => `key${n}`);

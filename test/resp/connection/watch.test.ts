@@ -4,10 +4,10 @@ import type { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { openHistory } from '../../../src/shard/executor/slot-history.js';
 import type { SlotHistory } from '../../../src/shard/values/keyspace.js';
 import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';
-import { bytes, put, remove, write } from '../../shard/command-texts.js';
-import { pinAt, unpinAt } from '../../shard/pinning.js';
-import { Replica } from '../../shard/replica.js';
-import { TwoShards } from '../../shard/two-shards.js';
+import { bytes, put, remove, write } from '../../shard/support/command-texts.js';
+import { pinAt, unpinAt } from '../../shard/support/pinning.js';
+import { Replica } from '../../shard/support/replica.js';
+import { TwoShards } from '../../shard/support/two-shards.js';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 

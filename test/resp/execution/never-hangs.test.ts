@@ -8,10 +8,10 @@ import { isTransientError } from '../../../src/router/dispatch.js';
 import type { Job } from '../../../src/shard/shard.js';
 import { emptyStepArgs, type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
 import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';
-import { bytes, put, write } from '../../shard/command-texts.js';
-import { pinAt, unpinAt } from '../../shard/pinning.js';
-import { Call, ServedShard } from '../../shard/served-shard.js';
-import { reportOf } from '../../shard/two-shards.js';
+import { bytes, put, write } from '../../shard/support/command-texts.js';
+import { pinAt, unpinAt } from '../../shard/support/pinning.js';
+import { Call, ServedShard } from '../../shard/support/served-shard.js';
+import { reportOf } from '../../shard/support/two-shards.js';
 
 const keys = ['{t}a', '{t}b', '{t}c'];
 /** Other clients write this key constantly, so jobs that read it conflict and are retried. */

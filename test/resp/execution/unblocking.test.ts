@@ -3,8 +3,8 @@ import { expect } from 'chai';
 import type { KvError } from '../../../src/errors.js';
 import { ForwardedWaits } from '../../../src/resp/execution/forwarded-waits.js';
 import type { Keyspace } from '../../../src/shard/values/keyspace.js';
-import { bytes, put, write } from '../../shard/command-texts.js';
-import { Call } from '../../shard/served-shard.js';
+import { bytes, put, write } from '../../shard/support/command-texts.js';
+import { Call } from '../../shard/support/served-shard.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 

@@ -8,7 +8,7 @@ import { Store } from '../../../src/resp/execution/store.js';
 import { Deadlines } from '../../../src/router/deadlines.js';
 import { Dispatch } from '../../../src/router/dispatch.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { ServedShard } from '../../shard/served-shard.js';
+import { ServedShard } from '../../shard/support/served-shard.js';
 import { RedisClient } from '../../support/redis-client.js';
 
 const limits = {

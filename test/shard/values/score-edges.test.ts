@@ -4,11 +4,11 @@ import { encodeBound } from '../../../src/shard/values/score-order.js';
 import { KeyKind, kindRange, MemoryEngine, type KeyRange } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { collectionIdBytes } from '../../../src/shard/values/element-codec.js';
-import { bytes } from '../command-texts.js';
-import { perform } from '../expanded.js';
-import { run } from '../redis-commands.js';
-import { Replica } from '../replica.js';
-import { ServedShard } from '../served-shard.js';
+import { bytes } from '../support/command-texts.js';
+import { perform } from '../support/expanded.js';
+import { run } from '../support/redis-commands.js';
+import { Replica } from '../support/replica.js';
+import { ServedShard } from '../support/served-shard.js';
 
 const key = bytes('z');
 const slot = slotOf(key);

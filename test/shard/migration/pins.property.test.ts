@@ -1,0 +1,61 @@
+import { expect } from 'chai';
+import { cases } from '../../support/cases.js';
+import { PinRun } from '../support/pin-run.js';
+
+/** For more runs: `MIGRATION_RUNS=20000 npx mocha dist/test/shard/migration/pins.property.test.js`. */
+const runs = Number(process.env['MIGRATION_RUNS'] ?? cases(40));
+const firstSeed = Number(process.env['SEED'] ?? 1);
+const length = 500;
+/** Event coverage is checked only with at least this many runs. */
+const runsThatCount = 40;
+
+/** Events that must occur at least once, to verify that the case of each rule was exercised. */
+const wanted = [
+  'put',
+  'delete',
+  'increment',
+  'transaction',
+  'tooManySlots',
+  'repeated',
+  'wrongShard',
+  'moving',
+  'pin',
+  'carry',
+  'pinned',
+  'unpin',
+  'unpinned',
+  'exportBegin',
+  'importBegin',
+  'chunk',
+  'freeze',
+  'seal',
+  'handover',
+  'activate',
+  'collect',
+  'run applied',
+  'run changed',
+  'crash',
+  'snapshot',
+  'torn snapshot',
+  'caught up',
+];
+
+describe('keys that are pinned and unpinned while slots migrate among three shards', () => {
+  it('R71 R75 R76 R78 D20 D25 D30: are each served in one place with their latest value, and no write is applied twice, for any order of steps', async function () {
+    this.timeout(Math.max(runs, runsThatCount) * 3000);
+    const seen = new Map<string, number>();
+    const note = (what: string): void => {
+      seen.set(what, (seen.get(what) ?? 0) + 1);
+    };
+    for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
+      try {
+        await new PinRun(seed, note).run(length);
+      } catch (error) {
+        throw new Error(`to see it again: SEED=${seed} MIGRATION_RUNS=1`, { cause: error });
+      }
+    }
+    if (runs < runsThatCount) return;
+    const missing = wanted.filter((what) => (seen.get(what) ?? 0) < 2);
+    expect(missing, 'happened too rarely to prove anything').to.deep.equal([]);
+  });
+});

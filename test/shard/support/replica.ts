@@ -1,0 +1,207 @@
+/** A shard's state machine on an engine, driven the way the applier drives it. */
+import { EntryKind, groupId, replicaId, type Entry } from '../../../raft/index.js';
+import {
+  exportSnapshot,
+  hashReplica,
+  importSnapshot,
+  stateMachineKey,
+  type KeyKind,
+  kindRange,
+  MemoryEngine,
+  putAppliedMarker,
+  readAppliedMarker,
+  replicaPrefix,
+  type Engine,
+  type KeyRange,
+} from '../../../storage/index.js';
+import type { ResultBudget } from '../../../src/group/state-machine.js';
+import { slotOf, type Slot } from '../../../src/slots/slot.js';
+import type { SlotSpan } from '../../../src/slots/slot-spans.js';
+import { encodeWrites, type DueRecord } from '../../../src/shard/apply/command-codec.js';
+import type {
+  CommandResult,
+  KeyValue,
+  Write,
+  WriteResult,
+} from '../../../src/shard/apply/command.js';
+import { toKeyValue } from '../../../src/shard/apply/command-applier.js';
+import { isExpired } from '../../../src/shard/apply/stored-values.js';
+import { readFirstDue } from '../../../src/shard/apply/expiry-index.js';
+import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
+import { encodeSlotState, type SlotState } from '../../../src/shard/migration/slot-state.js';
+import { decodeValue } from '../../../src/shard/apply/value-codec.js';
+import { bytes } from './command-texts.js';
+
+const everySlot: readonly SlotSpan[] = [{ first: 0, last: 16_383 }];
+
+export const entryOf = (data: Uint8Array, index: number): Entry => ({
+  index,
+  term: 1,
+  kind: EntryKind.command,
+  data,
+});
+
+/** State machine that has all slots from the start, so that the first entry of a test can be a write. */
+export class WholeShard extends ShardMachine {
+  protected override initialSlots: readonly SlotSpan[] | undefined = everySlot;
+
+  override async load(): Promise<void> {
+    await super.load();
+    this.initialSlots ??= everySlot;
+  }
+}
+
+export type MakeMachine = (engine: Engine, prefix: Uint8Array) => ShardMachine;
+const wholeShard: MakeMachine = (...at) => new WholeShard(...at);
+
+export class Replica {
+  readonly engine: Engine;
+  readonly machine: ShardMachine;
+  readonly prefix: Uint8Array;
+  index = 0;
+  /** The log: all commands in order. */
+  readonly applied: Uint8Array[] = [];
+  /** The key ranges that the last batch deleted. */
+  clears: readonly KeyRange[] = [];
+  /** Decides whether a previous value fits into the results. */
+  room: ResultBudget = () => true;
+  private readonly number: number;
+  private readonly make: MakeMachine;
+
+  private constructor(engine: Engine, number: number, make: MakeMachine) {
+    this.engine = engine;
+    this.number = number;
+    this.prefix = replicaPrefix(groupId(1), replicaId(number));
+    this.make = make;
+    this.machine = make(engine, this.prefix);
+  }
+
+  /** Makes a replica that has applied nothing yet. */
+  static fresh(
+    engine: Engine = new MemoryEngine(),
+    replica = 1,
+    make: MakeMachine = wholeShard,
+  ): Replica {
+    return new Replica(engine, replica, make);
+  }
+
+  /** Loads a replica from its engine. */
+  static async load(engine: Engine, replica = 1, make: MakeMachine = wholeShard): Promise<Replica> {
+    const loaded = Replica.fresh(engine, replica, make);
+    await loaded.machine.load();
+    loaded.index = (await readAppliedMarker(engine, loaded.prefix)).index;
+    return loaded;
+  }
+
+  /**
+   * Applies a batch: writes the commands and the applied index, publishes them, then deletes
+   * obsolete ranges.
+   */
+  async apply(
+    commands: readonly Uint8Array[],
+    beforeClears?: () => Promise<void>,
+  ): Promise<readonly CommandResult[]> {
+    const entries = commands.map((data) => entryOf(data, ++this.index));
+    this.applied.push(...commands);
+    const batch = this.engine.batch();
+    const { results, clears } = await this.machine.apply(
+      entries,
+      batch,
+      undefined,
+      () => this.room,
+    );
+    const last = entries[entries.length - 1];
+    if (last !== undefined) putAppliedMarker(batch, this.prefix, last);
+    await this.engine.write(batch, { sync: false });
+    this.machine.onWritten();
+    this.clears = clears;
+    await beforeClears?.();
+    for (const range of clears) await this.engine.clear(range);
+    return results;
+  }
+
+  /** Applies several writes as one command. */
+  async write(writes: readonly Write[], logTimeMs = 1000): Promise<readonly WriteResult[]> {
+    const [result] = await this.apply([encodeWrites(writes, logTimeMs)]);
+    return result?.results ?? [];
+  }
+
+  /** Applies one write as one command. */
+  async one(write: Write, logTimeMs = 1000): Promise<WriteResult> {
+    const [result] = await this.write([write], logTimeMs);
+    if (result === undefined) throw new Error('a write without a result');
+    return result;
+  }
+
+  async get(key: string): Promise<KeyValue | undefined> {
+    const slot = this.machine.findSlot(bytes(key));
+    const [stored] = await this.engine.getMany([this.machine.valueKey(slot, bytes(key))]);
+    if (stored === undefined) return undefined;
+    const value = decodeValue(stored);
+    return isExpired(value, this.machine.logTimeMs) ? undefined : toKeyValue(bytes(key), value);
+  }
+
+  /** Reads the expiry index of a key's slot. */
+  due(key: string): Promise<readonly DueRecord[]> {
+    return this.dueOf(slotOf(bytes(key)));
+  }
+
+  dueOf(slot: Slot): Promise<readonly DueRecord[]> {
+    const { instance } = this.machine.slotState(slot);
+    return readFirstDue(this.engine, this.prefix, { slot, instance }, 10_000);
+  }
+
+  /** Counts the records of one kind in a key's slot. */
+  async count(key: string, kind: KeyKind): Promise<number> {
+    const slot = slotOf(bytes(key));
+    const { instance } = this.machine.slotState(slot);
+    const view = this.engine.iterate({
+      ...kindRange(this.prefix, { slot, instance }, kind),
+      pageBytesMax: 1 << 24,
+    });
+    const page = await view.next();
+    await view.close();
+    return page.length;
+  }
+
+  change(key: string): number {
+    return this.machine.slotState(slotOf(bytes(key))).change;
+  }
+
+  hash(): Promise<{ readonly hash: string; readonly pairs: number }> {
+    return hashReplica(this.engine, this.machine.range);
+  }
+
+  /**
+   * Restarts the replica after a crash that loses the engine's last `lost` writes and range
+   * deletions.
+   */
+  async crash(lost: number): Promise<Replica> {
+    const { engine } = this;
+    if (!(engine instanceof MemoryEngine)) throw new TypeError('an engine that cannot crash');
+    const kept = Math.max(0, engine.unsyncedLength - lost);
+    return Replica.load(engine.crash(kept), this.number, this.make);
+  }
+
+  /** Makes a replica on another engine from this one's snapshot. */
+  async copyTo(engine: Engine, replica: number): Promise<Replica> {
+    const copy = Replica.fresh(engine, replica, this.make);
+    const { prefix, machine } = copy;
+    await importSnapshot(
+      engine,
+      { prefix, range: machine.range },
+      exportSnapshot(this.engine, this.machine.range),
+    );
+    await machine.load();
+    copy.index = this.index;
+    return copy;
+  }
+
+  /** Writes the state of a slot into the engine, as a migration would have left it. */
+  async setSlotState(slot: Slot, state: SlotState): Promise<void> {
+    const batch = this.engine.batch();
+    batch.put(stateMachineKey(this.prefix, `slot/${slot}`), encodeSlotState(state));
+    await this.engine.write(batch, { sync: false });
+    await this.machine.load();
+  }
+}
