@@ -7,9 +7,9 @@ const sessions = tests('shard/sessions');
 const steps = tests('shard/migration/migration');
 const content = tests('shard/migration/migration-content', 'R76|R70');
 const copies = tests('shard/migration/migration-content', 'copy of a migrating slot');
-const anyOrder = tests('shard/migration.property');
+const anyOrder = tests('shard/migration/migration.property');
 const moments = tests('cluster/moments');
-const anyPin = tests('shard/pins.property');
+const anyPin = tests('shard/migration/pins.property');
 const migrationReads = tests('shard/migration/migration-reads');
 
 export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
