@@ -12,7 +12,7 @@ const MiB = 1024 * 1024;
  * half their size.
  */
 export const ballastValueBytes = 32 * 1024;
-const writers = 16;
+const writerCount = 16;
 const attemptsMax = 5;
 
 export class Ballast {
@@ -41,7 +41,7 @@ export class Ballast {
           if (attempt === attemptsMax)
             throw new Error(`ballast: write ${n} failed ${attempt} times`);
     };
-    await Promise.all(Array.from({ length: writers }, write));
+    await Promise.all(Array.from({ length: writerCount }, write));
   }
 
   /** Overwrites the keys at a steady rate until `signal` aborts. The size of the data stays the same. */
@@ -56,7 +56,7 @@ export class Ballast {
         else this.steady.failures++;
       }
     };
-    await Promise.all(Array.from({ length: writers }, write));
+    await Promise.all(Array.from({ length: writerCount }, write));
   }
 
   private async put(n: number): Promise<boolean> {

@@ -8,9 +8,9 @@ import { checkQueue } from './checkers/queue.js';
 import type { Operation, Verdict } from '../src/testing/history/history.js';
 import { bankAccounts, bankTotal } from './workloads/bank.js';
 
-type Check = (operations: readonly Operation[]) => Verdict;
+type Checker = (operations: readonly Operation[]) => Verdict;
 
-const checks: Readonly<Record<string, readonly Check[]>> = {
+const checkersByWorkload: Readonly<Record<string, readonly Checker[]>> = {
   append: [checkAppend, (all) => checkLinearizability(all, listModel)],
   'redis-list': [checkAppend, (all) => checkLinearizability(all, listModel)],
   'redis-counter': [checkCounter, (all) => checkLinearizability(all, counterModel)],
@@ -19,12 +19,15 @@ const checks: Readonly<Record<string, readonly Check[]>> = {
   register: [(all) => checkLinearizability(all, registerModel)],
   counter: [checkCounter, (all) => checkLinearizability(all, counterModel)],
   bank: [(all) => checkBank(all, { total: bankTotal, accounts: bankAccounts })],
-  scan: [(all) => checkLinearizability(readsOfScans(all), registerModel)],
+  scan: [(all) => checkLinearizability(convertScansToReads(all), registerModel)],
 };
 
 /** Runs the workload's checkers on a history. Throws if the workload has none. */
-export function judge(workload: string, operations: readonly Operation[]): readonly Verdict[] {
-  const own = checks[workload];
+export function checkHistory(
+  workload: string,
+  operations: readonly Operation[],
+): readonly Verdict[] {
+  const own = checkersByWorkload[workload];
   if (own === undefined) throw new RangeError(`the workload '${workload}' has no checker`);
   return own.map((check) => check(operations));
 }
@@ -34,12 +37,12 @@ export function judge(workload: string, operations: readonly Operation[]): reado
  * scan did not find. A scan is not a snapshot: it may read each key at a different time between its
  * call and its return.
  */
-export function readsOfScans(operations: readonly Operation[]): readonly Operation[] {
+export function convertScansToReads(operations: readonly Operation[]): readonly Operation[] {
   const keys = new Map<string, Set<string>>();
   for (const { op, key } of operations) {
     if (op !== 'write') continue;
-    const ofTag = keys.get(tagOf(key)) ?? new Set();
-    keys.set(tagOf(key), ofTag.add(key));
+    const ofTag = keys.get(extractHashTag(key)) ?? new Set();
+    keys.set(extractHashTag(key), ofTag.add(key));
   }
   return operations.flatMap((operation): readonly Operation[] => {
     if (operation.op !== 'scan') return [operation];
@@ -52,6 +55,6 @@ export function readsOfScans(operations: readonly Operation[]): readonly Operati
 }
 
 /** Returns the text between braces, or the whole key if it has no hash tag. */
-function tagOf(key: string): string {
+function extractHashTag(key: string): string {
   return /\{(.*?)\}/.exec(key)?.[1] ?? key;
 }

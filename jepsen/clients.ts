@@ -6,7 +6,7 @@ import { QuorateClient, ReadLevel } from '../src/client/index.js';
 import type { Random } from './random.js';
 import type { HistoryRecorder } from '../src/testing/history/recorder.js';
 import { sleep } from './shell.js';
-import { actorOf, type Actor, type Workload } from './workloads/workload.js';
+import { createActor, type Actor, type Workload } from './workloads/workload.js';
 
 export interface ClientsOptions {
   readonly endpoints: readonly string[];
@@ -45,7 +45,7 @@ export class Clients {
       if (kv === undefined) throw new RangeError('a client without a connection');
       const level = leases && client % 2 === 0 ? ReadLevel.LEASE : ReadLevel.LINEARIZABLE;
       const own = random.split(`client ${client}`);
-      return actorOf({ client, kv, redisEndpoints, random: own, level, recorder });
+      return createActor({ client, kv, redisEndpoints, random: own, level, recorder });
     });
   }
 

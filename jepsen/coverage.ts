@@ -21,13 +21,13 @@ export interface NemesisCoverage {
 }
 
 /** Maps a nemesis to the number of its faults that must have an effect. The default is 1. */
-export type EffectsWanted = Readonly<Record<string, number>>;
+export type RequiredEffects = Readonly<Record<string, number>>;
 
 /** Returns the nemeses that have had fewer effective faults than required. */
-export function lackingOf(
+export function findIneffectiveNemeses(
   names: readonly string[],
   spans: readonly Pick<FaultSpan, 'nemesis' | 'hadEffect'>[],
-  wanted: EffectsWanted,
+  wanted: RequiredEffects,
 ): readonly string[] {
   return names.filter((name) => {
     const own = spans.filter(({ nemesis, hadEffect }) => nemesis === name && hadEffect);
@@ -36,35 +36,35 @@ export function lackingOf(
 }
 
 /** The minimum numbers of successful operations: in the whole run, and while a fault was active. */
-const okMin = 100;
+const okOperationsMin = 100;
 const okDuringFaultsMin = 20;
 
 /** Evaluates a finished run. `requested` lists the requested nemeses that this machine supports. */
-export function coverageOf(options: {
+export function evaluateCoverage(options: {
   readonly operations: readonly Operation[];
   readonly spans: readonly FaultSpan[];
   readonly requested: readonly string[];
-  readonly effectsWanted: EffectsWanted;
+  readonly effectsWanted: RequiredEffects;
 }): Coverage {
   const { operations, spans, requested, effectsWanted } = options;
   const ok = operations.filter(({ status }) => status === 'ok');
   const nemeses = new Map(
     requested.map((name) => {
       const own = spans.filter(({ nemesis }) => nemesis === name);
-      const okOperations = countDuring(ok, own);
+      const okOperations = countOperationsDuringFaults(ok, own);
       const effective = own.filter(({ hadEffect }) => hadEffect).length;
       return [name, { faults: own.length, effective, okOperations }];
     }),
   );
   const problems: string[] = [];
-  for (const name of lackingOf(requested, spans, effectsWanted)) {
+  for (const name of findIneffectiveNemeses(requested, spans, effectsWanted)) {
     const { faults = 0, effective = 0 } = nemeses.get(name) ?? {};
     const few = `${name}: ${effective} of ${faults} faults had an effect, at least ${effectsWanted[name] ?? 1} must`;
     problems.push(faults === 0 ? `${name} never happened` : few);
   }
-  const during = countDuring(ok, spans);
-  if (ok.length < okMin)
-    problems.push(`${ok.length} operations succeeded, the minimum is ${okMin}`);
+  const during = countOperationsDuringFaults(ok, spans);
+  if (ok.length < okOperationsMin)
+    problems.push(`${ok.length} operations succeeded, the minimum is ${okOperationsMin}`);
   if (requested.length > 0 && during < okDuringFaultsMin)
     problems.push(
       `${during} operations succeeded during faults, the minimum is ${okDuringFaultsMin}`,
@@ -72,7 +72,10 @@ export function coverageOf(options: {
   return { problems, nemeses };
 }
 
-function countDuring(operations: readonly Operation[], spans: readonly FaultSpan[]): number {
+function countOperationsDuringFaults(
+  operations: readonly Operation[],
+  spans: readonly FaultSpan[],
+): number {
   return operations.filter(({ callNs, returnNs }) =>
     spans.some(({ fromNs, toNs }) => callNs >= fromNs && returnNs <= toNs),
   ).length;

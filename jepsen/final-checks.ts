@@ -5,25 +5,25 @@
 import { slotOf, type TopologyReply } from '../src/client/index.js';
 import type { LocalCluster } from '../src/testing/local-cluster.js';
 import type { Verdict } from '../src/testing/history/history.js';
-import { run, within } from './shell.js';
-import { bytes, type Actor, type Workload } from './workloads/workload.js';
+import { runCommand, pollUntil } from './shell.js';
+import { encodeUtf8, type Actor, type Workload } from './workloads/workload.js';
 
 /**
  * After the last fault has healed, all groups must have leaders and all shards must accept writes
  * within this time.
  */
-const livenessMs = 60_000;
-const migrationsMs = 90_000;
-const readsAtOnce = 16;
+const livenessTimeoutMs = 60_000;
+const migrationTimeoutMs = 90_000;
+const readConcurrency = 16;
 const keysTriedMax = 20_000;
 
-type Step = (problems: string[]) => Promise<number>;
+type FinalCheck = (problems: string[]) => Promise<number>;
 
 /**
  * Returns one verdict each for liveness, operator commands, migrations, final reads, replica
  * equality and process exits.
  */
-export async function comeBack(options: {
+export async function runFinalChecks(options: {
   readonly cluster: LocalCluster;
   readonly workload: Workload;
   readonly actors: readonly Actor[];
@@ -32,19 +32,19 @@ export async function comeBack(options: {
 }): Promise<readonly Verdict[]> {
   const { cluster, workload, actors, program, violations } = options;
   return [
-    await judge('liveness', (problems) => liveness(cluster, problems)),
-    await judge('operators', (problems) => operators(cluster, problems)),
-    await judge('migrations', (problems) => migrations(cluster, problems)),
-    await judge('final reads', (problems) => finalReads(workload, actors, problems)),
-    await judge('replicas', (problems) => replicas(cluster, program, problems)),
-    await judge('processes', (problems) => {
+    await runFinalCheck('liveness', (problems) => checkLiveness(cluster, problems)),
+    await runFinalCheck('operators', (problems) => undoOperatorCommands(cluster, problems)),
+    await runFinalCheck('migrations', (problems) => checkMigrationsFinish(cluster, problems)),
+    await runFinalCheck('final reads', (problems) => runFinalReads(workload, actors, problems)),
+    await runFinalCheck('replicas', (problems) => checkReplicas(cluster, program, problems)),
+    await runFinalCheck('processes', (problems) => {
       problems.push(...violations);
-      return processes(cluster, problems);
+      return checkProcesses(cluster, problems);
     }),
   ];
 }
 
-async function judge(checker: string, step: Step): Promise<Verdict> {
+async function runFinalCheck(checker: string, step: FinalCheck): Promise<Verdict> {
   const begunAt = performance.now();
   const details: string[] = [];
   const checked = await step(details).catch((error: unknown) => {
@@ -56,21 +56,21 @@ async function judge(checker: string, step: Step): Promise<Verdict> {
 }
 
 /** Checks that every node answers, every group has a leader, and every shard accepts a write. */
-async function liveness(cluster: LocalCluster, problems: string[]): Promise<number> {
-  const deadline = performance.now() + livenessMs;
+async function checkLiveness(cluster: LocalCluster, problems: string[]): Promise<number> {
+  const deadline = performance.now() + livenessTimeoutMs;
   const left = (): number => Math.max(1, deadline - performance.now());
-  if (!(await within(livenessMs, () => cluster.isAvailable(), 250))) {
+  if (!(await pollUntil(livenessTimeoutMs, () => cluster.isAvailable(), 250))) {
     problems.push(
-      `the cluster has not recovered within ${livenessMs} ms:\n${await cluster.describe()}`,
+      `the cluster has not recovered within ${livenessTimeoutMs} ms:\n${await cluster.describe()}`,
     );
     return 0;
   }
   const topology = await cluster.admin.topology({ timeoutMs: Math.min(45_000, left()) });
-  const keys = keyOfEachShard(topology);
+  const keys = findKeyPerShard(topology);
   for (const [shard, key] of keys) {
     try {
       const timeoutMs = Math.min(45_000, left());
-      await cluster.admin.put({ key: bytes(key), value: bytes('alive') }, { timeoutMs });
+      await cluster.admin.put({ key: encodeUtf8(key), value: encodeUtf8('alive') }, { timeoutMs });
     } catch (error) {
       problems.push(`shard ${shard} accepts no write: ${String(error)}`);
     }
@@ -79,11 +79,11 @@ async function liveness(cluster: LocalCluster, problems: string[]): Promise<numb
 }
 
 /** Finds one key for each shard that owns slots. */
-function keyOfEachShard({ slots }: TopologyReply): ReadonlyMap<number, string> {
+function findKeyPerShard({ slots }: TopologyReply): ReadonlyMap<number, string> {
   const wanted = new Set(slots.map(({ shardId }) => shardId));
   const found = new Map<number, string>();
   for (let n = 0; n < keysTriedMax && found.size < wanted.size; n++) {
-    const slot = slotOf(bytes(`alive-${n}`));
+    const slot = slotOf(encodeUtf8(`alive-${n}`));
     const owner = slots.find(({ first, last }) => slot >= first && slot <= last)?.shardId;
     if (owner !== undefined && !found.has(owner)) found.set(owner, `alive-${n}`);
   }
@@ -94,7 +94,7 @@ function keyOfEachShard({ slots }: TopologyReply): ReadonlyMap<number, string> {
  * Undrains nodes and resumes migrations, in case a nemesis could not do so because the cluster was
  * unavailable.
  */
-async function operators({ admin }: LocalCluster, problems: string[]): Promise<number> {
+async function undoOperatorCommands({ admin }: LocalCluster, problems: string[]): Promise<number> {
   const { nodes, migrations: all } = await admin.topology();
   const commands = [
     ...nodes
@@ -113,19 +113,21 @@ async function operators({ admin }: LocalCluster, problems: string[]): Promise<n
 }
 
 /** Checks that every migration finishes, whatever faults it met. */
-async function migrations(cluster: LocalCluster, problems: string[]): Promise<number> {
+async function checkMigrationsFinish(cluster: LocalCluster, problems: string[]): Promise<number> {
   let all: TopologyReply['migrations'] = [];
-  const ended = await within(migrationsMs, async () => {
+  const ended = await pollUntil(migrationTimeoutMs, async () => {
     all = (await cluster.admin.topology()).migrations;
     return all.every(({ endedMs }) => endedMs > 0);
   });
   if (ended) return all.length;
   const open = all.filter(({ endedMs }) => endedMs === 0);
-  problems.push(`migrations have not ended within ${migrationsMs} ms: ${JSON.stringify(open)}`);
+  problems.push(
+    `migrations have not ended within ${migrationTimeoutMs} ms: ${JSON.stringify(open)}`,
+  );
   return all.length;
 }
 
-async function finalReads(
+async function runFinalReads(
   workload: Workload,
   actors: readonly Actor[],
   problems: string[],
@@ -135,19 +137,19 @@ async function finalReads(
     for (let key = waiting.shift(); key !== undefined; key = waiting.shift())
       if (!(await workload.readBack(actor, key))) problems.push(`${key} cannot be read`);
   };
-  await Promise.all(actors.slice(0, readsAtOnce).map(read));
+  await Promise.all(actors.slice(0, readConcurrency).map(read));
   return workload.keys.length;
 }
 
 /**
  * Runs `quorate cluster check`, which compares the hashes of all replicas at the same log index.
  */
-async function replicas(
+async function checkReplicas(
   cluster: LocalCluster,
   program: string,
   problems: string[],
 ): Promise<number> {
-  const out = await run(
+  const out = await runCommand(
     process.execPath,
     [program, 'cluster', 'check', '-o', 'json', '-e', cluster.endpoints.join(',')],
     { timeoutMs: 120_000, codes: [0, 3] },
@@ -158,7 +160,7 @@ async function replicas(
   return (check.groups ?? []).reduce((sum, group) => sum + group.replicas.length, 0);
 }
 
-function processes(cluster: LocalCluster, problems: string[]): Promise<number> {
+function checkProcesses(cluster: LocalCluster, problems: string[]): Promise<number> {
   for (const { node, signal, exitCode } of cluster.unexpectedExits)
     problems.push(
       `node ${node} stopped unexpectedly with ${signal ?? `exit code ${exitCode}`}: see its log`,

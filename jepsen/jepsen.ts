@@ -5,11 +5,11 @@
 import { existsSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
 import { Command, InvalidArgumentError } from 'commander';
-import type { EffectsWanted } from './coverage.js';
+import type { RequiredEffects } from './coverage.js';
 import { nemeses } from './nemesis/all.js';
-import { conclusionOf, writeReport } from './report/report.js';
-import { execute, http2Kinds, type Outcome, type Plan } from './run.js';
-import { rerunInside } from './sandbox.js';
+import { determineConclusion, writeReport } from './report/report.js';
+import { executePlan, http2Kinds, type RunOutcome, type RunPlan } from './run.js';
+import { rerunInSandbox } from './sandbox.js';
 import { workloads } from './workloads/all.js';
 
 const exitCode = { passed: 0, anomaly: 1, usage: 2, undecided: 3, rejected: 4, broken: 5 } as const;
@@ -28,7 +28,7 @@ interface Flags {
   readonly leases?: boolean;
   readonly http2?: string;
   readonly gap: number;
-  readonly effectsWanted?: EffectsWanted;
+  readonly effectsWanted?: RequiredEffects;
   readonly report?: string;
   readonly sandbox: boolean;
   readonly smoke?: boolean;
@@ -52,7 +52,7 @@ const smoke = {
   effectsWanted: { power: 5 },
 } as const;
 
-const integer =
+const createIntegerParser =
   (min: number, max: number) =>
   (text: string): number => {
     const value = Number(text);
@@ -61,51 +61,68 @@ const integer =
     throw new InvalidArgumentError(`must be an integer from ${min} to ${max}.`);
   };
 
-const oneOf =
+const createChoiceParser =
   (known: readonly string[]) =>
   (text: string): string => {
     if (known.includes(text)) return text;
     throw new InvalidArgumentError(`must be one of ${known.join(', ')}.`);
   };
 
-function names(text: string): readonly string[] {
+function parseNames(text: string): readonly string[] {
   if (text === 'none') return [];
   if (text === 'all') return [...nemeses.keys()];
-  const known = oneOf([...nemeses.keys()]);
+  const known = createChoiceParser([...nemeses.keys()]);
   return [...new Set(text.split(',').map((name) => known(name.trim())))];
 }
 
-function program(): Command {
+function createCommand(): Command {
   return new Command('jepsen')
     .description(
       'Injects faults into a real cluster under load, and checks the replies that clients got.',
     )
-    .option('--nodes <n>', 'processes', integer(1, 9), 5)
-    .option('--time <seconds>', 'time during which faults are injected', integer(1, 86_400), 120)
+    .option('--nodes <n>', 'processes', createIntegerParser(1, 9), 5)
+    .option(
+      '--time <seconds>',
+      'time during which faults are injected',
+      createIntegerParser(1, 86_400),
+      120,
+    )
     .option(
       '--workload <name>',
       [...workloads.keys()].join(', '),
-      oneOf([...workloads.keys()]),
+      createChoiceParser([...workloads.keys()]),
       'append',
     )
-    .option('--nemesis <list>', `none, all, or some of ${[...nemeses.keys()].join(',')}`, names, [
-      'partition',
-      'kill',
-    ])
-    .option('--seed <n>', 'seed of the faults and operations', integer(0, 2 ** 32 - 1), 1)
-    .option('--shards <n>', 'number of shards at the start', integer(1, 64), 4)
-    .option('--replicas <n>', 'replicas of each shard', integer(1, 7), 3)
+    .option(
+      '--nemesis <list>',
+      `none, all, or some of ${[...nemeses.keys()].join(',')}`,
+      parseNames,
+      ['partition', 'kill'],
+    )
+    .option(
+      '--seed <n>',
+      'seed of the faults and operations',
+      createIntegerParser(0, 2 ** 32 - 1),
+      1,
+    )
+    .option('--shards <n>', 'number of shards at the start', createIntegerParser(1, 64), 4)
+    .option('--replicas <n>', 'replicas of each shard', createIntegerParser(1, 7), 3)
     .option(
       '--clients <n>',
       'number of clients, each with one operation at a time',
-      integer(1, 200),
+      createIntegerParser(1, 200),
       16,
     )
-    .option('--rate <n>', 'operations per second of all clients together', integer(1, 100_000), 500)
-    .option('--timeout <ms>', 'time limit of an operation', integer(100, 45_000), 3000)
-    .option('--gap <n>', 'factor for the pauses between faults', integer(1, 100), 1)
+    .option(
+      '--rate <n>',
+      'operations per second of all clients together',
+      createIntegerParser(1, 100_000),
+      500,
+    )
+    .option('--timeout <ms>', 'time limit of an operation', createIntegerParser(100, 45_000), 3000)
+    .option('--gap <n>', 'factor for the pauses between faults', createIntegerParser(1, 100), 1)
     .option('--leases', 'enable leases; every other client uses lease reads')
-    .option('--http2 <kind>', "the nodes' --http2 option", oneOf(http2Kinds))
+    .option('--http2 <kind>', "the nodes' --http2 option", createChoiceParser(http2Kinds))
     .option(
       '--smoke',
       'short run for CI (2 to 4 minutes, 3 nodes, all common faults, 5 power cuts); uses only --seed, --http2 and --report',
@@ -123,7 +140,7 @@ function program(): Command {
     );
 }
 
-function planOf(given: Flags): Plan {
+function buildPlan(given: Flags): RunPlan {
   const flags = given.smoke === true ? { ...given, ...smoke } : given;
   const { nodes, time, workload, nemesis, seed, timeout, gap, leases = false, report } = flags;
   const { effectsWanted = {} } = flags;
@@ -139,12 +156,12 @@ function planOf(given: Flags): Plan {
     report: resolve(
       report ?? join('.build', 'jepsen', `${given.smoke === true ? 'smoke' : workload}-${seed}`),
     ),
-    program: quorateProgram(),
+    program: findQuorateCli(),
   };
 }
 
 /** Finds the compiled CLI by searching upwards from this file. */
-function quorateProgram(): string {
+function findQuorateCli(): string {
   for (let folder = import.meta.dirname; dirname(folder) !== folder; folder = dirname(folder)) {
     const found = join(folder, 'dist', 'src', 'cli', 'quorate.js');
     if (existsSync(found)) return found;
@@ -153,7 +170,7 @@ function quorateProgram(): string {
 }
 
 /** Maps the report's conclusion to the exit code. */
-const codes: Readonly<Record<string, number>> = {
+const exitCodesByConclusion: Readonly<Record<string, number>> = {
   valid: exitCode.passed,
   invalid: exitCode.anomaly,
   rejected: exitCode.rejected,
@@ -161,7 +178,7 @@ const codes: Readonly<Record<string, number>> = {
 };
 
 /** Writes the report, prints its summary, and returns the exit code. */
-function tell(outcome: Outcome): number {
+function reportOutcome(outcome: RunOutcome): number {
   const { plan, operations, spans, verdicts, coverage, skipped, network } = outcome;
   const rejected = coverage.problems;
   const skips = [...skipped].map(([name, reason]) => `${name} (${reason})`);
@@ -169,9 +186,16 @@ function tell(outcome: Outcome): number {
     `jepsen: ${plan.workload}, ${plan.nodes} nodes (${network}), seed ${plan.seed}` +
     (plan.http2 === undefined ? '' : `, http2 ${plan.http2}`) +
     (skips.length === 0 ? '' : `, skipped: ${skips.join('; ')}`);
-  const run = { title, command: commandOf(plan), operations, faults: spans, verdicts, rejected };
+  const run = {
+    title,
+    command: formatRepeatCommand(plan),
+    operations,
+    faults: spans,
+    verdicts,
+    rejected,
+  };
   console.log(`\n${writeReport(plan.report, run)}`);
-  const conclusion = conclusionOf(run);
+  const conclusion = determineConclusion(run);
   const effective = spans.filter(({ hadEffect }) => hadEffect).length;
   const succeeded = operations.filter(({ status }) => status === 'ok').length;
   const anomalies = verdicts.filter(({ valid }) => valid === false).length;
@@ -180,11 +204,11 @@ function tell(outcome: Outcome): number {
       `(${succeeded} ok), ${effective} of ${spans.length} faults had an effect, ` +
       `${skipped.size} skipped, ${anomalies} failed checks; report: ${plan.report}`,
   );
-  return codes[conclusion] ?? exitCode.broken;
+  return exitCodesByConclusion[conclusion] ?? exitCode.broken;
 }
 
 /** Builds the command line that repeats the run. */
-function commandOf(plan: Plan): string {
+function formatRepeatCommand(plan: RunPlan): string {
   const endpoint = plan.http2 === undefined ? [] : [`--http2 ${plan.http2}`];
   if (plan.effectsWanted === smoke.effectsWanted)
     return [`npm run jepsen -- --smoke --seed ${plan.seed}`, ...endpoint].join(' ');
@@ -207,7 +231,7 @@ function commandOf(plan: Plan): string {
 }
 
 async function main(): Promise<number> {
-  const command = program().exitOverride();
+  const command = createCommand().exitOverride();
   let flags: Flags;
   try {
     flags = command.parse().opts<Flags>();
@@ -216,7 +240,7 @@ async function main(): Promise<number> {
       ? exitCode.passed
       : exitCode.usage;
   }
-  const inside = flags.sandbox ? await rerunInside() : undefined;
+  const inside = flags.sandbox ? await rerunInSandbox() : undefined;
   if (inside !== undefined) return inside;
   const stopping = new AbortController();
   for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const)
@@ -228,7 +252,7 @@ async function main(): Promise<number> {
     console.log(line);
   };
   try {
-    return tell(await execute(planOf(flags), say, stopping.signal));
+    return reportOutcome(await executePlan(buildPlan(flags), say, stopping.signal));
   } catch (error) {
     console.error(error);
     return exitCode.broken;

@@ -3,7 +3,7 @@
  * filter on the bridge drops packets between nodes. Clients connect from the bridge itself, so they
  * reach every node. No cleanup is needed, because all devices live inside the run's sandbox.
  */
-import { missing, run } from './shell.js';
+import { describeMissingPrograms, runCommand } from './shell.js';
 import type { Link, Network, NodeAddresses } from '../src/testing/network/network.js';
 
 const bridge = 'quorate0';
@@ -11,8 +11,8 @@ const table = 'bridge quorate';
 const subnet = '10.77.0';
 const gateway = 254;
 
-const cable = (node: number): string => `quorate-v${node}`;
-const namespace = (node: number): string => `quorate-n${node}`;
+const formatVethName = (node: number): string => `quorate-v${node}`;
+const formatNamespaceName = (node: number): string => `quorate-n${node}`;
 
 export class NamespaceNetwork implements Network {
   readonly kind = 'namespaces';
@@ -36,7 +36,7 @@ export class NamespaceNetwork implements Network {
 
   /** Creates the bridge and the namespaces. If this rejects, the caller falls back to loopback. */
   static async open(nodes: readonly number[]): Promise<NamespaceNetwork> {
-    const absent = missing(['ip', 'iproute2']);
+    const absent = describeMissingPrograms(['ip', 'iproute2']);
     if (absent !== undefined) throw new Error(absent);
     const bridgeUp = [
       `link add ${bridge} type bridge`,
@@ -44,11 +44,11 @@ export class NamespaceNetwork implements Network {
       `link set ${bridge} up`,
       'link set lo up',
     ];
-    await run('ip', ['-batch', '-'], { input: bridgeUp.join('\n') });
-    for (const node of nodes) await plugIn(node);
+    await runCommand('ip', ['-batch', '-'], { input: bridgeUp.join('\n') });
+    for (const node of nodes) await connectNodeToBridge(node);
     return new NamespaceNetwork(nodes, {
-      cut: await openFilter(),
-      slow: await probeSlowness(nodes),
+      cut: await createPacketFilter(),
+      slow: await probeRateLimiting(nodes),
     });
   }
 
@@ -67,7 +67,7 @@ export class NamespaceNetwork implements Network {
 
   commandPrefix(node: number): readonly string[] {
     // `ip netns exec` would give each node a private copy of the mounts, which survives our umount.
-    return ['nsenter', `--net=/run/netns/${namespace(node)}`];
+    return ['nsenter', `--net=/run/netns/${formatNamespaceName(node)}`];
   }
 
   registerProcess(): void {
@@ -75,32 +75,40 @@ export class NamespaceNetwork implements Network {
   }
 
   async cut(links: readonly Link[]): Promise<void> {
-    await nft(replaceSet('cut', links));
+    await applyNftScript(buildReplaceSetScript('cut', links));
   }
 
   async dropPackets(links: readonly Link[], percent: number): Promise<void> {
     const drop = `numgen random mod 100 < ${percent} counter name touched drop`;
     const rule = links.length > 0 ? `add rule ${table} lossy ${drop}` : '';
-    await nft(`flush chain ${table} lossy\n${rule}\n${replaceSet('bad', links)}`);
+    await applyNftScript(
+      `flush chain ${table} lossy\n${rule}\n${buildReplaceSetScript('bad', links)}`,
+    );
   }
 
   async throttle(nodes: readonly number[], kilobitsPerSecond: number): Promise<void> {
     for (const node of this.nodes) {
       if (this.slow.delete(node)) {
-        this.held += await heldBack(node);
-        await tc(node, ['del', 'dev', 'eth0', 'root']);
+        this.held += await countDelayedPackets(node);
+        await runTc(node, ['del', 'dev', 'eth0', 'root']);
       }
       if (!nodes.includes(node)) continue;
-      await tc(node, ['add', ...slowness(kilobitsPerSecond)]);
+      await runTc(node, ['add', ...buildRateLimitArgs(kilobitsPerSecond)]);
       this.slow.add(node);
     }
   }
 
   async countAffected(): Promise<number> {
-    const held = await Promise.all([...this.slow].map(heldBack));
+    const held = await Promise.all([...this.slow].map(countDelayedPackets));
     const waiting = held.reduce((sum, packets) => sum + packets, this.held);
     if (this.cannotCut !== undefined) return waiting;
-    const listed = await run('nft', ['-j', 'list', 'counter', ...table.split(' '), 'touched']);
+    const listed = await runCommand('nft', [
+      '-j',
+      'list',
+      'counter',
+      ...table.split(' '),
+      'touched',
+    ]);
     return waiting + Number(/"packets": ?(\d+)/.exec(listed)?.[1] ?? 0);
   }
 
@@ -109,27 +117,27 @@ export class NamespaceNetwork implements Network {
   }
 }
 
-async function plugIn(node: number): Promise<void> {
-  const inside = namespace(node);
-  await run('ip', ['netns', 'add', inside]);
+async function connectNodeToBridge(node: number): Promise<void> {
+  const inside = formatNamespaceName(node);
+  await runCommand('ip', ['netns', 'add', inside]);
   const outer = [
-    `link add ${cable(node)} type veth peer name eth0 netns ${inside}`,
-    `link set ${cable(node)} master ${bridge} up`,
+    `link add ${formatVethName(node)} type veth peer name eth0 netns ${inside}`,
+    `link set ${formatVethName(node)} master ${bridge} up`,
   ];
-  await run('ip', ['-batch', '-'], { input: outer.join('\n') });
+  await runCommand('ip', ['-batch', '-'], { input: outer.join('\n') });
   const inner = [`addr add ${subnet}.${node}/24 dev eth0`, 'link set eth0 up', 'link set lo up'];
-  await run('ip', ['-n', inside, '-batch', '-'], { input: inner.join('\n') });
+  await runCommand('ip', ['-n', inside, '-batch', '-'], { input: inner.join('\n') });
 }
 
 /**
  * Installs a packet filter that passes everything at first. Returns the reason if that is
  * impossible.
  */
-async function openFilter(): Promise<string | undefined> {
-  const absent = missing(['nft', 'nftables']);
+async function createPacketFilter(): Promise<string | undefined> {
+  const absent = describeMissingPrograms(['nft', 'nftables']);
   if (absent !== undefined) return absent;
   try {
-    await nft(`
+    await applyNftScript(`
       table ${table} {
         counter touched { }
         set cut { type ifname . ifname; }
@@ -143,21 +151,21 @@ async function openFilter(): Promise<string | undefined> {
       }`);
     return undefined;
   } catch (error) {
-    return `nft cannot filter on a bridge here (${firstLine(error)})`;
+    return `nft cannot filter on a bridge here (${formatFirstErrorLine(error)})`;
   }
 }
 
 /** Returns the reason why bandwidth cannot be limited on this machine, or undefined if it can. */
-async function probeSlowness(nodes: readonly number[]): Promise<string | undefined> {
-  const absent = missing(['tc', 'iproute2']);
+async function probeRateLimiting(nodes: readonly number[]): Promise<string | undefined> {
+  const absent = describeMissingPrograms(['tc', 'iproute2']);
   const [first] = nodes;
   if (absent !== undefined || first === undefined) return absent;
   try {
-    await tc(first, ['add', ...slowness(1000)]);
-    await tc(first, ['del', 'dev', 'eth0', 'root']);
+    await runTc(first, ['add', ...buildRateLimitArgs(1000)]);
+    await runTc(first, ['del', 'dev', 'eth0', 'root']);
     return undefined;
   } catch (error) {
-    return `the kernel has no token bucket filter (${firstLine(error)})`;
+    return `the kernel has no token bucket filter (${formatFirstErrorLine(error)})`;
   }
 }
 
@@ -165,32 +173,38 @@ async function probeSlowness(nodes: readonly number[]): Promise<string | undefin
  * Builds the arguments for a token bucket filter. Packets above the rate wait up to 400 ms and are
  * then dropped.
  */
-function slowness(kilobitsPerSecond: number): readonly string[] {
+function buildRateLimitArgs(kilobitsPerSecond: number): readonly string[] {
   const rate = `${kilobitsPerSecond}kbit`;
   return ['dev', 'eth0', 'root', 'tbf', 'rate', rate, 'burst', '16kb', 'latency', '400ms'];
 }
 
 /** Counts the packets that the node's current rate limit has delayed. */
-async function heldBack(node: number): Promise<number> {
-  const shown = await tc(node, ['show', 'dev', 'eth0'], ['-s']);
+async function countDelayedPackets(node: number): Promise<number> {
+  const shown = await runTc(node, ['show', 'dev', 'eth0'], ['-s']);
   return Number(/overlimits (\d+)/.exec(shown)?.[1] ?? 0);
 }
 
-function tc(node: number, args: readonly string[], flags: readonly string[] = []): Promise<string> {
-  return run('tc', ['-n', namespace(node), ...flags, 'qdisc', ...args]);
+function runTc(
+  node: number,
+  args: readonly string[],
+  flags: readonly string[] = [],
+): Promise<string> {
+  return runCommand('tc', ['-n', formatNamespaceName(node), ...flags, 'qdisc', ...args]);
 }
 
-function replaceSet(name: string, links: readonly Link[]): string {
-  const elements = links.map(({ from, to }) => `"${cable(from)}" . "${cable(to)}"`);
+function buildReplaceSetScript(name: string, links: readonly Link[]): string {
+  const elements = links.map(
+    ({ from, to }) => `"${formatVethName(from)}" . "${formatVethName(to)}"`,
+  );
   const add = elements.length > 0 ? `add element ${table} ${name} { ${elements.join(', ')} }` : '';
   return `flush set ${table} ${name}\n${add}\n`;
 }
 
 /** Applies an nftables script as one transaction. */
-async function nft(script: string): Promise<void> {
-  await run('nft', ['-f', '-'], { input: script });
+async function applyNftScript(script: string): Promise<void> {
+  await runCommand('nft', ['-f', '-'], { input: script });
 }
 
-function firstLine(error: unknown): string {
+function formatFirstErrorLine(error: unknown): string {
   return String(error instanceof Error ? error.message : error).split('\n')[0] ?? '';
 }

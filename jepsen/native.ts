@@ -1,39 +1,45 @@
 /** Compiles the small C helpers in native/ into the run's working directory. */
 import { basename, dirname, join } from 'node:path';
 import { findUp } from '../src/config/find-up.js';
-import { missing, run } from './shell.js';
+import { describeMissingPrograms, runCommand } from './shell.js';
 
-type Source = 'power-cut' | 'bad-disk' | 'suspend';
+type NativeHelper = 'power-cut' | 'bad-disk' | 'suspend';
 
 /** Returns the path of the compiled program or shared library. */
-export function nativePath(folder: string, source: Source): string {
+export function resolveNativePath(folder: string, source: NativeHelper): string {
   return join(folder, isPreloaded(source) ? `${source}.so` : source);
 }
 
 /** The variables that load a compiled shim into a process. LD_PRELOAD cannot hold a path with a space. */
-export function preloading(folder: string, source: Source): Readonly<Record<string, string>> {
-  return { LD_PRELOAD: basename(nativePath(folder, source)), LD_LIBRARY_PATH: folder };
+export function buildPreloadEnvironment(
+  folder: string,
+  source: NativeHelper,
+): Readonly<Record<string, string>> {
+  return { LD_PRELOAD: basename(resolveNativePath(folder, source)), LD_LIBRARY_PATH: folder };
 }
 
-function isPreloaded(source: Source): boolean {
+function isPreloaded(source: NativeHelper): boolean {
   return source !== 'power-cut';
 }
 
 /** Compiles a helper. Returns the reason if that fails, and undefined on success. */
-export async function compile(folder: string, source: Source): Promise<string | undefined> {
-  const absent = missing(['cc', 'gcc and libc6-dev']);
+export async function compileNativeHelper(
+  folder: string,
+  source: NativeHelper,
+): Promise<string | undefined> {
+  const absent = describeMissingPrograms(['cc', 'gcc and libc6-dev']);
   if (process.platform !== 'linux') return 'it needs Linux';
   if (absent !== undefined) return absent;
   const shared = isPreloaded(source) ? ['-shared', '-fPIC'] : [];
-  const input = join(sourceFolder(), `${source}.c`);
+  const input = join(findSourceDirectory(), `${source}.c`);
   const libraries = isPreloaded(source) ? ['-ldl'] : [];
   try {
-    await run('cc', [
+    await runCommand('cc', [
       '-O1',
       '-Wall',
       ...shared,
       '-o',
-      nativePath(folder, source),
+      resolveNativePath(folder, source),
       input,
       ...libraries,
     ]);
@@ -44,4 +50,4 @@ export async function compile(folder: string, source: Source): Promise<string | 
 }
 
 /** The build does not copy C files to dist/, so this searches upwards for the source directory. */
-const sourceFolder = (): string => dirname(findUp('jepsen/native/power-cut.c'));
+const findSourceDirectory = (): string => dirname(findUp('jepsen/native/power-cut.c'));

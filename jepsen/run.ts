@@ -7,25 +7,25 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Clients } from './clients.js';
 import { LocalCluster } from '../src/testing/local-cluster.js';
-import { coverageOf, type Coverage, type EffectsWanted } from './coverage.js';
-import { comeBack } from './final-checks.js';
+import { evaluateCoverage, type Coverage, type RequiredEffects } from './coverage.js';
+import { runFinalChecks } from './final-checks.js';
 import type { FaultSpan, Operation, Verdict } from '../src/testing/history/history.js';
 import { LoopbackNetwork } from '../src/testing/network/loopback.js';
 import { NamespaceNetwork } from './namespaces.js';
 import { nemeses as allNemeses } from './nemesis/all.js';
-import type { Field, Nemesis, Surroundings } from './nemesis/nemesis.js';
+import type { NemesisContext, Nemesis, NemesisSetupContext } from './nemesis/nemesis.js';
 import type { Network } from '../src/testing/network/network.js';
 import { Random } from './random.js';
 import { HistoryRecorder } from '../src/testing/history/recorder.js';
-import { sandbox } from './sandbox.js';
-import { Schedule } from './schedule.js';
+import { detectSandbox } from './sandbox.js';
+import { FaultScheduler } from './schedule.js';
 import { sleep } from './shell.js';
-import { judge } from './check-history.js';
+import { checkHistory } from './check-history.js';
 import { Volumes } from './volumes.js';
 import { workloads } from './workloads/all.js';
 import type { Workload } from './workloads/workload.js';
 
-export interface Plan {
+export interface RunPlan {
   readonly nodes: number;
   readonly shards: number;
   readonly replicas: number;
@@ -41,15 +41,15 @@ export interface Plan {
   readonly http2?: string;
   /** Multiplies the pauses between faults. */
   readonly gapFactor: number;
-  readonly effectsWanted: EffectsWanted;
+  readonly effectsWanted: RequiredEffects;
   /** The directory for the history, logs and verdicts. It is created if it is missing. */
   readonly report: string;
   /** The path of the compiled `quorate` CLI. */
   readonly program: string;
 }
 
-export interface Outcome {
-  readonly plan: Plan;
+export interface RunOutcome {
+  readonly plan: RunPlan;
   readonly network: Network['kind'];
   readonly operations: readonly Operation[];
   readonly spans: readonly FaultSpan[];
@@ -60,9 +60,9 @@ export interface Outcome {
 }
 
 /** The number of keys that the clients use at the same time. */
-const keysInUse = 8;
+const activeKeyCount = 8;
 /** The clients keep running for this long after the last fault has healed. */
-const calmMs = 2000;
+const quietPeriodMs = 2000;
 
 /** Small log limits make the nodes send snapshots and start new segments frequently. */
 const nodeFlags = {
@@ -80,11 +80,11 @@ export const http2Kinds: readonly string[] = ['node', 'lean'];
  * Runs the test. If `signal` aborts, it stops injecting faults but still heals and checks the
  * cluster. Rejects if the test could not be run.
  */
-export async function execute(
-  plan: Plan,
+export async function executePlan(
+  plan: RunPlan,
   say: (line: string) => void,
   signal: AbortSignal,
-): Promise<Outcome> {
+): Promise<RunOutcome> {
   const folder = mkdtempSync(join(tmpdir(), 'quorate-jepsen-'));
   mkdirSync(plan.report, { recursive: true });
   const nodes = Array.from({ length: plan.nodes }, (_, n) => n + 1);
@@ -93,7 +93,7 @@ export async function execute(
     ? await Volumes.open(folder, nodes)
     : 'no power cuts are wanted';
   const surroundings = { network, volumes };
-  const { able, skipped } = await probe(plan, { ...surroundings, folder }, say);
+  const { able, skipped } = await probeNemeses(plan, { ...surroundings, folder }, say);
   const directoryOf = (node: number): string =>
     typeof volumes === 'string' ? join(folder, `node-${node}`) : volumes.directoryOf(node);
   let cluster: LocalCluster | undefined;
@@ -110,16 +110,24 @@ export async function execute(
       // After Ctrl-C the run still heals and checks the cluster, so the nodes must not get the signal.
       detached: true,
       startMsMax: 60_000,
-      flags: { ...nodeFlags, leases: String(plan.leases), ...http2FlagOf(plan) },
-      nodeEnvironment: (node) => environmentOf(able, folder, node, directoryOf(node)),
+      flags: { ...nodeFlags, leases: String(plan.leases), ...buildHttp2Flag(plan) },
+      nodeEnvironment: (node) => mergeNemesisEnvironments(able, folder, node, directoryOf(node)),
     });
     say(`${plan.nodes} nodes serve (${network.kind})`);
-    const workload = workloadOf(plan);
-    const keys = (): readonly string[] => workload.keys.slice(-keysInUse);
+    const workload = createWorkload(plan);
+    const keys = (): readonly string[] => workload.keys.slice(-activeKeyCount);
     const taken = new Set<number>();
-    const field: Field = { ...surroundings, cluster, nodes, taken, keys, folder, violations: [] };
-    const played = await play({ plan, field, workload, able, say, signal });
-    if (played.verdicts.some(({ valid }) => valid === false)) await keepData(plan, field);
+    const field: NemesisContext = {
+      ...surroundings,
+      cluster,
+      nodes,
+      taken,
+      keys,
+      folder,
+      violations: [],
+    };
+    const played = await runWorkloadWithFaults({ plan, field, workload, able, say, signal });
+    if (played.verdicts.some(({ valid }) => valid === false)) await copyDataToReport(plan, field);
     return { plan, network: network.kind, skipped, ...played };
   } finally {
     await cluster?.stop();
@@ -128,19 +136,22 @@ export async function execute(
   }
 }
 
-function http2FlagOf({ http2 }: Plan): Readonly<Record<string, string>> {
+function buildHttp2Flag({ http2 }: RunPlan): Readonly<Record<string, string>> {
   return http2 === undefined ? {} : { http2 };
 }
 
 /** Copies the data directories of a failed run into the report, for debugging. */
-async function keepData({ report }: Plan, { cluster, nodes }: Field): Promise<void> {
+async function copyDataToReport(
+  { report }: RunPlan,
+  { cluster, nodes }: NemesisContext,
+): Promise<void> {
   await cluster.stop();
   for (const node of nodes)
     cpSync(cluster.node(node).directory, join(report, 'data', `node-${node}`), { recursive: true });
 }
 
 /** Merges the environment variables of all nemeses, and joins their LD_PRELOAD values. */
-function environmentOf(
+function mergeNemesisEnvironments(
   able: readonly Nemesis[],
   folder: string,
   node: number,
@@ -152,17 +163,17 @@ function environmentOf(
   return Object.assign({}, ...each, joined) as Readonly<Record<string, string>>;
 }
 
-function workloadOf({ workload, seed }: Plan): Workload {
+function createWorkload({ workload, seed }: RunPlan): Workload {
   const make = workloads.get(workload);
   if (make === undefined) throw new RangeError(`unknown workload '${workload}'`);
-  return make(new Random(String(seed)).split('keys'), keysInUse);
+  return make(new Random(String(seed)).split('keys'), activeKeyCount);
 }
 
 async function openNetwork(
   nodes: readonly number[],
   say: (line: string) => void,
 ): Promise<Network> {
-  if (sandbox() !== 'none') {
+  if (detectSandbox() !== 'none') {
     try {
       return await NamespaceNetwork.open(nodes);
     } catch (error) {
@@ -175,9 +186,9 @@ async function openNetwork(
 /**
  * Splits the requested nemeses into those that this machine supports and those that are skipped.
  */
-async function probe(
-  plan: Plan,
-  surroundings: Surroundings & { readonly folder: string },
+async function probeNemeses(
+  plan: RunPlan,
+  surroundings: NemesisSetupContext & { readonly folder: string },
   say: (line: string) => void,
 ): Promise<{ able: readonly Nemesis[]; skipped: ReadonlyMap<string, string> }> {
   const able: Nemesis[] = [];
@@ -195,14 +206,14 @@ async function probe(
   return { able, skipped };
 }
 
-async function play(options: {
-  readonly plan: Plan;
-  readonly field: Field;
+async function runWorkloadWithFaults(options: {
+  readonly plan: RunPlan;
+  readonly field: NemesisContext;
   readonly workload: Workload;
   readonly able: readonly Nemesis[];
   readonly say: (line: string) => void;
   readonly signal: AbortSignal;
-}): Promise<Pick<Outcome, 'operations' | 'spans' | 'verdicts' | 'coverage'>> {
+}): Promise<Pick<RunOutcome, 'operations' | 'spans' | 'verdicts' | 'coverage'>> {
   const { plan, field, workload, able, say, signal } = options;
   const { cluster } = field;
   const random = new Random(String(plan.seed));
@@ -215,7 +226,7 @@ async function play(options: {
     recorder,
     workload,
   });
-  const schedule = new Schedule({
+  const schedule = new FaultScheduler({
     field,
     nemeses: able,
     random: random.split('faults'),
@@ -224,7 +235,7 @@ async function play(options: {
     effectsWanted: plan.effectsWanted,
     nowNs: () => recorder.nowNs(),
     say: (line) => {
-      say(`${seconds(recorder.nowNs())} ${line}`);
+      say(`${formatSeconds(recorder.nowNs())} ${line}`);
     },
   });
   const stop = (): void => {
@@ -235,20 +246,22 @@ async function play(options: {
   const calm = new AbortController();
   try {
     const faults = schedule.run().finally(async () => {
-      await sleep(calmMs);
+      await sleep(quietPeriodMs);
       calm.abort();
     });
     const working = clients.run(calm.signal).finally(stop);
     const ends = await Promise.allSettled([faults, working]);
     for (const end of ends) if (end.status === 'rejected') throw end.reason;
-    say(`${seconds(recorder.nowNs())} all faults healed, ${recorder.history.length} operations`);
+    say(
+      `${formatSeconds(recorder.nowNs())} all faults healed, ${recorder.history.length} operations`,
+    );
     const { program } = plan;
-    const healed = await comeBack({ ...field, workload, actors: clients.actors, program });
+    const healed = await runFinalChecks({ ...field, workload, actors: clients.actors, program });
     const { spans } = schedule;
     const operations = recorder.history;
-    const verdicts = [...judge(plan.workload, operations), ...healed];
+    const verdicts = [...checkHistory(plan.workload, operations), ...healed];
     const requested = able.map(({ name }) => name);
-    const coverage = coverageOf({ ...plan, operations, spans, requested });
+    const coverage = evaluateCoverage({ ...plan, operations, spans, requested });
     return { operations, spans, verdicts, coverage };
   } finally {
     signal.removeEventListener('abort', stop);
@@ -257,6 +270,6 @@ async function play(options: {
   }
 }
 
-function seconds(ns: number): string {
+function formatSeconds(ns: number): string {
   return `${(ns / 1e9).toFixed(1).padStart(6)} s`;
 }

@@ -3,25 +3,25 @@
  * fault waits until all others have healed, and blocks new ones while it is active.
  */
 import { setMaxListeners } from 'node:events';
-import { lackingOf, type EffectsWanted } from './coverage.js';
+import { findIneffectiveNemeses, type RequiredEffects } from './coverage.js';
 import type { FaultSpan } from '../src/testing/history/history.js';
-import type { Fault, Field, Nemesis } from './nemesis/nemesis.js';
+import type { Fault, NemesisContext, Nemesis } from './nemesis/nemesis.js';
 import type { Random } from './random.js';
 
 export interface ScheduleOptions {
-  readonly field: Field;
+  readonly field: NemesisContext;
   readonly nemeses: readonly Nemesis[];
   readonly random: Random;
   readonly durationMs: number;
   /** Multiplies each nemesis's pause between two faults. */
   readonly gapFactor: number;
-  readonly effectsWanted: EffectsWanted;
+  readonly effectsWanted: RequiredEffects;
   readonly nowNs: () => number;
   /** Prints a progress line. */
   readonly say: (line: string) => void;
 }
 
-export class Schedule {
+export class FaultScheduler {
   readonly spans: FaultSpan[] = [];
   private readonly options: ScheduleOptions;
   private readonly gate = new Gate();
@@ -64,7 +64,7 @@ export class Schedule {
   private isComplete(): boolean {
     const { nemeses, effectsWanted } = this.options;
     const names = nemeses.map(({ name }) => name);
-    return lackingOf(names, this.spans, effectsWanted).length === 0;
+    return findIneffectiveNemeses(names, this.spans, effectsWanted).length === 0;
   }
 
   /** Heals the active faults and injects no more. */
@@ -80,7 +80,7 @@ export class Schedule {
     let gapMs = random.integer(0, gapMsMin);
     try {
       while (!signal.aborted) {
-        await pause(gapMs * gapFactor, signal);
+        await sleepUnlessAborted(gapMs * gapFactor, signal);
         gapMs = random.integer(gapMsMin, gapMsMax);
         const holdMs = random.integer(...nemesis.holdMs);
         const leave = await this.gate.enter(nemesis.isAlone === true);
@@ -103,7 +103,7 @@ export class Schedule {
     if (fault === undefined) return;
     const name = `${nemesis.name}: ${fault.what} ${fault.target}`;
     say(`+ ${name}`);
-    await pause(holdMs, this.stopping.signal);
+    await sleepUnlessAborted(holdMs, this.stopping.signal);
     await fault.heal();
     const hadEffect = await fault.verifyEffect();
     const toNs = nowNs();
@@ -142,7 +142,7 @@ class Gate {
 }
 
 /** Sleeps for `ms`, or until `signal` aborts. */
-function pause(ms: number, signal: AbortSignal): Promise<void> {
+function sleepUnlessAborted(ms: number, signal: AbortSignal): Promise<void> {
   return new Promise((resolve) => {
     const end = (): void => {
       clearTimeout(timer);

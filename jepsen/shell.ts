@@ -4,7 +4,7 @@ import { accessSync, constants } from 'node:fs';
 import { delimiter, join } from 'node:path';
 
 const timeoutMs = 30_000;
-const folders = [...(process.env['PATH'] ?? '').split(delimiter), '/usr/sbin', '/sbin'];
+const searchDirectories = [...(process.env['PATH'] ?? '').split(delimiter), '/usr/sbin', '/sbin'];
 
 export interface RunOptions {
   readonly input?: string;
@@ -14,18 +14,23 @@ export interface RunOptions {
 }
 
 /** Runs a program and returns its standard output. Rejects with its standard error if it fails. */
-export function run(
+export function runCommand(
   program: string,
   args: readonly string[],
   options: RunOptions = {},
 ): Promise<string> {
   return new Promise((resolve, reject) => {
     const limits = { timeout: options.timeoutMs ?? timeoutMs, maxBuffer: 2 ** 26 };
-    const child = execFile(pathOf(program) ?? program, [...args], limits, (error, out, err) => {
-      const code = error === null ? 0 : error.code;
-      if (typeof code === 'number' && (options.codes ?? [0]).includes(code)) resolve(out);
-      else reject(new Error(`${program} ${args.join(' ')}: ${err.trim() || error?.message}`));
-    });
+    const child = execFile(
+      findExecutable(program) ?? program,
+      [...args],
+      limits,
+      (error, out, err) => {
+        const code = error === null ? 0 : error.code;
+        if (typeof code === 'number' && (options.codes ?? [0]).includes(code)) resolve(out);
+        else reject(new Error(`${program} ${args.join(' ')}: ${err.trim() || error?.message}`));
+      },
+    );
     // Ignore EPIPE: a program that exits without reading its input reports the problem through its
     // exit code.
     child.stdin?.on('error', () => undefined);
@@ -34,8 +39,8 @@ export function run(
 }
 
 /** Returns the path of a program, or undefined if it is not installed. */
-export function pathOf(program: string): string | undefined {
-  return folders.map((folder) => join(folder, program)).find(isExecutable);
+export function findExecutable(program: string): string | undefined {
+  return searchDirectories.map((folder) => join(folder, program)).find(isExecutable);
 }
 
 function isExecutable(path: string): boolean {
@@ -51,8 +56,8 @@ function isExecutable(path: string): boolean {
  * Wraps a command so that the kernel kills it when this process dies. Without `setpriv`, the
  * command is unchanged.
  */
-export function tiedToThis(command: readonly string[]): readonly string[] {
-  const setpriv = pathOf('setpriv');
+export function tieToParentProcess(command: readonly string[]): readonly string[] {
+  const setpriv = findExecutable('setpriv');
   return setpriv === undefined ? command : [setpriv, '--pdeathsig', 'KILL', ...command];
 }
 
@@ -60,8 +65,10 @@ export function tiedToThis(command: readonly string[]): readonly string[] {
  * Takes pairs of program and Debian package. Returns a message that names the missing ones, or
  * undefined if all are installed.
  */
-export function missing(...programs: readonly (readonly [string, string])[]): string | undefined {
-  const absent = programs.filter(([program]) => pathOf(program) === undefined);
+export function describeMissingPrograms(
+  ...programs: readonly (readonly [string, string])[]
+): string | undefined {
+  const absent = programs.filter(([program]) => findExecutable(program) === undefined);
   if (absent.length === 0) return undefined;
   return absent.map(([program, pack]) => `no ${program} (Debian package ${pack})`).join(', ');
 }
@@ -71,7 +78,7 @@ export function sleep(ms: number): Promise<void> {
 }
 
 /** Polls until `done` returns true. Returns false if that takes longer than `ms`. */
-export async function within(
+export async function pollUntil(
   ms: number,
   done: () => boolean | Promise<boolean>,
   pollMs = 50,

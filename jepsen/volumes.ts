@@ -5,16 +5,16 @@
  */
 import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
-import { compile, nativePath } from './native.js';
-import { sandbox } from './sandbox.js';
-import { missing, run } from './shell.js';
+import { compileNativeHelper, resolveNativePath } from './native.js';
+import { detectSandbox } from './sandbox.js';
+import { describeMissingPrograms, runCommand } from './shell.js';
 
-const mebibytes = 512;
+const volumeMib = 512;
 /**
  * The power-cut helper writes this file without syncing it, just before it shuts the file system
  * down.
  */
-const marker = 'not-synced';
+const unsyncedMarker = 'not-synced';
 
 export class Volumes {
   private readonly folder: string;
@@ -28,13 +28,13 @@ export class Volumes {
    * power cuts.
    */
   static async open(folder: string, nodes: readonly number[]): Promise<Volumes | string> {
-    if (sandbox() !== 'root') return 'mounting a file system needs root';
-    const absent = missing(
+    if (detectSandbox() !== 'root') return 'mounting a file system needs root';
+    const absent = describeMissingPrograms(
       ['mkfs.ext4', 'e2fsprogs'],
       ['mount', 'mount'],
       ['truncate', 'coreutils'],
     );
-    const problem = absent ?? (await compile(folder, 'power-cut'));
+    const problem = absent ?? (await compileNativeHelper(folder, 'power-cut'));
     if (problem !== undefined) return problem;
     const volumes = new Volumes(folder);
     try {
@@ -57,7 +57,7 @@ export class Volumes {
    * resume.
    */
   async cut(node: number): Promise<void> {
-    await run(nativePath(this.folder, 'power-cut'), [this.mountPoint(node)]);
+    await runCommand(resolveNativePath(this.folder, 'power-cut'), [this.mountPoint(node)]);
   }
 
   /**
@@ -65,20 +65,20 @@ export class Volumes {
    * marker file was lost.
    */
   async restore(node: number): Promise<boolean> {
-    await run('umount', [this.mountPoint(node)]);
-    await run('mount', ['-o', 'loop', this.image(node), this.mountPoint(node)]);
-    return !existsSync(join(this.mountPoint(node), marker));
+    await runCommand('umount', [this.mountPoint(node)]);
+    await runCommand('mount', ['-o', 'loop', this.image(node), this.mountPoint(node)]);
+    return !existsSync(join(this.mountPoint(node), unsyncedMarker));
   }
 
   async close(nodes: readonly number[]): Promise<void> {
-    for (const node of nodes) await run('umount', [this.mountPoint(node)]);
+    for (const node of nodes) await runCommand('umount', [this.mountPoint(node)]);
   }
 
   private async make(node: number): Promise<void> {
-    await run('truncate', ['-s', `${mebibytes}M`, this.image(node)]);
-    await run('mkfs.ext4', ['-q', '-m', '0', this.image(node)]);
+    await runCommand('truncate', ['-s', `${volumeMib}M`, this.image(node)]);
+    await runCommand('mkfs.ext4', ['-q', '-m', '0', this.image(node)]);
     mkdirSync(this.mountPoint(node));
-    await run('mount', ['-o', 'loop', this.image(node), this.mountPoint(node)]);
+    await runCommand('mount', ['-o', 'loop', this.image(node), this.mountPoint(node)]);
   }
 
   private image(node: number): string {

@@ -23,19 +23,24 @@ import { measureIdleGroups } from './bench/idle-groups.js';
 import { generateLoad } from './bench/load.js';
 import { median } from './bench/median.js';
 import { measureMigrations } from './bench/migrations.js';
-import { raceEtcd } from './bench/race.js';
-import { raceRedis } from './bench/race-redis.js';
-import { raceCommit, raceEndpoints, raceRights, raceTls } from './bench/race-variants.js';
+import { compareWithEtcd } from './bench/race.js';
+import { compareWithRedis } from './bench/race-redis.js';
+import {
+  compareWithCommit,
+  compareEndpoints,
+  compareAuthorization,
+  compareTls,
+} from './bench/race-variants.js';
 import { measureReadLevels } from './bench/read-levels.js';
 import { measureScale } from './bench/scale-cluster.js';
 import { measureTopologies } from './bench/scale-topology.js';
 import { measureShardCounts } from './bench/shard-counts.js';
-import { cpuSeconds, rssMiB } from './bench/process-figures.js';
+import { readCpuSeconds, readRssMiB } from './bench/process-figures.js';
 import { warmUpSeconds } from './bench/warm-up.js';
 import type { LoadResult, LoadSpec } from './bench/load-generator.js';
 import { tracePut } from './bench/trace.js';
 
-const run = promisify(execFile);
+const execFileAsync = promisify(execFile);
 const shard = 1;
 /**
  * Duration of the idle-group measurement. Over this time, 1 % of a core is about a third of a CPU
@@ -46,7 +51,7 @@ const awakeSeconds = 10;
 /** Size of the replica that is rebuilt. */
 const rebuiltMib = 128;
 /** Number of consistent cuts that the backup benchmark takes. */
-const momentsTaken = 50;
+const consistentCutCount = 50;
 /** Data written to measure the copy speed of a migration. */
 const migratedMib = 64;
 
@@ -62,8 +67,8 @@ interface Options {
 }
 
 /** Benchmarks that start their own cluster or need none. `--only` accepts these names too. */
-const parts: Readonly<Record<string, (options: Options) => Promise<void>>> = {
-  backups: () => measureBackups(momentsTaken),
+const benchmarks: Readonly<Record<string, (options: Options) => Promise<void>>> = {
+  backups: () => measureBackups(consistentCutCount),
   durability: measureDurability,
   levels: measureReadLevels,
   migrations: ({ turns }) => measureMigrations({ turns, mib: migratedMib }),
@@ -74,29 +79,33 @@ const parts: Readonly<Record<string, (options: Options) => Promise<void>>> = {
   },
   growth: measureGrowth,
   idle: ({ groups }) => measureIdleGroups({ groups, seconds: idleSeconds }),
-  simulator,
+  simulator: measureSimulator,
 };
 
 /** These run only on demand: the trace needs h2load, and the catch-up takes minutes. */
-const namedParts: typeof parts = { ...parts, trace: tracePut, 'catch-up': measureCatchUp };
-
-/** The comparisons that `--vs` accepts, besides a commit name. */
-const races: Readonly<Record<string, (options: Options) => Promise<void>>> = {
-  etcd: raceEtcd,
-  redis: raceRedis,
-  lean: raceEndpoints,
-  tls: raceTls,
-  rights: raceRights,
+const namedBenchmarks: typeof benchmarks = {
+  ...benchmarks,
+  trace: tracePut,
+  'catch-up': measureCatchUp,
 };
 
-interface Case {
+/** The comparisons that `--vs` accepts, besides a commit name. */
+const comparisons: Readonly<Record<string, (options: Options) => Promise<void>>> = {
+  etcd: compareWithEtcd,
+  redis: compareWithRedis,
+  lean: compareEndpoints,
+  tls: compareTls,
+  rights: compareAuthorization,
+};
+
+interface LoadCase {
   readonly name: string;
   readonly spec: Omit<LoadSpec, 'endpoints' | 'seconds' | 'operationsMax'>;
 }
 
 const keys = 100_000;
 const base = { keys, valueBytes: 256, batch: 1 } as const;
-const cases: readonly Case[] = [
+const cases: readonly LoadCase[] = [
   { name: 'put 1 x 1', spec: { ...base, operation: 'put', connections: 1, streams: 1 } },
   { name: 'put 64 x 1', spec: { ...base, operation: 'put', connections: 64, streams: 1 } },
   { name: 'put 64 x 16', spec: { ...base, operation: 'put', connections: 64, streams: 16 } },
@@ -113,29 +122,29 @@ const cases: readonly Case[] = [
   },
 ];
 
-interface Turn extends LoadResult {
+interface RoundResult extends LoadResult {
   readonly cpuUsPerOperation: number;
 }
 
 /** Returns the total CPU seconds that the nodes have used. */
-function cpuSecondsOf(cluster: LocalCluster): number {
-  return cluster.nodes.reduce((sum, { node }) => sum + cpuSeconds(cluster.pid(node)), 0);
+function sumCpuSeconds(cluster: LocalCluster): number {
+  return cluster.nodes.reduce((sum, { node }) => sum + readCpuSeconds(cluster.pid(node)), 0);
 }
 
-async function turn(cluster: LocalCluster, spec: LoadSpec): Promise<Turn> {
-  const before = cpuSecondsOf(cluster);
+async function runRound(cluster: LocalCluster, spec: LoadSpec): Promise<RoundResult> {
+  const before = sumCpuSeconds(cluster);
   const result = await generateLoad(spec);
-  const cpu = cpuSecondsOf(cluster) - before;
+  const cpu = sumCpuSeconds(cluster) - before;
   return { ...result, cpuUsPerOperation: (cpu * 1e6) / Math.max(1, result.operations) };
 }
 
-async function loadCases(cluster: LocalCluster, options: Options): Promise<void> {
+async function measureLoadCases(cluster: LocalCluster, options: Options): Promise<void> {
   const chosen = cases.filter(
     ({ name }) => options.only === undefined || name.includes(options.only),
   );
   const rows: string[][] = [];
   for (const { name, spec } of chosen) {
-    const turns: Turn[] = [];
+    const turns: RoundResult[] = [];
     // Connect directly to the leader; forwarding is measured as a separate case.
     const endpoints = [cluster.node((await cluster.leader(shard)) ?? 1).clientAddress];
     const load = { ...spec, endpoints, operationsMax: 0 };
@@ -143,17 +152,17 @@ async function loadCases(cluster: LocalCluster, options: Options): Promise<void>
     if (spec.batch > 1)
       await generateLoad({ ...load, operation: 'put', seconds: 60, operationsMax: spec.keys });
     await generateLoad({ ...load, seconds: warmUpSeconds });
-    await loopDelay(cluster);
+    await measureEventLoopDelay(cluster);
     for (let n = 0; n < options.turns; n++)
-      turns.push(await turn(cluster, { ...load, seconds: options.seconds }));
-    const of = (read: (turn: Turn) => number): number => median(turns.map(read));
+      turns.push(await runRound(cluster, { ...load, seconds: options.seconds }));
+    const of = (read: (turn: RoundResult) => number): number => median(turns.map(read));
     rows.push([
       name,
       Math.round(of((t) => t.operations / t.seconds)).toLocaleString('en'),
       (of((t) => t.p50Us) / 1000).toFixed(2),
       (of((t) => t.p99Us) / 1000).toFixed(2),
       of((t) => t.cpuUsPerOperation).toFixed(0),
-      (await loopDelay(cluster)).toFixed(0),
+      (await measureEventLoopDelay(cluster)).toFixed(0),
     ]);
     process.stderr.write(`${name}: ${rows.at(-1)?.[1]} /s\n`);
   }
@@ -167,7 +176,7 @@ async function loadCases(cluster: LocalCluster, options: Options): Promise<void>
  * Returns the worst p99.9 event loop delay in milliseconds, over all nodes and the 10-second
  * windows of the last minute.
  */
-async function loopDelay(cluster: LocalCluster): Promise<number> {
+async function measureEventLoopDelay(cluster: LocalCluster): Promise<number> {
   const delays = await Promise.all(
     cluster.nodes.map(async ({ httpAddress }) => {
       const text = await (await fetch(`http://${httpAddress}/metrics`)).text();
@@ -179,7 +188,7 @@ async function loopDelay(cluster: LocalCluster): Promise<number> {
 }
 
 /** Kills the leader with SIGKILL, and returns the milliseconds without a successful write. */
-async function writeGap(cluster: LocalCluster): Promise<number> {
+async function measureWriteGap(cluster: LocalCluster): Promise<number> {
   const client = new QuorateClient({ endpoints: cluster.endpoints });
   const leader = (await cluster.leader(shard)) ?? 1;
   let last = performance.now();
@@ -201,9 +210,9 @@ async function writeGap(cluster: LocalCluster): Promise<number> {
   return gap;
 }
 
-async function failover(cluster: LocalCluster, options: Options): Promise<void> {
+async function measureFailover(cluster: LocalCluster, options: Options): Promise<void> {
   const gaps: number[] = [];
-  for (let n = 0; n < options.kills; n++) gaps.push(await writeGap(cluster));
+  for (let n = 0; n < options.kills; n++) gaps.push(await measureWriteGap(cluster));
   gaps.sort((a, b) => a - b);
   const at = (share: number): string =>
     (gaps[Math.min(gaps.length - 1, Math.floor(share * gaps.length))] ?? 0).toFixed(0);
@@ -212,7 +221,7 @@ async function failover(cluster: LocalCluster, options: Options): Promise<void> 
   );
 }
 
-async function restart(cluster: LocalCluster, options: Options): Promise<void> {
+async function measureRestart(cluster: LocalCluster, options: Options): Promise<void> {
   const leader = (await cluster.leader(shard)) ?? 1;
   const spec = {
     ...base,
@@ -229,7 +238,7 @@ async function restart(cluster: LocalCluster, options: Options): Promise<void> {
     operationsMax: options.keys,
   });
   const node = cluster.nodes.find((each) => each.node !== leader)?.node ?? 1;
-  const rss = cluster.nodes.map((each) => rssMiB(cluster.pid(each.node)));
+  const rss = cluster.nodes.map((each) => readRssMiB(cluster.pid(each.node)));
   console.log(
     `memory with ${options.keys} keys of 256 B: ${rss.map((mib) => mib.toFixed(0)).join(' + ')} MiB`,
   );
@@ -245,9 +254,9 @@ async function restart(cluster: LocalCluster, options: Options): Promise<void> {
   );
 }
 
-async function simulator(): Promise<void> {
+async function measureSimulator(): Promise<void> {
   const program = join(import.meta.dirname, `sim${extname(import.meta.filename)}`);
-  const { stdout } = await run(
+  const { stdout } = await execFileAsync(
     process.execPath,
     [...process.execArgv, program, '--seeds', '500', '--seed-from', '1'],
     { maxBuffer: 1 << 26 },
@@ -267,7 +276,7 @@ async function main(): Promise<void> {
     .option('--groups <n>', 'idle groups on each of three nodes', '1000')
     .option(
       '--only <text>',
-      `only load cases whose name contains this, or one of ${Object.keys(namedParts).join(', ')}`,
+      `only load cases whose name contains this, or one of ${Object.keys(namedBenchmarks).join(', ')}`,
     )
     .option(
       '--vs <rival>',
@@ -291,7 +300,7 @@ async function main(): Promise<void> {
     scale: Number(flags['scale']),
     ledis: flags['ledis'],
   };
-  const { stdout: commit } = await run('git', ['rev-parse', '--short', 'HEAD'], {
+  const { stdout: commit } = await execFileAsync('git', ['rev-parse', '--short', 'HEAD'], {
     cwd: projectRoot,
   });
   console.log(
@@ -300,17 +309,17 @@ async function main(): Promise<void> {
   console.log(`npm run bench -- ${process.argv.slice(2).join(' ')}\n`);
   const rival = flags['vs'];
   if (rival !== undefined) {
-    const race = races[rival];
+    const race = comparisons[rival];
     if (race !== undefined) return race(options);
     const build = buildCommit(rival);
     if (typeof build === 'string') program.error(`error: --vs: ${build}`);
-    return raceCommit(rival, build, options);
+    return compareWithCommit(rival, build, options);
   }
-  const only = options.only === undefined ? undefined : namedParts[options.only];
+  const only = options.only === undefined ? undefined : namedBenchmarks[options.only];
   if (only !== undefined) return only(options);
   await measureLoads(options);
   if (options.only !== undefined) return;
-  for (const part of Object.values(parts)) await part(options);
+  for (const part of Object.values(benchmarks)) await part(options);
 }
 
 /**
@@ -326,12 +335,12 @@ async function measureLoads(options: Options): Promise<void> {
   });
   try {
     console.log(
-      `memory idle: ${cluster.nodes.map(({ node }) => rssMiB(cluster.pid(node)).toFixed(0)).join(' + ')} MiB`,
+      `memory idle: ${cluster.nodes.map(({ node }) => readRssMiB(cluster.pid(node)).toFixed(0)).join(' + ')} MiB`,
     );
-    await loadCases(cluster, options);
+    await measureLoadCases(cluster, options);
     if (options.only !== undefined) return;
-    await failover(cluster, options);
-    await restart(cluster, options);
+    await measureFailover(cluster, options);
+    await measureRestart(cluster, options);
   } finally {
     await cluster.stop();
     rmSync(directory, { recursive: true, force: true });

@@ -13,7 +13,7 @@ export interface CommitBuild {
 
 const compiler = join(projectRoot, 'node_modules/typescript/bin/tsc');
 
-function run(cwd: string, command: string, ...args: readonly string[]): string {
+function runCommand(cwd: string, command: string, ...args: readonly string[]): string {
   return execFileSync(command, args, { cwd, stdio: 'pipe', encoding: 'utf8' }).trim();
 }
 
@@ -21,7 +21,7 @@ function run(cwd: string, command: string, ...args: readonly string[]): string {
 export function buildCommit(name: string): CommitBuild | string {
   let commit: string;
   try {
-    commit = run(
+    commit = runCommand(
       projectRoot,
       'git',
       'rev-parse',
@@ -33,7 +33,7 @@ export function buildCommit(name: string): CommitBuild | string {
     return `${name} is no commit in this clone's history (if the clone is shallow: git fetch --unshallow)`;
   }
   const folder = join(projectRoot, '.build/releases', commit);
-  const problem = existsSync(folder) ? undefined : build(commit, folder);
+  const problem = existsSync(folder) ? undefined : buildIntoDirectory(commit, folder);
   return (
     problem ?? {
       server: join(folder, 'dist/src/main.js'),
@@ -43,15 +43,15 @@ export function buildCommit(name: string): CommitBuild | string {
 }
 
 /** Builds a commit. The directory gets its final name only once the build is complete. */
-function build(commit: string, folder: string): string | undefined {
+function buildIntoDirectory(commit: string, folder: string): string | undefined {
   const unfinished = `${folder}.unfinished`;
   rmSync(unfinished, { recursive: true, force: true });
   mkdirSync(unfinished, { recursive: true });
   const archive = join(unfinished, 'source.tar');
-  run(projectRoot, 'git', 'archive', '-o', archive, commit);
-  run(unfinished, 'tar', '-xf', archive);
+  runCommand(projectRoot, 'git', 'archive', '-o', archive, commit);
+  runCommand(unfinished, 'tar', '-xf', archive);
   try {
-    run(
+    runCommand(
       unfinished,
       'npm',
       'ci',
@@ -68,7 +68,7 @@ function build(commit: string, folder: string): string | undefined {
   const compilerOptions = { noCheck: true, declaration: false };
   const config = JSON.stringify({ extends: './tsconfig.json', compilerOptions, include });
   writeFileSync(join(unfinished, 'product.json'), config);
-  run(unfinished, process.execPath, compiler, '-p', 'product.json');
+  runCommand(unfinished, process.execPath, compiler, '-p', 'product.json');
   renameSync(unfinished, folder);
   return undefined;
 }

@@ -8,9 +8,9 @@ import { basename, dirname, join, normalize } from 'node:path';
 import { countManualWords, manualWordsMax } from './manual-size.js';
 import { projectRoot } from './project-root.js';
 
-const codeBlock = /^```.*?^```/gms;
-const link = /\]\((?!https?:)([^)#]*)#?([^)]*)\)/g;
-const sourceFile = /`([\w./-]+\.ts)`/g;
+const codeBlockPattern = /^```.*?^```/gms;
+const linkPattern = /\]\((?!https?:)([^)#]*)#?([^)]*)\)/g;
+const sourceFilePattern = /`([\w./-]+\.ts)`/g;
 
 const files = execFileSync('git', ['ls-files', '-co', '--exclude-standard'], {
   cwd: projectRoot,
@@ -20,13 +20,13 @@ const files = execFileSync('git', ['ls-files', '-co', '--exclude-standard'], {
   .filter((file) => file !== '' && existsSync(join(projectRoot, file)));
 const names = new Set(files.map((file) => basename(file)));
 
-const read = (page: string): string => readFileSync(join(projectRoot, page), 'utf8');
+const readPage = (page: string): string => readFileSync(join(projectRoot, page), 'utf8');
 
 /** Lists the anchors that GitHub generates for the headings of a page. */
 function listAnchors(page: string): readonly string[] {
   const headings = [
-    ...read(page)
-      .replace(codeBlock, '')
+    ...readPage(page)
+      .replace(codeBlockPattern, '')
       .matchAll(/^#+ (.+)$/gm),
   ];
   return headings.map(([, text = '']) =>
@@ -44,16 +44,16 @@ function sourceFileExists(name: string, directory: string): boolean {
 }
 
 function checkPage(page: string): readonly string[] {
-  const text = read(page).replace(codeBlock, '');
+  const text = readPage(page).replace(codeBlockPattern, '');
   const directory = dirname(page);
-  const links = [...text.matchAll(link)].flatMap(([, path = '', anchor = '']) => {
+  const links = [...text.matchAll(linkPattern)].flatMap(([, path = '', anchor = '']) => {
     const target = path === '' ? page : normalize(join(directory, path));
     if (!existsSync(join(projectRoot, target)))
       return [`${page}: links to ${target}, which does not exist`];
     if (anchor === '' || listAnchors(target).includes(anchor)) return [];
     return [`${page}: links to ${target}#${anchor}, which is no heading there`];
   });
-  const sources = [...text.matchAll(sourceFile)]
+  const sources = [...text.matchAll(sourceFilePattern)]
     .filter(([, name = '']) => !sourceFileExists(name, directory))
     .map(([, name = '']) => `${page}: names ${name}, which does not exist`);
   return [...links, ...sources];
@@ -61,7 +61,7 @@ function checkPage(page: string): readonly string[] {
 
 const pages = files.filter((file) => file.endsWith('.md'));
 const problems = pages.flatMap(checkPage);
-const words = countManualWords(pages, read);
+const words = countManualWords(pages, readPage);
 if (words > manualWordsMax)
   problems.push(
     `the manual has ${words} words (limit ${manualWordsMax}): shorten it, or generate reference material`,

@@ -7,7 +7,7 @@ import { dirname, join, normalize, relative } from 'node:path';
 import { projectRoot } from './project-root.js';
 
 /** The layers, lowest first. A file may import from its own directory and from lower layers. */
-const floors: readonly (readonly string[])[] = [
+const layers: readonly (readonly string[])[] = [
   ['src/errors.ts', 'src/bytes.ts'],
   ['raft', 'proto', 'src/slots', 'src/observe', 'src/config'],
   ['src/auth'],
@@ -105,13 +105,13 @@ const rules: readonly Rule[] = [
 ];
 
 /** Request handlers may reach the log and the engine only through `shard/` and `meta/`. */
-const closed = {
+const restrictedImports = {
   from: ['src/router', 'src/api', 'src/resp'],
   to: ['raft', 'storage'],
 } as const;
 
 /** Tests and scripts may import anything. */
-const free = ['test', 'scripts'];
+const unrestrictedDirectories = ['test', 'scripts'];
 
 const bannedInRaft =
   /\b(async|await|Promise|Date|Math\.random|console|process|setTimeout|setInterval)\b/;
@@ -120,54 +120,54 @@ const bannedInRaft =
  * Lists the source files of a directory. The directory may be missing, because git does not track
  * empty ones.
  */
-function sources(folder: string): string[] {
+function listSourceFiles(folder: string): string[] {
   if (!existsSync(join(projectRoot, folder))) return [];
   return readdirSync(join(projectRoot, folder), { recursive: true, encoding: 'utf8' })
     .filter((name) => name.endsWith('.ts'))
     .map((name) => normalize(join(folder, name)));
 }
 
-function withoutComments(text: string): string {
+function stripComments(text: string): string {
   return text.replace(/\/\*[\s\S]*?\*\//g, '').replace(/\/\/.*$/gm, '');
 }
 
-function importsOf(file: string, text: string): string[] {
+function listImports(file: string, text: string): string[] {
   const found = [...text.matchAll(/(?:from|import)\s*\(?\s*'(\.[^']+)'/g)].map((m) => m[1] ?? '');
   return found.map((name) => normalize(join(dirname(file), name.replace(/\.js$/, '.ts'))));
 }
 
-const under = (file: string, place: string): boolean =>
+const isUnder = (file: string, place: string): boolean =>
   file === place || file.startsWith(`${place}/`);
 
 /** Returns the layer of the longest directory prefix that matches the file, or -1. */
-function floorOf(file: string): number {
-  const holders = floors.map((floor) => floor.filter((place) => under(file, place)));
+function findLayer(file: string): number {
+  const holders = layers.map((floor) => floor.filter((place) => isUnder(file, place)));
   const lengths = holders.map((places) => Math.max(0, ...places.map((place) => place.length)));
   const longest = Math.max(...lengths);
   return longest === 0 ? -1 : lengths.indexOf(longest);
 }
 
-function violation(file: string, target: string): string | undefined {
-  if (free.some((place) => under(file, place))) return undefined;
-  const rule = rules.find((candidate) => under(file, candidate.from));
+function findViolation(file: string, target: string): string | undefined {
+  if (unrestrictedDirectories.some((place) => isUnder(file, place))) return undefined;
+  const rule = rules.find((candidate) => isUnder(file, candidate.from));
   if (rule !== undefined) {
-    if (under(target, rule.from) || rule.may.some((place) => under(target, place)))
+    if (isUnder(target, rule.from) || rule.may.some((place) => isUnder(target, place)))
       return undefined;
     const may = rule.may.length === 0 ? 'nothing outside its folder' : rule.may.join(', ');
     return `${file} imports ${target}: ${rule.from} may import ${may}`;
   }
-  const [own, other] = [floorOf(file), floorOf(target)];
+  const [own, other] = [findLayer(file), findLayer(target)];
   if (own < 0) return `${file}: no floor is defined for this folder (scripts/check-layers.ts)`;
   const isClosed =
-    closed.from.some((place) => under(file, place)) &&
-    closed.to.some((place) => under(target, place));
-  const isOwn = own === other && folderOf(file, own) === folderOf(target, own);
+    restrictedImports.from.some((place) => isUnder(file, place)) &&
+    restrictedImports.to.some((place) => isUnder(target, place));
+  const isOwn = own === other && findLayerDirectory(file, own) === findLayerDirectory(target, own);
   if (!isClosed && other >= 0 && (isOwn || other < own)) return undefined;
   return `${file} imports ${target}, which is not below it (scripts/check-layers.ts)`;
 }
 
-function folderOf(file: string, floor: number): string | undefined {
-  return floors[floor]?.find((place) => under(file, place));
+function findLayerDirectory(file: string, floor: number): string | undefined {
+  return layers[floor]?.find((place) => isUnder(file, place));
 }
 
 /** Returns the files of the first import cycle found. Type-only imports count too. */
@@ -198,16 +198,16 @@ function checkLayers(): string[] {
   const problems: string[] = [];
   const graph = new Map<string, readonly string[]>();
   for (const file of ['raft', 'storage', 'proto', 'src', 'jepsen', 'scripts', 'test'].flatMap(
-    sources,
+    listSourceFiles,
   )) {
-    const text = withoutComments(readFileSync(join(projectRoot, file), 'utf8'));
-    const targets = importsOf(file, text);
+    const text = stripComments(readFileSync(join(projectRoot, file), 'utf8'));
+    const targets = listImports(file, text);
     graph.set(file, targets);
     for (const target of targets) {
-      const problem = violation(file, target);
+      const problem = findViolation(file, target);
       if (problem !== undefined) problems.push(problem);
     }
-    const banned = under(file, 'raft') ? bannedInRaft.exec(text) : null;
+    const banned = isUnder(file, 'raft') ? bannedInRaft.exec(text) : null;
     if (banned !== null)
       problems.push(`${file}: '${banned[0]}' is banned in raft/ (no I/O, clock or Promise)`);
   }

@@ -8,12 +8,12 @@ import { basename, join } from 'node:path';
 import { projectRoot } from './project-root.js';
 
 const page = 'docs/rules.md';
-const code = /\b[DR]\d{2}\b/g;
-const definition = /^\| ([DR]\d{2}) \| .+ \| `(.+)` \|$/gm;
-const testTitle = /\b(?:it|describe)\(\s*(['"`])((?:\\.|(?!\1)[\s\S])*?)\1/g;
+const ruleCodePattern = /\b[DR]\d{2}\b/g;
+const definitionPattern = /^\| ([DR]\d{2}) \| .+ \| `(.+)` \|$/gm;
+const testTitlePattern = /\b(?:it|describe)\(\s*(['"`])((?:\\.|(?!\1)[\s\S])*?)\1/g;
 
 /** Lists hand-written files only, because recorded data may contain such codes by chance. */
-function citingFiles(): readonly string[] {
+function listCitingFiles(): readonly string[] {
   const patterns = ['*.ts', '*.md', '*.txt', '*.proto', `:!${page}`, ':!test/data'];
   const listed = execFileSync('git', ['ls-files', '-co', '--exclude-standard', '--', ...patterns], {
     cwd: projectRoot,
@@ -22,19 +22,19 @@ function citingFiles(): readonly string[] {
   return listed.split('\n').filter((file) => file !== '' && existsSync(join(projectRoot, file)));
 }
 
-const codesIn = (text: string): readonly string[] => text.match(code) ?? [];
+const findRuleCodes = (text: string): readonly string[] => text.match(ruleCodePattern) ?? [];
 
 /** Finds the codes in `it` and `describe` titles. A Raft scenario's title is its file name. */
-function testedIn(file: string, text: string): readonly string[] {
-  if (file.startsWith('test/raft/scenarios/')) return codesIn(basename(file).toUpperCase());
+function findTestedCodes(file: string, text: string): readonly string[] {
+  if (file.startsWith('test/raft/scenarios/')) return findRuleCodes(basename(file).toUpperCase());
   if (!file.endsWith('.test.ts')) return [];
-  return [...text.matchAll(testTitle)].flatMap(([, , title = '']) => codesIn(title));
+  return [...text.matchAll(testTitlePattern)].flatMap(([, , title = '']) => findRuleCodes(title));
 }
 
 const problems: string[] = [];
 const defined = new Set<string>();
 for (const [, rule = '', file = ''] of readFileSync(join(projectRoot, page), 'utf8').matchAll(
-  definition,
+  definitionPattern,
 )) {
   if (defined.has(rule)) problems.push(`${page}: defines ${rule} twice`);
   if (!existsSync(join(projectRoot, file)))
@@ -44,10 +44,10 @@ for (const [, rule = '', file = ''] of readFileSync(join(projectRoot, page), 'ut
 
 const cited = new Set<string>();
 const tested = new Set<string>();
-for (const file of citingFiles()) {
+for (const file of listCitingFiles()) {
   const text = readFileSync(join(projectRoot, file), 'utf8');
-  for (const rule of testedIn(file, text)) tested.add(rule);
-  for (const rule of new Set(codesIn(text))) {
+  for (const rule of findTestedCodes(file, text)) tested.add(rule);
+  for (const rule of new Set(findRuleCodes(text))) {
     cited.add(rule);
     if (!defined.has(rule)) problems.push(`${file}: cites ${rule}, which ${page} does not define`);
   }

@@ -30,11 +30,11 @@ if (!(minutes >= 0) || !Number.isInteger(seed)) {
   process.exit(2);
 }
 
-const takeFeatures = await watchBlocks('/src/api/http2/');
+const collectCoverage = await watchBlocks('/src/api/http2/');
 const { checkInput } = await import('../test/api/http2/fuzzing/check-input.js');
 const { mutate } = await import('../test/api/http2/fuzzing/mutate.js');
 // Discard the coverage from module loading, so that it is not credited to the first input.
-await takeFeatures();
+await collectCoverage();
 
 const corpus = new Corpus();
 const screened = new Set<string>();
@@ -43,26 +43,26 @@ const output = join(projectRoot, '.build/http2-corpus.txt');
 let current: Buffer = Buffer.alloc(0);
 let executions = 0;
 
-async function execute(input: Buffer): Promise<void> {
+async function executeInput(input: Buffer): Promise<void> {
   current = input;
   executions += 1;
   await checkInput(input);
 }
 
-async function measure(input: Buffer): Promise<void> {
-  await execute(input);
-  corpus.offer(input, await takeFeatures());
+async function measureCoverage(input: Buffer): Promise<void> {
+  await executeInput(input);
+  corpus.offer(input, await collectCoverage());
 }
 
 /** Runs a batch, and measures its inputs individually only if the batch found new coverage. */
-async function screen(batch: readonly Buffer[]): Promise<void> {
-  for (const input of batch) await execute(input);
+async function screenBatch(batch: readonly Buffer[]): Promise<void> {
+  for (const input of batch) await executeInput(input);
   const before = screened.size;
-  for (const feature of await takeFeatures()) screened.add(withoutCount(feature));
-  if (screened.size > before) for (const input of batch) await measure(input);
+  for (const feature of await collectCoverage()) screened.add(withoutCount(feature));
+  if (screened.size > before) for (const input of batch) await measureCoverage(input);
 }
 
-function report(): void {
+function printProgress(): void {
   const essence = corpus.essence();
   writeInputs(output, essence);
   const { user, system } = process.cpuUsage();
@@ -80,15 +80,15 @@ process.on('uncaughtExceptionMonitor', () => {
 
 console.log(`seed ${seed}; the new corpus goes to ${output}`);
 mkdirSync(join(projectRoot, '.build'), { recursive: true });
-for (const input of readInputs(join(projectRoot, corpusPath))) await measure(input);
-const reports = setInterval(report, reportEveryMs);
-const pick = (): Buffer => random.pick(corpus.inputs) ?? current;
-const next = (): Buffer => mutate(pick(), pick(), random);
+for (const input of readInputs(join(projectRoot, corpusPath))) await measureCoverage(input);
+const reports = setInterval(printProgress, reportEveryMs);
+const pickInput = (): Buffer => random.pick(corpus.inputs) ?? current;
+const generateInput = (): Buffer => mutate(pickInput(), pickInput(), random);
 while (process.uptime() < 60 * minutes) {
-  await screen(Array.from({ length: batchLength }, next));
+  await screenBatch(Array.from({ length: batchLength }, generateInput));
   // Measuring single inputs finds shorter inputs and new hit counts, which a batch would hide.
-  await measure(next());
+  await measureCoverage(generateInput());
 }
 clearInterval(reports);
-report();
+printProgress();
 console.log('no input failed');

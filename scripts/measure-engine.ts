@@ -43,7 +43,7 @@ const loop = monitorEventLoopDelay({ resolution: 1 });
 let unmarked = 0;
 let rssMax = 0;
 
-function microseconds(since: number): number {
+function measureElapsedUs(since: number): number {
   return Math.round((performance.now() - since) * 1000);
 }
 
@@ -57,7 +57,7 @@ async function writeBatch(): Promise<void> {
   }
   const began = performance.now();
   await engine.write(batch, { sync: false });
-  batches.recordValue(microseconds(began));
+  batches.recordValue(measureElapsedUs(began));
   unmarked += batch.bytes;
   if (unmarked < markBytes) return;
   unmarked = 0;
@@ -65,7 +65,7 @@ async function writeBatch(): Promise<void> {
   mark.put(Buffer.from('applied'), Buffer.from(String(began)));
   const markBegan = performance.now();
   await engine.write(mark, { sync: true });
-  marks.recordValue(microseconds(markBegan));
+  marks.recordValue(measureElapsedUs(markBegan));
 }
 
 const began = performance.now();
@@ -82,20 +82,20 @@ while (performance.now() - began < seconds * 1000) {
 }
 loop.disable();
 
-const ms = (us: number): string => `${(us / 1000).toFixed(2)} ms`;
-const nanoseconds = (quantile: number): string => ms(loop.percentile(quantile) / 1000);
+const formatMs = (us: number): string => `${(us / 1000).toFixed(2)} ms`;
+const formatLoopDelay = (quantile: number): string => formatMs(loop.percentile(quantile) / 1000);
 const lines = [
   ['puts a second, asked for', String(putsPerSecond)],
   ['puts a second, done', String(Math.round((written * 1000) / (performance.now() - began)))],
-  ['a batch of 100, p50', ms(batches.getValueAtPercentile(50))],
-  ['a batch of 100, p99.9', ms(batches.getValueAtPercentile(99.9))],
-  ['a batch of 100, max', ms(batches.maxValue)],
-  ['a synced mark, p50', ms(marks.getValueAtPercentile(50))],
-  ['a synced mark, max', ms(marks.maxValue)],
-  ['event-loop delay, p50', nanoseconds(50)],
-  ['event-loop delay, p99', nanoseconds(99)],
-  ['event-loop delay, p99.9', nanoseconds(99.9)],
-  ['event-loop delay, max', ms(loop.max / 1000)],
+  ['a batch of 100, p50', formatMs(batches.getValueAtPercentile(50))],
+  ['a batch of 100, p99.9', formatMs(batches.getValueAtPercentile(99.9))],
+  ['a batch of 100, max', formatMs(batches.maxValue)],
+  ['a synced mark, p50', formatMs(marks.getValueAtPercentile(50))],
+  ['a synced mark, max', formatMs(marks.maxValue)],
+  ['event-loop delay, p50', formatLoopDelay(50)],
+  ['event-loop delay, p99', formatLoopDelay(99)],
+  ['event-loop delay, p99.9', formatLoopDelay(99.9)],
+  ['event-loop delay, max', formatMs(loop.max / 1000)],
   ['resident memory, max', `${Math.round(rssMax / 2 ** 20)} MiB`],
 ];
 for (const [name = '', value = ''] of lines) console.log(`${name.padEnd(28)}${value}`);

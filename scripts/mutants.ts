@@ -13,14 +13,14 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
 import { allMutants } from './mutants/all-mutants.js';
-import { mutantsPage } from './mutants/mutants-page.js';
+import { renderMutantsPage } from './mutants/mutants-page.js';
 import type { Check, Mutant } from './mutants/mutant.js';
-import { nameOf, runCheck, type CheckResult } from './mutants/run-check.js';
-import { Workplace } from './mutants/workplace.js';
+import { describeCheck, runCheck, type CheckResult } from './mutants/run-check.js';
+import { MutantWorkspace } from './mutants/workplace.js';
 import { projectRoot } from './project-root.js';
 
 /** Fraction of its mutants that a slice must catch. A full run must catch all. */
-const sliceShareMin = 0.9;
+const sliceCaughtFractionMin = 0.9;
 
 export interface MutantResult {
   readonly mutant: Mutant;
@@ -61,13 +61,13 @@ function readPlan(): Plan {
 function readSlice(text: string): { readonly share: number; readonly of: number } {
   const [, which = '', count = ''] = /^(rota|\d+)\/(\d+)$/.exec(text) ?? [];
   const of = Number(count);
-  const share = which === 'rota' ? commitNumber() % of : Number(which) - 1;
+  const share = which === 'rota' ? countCommits() % of : Number(which) - 1;
   if (!(share >= 0 && share < of)) throw new RangeError('--slice: 1/5 to 5/5, or rota/5');
   return { share, of };
 }
 
 /** Returns the number of commits, or 0 if there is no git history. */
-function commitNumber(): number {
+function countCommits(): number {
   try {
     const count = execFileSync('git', ['rev-list', '--count', 'HEAD'], { cwd: projectRoot });
     return Number(count.toString());
@@ -76,27 +76,31 @@ function commitNumber(): number {
   }
 }
 
-async function runMutant(mutant: Mutant, place: Workplace, plan: Plan): Promise<MutantResult> {
+async function runMutant(
+  mutant: Mutant,
+  place: MutantWorkspace,
+  plan: Plan,
+): Promise<MutantResult> {
   if (mutant.equivalent !== undefined) return { mutant, results: [] };
   const results = await place.with(mutant, async () => {
     const done: CheckResult[] = [];
     for (const check of mutant.checks) {
       done.push(await runCheck(check, place.folder));
-      if (!plan.allChecks && done.some(isCatch)) break;
+      if (!plan.allChecks && done.some(isDetection)) break;
     }
     return done;
   });
   return { mutant, results };
 }
 
-const isCatch = ({ caughtBy }: CheckResult): boolean => caughtBy !== undefined;
-const isCaught = ({ results }: MutantResult): boolean => results.some(isCatch);
+const isDetection = ({ caughtBy }: CheckResult): boolean => caughtBy !== undefined;
+const isCaught = ({ results }: MutantResult): boolean => results.some(isDetection);
 
-/** Processes a shared queue with parallel workers, each with its own `Workplace`. */
-async function inWorkers<T, R>(
+/** Processes a shared queue with parallel workers, each with its own `MutantWorkspace`. */
+async function mapInWorkers<T, R>(
   items: readonly T[],
-  places: readonly Workplace[],
-  work: (item: T, place: Workplace) => Promise<R>,
+  places: readonly MutantWorkspace[],
+  work: (item: T, place: MutantWorkspace) => Promise<R>,
 ): Promise<readonly R[]> {
   const results = new Map<number, R>();
   let next = 0;
@@ -115,30 +119,30 @@ async function inWorkers<T, R>(
  * Returns the checks that caught a mutant, limited to the part that ran. They must pass on
  * unmodified code.
  */
-function provingChecks(results: readonly MutantResult[]): readonly Check[] {
+function listDetectingChecks(results: readonly MutantResult[]): readonly Check[] {
   const proving = new Map<string, Check>();
   for (const { mutant, results: done } of results) {
     for (const [n, { caughtBy, seeds }] of done.entries()) {
       const check = mutant.checks[n];
       if (caughtBy === undefined || check === undefined) continue;
       const one = check.kind === 'sim' ? { ...check, seeds: seeds ?? check.seeds } : check;
-      const other = proving.get(keyOf(one));
+      const other = proving.get(buildCheckKey(one));
       if (other?.kind === 'sim' && one.kind === 'sim' && other.seeds >= one.seeds) continue;
-      proving.set(keyOf(one), one);
+      proving.set(buildCheckKey(one), one);
     }
   }
   return [...proving.values()];
 }
 
 /** Simulations with the same first seed share a key, because the longest run covers the others. */
-const keyOf = (check: Check): string =>
-  check.kind === 'sim' ? `sim ${check.seedFrom}` : nameOf(check);
+const buildCheckKey = (check: Check): string =>
+  check.kind === 'sim' ? `sim ${check.seedFrom}` : describeCheck(check);
 
-function print({ mutant, results }: MutantResult): void {
+function printResult({ mutant, results }: MutantResult): void {
   const { section, name, equivalent } = mutant;
   const head = `${section.padEnd(8)} ${name}`;
   if (equivalent !== undefined) console.log(`equal    ${head}`);
-  else if (results.some(isCatch)) console.log(`caught   ${head}`);
+  else if (results.some(isDetection)) console.log(`caught   ${head}`);
   else console.log(`SURVIVED ${head}`);
   for (const { caughtBy, ms } of results)
     console.log(`           ${(ms / 1000).toFixed(1)} s  ${caughtBy ?? '-'}`);
@@ -147,34 +151,40 @@ function print({ mutant, results }: MutantResult): void {
 async function main(): Promise<void> {
   const plan = readPlan();
   const count = Math.min(plan.workers, plan.mutants.length);
-  const places = Array.from({ length: count }, (_, n) => new Workplace(n));
+  const places = Array.from({ length: count }, (_, n) => new MutantWorkspace(n));
   try {
-    const results = await inWorkers(plan.mutants, places, async (mutant, place) => {
+    const results = await mapInWorkers(plan.mutants, places, async (mutant, place) => {
       const result = await runMutant(mutant, place, plan);
-      print(result);
+      printResult(result);
       return result;
     });
     const wrong = (
-      await inWorkers(provingChecks(results), places, async (check, place) => {
+      await mapInWorkers(listDetectingChecks(results), places, async (check, place) => {
         const { caughtBy } = await runCheck(check, place.folder);
-        return caughtBy === undefined ? [] : [`${nameOf(check)} fails by itself: ${caughtBy}`];
+        return caughtBy === undefined
+          ? []
+          : [`${describeCheck(check)} fails by itself: ${caughtBy}`];
       })
     ).flat();
-    conclude(plan, results, wrong);
+    reportConclusion(plan, results, wrong);
   } finally {
     for (const place of places) place.remove();
   }
 }
 
-function conclude(plan: Plan, results: readonly MutantResult[], wrong: readonly string[]): void {
+function reportConclusion(
+  plan: Plan,
+  results: readonly MutantResult[],
+  wrong: readonly string[],
+): void {
   const judged = results.filter(({ mutant }) => mutant.equivalent === undefined);
   const survivors = judged.filter((result) => !isCaught(result));
   for (const line of wrong) console.error(line);
   for (const { mutant } of survivors) console.error(`survived: ${mutant.name}: ${mutant.breaks}`);
   if (plan.isWhole && wrong.length === 0)
-    writeFileSync(join(projectRoot, 'docs/mutants.md'), mutantsPage(results));
+    writeFileSync(join(projectRoot, 'docs/mutants.md'), renderMutantsPage(results));
   const caught = judged.length - survivors.length;
-  const shareMin = plan.isWhole || plan.mutants.length === 1 ? 1 : sliceShareMin;
+  const shareMin = plan.isWhole || plan.mutants.length === 1 ? 1 : sliceCaughtFractionMin;
   const isGood = wrong.length === 0 && caught >= shareMin * judged.length;
   const bar = `the bar is ${Math.ceil(shareMin * judged.length)}`;
   console.log(

@@ -6,11 +6,11 @@
 import { existsSync, mkdirSync } from 'node:fs';
 import { delimiter, dirname, join } from 'node:path';
 import { projectRoot } from './project-root.js';
-import { runProgram, type Ended } from './run-program.js';
+import { runProgram, type ProcessResult } from './run-program.js';
 
 const versions = ['22.24.0', '24.24.0'];
 /** Directories under dist/test whose tests depend on Node.js APIs. */
-const folders = ['api', 'cli', 'config', 'observe', 'transport', 'wire'];
+const testDirectories = ['api', 'cli', 'config', 'observe', 'transport', 'wire'];
 /**
  * Repeats the flags of .mocharc.json, which cannot be used because it selects all tests. --exit is
  * needed because a failing test may leave a server running.
@@ -29,7 +29,7 @@ const mocha = [
 /** Number of output lines shown for a failure. */
 const tailLines = 60;
 
-interface Count {
+interface TestCounts {
   readonly passed: number;
   readonly failed: number;
 }
@@ -38,7 +38,7 @@ interface Count {
  * Installs a Node.js version from the npm registry, cached in .build. Rejects with the reason if it
  * is unavailable.
  */
-async function install(version: string): Promise<string> {
+async function installNode(version: string): Promise<string> {
   const { platform, arch } = process;
   if (platform !== 'linux' || arch !== 'x64')
     throw new Error(`only Node for linux-x64 is installed, this is ${platform}-${arch}`);
@@ -58,9 +58,13 @@ async function install(version: string): Promise<string> {
 }
 
 /** Runs the tests on one version, and adds the result of its finished demo. */
-async function testsOn(version: string, node: string, demo: Ended): Promise<Count> {
-  const specs = folders.map((folder) => `dist/test/${folder}/**/*.test.js`);
-  const tests = await runProgram([node, ...mocha, ...specs], environmentOf(node));
+async function runTestsOnVersion(
+  version: string,
+  node: string,
+  demo: ProcessResult,
+): Promise<TestCounts> {
+  const specs = testDirectories.map((folder) => `dist/test/${folder}/**/*.test.js`);
+  const tests = await runProgram([node, ...mocha, ...specs], buildEnvironment(node));
   for (const { code, output } of [demo, tests])
     if (code !== 0) console.log(output.trimEnd().split('\n').slice(-tailLines).join('\n'));
   const counted = (what: string): number =>
@@ -74,18 +78,21 @@ async function testsOn(version: string, node: string, demo: Ended): Promise<Coun
 }
 
 /** Returns an environment in which child processes also find this version of `node`. */
-function environmentOf(node: string): Readonly<Record<string, string>> {
+function buildEnvironment(node: string): Readonly<Record<string, string>> {
   return { PATH: [dirname(node), process.env['PATH']].join(delimiter) };
 }
 
-const running: Promise<Count>[] = [];
+const running: Promise<TestCounts>[] = [];
 for (const version of versions) {
   try {
-    const node = await install(version);
+    const node = await installNode(version);
     // Demos run sequentially because they use the same ports. Each version's tests overlap with the
     // next demo.
-    const demo = await runProgram([node, 'dist/src/cli/quorate.js', 'demo'], environmentOf(node));
-    running.push(testsOn(version, node, demo));
+    const demo = await runProgram(
+      [node, 'dist/src/cli/quorate.js', 'demo'],
+      buildEnvironment(node),
+    );
+    running.push(runTestsOnVersion(version, node, demo));
   } catch (error) {
     console.log(`skipped Node ${version}: ${error instanceof Error ? error.message : ''}`);
     // In CI, a skipped version counts as a failure.
@@ -93,6 +100,7 @@ for (const version of versions) {
   }
 }
 const counts = await Promise.all(running);
-const sum = (of: keyof Count): number => counts.reduce((total, count) => total + count[of], 0);
-console.log(`${sum('passed')} passed, ${sum('failed')} failed`);
-process.exitCode = sum('failed') === 0 ? 0 : 1;
+const sumCounts = (of: keyof TestCounts): number =>
+  counts.reduce((total, count) => total + count[of], 0);
+console.log(`${sumCounts('passed')} passed, ${sumCounts('failed')} failed`);
+process.exitCode = sumCounts('failed') === 0 ? 0 : 1;

@@ -66,7 +66,7 @@ async function writeInSession(endpoint: string): Promise<RecordedSession> {
 }
 
 /** Leaves a migration paused after some of its slots have moved. */
-async function leaveMigration(cluster: LocalCluster, client: QuorateClient): Promise<void> {
+async function leaveMigrationPaused(cluster: LocalCluster, client: QuorateClient): Promise<void> {
   const moves = [{ source: 2, target: 1, slots: [{ first: 9000, last: 10_999 }] }];
   const { issued } = await client.changeCluster({ kind: 'startMigrations', moves });
   const [id = 0] = (JSON.parse(issued) as { migrations: number[] }).migrations;
@@ -76,7 +76,7 @@ async function leaveMigration(cluster: LocalCluster, client: QuorateClient): Pro
   await client.changeCluster({ kind: 'setMigration', id, action: 'pause', reason: 'recorded' });
 }
 
-async function record(checkout: string, directory: string): Promise<Recorded> {
+async function recordRelease(checkout: string, directory: string): Promise<Recorded> {
   const cluster = await LocalCluster.start({
     nodes: 1,
     shards: 2,
@@ -115,7 +115,7 @@ async function record(checkout: string, directory: string): Promise<Recorded> {
     await cluster.waitUntilReady(30_000);
     await writeAll(client, 'second-');
     await withRedis(cluster, (redis) => writeRedisValues(redis, 'second-'));
-    await leaveMigration(cluster, client);
+    await leaveMigrationPaused(cluster, client);
     const session = await writeInSession(endpoint);
     quorate('backup', 'create', join(directory, 'backup'), '--since', 'latest');
     const redis = await withRedis(cluster, readRedisEntries);
@@ -135,7 +135,7 @@ if (checkout === undefined || name === undefined)
   throw new Error('usage: node dist/scripts/record-release.js CHECKOUT NAME');
 const directory = mkdtempSync(join(tmpdir(), 'quorate-release-'));
 try {
-  const recorded = await record(checkout, directory);
+  const recorded = await recordRelease(checkout, directory);
   const folder = join(projectRoot, recordsFolder);
   mkdirSync(folder, { recursive: true });
   const archive = join(folder, `${name}.tar.gz`);

@@ -11,7 +11,7 @@ import { LocalCluster } from '../src/testing/local-cluster.js';
 import { printTable } from '../src/cli/output.js';
 import { parseAddress, type Address } from '../src/config/address.js';
 import { readSkips, skipFile } from './redis-suite/skips.js';
-import { redisSource } from './redis-suite/source.js';
+import { ensureRedisSource } from './redis-suite/source.js';
 import { runUnit, type Unit, type UnitRun } from './redis-suite/unit.js';
 
 /** `protocol` must run first, because `list` leaves configuration limits behind that break it. */
@@ -70,17 +70,17 @@ interface Options {
   readonly against?: Address;
 }
 
-const shortName = ({ name }: Unit): string => name.replace('type/', '');
+const formatShortName = ({ name }: Unit): string => name.replace('type/', '');
 
-function unitsIn(text: string): readonly Unit[] {
+function parseUnits(text: string): readonly Unit[] {
   return text.split(',').map((name) => {
-    const unit = units.find((each) => shortName(each) === name);
+    const unit = units.find((each) => formatShortName(each) === name);
     if (unit !== undefined) return unit;
-    throw new InvalidArgumentError(`must be some of ${units.map(shortName).join(',')}.`);
+    throw new InvalidArgumentError(`must be some of ${units.map(formatShortName).join(',')}.`);
   });
 }
 
-function addressIn(text: string): Address {
+function parseAddressOption(text: string): Address {
   const address = parseAddress(text);
   if (address !== undefined) return address;
   throw new InvalidArgumentError('must be HOST:PORT.');
@@ -102,7 +102,7 @@ async function withCluster(use: (address: Address) => Promise<void>): Promise<vo
       flags,
     });
     try {
-      await use(addressIn(cluster.node(1).redisAddress ?? ''));
+      await use(parseAddressOption(cluster.node(1).redisAddress ?? ''));
       cluster.assertRunning();
     } finally {
       await cluster.stop();
@@ -113,7 +113,7 @@ async function withCluster(use: (address: Address) => Promise<void>): Promise<vo
 }
 
 /** Summarizes the number of skipped tests per reason. */
-function reasonsOf({ skipped }: UnitRun, skips: ReadonlyMap<string, string>): string {
+function summarizeSkipReasons({ skipped }: UnitRun, skips: ReadonlyMap<string, string>): string {
   const counts = new Map<string, number>();
   for (const name of skipped) {
     const reason = skips.get(name) ?? 'not chosen';
@@ -122,14 +122,14 @@ function reasonsOf({ skipped }: UnitRun, skips: ReadonlyMap<string, string>): st
   return [...counts].map(([reason, count]) => `${count}: ${reason}`).join('\n');
 }
 
-function report(runs: readonly UnitRun[], skips: ReadonlyMap<string, string>): void {
+function printReport(runs: readonly UnitRun[], skips: ReadonlyMap<string, string>): void {
   printTable(
     ['unit', 'passed', 'failed', 'skipped'],
     runs.map((run) => [
-      shortName(run.unit),
+      formatShortName(run.unit),
       String(run.passed.length),
       String(run.failed),
-      reasonsOf(run, skips),
+      summarizeSkipReasons(run, skips),
     ]),
   );
   const passed = runs.reduce((sum, run) => sum + run.passed.length, 0);
@@ -139,7 +139,7 @@ function report(runs: readonly UnitRun[], skips: ReadonlyMap<string, string>): v
 }
 
 /** Reports on the tests in the skip list. A test that passes should be removed from the list. */
-function reportListed(runs: readonly UnitRun[], skips: ReadonlyMap<string, string>): void {
+function reportSkipListTests(runs: readonly UnitRun[], skips: ReadonlyMap<string, string>): void {
   const passed = new Set(runs.flatMap((run) => run.passed));
   for (const name of passed) console.log(`passes: ${name}`);
   console.log(`${passed.size} of ${skips.size} checks in ${skipFile} pass: remove them there`);
@@ -153,9 +153,9 @@ const {
   against,
 } = new Command('redis-suite')
   .description("Runs Redis' own tests against a new Quorate cluster.")
-  .option('--only <units>', units.map(shortName).join(','), unitsIn)
+  .option('--only <units>', units.map(formatShortName).join(','), parseUnits)
   .option('--listed', 'run only the checks that are skipped otherwise, and name those that pass')
-  .option('--against <host:port>', 'another server; all its data is deleted', addressIn)
+  .option('--against <host:port>', 'another server; all its data is deleted', parseAddressOption)
   .option('--verbose', 'print what the tests print')
   .parse()
   .opts<Options>();
@@ -173,13 +173,13 @@ async function runUnits(source: string, { host, port }: Address): Promise<void> 
     if (listed !== true) for (const problem of run.problems) console.log(problem);
     runs.push(run);
   }
-  (listed === true ? reportListed : report)(runs, skips);
+  (listed === true ? reportSkipListTests : printReport)(runs, skips);
 }
 
 async function main(): Promise<void> {
   let source;
   try {
-    source = await redisSource();
+    source = await ensureRedisSource();
   } catch (error) {
     const reason = error instanceof Error ? error.message.trim() : String(error);
     // In CI, a run that has checked nothing must not pass.

@@ -2,7 +2,7 @@
 import { spawn } from 'node:child_process';
 import { projectRoot } from './project-root.js';
 
-export interface Ended {
+export interface ProcessResult {
   readonly code: number;
   /** Standard output and standard error, interleaved. */
   readonly output: string;
@@ -16,7 +16,7 @@ export function runProgram(
   [program, ...args]: readonly [string, ...string[]],
   environment: Readonly<Record<string, string | undefined>> = {},
   onOutput?: (text: string) => void,
-): Promise<Ended> {
+): Promise<ProcessResult> {
   return new Promise((resolve, reject) => {
     const child = spawn(program, args, {
       cwd: projectRoot,

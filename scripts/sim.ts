@@ -51,23 +51,23 @@ function readArguments(): SimArguments {
   const kind = simKinds.find(({ name }) => name === values.kind);
   if (kind === undefined)
     throw new RangeError(`--kind must be one of ${simKinds.map(({ name }) => name).join(', ')}`);
-  const minutes = wholeNumber('--minutes', values.minutes, 0);
+  const minutes = parseInteger('--minutes', values.minutes, 0);
   const seeds = values.seeds ?? (minutes > 0 ? '1000000' : '1000');
   return {
     kind,
     minutes,
-    seeds: wholeNumber('--seeds', seeds, 1),
-    seedFrom: wholeNumber('--seed-from', values['seed-from'], 0),
-    seconds: wholeNumber('--seconds', values.seconds ?? String(kind.seconds), 1),
-    workers: values.twice ? 2 : wholeNumber('--workers', values.workers, 1),
-    failuresMax: wholeNumber('--failures', values.failures, 1),
+    seeds: parseInteger('--seeds', seeds, 1),
+    seedFrom: parseInteger('--seed-from', values['seed-from'], 0),
+    seconds: parseInteger('--seconds', values.seconds ?? String(kind.seconds), 1),
+    workers: values.twice ? 2 : parseInteger('--workers', values.workers, 1),
+    failuresMax: parseInteger('--failures', values.failures, 1),
     trace: values.trace,
     hashes: values.hashes,
     twice: values.twice,
   };
 }
 
-function wholeNumber(name: string, text: string, min: number): number {
+function parseInteger(name: string, text: string, min: number): number {
   const value = Number(text);
   if (!Number.isInteger(value) || value < min || value > 0xffff_ffff) {
     throw new RangeError(`${name} must be a whole number of at least ${min}, got ${text}`);
@@ -158,7 +158,7 @@ async function runTraced({ kind, seedFrom: seed, seconds }: SimArguments): Promi
   return result.failure === undefined;
 }
 
-async function runHere(args: SimArguments, report: Report): Promise<void> {
+async function runInProcess(args: SimArguments, report: Report): Promise<void> {
   const { kind, seconds } = args;
   for (let seed = args.seedFrom; seed < args.seedFrom + args.seeds && !report.isOver; seed++)
     report.add(await kind.run({ seed, seconds, traceLines: 0 }));
@@ -191,7 +191,7 @@ async function runInWorkers(args: SimArguments, report: Report): Promise<void> {
   await Promise.all(ended);
 }
 
-async function runShare(args: SimArguments, share: number): Promise<void> {
+async function runWorkerSeeds(args: SimArguments, share: number): Promise<void> {
   const { kind, seconds, seedFrom, seeds, workers, twice } = args;
   const [first, step] = twice ? [seedFrom, 1] : [seedFrom + share, workers];
   for (let seed = first; seed < seedFrom + seeds; seed += step) {
@@ -203,7 +203,7 @@ async function main(): Promise<void> {
   const args = readArguments();
   const share = process.env['QUORATE_SIM_SHARE'];
   if (share !== undefined) {
-    await runShare(args, Number(share));
+    await runWorkerSeeds(args, Number(share));
     process.disconnect?.();
     return;
   }
@@ -213,7 +213,7 @@ async function main(): Promise<void> {
   }
   const report = new Report(args);
   if (args.workers > 1) await runInWorkers(args, report);
-  else await runHere(args, report);
+  else await runInProcess(args, report);
   process.exitCode = (await report.conclude()) ? 0 : 1;
 }
 

@@ -13,15 +13,15 @@ import { Command, InvalidArgumentError, Option } from 'commander';
 import { LocalCluster } from '../src/testing/local-cluster.js';
 import { printTable } from '../src/cli/output.js';
 import { QuorateClient } from '../src/client/index.js';
-import { judge, sampleOfClients, sampleOfNode, type Sample } from './soak/figures.js';
+import { evaluateMetrics, sampleClients, sampleNode, type Sample } from './soak/figures.js';
 import {
-  censusArguments,
-  grownClasses,
-  takeCensus,
+  buildCensusArguments,
+  findGrownClasses,
+  captureCensus,
   type Census,
   type ClassGrowth,
 } from './soak/heap-census.js';
-import type { LoadReport, Order, WorkerOptions } from './soak/load-worker.js';
+import type { LoadReport, ControlMessage, WorkerOptions } from './soak/load-worker.js';
 
 /** Small files and caches reach their limits long before the last third of the run. */
 const flags = {
@@ -46,7 +46,7 @@ const pausedMsMax = 60_000;
 /** Minimum number of writes between two heap censuses. */
 const writesMin = 1000;
 
-class Soak {
+class SoakTest {
   private readonly cluster: LocalCluster;
   private readonly worker: ChildProcess;
   private readonly client: QuorateClient;
@@ -64,11 +64,11 @@ class Soak {
     const options: WorkerOptions = { endpoints, cycleMs: runMs / cycles };
     const program = join(import.meta.dirname, `soak/load-worker${extname(import.meta.filename)}`);
     this.worker = fork(program, [JSON.stringify(options)], {
-      execArgv: [...process.execArgv, ...censusArguments(folder)],
+      execArgv: [...process.execArgv, ...buildCensusArguments(folder)],
     });
     this.worker.on('message', (report: LoadReport) => {
       this.last = report;
-      if (!this.isPaused) this.keep(clients, sampleOfClients(report));
+      if (!this.isPaused) this.keep(clients, sampleClients(report));
     });
   }
 
@@ -104,8 +104,7 @@ class Soak {
       }
       await sleep(1000);
       this.cluster.assertRunning();
-      for (const node of this.cluster.nodes)
-        this.keep(`node ${node.node}`, await sampleOfNode(node));
+      for (const node of this.cluster.nodes) this.keep(`node ${node.node}`, await sampleNode(node));
     }
     await moving;
   }
@@ -116,7 +115,7 @@ class Soak {
     else known.push(sample);
   }
 
-  private tell(order: Order): void {
+  private tell(order: ControlMessage): void {
     this.worker.send(order);
   }
 
@@ -136,7 +135,7 @@ class Soak {
       ({ node }) => [`node ${node}`, this.cluster.pid(node)] as const,
     );
     for (const [name, pid = 0] of [...pids, [clients, this.worker.pid] as const])
-      heaps.set(name, await takeCensus(pid, this.folder));
+      heaps.set(name, await captureCensus(pid, this.folder));
     await this.cluster.waitUntilReady(pausedMsMax);
     this.tell('resume');
     this.isPaused = false;
@@ -169,10 +168,10 @@ class Soak {
   }
 
   private judge(
-    before: Awaited<ReturnType<Soak['countObjects']>>,
-    after: Awaited<ReturnType<Soak['countObjects']>>,
+    before: Awaited<ReturnType<SoakTest['countObjects']>>,
+    after: Awaited<ReturnType<SoakTest['countObjects']>>,
   ): void {
-    const verdicts = [...this.samples].flatMap(([name, samples]) => judge(name, samples));
+    const verdicts = [...this.samples].flatMap(([name, samples]) => evaluateMetrics(name, samples));
     printTable(
       ['process', 'figure', 'floor before', 'floor at the end', 'highest', ''],
       verdicts.map(({ row }) => row),
@@ -184,8 +183,8 @@ class Soak {
       this.problems.push(`${writes} writes are too few for a result: run it for longer`);
     else
       for (const [name, census] of after.heaps)
-        for (const grown of grownClasses(before.heaps.get(name) ?? new Map(), census, writes))
-          this.problems.push(`${name}: ${sentenceOf(grown, writes)}`);
+        for (const grown of findGrownClasses(before.heaps.get(name) ?? new Map(), census, writes))
+          this.problems.push(`${name}: ${describeClassGrowth(grown, writes)}`);
     const { operations = 0, failures = 0, firstFailure = '' } = this.last ?? {};
     console.log(
       `${operations} operations, ${failures} failed; ${writes} writes between two counts`,
@@ -194,14 +193,18 @@ class Soak {
   }
 }
 
-function sentenceOf({ name, count, bytes }: ClassGrowth, writes: number): string {
+function describeClassGrowth({ name, count, bytes }: ClassGrowth, writes: number): string {
   return (
     `${count} more objects of ${name} after ${writes} writes, ` +
     `${(bytes / writes).toFixed(0)} bytes for each write`
   );
 }
 
-async function soakIn(folder: string, runMs: number, endpoint: string): Promise<readonly string[]> {
+async function runSoak(
+  folder: string,
+  runMs: number,
+  endpoint: string,
+): Promise<readonly string[]> {
   const heaps = join(folder, 'heaps');
   mkdirSync(heaps);
   const cluster = await LocalCluster.start({
@@ -211,9 +214,9 @@ async function soakIn(folder: string, runMs: number, endpoint: string): Promise<
     basePort: 0,
     startMsMax: 180_000,
     flags: { ...flags, http2: endpoint },
-    execArguments: [...process.execArgv, ...censusArguments(heaps)],
+    execArguments: [...process.execArgv, ...buildCensusArguments(heaps)],
   });
-  const soak = new Soak(cluster, heaps, runMs);
+  const soak = new SoakTest(cluster, heaps, runMs);
   try {
     return await soak.run(runMs);
   } finally {
@@ -222,7 +225,7 @@ async function soakIn(folder: string, runMs: number, endpoint: string): Promise<
   }
 }
 
-function minutesOf(text: string): number {
+function parseMinutes(text: string): number {
   const minutes = Number(text);
   if (minutes >= 1 && minutes <= 10_000) return minutes;
   throw new InvalidArgumentError('must be from 1 to 10000.');
@@ -230,14 +233,14 @@ function minutesOf(text: string): number {
 
 const { minutes, http2 } = new Command('soak')
   .description('Runs a cluster under full load, and fails if its use of any resource keeps rising.')
-  .option('--minutes <n>', 'duration of the run', minutesOf, 10)
+  .option('--minutes <n>', 'duration of the run', parseMinutes, 10)
   .addOption(new Option('--http2 <kind>', 'of the nodes').choices(['node', 'lean']).default('lean'))
   .parse()
   .opts<{ minutes: number; http2: string }>();
 
 const directory = mkdtempSync(join(tmpdir(), 'quorate-soak-'));
 try {
-  const problems = await soakIn(directory, minutes * 60_000, http2);
+  const problems = await runSoak(directory, minutes * 60_000, http2);
   for (const problem of problems) console.log(problem);
   const verdict = problems.length === 0 ? 'nothing rises' : `${problems.length} problems`;
   console.log(`${minutes} minutes at full load: ${verdict}`);

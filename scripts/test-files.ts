@@ -84,28 +84,31 @@ const assignments: readonly (readonly [FileTier, readonly string[]])[] = [
 
 const patterns = assignments.flatMap(([tier, names]) => names.map((name) => ({ tier, name })));
 
-const matches = (pattern: string, file: string): boolean =>
+const matchesPattern = (pattern: string, file: string): boolean =>
   pattern.endsWith('/') ? file.startsWith(pattern) : file === pattern;
 
-const rankOf = (file: string): number => patterns.findIndex(({ name }) => matches(name, file));
+const findPatternIndex = (file: string): number =>
+  patterns.findIndex(({ name }) => matchesPattern(name, file));
 
 /** Lists the sources, because `dist/` keeps the output of deleted files. */
 export function listTestFiles(): readonly string[] {
   return readdirSync(join(projectRoot, 'test'), { recursive: true, encoding: 'utf8' })
     .filter((path) => path.endsWith('.test.ts'))
     .map((path) => path.slice(0, -'.test.ts'.length))
-    .sort((one, other) => rankOf(one) - rankOf(other) || one.localeCompare(other));
+    .sort(
+      (one, other) => findPatternIndex(one) - findPatternIndex(other) || one.localeCompare(other),
+    );
 }
 
 export function listTier(tier: FileTier): readonly string[] {
-  return listTestFiles().filter((file) => patterns[rankOf(file)]?.tier === tier);
+  return listTestFiles().filter((file) => patterns[findPatternIndex(file)]?.tier === tier);
 }
 
 /** Reports each file that has no tier, and each pattern that matches no file. */
 export function findTierProblems(files: readonly string[]): readonly string[] {
-  const unused = patterns.filter(({ name }) => !files.some((file) => matches(name, file)));
+  const unused = patterns.filter(({ name }) => !files.some((file) => matchesPattern(name, file)));
   return [
-    ...files.filter((file) => rankOf(file) < 0).map((file) => `${file} has no tier`),
+    ...files.filter((file) => findPatternIndex(file) < 0).map((file) => `${file} has no tier`),
     ...unused.map(({ name }) => `${name} matches no test file`),
   ];
 }
@@ -117,4 +120,4 @@ export function filterBySource(files: readonly string[], text: RegExp): readonly
   );
 }
 
-export const compiledPath = (file: string): string => `dist/test/${file}.test.js`;
+export const toCompiledPath = (file: string): string => `dist/test/${file}.test.js`;

@@ -7,7 +7,7 @@ import { readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import ts from 'typescript';
 import { projectRoot } from './project-root.js';
-import { wordingProblems } from './wording.js';
+import { findWordingProblems } from './wording.js';
 
 const fileLinesMax = 600;
 const functionLinesMax = 70;
@@ -21,7 +21,7 @@ const bannedText: readonly (readonly [RegExp, string])[] = [
   [/this\.retries\(/, 'a retried test'],
 ];
 
-function tracked(): string[] {
+function listTrackedFiles(): string[] {
   const listed = execFileSync('git', ['ls-files', '-co', '--exclude-standard', '*.ts'], {
     cwd: projectRoot,
     encoding: 'utf8',
@@ -30,11 +30,11 @@ function tracked(): string[] {
 }
 
 /** Counts the lines that contain only a comment. */
-function commentLines(text: string): number {
+function countCommentLines(text: string): number {
   return text.split('\n').filter((line) => /^\s*(\/\/|\/\*|\*)/.test(line)).length;
 }
 
-function longFunctions(file: string, source: ts.SourceFile): string[] {
+function findLongFunctions(file: string, source: ts.SourceFile): string[] {
   const found: string[] = [];
   const visit = (node: ts.Node): void => {
     const isTestBody = file.startsWith('test/') || file.startsWith('jepsen/');
@@ -52,11 +52,14 @@ function longFunctions(file: string, source: ts.SourceFile): string[] {
   return found;
 }
 
-function check(file: string, shares: Map<string, { lines: number; comments: number }>): string[] {
+function checkFile(
+  file: string,
+  shares: Map<string, { lines: number; comments: number }>,
+): string[] {
   const text = readFileSync(join(projectRoot, file), 'utf8');
   const source = ts.createSourceFile(file, text, ts.ScriptTarget.Latest, true);
   const lines = text.split('\n').length;
-  const problems = [...longFunctions(file, source), ...wordingProblems(file, source)];
+  const problems = [...findLongFunctions(file, source), ...findWordingProblems(file, source)];
   if (lines > fileLinesMax)
     problems.push(`${file}: ${lines} lines (limit ${fileLinesMax}): split it by concept`);
   if (bannedNames.test(basename(file))) problems.push(`${file}: say what it is, not that it helps`);
@@ -70,14 +73,14 @@ function check(file: string, shares: Map<string, { lines: number; comments: numb
     const share = shares.get(folder) ?? { lines: 0, comments: 0 };
     shares.set(folder, {
       lines: share.lines + lines,
-      comments: share.comments + commentLines(text),
+      comments: share.comments + countCommentLines(text),
     });
   }
   return problems;
 }
 
 const shares = new Map<string, { lines: number; comments: number }>();
-const problems = tracked().flatMap((file) => check(file, shares));
+const problems = listTrackedFiles().flatMap((file) => checkFile(file, shares));
 for (const [folder, min] of commentShareMin) {
   const { lines, comments } = shares.get(folder) ?? { lines: 1, comments: 0 };
   if (comments / lines < min) {

@@ -2,7 +2,7 @@
  * Defines the parts of each test tier, and which of them may run in parallel. test/README.md
  * describes the tiers.
  */
-import { compiledPath, filterBySource, listTier } from './test-files.js';
+import { toCompiledPath, filterBySource, listTier } from './test-files.js';
 
 export interface Part {
   readonly name: string;
@@ -13,19 +13,23 @@ export interface Part {
 /** The rows of a stage run in parallel, and the parts of a row run sequentially. */
 export type Stage = readonly (readonly Part[])[];
 
-const script = (name: string, file: string, ...args: readonly string[]): Part => ({
+const defineScriptPart = (name: string, file: string, ...args: readonly string[]): Part => ({
   name,
   command: ['node', `dist/${file}.js`, ...args],
 });
 
 /** Static checks have no timeout, so they yield the CPU to the tests that run in parallel. */
-const check = (name: string): Part => ({
+const defineStaticCheck = (name: string): Part => ({
   name,
   command: ['nice', '-n', '10', 'npm', 'run', '--silent', name],
 });
 
 /** Runs test files in two worker processes, and prints the duration of each file. */
-function mocha(name: string, files: readonly string[], ...flags: readonly string[]): Part {
+function defineMochaPart(
+  name: string,
+  files: readonly string[],
+  ...flags: readonly string[]
+): Part {
   const parallel = ['--parallel', '--jobs', '2', '--require', './dist/test/support/file-times.js'];
   return {
     name,
@@ -34,7 +38,7 @@ function mocha(name: string, files: readonly string[], ...flags: readonly string
       'node_modules/mocha/bin/mocha.js',
       ...parallel,
       ...flags,
-      ...files.map(compiledPath),
+      ...files.map(toCompiledPath),
     ],
   };
 }
@@ -55,25 +59,25 @@ export const tiers = {
     [
       [
         {
-          ...mocha('tests', quickFiles, ...withoutRedisServer),
+          ...defineMochaPart('tests', quickFiles, ...withoutRedisServer),
           environment: { TEST_CASES: 'tenth' },
         },
       ],
-      [check('check:quick')],
+      [defineStaticCheck('check:quick')],
     ],
   ],
   full: [
     [
-      [check('check')],
-      [mocha('all-cases', [...listTier('full'), ...reducedFiles], ...withoutRedisServer)],
+      [defineStaticCheck('check')],
+      [defineMochaPart('all-cases', [...listTier('full'), ...reducedFiles], ...withoutRedisServer)],
     ],
   ],
-  integration: [[[mocha('integration', listTier('integration'))]]],
+  integration: [[[defineMochaPart('integration', listTier('integration'))]]],
   compat: [
-    [[mocha('compat', listTier('compat'))]],
+    [[defineMochaPart('compat', listTier('compat'))]],
     [
       [
-        mocha('redis-server', comparedFiles, ...withRedisServer),
+        defineMochaPart('redis-server', comparedFiles, ...withRedisServer),
         {
           name: 'redis-follower',
           command: [
@@ -81,24 +85,31 @@ export const tiers = {
             'node_modules/mocha/bin/mocha.js',
             '--require',
             './dist/test/resp/support/through-follower.js',
-            ...commandFiles.map(compiledPath),
+            ...commandFiles.map(toCompiledPath),
           ],
         },
       ],
-      [script('redis-suite', 'scripts/redis-suite', '--only', 'protocol,incr,keyspace,quit,hash')],
+      [
+        defineScriptPart(
+          'redis-suite',
+          'scripts/redis-suite',
+          '--only',
+          'protocol,incr,keyspace,quit,hash',
+        ),
+      ],
     ],
-    [[script('node-versions', 'scripts/node-versions')]],
+    [[defineScriptPart('node-versions', 'scripts/node-versions')]],
   ],
   faults: [
-    [[script('jepsen', 'jepsen/jepsen', '--smoke')]],
+    [[defineScriptPart('jepsen', 'jepsen/jepsen', '--smoke')]],
     // The soak test runs alone, because it needs a constant load throughout.
-    [[script('soak', 'scripts/soak', '--minutes', '3')]],
+    [[defineScriptPart('soak', 'scripts/soak', '--minutes', '3')]],
     // The mutants run alone: a check that starves and times out would count as a caught mutant.
-    [[script('mutants', 'scripts/mutants', '--slice', 'rota/8')]],
+    [[defineScriptPart('mutants', 'scripts/mutants', '--slice', 'rota/8')]],
   ],
 } satisfies Readonly<Record<string, readonly Stage[]>>;
 
-const simulation = (name: string, flags: string): Part => ({
+const defineSimulation = (name: string, flags: string): Part => ({
   name,
   command: ['nice', '-n', '19', 'node', 'dist/scripts/sim.js', ...flags.split(' ')],
 });
@@ -109,7 +120,7 @@ const simulation = (name: string, flags: string): Part => ({
  * runs.
  */
 export const simulations: readonly Part[] = [
-  simulation('simulation', '--seeds 2000 --workers 2'),
-  simulation('nodes', '--kind node --seed-from 101 --seeds 160 --workers 2'),
-  simulation('determinism', '--kind node --seed-from 1 --seeds 20 --twice'),
+  defineSimulation('simulation', '--seeds 2000 --workers 2'),
+  defineSimulation('nodes', '--kind node --seed-from 101 --seeds 160 --workers 2'),
+  defineSimulation('determinism', '--kind node --seed-from 1 --seeds 20 --twice'),
 ];

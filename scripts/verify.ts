@@ -12,7 +12,7 @@ import { simulations, tiers, type Part, type Stage } from './tiers.js';
 /** Number of output lines shown for a failed part. */
 const tailLines = 150;
 /** Matches the line that reports a test file's duration. */
-const fileTime = /^ *\d+\.\d s {2}\S+$/;
+const fileDurationPattern = /^ *\d+\.\d s {2}\S+$/;
 const logDirectory = join(projectRoot, '.build/logs');
 
 const total = { passed: 0, failed: 0, skipped: 0 };
@@ -36,20 +36,20 @@ async function runPart({ name, command, environment }: Part, isLive: boolean): P
   total.passed += Number(passed);
   total.failed += failures;
   total.skipped += Number(skipped);
-  const told = lines.filter((line) => !fileTime.test(line));
+  const told = lines.filter((line) => !fileDurationPattern.test(line));
   if (failures > 0 && !isLive) console.log(told.slice(-tailLines).join('\n'));
   const seconds = Math.round((performance.now() - begunAt) / 1000);
   console.log(`${failures === 0 ? 'ok    ' : 'FAILED'} ${name}, ${seconds} s: ${last}`);
 }
 
 const { quick, ...slower } = tiers;
-const partsOf = (stages: readonly Stage[]): readonly Part[] => stages.flat(2);
-const allParts = [...partsOf(Object.values(tiers).flat()), ...simulations];
+const flattenStages = (stages: readonly Stage[]): readonly Part[] => stages.flat(2);
+const allParts = [...flattenStages(Object.values(tiers).flat()), ...simulations];
 
 function parseSelection(names: string): readonly Part[] {
   const byName = new Map<string, readonly Part[]>([
     ...allParts.map((part) => [part.name, [part]] as const),
-    ...Object.entries(tiers).map(([name, stages]) => [name, partsOf(stages)] as const),
+    ...Object.entries(tiers).map(([name, stages]) => [name, flattenStages(stages)] as const),
   ]);
   return names.split(',').flatMap((name) => {
     const parts = byName.get(name);

@@ -1,17 +1,17 @@
 /** Finds wording that hides the actor: comments that begin with "Of", and banned words. */
 import ts from 'typescript';
 
-const ofComment = /(?:\/\/[ \t]*|\/\*[\s*]*)Of\b/g;
+const leadingOfPattern = /(?:\/\/[ \t]*|\/\*[\s*]*)Of\b/g;
 const bannedWords = /\b(?:nobody|whoever|just now|goes on|stands still|for ever)\b/i;
 const bannedInComment = new RegExp(`(?:\\/\\/|\\/\\*|^\\s*\\*).*(${bannedWords.source})`, 'i');
 
 /**
  * Returns the file, line and word of each problem. Test files are checked only for the "Of" rule.
  */
-export function wordingProblems(file: string, source: ts.SourceFile): readonly string[] {
+export function findWordingProblems(file: string, source: ts.SourceFile): readonly string[] {
   const at = (position: number): string =>
     `${file}:${source.getLineAndCharacterOfPosition(position).line + 1}`;
-  const problems = [...source.text.matchAll(ofComment)].map(
+  const problems = [...source.text.matchAll(leadingOfPattern)].map(
     ({ index, 0: { length } }) =>
       `${at(index + length - 1)}: a comment begins with 'Of': begin with a noun or a verb`,
   );

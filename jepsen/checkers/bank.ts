@@ -4,12 +4,12 @@
  */
 import type { Operation, Verdict } from '../../src/testing/history/history.js';
 import {
-  byKey,
+  groupByKey,
   describeOperation,
-  verdict,
+  buildVerdict,
   type Findings,
 } from '../../src/testing/history/findings.js';
-import { numberOf } from '../../src/testing/history/models.js';
+import { toNumber } from '../../src/testing/history/models.js';
 
 /**
  * Each key of the history is one bank, whose balances must add up to `total`. Reads and scans
@@ -19,22 +19,22 @@ export function checkBank(
   operations: readonly Operation[],
   { total, accounts }: { readonly total: number; readonly accounts: number },
 ): Verdict {
-  return verdict('bank', operations, (findings) => {
-    for (const ofKey of byKey(operations).values()) {
+  return buildVerdict('bank', operations, (findings) => {
+    for (const ofKey of groupByKey(operations).values()) {
       for (const look of ofKey) {
         const isLook = look.op === 'read' || look.op === 'scan';
-        if (isLook && look.status === 'ok') checkLook(look, { total, accounts }, findings);
+        if (isLook && look.status === 'ok') checkBalanceRead(look, { total, accounts }, findings);
       }
     }
   });
 }
 
-function checkLook(
+function checkBalanceRead(
   look: Operation,
   { total, accounts }: { readonly total: number; readonly accounts: number },
   findings: Findings,
 ): void {
-  const balances = balancesOf(look);
+  const balances = parseBalances(look);
   const sum = balances.reduce((all, [, balance]) => all + balance, 0);
   const below = balances.find(([, balance]) => balance < 0);
   const where = `${describeOperation(look)} at ${(look.callNs / 1e6).toFixed(1)} ms`;
@@ -44,13 +44,13 @@ function checkLook(
   else if (below !== undefined) findings.found([`account ${below[0]} is below zero: ${where}`]);
 }
 
-function balancesOf({ output, key }: Operation): readonly (readonly [string, number])[] {
+function parseBalances({ output, key }: Operation): readonly (readonly [string, number])[] {
   if (typeof output !== 'object' || output === null)
     throw new RangeError(`bank ${key}: balances were expected`);
   const pairs: readonly unknown[] = Array.isArray(output) ? output : Object.entries(output);
   return pairs.map((pair) => {
     if (!Array.isArray(pair) || pair.length !== 2)
       throw new RangeError(`bank ${key}: pairs of account and balance were expected`);
-    return [String(pair[0]), numberOf(pair[1])];
+    return [String(pair[0]), toNumber(pair[1])];
   });
 }

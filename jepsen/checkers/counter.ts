@@ -5,35 +5,35 @@
  */
 import type { Operation, Verdict } from '../../src/testing/history/history.js';
 import {
-  byKey,
+  groupByKey,
   describeOperation,
-  verdict,
+  buildVerdict,
   type Findings,
 } from '../../src/testing/history/findings.js';
-import { numberOf } from '../../src/testing/history/models.js';
+import { toNumber } from '../../src/testing/history/models.js';
 
 export function checkCounter(operations: readonly Operation[]): Verdict {
-  return verdict('counter', operations, (findings) => {
-    for (const ofKey of byKey(operations).values()) checkOneCounter(ofKey, findings);
+  return buildVerdict('counter', operations, (findings) => {
+    for (const ofKey of groupByKey(operations).values()) checkOneCounter(ofKey, findings);
   });
 }
 
 function checkOneCounter(operations: readonly Operation[], findings: Findings): void {
   const adds = operations.filter(({ op, status }) => op === 'add' && status !== 'fail');
   const sure = adds.filter(({ status }) => status === 'ok');
-  const positive = (one: Operation): number => Math.max(0, numberOf(one.value));
-  const negative = (one: Operation): number => Math.min(0, numberOf(one.value));
-  const mustRise = new RunningSum(sure, ({ returnNs }) => returnNs, positive);
-  const mustFall = new RunningSum(sure, ({ returnNs }) => returnNs, negative);
-  const canRise = new RunningSum(adds, ({ callNs }) => callNs, positive);
-  const canFall = new RunningSum(adds, ({ callNs }) => callNs, negative);
+  const positive = (one: Operation): number => Math.max(0, toNumber(one.value));
+  const negative = (one: Operation): number => Math.min(0, toNumber(one.value));
+  const mustRise = new PrefixSums(sure, ({ returnNs }) => returnNs, positive);
+  const mustFall = new PrefixSums(sure, ({ returnNs }) => returnNs, negative);
+  const canRise = new PrefixSums(adds, ({ callNs }) => callNs, positive);
+  const canFall = new PrefixSums(adds, ({ callNs }) => callNs, negative);
   const told = operations.filter(
     ({ op, status, output }) => status === 'ok' && (op === 'read' || output !== undefined),
   );
   for (const one of told) {
-    const value = numberOf(one.output);
+    const value = toNumber(one.output);
     // The sum that an addition returns includes that addition.
-    const own = one.op === 'add' ? numberOf(one.value) : 0;
+    const own = one.op === 'add' ? toNumber(one.value) : 0;
     const least = mustRise.before(one.callNs) + canFall.upTo(one.returnNs) + Math.max(0, own);
     const most = canRise.upTo(one.returnNs) + mustFall.before(one.callNs) + Math.min(0, own);
     if (value >= least && value <= most) continue;
@@ -45,7 +45,7 @@ function checkOneCounter(operations: readonly Operation[], findings: Findings): 
 }
 
 /** Computes prefix sums of the operations' amounts, ordered by time. */
-class RunningSum {
+class PrefixSums {
   private readonly times: readonly number[];
   private readonly sums: readonly number[];
 

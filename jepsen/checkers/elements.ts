@@ -4,14 +4,14 @@
  */
 import type { Operation, Verdict } from '../../src/testing/history/history.js';
 import {
-  byKey,
+  groupByKey,
   describeOperation,
-  verdict,
+  buildVerdict,
   type Findings,
 } from '../../src/testing/history/findings.js';
-import { elementsOf } from '../../src/testing/history/models.js';
+import { extractElements } from '../../src/testing/history/models.js';
 
-const nameOf = (element: unknown): string => JSON.stringify(element);
+const serializeElement = (element: unknown): string => JSON.stringify(element);
 
 /** A successful read, with its elements as JSON strings in the order returned. */
 interface Read {
@@ -27,8 +27,8 @@ interface Read {
  * - An element whose insertion failed, or has not started, never appears.
  */
 export function checkSet(operations: readonly Operation[]): Verdict {
-  return verdict('set', operations, (findings) => {
-    for (const ofKey of byKey(operations).values()) checkElements(ofKey, 'add', findings);
+  return buildVerdict('set', operations, (findings) => {
+    for (const ofKey of groupByKey(operations).values()) checkElements(ofKey, 'add', findings);
   });
 }
 
@@ -37,8 +37,8 @@ export function checkSet(operations: readonly Operation[]): Verdict {
  * and appends respect real-time order.
  */
 export function checkAppend(operations: readonly Operation[]): Verdict {
-  return verdict('append', operations, (findings) => {
-    for (const ofKey of byKey(operations).values()) {
+  return buildVerdict('append', operations, (findings) => {
+    for (const ofKey of groupByKey(operations).values()) {
       const reads = checkElements(ofKey, 'append', findings);
       checkPrefixes(reads, findings);
       checkRealTimeOrder(ofKey, reads, findings);
@@ -46,12 +46,12 @@ export function checkAppend(operations: readonly Operation[]): Verdict {
   });
 }
 
-function readsOf(operations: readonly Operation[]): readonly Read[] {
+function collectReads(operations: readonly Operation[]): readonly Read[] {
   return operations
     .filter(({ op, status }) => op === 'read' && status === 'ok')
     .sort((a, b) => a.callNs - b.callNs)
     .map((operation) => {
-      const names = elementsOf(operation).map(nameOf);
+      const names = extractElements(operation).map(serializeElement);
       return { operation, names, present: new Set(names) };
     });
 }
@@ -61,14 +61,14 @@ function checkElements(
   op: 'add' | 'append',
   findings: Findings,
 ): readonly Read[] {
-  const reads = readsOf(operations);
+  const reads = collectReads(operations);
   const puts = operations.filter((one) => one.op === op);
-  const byName = new Map(puts.map((put) => [nameOf(put.value), put]));
+  const byName = new Map(puts.map((put) => [serializeElement(put.value), put]));
   for (const read of reads) checkOrigins(read, byName, findings);
   const acknowledged = puts.filter(({ status }) => status === 'ok');
   // Maps each element to the earliest operation that proves its presence: its acknowledged
   // insertion, or a read.
-  const sureFrom = new Map(acknowledged.map((put) => [nameOf(put.value), put]));
+  const sureFrom = new Map(acknowledged.map((put) => [serializeElement(put.value), put]));
   for (const { operation, names } of reads) {
     for (const name of names) {
       const known = sureFrom.get(name);
@@ -94,11 +94,16 @@ function checkOrigins(
   }
   for (const name of present) {
     const put = byName.get(name);
-    if (put === undefined) findings.found([`no client added ${name}: ${place(operation)}`]);
+    if (put === undefined)
+      findings.found([`no client added ${name}: ${describeOperationWithTime(operation)}`]);
     else if (put.status === 'fail')
-      findings.found([`${name} occurs although adding it failed: ${place(operation)}`]);
+      findings.found([
+        `${name} occurs although adding it failed: ${describeOperationWithTime(operation)}`,
+      ]);
     else if (put.callNs > operation.returnNs)
-      findings.found([`${name} was read before it was added: ${place(operation)}`]);
+      findings.found([
+        `${name} was read before it was added: ${describeOperationWithTime(operation)}`,
+      ]);
   }
 }
 
@@ -113,8 +118,8 @@ function checkPresence(
       if (proof.returnNs >= operation.callNs) break;
       if (present.has(name)) continue;
       findings.found([
-        `${name} is missing: ${place(operation)}`,
-        `  an earlier read has it: ${place(proof)}`,
+        `${name} is missing: ${describeOperationWithTime(operation)}`,
+        `  an earlier read has it: ${describeOperationWithTime(proof)}`,
       ]);
     }
   }
@@ -129,8 +134,8 @@ function checkPrefixes(reads: readonly Read[], findings: Findings): void {
     if (at < 0) continue;
     findings.found([
       `two orders: place ${at} holds ${names[at]} and ${longest.names[at]}`,
-      `  ${place(operation)}`,
-      `  ${place(longest.operation)}`,
+      `  ${describeOperationWithTime(operation)}`,
+      `  ${describeOperationWithTime(longest.operation)}`,
     ]);
   }
 }
@@ -148,7 +153,7 @@ function checkRealTimeOrder(
     [],
   );
   const appends = new Map(
-    operations.filter(({ op }) => op === 'append').map((one) => [nameOf(one.value), one]),
+    operations.filter(({ op }) => op === 'append').map((one) => [serializeElement(one.value), one]),
   );
   // Tracks the append with the latest call so far. No later element may have been acknowledged
   // before that call.
@@ -157,11 +162,13 @@ function checkRealTimeOrder(
     const append = appends.get(name);
     if (append === undefined) continue;
     if (append.status === 'ok' && latest !== undefined && append.returnNs < latest.callNs)
-      findings.found([`behind ${nameOf(latest.value)}, which was begun later: ${place(append)}`]);
+      findings.found([
+        `behind ${serializeElement(latest.value)}, which was begun later: ${describeOperationWithTime(append)}`,
+      ]);
     if (latest === undefined || append.callNs > latest.callNs) latest = append;
   }
 }
 
-function place(operation: Operation): string {
+function describeOperationWithTime(operation: Operation): string {
   return `${describeOperation(operation)} at ${(operation.callNs / 1e6).toFixed(1)} ms`;
 }

@@ -2,16 +2,16 @@
  * Checks the queue workload, in which each list gets one push and one pop, and is read at the end.
  */
 import type { Operation, Verdict } from '../../src/testing/history/history.js';
-import { byKey, describeOperation, verdict } from '../../src/testing/history/findings.js';
-import { elementsOf } from '../../src/testing/history/models.js';
+import { groupByKey, describeOperation, buildVerdict } from '../../src/testing/history/findings.js';
+import { extractElements } from '../../src/testing/history/models.js';
 
 /**
  * Checks that an acknowledged job was popped or is still in the list, unless the pop's outcome is
  * unknown, and that no job appears twice.
  */
 export function checkQueue(operations: readonly Operation[]): Verdict {
-  return verdict('queue', operations, (findings) => {
-    for (const [key, ofKey] of byKey(operations)) {
+  return buildVerdict('queue', operations, (findings) => {
+    for (const [key, ofKey] of groupByKey(operations)) {
       const push = ofKey.find(({ op }) => op === 'append');
       const pop = ofKey.find(({ op }) => op === 'pop');
       const read = ofKey.findLast(({ op, status }) => op === 'read' && status === 'ok');
@@ -20,7 +20,7 @@ export function checkQueue(operations: readonly Operation[]): Verdict {
         continue;
       }
       const popped = pop?.status === 'ok' && pop.output !== null ? [pop.output] : [];
-      const jobs = [...popped, ...elementsOf(read)];
+      const jobs = [...popped, ...extractElements(read)];
       const report = (what: string): void => {
         findings.found([`${key}: ${what}`, ...ofKey.map((one) => `  ${describeOperation(one)}`)]);
       };

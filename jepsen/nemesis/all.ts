@@ -1,42 +1,42 @@
 /** Lists every nemesis by name. */
-import { clockMinority, clockRate, clockStep } from './clock.js';
-import { damage } from './damage.js';
-import { diskError, diskFull, slowDisk } from './disk.js';
-import { kill } from './kill.js';
-import { largeSnapshot } from './large-snapshot.js';
-import { membership } from './membership.js';
-import { migrate } from './migrate.js';
+import { clockMinorityNemesis, clockRateNemesis, clockStepNemesis } from './clock.js';
+import { corruptionNemesis } from './damage.js';
+import { diskErrorNemesis, diskFullNemesis, slowDiskNemesis } from './disk.js';
+import { killNemesis } from './kill.js';
+import { largeSnapshotNemesis } from './large-snapshot.js';
+import { membershipNemesis } from './membership.js';
+import { migrationNemesis } from './migrate.js';
 import type { Nemesis } from './nemesis.js';
-import { partition } from './partition.js';
-import { pause } from './pause.js';
-import { power } from './power.js';
-import { snapshot } from './snapshot.js';
-import { suspend } from './suspend.js';
-import { transfer } from './transfer.js';
-import { loss, slow } from './bad-links.js';
+import { partitionNemesis } from './partition.js';
+import { pauseNemesis } from './pause.js';
+import { powerLossNemesis } from './power.js';
+import { snapshotNemesis } from './snapshot.js';
+import { suspendNemesis } from './suspend.js';
+import { leaderTransferNemesis } from './transfer.js';
+import { packetLossNemesis, slowNetworkNemesis } from './bad-links.js';
 
-const all: readonly Nemesis[] = [
-  kill,
-  pause,
-  suspend,
-  partition,
-  loss,
-  slow,
-  transfer,
-  migrate,
-  membership,
-  snapshot,
-  largeSnapshot,
-  power,
-  diskError,
-  diskFull,
-  slowDisk,
-  damage,
-  clockStep,
-  clockRate,
-  clockMinority,
+const allNemeses: readonly Nemesis[] = [
+  killNemesis,
+  pauseNemesis,
+  suspendNemesis,
+  partitionNemesis,
+  packetLossNemesis,
+  slowNetworkNemesis,
+  leaderTransferNemesis,
+  migrationNemesis,
+  membershipNemesis,
+  snapshotNemesis,
+  largeSnapshotNemesis,
+  powerLossNemesis,
+  diskErrorNemesis,
+  diskFullNemesis,
+  slowDiskNemesis,
+  corruptionNemesis,
+  clockStepNemesis,
+  clockRateNemesis,
+  clockMinorityNemesis,
 ];
 
 export const nemeses: ReadonlyMap<string, Nemesis> = new Map(
-  all.map((nemesis) => [nemesis.name, nemesis]),
+  allNemeses.map((nemesis) => [nemesis.name, nemesis]),
 );

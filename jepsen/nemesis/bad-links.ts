@@ -1,8 +1,8 @@
 /** Degrades the network with packet loss or very low bandwidth. */
 import { allLinks } from '../../src/testing/network/network.js';
-import { namesOf, type Nemesis } from './nemesis.js';
+import { formatNodeNames, type Nemesis } from './nemesis.js';
 
-export const loss: Nemesis = {
+export const packetLossNemesis: Nemesis = {
   name: 'loss',
   holdMs: [2000, 8000],
   gapMs: [2000, 8000],
@@ -21,7 +21,7 @@ export const loss: Nemesis = {
   },
 };
 
-export const slow: Nemesis = {
+export const slowNetworkNemesis: Nemesis = {
   name: 'slow',
   holdMs: [2000, 8000],
   gapMs: [2000, 8000],
@@ -33,7 +33,7 @@ export const slow: Nemesis = {
     await network.throttle(senders, rate);
     return {
       what: `only ${rate} kbit/s from`,
-      target: namesOf(senders),
+      target: formatNodeNames(senders),
       heal: () => network.throttle([], 0),
       verifyEffect: async () => (await network.countAffected()) > before,
     };

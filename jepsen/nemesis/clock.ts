@@ -7,38 +7,38 @@ import { readdirSync, writeFileSync } from 'node:fs';
 import { get } from 'node:http';
 import { join } from 'node:path';
 import {
-  attempt,
-  giveBack,
-  namesOf,
-  someLeader,
-  take,
+  tryRequest,
+  releaseNodes,
+  formatNodeNames,
+  pickRandomLeader,
+  reserveNodes,
   type Fault,
-  type Field,
+  type NemesisContext,
   type Nemesis,
 } from './nemesis.js';
 import type { Random } from '../random.js';
-import { sleep, within } from '../shell.js';
-import { bytes } from '../workloads/workload.js';
+import { sleep, pollUntil } from '../shell.js';
+import { encodeUtf8 } from '../workloads/workload.js';
 
-const steps = ['+7200', '-7200', '+45', '-45', '+2', '-2'] as const;
+const clockOffsets = ['+7200', '-7200', '+45', '-45', '+2', '-2'] as const;
 /**
  * A lease lasts 60 % of an election timeout. With the leader's clock rate at 0.85 and a follower's
  * at 1.2, the lease still expires before another node can be elected: 0.6 / 0.85 < 1 / 1.2.
  */
-const rates = [0.85, 0.9, 1.1, 1.2] as const;
+const clockRates = [0.85, 0.9, 1.1, 1.2] as const;
 
-const base = {
+const clockNemesisBase = {
   holdMs: [3000, 9000] as const,
   gapMs: [3000, 9000] as const,
   probe: () =>
     Promise.resolve(
-      library() === undefined ? 'no libfaketime (Debian package faketime)' : undefined,
+      findLibfaketime() === undefined ? 'no libfaketime (Debian package faketime)' : undefined,
     ),
   environmentOf: (folder: string, node: number): Readonly<Record<string, string>> => {
     setClock(folder, node, '+0');
     return {
-      LD_PRELOAD: library() ?? '',
-      FAKETIME_TIMESTAMP_FILE: clockFile(folder, node),
+      LD_PRELOAD: findLibfaketime() ?? '',
+      FAKETIME_TIMESTAMP_FILE: resolveClockFile(folder, node),
       FAKETIME_CACHE_DURATION: '1',
       // Only the wall clock jumps, because the kernel never sets the monotonic clock.
       FAKETIME_DONT_FAKE_MONOTONIC: '1',
@@ -47,17 +47,25 @@ const base = {
   },
 };
 
-export const clockStep: Nemesis = { ...base, name: 'clock-step', inject: step };
-export const clockRate: Nemesis = { ...base, name: 'clock-rate', inject: skew };
+export const clockStepNemesis: Nemesis = {
+  ...clockNemesisBase,
+  name: 'clock-step',
+  inject: injectClockStep,
+};
+export const clockRateNemesis: Nemesis = {
+  ...clockNemesisBase,
+  name: 'clock-rate',
+  inject: injectClockSkew,
+};
 /**
  * This fault runs exclusively, because another fault could make a second clock wrong, or leave no
  * majority.
  */
-export const clockMinority: Nemesis = {
-  ...base,
+export const clockMinorityNemesis: Nemesis = {
+  ...clockNemesisBase,
   name: 'clock-minority',
   isAlone: true,
-  inject: outvote,
+  inject: injectMinorityClockJump,
 };
 
 const aheadSeconds = 7200;
@@ -68,41 +76,44 @@ const ttlMs = 1_800_000;
  * Kills one voter of a shard, and transfers leadership to another voter whose clock is ahead. No
  * key may expire early.
  */
-async function outvote(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectMinorityClockJump(
+  field: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
   const { cluster, folder } = field;
   const { admin } = cluster;
-  const topology = await attempt(() => admin.topology());
+  const topology = await tryRequest(() => admin.topology());
   const shards = topology?.shards.filter(({ nodes }) => nodes.length >= 3) ?? [];
   if (shards.length === 0) return undefined;
   const { shardId, nodes } = random.pick(shards);
   const leader = (await cluster.leaders()).get(shardId);
   const followers = nodes.filter((node) => node !== leader && cluster.isRunning(node));
-  const taken = take(field, random.shuffled(followers), 2);
+  const taken = reserveNodes(field, random.shuffled(followers), 2);
   const [wrong, down] = taken;
   if (wrong === undefined || down === undefined) {
-    giveBack(field, taken);
+    releaseNodes(field, taken);
     return undefined;
   }
   // With 64 keys, every shard is likely to get some.
   const keys = Array.from({ length: 64 }, (_, n) => `ttl-${n}`);
   const puts = keys.map((key) =>
-    attempt(() => admin.put({ key: bytes(key), value: bytes(''), ttlMs })),
+    tryRequest(() => admin.put({ key: encodeUtf8(key), value: encodeUtf8(''), ttlMs })),
   );
   const stored = (await Promise.all(puts)).flatMap((reply, n) => (reply ? (keys[n] ?? []) : []));
   await cluster.kill(down);
   const wasOff = await stepClock(field, wrong, `+${aheadSeconds}`);
   const groups = (await cluster.status(wrong))?.groups;
   const toReplica = groups?.find(({ groupId }) => groupId === shardId)?.replicaId ?? 0;
-  const moved = await attempt(() =>
+  const moved = await tryRequest(() =>
     admin.transferLeader({ groupId: shardId, toReplica }, { timeoutMs: 5000 }),
   );
   return {
     what: `wall clock of the new leader of shard ${shardId} is ${aheadSeconds} s ahead, node ${down} is down:`,
-    target: namesOf([wrong]),
+    target: formatNodeNames([wrong]),
     heal: () => {
       setClock(folder, wrong, '+0');
       cluster.startNode(down);
-      giveBack(field, taken);
+      releaseNodes(field, taken);
       return Promise.resolve();
     },
     verifyEffect: async () => {
@@ -117,11 +128,11 @@ async function outvote(field: Field, random: Random): Promise<Fault | undefined>
  * succeeded.
  */
 async function checkKeys(
-  { cluster, violations }: Field,
+  { cluster, violations }: NemesisContext,
   keys: readonly string[],
 ): Promise<boolean> {
   const replies = await Promise.all(
-    keys.map((key) => attempt(() => cluster.admin.get({ key: bytes(key) }))),
+    keys.map((key) => tryRequest(() => cluster.admin.get({ key: encodeUtf8(key) }))),
   );
   const gone = replies.filter((reply) => reply !== undefined && reply.kv === undefined).length;
   if (gone > 0)
@@ -134,27 +145,31 @@ async function checkKeys(
 /**
  * Sets the offset of a node's clock in seconds, and returns whether the node reports the new time.
  */
-function stepClock({ cluster, folder }: Field, node: number, by: string): Promise<boolean> {
+function stepClock(
+  { cluster, folder }: NemesisContext,
+  node: number,
+  by: string,
+): Promise<boolean> {
   setClock(folder, node, by);
   const isOff = async (): Promise<boolean> => {
-    const shown = await wallClockOf(cluster.node(node).httpAddress);
+    const shown = await readWallClock(cluster.node(node).httpAddress);
     return shown !== undefined && Math.abs(shown - Date.now()) > (Math.abs(Number(by)) * 1000) / 2;
   };
-  return within(4000, isOff, 200);
+  return pollUntil(4000, isOff, 200);
 }
 
-async function step(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectClockStep(field: NemesisContext, random: Random): Promise<Fault | undefined> {
   const { folder } = field;
-  const [node] = take(field, await candidates(field, random), 1);
+  const [node] = reserveNodes(field, await listCandidateNodes(field, random), 1);
   if (node === undefined) return undefined;
-  const by = random.pick(steps);
+  const by = random.pick(clockOffsets);
   const wasOff = await stepClock(field, node, by);
   return {
     what: `wall clock steps by ${by} s`,
-    target: namesOf([node]),
+    target: formatNodeNames([node]),
     heal: () => {
       setClock(folder, node, '+0');
-      giveBack(field, [node]);
+      releaseNodes(field, [node]);
       return Promise.resolve();
     },
     verifyEffect: () => Promise.resolve(wasOff),
@@ -164,11 +179,11 @@ async function step(field: Field, random: Random): Promise<Fault | undefined> {
 /**
  * Restarts a node with a faster or slower clock, because the rate is fixed when a process starts.
  */
-async function skew(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectClockSkew(field: NemesisContext, random: Random): Promise<Fault | undefined> {
   const { cluster } = field;
-  const [node] = take(field, await candidates(field, random), 1);
+  const [node] = reserveNodes(field, await listCandidateNodes(field, random), 1);
   if (node === undefined) return undefined;
-  const rate = random.pick(rates);
+  const rate = random.pick(clockRates);
   await cluster.kill(node);
   cluster.startNode(
     node,
@@ -180,15 +195,15 @@ async function skew(field: Field, random: Random): Promise<Fault | undefined> {
       DONT_FAKE_MONOTONIC: '0',
     },
   );
-  await within(15_000, async () => (await cluster.status(node)) !== undefined, 100);
-  const measured = await measuredRate(field, node);
+  await pollUntil(15_000, async () => (await cluster.status(node)) !== undefined, 100);
+  const measured = await measureClockRate(field, node);
   return {
     what: `time runs at ${rate}`,
-    target: namesOf([node]),
+    target: formatNodeNames([node]),
     heal: async () => {
       await cluster.kill(node);
       cluster.startNode(node);
-      giveBack(field, [node]);
+      releaseNodes(field, [node]);
     },
     verifyEffect: () =>
       Promise.resolve(measured !== undefined && Math.abs(measured - rate) < Math.abs(1 - rate) / 2),
@@ -196,7 +211,10 @@ async function skew(field: Field, random: Random): Promise<Fault | undefined> {
 }
 
 /** Measures how fast the node's uptime grows relative to this process's clock. */
-async function measuredRate({ cluster }: Field, node: number): Promise<number | undefined> {
+async function measureClockRate(
+  { cluster }: NemesisContext,
+  node: number,
+): Promise<number | undefined> {
   const look = async (): Promise<readonly [number, number] | undefined> => {
     const reply = await cluster.status(node);
     return reply === undefined ? undefined : [reply.uptimeMs, performance.now()];
@@ -208,8 +226,11 @@ async function measuredRate({ cluster }: Field, node: number): Promise<number | 
   return (second[0] - first[0]) / (second[1] - first[1]);
 }
 
-async function candidates(field: Field, random: Random): Promise<readonly number[]> {
-  const leader = random.chance(0.6) ? await someLeader(field, random) : undefined;
+async function listCandidateNodes(
+  field: NemesisContext,
+  random: Random,
+): Promise<readonly number[]> {
+  const leader = random.chance(0.6) ? await pickRandomLeader(field, random) : undefined;
   const wanted = leader === undefined ? random.shuffled(field.nodes) : [leader];
   return wanted.filter((node) => field.cluster.isRunning(node));
 }
@@ -218,7 +239,7 @@ async function candidates(field: Field, random: Random): Promise<readonly number
  * Reads a node's wall clock from the Date header of an HTTP response. Returns undefined if the node
  * does not answer.
  */
-function wallClockOf(address: string): Promise<number | undefined> {
+function readWallClock(address: string): Promise<number | undefined> {
   return new Promise((resolve) => {
     const request = get(
       `http://${address}/healthz`,
@@ -235,26 +256,26 @@ function wallClockOf(address: string): Promise<number | undefined> {
   });
 }
 
-function clockFile(folder: string, node: number): string {
+function resolveClockFile(folder: string, node: number): string {
   return join(folder, `clock-${node}`);
 }
 
 function setClock(folder: string, node: number, offset: string): void {
-  writeFileSync(clockFile(folder, node), `${offset}\n`);
+  writeFileSync(resolveClockFile(folder, node), `${offset}\n`);
 }
 
 /** Finds libfaketime, which Debian installs in an architecture-specific directory. */
-function library(): string | undefined {
+function findLibfaketime(): string | undefined {
   const folders = ['/usr/lib', '/usr/local/lib'].flatMap((root) =>
-    readNames(root).map((name) => join(root, name, 'faketime')),
+    listDirectory(root).map((name) => join(root, name, 'faketime')),
   );
   const found = [...folders, '/usr/lib/faketime', '/usr/local/lib/faketime'].find((folder) =>
-    readNames(folder).includes('libfaketimeMT.so.1'),
+    listDirectory(folder).includes('libfaketimeMT.so.1'),
   );
   return found === undefined ? undefined : join(found, 'libfaketimeMT.so.1');
 }
 
-function readNames(folder: string): readonly string[] {
+function listDirectory(folder: string): readonly string[] {
   try {
     return readdirSync(folder);
   } catch {

@@ -16,12 +16,19 @@ import {
   writeFileSync,
 } from 'node:fs';
 import { join } from 'node:path';
-import { attempt, giveBack, take, type Fault, type Field, type Nemesis } from './nemesis.js';
+import {
+  tryRequest,
+  releaseNodes,
+  reserveNodes,
+  type Fault,
+  type NemesisContext,
+  type Nemesis,
+} from './nemesis.js';
 import type { Random } from '../random.js';
-import { sleep, within } from '../shell.js';
+import { sleep, pollUntil } from '../shell.js';
 
-const kinds = ['log flip', 'log tail', 'state flip', 'state flip', 'state tail'] as const;
-type Kind = (typeof kinds)[number];
+const corruptionKinds = ['log flip', 'log tail', 'state flip', 'state flip', 'state tail'] as const;
+type CorruptionKind = (typeof corruptionKinds)[number];
 /**
  * The time for other nodes to take over the killed node's leaderships, so that it is not asked for
  * a vote after losing part of its log.
@@ -29,39 +36,39 @@ type Kind = (typeof kinds)[number];
 const settleMs = 3000;
 const startMsMax = 20_000;
 
-export const damage: Nemesis = {
+export const corruptionNemesis: Nemesis = {
   name: 'damage',
   holdMs: [500, 2000],
   gapMs: [6000, 12_000],
   isAlone: true,
   probe: () => Promise.resolve(undefined),
-  inject,
+  inject: injectCorruption,
 };
 
-async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectCorruption(field: NemesisContext, random: Random): Promise<Fault | undefined> {
   const { cluster } = field;
-  if (!(await within(20_000, () => cluster.isAvailable(), 250))) return undefined;
-  const kind = random.pick(kinds);
-  const [node] = take(field, random.shuffled(field.nodes), 1);
+  if (!(await pollUntil(20_000, () => cluster.isAvailable(), 250))) return undefined;
+  const kind = random.pick(corruptionKinds);
+  const [node] = reserveNodes(field, random.shuffled(field.nodes), 1);
   if (node === undefined) return undefined;
   await cluster.kill(node);
   await sleep(settleMs);
   const kept = join(field.folder, `undamaged-${node}`);
   cpSync(cluster.node(node).directory, kept, { recursive: true });
-  const file = damageFile(cluster.node(node).directory, kind, random);
+  const file = corruptFile(cluster.node(node).directory, kind, random);
   cluster.allowExit(node, true);
   cluster.startNode(node);
-  const served = await within(startMsMax, async () => {
+  const served = await pollUntil(startMsMax, async () => {
     return !cluster.isRunning(node) || (await cluster.status(node)) !== undefined;
   });
-  if (served && cluster.isRunning(node)) await readEverything(field, node);
+  if (served && cluster.isRunning(node)) await readAllReplicas(field, node);
   return {
     what: `${kind} in ${file ?? 'no file'}`,
     target: `node ${node}, which ${cluster.isRunning(node) ? 'continues' : 'has stopped'}`,
     heal: async () => {
-      await bringBack(field, { node, kind, kept });
+      await recoverNode(field, { node, kind, kept });
       cluster.allowExit(node, false);
-      giveBack(field, [node]);
+      releaseNodes(field, [node]);
     },
     verifyEffect: () => Promise.resolve(file !== undefined),
   };
@@ -72,9 +79,13 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
  * node that still runs with damaged engine files is restored too, because a compaction would hit
  * the damage minutes later.
  */
-async function bringBack(
-  field: Field,
-  { node, kind, kept }: { readonly node: number; readonly kind: Kind; readonly kept: string },
+async function recoverNode(
+  field: NemesisContext,
+  {
+    node,
+    kind,
+    kept,
+  }: { readonly node: number; readonly kind: CorruptionKind; readonly kept: string },
 ): Promise<void> {
   const { cluster, violations } = field;
   if (cluster.isRunning(node) && kind.startsWith('state')) await cluster.kill(node);
@@ -90,8 +101,8 @@ async function bringBack(
     cluster.startNode(node);
   }
   rmSync(kept, { recursive: true, force: true });
-  const wanted = await commits(field);
-  const isLevel = await within(60_000, () => hasApplied(field, node, wanted), 250);
+  const wanted = await readCommitIndexes(field);
+  const isLevel = await pollUntil(60_000, () => hasApplied(field, node, wanted), 250);
   if (!isLevel) violations.push(`node ${node} did not catch up with the others after ${kind}`);
 }
 
@@ -99,14 +110,16 @@ async function bringBack(
  * Returns each group's highest commit index. All replicas are asked, because a group may have no
  * leader now.
  */
-async function commits({ cluster }: Field): Promise<ReadonlyMap<number, number>> {
+async function readCommitIndexes({
+  cluster,
+}: NemesisContext): Promise<ReadonlyMap<number, number>> {
   const groups = (await cluster.statuses()).flatMap((reply) => reply.groups);
   const rising = groups.toSorted((a, b) => a.commitIndex - b.commitIndex);
   return new Map(rising.map(({ groupId, commitIndex }) => [groupId, commitIndex]));
 }
 
 async function hasApplied(
-  { cluster }: Field,
+  { cluster }: NemesisContext,
   node: number,
   wanted: ReadonlyMap<number, number>,
 ): Promise<boolean> {
@@ -118,16 +131,16 @@ async function hasApplied(
 }
 
 /** Requests the hash of each of the node's replicas, which makes the node read all its data. */
-async function readEverything({ cluster }: Field, node: number): Promise<void> {
+async function readAllReplicas({ cluster }: NemesisContext, node: number): Promise<void> {
   const { clientAddress } = cluster.node(node);
   for (const { groupId } of (await cluster.status(node))?.groups ?? [])
-    await attempt(() =>
+    await tryRequest(() =>
       cluster.admin.replicaHash(clientAddress, { groupId }, { timeoutMs: 10_000 }),
     );
 }
 
 /** Damages one file and returns a description of it, or undefined if there is no suitable file. */
-function damageFile(directory: string, kind: Kind, random: Random): string | undefined {
+function corruptFile(directory: string, kind: CorruptionKind, random: Random): string | undefined {
   const folder = kind.startsWith('log') ? 'raft-log' : 'state';
   const wanted = kind.startsWith('log') ? /./ : /\.(sst|log)$|^MANIFEST/;
   const files = readdirSync(join(directory, folder), { recursive: true, encoding: 'utf8' })

@@ -6,18 +6,18 @@
 import { closeSync, existsSync, openSync, readFileSync, writeFileSync, writeSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
-import { compile, preloading } from '../native.js';
+import { compileNativeHelper, buildPreloadEnvironment } from '../native.js';
 import {
-  giveBack,
-  namesOf,
-  someLeader,
-  take,
+  releaseNodes,
+  formatNodeNames,
+  pickRandomLeader,
+  reserveNodes,
   type Fault,
-  type Field,
+  type NemesisContext,
   type Nemesis,
 } from './nemesis.js';
 import type { Random } from '../random.js';
-import { within } from '../shell.js';
+import { pollUntil } from '../shell.js';
 
 /** A node must exit within this time after its disk has failed. */
 const stopMsMax = 10_000;
@@ -26,10 +26,10 @@ const stopMsMax = 10_000;
  * Matches failed writes that a node may survive, because no acknowledgement depends on these files
  * (docs/architecture.md, "Failures").
  */
-export const harmless = /\/(topology|identity)\.json\.new failed$/;
+export const harmlessFailurePattern = /\/(topology|identity)\.json\.new failed$/;
 
 /** The fields of the control file that native/bad-disk.c reads. */
-export interface Badness {
+export interface DiskFaultSettings {
   readonly writeError: number;
   readonly syncError: number;
   readonly syncDelayUs: number;
@@ -37,127 +37,139 @@ export interface Badness {
   readonly left: number;
 }
 
-export const well: Badness = { writeError: 0, syncError: 0, syncDelayUs: 0, left: 0 };
+export const healthyDiskSettings: DiskFaultSettings = {
+  writeError: 0,
+  syncError: 0,
+  syncDelayUs: 0,
+  left: 0,
+};
 const { EIO, ENOSPC } = constants.errno;
 
 /** The setup that all disk nemeses share. */
-export const badDisk = {
-  probe: ({ folder }: { readonly folder: string }) => compile(folder, 'bad-disk'),
+export const diskNemesisBase = {
+  probe: ({ folder }: { readonly folder: string }) => compileNativeHelper(folder, 'bad-disk'),
   environmentOf: (folder: string, node: number, data: string) => {
-    steer(folder, node, well);
+    writeFaultSettings(folder, node, healthyDiskSettings);
     return {
-      ...preloading(folder, 'bad-disk'),
-      BAD_DISK_CONTROL: controlFile(folder, node),
+      ...buildPreloadEnvironment(folder, 'bad-disk'),
+      BAD_DISK_CONTROL: resolveControlFile(folder, node),
       BAD_DISK_DATA: data,
-      BAD_DISK_LOG: diaryFile(folder, node),
+      BAD_DISK_LOG: resolveShimLogFile(folder, node),
       // The shim cannot intercept I/O that goes through io_uring.
       UV_USE_IO_URING: '0',
     };
   },
 };
 
-export const diskError: Nemesis = {
-  ...badDisk,
+export const diskErrorNemesis: Nemesis = {
+  ...diskNemesisBase,
   name: 'disk-error',
   holdMs: [0, 2000],
   gapMs: [5000, 12_000],
   inject: (field, random) => {
     const onSync = random.chance(0.5);
     const left = random.pick([1, -1]);
-    const error = onSync ? { ...well, syncError: EIO, left } : { ...well, writeError: EIO, left };
-    return fail(field, random, error, `${onSync ? 'syncs' : 'writes'} fail (EIO)`);
+    const error = onSync
+      ? { ...healthyDiskSettings, syncError: EIO, left }
+      : { ...healthyDiskSettings, writeError: EIO, left };
+    return injectDiskFailure(field, random, error, `${onSync ? 'syncs' : 'writes'} fail (EIO)`);
   },
 };
 
-export const diskFull: Nemesis = {
-  ...badDisk,
+export const diskFullNemesis: Nemesis = {
+  ...diskNemesisBase,
   name: 'disk-full',
   holdMs: [0, 2000],
   gapMs: [5000, 12_000],
   inject: (field, random) =>
-    fail(field, random, { ...well, writeError: ENOSPC, left: -1 }, 'writes find no space (ENOSPC)'),
+    injectDiskFailure(
+      field,
+      random,
+      { ...healthyDiskSettings, writeError: ENOSPC, left: -1 },
+      'writes find no space (ENOSPC)',
+    ),
 };
 
-export const slowDisk: Nemesis = {
-  ...badDisk,
+export const slowDiskNemesis: Nemesis = {
+  ...diskNemesisBase,
   name: 'slow-disk',
   holdMs: [1000, 6000],
   gapMs: [2000, 8000],
-  inject: slowDown,
+  inject: injectSlowDisk,
 };
 
-async function slowDown(field: Field, random: Random): Promise<Fault | undefined> {
-  const [node] = take(field, await victims(field, random), 1);
+async function injectSlowDisk(field: NemesisContext, random: Random): Promise<Fault | undefined> {
+  const [node] = reserveNodes(field, await chooseVictims(field, random), 1);
   if (node === undefined) return undefined;
   const { folder } = field;
-  const before = touched(folder, node);
+  const before = countAffectedCalls(folder, node);
   const ms = random.pick([20, 100, 400]);
-  steer(folder, node, { ...well, syncDelayUs: ms * 1000 });
+  writeFaultSettings(folder, node, { ...healthyDiskSettings, syncDelayUs: ms * 1000 });
   return {
     what: `syncs take ${ms} ms`,
-    target: namesOf([node]),
+    target: formatNodeNames([node]),
     heal: () => {
-      steer(folder, node, well);
-      giveBack(field, [node]);
+      writeFaultSettings(folder, node, healthyDiskSettings);
+      releaseNodes(field, [node]);
       return Promise.resolve();
     },
-    verifyEffect: () => Promise.resolve(touched(folder, node) > before),
+    verifyEffect: () => Promise.resolve(countAffectedCalls(folder, node) > before),
   };
 }
 
-async function fail(
-  field: Field,
+async function injectDiskFailure(
+  field: NemesisContext,
   random: Random,
-  badness: Badness,
+  badness: DiskFaultSettings,
   what: string,
 ): Promise<Fault | undefined> {
-  const [node] = take(field, await victims(field, random), 1);
+  const [node] = reserveNodes(field, await chooseVictims(field, random), 1);
   if (node === undefined) return undefined;
   const { cluster, folder, violations } = field;
-  const before = touched(folder, node);
-  const toldBefore = failuresOf(folder, node).length;
-  const isHit = (): boolean => touched(folder, node) > before;
-  const failures = (): readonly string[] => failuresOf(folder, node).slice(toldBefore);
+  const before = countAffectedCalls(folder, node);
+  const toldBefore = readFailedCalls(folder, node).length;
+  const isHit = (): boolean => countAffectedCalls(folder, node) > before;
+  const failures = (): readonly string[] => readFailedCalls(folder, node).slice(toldBefore);
   cluster.allowExit(node, true);
-  steer(folder, node, badness);
+  writeFaultSettings(folder, node, badness);
   return {
     what,
-    target: namesOf([node]),
+    target: formatNodeNames([node]),
     heal: async () => {
-      await within(2000, isHit);
-      const mustStop = (): boolean => failures().some((line) => !harmless.test(line));
-      await within(mustStop() ? stopMsMax : 0, () => !cluster.isRunning(node));
+      await pollUntil(2000, isHit);
+      const mustStop = (): boolean => failures().some((line) => !harmlessFailurePattern.test(line));
+      await pollUntil(mustStop() ? stopMsMax : 0, () => !cluster.isRunning(node));
       if (mustStop() && cluster.isRunning(node))
         violations.push(
           `node ${node} continues although its disk failed: ${failures().join('; ')}`,
         );
-      steer(folder, node, well);
+      writeFaultSettings(folder, node, healthyDiskSettings);
       await cluster.kill(node);
       cluster.allowExit(node, false);
       cluster.startNode(node);
-      giveBack(field, [node]);
+      releaseNodes(field, [node]);
     },
     verifyEffect: () => Promise.resolve(isHit()),
   };
 }
 
-async function victims(field: Field, random: Random): Promise<readonly number[]> {
-  const leader = random.chance(0.5) ? await someLeader(field, random) : undefined;
+async function chooseVictims(field: NemesisContext, random: Random): Promise<readonly number[]> {
+  const leader = random.chance(0.5) ? await pickRandomLeader(field, random) : undefined;
   const wanted = leader === undefined ? random.shuffled(field.nodes) : [leader];
   return wanted.filter((node) => field.cluster.isRunning(node));
 }
 
-function diaryFile(folder: string, node: number): string {
+function resolveShimLogFile(folder: string, node: number): string {
   return join(folder, `bad-disk-${node}.txt`);
 }
 
 /** Returns the shim's log lines, each of which names a failed call and its file. */
-export function failuresOf(folder: string, node: number): readonly string[] {
-  const diary = diaryFile(folder, node);
+export function readFailedCalls(folder: string, node: number): readonly string[] {
+  const diary = resolveShimLogFile(folder, node);
   return existsSync(diary) ? readFileSync(diary, 'utf8').split('\n').filter(Boolean) : [];
 }
 
-function controlFile(folder: string, node: number): string {
+function resolveControlFile(folder: string, node: number): string {
   return join(folder, `bad-disk-${node}`);
 }
 
@@ -165,8 +177,8 @@ function controlFile(folder: string, node: number): string {
  * Updates the control file in place, because the node has it memory-mapped. The shim's counter of
  * affected calls is kept.
  */
-export function steer(folder: string, node: number, badness: Badness): void {
-  const path = controlFile(folder, node);
+export function writeFaultSettings(folder: string, node: number, badness: DiskFaultSettings): void {
+  const path = resolveControlFile(folder, node);
   const { writeError, syncError, syncDelayUs, left } = badness;
   const fields = new Int32Array([writeError, syncError, syncDelayUs, left]);
   writeFileSync(path, '', { flag: 'a' });
@@ -176,6 +188,6 @@ export function steer(folder: string, node: number, badness: Badness): void {
   closeSync(file);
 }
 
-function touched(folder: string, node: number): number {
-  return readFileSync(controlFile(folder, node)).readInt32LE(16);
+function countAffectedCalls(folder: string, node: number): number {
+  return readFileSync(resolveControlFile(folder, node)).readInt32LE(16);
 }

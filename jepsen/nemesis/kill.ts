@@ -1,29 +1,29 @@
 /** Kills a leader, a random node, a majority or all nodes with SIGKILL. */
 import {
-  giveBack,
-  namesOf,
-  someLeader,
-  take,
+  releaseNodes,
+  formatNodeNames,
+  pickRandomLeader,
+  reserveNodes,
   type Fault,
-  type Field,
+  type NemesisContext,
   type Nemesis,
 } from './nemesis.js';
 import type { Random } from '../random.js';
 
-const kinds = ['leader', 'leader', 'leader', 'any', 'any', 'any', 'majority', 'all'] as const;
+const targetKinds = ['leader', 'leader', 'leader', 'any', 'any', 'any', 'majority', 'all'] as const;
 
-export const kill: Nemesis = {
+export const killNemesis: Nemesis = {
   name: 'kill',
   holdMs: [0, 4000],
   gapMs: [4000, 12_000],
   probe: () => Promise.resolve(undefined),
-  inject,
+  inject: injectKill,
 };
 
-async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectKill(field: NemesisContext, random: Random): Promise<Fault | undefined> {
   const { cluster } = field;
-  const kind = random.pick(kinds);
-  const leader = kind === 'leader' ? await someLeader(field, random) : undefined;
+  const kind = random.pick(targetKinds);
+  const leader = kind === 'leader' ? await pickRandomLeader(field, random) : undefined;
   const others = random.shuffled(field.nodes);
   const count = {
     leader: 1,
@@ -31,16 +31,16 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
     majority: Math.floor(others.length / 2) + 1,
     all: others.length,
   };
-  const victims = take(field, leader === undefined ? others : [leader], count[kind]);
+  const victims = reserveNodes(field, leader === undefined ? others : [leader], count[kind]);
   if (victims.length === 0) return undefined;
   const ran = victims.filter((node) => cluster.isRunning(node));
   await Promise.all(victims.map((node) => cluster.kill(node)));
   return {
     what: `kill -9 (${kind})`,
-    target: namesOf(victims),
+    target: formatNodeNames(victims),
     heal: () => {
       for (const node of victims) cluster.startNode(node);
-      giveBack(field, victims);
+      releaseNodes(field, victims);
       return Promise.resolve();
     },
     verifyEffect: () => Promise.resolve(ran.length > 0),

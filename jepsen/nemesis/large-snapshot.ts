@@ -6,8 +6,15 @@ import { readFileSync } from 'node:fs';
 import { slotOf, type StatusReply } from '../../src/client/index.js';
 import { Ballast } from '../ballast.js';
 import type { Random } from '../random.js';
-import { within } from '../shell.js';
-import { giveBack, namesOf, take, type Fault, type Field, type Nemesis } from './nemesis.js';
+import { pollUntil } from '../shell.js';
+import {
+  releaseNodes,
+  formatNodeNames,
+  reserveNodes,
+  type Fault,
+  type NemesisContext,
+  type Nemesis,
+} from './nemesis.js';
 
 const shardMib = 256;
 const writtenMibPerSecond = 4;
@@ -15,7 +22,7 @@ const catchUpMsMax = 300_000;
 /** The prefix is a hash tag, so that all keys are in one shard. */
 const prefix = '{large}';
 
-export const largeSnapshot: Nemesis = {
+export const largeSnapshotNemesis: Nemesis = {
   name: 'large-snapshot',
   holdMs: [0, 1000],
   gapMs: [10_000, 30_000],
@@ -24,26 +31,33 @@ export const largeSnapshot: Nemesis = {
     Promise.resolve(
       typeof volumes === 'string' ? undefined : 'the volumes of power cuts are too small for it',
     ),
-  inject,
+  inject: injectLargeSnapshot,
 };
 
 /** Identifies the shard, its leader's node, and the node of the follower that is down. */
-interface Parties {
+interface SnapshotParticipants {
   readonly shard: number;
   readonly leader: number;
   readonly follower: number;
 }
 
-async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectLargeSnapshot(
+  field: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
   const { cluster } = field;
   const { slots } = await cluster.admin.topology({ timeoutMs: 45_000 });
   const slot = slotOf(Buffer.from(prefix));
   const shard = slots.find(({ first, last }) => slot >= first && slot <= last)?.shardId ?? 0;
   const leader = (await cluster.leaders()).get(shard);
   if (leader === undefined) return undefined;
-  const voters = (await replicaOn(field, leader, shard))?.voters ?? [];
+  const voters = (await readReplicaStatus(field, leader, shard))?.voters ?? [];
   if (voters.length < 3) return undefined;
-  const [follower] = take(field, random.shuffled(voters.filter((node) => node !== leader)), 1);
+  const [follower] = reserveNodes(
+    field,
+    random.shuffled(voters.filter((node) => node !== leader)),
+    1,
+  );
   if (follower === undefined) return undefined;
   await cluster.kill(follower);
   const ballast = new Ballast(cluster.admin, prefix, shardMib);
@@ -51,24 +65,27 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
   let snapshots = 0;
   return {
     what: `away for ${shardMib} MiB of shard ${shard}`,
-    target: namesOf([follower]),
+    target: formatNodeNames([follower]),
     heal: async () => {
       const done = new AbortController();
-      const returned = bringBack(field, { shard, leader, follower }).finally(() => {
+      const returned = restartFollower(field, { shard, leader, follower }).finally(() => {
         done.abort();
       });
       [snapshots] = await Promise.all([
         returned,
         ballast.overwrite(writtenMibPerSecond, done.signal),
       ]);
-      giveBack(field, [follower]);
+      releaseNodes(field, [follower]);
     },
     verifyEffect: () => Promise.resolve(snapshots > 0),
   };
 }
 
 /** Starts the follower, waits until it has caught up, and returns the number of snapshots that it installed. */
-async function bringBack(field: Field, { shard, leader, follower }: Parties): Promise<number> {
+async function restartFollower(
+  field: NemesisContext,
+  { shard, leader, follower }: SnapshotParticipants,
+): Promise<number> {
   const { cluster, violations } = field;
   const installed = (): number =>
     readFileSync(cluster.node(follower).logFile, 'utf8')
@@ -76,20 +93,20 @@ async function bringBack(field: Field, { shard, leader, follower }: Parties): Pr
       .filter((line) => line.includes('snapshot installed') && line.includes(`"group":${shard},`))
       .length;
   const before = installed();
-  const first = await replicaOn(field, leader, shard);
+  const first = await readReplicaStatus(field, leader, shard);
   let [last, silences] = [first, 0];
   cluster.startNode(follower);
   const hasCaughtUp = async (): Promise<boolean> => {
-    const own = await replicaOn(field, follower, shard);
+    const own = await readReplicaStatus(field, follower, shard);
     if (own?.restoring === false && own.appliedIndex >= (last?.commitIndex ?? Infinity))
       return true;
-    const now = await replicaOn(field, leader, shard);
+    const now = await readReplicaStatus(field, leader, shard);
     if (now === undefined) silences++;
     else last = now;
     return false;
   };
   const name = `large-snapshot: node ${follower} in shard ${shard}`;
-  if (!(await within(catchUpMsMax, hasCaughtUp, 500)))
+  if (!(await pollUntil(catchUpMsMax, hasCaughtUp, 500)))
     violations.push(`${name} has not caught up within ${catchUpMsMax} ms`);
   const snapshots = installed() - before;
   const terms = 1 + (last?.term ?? 0) - (first?.term ?? 0);
@@ -98,8 +115,8 @@ async function bringBack(field: Field, { shard, leader, follower }: Parties): Pr
   return snapshots;
 }
 
-async function replicaOn(
-  { cluster }: Field,
+async function readReplicaStatus(
+  { cluster }: NemesisContext,
   node: number,
   shard: number,
 ): Promise<StatusReply['groups'][number] | undefined> {

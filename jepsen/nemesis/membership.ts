@@ -1,45 +1,49 @@
 /** Changes Raft membership: replaces one replica of a shard, or drains and undrains a node. */
 import type { ShardInfo } from '../../src/client/index.js';
-import { attempt, type Fault, type Field, type Nemesis } from './nemesis.js';
+import { tryRequest, type Fault, type NemesisContext, type Nemesis } from './nemesis.js';
 import type { Random } from '../random.js';
 
 const timeoutMs = 5000;
 
-export const membership: Nemesis = {
+export const membershipNemesis: Nemesis = {
   name: 'membership',
   holdMs: [500, 6000],
   gapMs: [2000, 8000],
   probe: () => Promise.resolve(undefined),
-  inject: (field, random) => (random.chance(0.4) ? drain(field, random) : exchange(field, random)),
+  inject: (field, random) =>
+    random.chance(0.4) ? injectNodeDrain(field, random) : injectReplicaSwap(field, random),
 };
 
-async function drain(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectNodeDrain(field: NemesisContext, random: Random): Promise<Fault | undefined> {
   const { admin } = field.cluster;
   const node = random.pick(field.nodes);
-  const said = await attempt(() => admin.changeCluster({ kind: 'drain', node }, { timeoutMs }));
+  const said = await tryRequest(() => admin.changeCluster({ kind: 'drain', node }, { timeoutMs }));
   return {
     what: 'drain, then undrain',
     target: `node ${node}`,
     heal: async () => {
       // Undrain even if the drain timed out, because it may have been applied. If this request is
       // lost too, the final checks undrain the node.
-      await attempt(() => admin.changeCluster({ kind: 'undrain', node }, { timeoutMs }));
+      await tryRequest(() => admin.changeCluster({ kind: 'undrain', node }, { timeoutMs }));
     },
     verifyEffect: () => Promise.resolve(said?.changed === true),
   };
 }
 
 /** Adds a replica to a shard. Healing the fault removes one of the original replicas. */
-async function exchange(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectReplicaSwap(
+  field: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
   const { admin } = field.cluster;
-  const topology = await attempt(() => admin.topology({ timeoutMs }));
+  const topology = await tryRequest(() => admin.topology({ timeoutMs }));
   if (topology === undefined || topology.shards.length === 0) return undefined;
   const { shardId: shard, nodes }: ShardInfo = random.pick(topology.shards);
   const free = field.nodes.filter((node) => !nodes.includes(node));
   if (free.length === 0 || nodes.length === 0) return undefined;
   const [added, removed] = [random.pick(free), random.pick(nodes)];
   const change = (kind: string, node: number): Promise<{ changed: boolean } | undefined> =>
-    attempt(() => admin.changeCluster({ kind, shard, node }, { timeoutMs }));
+    tryRequest(() => admin.changeCluster({ kind, shard, node }, { timeoutMs }));
   const came = await change('addReplica', added);
   return {
     what: 'a replica added, another removed',

@@ -3,51 +3,51 @@
  * migrations.
  */
 import { slotOf, type MigrationInfo, type TopologyReply } from '../../src/client/index.js';
-import { attempt, type Fault, type Field, type Nemesis } from './nemesis.js';
+import { tryRequest, type Fault, type NemesisContext, type Nemesis } from './nemesis.js';
 import type { Random } from '../random.js';
-import { within } from '../shell.js';
+import { pollUntil } from '../shell.js';
 
 const timeoutMs = 5000;
-const kinds = ['whole', 'whole', 'cancelled', 'paused'] as const;
+const migrationKinds = ['whole', 'whole', 'cancelled', 'paused'] as const;
 /** Up to this many slots on each side of the key's slot migrate with it. */
 const neighboursMax = 30;
 
-export const migrate: Nemesis = {
+export const migrationNemesis: Nemesis = {
   name: 'migrate',
   holdMs: [200, 5000],
   gapMs: [500, 4000],
   probe: () => Promise.resolve(undefined),
-  inject,
+  inject: injectMigration,
 };
 
-async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectMigration(field: NemesisContext, random: Random): Promise<Fault | undefined> {
   const { admin } = field.cluster;
-  const topology = await attempt(() => admin.topology({ timeoutMs }));
-  const move = topology && moveOf(topology, field.keys(), random);
+  const topology = await tryRequest(() => admin.topology({ timeoutMs }));
+  const move = topology && chooseSlotMove(topology, field.keys(), random);
   if (move === undefined) return undefined;
-  const kind = random.pick(kinds);
-  const reply = await attempt(() =>
+  const kind = random.pick(migrationKinds);
+  const reply = await tryRequest(() =>
     admin.changeCluster({ kind: 'startMigrations', moves: [move] }, { timeoutMs }),
   );
-  const [id] = reply === undefined ? [] : issuedBy(reply.issued);
+  const [id] = reply === undefined ? [] : parseMigrationIds(reply.issued);
   const act = (action: string): Promise<unknown> =>
     admin.changeCluster({ kind: 'setMigration', id, action, reason: 'jepsen' }, { timeoutMs });
-  if (kind === 'paused' && id !== undefined) await attempt(() => act('pause'));
+  if (kind === 'paused' && id !== undefined) await tryRequest(() => act('pause'));
   const now = async (): Promise<MigrationInfo | undefined> =>
-    (await attempt(() => admin.topology({ timeoutMs })))?.migrations.find(
+    (await tryRequest(() => admin.topology({ timeoutMs })))?.migrations.find(
       ({ migrationId }) => migrationId === id,
     );
   let last: MigrationInfo | undefined;
   return {
     what: `migration (${kind})`,
-    target: `shard ${move.source} to ${move.target}, ${slotsIn(move)} slots`,
+    target: `shard ${move.source} to ${move.target}, ${countSlots(move)} slots`,
     heal: async () => {
       if (id === undefined) return;
       // Both requests are rejected if the migration has finished. The final checks resume a
       // migration that stays paused.
-      if (kind === 'cancelled') await attempt(() => act('cancel'));
-      if (kind === 'paused') await attempt(() => act('resume'));
-      await within(15_000, async () => {
+      if (kind === 'cancelled') await tryRequest(() => act('cancel'));
+      if (kind === 'paused') await tryRequest(() => act('resume'));
+      await pollUntil(15_000, async () => {
         last = (await now()) ?? last;
         return last !== undefined && last.endedMs > 0;
       });
@@ -56,18 +56,18 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
   };
 }
 
-interface Move {
+interface SlotMove {
   readonly source: number;
   readonly target: number;
   readonly slots: readonly { readonly first: number; readonly last: number }[];
 }
 
 /** Chooses the slot of a random active key, some neighbouring slots, and a target shard. */
-function moveOf(
+function chooseSlotMove(
   { slots, shards }: TopologyReply,
   keys: readonly string[],
   random: Random,
-): Move | undefined {
+): SlotMove | undefined {
   const slot = slotOf(Buffer.from(random.pick(keys)));
   const range = slots.find(({ first, last }) => slot >= first && slot <= last);
   const source = range?.shardId;
@@ -78,11 +78,11 @@ function moveOf(
   return { source, target: random.pick(targets), slots: [{ first, last }] };
 }
 
-function slotsIn({ slots }: Move): number {
+function countSlots({ slots }: SlotMove): number {
   return slots.reduce((sum, { first, last }) => sum + last - first + 1, 0);
 }
 
-function issuedBy(issued: string): readonly number[] {
+function parseMigrationIds(issued: string): readonly number[] {
   const { migrations = [] } = JSON.parse(issued) as { migrations?: number[] };
   return migrations;
 }

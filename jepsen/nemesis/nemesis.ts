@@ -9,7 +9,7 @@ import type { Random } from '../random.js';
 import type { Volumes } from '../volumes.js';
 
 /** The cluster and the shared state that a nemesis works with. */
-export interface Field {
+export interface NemesisContext {
   readonly cluster: LocalCluster;
   readonly network: Network;
   readonly nodes: readonly number[];
@@ -50,35 +50,42 @@ export interface Nemesis {
    * Returns the reason why this machine cannot inject the fault, or undefined if it can. Called
    * once, before the nodes start.
    */
-  probe(field: Pick<Field, 'folder'> & Surroundings): Promise<string | undefined>;
+  probe(field: Pick<NemesisContext, 'folder'> & NemesisSetupContext): Promise<string | undefined>;
   /**
    * Returns the environment variables that each node needs for this nemesis. The LD_PRELOAD values
    * of all nemeses are joined.
    */
   environmentOf?(folder: string, node: number, data: string): Readonly<Record<string, string>>;
   /** Injects one fault. Resolves with undefined if no suitable node is available now. */
-  inject(field: Field, random: Random): Promise<Fault | undefined>;
+  inject(field: NemesisContext, random: Random): Promise<Fault | undefined>;
 }
 
 /** The resources that exist before the nodes start. */
-export interface Surroundings {
+export interface NemesisSetupContext {
   readonly network: Network;
   readonly volumes: Volumes | string;
 }
 
 /** Reserves up to `count` of the candidates that have no active fault, in the given order. */
-export function take(field: Field, candidates: readonly number[], count: number): number[] {
+export function reserveNodes(
+  field: NemesisContext,
+  candidates: readonly number[],
+  count: number,
+): number[] {
   const free = candidates.filter((node) => !field.taken.has(node)).slice(0, count);
   for (const node of free) field.taken.add(node);
   return free;
 }
 
-export function giveBack(field: Field, nodes: readonly number[]): void {
+export function releaseNodes(field: NemesisContext, nodes: readonly number[]): void {
   for (const node of nodes) field.taken.delete(node);
 }
 
 /** Picks the leader of a random Raft group, or returns undefined if no group has one. */
-export async function someLeader(field: Field, random: Random): Promise<number | undefined> {
+export async function pickRandomLeader(
+  field: NemesisContext,
+  random: Random,
+): Promise<number | undefined> {
   const leaders = [...(await field.cluster.leaders()).values()];
   return leaders.length === 0 ? undefined : random.pick(leaders);
 }
@@ -87,7 +94,7 @@ export async function someLeader(field: Field, random: Random): Promise<number |
  * Sends a request that the cluster may reject or be unable to answer, and returns undefined in that
  * case. Such a failure is not an anomaly, but the fault then has no effect.
  */
-export async function attempt<T>(say: () => Promise<T>): Promise<T | undefined> {
+export async function tryRequest<T>(say: () => Promise<T>): Promise<T | undefined> {
   try {
     return await say();
   } catch (error) {
@@ -96,5 +103,5 @@ export async function attempt<T>(say: () => Promise<T>): Promise<T | undefined> 
   }
 }
 
-export const namesOf = (nodes: readonly number[]): string =>
+export const formatNodeNames = (nodes: readonly number[]): string =>
   nodes.map((node) => `node ${node}`).join(', ');

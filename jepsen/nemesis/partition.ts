@@ -2,31 +2,31 @@
  * Partitions the network: into two halves, in one direction only, into a ring, or by isolating a
  * leader.
  */
-import { someLeader, type Fault, type Field, type Nemesis } from './nemesis.js';
+import { pickRandomLeader, type Fault, type NemesisContext, type Nemesis } from './nemesis.js';
 import { allLinks, type Link } from '../../src/testing/network/network.js';
 import type { Random } from '../random.js';
 
-const kinds = ['half', 'half', 'one way', 'ring', 'leader alone', 'leader alone'] as const;
+const partitionKinds = ['half', 'half', 'one way', 'ring', 'leader alone', 'leader alone'] as const;
 
-export const partition: Nemesis = {
+export const partitionNemesis: Nemesis = {
   name: 'partition',
   holdMs: [1000, 8000],
   gapMs: [3000, 10_000],
   probe: ({ network }) => Promise.resolve(network.cannotCut),
-  inject,
+  inject: injectPartition,
 };
 
-async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectPartition(field: NemesisContext, random: Random): Promise<Fault | undefined> {
   const { network } = field;
-  const drawn = random.pick(kinds);
+  const drawn = random.pick(partitionKinds);
   // A ring of three nodes would cut no link.
   const kind = drawn === 'ring' && field.nodes.length < 4 ? 'half' : drawn;
-  const leader = kind === 'leader alone' ? await someLeader(field, random) : undefined;
+  const leader = kind === 'leader alone' ? await pickRandomLeader(field, random) : undefined;
   const order = random.shuffled(field.nodes);
   const first = leader ?? order[0];
   if (first === undefined) return undefined;
   const before = await network.countAffected();
-  const links = linksOf(kind, order, first, random);
+  const links = chooseLinksToCut(kind, order, first, random);
   await network.cut(links);
   return {
     what: `partition (${kind})`,
@@ -36,8 +36,8 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
   };
 }
 
-function linksOf(
-  kind: (typeof kinds)[number],
+function chooseLinksToCut(
+  kind: (typeof partitionKinds)[number],
   order: readonly number[],
   first: number,
   random: Random,

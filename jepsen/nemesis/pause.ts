@@ -1,43 +1,43 @@
 /** Pauses a process with SIGSTOP for 50 ms to 5 s, which resembles a long garbage collection. */
 import { readFileSync } from 'node:fs';
 import {
-  giveBack,
-  namesOf,
-  someLeader,
-  take,
+  releaseNodes,
+  formatNodeNames,
+  pickRandomLeader,
+  reserveNodes,
   type Fault,
-  type Field,
+  type NemesisContext,
   type Nemesis,
 } from './nemesis.js';
 import type { Random } from '../random.js';
-import { within } from '../shell.js';
+import { pollUntil } from '../shell.js';
 
-export const pause: Nemesis = {
+export const pauseNemesis: Nemesis = {
   name: 'pause',
   holdMs: [50, 5000],
   gapMs: [2000, 6000],
   probe: () => Promise.resolve(undefined),
-  inject,
+  inject: injectPause,
 };
 
-async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectPause(field: NemesisContext, random: Random): Promise<Fault | undefined> {
   const { cluster } = field;
-  const leader = random.chance(0.6) ? await someLeader(field, random) : undefined;
+  const leader = random.chance(0.6) ? await pickRandomLeader(field, random) : undefined;
   const count = random.chance(0.2) ? 2 : 1;
   const wanted = leader === undefined ? random.shuffled(field.nodes) : [leader];
-  const victims = take(
+  const victims = reserveNodes(
     field,
     wanted.filter((node) => cluster.isRunning(node)),
     count,
   );
   if (victims.length === 0) return undefined;
-  const stopped = await halt(cluster, victims);
+  const stopped = await pauseNodes(cluster, victims);
   return {
     what: 'pause (SIGSTOP)',
-    target: namesOf(victims),
+    target: formatNodeNames(victims),
     heal: () => {
       for (const node of victims) cluster.resume(node);
-      giveBack(field, victims);
+      releaseNodes(field, victims);
       return Promise.resolve();
     },
     verifyEffect: () => Promise.resolve(stopped),
@@ -45,9 +45,12 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
 }
 
 /** Pauses the nodes, and returns whether all of them have stopped within a second. */
-export function halt(cluster: Field['cluster'], nodes: readonly number[]): Promise<boolean> {
+export function pauseNodes(
+  cluster: NemesisContext['cluster'],
+  nodes: readonly number[],
+): Promise<boolean> {
   for (const node of nodes) cluster.pause(node);
-  return within(1000, () => nodes.every((node) => isStopped(cluster.pid(node))), 5);
+  return pollUntil(1000, () => nodes.every((node) => isStopped(cluster.pid(node))), 5);
 }
 
 /** Reads the process state from /proc. On other systems than Linux, assumes that SIGSTOP worked. */

@@ -2,35 +2,35 @@
  * Simulates a power failure of one node, a majority or all nodes. Data that was not synced is lost.
  */
 import {
-  giveBack,
-  namesOf,
-  someLeader,
-  take,
+  releaseNodes,
+  formatNodeNames,
+  pickRandomLeader,
+  reserveNodes,
   type Fault,
-  type Field,
+  type NemesisContext,
   type Nemesis,
 } from './nemesis.js';
 import type { Random } from '../random.js';
 
-const kinds = ['leader', 'any', 'majority', 'all'] as const;
+const targetKinds = ['leader', 'any', 'majority', 'all'] as const;
 
-export const power: Nemesis = {
+export const powerLossNemesis: Nemesis = {
   name: 'power',
   holdMs: [0, 3000],
   gapMs: [4000, 12_000],
   probe: ({ volumes }) => Promise.resolve(typeof volumes === 'string' ? volumes : undefined),
-  inject,
+  inject: injectPowerLoss,
 };
 
-async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectPowerLoss(field: NemesisContext, random: Random): Promise<Fault | undefined> {
   const { cluster, volumes } = field;
   if (typeof volumes === 'string') return undefined;
-  const kind = random.pick(kinds);
-  const leader = kind === 'leader' ? await someLeader(field, random) : undefined;
+  const kind = random.pick(targetKinds);
+  const leader = kind === 'leader' ? await pickRandomLeader(field, random) : undefined;
   const others = random.shuffled(field.nodes);
   const most = Math.floor(others.length / 2) + 1;
   const count = { leader: 1, any: 1, majority: most, all: others.length }[kind];
-  const victims = take(field, leader === undefined ? others : [leader], count);
+  const victims = reserveNodes(field, leader === undefined ? others : [leader], count);
   if (victims.length === 0) return undefined;
   // Pause all victims first, so that none keeps running after any of their disks has lost power.
   for (const node of victims) cluster.pause(node);
@@ -39,13 +39,13 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
   let lost = 0;
   return {
     what: `power cut (${kind})`,
-    target: namesOf(victims),
+    target: formatNodeNames(victims),
     heal: async () => {
       for (const node of victims) {
         if (await volumes.restore(node)) lost++;
         cluster.startNode(node);
       }
-      giveBack(field, victims);
+      releaseNodes(field, victims);
     },
     verifyEffect: () => Promise.resolve(lost === victims.length),
   };

@@ -4,33 +4,36 @@
  */
 import { randomBytes } from 'node:crypto';
 import {
-  attempt,
-  giveBack,
-  namesOf,
-  take,
+  tryRequest,
+  releaseNodes,
+  formatNodeNames,
+  reserveNodes,
   type Fault,
-  type Field,
+  type NemesisContext,
   type Nemesis,
 } from './nemesis.js';
 import type { Random } from '../random.js';
-import { within } from '../shell.js';
+import { pollUntil } from '../shell.js';
 
 /** These writes exceed the 1 MiB of log that each of several shards retains for slow followers. */
 const ballastCount = 160;
 const ballastBytes = 64 * 1024;
-const atOnce = 8;
+const writeConcurrency = 8;
 
-export const snapshot: Nemesis = {
+export const snapshotNemesis: Nemesis = {
   name: 'snapshot',
   holdMs: [0, 1000],
   gapMs: [6000, 15_000],
   probe: () => Promise.resolve(undefined),
-  inject,
+  inject: injectSnapshotCatchUp,
 };
 
-async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectSnapshotCatchUp(
+  field: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
   const { cluster } = field;
-  const [node] = take(field, random.shuffled(field.nodes), 1);
+  const [node] = reserveNodes(field, random.shuffled(field.nodes), 1);
   if (node === undefined) return undefined;
   const last = new Map((await cluster.status(node))?.groups.map((g) => [g.groupId, g.lastIndex]));
   await cluster.kill(node);
@@ -38,9 +41,9 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
   let behind: number[] = [];
   return {
     what: 'away until logs are compacted',
-    target: namesOf([node]),
+    target: formatNodeNames([node]),
     heal: async () => {
-      behind = await groupsBehind(field, last);
+      behind = await findGroupsNeedingSnapshot(field, last);
       cluster.startNode(node);
       const isThere = async (): Promise<boolean> => {
         const groups = (await cluster.status(node))?.groups ?? [];
@@ -50,15 +53,18 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
           ),
         );
       };
-      await within(15_000, isThere, 250);
-      giveBack(field, [node]);
+      await pollUntil(15_000, isThere, 250);
+      releaseNodes(field, [node]);
     },
     verifyEffect: () => Promise.resolve(behind.length > 0),
   };
 }
 
 /** Returns the groups whose leader has compacted entries that the stopped node still needs. */
-async function groupsBehind(field: Field, last: ReadonlyMap<number, number>): Promise<number[]> {
+async function findGroupsNeedingSnapshot(
+  field: NemesisContext,
+  last: ReadonlyMap<number, number>,
+): Promise<number[]> {
   const statuses = await field.cluster.statuses();
   const leading = statuses.flatMap(({ groups }) => groups.filter(({ role }) => role === 'leader'));
   return leading
@@ -66,14 +72,14 @@ async function groupsBehind(field: Field, last: ReadonlyMap<number, number>): Pr
     .map(({ groupId }) => groupId);
 }
 
-async function writeBallast({ cluster }: Field): Promise<void> {
+async function writeBallast({ cluster }: NemesisContext): Promise<void> {
   const value = randomBytes(ballastBytes);
   let next = 0;
   const write = async (): Promise<void> => {
     for (let n = next++; n < ballastCount; n = next++) {
       const key = Buffer.from(`ballast-${n % 40}`);
-      await attempt(() => cluster.admin.put({ key, value }, { timeoutMs: 2000 }));
+      await tryRequest(() => cluster.admin.put({ key, value }, { timeoutMs: 2000 }));
     }
   };
-  await Promise.all(Array.from({ length: atOnce }, write));
+  await Promise.all(Array.from({ length: writeConcurrency }, write));
 }

@@ -5,62 +5,62 @@
  */
 import { closeSync, openSync, readFileSync, writeFileSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
-import { compile, preloading } from '../native.js';
+import { compileNativeHelper, buildPreloadEnvironment } from '../native.js';
 import {
-  giveBack,
-  namesOf,
-  someLeader,
-  take,
+  releaseNodes,
+  formatNodeNames,
+  pickRandomLeader,
+  reserveNodes,
   type Fault,
-  type Field,
+  type NemesisContext,
   type Nemesis,
 } from './nemesis.js';
-import { halt } from './pause.js';
+import { pauseNodes } from './pause.js';
 import type { Random } from '../random.js';
-import { within } from '../shell.js';
+import { pollUntil } from '../shell.js';
 
-export const suspend: Nemesis = {
+export const suspendNemesis: Nemesis = {
   name: 'suspend',
   holdMs: [1000, 8000],
   gapMs: [2000, 6000],
-  probe: ({ folder }) => compile(folder, 'suspend'),
+  probe: ({ folder }) => compileNativeHelper(folder, 'suspend'),
   environmentOf: (folder, node) => {
     // The control file holds the two 64-bit integers that native/suspend.c maps.
-    writeFileSync(controlFile(folder, node), Buffer.alloc(16));
+    writeFileSync(resolveControlFile(folder, node), Buffer.alloc(16));
     return {
-      ...preloading(folder, 'suspend'),
-      SUSPENDED_CONTROL: controlFile(folder, node),
+      ...buildPreloadEnvironment(folder, 'suspend'),
+      SUSPENDED_CONTROL: resolveControlFile(folder, node),
     };
   },
-  inject,
+  inject: injectSuspend,
 };
 
-async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectSuspend(field: NemesisContext, random: Random): Promise<Fault | undefined> {
   const { cluster, folder } = field;
-  const leader = random.chance(0.8) ? await someLeader(field, random) : undefined;
+  const leader = random.chance(0.8) ? await pickRandomLeader(field, random) : undefined;
   const wanted = leader === undefined ? random.shuffled(field.nodes) : [leader];
   const running = wanted.filter((node) => cluster.isRunning(node));
-  const [node] = take(field, running, 1);
+  const [node] = reserveNodes(field, running, 1);
   if (node === undefined) return undefined;
-  const isHalted = await halt(cluster, [node]);
+  const isHalted = await pauseNodes(cluster, [node]);
   const haltedAt = performance.now();
   let isTold = false;
   return {
     what: 'suspend (CLOCK_MONOTONIC stops)',
-    target: namesOf([node]),
+    target: formatNodeNames([node]),
     heal: async () => {
       // If the node were still running, subtracting the time would move its monotonic clock
       // backwards.
-      if (isHalted) addMissing(folder, node, performance.now() - haltedAt);
+      if (isHalted) addSuspendedTime(folder, node, performance.now() - haltedAt);
       cluster.resume(node);
-      isTold = isHalted && (await within(2000, () => knowsMissing(folder, node), 10));
-      giveBack(field, [node]);
+      isTold = isHalted && (await pollUntil(2000, () => hasReadSuspendedTime(folder, node), 10));
+      releaseNodes(field, [node]);
     },
     verifyEffect: () => Promise.resolve(isTold),
   };
 }
 
-function controlFile(folder: string, node: number): string {
+function resolveControlFile(folder: string, node: number): string {
   return join(folder, `suspended-${node}`);
 }
 
@@ -68,8 +68,8 @@ function controlFile(folder: string, node: number): string {
  * Adds to the suspended time in the control file. The write is in place, because the node has the
  * file memory-mapped.
  */
-function addMissing(folder: string, node: number, ms: number): void {
-  const path = controlFile(folder, node);
+function addSuspendedTime(folder: string, node: number, ms: number): void {
+  const path = resolveControlFile(folder, node);
   const missing = Buffer.alloc(8);
   missing.writeBigInt64LE(readFileSync(path).readBigInt64LE(0) + BigInt(Math.floor(ms * 1e6)));
   const file = openSync(path, 'r+');
@@ -77,7 +77,7 @@ function addMissing(folder: string, node: number, ms: number): void {
   closeSync(file);
 }
 
-function knowsMissing(folder: string, node: number): boolean {
-  const fields = readFileSync(controlFile(folder, node));
+function hasReadSuspendedTime(folder: string, node: number): boolean {
+  const fields = readFileSync(resolveControlFile(folder, node));
   return fields.readBigInt64LE(0) === fields.readBigInt64LE(8);
 }

@@ -1,22 +1,25 @@
 /** Transfers the leadership of a random group to another replica, as an operator would. */
-import { attempt, type Fault, type Field, type Nemesis } from './nemesis.js';
+import { tryRequest, type Fault, type NemesisContext, type Nemesis } from './nemesis.js';
 import type { Random } from '../random.js';
 
-export const transfer: Nemesis = {
+export const leaderTransferNemesis: Nemesis = {
   name: 'transfer',
   holdMs: [0, 500],
   gapMs: [1000, 5000],
   probe: () => Promise.resolve(undefined),
-  inject,
+  inject: injectLeaderTransfer,
 };
 
-async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+async function injectLeaderTransfer(
+  field: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
   const { cluster } = field;
   const leaders = await cluster.leaders();
   if (leaders.size === 0) return undefined;
   const group = random.pick([...leaders.keys()]);
   const before = leaders.get(group);
-  const moved = await attempt(() =>
+  const moved = await tryRequest(() =>
     cluster.admin.transferLeader({ groupId: group }, { timeoutMs: 5000 }),
   );
   return {

@@ -8,7 +8,7 @@ import {
   type OperationStatus,
   type Verdict,
 } from '../../src/testing/history/history.js';
-import { plotSvg } from './plot.js';
+import { renderPlotSvg } from './plot.js';
 
 export interface RunReport {
   readonly title: string;
@@ -26,26 +26,26 @@ export interface RunReport {
 /** Writes history.jsonl, faults.json, verdicts.json, plot.svg and summary.txt; returns the summary. */
 export function writeReport(folder: string, run: RunReport): string {
   mkdirSync(folder, { recursive: true });
-  const summary = summaryOf(run);
+  const summary = formatSummary(run);
   writeHistory(join(folder, 'history.jsonl'), run.operations);
   writeFileSync(join(folder, 'faults.json'), `${JSON.stringify(run.faults, null, 1)}\n`);
   writeFileSync(join(folder, 'verdicts.json'), `${JSON.stringify(run.verdicts, null, 1)}\n`);
-  writeFileSync(join(folder, 'plot.svg'), plotSvg(run));
+  writeFileSync(join(folder, 'plot.svg'), renderPlotSvg(run));
   writeFileSync(join(folder, 'summary.txt'), summary);
   return summary;
 }
 
 /** Formats the text summary of a run. */
-export function summaryOf(run: RunReport): string {
+export function formatSummary(run: RunReport): string {
   const { title, command, operations, faults, verdicts, rejected } = run;
-  const lines = [title, '', ...countLines(operations), ...faultLines(faults), ''];
+  const lines = [title, '', ...formatOperationCounts(operations), ...formatFaultLines(faults), ''];
   for (const { checker, valid, checked, ms, details } of verdicts) {
     const word = valid === 'unknown' ? 'undecided' : valid ? 'valid' : 'INVALID';
     lines.push(`${word.padEnd(10)} ${checker}: ${checked} operations in ${ms} ms`);
     lines.push(...details.map((line) => `    ${line}`));
   }
   lines.push(...rejected.map((reason) => `rejected   ${reason}`));
-  lines.push('', conclusionOf(run), `again: ${command}`, '');
+  lines.push('', determineConclusion(run), `again: ${command}`, '');
   return lines.join('\n');
 }
 
@@ -53,14 +53,14 @@ export function summaryOf(run: RunReport): string {
  * Returns the worst result of a run, in the order `invalid`, `rejected`, `undecided`, `valid`. Only
  * `valid` is a pass.
  */
-export function conclusionOf({ verdicts, rejected }: RunReport): string {
+export function determineConclusion({ verdicts, rejected }: RunReport): string {
   if (verdicts.some(({ valid }) => valid === false)) return 'invalid';
   if (rejected.length > 0) return 'rejected';
   if (verdicts.some(({ valid }) => valid === 'unknown')) return 'undecided';
   return 'valid';
 }
 
-function countLines(operations: readonly Operation[]): string[] {
+function formatOperationCounts(operations: readonly Operation[]): string[] {
   const counts: Record<OperationStatus, number> = { ok: 0, fail: 0, info: 0 };
   let endNs = 0;
   const tookMs: number[] = [];
@@ -81,7 +81,7 @@ function countLines(operations: readonly Operation[]): string[] {
   ];
 }
 
-function faultLines(faults: readonly FaultSpan[]): string[] {
+function formatFaultLines(faults: readonly FaultSpan[]): string[] {
   const byNemesis = new Map<string, { count: number; effective: number }>();
   for (const { nemesis, hadEffect } of faults) {
     const seen = byNemesis.get(nemesis) ?? { count: 0, effective: 0 };

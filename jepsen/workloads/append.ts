@@ -4,25 +4,25 @@
  */
 import type { Random } from '../random.js';
 import { NotAppliedError } from '../../src/testing/history/recorder.js';
-import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
+import { encodeUtf8, KeyPool, decodeUtf8, type Actor, type Workload } from './workload.js';
 
 const conflictsMax = 16;
 
 /** Abstracts how a list is written and read, so that the workload also runs with Redis commands. */
-export interface ListCalls {
+export interface ListOperations {
   readonly name: string;
   append(actor: Actor, key: string, element: number): Promise<undefined>;
   read(actor: Actor, key: string): Promise<readonly number[]>;
 }
 
 export class AppendWorkload implements Workload {
-  private readonly supply: KeySupply;
-  private readonly calls: ListCalls;
+  private readonly supply: KeyPool;
+  private readonly calls: ListOperations;
   private next = 1;
 
-  constructor(random: Random, width: number, calls: ListCalls = byValues) {
+  constructor(random: Random, width: number, calls: ListOperations = valueListOperations) {
     this.calls = calls;
-    this.supply = new KeySupply(calls.name, random, width);
+    this.supply = new KeyPool(calls.name, random, width);
   }
 
   get keys(): readonly string[] {
@@ -49,13 +49,13 @@ export class AppendWorkload implements Workload {
  * Appends by compare-and-swap. It retries only after a conflict, which proves that the write was
  * not applied.
  */
-async function append({ kv, level }: Actor, key: string, element: number): Promise<undefined> {
+async function appendElement({ kv, level }: Actor, key: string, element: number): Promise<undefined> {
   for (let conflicts = 0; conflicts < conflictsMax; conflicts++) {
-    const before = await valueOf({ kv, level }, key);
-    const list = before === undefined ? [] : listOf(before.value);
+    const before = await readValue({ kv, level }, key);
+    const list = before === undefined ? [] : decodeList(before.value);
     const put = await kv.put({
-      key: bytes(key),
-      value: bytes([...list, element].join(',')),
+      key: encodeUtf8(key),
+      value: encodeUtf8([...list, element].join(',')),
       ...(before === undefined ? { ifAbsent: true } : { ifRevision: before.revision }),
     });
     if (put.applied) return undefined;
@@ -63,27 +63,27 @@ async function append({ kv, level }: Actor, key: string, element: number): Promi
   throw new NotAppliedError(`${conflictsMax} other appends came first`);
 }
 
-async function valueOf(
+async function readValue(
   { kv, level }: Pick<Actor, 'kv' | 'level'>,
   key: string,
 ): Promise<{ value: Uint8Array; revision: number } | undefined> {
   try {
-    return (await kv.get({ key: bytes(key), level })).kv ?? undefined;
+    return (await kv.get({ key: encodeUtf8(key), level })).kv ?? undefined;
   } catch (error) {
     // The read comes before the write, so the append has certainly had no effect.
     throw new NotAppliedError(`could not be read: ${String(error)}`);
   }
 }
 
-function listOf(value: Uint8Array): readonly number[] {
-  return textOf(value).split(',').map(Number);
+function decodeList(value: Uint8Array): readonly number[] {
+  return decodeUtf8(value).split(',').map(Number);
 }
 
-const byValues: ListCalls = {
+const valueListOperations: ListOperations = {
   name: 'append',
-  append,
+  append: appendElement,
   read: async ({ kv, level }, key) => {
-    const { kv: found } = await kv.get({ key: bytes(key), level });
-    return found ? listOf(found.value) : [];
+    const { kv: found } = await kv.get({ key: encodeUtf8(key), level });
+    return found ? decodeList(found.value) : [];
   },
 };

@@ -5,11 +5,11 @@
 import type { OperationMessage } from '../../src/client/index.js';
 import type { Random } from '../random.js';
 import { NotAppliedError } from '../../src/testing/history/recorder.js';
-import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
+import { encodeUtf8, KeyPool, decodeUtf8, type Actor, type Workload } from './workload.js';
 
 export const bankAccounts = 5;
-const balanceFirst = 100;
-export const bankTotal = bankAccounts * balanceFirst;
+const initialBalance = 100;
+export const bankTotal = bankAccounts * initialBalance;
 
 interface Balance {
   readonly name: string;
@@ -18,14 +18,14 @@ interface Balance {
 }
 
 export class BankWorkload implements Workload {
-  private readonly supply: KeySupply;
+  private readonly supply: KeyPool;
   /**
    * The banks whose accounts have been created. None of their accounts may be missing afterwards.
    */
   private readonly opened = new Set<string>();
 
   constructor(random: Random, width: number) {
-    this.supply = new KeySupply('bank', random, width);
+    this.supply = new KeyPool('bank', random, width);
   }
 
   get keys(): readonly string[] {
@@ -62,26 +62,29 @@ export class BankWorkload implements Workload {
     const balances = await this.look(actor, key).catch((error: unknown) => {
       throw new NotAppliedError(`could not look: ${String(error)}`);
     });
-    const giver = balances.find(({ name }) => name === accountName(key, from));
-    const taker = balances.find(({ name }) => name === accountName(key, to));
+    const giver = balances.find(({ name }) => name === formatAccountKey(key, from));
+    const taker = balances.find(({ name }) => name === formatAccountKey(key, to));
     if (giver === undefined || taker === undefined)
       throw new NotAppliedError('an account is missing');
     if (giver.amount < amount) throw new NotAppliedError('not enough money');
     const { succeeded } = await actor.kv.txn({
-      compare: [giver, taker].map(({ name, revision }) => ({ key: bytes(name), revision })),
-      then: [put(giver.name, giver.amount - amount), put(taker.name, taker.amount + amount)],
+      compare: [giver, taker].map(({ name, revision }) => ({ key: encodeUtf8(name), revision })),
+      then: [
+        buildPutOperation(giver.name, giver.amount - amount),
+        buildPutOperation(taker.name, taker.amount + amount),
+      ],
     });
     return succeeded;
   }
 
   /** Reads all accounts of a bank atomically, and creates them first if necessary. */
   private async look({ kv }: Actor, key: string): Promise<readonly Balance[]> {
-    const names = Array.from({ length: bankAccounts }, (_, n) => accountName(key, n));
-    const gets = names.map((name): OperationMessage => ({ get: { key: bytes(name) } }));
+    const names = Array.from({ length: bankAccounts }, (_, n) => formatAccountKey(key, n));
+    const gets = names.map((name): OperationMessage => ({ get: { key: encodeUtf8(name) } }));
     if (!this.opened.has(key)) {
       await kv.txn({
-        compare: names.slice(0, 1).map((name) => ({ key: bytes(name), exists: false })),
-        then: names.map((name) => put(name, balanceFirst)),
+        compare: names.slice(0, 1).map((name) => ({ key: encodeUtf8(name), exists: false })),
+        then: names.map((name) => buildPutOperation(name, initialBalance)),
       });
       this.opened.add(key);
     }
@@ -90,15 +93,15 @@ export class BankWorkload implements Workload {
       const found = get?.kv;
       const name = names[n] ?? '';
       if (!found) return [];
-      return [{ name, amount: Number(textOf(found.value)), revision: found.revision }];
+      return [{ name, amount: Number(decodeUtf8(found.value)), revision: found.revision }];
     });
   }
 }
 
-function accountName(key: string, account: number): string {
+function formatAccountKey(key: string, account: number): string {
   return `{${key}}account-${account}`;
 }
 
-function put(name: string, amount: number): OperationMessage {
-  return { put: { key: bytes(name), value: bytes(String(amount)) } };
+function buildPutOperation(name: string, amount: number): OperationMessage {
+  return { put: { key: encodeUtf8(name), value: encodeUtf8(String(amount)) } };
 }

@@ -3,33 +3,33 @@
  * once.
  */
 import type { Random } from '../random.js';
-import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
+import { encodeUtf8, KeyPool, decodeUtf8, type Actor, type Workload } from './workload.js';
 
 /**
  * Abstracts how a counter is written and read, so that the workload also runs with Redis commands.
  */
-export interface CounterCalls {
+export interface CounterOperations {
   readonly name: string;
   add(actor: Actor, key: string, value: number): Promise<number>;
   read(actor: Actor, key: string): Promise<number | null>;
 }
 
-const byIncrements: CounterCalls = {
+const incrementCounterOperations: CounterOperations = {
   name: 'counter',
-  add: async ({ kv }, key, delta) => (await kv.increment({ key: bytes(key), delta })).value,
+  add: async ({ kv }, key, delta) => (await kv.increment({ key: encodeUtf8(key), delta })).value,
   read: async ({ kv, level }, key) => {
-    const { kv: found } = await kv.get({ key: bytes(key), level });
-    return found ? Number(textOf(found.value)) : null;
+    const { kv: found } = await kv.get({ key: encodeUtf8(key), level });
+    return found ? Number(decodeUtf8(found.value)) : null;
   },
 };
 
 export class CounterWorkload implements Workload {
-  private readonly supply: KeySupply;
-  private readonly calls: CounterCalls;
+  private readonly supply: KeyPool;
+  private readonly calls: CounterOperations;
 
-  constructor(random: Random, width: number, calls = byIncrements) {
+  constructor(random: Random, width: number, calls = incrementCounterOperations) {
     this.calls = calls;
-    this.supply = new KeySupply(calls.name, random, width);
+    this.supply = new KeyPool(calls.name, random, width);
   }
 
   get keys(): readonly string[] {

@@ -4,8 +4,8 @@
  * same time, and it must either reach the worker or stay in the list.
  */
 import { sleep } from '../shell.js';
-import { RedisConnection, unknown } from './redis-connection.js';
-import { redisLists } from './redis.js';
+import { RedisConnection, createUnknownOutcomeError } from './redis-connection.js';
+import { redisListOperations } from './redis.js';
 import type { Actor, Workload } from './workload.js';
 
 /**
@@ -14,7 +14,7 @@ import type { Actor, Workload } from './workload.js';
  */
 const undisturbedMsMax = 2000;
 
-interface Round {
+interface QueueRound {
   readonly actor: Actor;
   readonly key: string;
   readonly job: number;
@@ -42,7 +42,9 @@ export class QueueWorkload implements Workload {
   }
 
   async readBack(actor: Actor, key: string): Promise<boolean> {
-    const read = await actor.record({ op: 'read', key }, () => redisLists.read(actor, key));
+    const read = await actor.record({ op: 'read', key }, () =>
+      redisListOperations.read(actor, key),
+    );
     return read !== undefined;
   }
 }
@@ -51,7 +53,7 @@ export class QueueWorkload implements Workload {
  * Pushes the job through the worker's node after that node has seen the disconnect, so the worker
  * must not pop it.
  */
-async function pushAfterDisconnect({ actor, key, job, worker, other }: Round): Promise<void> {
+async function pushAfterDisconnect({ actor, key, job, worker, other }: QueueRound): Promise<void> {
   await actor.record({ op: 'pop', key }, async () => {
     await worker.expect('PING');
     worker.socket.write(`BLPOP ${key} 0\r\n`);
@@ -66,17 +68,19 @@ async function pushAfterDisconnect({ actor, key, job, worker, other }: Round): P
       await other.expect(`RPUSH ${key} ${job}`);
     });
     if (performance.now() - goneAtMs > undisturbedMsMax)
-      throw unknown('the leader may not have heard that the worker has gone');
+      throw createUnknownOutcomeError('the leader may not have heard that the worker has gone');
     return null;
   });
 }
 
-async function pushDuringUnblock({ actor, key, job, worker, other }: Round): Promise<void> {
+async function pushDuringUnblock({ actor, key, job, worker, other }: QueueRound): Promise<void> {
   const pushAtMs = actor.random.integer(10, 30);
   const unblockAtMs = pushAtMs + actor.random.integer(-3, 9);
   const push = async (): Promise<void> => {
     await sleep(pushAtMs);
-    await actor.record({ op: 'append', key, value: job }, () => redisLists.append(actor, key, job));
+    await actor.record({ op: 'append', key, value: job }, () =>
+      redisListOperations.append(actor, key, job),
+    );
   };
   const pop = async (): Promise<number | null> => {
     const id = (await worker.expect('CLIENT ID')).slice(1);

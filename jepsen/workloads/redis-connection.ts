@@ -6,8 +6,9 @@ import { connect, type Socket } from 'node:net';
 import { KvError } from '../../src/client/index.js';
 
 /** This timeout is longer than a forwarded blocking command waits at the leader. */
-const silentMsMax = 8000;
-const wholeReply = /^(\*2\r\n\$\d+\r\n.*\r\n\$\d+\r\n(?<element>.*)|(?<line>[-+:].*|\*-1))\r\n$/;
+const replyTimeoutMs = 8000;
+const completeReplyPattern =
+  /^(\*2\r\n\$\d+\r\n.*\r\n\$\d+\r\n(?<element>.*)|(?<line>[-+:].*|\*-1))\r\n$/;
 
 export class RedisConnection {
   readonly socket: Socket;
@@ -18,7 +19,7 @@ export class RedisConnection {
   /** `address` is host:port. */
   constructor(address: string) {
     const [host, port] = address.split(':');
-    this.socket = connect({ host, port: Number(port), noDelay: true, timeout: silentMsMax });
+    this.socket = connect({ host, port: Number(port), noDelay: true, timeout: replyTimeoutMs });
     this.socket.on('timeout', () => this.socket.destroy(new Error('the node is silent')));
     this.socket.on('error', (error) => (this.problem = error));
     this.socket.on('data', (piece) => {
@@ -37,24 +38,25 @@ export class RedisConnection {
   async ask(command: string): Promise<string | undefined> {
     this.text = '';
     if (this.socket.writable) this.socket.write(`${command}\r\n`);
-    while (!wholeReply.test(this.text) && !this.socket.closed)
+    while (!completeReplyPattern.test(this.text) && !this.socket.closed)
       await new Promise<void>((resolve) => (this.onChange = resolve));
-    const { element, line } = wholeReply.exec(this.text)?.groups ?? {};
+    const { element, line } = completeReplyPattern.exec(this.text)?.groups ?? {};
     const reply = element ?? line;
-    if (reply === undefined && this.problem !== undefined) throw unknown(this.problem.message);
+    if (reply === undefined && this.problem !== undefined)
+      throw createUnknownOutcomeError(this.problem.message);
     if (reply?.startsWith('-') !== true) return reply;
-    if (!/^-(CLUSTERDOWN|TRYAGAIN|OOM)/.test(reply)) throw unknown(reply);
+    if (!/^-(CLUSTERDOWN|TRYAGAIN|OOM)/.test(reply)) throw createUnknownOutcomeError(reply);
     throw new KvError(reply, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
   }
 
   /** Works like `ask`, but rejects if the node closes the connection without a reply. */
   async expect(command: string): Promise<string> {
     const reply = await this.ask(command);
-    if (reply === undefined) throw unknown('the node has closed the connection');
+    if (reply === undefined) throw createUnknownOutcomeError('the node has closed the connection');
     return reply;
   }
 }
 
-export function unknown(why: string): KvError {
+export function createUnknownOutcomeError(why: string): KvError {
   return new KvError(why, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
 }

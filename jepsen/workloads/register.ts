@@ -1,9 +1,9 @@
 /** Writes, reads and compare-and-swaps registers. */
 import type { Random } from '../random.js';
-import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
+import { encodeUtf8, KeyPool, decodeUtf8, type Actor, type Workload } from './workload.js';
 
 export class RegisterWorkload implements Workload {
-  private readonly supply: KeySupply;
+  private readonly supply: KeyPool;
   private next = 1;
   /**
    * The last value seen for each key. A compare-and-swap expects this value, so that it often
@@ -12,7 +12,7 @@ export class RegisterWorkload implements Workload {
   private readonly seen = new Map<string, number>();
 
   constructor(random: Random, width: number) {
-    this.supply = new KeySupply('register', random, width);
+    this.supply = new KeyPool('register', random, width);
   }
 
   get keys(): readonly string[] {
@@ -29,8 +29,8 @@ export class RegisterWorkload implements Workload {
 
   async readBack(actor: Actor, key: string): Promise<boolean> {
     const read = await actor.record({ op: 'read', key }, async () => {
-      const { kv } = await actor.kv.get({ key: bytes(key), level: actor.level });
-      return kv ? Number(textOf(kv.value)) : null;
+      const { kv } = await actor.kv.get({ key: encodeUtf8(key), level: actor.level });
+      return kv ? Number(decodeUtf8(kv.value)) : null;
     });
     if (typeof read === 'number') this.seen.set(key, read);
     return read !== undefined;
@@ -39,18 +39,18 @@ export class RegisterWorkload implements Workload {
   private async write(actor: Actor, key: string): Promise<void> {
     const value = this.next++;
     await actor.record({ op: 'write', key, value }, async () => {
-      await actor.kv.put({ key: bytes(key), value: bytes(String(value)) });
+      await actor.kv.put({ key: encodeUtf8(key), value: encodeUtf8(String(value)) });
       this.seen.set(key, value);
     });
   }
 
   private async swap(actor: Actor, key: string, expected: number): Promise<void> {
     const value = this.next++;
-    const name = bytes(key);
+    const name = encodeUtf8(key);
     await actor.record({ op: 'cas', key, value, expected }, async () => {
       const { succeeded } = await actor.kv.txn({
-        compare: [{ key: name, value: bytes(String(expected)) }],
-        then: [{ put: { key: name, value: bytes(String(value)) } }],
+        compare: [{ key: name, value: encodeUtf8(String(expected)) }],
+        then: [{ put: { key: name, value: encodeUtf8(String(value)) } }],
       });
       if (succeeded) this.seen.set(key, value);
       return succeeded;

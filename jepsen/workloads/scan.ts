@@ -1,16 +1,16 @@
 /** Overwrites keys in one slot while paginated scans read them. A scan must not miss a key. */
 import type { Random } from '../random.js';
 import { scanPrefix } from './scanning.js';
-import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
+import { encodeUtf8, KeyPool, decodeUtf8, type Actor, type Workload } from './workload.js';
 
-const keysOfScan = 120;
+const keysPerScan = 120;
 
 export class ScanWorkload implements Workload {
-  private readonly supply: KeySupply;
+  private readonly supply: KeyPool;
   private next = 1;
 
   constructor(random: Random, width: number) {
-    this.supply = new KeySupply('scan', random, width);
+    this.supply = new KeyPool('scan', random, width);
   }
 
   get keys(): readonly string[] {
@@ -23,17 +23,17 @@ export class ScanWorkload implements Workload {
       await this.readBack(actor, tag);
       return;
     }
-    const key = `{${tag}}${actor.random.integer(1, keysOfScan)}`;
+    const key = `{${tag}}${actor.random.integer(1, keysPerScan)}`;
     const value = this.next++;
     await actor.record({ op: 'write', key, value }, async () => {
-      await actor.kv.put({ key: bytes(key), value: bytes(String(value)) });
+      await actor.kv.put({ key: encodeUtf8(key), value: encodeUtf8(String(value)) });
     });
   }
 
   async readBack(actor: Actor, tag: string): Promise<boolean> {
     const read = await actor.record({ op: 'scan', key: tag }, async () => {
       const found = await scanPrefix(actor, `{${tag}}`);
-      return found.map((kv) => [textOf(kv.key), Number(textOf(kv.value))]);
+      return found.map((kv) => [decodeUtf8(kv.key), Number(decodeUtf8(kv.value))]);
     });
     return read !== undefined;
   }

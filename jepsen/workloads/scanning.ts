@@ -1,5 +1,5 @@
 import { slotOf, type KeyValueMessage } from '../../src/client/index.js';
-import { bytes, type Actor } from './workload.js';
+import { encodeUtf8, type Actor } from './workload.js';
 
 /**
  * Pages are small, so that slots can migrate and leaders can change between the pages of one scan.
@@ -12,7 +12,12 @@ export async function scanPrefix(
   prefix: string,
 ): Promise<readonly KeyValueMessage[]> {
   const found: KeyValueMessage[] = [];
-  const request = { prefix: bytes(prefix), slot: slotOf(bytes(prefix)), pageBytes, level };
+  const request = {
+    prefix: encodeUtf8(prefix),
+    slot: slotOf(encodeUtf8(prefix)),
+    pageBytes,
+    level,
+  };
   for await (const page of kv.scan(request)) found.push(...(page.kvs ?? []));
   return found;
 }

@@ -3,14 +3,14 @@
  */
 import type { Random } from '../random.js';
 import { scanPrefix } from './scanning.js';
-import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
+import { encodeUtf8, KeyPool, decodeUtf8, type Actor, type Workload } from './workload.js';
 
 export class SetWorkload implements Workload {
-  private readonly supply: KeySupply;
+  private readonly supply: KeyPool;
   private next = 1;
 
   constructor(random: Random, width: number) {
-    this.supply = new KeySupply('set', random, width);
+    this.supply = new KeyPool('set', random, width);
   }
 
   get keys(): readonly string[] {
@@ -25,7 +25,7 @@ export class SetWorkload implements Workload {
     }
     const value = this.next++;
     await actor.record({ op: 'add', key, value }, async () => {
-      await actor.kv.put({ key: bytes(`{${key}}${value}`), value: bytes('') });
+      await actor.kv.put({ key: encodeUtf8(`{${key}}${value}`), value: encodeUtf8('') });
     });
   }
 
@@ -33,7 +33,7 @@ export class SetWorkload implements Workload {
     const prefix = `{${key}}`;
     const read = await actor.record({ op: 'read', key }, async () => {
       const found = await scanPrefix(actor, prefix);
-      return found.map((kv) => Number(textOf(kv.key).slice(prefix.length)));
+      return found.map((kv) => Number(decodeUtf8(kv.key).slice(prefix.length)));
     });
     return read !== undefined;
   }

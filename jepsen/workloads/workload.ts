@@ -24,7 +24,7 @@ export interface Workload {
   readonly keys: readonly string[];
 }
 
-export function actorOf(options: {
+export function createActor(options: {
   readonly client: number;
   readonly kv: QuorateClient;
   readonly random: Random;
@@ -40,7 +40,7 @@ export function actorOf(options: {
  * Supplies the active keys. Each key is replaced after 200 to 500 operations, which keeps its
  * history short enough to check.
  */
-export class KeySupply {
+export class KeyPool {
   readonly used: string[] = [];
   private readonly prefix: string;
   private readonly random: Random;
@@ -68,5 +68,5 @@ export class KeySupply {
   }
 }
 
-export const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
-export const textOf = (value: Uint8Array): string => Buffer.from(value).toString('utf8');
+export const encodeUtf8 = (text: string): Uint8Array => Buffer.from(text, 'utf8');
+export const decodeUtf8 = (value: Uint8Array): string => Buffer.from(value).toString('utf8');

@@ -24,11 +24,11 @@ import { median } from './median.js';
 
 const settleMs = 3000;
 const baselineMs = 5000;
-const betweenMs = 100;
+const cutIntervalMs = 100;
 /** Data written before the backup, in addition to the load's writes. */
 const copiedMib = 32;
 
-interface Waits {
+interface CutDelays {
   /** For each cut, the longest write barrier of any shard. */
   readonly held: readonly number[];
   /** For each cut, the latency of the slowest request. */
@@ -36,32 +36,36 @@ interface Waits {
 }
 
 /** Takes `turns` consistent cuts under load, and returns the delays sorted in ascending order. */
-async function waits(client: QuorateClient, load: Load, turns: number): Promise<Waits> {
+async function measureCutDelays(
+  client: QuorateClient,
+  load: Load,
+  turns: number,
+): Promise<CutDelays> {
   const [held, slowest]: [number[], number[]] = [[], []];
   for (let turn = 0; turn < turns; turn++) {
-    await sleep(betweenMs);
+    await sleep(cutIntervalMs);
     load.slowestMs = 0;
     const cut = await takeCut(createClusterAccess(client));
     held.push(cut.heldMs);
     // Let the requests that the barrier delayed complete.
-    await sleep(betweenMs);
+    await sleep(cutIntervalMs);
     slowest.push(load.slowestMs);
     await cut.close();
   }
-  return { held: ascending(held), slowest: ascending(slowest) };
+  return { held: sortAscending(held), slowest: sortAscending(slowest) };
 }
 
-const ascending = (numbers: readonly number[]): readonly number[] =>
+const sortAscending = (numbers: readonly number[]): readonly number[] =>
   numbers.toSorted((a, b) => a - b);
 
-function spread(sorted: readonly number[]): string {
+function formatDistribution(sorted: readonly number[]): string {
   const at = (share: number): string =>
     (sorted[Math.floor(sorted.length * share)] ?? Number.NaN).toFixed(0);
   return `p50 ${median(sorted).toFixed(0)} ms, p99 ${at(0.99)} ms`;
 }
 
 /** Writes the data for the backup to copy. */
-async function fill(client: QuorateClient): Promise<void> {
+async function writeInitialData(client: QuorateClient): Promise<void> {
   for (let n = 0; n < copiedMib; n++)
     await client.batch(
       Array.from({ length: KiB }, (_, key) => ({
@@ -109,12 +113,12 @@ export async function measureBackups(turns: number): Promise<void> {
     await sleep(baselineMs);
     const before = (load.operations - from) / baselineMs;
     const usualMs = load.slowestMs;
-    const { held, slowest } = await waits(client, load, turns);
+    const { held, slowest } = await measureCutDelays(client, load, turns);
     console.log(
       `all shards at one moment, ${turns} times under load (SDK, half puts, half gets): writes held for ` +
-        `${spread(held)}; slowest request ${spread(slowest)}, and ${usualMs.toFixed(0)} ms without backups`,
+        `${formatDistribution(held)}; slowest request ${formatDistribution(slowest)}, and ${usualMs.toFixed(0)} ms without backups`,
     );
-    await fill(client);
+    await writeInitialData(client);
     const began = performance.now();
     from = load.operations;
     const cut = await takeCut(createClusterAccess(client));

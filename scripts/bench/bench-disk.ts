@@ -79,7 +79,7 @@ class UnsyncedFile implements DiskFile {
   }
 }
 
-function memoryDisk(): Partial<Disk> {
+function createMemoryDisk(): Partial<Disk> {
   const files = new Map<string, MemoryFile>();
   return {
     list: (path) =>
@@ -112,7 +112,7 @@ const unsyncedDisk: Partial<Disk> = {
 };
 
 /** Wraps a file so that each write is split into pieces that are synced one after another. */
-function syncedInPieces(file: DiskFile): DiskFile {
+function wrapWithPiecewiseSync(file: DiskFile): DiskFile {
   return {
     read: (position, length) => file.read(position, length),
     truncateDurably: (length) => file.truncateDurably(length),
@@ -128,19 +128,19 @@ function syncedInPieces(file: DiskFile): DiskFile {
 }
 
 /** A copy of the real disk functions, taken before they are replaced. */
-const machine: Disk = { ...realDisk };
+const originalDisk: Disk = { ...realDisk };
 
-function benchDisk(kind: BenchDisk): Disk {
+function createBenchDisk(kind: BenchDisk): Disk {
   switch (kind) {
     case 'memory':
-      return { ...machine, ...memoryDisk() };
+      return { ...originalDisk, ...createMemoryDisk() };
     case 'no-sync':
-      return { ...machine, ...unsyncedDisk };
+      return { ...originalDisk, ...unsyncedDisk };
     case 'sync-each':
       return {
-        ...machine,
-        create: async (path) => syncedInPieces(await machine.create(path)),
-        open: async (path) => syncedInPieces(await machine.open(path)),
+        ...originalDisk,
+        create: async (path) => wrapWithPiecewiseSync(await originalDisk.create(path)),
+        open: async (path) => wrapWithPiecewiseSync(await originalDisk.open(path)),
       };
   }
 }
@@ -148,5 +148,5 @@ function benchDisk(kind: BenchDisk): Disk {
 const kind = process.env['BENCH_DISK'];
 if (kind === 'memory' || kind === 'no-sync' || kind === 'sync-each') {
   // The server's Raft log opens its files through `realDisk`.
-  Object.assign(realDisk, benchDisk(kind));
+  Object.assign(realDisk, createBenchDisk(kind));
 }

@@ -37,7 +37,11 @@ export async function measureCatchUp({ scale }: { readonly scale: number }): Pro
     const ballast = new Ballast(client, 'key-', mib);
     await ballast.fill();
     process.stderr.write(`${mib} MiB are loaded; node ${away} returns\n`);
-    const { seconds, snapshots, elections, stallMs } = await bringBack(cluster, away, ballast);
+    const { seconds, snapshots, elections, stallMs } = await restartFollower(
+      cluster,
+      away,
+      ballast,
+    );
     printTable(
       ['figure', 'measured'],
       [
@@ -58,13 +62,13 @@ export async function measureCatchUp({ scale }: { readonly scale: number }): Pro
   }
 }
 
-async function bringBack(
+async function restartFollower(
   cluster: LocalCluster,
   away: number,
   ballast: Ballast,
 ): Promise<Record<'seconds' | 'snapshots' | 'elections' | 'stallMs', number>> {
   const serving = cluster.nodes.filter(({ node }) => node !== away);
-  const before = await countersOf(serving);
+  const before = await readCounters(serving);
   const done = new AbortController();
   const startMs = performance.now();
   cluster.startNode(away);
@@ -72,12 +76,12 @@ async function bringBack(
     done.abort();
   });
   const [stalls] = await Promise.all([
-    Promise.all(serving.map((node) => longestStall(node, done.signal))),
+    Promise.all(serving.map((node) => measureLongestStall(node, done.signal))),
     ballast.overwrite(writtenMibPerSecond, done.signal),
     caughtUp,
   ]);
   const seconds = (performance.now() - startMs) / 1000;
-  const after = await countersOf(serving);
+  const after = await readCounters(serving);
   return {
     seconds,
     stallMs: Math.max(...stalls),
@@ -104,7 +108,10 @@ async function waitForCatchUp(
 }
 
 /** Measures the longest event loop stall of a node, as the slowest response to `/healthz`. */
-async function longestStall({ httpAddress }: LocalNode, signal: AbortSignal): Promise<number> {
+async function measureLongestStall(
+  { httpAddress }: LocalNode,
+  signal: AbortSignal,
+): Promise<number> {
   let longestMs = 0;
   while (!signal.aborted) {
     const sinceMs = performance.now();
@@ -119,7 +126,7 @@ async function longestStall({ httpAddress }: LocalNode, signal: AbortSignal): Pr
  * Returns the number of shard snapshots that the nodes have sent, and the sum of the shard's and
  * the metadata group's terms.
  */
-async function countersOf(
+async function readCounters(
   nodes: readonly LocalNode[],
 ): Promise<{ readonly snapshots: number; readonly terms: number }> {
   const pages = await Promise.all(

@@ -18,13 +18,13 @@ export interface DurabilityOptions {
   readonly turns: number;
 }
 
-const kinds = [
+const durabilityModes = [
   { name: 'memory only: log and state', disk: 'memory', flags: { engine: 'memory' } },
   { name: 'log without fsync', disk: 'no-sync', flags: {} },
   { name: 'fsync for each operation', disk: 'sync-each', flags: {} },
   { name: 'group commit: the product', disk: undefined, flags: {} },
 ] as const;
-type Kind = (typeof kinds)[number];
+type DurabilityMode = (typeof durabilityModes)[number];
 
 const loads = [
   { name: '1 x 1', connections: 1, streams: 1 },
@@ -32,7 +32,7 @@ const loads = [
   { name: '64 x 16', connections: 64, streams: 16 },
 ] as const;
 
-interface Figure {
+interface Measurement {
   readonly perSecond: number;
   readonly p50Ms: number;
   readonly p99Ms: number;
@@ -40,7 +40,10 @@ interface Figure {
 
 const spec = { operation: 'put', batch: 1, keys: 100_000, valueBytes: 256 } as const;
 
-async function turn({ disk, flags }: Kind, seconds: number): Promise<readonly Figure[]> {
+async function runRound(
+  { disk, flags }: DurabilityMode,
+  seconds: number,
+): Promise<readonly Measurement[]> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-durability-'));
   const program = join(import.meta.dirname, `bench-disk${extname(import.meta.filename)}`);
   const cluster = await LocalCluster.start({
@@ -52,7 +55,7 @@ async function turn({ disk, flags }: Kind, seconds: number): Promise<readonly Fi
     environment: { BENCH_DISK: disk },
   });
   try {
-    const figures: Figure[] = [];
+    const figures: Measurement[] = [];
     for (const { connections, streams } of loads) {
       const leader = (await cluster.leader(1)) ?? 1;
       const endpoints = [cluster.node(leader).clientAddress];
@@ -69,7 +72,7 @@ async function turn({ disk, flags }: Kind, seconds: number): Promise<readonly Fi
 }
 
 /** Benchmarks the Raft log without a server: one write and sync for batches of different sizes. */
-async function printLogAlone(): Promise<void> {
+async function printRaftLogResults(): Promise<void> {
   const rows: string[][] = [];
   for (const entriesPerSync of [1, 16, 128, 1024]) {
     const parent = mkdtempSync(join(tmpdir(), 'quorate-log-'));
@@ -92,13 +95,14 @@ async function printLogAlone(): Promise<void> {
 
 /** Runs the durability benchmark and prints the results. */
 export async function measureDurability({ seconds, turns }: DurabilityOptions): Promise<void> {
-  const taken = kinds.map((): (readonly Figure[])[] => []);
+  const taken = durabilityModes.map((): (readonly Measurement[])[] => []);
   for (let n = 0; n < turns; n++)
-    for (const [at, kind] of kinds.entries()) taken[at]?.push(await turn(kind, seconds));
-  const rows = kinds.map(({ name }, at) => [
+    for (const [at, kind] of durabilityModes.entries())
+      taken[at]?.push(await runRound(kind, seconds));
+  const rows = durabilityModes.map(({ name }, at) => [
     name,
     ...loads.flatMap((_, load) => {
-      const of = (read: (figure: Figure) => number): number =>
+      const of = (read: (figure: Measurement) => number): number =>
         median(
           (taken[at] ?? []).flatMap((figures) => (figures[load] ? [read(figures[load])] : [])),
         );
@@ -110,5 +114,5 @@ export async function measureDurability({ seconds, turns }: DurabilityOptions): 
     ['puts of 256 B', ...loads.flatMap(({ name }) => [`${name} /s`, 'p50, p99 ms'])],
     rows,
   );
-  await printLogAlone();
+  await printRaftLogResults();
 }

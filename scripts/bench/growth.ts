@@ -14,29 +14,29 @@ import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { printTable } from '../../src/cli/output.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { median } from './median.js';
-import { rssMiB } from './process-figures.js';
+import { readRssMiB } from './process-figures.js';
 
-const larger = 10;
+const sizeFactor = 10;
 /**
  * A row is flagged if the time per unit of work grows by more than this factor at the larger size.
  */
 const growthMax = 1.5;
-const putsAtOnce = 500;
+const putConcurrency = 500;
 
-interface Bench {
+interface BenchContext {
   readonly cluster: LocalCluster;
   readonly client: QuorateClient;
 }
 
-interface Case {
+interface GrowthCase {
   readonly name: string;
   readonly usual: number;
   /** Setup that is excluded from the timing. */
-  readonly prepare?: (bench: Bench, size: number) => Promise<void>;
-  readonly run: (bench: Bench, size: number) => Promise<void>;
+  readonly prepare?: (bench: BenchContext, size: number) => Promise<void>;
+  readonly run: (bench: BenchContext, size: number) => Promise<void>;
 }
 
-const cases: readonly Case[] = [
+const cases: readonly GrowthCase[] = [
   {
     name: 'keys written',
     usual: 5000,
@@ -96,16 +96,16 @@ const cases: readonly Case[] = [
 
 async function putAll(client: QuorateClient, prefix: string, count: number): Promise<void> {
   const value = Buffer.alloc(256, 'v');
-  for (let from = 0; from < count; from += putsAtOnce)
+  for (let from = 0; from < count; from += putConcurrency)
     await Promise.all(
-      Array.from({ length: Math.min(putsAtOnce, count - from) }, (_, n) =>
+      Array.from({ length: Math.min(putConcurrency, count - from) }, (_, n) =>
         client.put({ key: Buffer.from(`${prefix}/${from + n}`), value }),
       ),
     );
 }
 
 /** Migrates slots from their current shard to the other one. */
-async function moveSlots({ client }: Bench, size: number): Promise<void> {
+async function moveSlots({ client }: BenchContext, size: number): Promise<void> {
   const { slots } = await client.topology();
   const source = slots.find(({ first }) => first === 0)?.shardId ?? 1;
   const moves = [{ source, target: 3 - source, slots: [{ first: 0, last: size - 1 }] }];
@@ -121,18 +121,18 @@ async function moveSlots({ client }: Bench, size: number): Promise<void> {
   }
 }
 
-interface Measured {
+interface Measurement {
   readonly ms: number;
   /** Memory of all nodes at the end of the case. */
   readonly mib: number;
 }
 
-async function measure(
-  bench: Bench,
-  { prepare, run }: Case,
+async function measureCase(
+  bench: BenchContext,
+  { prepare, run }: GrowthCase,
   size: number,
   turns: number,
-): Promise<Measured> {
+): Promise<Measurement> {
   await prepare?.(bench, size);
   const times: number[] = [];
   for (let turn = 0; turn < turns; turn++) {
@@ -141,17 +141,21 @@ async function measure(
     times.push(performance.now() - startedMs);
   }
   const { cluster } = bench;
-  const mib = cluster.nodes.reduce((sum, { node }) => sum + rssMiB(cluster.pid(node)), 0);
+  const mib = cluster.nodes.reduce((sum, { node }) => sum + readRssMiB(cluster.pid(node)), 0);
   return { ms: median(times), mib };
 }
 
-async function compare(bench: Bench, each: Case, turns: number): Promise<string[]> {
-  const usual = await measure(bench, each, each.usual, turns);
-  const large = await measure(bench, each, each.usual * larger, turns);
-  const growth = large.ms / usual.ms / larger;
+async function compareSizes(
+  bench: BenchContext,
+  each: GrowthCase,
+  turns: number,
+): Promise<string[]> {
+  const usual = await measureCase(bench, each, each.usual, turns);
+  const large = await measureCase(bench, each, each.usual * sizeFactor, turns);
+  const growth = large.ms / usual.ms / sizeFactor;
   return [
     each.name,
-    `${each.usual} / ${each.usual * larger}`,
+    `${each.usual} / ${each.usual * sizeFactor}`,
     `${usual.ms.toFixed(0)} / ${large.ms.toFixed(0)}`,
     `${growth.toFixed(2)}${growth > growthMax ? ' FASTER THAN ITS WORK' : ''}`,
     `${usual.mib.toFixed(0)} / ${large.mib.toFixed(0)}`,
@@ -159,9 +163,9 @@ async function compare(bench: Bench, each: Case, turns: number): Promise<string[
 }
 
 /** Measures how quickly requests of ten times the size limit are rejected. */
-async function refusals({ client }: Bench): Promise<void> {
+async function measureRejections({ client }: BenchContext): Promise<void> {
   const startedMs = performance.now();
-  const value = Buffer.alloc(larger * KiB * KiB);
+  const value = Buffer.alloc(sizeFactor * KiB * KiB);
   const refusal = await client.put({ key: Buffer.from('k'), value }).then(
     () => 'was taken',
     (error: unknown) => (error instanceof KvError ? error.code : String(error)),
@@ -183,14 +187,18 @@ export async function measureGrowth({ turns }: { readonly turns: number }): Prom
   try {
     await putAll(client, 'warm-up', 20_000);
     for (const each of cases) {
-      const row = await compare(bench, each, turns).catch((error: unknown) => {
+      const row = await compareSizes(bench, each, turns).catch((error: unknown) => {
         failed.push(each.name);
-        return [each.name, `${each.usual} / ${each.usual * larger}`, `FAILED: ${String(error)}`];
+        return [
+          each.name,
+          `${each.usual} / ${each.usual * sizeFactor}`,
+          `FAILED: ${String(error)}`,
+        ];
       });
       rows.push(row.map((cell) => cell.split('\n')[0] ?? ''));
     }
     printTable(['work', 'size', 'ms', 'time for each unit, x', 'MiB of 3 nodes'], rows);
-    await refusals(bench);
+    await measureRejections(bench);
     if (failed.length > 0) throw new Error(`ten times the work fails: ${failed.join(', ')}`);
   } finally {
     client.close();

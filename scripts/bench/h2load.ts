@@ -8,10 +8,10 @@ import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 
-const run = promisify(execFile);
+const execFileAsync = promisify(execFile);
 const runMsMax = 300_000;
 
-export interface CallLoad {
+export interface RpcLoad {
   /** Target addresses as host:port. The h2load processes are assigned to them round-robin. */
   readonly addresses: readonly string[];
   readonly hasTls: boolean;
@@ -29,7 +29,7 @@ export interface CallLoad {
   readonly directory: string;
 }
 
-export interface CallFigures {
+export interface RpcStats {
   /** Duration of the slowest process, as measured by h2load from its first connection. */
   readonly seconds: number;
   readonly p50Us: number;
@@ -39,28 +39,28 @@ export interface CallFigures {
 }
 
 /** Adds the gRPC message prefix: the compression flag (off) and the length. */
-function framed(message: Uint8Array): Buffer {
+function frameMessage(message: Uint8Array): Buffer {
   const frame = Buffer.alloc(5 + message.byteLength);
   frame.writeUInt32BE(message.byteLength, 1);
   frame.set(message, 5);
   return frame;
 }
 
-interface Part {
+interface ProcessResult {
   readonly seconds: number;
   readonly replyBytes: number;
   readonly latenciesUs: readonly number[];
 }
 
-async function runOne(load: CallLoad, at: number): Promise<Part> {
+async function runH2loadProcess(load: RpcLoad, at: number): Promise<ProcessResult> {
   const { addresses, hasTls, token, path, bodies, directory, streams } = load;
   const address = addresses[at % addresses.length] ?? '';
   const calls = load.calls / bodies.length;
   const connections = Math.max(1, Math.round(load.connections / bodies.length));
   const body = join(directory, `body-${at}`);
   const log = join(directory, `calls-${at}`);
-  writeFileSync(body, framed(bodies[at] ?? new Uint8Array()));
-  const { stdout } = await run(
+  writeFileSync(body, frameMessage(bodies[at] ?? new Uint8Array()));
+  const { stdout } = await execFileAsync(
     'h2load',
     [
       '-n',
@@ -96,8 +96,8 @@ async function runOne(load: CallLoad, at: number): Promise<Part> {
 }
 
 /** Runs the load. Rejects if any RPC gets an HTTP status other than 200. */
-export async function makeCalls(load: CallLoad): Promise<CallFigures> {
-  const parts = await Promise.all(load.bodies.map((_, at) => runOne(load, at)));
+export async function runRpcLoad(load: RpcLoad): Promise<RpcStats> {
+  const parts = await Promise.all(load.bodies.map((_, at) => runH2loadProcess(load, at)));
   const sorted = parts.flatMap(({ latenciesUs }) => latenciesUs).sort((a, b) => a - b);
   const percentile = (share: number): number =>
     sorted[Math.min(sorted.length - 1, Math.floor(share * sorted.length))] ?? Number.NaN;

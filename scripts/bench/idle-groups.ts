@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { cpuSeconds, rssMiB } from './process-figures.js';
+import { readCpuSeconds, readRssMiB } from './process-figures.js';
 
 export interface IdleOptions {
   readonly groups: number;
@@ -23,8 +23,8 @@ export interface IdleOptions {
 const settleMs = 12_000;
 const startMsMax = 180_000;
 
-const cpuOf = (cluster: LocalCluster): readonly number[] =>
-  cluster.nodes.map(({ node }) => cpuSeconds(cluster.pid(node)));
+const readCpuSecondsPerNode = (cluster: LocalCluster): readonly number[] =>
+  cluster.nodes.map(({ node }) => readCpuSeconds(cluster.pid(node)));
 
 /** Runs the idle-group benchmark and prints the results. */
 export async function measureIdleGroups({
@@ -45,16 +45,18 @@ export async function measureIdleGroups({
   });
   try {
     const startMs = performance.now() - started;
-    const born = cpuOf(cluster);
+    const born = readCpuSecondsPerNode(cluster);
     console.log(
       `${groups} groups on 3 nodes: start until all serve ${(startMs / 1000).toFixed(1)} s, ` +
         `CPU ${born.map((used) => used.toFixed(1)).join(' + ')} s`,
     );
     await sleep(settleMs);
-    const before = cpuOf(cluster);
+    const before = readCpuSecondsPerNode(cluster);
     await sleep(seconds * 1000);
-    const shares = cpuOf(cluster).map((used, n) => ((used - (before[n] ?? 0)) / seconds) * 100);
-    const memory = cluster.nodes.map(({ node }) => rssMiB(cluster.pid(node)).toFixed(0));
+    const shares = readCpuSecondsPerNode(cluster).map(
+      (used, n) => ((used - (before[n] ?? 0)) / seconds) * 100,
+    );
+    const memory = cluster.nodes.map(({ node }) => readRssMiB(cluster.pid(node)).toFixed(0));
     console.log(
       `${groups} idle groups on each of 3 nodes, ${seconds} s: ` +
         `${shares.map((share) => share.toFixed(2)).join(' + ')} % of a core, ${memory.join(' + ')} MiB`,

@@ -64,7 +64,7 @@ const batchReply = createCodec<BatchReply>('quorate.v1.BatchReply');
  */
 const windowBytes = 8 * 1024 * 1024;
 
-function frame(message: Uint8Array): Buffer {
+function frameMessage(message: Uint8Array): Buffer {
   const framed = Buffer.allocUnsafe(5 + message.byteLength);
   framed[0] = 0;
   framed.writeUInt32BE(message.byteLength, 1);
@@ -72,7 +72,7 @@ function frame(message: Uint8Array): Buffer {
   return framed;
 }
 
-const keyOf = (n: number): Buffer => Buffer.from(`key-${String(n).padStart(12, '0')}`);
+const formatKey = (n: number): Buffer => Buffer.from(`key-${String(n).padStart(12, '0')}`);
 
 class Load {
   readonly histogram: Histogram = build({
@@ -122,7 +122,7 @@ class Load {
     const one = (this.encoded ??= Buffer.from(
       batchRequest.encode({ operations: [this.operationOn(0)] }),
     ));
-    const lastDigitAt = one.indexOf(keyOf(0)) + keyOf(0).length - 1;
+    const lastDigitAt = one.indexOf(formatKey(0)) + formatKey(0).length - 1;
     // Concatenated protobuf messages decode as one merged message.
     const head = batchRequest.encode({ id });
     const bytes = Buffer.allocUnsafe(head.length + this.spec.batch * one.length).fill(
@@ -133,7 +133,7 @@ class Load {
     for (let from = head.length; from < bytes.length; from += one.length)
       for (let n = this.nextNumber(), at = from + lastDigitAt; n > 0; n = Math.floor(n / 10))
         bytes[at--] = 0x30 + (n % 10);
-    return frame(bytes);
+    return frameMessage(bytes);
   }
 
   private nextNumber(): number {
@@ -144,7 +144,7 @@ class Load {
 
   private operationOn(n: number): OperationMessage {
     const { operation } = this.spec;
-    const key = keyOf(n);
+    const key = formatKey(n);
     return operation === 'put'
       ? { put: { key, value: this.value } }
       : { get: { key, ...this.reads } };
@@ -164,7 +164,7 @@ class Load {
 const unaryHeaders = { ':method': 'POST', 'content-type': 'application/grpc', te: 'trailers' };
 
 /** Sends unary requests one at a time until the load ends. */
-async function unaryLoop(session: ClientHttp2Session, load: Load): Promise<void> {
+async function runUnaryLoop(session: ClientHttp2Session, load: Load): Promise<void> {
   await new Promise<void>((resolve) => {
     const send = (): void => {
       if (load.over || session.destroyed) {
@@ -178,27 +178,27 @@ async function unaryLoop(session: ClientHttp2Session, load: Load): Promise<void>
       const started = performance.now();
       const stream = session.request({ ...unaryHeaders, ':path': path });
       let status: string | undefined;
-      stream.on('response', (headers) => (status = statusOf(headers) ?? status));
-      stream.on('trailers', (trailers) => (status = statusOf(trailers) ?? status));
+      stream.on('response', (headers) => (status = readGrpcStatus(headers) ?? status));
+      stream.on('trailers', (trailers) => (status = readGrpcStatus(trailers) ?? status));
       stream.on('error', () => undefined);
       stream.on('close', () => {
         load.count(started, 1, status === '0' ? undefined : `grpc-status ${status ?? 'missing'}`);
         send();
       });
       stream.resume();
-      stream.end(frame(bytes));
+      stream.end(frameMessage(bytes));
     };
     send();
   });
 }
 
-function statusOf(headers: Record<string, unknown>): string | undefined {
+function readGrpcStatus(headers: Record<string, unknown>): string | undefined {
   const status = headers['grpc-status'];
   return typeof status === 'string' ? status : undefined;
 }
 
 /** Sends batches on one Pipeline stream, keeping `streams` of them in flight. */
-async function pipelineLoop(
+async function runPipelineLoop(
   session: ClientHttp2Session,
   load: Load,
   spec: LoadSpec,
@@ -219,7 +219,7 @@ async function pipelineLoop(
     const reply = batchReply.decode(bytes);
     const startedMs = started.get(reply.id ?? 0) ?? performance.now();
     started.delete(reply.id ?? 0);
-    load.count(startedMs, spec.batch, problemOf(reply, spec));
+    load.count(startedMs, spec.batch, findReplyProblem(reply, spec));
     send();
   });
   stream.on('error', () => undefined);
@@ -228,7 +228,7 @@ async function pipelineLoop(
 }
 
 /** Checks that each put was applied and that each get returned a value. */
-function problemOf(
+function findReplyProblem(
   { results = [] }: BatchReply,
   { batch, valueBytes }: LoadSpec,
 ): string | undefined {
@@ -251,7 +251,7 @@ function readFrames(stream: ClientHttp2Stream, take: (message: Buffer) => void):
   });
 }
 
-async function run(spec: LoadSpec): Promise<LoadResult> {
+async function runLoad(spec: LoadSpec): Promise<LoadResult> {
   const sessions = await Promise.all(
     Array.from({ length: spec.connections }, async (_, n) => {
       const session = connect(`http://${spec.endpoints[n % spec.endpoints.length]}`, {
@@ -268,8 +268,8 @@ async function run(spec: LoadSpec): Promise<LoadResult> {
   await Promise.all(
     sessions.flatMap((session) =>
       spec.batch > 1
-        ? [pipelineLoop(session, load, spec)]
-        : Array.from({ length: spec.streams }, () => unaryLoop(session, load)),
+        ? [runPipelineLoop(session, load, spec)]
+        : Array.from({ length: spec.streams }, () => runUnaryLoop(session, load)),
     ),
   );
   const seconds = (performance.now() - started) / 1000;
@@ -288,5 +288,5 @@ async function run(spec: LoadSpec): Promise<LoadResult> {
 const spec = process.argv[2];
 if (spec !== undefined) {
   // The parent process produced this JSON, so it needs no validation.
-  process.stdout.write(`${JSON.stringify(await run(JSON.parse(spec) as LoadSpec))}\n`);
+  process.stdout.write(`${JSON.stringify(await runLoad(JSON.parse(spec) as LoadSpec))}\n`);
 }

@@ -4,11 +4,11 @@ import { extname, join } from 'node:path';
 import { promisify } from 'node:util';
 import type { LoadResult, LoadSpec } from './load-generator.js';
 
-const run = promisify(execFile);
+const execFileAsync = promisify(execFile);
 
 export async function generateLoad(spec: LoadSpec): Promise<LoadResult> {
   const program = join(import.meta.dirname, `load-generator${extname(import.meta.filename)}`);
-  const { stdout } = await run(
+  const { stdout } = await execFileAsync(
     process.execPath,
     [...process.execArgv, program, JSON.stringify(spec)],
     { timeout: (spec.seconds + 60) * 1000 },

@@ -23,10 +23,10 @@ export interface MigrationBenchOptions {
 
 const writers = 128;
 const keys = 50_000;
-const quarter = 4096;
+const migratedSlotCount = 4096;
 const settleMs = 3000;
 const baselineMs = 5000;
-const endMsMax = 300_000;
+const migrationTimeoutMs = 300_000;
 
 /** A closed-loop load of half puts and half linearizable gets, on keys in all slots. */
 export class Load {
@@ -65,13 +65,17 @@ export class Load {
   }
 }
 
-async function start(client: QuorateClient, source: number, target: number): Promise<number> {
-  const moves = [{ source, target, slots: [{ first: 0, last: quarter - 1 }] }];
+async function startMigration(
+  client: QuorateClient,
+  source: number,
+  target: number,
+): Promise<number> {
+  const moves = [{ source, target, slots: [{ first: 0, last: migratedSlotCount - 1 }] }];
   const { issued } = await client.changeCluster({ kind: 'startMigrations', moves });
   return (JSON.parse(issued) as { migrations: number[] }).migrations[0] ?? 0;
 }
 
-interface Moved {
+interface MigrationResult {
   readonly seconds: number;
   readonly bytes: number;
   readonly freezeMsMedian: number;
@@ -80,15 +84,20 @@ interface Moved {
 }
 
 /** Starts a migration and waits until it finishes. */
-async function move(client: QuorateClient, source: number, target: number): Promise<Moved> {
+async function runMigration(
+  client: QuorateClient,
+  source: number,
+  target: number,
+): Promise<MigrationResult> {
   const started = performance.now();
-  const id = await start(client, source, target);
+  const id = await startMigration(client, source, target);
   let freezes = { freezeMsMedian: Number.NaN, freezeMsP99: Number.NaN };
   for (;;) {
     const { migrations } = await client.topology();
     const found = migrations.find(({ migrationId }) => migrationId === id);
-    if (found !== undefined && found.endedMs > 0) return { ...ended(found, started), ...freezes };
-    if (performance.now() - started > endMsMax)
+    if (found !== undefined && found.endedMs > 0)
+      return { ...waitForMigration(found, started), ...freezes };
+    if (performance.now() - started > migrationTimeoutMs)
       throw new Error('the migration did not end in time');
     const { exports } = await client.shardFigures({ shardId: source });
     const live = exports.find(({ migrationId }) => migrationId === id);
@@ -99,17 +108,17 @@ async function move(client: QuorateClient, source: number, target: number): Prom
   }
 }
 
-function ended(
+function waitForMigration(
   { state, reason, bytes, freezeMsMax }: MigrationInfo,
   startedMs: number,
-): Pick<Moved, 'seconds' | 'bytes' | 'freezeMsMax'> {
+): Pick<MigrationResult, 'seconds' | 'bytes' | 'freezeMsMax'> {
   if (state !== 'done') throw new Error(`the migration ${state}: ${reason}`);
   return { seconds: (performance.now() - startedMs) / 1000, bytes, freezeMsMax };
 }
 
-async function underLoad(client: QuorateClient, turns: number): Promise<void> {
+async function measureUnderLoad(client: QuorateClient, turns: number): Promise<void> {
   const load = new Load(client);
-  const rows: (Moved & { readonly before: number; readonly during: number })[] = [];
+  const rows: (MigrationResult & { readonly before: number; readonly during: number })[] = [];
   try {
     for (let turn = 0; turn < turns; turn++) {
       await sleep(settleMs);
@@ -118,7 +127,8 @@ async function underLoad(client: QuorateClient, turns: number): Promise<void> {
       const before = ((load.operations - from) * 1000) / baselineMs;
       from = load.operations;
       // Alternate the direction of the migration.
-      const moved = turn % 2 === 0 ? await move(client, 1, 2) : await move(client, 2, 1);
+      const moved =
+        turn % 2 === 0 ? await runMigration(client, 1, 2) : await runMigration(client, 2, 1);
       rows.push({ ...moved, before, during: (load.operations - from) / moved.seconds });
     }
   } finally {
@@ -139,7 +149,7 @@ async function underLoad(client: QuorateClient, turns: number): Promise<void> {
 }
 
 /** Measures the copy speed without load. Half of the written data is in the migrated slots. */
-async function copySpeed(client: QuorateClient, mib: number): Promise<void> {
+async function measureCopySpeed(client: QuorateClient, mib: number): Promise<void> {
   await client.changeCluster({
     kind: 'setSetting',
     name: 'migrationBytesPerSecond',
@@ -157,7 +167,7 @@ async function copySpeed(client: QuorateClient, mib: number): Promise<void> {
   const { shards, slots } = await client.topology();
   const source = slots.find(({ first }) => first === 0)?.shardId ?? 1;
   const target = shards.find(({ shardId }) => shardId !== source)?.shardId ?? 2;
-  const { bytes, seconds } = await move(client, source, target);
+  const { bytes, seconds } = await runMigration(client, source, target);
   const copied = bytes / MiB / seconds;
   console.log(
     `copy without throttle or load: ${(bytes / MiB).toFixed(0)} MiB in ${seconds.toFixed(1)} s, ` +
@@ -173,8 +183,8 @@ export async function measureMigrations({ turns, mib }: MigrationBenchOptions): 
   const cluster = await LocalCluster.start({ nodes: 3, shards: 2, directory, basePort: 0, flags });
   const client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
   try {
-    await underLoad(client, turns);
-    await copySpeed(client, mib);
+    await measureUnderLoad(client, turns);
+    await measureCopySpeed(client, mib);
   } finally {
     client.close();
     await cluster.stop();

@@ -5,12 +5,12 @@ import { readFileSync } from 'node:fs';
 const ticksPerSecond = 100;
 
 /** Returns the user and system CPU time of all threads of a process. */
-export function cpuSeconds(pid: number | undefined): number {
+export function readCpuSeconds(pid: number | undefined): number {
   const fields = readFileSync(`/proc/${pid}/stat`, 'utf8').split(') ')[1]?.split(' ') ?? [];
   return (Number(fields[11]) + Number(fields[12])) / ticksPerSecond;
 }
 
-export function rssMiB(pid: number | undefined): number {
+export function readRssMiB(pid: number | undefined): number {
   const match = /VmRSS:\s+(\d+) kB/.exec(readFileSync(`/proc/${pid}/status`, 'utf8'));
   return Number(match?.[1]) / 1024;
 }

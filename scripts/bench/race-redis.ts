@@ -9,24 +9,24 @@ import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { printTable } from '../../src/cli/output.js';
 import { median } from './median.js';
 import { requirePrograms } from './packages.js';
-import { cpuSeconds } from './process-figures.js';
-import type { RaceOptions } from './race.js';
+import { readCpuSeconds } from './process-figures.js';
+import type { ComparisonOptions } from './race.js';
 import { startLedis, startRedis } from './raced-redis.js';
 import {
   clearCollections,
-  driveRedis,
-  type RedisFigures,
+  runRedisBenchmark,
+  type RedisStats,
   type RedisTest,
   type RespServer,
 } from './redis-load.js';
 import { warmUpSeconds } from './warm-up.js';
 
-export interface RedisRaceOptions extends RaceOptions {
+export interface RedisComparisonOptions extends ComparisonOptions {
   /** Path of ledis-server, or undefined to leave LedisDB out. */
   readonly ledis: string | undefined;
 }
 
-interface Racer {
+interface ComparedServer {
   readonly name: string;
   /** Starts the server in a directory reserved for it. */
   readonly start: (directory: string) => Promise<RespServer>;
@@ -41,12 +41,15 @@ interface RedisCase extends RedisTest {
 const [calls, names] = [50_000, 100_000];
 
 /** Target fractions of Redis' rate for each command, one per pipeline depth. */
-const bars: Readonly<Record<string, readonly number[]>> = { set: [0.3, 0.12], get: [0.6, 0.2] };
+const targetRatios: Readonly<Record<string, readonly number[]>> = {
+  set: [0.3, 0.12],
+  get: [0.6, 0.2],
+};
 /**
  * Approximate duration of a case with a target. With a fixed request count, Redis would finish too
  * quickly to measure.
  */
-const barSeconds = 3;
+const targetRunSeconds = 3;
 const tests = [
   ...['set', 'get', 'incr', 'lpush', 'rpop', 'sadd', 'hset', 'zadd', 'mset'].map((name) => ({
     name,
@@ -56,10 +59,10 @@ const tests = [
   })),
   { name: 'lrange_100', command: 'lrange', calls: calls / 10, names },
 ];
-const depths = [1, 16];
+const pipelineDepths = [1, 16];
 /** Warm-up load, which creates most keys and lets V8 compile the hot code. */
-const fill = ['set', 'get'].flatMap((name) =>
-  depths.map((depth) => ({
+const warmUpTests = ['set', 'get'].flatMap((name) =>
+  pipelineDepths.map((depth) => ({
     name,
     command: name,
     calls: depth === 1 ? calls / 2 : 2 * calls,
@@ -83,7 +86,7 @@ async function startQuorate(directory: string): Promise<RespServer> {
     // Use the plain port, which splits an MSET whose keys are in several slots.
     port: Number(leader.redisPlainAddress?.split(':').at(-1)),
     cpuSeconds: () =>
-      cluster.nodes.reduce((sum, { node }) => sum + cpuSeconds(cluster.pid(node)), 0),
+      cluster.nodes.reduce((sum, { node }) => sum + readCpuSeconds(cluster.pid(node)), 0),
     counted: async (command) => {
       const series = `quorate_redis_commands_total{command="${command}",error=""}`;
       const line = (await metrics()).split('\n').find((each) => each.startsWith(series));
@@ -94,16 +97,16 @@ async function startQuorate(directory: string): Promise<RespServer> {
 }
 
 /** Runs one round against one server, and returns the results of each case. */
-async function turnOf(
-  { start }: Racer,
+async function runRound(
+  { start }: ComparedServer,
   cases: readonly RedisCase[],
   scale: number,
-): Promise<readonly RedisFigures[]> {
+): Promise<readonly RedisStats[]> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-race-'));
   try {
     const server = await start(directory);
-    const drive = (test: RedisTest): Promise<RedisFigures> =>
-      driveRedis(server, { ...test, calls: Math.round(test.calls * Math.min(1, scale)) });
+    const drive = (test: RedisTest): Promise<RedisStats> =>
+      runRedisBenchmark(server, { ...test, calls: Math.round(test.calls * Math.min(1, scale)) });
     /** Runs a warm-up load and returns its final rate. */
     const warmUp = async (load: readonly RedisTest[]): Promise<number> => {
       const warmAtMs = performance.now() + warmUpSeconds * 1000;
@@ -113,17 +116,18 @@ async function turnOf(
       return rate;
     };
     try {
-      await warmUp(fill);
-      const figures: RedisFigures[] = [];
+      await warmUp(warmUpTests);
+      const figures: RedisStats[] = [];
       for (const test of cases) {
         // RPOP consumes the list that LPUSH built, so keep it.
-        if (test.depth === depths[0] && test.name !== 'rpop') await clearCollections(server);
+        if (test.depth === pipelineDepths[0] && test.name !== 'rpop')
+          await clearCollections(server);
         // Only cases with a target get their own warm-up. In the others it would grow the
         // collections.
         if (test.bar === undefined) figures.push(await drive(test));
         else {
-          const calls = Math.ceil(barSeconds * (await warmUp([test])));
-          figures.push(await driveRedis(server, { ...test, calls }));
+          const calls = Math.ceil(targetRunSeconds * (await warmUp([test])));
+          figures.push(await runRedisBenchmark(server, { ...test, calls }));
         }
       }
       return figures;
@@ -135,14 +139,14 @@ async function turnOf(
   }
 }
 
-export async function raceRedis(options: RedisRaceOptions): Promise<void> {
+export async function compareWithRedis(options: RedisComparisonOptions): Promise<void> {
   const { turns, scale, only, ledis } = options;
   requirePrograms({
     'redis-server': 'redis-server',
     'redis-benchmark': 'redis-tools',
     'redis-cli': 'redis-tools',
   });
-  const racers: readonly Racer[] = [
+  const racers: readonly ComparedServer[] = [
     { name: 'Redis', start: startRedis },
     ...(ledis === undefined
       ? []
@@ -152,13 +156,17 @@ export async function raceRedis(options: RedisRaceOptions): Promise<void> {
   const cases = tests
     .filter(({ name }) => only === undefined || name.includes(only))
     .flatMap((test) =>
-      depths.map((depth, at): RedisCase => ({ ...test, depth, bar: bars[test.name]?.[at] })),
+      pipelineDepths.map((depth, at): RedisCase => ({
+        ...test,
+        depth,
+        bar: targetRatios[test.name]?.[at],
+      })),
     );
-  const figures = racers.map((): (readonly RedisFigures[])[] => []);
+  const figures = racers.map((): (readonly RedisStats[])[] => []);
   for (let turn = 0; turn < turns; turn++)
     for (const [n, racer] of racers.entries()) {
       process.stderr.write(`turn ${turn + 1} of ${turns}: ${racer.name}\n`);
-      figures[n]?.push(await turnOf(racer, cases, scale));
+      figures[n]?.push(await runRound(racer, cases, scale));
     }
   const titles = racers.map(({ name }) => name);
   console.log(
@@ -175,7 +183,7 @@ export async function raceRedis(options: RedisRaceOptions): Promise<void> {
       'CPU us/call',
     ],
     cases.map((each, at) =>
-      rowOf(
+      formatRow(
         each,
         figures.map((all) => all.flatMap((turn) => turn[at] ?? [])),
       ),
@@ -187,9 +195,9 @@ export async function raceRedis(options: RedisRaceOptions): Promise<void> {
  * Formats one result row. `figures` has all rounds for each server, with Redis first and Quorate
  * last.
  */
-function rowOf(
+function formatRow(
   { name, depth, bar }: RedisCase,
-  figures: readonly (readonly RedisFigures[])[],
+  figures: readonly (readonly RedisStats[])[],
 ): string[] {
   const rates = figures.map((all) => median(all.map(({ perSecond }) => perSecond)));
   const ratio = (rates.at(-1) ?? NaN) / (rates[0] ?? NaN);

@@ -13,32 +13,32 @@ import type { CommitBuild } from '../build-commit.js';
 import { median } from './median.js';
 import { requirePrograms } from './packages.js';
 import {
-  measure,
+  measureCase,
   measureBatches,
   warmUpBatches,
-  raceCases,
-  scaledCalls,
-  shownFigure,
-  shownRatio,
+  comparisonCases,
+  scaleRequestCount,
+  formatNumber,
+  formatRatios,
   warmUp,
   withStore,
 } from './race.js';
-import type { RaceCase, RaceOptions, Result } from './race.js';
+import type { ComparisonCase, ComparisonOptions, Result } from './race.js';
 import {
   startWithNodeHttp2,
   startQuorate,
-  startWithRights,
+  startWithAuthorization,
   startWithTls,
 } from './raced-quorate.js';
-import type { RacedStore } from './raced-store.js';
+import type { ComparedStore } from './raced-store.js';
 
 interface Variant {
   readonly name: string;
-  readonly start: (directory: string) => Promise<RacedStore>;
+  readonly start: (directory: string) => Promise<ComparedStore>;
 }
 
-const cases: readonly RaceCase[] = [
-  ...raceCases.filter(({ bodies }) => bodies === 1),
+const cases: readonly ComparisonCase[] = [
+  ...comparisonCases.filter(({ bodies }) => bodies === 1),
   {
     name: 'get 1000 x 1',
     operation: 'get',
@@ -52,17 +52,17 @@ const cases: readonly RaceCase[] = [
 
 interface Load {
   readonly name: string;
-  readonly warmUp: (store: RacedStore, directory: string) => Promise<void>;
-  readonly measure: (store: RacedStore, directory: string) => Promise<Result>;
+  readonly warmUp: (store: ComparedStore, directory: string) => Promise<void>;
+  readonly measure: (store: ComparedStore, directory: string) => Promise<Result>;
 }
 
-function loadsOf(scale: number, withBatches: boolean): readonly Load[] {
+function buildLoads(scale: number, withBatches: boolean): readonly Load[] {
   const calls = cases.map((each): Load => {
-    const one = { ...each, calls: scaledCalls(each, scale) };
+    const one = { ...each, calls: scaleRequestCount(each, scale) };
     return {
       name: one.name,
       warmUp: (store, directory) => warmUp(store, one, directory),
-      measure: (store, directory) => measure(store, one, directory),
+      measure: (store, directory) => measureCase(store, one, directory),
     };
   });
   const batches = (['put', 'get'] as const).map((operation): Load => ({
@@ -73,21 +73,33 @@ function loadsOf(scale: number, withBatches: boolean): readonly Load[] {
   return withBatches ? [...calls, ...batches] : calls;
 }
 
-export const raceEndpoints = (options: RaceOptions): Promise<void> =>
-  race({ name: 'node', start: startWithNodeHttp2 }, { name: 'lean', start: startQuorate }, options);
+export const compareEndpoints = (options: ComparisonOptions): Promise<void> =>
+  compareVariants(
+    { name: 'node', start: startWithNodeHttp2 },
+    { name: 'lean', start: startQuorate },
+    options,
+  );
 
-export const raceTls = (options: RaceOptions): Promise<void> =>
-  race({ name: 'plain', start: startQuorate }, { name: 'TLS', start: startWithTls }, options);
+export const compareTls = (options: ComparisonOptions): Promise<void> =>
+  compareVariants(
+    { name: 'plain', start: startQuorate },
+    { name: 'TLS', start: startWithTls },
+    options,
+  );
 
-export const raceRights = (options: RaceOptions): Promise<void> =>
-  race({ name: 'TLS', start: startWithTls }, { name: 'rights', start: startWithRights }, options);
+export const compareAuthorization = (options: ComparisonOptions): Promise<void> =>
+  compareVariants(
+    { name: 'TLS', start: startWithTls },
+    { name: 'rights', start: startWithAuthorization },
+    options,
+  );
 
-export const raceCommit = (
+export const compareWithCommit = (
   name: string,
   { server }: CommitBuild,
-  options: RaceOptions,
+  options: ComparisonOptions,
 ): Promise<void> =>
-  race(
+  compareVariants(
     {
       name,
       start: (directory) => startQuorate(directory, { program: server, flags: { http2: 'lean' } }),
@@ -96,17 +108,22 @@ export const raceCommit = (
     { ...options, withBatches: true },
   );
 
-async function race(
+async function compareVariants(
   base: Variant,
   other: Variant,
-  { turns, scale, only, withBatches = false }: RaceOptions & { readonly withBatches?: boolean },
+  {
+    turns,
+    scale,
+    only,
+    withBatches = false,
+  }: ComparisonOptions & { readonly withBatches?: boolean },
 ): Promise<void> {
   requirePrograms({ h2load: 'nghttp2-client' });
   const rows: string[][] = [];
-  for (const each of loadsOf(scale, withBatches).filter(
+  for (const each of buildLoads(scale, withBatches).filter(
     ({ name }) => only === undefined || name.includes(only),
   )) {
-    const row = rowOf(each.name, await takeTurns(base, other, each, turns));
+    const row = formatRow(each.name, await runAlternatingRounds(base, other, each, turns));
     process.stderr.write(`${row.join(' | ')}\n`);
     rows.push(row);
   }
@@ -124,19 +141,19 @@ async function race(
   );
 }
 
-type Turn = readonly [base: Result, other: Result];
+type RoundResults = readonly [base: Result, other: Result];
 
-function takeTurns(
+function runAlternatingRounds(
   base: Variant,
   other: Variant,
   load: Load,
   count: number,
-): Promise<readonly Turn[]> {
+): Promise<readonly RoundResults[]> {
   return withStore(base.start, (first, firstFolder) =>
     withStore(other.start, async (second, secondFolder) => {
       await load.warmUp(first, firstFolder);
       await load.warmUp(second, secondFolder);
-      const turns: Turn[] = [];
+      const turns: RoundResults[] = [];
       while (turns.length < count)
         turns.push([
           await load.measure(first, firstFolder),
@@ -147,18 +164,18 @@ function takeTurns(
   );
 }
 
-function rowOf(name: string, turns: readonly Turn[]): string[] {
+function formatRow(name: string, turns: readonly RoundResults[]): string[] {
   const both = (of: (result: Result) => number, digits: number): string =>
     [turns.map(([base]) => base), turns.map(([, other]) => other)]
-      .map((results) => shownFigure(median(results.map(of)), digits))
+      .map((results) => formatNumber(median(results.map(of)), digits))
       .join(', ');
   return [
     name,
     both(({ perSecond }) => perSecond, 0),
-    shownRatio(turns.map(([base, other]) => other.perSecond / base.perSecond)),
+    formatRatios(turns.map(([base, other]) => other.perSecond / base.perSecond)),
     both(({ p50Us }) => p50Us / 1000, 2),
     both(({ p99Us }) => p99Us / 1000, 2),
     both(({ cpuUs }) => cpuUs, 0),
-    shownRatio(turns.map(([base, other]) => other.cpuUs / base.cpuUs)),
+    formatRatios(turns.map(([base, other]) => other.cpuUs / base.cpuUs)),
   ];
 }

@@ -8,24 +8,24 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { printTable } from '../../src/cli/output.js';
-import { makeCalls, type CallLoad } from './h2load.js';
+import { runRpcLoad, type RpcLoad } from './h2load.js';
 import { median } from './median.js';
 import { requirePrograms } from './packages.js';
-import { cpuSeconds } from './process-figures.js';
+import { readCpuSeconds } from './process-figures.js';
 import { generateLoad } from './load.js';
 import { startEtcd } from './raced-etcd.js';
 import { startQuorate } from './raced-quorate.js';
-import type { RacedStore } from './raced-store.js';
+import type { ComparedStore } from './raced-store.js';
 import { warmUpCpuSeconds, warmUpSeconds } from './warm-up.js';
 
-export interface RaceOptions {
+export interface ComparisonOptions {
   readonly turns: number;
   /** Scale factor for the request count of each case. Smaller values are faster but noisier. */
   readonly scale: number;
   readonly only: string | undefined;
 }
 
-export interface RaceCase {
+export interface ComparisonCase {
   readonly name: string;
   readonly operation: 'put' | 'get';
   readonly connections: number;
@@ -37,7 +37,7 @@ export interface RaceCase {
   readonly bar: number;
 }
 
-export const raceCases: readonly RaceCase[] = [
+export const comparisonCases: readonly ComparisonCase[] = [
   {
     name: 'put 1 x 1',
     operation: 'put',
@@ -114,7 +114,7 @@ export const raceCases: readonly RaceCase[] = [
 
 const value = Buffer.alloc(256, 'v');
 /** Fraction of a case's requests in each warm-up burst, which uses separate keys. */
-const warmUpShare = 1 / 8;
+const warmUpFraction = 1 / 8;
 
 export interface Result {
   readonly perSecond: number;
@@ -126,29 +126,29 @@ export interface Result {
 /**
  * Target ratios for batches on Pipeline streams, which is how the client library sends requests.
  */
-const batchBars = { put: 3, get: 10 };
+const batchTargetRatios = { put: 3, get: 10 };
 const batchSeconds = 8;
 
 /** Returns 16-byte keys, each in a different slot. */
-const keysOf = (name: 'race' | 'warm', count: number): string[] =>
+const generateKeys = (name: 'race' | 'warm', count: number): string[] =>
   Array.from({ length: count }, (_, n) => `${name}-key-${String(n).padStart(7, '0')}`);
 
 /** Returns the total CPU seconds of the store's nodes. */
-const cpuOf = (store: RacedStore): number =>
-  store.pids.reduce((sum, pid) => sum + cpuSeconds(pid), 0);
+const sumCpuSeconds = (store: ComparedStore): number =>
+  store.pids.reduce((sum, pid) => sum + readCpuSeconds(pid), 0);
 
-export async function measure(
-  store: RacedStore,
-  one: RaceCase,
+export async function measureCase(
+  store: ComparedStore,
+  one: ComparisonCase,
   directory: string,
 ): Promise<Result> {
   const { operation, bodies, calls } = one;
   const isPut = operation === 'put';
-  const keys = keysOf('race', bodies);
-  const load = await loadOn(keys, store, one, directory);
-  const [appliedBefore, cpuBefore] = [await store.putsApplied(keys), cpuOf(store)];
-  const { seconds, p50Us, p99Us, replyBytes } = await makeCalls({ ...load, calls });
-  const cpuUs = ((cpuOf(store) - cpuBefore) * 1e6) / calls;
+  const keys = generateKeys('race', bodies);
+  const load = await prepareLoad(keys, store, one, directory);
+  const [appliedBefore, cpuBefore] = [await store.putsApplied(keys), sumCpuSeconds(store)];
+  const { seconds, p50Us, p99Us, replyBytes } = await runRpcLoad({ ...load, calls });
+  const cpuUs = ((sumCpuSeconds(store) - cpuBefore) * 1e6) / calls;
   const applied = (await store.putsApplied(keys)) - appliedBefore;
   if (applied !== (isPut ? calls : 0))
     throw new Error(`${store.name}: ${calls} calls answered, ${applied} puts applied`);
@@ -158,12 +158,12 @@ export async function measure(
 }
 
 /** Creates the keys for a load before it is measured. */
-async function loadOn(
+async function prepareLoad(
   keys: readonly string[],
-  store: RacedStore,
-  { operation, connections, streams }: RaceCase,
+  store: ComparedStore,
+  { operation, connections, streams }: ComparisonCase,
   directory: string,
-): Promise<Omit<CallLoad, 'calls'>> {
+): Promise<Omit<RpcLoad, 'calls'>> {
   const puts = {
     addresses: store.addresses.slice(0, 1),
     hasTls: store.hasTls === true,
@@ -176,32 +176,40 @@ async function loadOn(
   };
   // Avoid the client library here: closing its session would consume a change number and be counted
   // as a put.
-  await makeCalls({ ...puts, calls: keys.length, connections: keys.length, streams: 1 });
+  await runRpcLoad({ ...puts, calls: keys.length, connections: keys.length, streams: 1 });
   if (operation === 'put') return puts;
   return { ...puts, path: store.getPath, bodies: keys.map((key) => store.getBody(key)) };
 }
 
-export async function warmUp(store: RacedStore, one: RaceCase, directory: string): Promise<void> {
-  const load = await loadOn(keysOf('warm', one.bodies), store, one, directory);
-  const share = Math.ceil((one.calls * warmUpShare) / one.bodies) * one.bodies;
+export async function warmUp(
+  store: ComparedStore,
+  one: ComparisonCase,
+  directory: string,
+): Promise<void> {
+  const load = await prepareLoad(generateKeys('warm', one.bodies), store, one, directory);
+  const share = Math.ceil((one.calls * warmUpFraction) / one.bodies) * one.bodies;
   const calls = Math.max(one.connections, share);
-  const [end, cpuEnd] = [performance.now() + warmUpSeconds * 1000, cpuOf(store) + warmUpCpuSeconds];
-  while (performance.now() < end || cpuOf(store) < cpuEnd) await makeCalls({ ...load, calls });
+  const [end, cpuEnd] = [
+    performance.now() + warmUpSeconds * 1000,
+    sumCpuSeconds(store) + warmUpCpuSeconds,
+  ];
+  while (performance.now() < end || sumCpuSeconds(store) < cpuEnd)
+    await runRpcLoad({ ...load, calls });
 }
 
-function turnOf(start: StartStore, one: RaceCase): Promise<Result> {
+function runRound(start: StartStore, one: ComparisonCase): Promise<Result> {
   return withStore(start, async (store, directory) => {
     await warmUp(store, one, directory);
-    return measure(store, one, directory);
+    return measureCase(store, one, directory);
   });
 }
 
-type StartStore = (directory: string) => Promise<RacedStore>;
+type StartStore = (directory: string) => Promise<ComparedStore>;
 
 /** Runs a store in a temporary directory, which is removed afterwards. */
 export async function withStore<T>(
   start: StartStore,
-  work: (store: RacedStore, directory: string) => Promise<T>,
+  work: (store: ComparedStore, directory: string) => Promise<T>,
 ): Promise<T> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-race-'));
   try {
@@ -216,8 +224,8 @@ export async function withStore<T>(
   }
 }
 
-function rowOf(
-  { name, bar }: Pick<RaceCase, 'name' | 'bar'>,
+function formatRow(
+  { name, bar }: Pick<ComparisonCase, 'name' | 'bar'>,
   ours: readonly Result[],
   theirs: readonly Result[],
 ): string[] {
@@ -226,14 +234,14 @@ function rowOf(
   const rate = (all: readonly Result[]): string =>
     Math.round(median(all.map(({ perSecond }) => perSecond))).toLocaleString('en');
   const ms = (all: readonly Result[], of: 'p50Us' | 'p99Us'): string =>
-    shownFigure(median(all.map((each) => each[of])) / 1000, 2);
+    formatNumber(median(all.map((each) => each[of])) / 1000, 2);
   const cpu = (all: readonly Result[]): string =>
-    shownFigure(median(all.map(({ cpuUs }) => cpuUs)), 0);
+    formatNumber(median(all.map(({ cpuUs }) => cpuUs)), 0);
   return [
     name,
     rate(theirs),
     rate(ours),
-    shownRatio(ratios),
+    formatRatios(ratios),
     `${bar.toFixed(1)} ${ratio >= bar ? 'met' : 'missed'}`,
     `${ms(theirs, 'p50Us')}, ${ms(ours, 'p50Us')}`,
     `${ms(theirs, 'p99Us')}, ${ms(ours, 'p99Us')}`,
@@ -245,7 +253,7 @@ function rowOf(
  * Compares Quorate's batches with the best result of the other store, whose protocol cannot batch
  * independent operations.
  */
-async function batches(
+async function compareBatches(
   operation: 'put' | 'get',
   turns: number,
   best: number,
@@ -260,8 +268,12 @@ async function batches(
       }),
     );
   const theirs = results.map(() => ({ perSecond: best, cpuUs: NaN, p50Us: NaN, p99Us: NaN }));
-  const bar = batchBars[operation];
-  return rowOf({ name: `Pipeline ${operation}, 128 a batch; etcd's best`, bar }, results, theirs);
+  const bar = batchTargetRatios[operation];
+  return formatRow(
+    { name: `Pipeline ${operation}, 128 a batch; etcd's best`, bar },
+    results,
+    theirs,
+  );
 }
 
 const batchLoad = {
@@ -273,62 +285,67 @@ const batchLoad = {
 };
 
 /** Warms up the batch path, and creates all keys. */
-export async function warmUpBatches(store: RacedStore, operation: 'put' | 'get'): Promise<void> {
+export async function warmUpBatches(store: ComparedStore, operation: 'put' | 'get'): Promise<void> {
   const spec = { ...batchLoad, endpoints: store.addresses.slice(0, 1) };
   await generateLoad({ ...spec, operation: 'put', seconds: 60, operationsMax: spec.keys });
   await generateLoad({ ...spec, operation, seconds: warmUpSeconds, operationsMax: 0 });
 }
 
 export async function measureBatches(
-  store: RacedStore,
+  store: ComparedStore,
   operation: 'put' | 'get',
   scale: number,
 ): Promise<Result> {
   const spec = { ...batchLoad, endpoints: store.addresses.slice(0, 1) };
-  const before = cpuOf(store);
+  const before = sumCpuSeconds(store);
   const seconds = batchSeconds * Math.max(0.2, scale);
   const result = await generateLoad({ ...spec, operation, seconds, operationsMax: 0 });
-  const cpuUs = ((cpuOf(store) - before) * 1e6) / result.operations;
+  const cpuUs = ((sumCpuSeconds(store) - before) * 1e6) / result.operations;
   return { ...result, perSecond: result.operations / result.seconds, cpuUs };
 }
 
-const rateOf = ({ perSecond }: Result): number => perSecond;
+const getRate = ({ perSecond }: Result): number => perSecond;
 
-function shown(row: string[]): string[] {
+function printRow(row: string[]): string[] {
   process.stderr.write(`${row.slice(0, 5).join(' | ')}\n`);
   return row;
 }
 
-export const shownFigure = (figure: number, digits: number): string =>
+export const formatNumber = (figure: number, digits: number): string =>
   Number.isNaN(figure) ? '-' : figure.toFixed(digits);
 
 /** Formats ratios as their median and range. */
-export const shownRatio = (ratios: readonly number[]): string =>
+export const formatRatios = (ratios: readonly number[]): string =>
   `${median(ratios).toFixed(2)} (${Math.min(...ratios).toFixed(2)} to ${Math.max(...ratios).toFixed(2)})`;
 
 /** Scales a case's request count, rounded so that it divides evenly among the senders. */
-export function scaledCalls({ bodies, connections, calls }: RaceCase, scale: number): number {
+export function scaleRequestCount(
+  { bodies, connections, calls }: ComparisonCase,
+  scale: number,
+): number {
   const unit = bodies * connections;
   return Math.max(1, Math.round((calls * scale) / unit)) * unit;
 }
 
-export async function raceEtcd({ turns, scale, only }: RaceOptions): Promise<void> {
+export async function compareWithEtcd({ turns, scale, only }: ComparisonOptions): Promise<void> {
   requirePrograms({ etcd: 'etcd-server', h2load: 'nghttp2-client' });
   const rows: string[][] = [];
   const best = { put: 0, get: 0 };
-  for (const each of raceCases.filter(({ name }) => only === undefined || name.includes(only))) {
-    const calls = scaledCalls(each, scale);
+  for (const each of comparisonCases.filter(
+    ({ name }) => only === undefined || name.includes(only),
+  )) {
+    const calls = scaleRequestCount(each, scale);
     const [theirs, ours]: [Result[], Result[]] = [[], []];
     for (let turn = 0; turn < turns; turn++) {
-      theirs.push(await turnOf(startEtcd, { ...each, calls }));
-      ours.push(await turnOf(startQuorate, { ...each, calls }));
+      theirs.push(await runRound(startEtcd, { ...each, calls }));
+      ours.push(await runRound(startQuorate, { ...each, calls }));
     }
-    best[each.operation] = Math.max(best[each.operation], median(theirs.map(rateOf)));
-    rows.push(shown(rowOf(each, ours, theirs)));
+    best[each.operation] = Math.max(best[each.operation], median(theirs.map(getRate)));
+    rows.push(printRow(formatRow(each, ours, theirs)));
   }
   for (const operation of ['put', 'get'] as const)
     if (best[operation] > 0)
-      rows.push(shown(await batches(operation, turns, best[operation], scale)));
+      rows.push(printRow(await compareBatches(operation, turns, best[operation], scale)));
   printTable(
     [
       'case',

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import protobuf from 'protobufjs';
 import { freePorts } from '../../src/testing/ports.js';
-import type { RacedStore } from './raced-store.js';
+import type { ComparedStore } from './raced-store.js';
 
 const host = '127.0.0.1';
 const startMsMax = 30_000;
@@ -25,12 +25,16 @@ interface Member {
 }
 
 /** Encodes the fields of mvccpb.KeyValue, RangeRequest and PutRequest that are used here. */
-function message(key: string, value?: Uint8Array): Uint8Array {
+function encodeKeyValue(key: string, value?: Uint8Array): Uint8Array {
   const writer = Writer.create().uint32(10).bytes(Buffer.from(key));
   return (value === undefined ? writer : writer.uint32(18).bytes(value)).finish();
 }
 
-async function ask(address: string, path: string, body: object): Promise<Record<string, unknown>> {
+async function postJson(
+  address: string,
+  path: string,
+  body: object,
+): Promise<Record<string, unknown>> {
   const response = await fetch(`http://${address}/v3${path}`, {
     method: 'POST',
     body: JSON.stringify(body),
@@ -40,7 +44,7 @@ async function ask(address: string, path: string, body: object): Promise<Record<
   return (await response.json()) as Record<string, unknown>;
 }
 
-const base64 = (text: string | Uint8Array): string => Buffer.from(text).toString('base64');
+const encodeBase64 = (text: string | Uint8Array): string => Buffer.from(text).toString('base64');
 
 async function startMembers(directory: string): Promise<Member[]> {
   const ports = await freePorts(6);
@@ -86,19 +90,19 @@ interface MemberStatus {
   readonly self: string;
 }
 
-async function statusOf(address: string): Promise<MemberStatus> {
-  const { leader = '0', header } = await ask(address, '/maintenance/status', {});
+async function fetchMemberStatus(address: string): Promise<MemberStatus> {
+  const { leader = '0', header } = await postJson(address, '/maintenance/status', {});
   const { member_id: self = '' } = header as { readonly member_id?: string };
   return { leader: String(leader), self };
 }
 
 /** Waits until all members know the leader, and returns their addresses with the leader's first. */
-async function inOrder(members: readonly Member[]): Promise<readonly string[]> {
+async function listAddressesLeaderFirst(members: readonly Member[]): Promise<readonly string[]> {
   const deadline = performance.now() + startMsMax;
   let last: unknown;
   while (performance.now() < deadline) {
     try {
-      const all = await Promise.all(members.map(({ client }) => statusOf(client)));
+      const all = await Promise.all(members.map(({ client }) => fetchMemberStatus(client)));
       const first = all.findIndex(({ leader, self }) => leader === self);
       const addresses = members.map(({ client }) => client);
       if (first >= 0 && all.every(({ leader }) => leader === all[first]?.self))
@@ -111,7 +115,7 @@ async function inOrder(members: readonly Member[]): Promise<readonly string[]> {
   throw new Error('etcd has no leader', { cause: last });
 }
 
-async function stop(members: readonly Member[]): Promise<void> {
+async function stopMembers(members: readonly Member[]): Promise<void> {
   await Promise.all(
     members.map(async ({ process: child }) => {
       if (child.exitCode !== null) return;
@@ -124,13 +128,13 @@ async function stop(members: readonly Member[]): Promise<void> {
   );
 }
 
-export async function startEtcd(directory: string): Promise<RacedStore> {
+export async function startEtcd(directory: string): Promise<ComparedStore> {
   const members = await startMembers(directory);
   let addresses: readonly string[];
   try {
-    addresses = await inOrder(members);
+    addresses = await listAddressesLeaderFirst(members);
   } catch (error) {
-    await stop(members);
+    await stopMembers(members);
     throw error;
   }
   const [leader = ''] = addresses;
@@ -140,13 +144,13 @@ export async function startEtcd(directory: string): Promise<RacedStore> {
     addresses,
     putPath: '/etcdserverpb.KV/Put',
     getPath: '/etcdserverpb.KV/Range',
-    putBody: message,
-    getBody: (key) => message(key),
+    putBody: encodeKeyValue,
+    getBody: (key) => encodeKeyValue(key),
     // etcd's global revision increases by one with each put to any key.
     putsApplied: async () => {
-      const { header } = await ask(leader, '/kv/range', { key: base64('no such key') });
+      const { header } = await postJson(leader, '/kv/range', { key: encodeBase64('no such key') });
       return Number((header as { readonly revision?: string }).revision);
     },
-    stop: () => stop(members),
+    stop: () => stopMembers(members),
   };
 }

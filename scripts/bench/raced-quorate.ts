@@ -6,13 +6,13 @@ import { createCa, createNode } from '../../src/auth/issue.js';
 import { bootstrapPermissions } from '../../src/cli/security/auth-steps.js';
 import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
-import type { RacedStore } from './raced-store.js';
+import type { ComparedStore } from './raced-store.js';
 
 const putRequest = createCodec<PutRequest>('quorate.v1.PutRequest');
 const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
 
 /** Starts a cluster with `--http2 node`. */
-export function startWithNodeHttp2(directory: string): Promise<RacedStore> {
+export function startWithNodeHttp2(directory: string): Promise<ComparedStore> {
   return startQuorate(directory, { flags: { http2: 'node' } });
 }
 
@@ -20,7 +20,7 @@ export function startWithNodeHttp2(directory: string): Promise<RacedStore> {
 export async function startWithTls(
   directory: string,
   options: { readonly withRights?: boolean } = {},
-): Promise<RacedStore> {
+): Promise<ComparedStore> {
   const [ca, tls] = [join(directory, 'ca'), join(directory, 'node')];
   await createCa({ directory: ca });
   await createNode({ ca, directory: tls });
@@ -28,7 +28,7 @@ export async function startWithTls(
 }
 
 /** Starts a cluster with TLS and authorization, so requests carry an auth token. */
-export function startWithRights(directory: string): Promise<RacedStore> {
+export function startWithAuthorization(directory: string): Promise<ComparedStore> {
   return startWithTls(directory, { withRights: true });
 }
 
@@ -41,7 +41,7 @@ export async function startQuorate(
   }: Pick<LocalClusterOptions, 'flags' | 'program' | 'execArguments' | 'environment'> & {
     readonly withRights?: boolean;
   } = {},
-): Promise<RacedStore> {
+): Promise<ComparedStore> {
   const cluster = await LocalCluster.start({
     ...options,
     nodes: 3,

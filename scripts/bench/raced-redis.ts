@@ -8,18 +8,18 @@ import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { cpuSeconds } from './process-figures.js';
+import { readCpuSeconds } from './process-figures.js';
 import { freePortBlock } from '../../src/testing/ports.js';
 import type { RespServer } from './redis-load.js';
 
-const run = promisify(execFile);
+const execFileAsync = promisify(execFile);
 const startMsMax = 10_000;
 const pollMs = 50;
 
 /** Starts Debian's redis-server. */
 export async function startRedis(directory: string): Promise<RespServer> {
   const port = await freePortBlock([0]);
-  return RacedProcess.start(port, 'redis-server', [
+  return RespServerProcess.start(port, 'redis-server', [
     '--port',
     String(port),
     '--bind',
@@ -53,10 +53,10 @@ export async function startLedis(program: string, directory: string): Promise<Re
     ([name, value]) => `${name} = ${JSON.stringify(value)}`,
   );
   writeFileSync(config, `${lines.join('\n')}\n`);
-  return RacedProcess.start(port, program, [`-config=${config}`]);
+  return RespServerProcess.start(port, program, [`-config=${config}`]);
 }
 
-class RacedProcess implements RespServer {
+class RespServerProcess implements RespServer {
   readonly port: number;
   private readonly child: ChildProcess;
 
@@ -69,11 +69,11 @@ class RacedProcess implements RespServer {
     port: number,
     program: string,
     words: readonly string[],
-  ): Promise<RacedProcess> {
+  ): Promise<RespServerProcess> {
     const child = spawn(program, words, { stdio: 'ignore' });
     // This rejects if the executable does not exist.
     await once(child, 'spawn');
-    const server = new RacedProcess(port, child);
+    const server = new RespServerProcess(port, child);
     const deadline = performance.now() + startMsMax;
     while (!(await server.answers())) {
       if (performance.now() > deadline || child.exitCode !== null) {
@@ -91,7 +91,7 @@ class RacedProcess implements RespServer {
   }
 
   private ask(...command: readonly string[]): Promise<{ readonly stdout: string }> {
-    return run('redis-cli', ['-p', String(this.port), ...command]);
+    return execFileAsync('redis-cli', ['-p', String(this.port), ...command]);
   }
 
   async counted(command: string): Promise<number | undefined> {
@@ -101,7 +101,7 @@ class RacedProcess implements RespServer {
   }
 
   cpuSeconds(): number {
-    return cpuSeconds(this.child.pid);
+    return readCpuSeconds(this.child.pid);
   }
 
   async stop(): Promise<void> {

@@ -1,5 +1,5 @@
 /** A store in a comparison benchmark: three local nodes with fsync on, recreated for each round. */
-export interface RacedStore {
+export interface ComparedStore {
   readonly name: string;
   readonly pids: readonly number[];
   /** Client addresses, the leader's first. */

@@ -11,7 +11,7 @@ import { printTable } from '../../src/cli/output.js';
 import { QuorateClient, SessionToken } from '../../src/client/index.js';
 import { generateLoad } from './load.js';
 import { median } from './median.js';
-import { cpuSeconds } from './process-figures.js';
+import { readCpuSeconds } from './process-figures.js';
 
 export interface ReadLevelOptions {
   readonly seconds: number;
@@ -25,7 +25,7 @@ const levels = [
   { name: 'stale (5 s)', level: ReadLevel.STALE },
 ] as const;
 
-interface Figure {
+interface Measurement {
   readonly perSecond: number;
   readonly p50Ms: number;
   readonly p99Ms: number;
@@ -35,7 +35,7 @@ interface Figure {
 const base = { connections: 64, streams: 1, batch: 1, keys: 100_000, valueBytes: 256 } as const;
 
 /** Writes one key and returns the resulting session token. */
-async function tokenOf(endpoints: readonly string[]): Promise<string> {
+async function obtainSessionToken(endpoints: readonly string[]): Promise<string> {
   const client = new QuorateClient({ endpoints });
   const token = new SessionToken();
   try {
@@ -46,14 +46,14 @@ async function tokenOf(endpoints: readonly string[]): Promise<string> {
   }
 }
 
-async function turn(
+async function runRound(
   cluster: LocalCluster,
   { endpoints, level, seconds }: { endpoints: readonly string[]; level: number; seconds: number },
-): Promise<Figure> {
+): Promise<Measurement> {
   const cpu = (): number =>
-    cluster.nodes.reduce((sum, { node }) => sum + cpuSeconds(cluster.pid(node)), 0);
+    cluster.nodes.reduce((sum, { node }) => sum + readCpuSeconds(cluster.pid(node)), 0);
   const before = cpu();
-  const token = level === ReadLevel.AT_LEAST ? { token: await tokenOf(endpoints) } : {};
+  const token = level === ReadLevel.AT_LEAST ? { token: await obtainSessionToken(endpoints) } : {};
   const spec = { ...base, ...token, endpoints, level, seconds, operationsMax: 0 };
   const {
     operations,
@@ -75,21 +75,21 @@ export async function measureReadLevels({ seconds, turns }: ReadLevelOptions): P
     const filling = { ...base, endpoints: [leader], streams: 16, seconds: 120 } as const;
     await generateLoad({ ...filling, operation: 'put', operationsMax: base.keys });
     const cases = levels.flatMap((level) => [
-      { ...level, asked: 'the leader', endpoints: [leader], figures: new Array<Figure>() },
+      { ...level, asked: 'the leader', endpoints: [leader], figures: new Array<Measurement>() },
       {
         ...level,
         asked: 'all nodes in turn',
         endpoints: cluster.endpoints,
-        figures: new Array<Figure>(),
+        figures: new Array<Measurement>(),
       },
     ]);
     // Interleave the cases so that background load affects all equally. The first round is a
     // warm-up.
-    for (const each of cases) await turn(cluster, { ...each, seconds });
+    for (const each of cases) await runRound(cluster, { ...each, seconds });
     for (let n = 0; n < turns; n++)
-      for (const each of cases) each.figures.push(await turn(cluster, { ...each, seconds }));
+      for (const each of cases) each.figures.push(await runRound(cluster, { ...each, seconds }));
     const rows = cases.map(({ name, asked, figures }) => {
-      const of = (read: (figure: Figure) => number): number => median(figures.map(read));
+      const of = (read: (figure: Measurement) => number): number => median(figures.map(read));
       return [
         name,
         asked,

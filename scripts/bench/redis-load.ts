@@ -5,7 +5,7 @@
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 
-const run = promisify(execFile);
+const execFileAsync = promisify(execFile);
 const runMsMax = 300_000;
 
 export interface RespServer {
@@ -32,7 +32,7 @@ export interface RedisTest {
   readonly depth: number;
 }
 
-export interface RedisFigures {
+export interface RedisStats {
   readonly perSecond: number;
   readonly cpuUs: number;
 }
@@ -42,16 +42,24 @@ export const redisValueBytes = 256;
 
 /** Deletes the collections that redis-benchmark created. */
 export async function clearCollections({ port }: RespServer): Promise<void> {
-  await run('redis-cli', ['-p', String(port), 'del', 'mylist', 'myset', 'myhash', 'myzset']);
+  await execFileAsync('redis-cli', [
+    '-p',
+    String(port),
+    'del',
+    'mylist',
+    'myset',
+    'myhash',
+    'myzset',
+  ]);
 }
 
 /** Runs one test. Rejects if the server counted fewer commands than the clients sent. */
-export async function driveRedis(
+export async function runRedisBenchmark(
   server: RespServer,
   { name, command, calls, names, depth }: RedisTest,
-): Promise<RedisFigures> {
+): Promise<RedisStats> {
   const [before, cpuBefore] = [await server.counted(command), server.cpuSeconds()];
-  const { stdout } = await run(
+  const { stdout } = await execFileAsync(
     'redis-benchmark',
     [
       '-p',

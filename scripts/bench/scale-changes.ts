@@ -25,12 +25,12 @@ export const changeColumns = [
 ];
 
 const rounds = { change: 61, whole: 7 } as const;
-type Form = keyof typeof rounds;
+type UpdateFormat = keyof typeof rounds;
 
 const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 /** Moves one slot and changes one shard, so that both the slot list and the shard list change. */
-function changed(topology: Topology, round: number): Topology {
+function applySampleChange(topology: Topology, round: number): Topology {
   const { version, shards, slots } = topology;
   const shard = shards[round];
   if (shard === undefined) throw new RangeError(`too few shards for round ${round}`);
@@ -46,7 +46,7 @@ class Sender {
   private readonly history = new TopologyHistory();
 
   /** Returns the events for nodes and for clients. */
-  send(form: Form, before: Topology, after: Topology): readonly [Uint8Array, Uint8Array] {
+  send(form: UpdateFormat, before: Topology, after: Topology): readonly [Uint8Array, Uint8Array] {
     this.history.record(before);
     this.history.record(after);
     if (form === 'whole')
@@ -64,7 +64,7 @@ class Sender {
  * Processes an event as a node does, including the work for its own watchers and the first request
  * routed by the new map.
  */
-function readAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Array): void {
+function decodeAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Array): void {
   const { topology, patches = [] } = eventCodec.decode(bytes);
   view.update(
     topology ? parseTopology(topology.document) : patches.reduce(applyPatch, view.topology),
@@ -73,20 +73,20 @@ function readAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Arr
   view.findOwningShard(slot(0));
 }
 
-function readAtClient(routes: Routes, bytes: Uint8Array): void {
+function decodeAtClient(routes: Routes, bytes: Uint8Array): void {
   const { topology, changes = [] } = eventCodec.decode(bytes);
   if (topology) routes.applyTopology(topology);
   for (const change of changes) routes.applyChange(change);
 }
 
 /** Returns this process's CPU time, which background load affects less than wall-clock time. */
-function cpuMs(): number {
+function readCpuMs(): number {
   const { user, system } = process.cpuUsage();
   return (user + system) / 1000;
 }
 
 /** Returns a row for `changeColumns`. */
-export function costsOfChange(first: Topology, form: Form): readonly string[] {
+export function measureChangeCosts(first: Topology, form: UpdateFormat): readonly string[] {
   const [sender, view, history, routes] = [
     new Sender(),
     new ClusterView(),
@@ -100,14 +100,14 @@ export function costsOfChange(first: Topology, form: Form): readonly string[] {
   let bytes: readonly number[] = [];
   for (let round = 0; round < rounds[form]; round++) {
     const before = topology;
-    topology = changed(before, round);
-    const started = cpuMs();
+    topology = applySampleChange(before, round);
+    const started = readCpuMs();
     const [forNode, forClient] = sender.send(form, before, topology);
-    const sent = cpuMs();
-    readAtNode(view, history, forNode);
-    const read = cpuMs();
-    readAtClient(routes, forClient);
-    ms.client.push(cpuMs() - read);
+    const sent = readCpuMs();
+    decodeAtNode(view, history, forNode);
+    const read = readCpuMs();
+    decodeAtClient(routes, forClient);
+    ms.client.push(readCpuMs() - read);
     ms.node.push(read - sent);
     ms.sender.push(sent - started);
     bytes = [forNode.byteLength, forClient.byteLength];

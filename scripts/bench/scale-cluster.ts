@@ -10,7 +10,7 @@ import { MiB } from '../../src/bytes.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { generateLoad } from './load.js';
-import { cpuSeconds } from './process-figures.js';
+import { readCpuSeconds } from './process-figures.js';
 
 export interface ScaleOptions {
   /** Number of shards, each replicated on all three nodes. */
@@ -43,7 +43,7 @@ async function withNodes(
 }
 
 /** Returns the total peer traffic that the nodes have sent. */
-async function sentOf(cluster: LocalCluster): Promise<{ bytes: number; frames: number }> {
+async function readPeerTraffic(cluster: LocalCluster): Promise<{ bytes: number; frames: number }> {
   const sent = { bytes: 0, frames: 0 };
   for (const { httpAddress } of cluster.nodes) {
     const text = await (await fetch(`http://${httpAddress}/metrics`)).text();
@@ -55,21 +55,25 @@ async function sentOf(cluster: LocalCluster): Promise<{ bytes: number; frames: n
   return sent;
 }
 
-const cpuOf = (cluster: LocalCluster): number =>
-  cluster.nodes.reduce((sum, { node }) => sum + cpuSeconds(cluster.pid(node)), 0);
+const sumCpuSeconds = (cluster: LocalCluster): number =>
+  cluster.nodes.reduce((sum, { node }) => sum + readCpuSeconds(cluster.pid(node)), 0);
 
 /**
  * Measures the heartbeats of groups that never become quiet, and then the failure of the node that
  * leads a third of them.
  */
-async function awakeGroups({ groups, seconds }: ScaleOptions): Promise<void> {
+async function measureActiveGroups({ groups, seconds }: ScaleOptions): Promise<void> {
   await withNodes({ nodes: 3, shards: groups, awake: true }, async (cluster) => {
     await sleep(settleMs);
-    const [cpu, sent, started] = [cpuOf(cluster), await sentOf(cluster), performance.now()];
+    const [cpu, sent, started] = [
+      sumCpuSeconds(cluster),
+      await readPeerTraffic(cluster),
+      performance.now(),
+    ];
     await sleep(seconds * 1000);
-    const now = await sentOf(cluster);
+    const now = await readPeerTraffic(cluster);
     const took = (performance.now() - started) / 1000;
-    const usedPercent = ((cpuOf(cluster) - cpu) / took / 3) * 100;
+    const usedPercent = ((sumCpuSeconds(cluster) - cpu) / took / 3) * 100;
     const bytes = (now.bytes - sent.bytes) / took / 3;
     const frames = (now.frames - sent.frames) / took / 3;
     console.log(
@@ -89,7 +93,7 @@ async function awakeGroups({ groups, seconds }: ScaleOptions): Promise<void> {
 }
 
 /** Measures the move of one replica to a fourth node. */
-async function rebuilding({ mib }: ScaleOptions): Promise<void> {
+async function measureReplicaRebuild({ mib }: ScaleOptions): Promise<void> {
   await withNodes({ nodes: 4, shards: 1, awake: false }, async (cluster) => {
     const client = new QuorateClient({ endpoints: cluster.endpoints });
     try {
@@ -123,6 +127,6 @@ async function rebuilding({ mib }: ScaleOptions): Promise<void> {
 
 /** Runs the scale benchmark and prints the results. */
 export async function measureScale(options: ScaleOptions): Promise<void> {
-  await awakeGroups(options);
-  await rebuilding(options);
+  await measureActiveGroups(options);
+  await measureReplicaRebuild(options);
 }

@@ -24,7 +24,7 @@ import {
 } from '../../src/meta/topology/topology.js';
 import { slotCount } from '../../src/slots/slot.js';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
-import { changeColumns, costsOfChange } from './scale-changes.js';
+import { changeColumns, measureChangeCosts } from './scale-changes.js';
 
 const sizes = [
   { nodes: 10, shards: 128 },
@@ -36,7 +36,7 @@ const replication = 3;
 const repetitions = 5;
 
 /** Times several runs and returns the fastest, to exclude background load. */
-function timed<T>(run: () => T): { readonly ms: number; readonly made: T } {
+function timeFastestRun<T>(run: () => T): { readonly ms: number; readonly made: T } {
   const times: number[] = [];
   let made = run();
   for (let n = 0; n < repetitions; n++) {
@@ -47,7 +47,7 @@ function timed<T>(run: () => T): { readonly ms: number; readonly made: T } {
   return { ms: Math.min(...times), made };
 }
 
-function applied(topology: Topology, command: MetaCommand): Topology {
+function applyOrThrow(topology: Topology, command: MetaCommand): Topology {
   const { topology: after, result } = applyCommand(topology, { command });
   if (result.kind === 'refused') throw new Error(result.message);
   return after;
@@ -57,7 +57,7 @@ function applied(topology: Topology, command: MetaCommand): Topology {
  * Builds a topology as it would look after many joins, shard creations and migrations. It can
  * exceed the limits of `init` and the maximum node count.
  */
-function clusterOf(nodeCount: number, shardCount: number): Topology {
+function buildTopology(nodeCount: number, shardCount: number): Topology {
   const memberOf = (id: number): NodeRecord => ({
     id: nodeId(id),
     directoryId: id.toString(16).padStart(32, '0'),
@@ -71,7 +71,7 @@ function clusterOf(nodeCount: number, shardCount: number): Topology {
   const nodes = Array.from({ length: nodeCount }, (_, at) => memberOf(at + 1));
   const metadata = nodes.slice(0, 5).map(({ id }) => ({ replica: id, node: id }));
   const init = { kind: 'init', clusterId: 'scale', nodes: nodes.slice(0, 5), metadata } as const;
-  const born = applied(emptyTopology, { ...init, shards: 1, replication, nowMs: 1000 });
+  const born = applyOrThrow(emptyTopology, { ...init, shards: 1, replication, nowMs: 1000 });
   let next = born.next.replica;
   const shards = Array.from({ length: shardCount }, (_, at): ShardRecord => {
     const replicas = Array.from({ length: replication }, (__, n) => ({
@@ -95,7 +95,7 @@ function clusterOf(nodeCount: number, shardCount: number): Topology {
 /**
  * Builds the input for a healthy cluster in which `away` nodes have been unreachable for an hour.
  */
-function situationOf(topology: Topology, away: number): DecisionInput {
+function buildDecisionInput(topology: Topology, away: number): DecisionInput {
   const nowMs = 10_000_000;
   const seen = new Map(
     topology.nodes.map(({ id }) => [
@@ -119,39 +119,40 @@ function situationOf(topology: Topology, away: number): DecisionInput {
   return { ...base, reports, wallMs: 1_800_000_000_000 };
 }
 
-function down(topology: Topology, count: number): Topology {
+function markNodesDown(topology: Topology, count: number): Topology {
   return topology.nodes
     .slice(-count)
     .reduce(
-      (now, { id }) => applied(now, { kind: 'setNodeState', node: id, state: 'down', nowMs: 2000 }),
+      (now, { id }) =>
+        applyOrThrow(now, { kind: 'setNodeState', node: id, state: 'down', nowMs: 2000 }),
       topology,
     );
 }
 
-const kib = (bytes: number): string => (bytes / 1024).toFixed(0);
-const shown = (ms: number): string => ms.toFixed(ms < 10 ? 2 : 0);
+const formatKib = (bytes: number): string => (bytes / 1024).toFixed(0);
+const formatMs = (ms: number): string => ms.toFixed(ms < 10 ? 2 : 0);
 
 /** Measures the work that each node and each client does for a committed topology change. */
-function costsOf(nodes: number, shards: number, directory: string): readonly string[] {
-  const before = clusterOf(nodes, shards);
+function measureTopologyCosts(nodes: number, shards: number, directory: string): readonly string[] {
+  const before = buildTopology(nodes, shards);
   const pieces = diffTopologyRecords(emptyTopology, before);
   const pieceBytes = [...pieces.values()].reduce((sum, text) => sum + (text ?? '').length, 0);
   const change = { kind: 'setWeight', node: nodeId(1), weight: 50 } as const;
-  const apply = timed(() => diffTopologyRecords(before, applied(before, change)));
-  const digest = timed(() => digestTopology({ ...before }));
-  const cache = timed(() => {
+  const apply = timeFastestRun(() => diffTopologyRecords(before, applyOrThrow(before, change)));
+  const digest = timeFastestRun(() => digestTopology({ ...before }));
+  const cache = timeFastestRun(() => {
     writeTopologyCache(directory, before);
   });
-  const quiet = situationOf(before, 0);
-  const lost = situationOf(down(before, 1), 1);
+  const quiet = buildDecisionInput(before, 0);
+  const lost = buildDecisionInput(markNodesDown(before, 1), 1);
   return [
     `${nodes} x ${shards}`,
-    `${kib(pieceBytes)} in ${pieces.size}`,
-    shown(apply.ms),
-    shown(digest.ms),
-    shown(cache.ms),
-    shown(timed(() => decide(quiet)).ms),
-    shown(timed(() => decide(lost)).ms),
+    `${formatKib(pieceBytes)} in ${pieces.size}`,
+    formatMs(apply.ms),
+    formatMs(digest.ms),
+    formatMs(cache.ms),
+    formatMs(timeFastestRun(() => decide(quiet)).ms),
+    formatMs(timeFastestRun(() => decide(lost)).ms),
   ];
 }
 
@@ -159,7 +160,9 @@ function costsOf(nodes: number, shards: number, directory: string): readonly str
 export function measureTopologies(): void {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-scale-'));
   try {
-    const rows = sizes.map(({ nodes, shards }) => [...costsOf(nodes, shards, directory)]);
+    const rows = sizes.map(({ nodes, shards }) => [
+      ...measureTopologyCosts(nodes, shards, directory),
+    ]);
     printTable(
       [
         'nodes x shards',
@@ -178,7 +181,7 @@ export function measureTopologies(): void {
       sizes.flatMap(({ nodes, shards }) =>
         (['change', 'whole'] as const).map((form) => [
           `${nodes} x ${shards}`,
-          ...costsOfChange(clusterOf(nodes, shards), form),
+          ...measureChangeCosts(buildTopology(nodes, shards), form),
         ]),
       ),
     );

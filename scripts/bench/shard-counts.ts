@@ -18,7 +18,7 @@ const base = { connections: 64, streams: 16, batch: 1, keys: 100_000, valueBytes
 const operations = ['put', 'get'] as const;
 
 /** Returns the put rate, and then the get rate on the written keys, in operations per second. */
-async function turn(shards: number, seconds: number): Promise<readonly number[]> {
+async function runRound(shards: number, seconds: number): Promise<readonly number[]> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-shards-'));
   const flags = { 'log-level': 'warn' };
   const cluster = await LocalCluster.start({ nodes: 3, shards, directory, basePort: 0, flags });
@@ -41,7 +41,7 @@ async function turn(shards: number, seconds: number): Promise<readonly number[]>
 export async function measureShardCounts({ seconds, turns }: ShardCountOptions): Promise<void> {
   const rates = counts.map((): (readonly number[])[] => []);
   for (let n = 0; n < turns; n++)
-    for (const [at, count] of counts.entries()) rates[at]?.push(await turn(count, seconds));
+    for (const [at, count] of counts.entries()) rates[at]?.push(await runRound(count, seconds));
   const rows = operations.map((operation, at) => {
     const [one = Number.NaN, many = Number.NaN] = rates.map((all) =>
       median(all.map((each) => each[at] ?? Number.NaN)),

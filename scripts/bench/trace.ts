@@ -8,7 +8,7 @@ import { pathToFileURL } from 'node:url';
 import { printTable } from '../../src/cli/output.js';
 import { median } from './median.js';
 import { requirePrograms } from './packages.js';
-import { measure, raceCases, warmUp } from './race.js';
+import { measureCase, comparisonCases, warmUp } from './race.js';
 import { startQuorate } from './raced-quorate.js';
 import type { Mark } from './trace-marks.js';
 
@@ -34,16 +34,16 @@ const steps: readonly Step[] = [
 ];
 
 /** Runs the load, and returns the marks of all nodes in chronological order. */
-async function record(directory: string): Promise<readonly NodeMark[]> {
+async function recordMarks(directory: string): Promise<readonly NodeMark[]> {
   const program = join(import.meta.dirname, `trace-marks${extname(import.meta.filename)}`);
   const store = await startQuorate(directory, {
     execArguments: [...process.execArgv, '--import', pathToFileURL(program).href],
     environment: { BENCH_TRACE: directory },
   });
   try {
-    for (const one of raceCases.filter(({ name }) => name === 'put 1 x 1')) {
+    for (const one of comparisonCases.filter(({ name }) => name === 'put 1 x 1')) {
       await warmUp(store, one, directory);
-      await measure(store, one, directory);
+      await measureCase(store, one, directory);
     }
   } finally {
     await store.stop();
@@ -61,7 +61,7 @@ async function record(directory: string): Promise<readonly NodeMark[]> {
 /**
  * Returns each step's time since the first mark, or undefined if the marks do not belong to a put.
  */
-function timesOf([request, ...marks]: readonly NodeMark[]): readonly number[] | undefined {
+function computeStepTimes([request, ...marks]: readonly NodeMark[]): readonly number[] | undefined {
   const times: number[] = [];
   let from = 0;
   for (const { step, atLeader, isBeside = false } of steps) {
@@ -80,12 +80,12 @@ export async function tracePut(): Promise<void> {
   requirePrograms({ h2load: 'nghttp2-client' });
   const directory = mkdtempSync(join(tmpdir(), 'quorate-trace-'));
   try {
-    const marks = await record(directory);
+    const marks = await recordMarks(directory);
     const reads = marks.flatMap(({ step, atLeader }, at) =>
       step === 'read' && atLeader ? [at] : [],
     );
     const puts = reads
-      .map((at, n) => timesOf(marks.slice(at, (reads[n + 1] ?? at) + 1)))
+      .map((at, n) => computeStepTimes(marks.slice(at, (reads[n + 1] ?? at) + 1)))
       .filter((times) => times !== undefined);
     printTable(
       [`step, median of ${puts.length} puts`, 'us since the leader read the request'],

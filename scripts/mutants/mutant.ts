@@ -24,7 +24,7 @@ export type Check = TestCheck | SimCheck;
 
 export type Section = 'raft' | 'storage' | 'service';
 
-interface Bug {
+interface Mutation {
   /** Kebab-case, as it is called in the table. */
   readonly name: string;
   /** The wrong behaviour in one sentence, with the rule or section that it breaks. */
@@ -35,7 +35,7 @@ interface Bug {
   readonly replace: string;
 }
 
-export type Mutant = Bug & {
+export type Mutant = Mutation & {
   readonly section: Section;
   /** The fastest that catches it first. */
   readonly checks: readonly Check[];
@@ -53,7 +53,7 @@ export function sim(seeds: number, seedFrom = 1): SimCheck {
 }
 
 /** The file's text with the bug in it. Throws when the place is not there, or not the only one. */
-export function mutated({ name, file, find, replace }: Bug): string {
+export function mutated({ name, file, find, replace }: Mutation): string {
   const text = readFileSync(join(projectRoot, file), 'utf8');
   const first = text.indexOf(find);
   if (first < 0) throw new Error(`mutant ${name}: its text is not in ${file} any more`);

@@ -13,9 +13,9 @@ const sections: readonly { readonly section: Section; readonly title: string }[]
   { section: 'service', title: 'Groups, shards, migrations, endpoints' },
 ];
 
-export function mutantsPage(rows: readonly Row[]): string {
+export function renderMutantsPage(rows: readonly Row[]): string {
   const judged = rows.filter(({ mutant }) => mutant.equivalent === undefined);
-  const caught = judged.filter(({ results }) => results.some(isCatch)).length;
+  const caught = judged.filter(({ results }) => results.some(isDetection)).length;
   const equal = rows.length - judged.length;
   const lines = [
     '# Mutants',
@@ -26,41 +26,42 @@ export function mutantsPage(rows: readonly Row[]): string {
     `The tests notice ${caught} of ${judged.length} mutants.${equal === 0 ? '' : ` No test can notice ${equal} more, for the reason given.`}`,
   ];
   for (const { section, title } of sections)
-    lines.push('', `## ${title}`, '', ...table(rows, section));
+    lines.push('', `## ${title}`, '', ...renderSectionTable(rows, section));
   return `${lines.join('\n')}\n`;
 }
 
-const isCatch = ({ caughtBy }: CheckResult): boolean => caughtBy !== undefined;
+const isDetection = ({ caughtBy }: CheckResult): boolean => caughtBy !== undefined;
 
 /** The simulator runs the Raft core alone, so only that section has a column for it. */
-function table(rows: readonly Row[], section: Section): readonly string[] {
+function renderSectionTable(rows: readonly Row[], section: Section): readonly string[] {
   const own = rows.filter(({ mutant }) => mutant.section === section);
   const cells = own.map((row) => {
     const { name, breaks } = row.mutant;
-    return [name, cell(breaks), cell(noticedBy(row))];
+    return [name, escapeCell(breaks), escapeCell(formatDetectingTests(row))];
   });
-  if (section !== 'raft') return ['| mutant | bug | test |', '|---|---|---|', ...cells.map(line)];
+  if (section !== 'raft')
+    return ['| mutant | bug | test |', '|---|---|---|', ...cells.map(renderRow)];
   return [
     'Seeds: how many random simulations (`npm run sim`) it takes to notice the bug without the test; `-`: more than were tried.',
     '',
     '| mutant | bug | test | seeds |',
     '|---|---|---|---|',
-    ...own.map((row, n) => line([...(cells[n] ?? []), seedsOf(row)])),
+    ...own.map((row, n) => renderRow([...(cells[n] ?? []), formatSeeds(row)])),
   ];
 }
 
-const line = (cells: readonly string[]): string => `| ${cells.join(' | ')} |`;
+const renderRow = (cells: readonly string[]): string => `| ${cells.join(' | ')} |`;
 
 /** The files of the first check that noticed the mutant. */
-function noticedBy({ mutant, results }: Row): string {
+function formatDetectingTests({ mutant, results }: Row): string {
   if (mutant.equivalent !== undefined) return `none can: ${mutant.equivalent}`;
-  const check = mutant.checks[results.findIndex(isCatch)];
+  const check = mutant.checks[results.findIndex(isDetection)];
   if (check === undefined) return '**none**';
   return check.kind === 'sim' ? 'simulation' : check.files.map((file) => `\`${file}\``).join(', ');
 }
 
 /** Empty: the simulator does not run this code. */
-function seedsOf({ mutant, results }: Row): string {
+function formatSeeds({ mutant, results }: Row): string {
   const at = mutant.checks.findIndex(({ kind }) => kind === 'sim');
   const check = mutant.checks[at];
   if (check?.kind !== 'sim' || mutant.equivalent !== undefined) return '';
@@ -69,6 +70,6 @@ function seedsOf({ mutant, results }: Row): string {
   return check.seedFrom === 1 ? String(seeds) : `${seeds} from ${check.seedFrom} on`;
 }
 
-function cell(text: string): string {
+function escapeCell(text: string): string {
   return text.replaceAll('|', '\\|').replaceAll('\n', ' ');
 }

@@ -16,9 +16,9 @@ export interface CheckResult {
 /** A mutant may make a loop endless. A check that passes takes a small part of this. */
 const checkMsMax = 180_000;
 const testMsMax = 30_000;
-const outputKept = 200_000;
+const outputLengthMax = 200_000;
 
-interface Ended {
+interface ProcessResult {
   readonly code: number | null;
   /** The end of what it printed. */
   readonly output: string;
@@ -29,12 +29,13 @@ export function runCheck(check: Check, folder: string): Promise<CheckResult> {
   return check.kind === 'sim' ? runSim(check, folder) : runTests(check, folder);
 }
 
-export function nameOf(check: Check): string {
-  if (check.kind === 'sim') return `simulator, seeds ${check.seedFrom} to ${lastSeed(check)}`;
+export function describeCheck(check: Check): string {
+  if (check.kind === 'sim')
+    return `simulator, seeds ${check.seedFrom} to ${computeLastSeed(check)}`;
   return check.files.join(', ') + (check.titles === undefined ? '' : ` (${check.titles})`);
 }
 
-const lastSeed = ({ seedFrom, seeds }: SimCheck): number => seedFrom + seeds - 1;
+const computeLastSeed = ({ seedFrom, seeds }: SimCheck): number => seedFrom + seeds - 1;
 
 async function runSim(check: SimCheck, folder: string): Promise<CheckResult> {
   const began = performance.now();
@@ -51,7 +52,7 @@ async function runSim(check: SimCheck, folder: string): Promise<CheckResult> {
   if (ended.code === 0) return { caughtBy: undefined, seeds: undefined, ms };
   const failed = /^seed (\d+) failed:/m.exec(ended.output)?.[1];
   if (failed === undefined)
-    return { caughtBy: abnormalEnd('the simulator', ended), seeds: undefined, ms };
+    return { caughtBy: describeAbnormalExit('the simulator', ended), seeds: undefined, ms };
   const seeds = Number(failed) - check.seedFrom + 1;
   return { caughtBy: `simulator: seed ${failed}`, seeds, ms };
 }
@@ -80,11 +81,12 @@ async function runTests(check: TestCheck, folder: string): Promise<CheckResult> 
   ]);
   const ms = performance.now() - began;
   if (ended.code === 0) {
-    if (passesOf(report) === 0) throw new Error(`no test has a title like ${nameOf(check)}`);
+    if (countPasses(report) === 0)
+      throw new Error(`no test has a title like ${describeCheck(check)}`);
     return { caughtBy: undefined, seeds: undefined, ms };
   }
-  const title = existsSync(report) ? firstFailure(report) : undefined;
-  const caughtBy = title ?? abnormalEnd(check.files.join(', '), ended);
+  const title = existsSync(report) ? findFirstFailure(report) : undefined;
+  const caughtBy = title ?? describeAbnormalExit(check.files.join(', '), ended);
   return { caughtBy, seeds: undefined, ms };
 }
 
@@ -97,19 +99,19 @@ function readReport(path: string): MochaReport {
   return JSON.parse(readFileSync(path, 'utf8')) as MochaReport;
 }
 
-const passesOf = (path: string): number => readReport(path).stats.passes;
+const countPasses = (path: string): number => readReport(path).stats.passes;
 
-function firstFailure(path: string): string | undefined {
+function findFirstFailure(path: string): string | undefined {
   return readReport(path).failures[0]?.fullTitle;
 }
 
-function abnormalEnd(what: string, { code, output, timedOut }: Ended): string {
+function describeAbnormalExit(what: string, { code, output, timedOut }: ProcessResult): string {
   if (timedOut) return `${what}: did not end in ${checkMsMax / 1000} s`;
   const reason = output.split('\n').find((line) => /Error|never happened/.test(line));
   return `${what}: ended with exit code ${code}${reason === undefined ? '' : ` (${reason.trim()})`}`;
 }
 
-function runNode(args: readonly string[]): Promise<Ended> {
+function runNode(args: readonly string[]): Promise<ProcessResult> {
   return new Promise((resolve, reject) => {
     const child = spawn(process.execPath, args, {
       cwd: projectRoot,
@@ -118,7 +120,7 @@ function runNode(args: readonly string[]): Promise<Ended> {
     let output = '';
     let timedOut = false;
     const keep = (chunk: Buffer): void => {
-      output = (output + chunk.toString()).slice(-outputKept);
+      output = (output + chunk.toString()).slice(-outputLengthMax);
     };
     child.stdout.on('data', keep);
     child.stderr.on('data', keep);

@@ -5,7 +5,7 @@ import ts from 'typescript';
 import { projectRoot } from '../project-root.js';
 import { mutated, type Mutant } from './mutant.js';
 
-const places = join(projectRoot, '.build/mutants');
+const workspacesDirectory = join(projectRoot, '.build/mutants');
 
 /** What tsconfig.json makes of a single file: its types are gone, and nothing else is changed. */
 const compilerOptions: ts.CompilerOptions = {
@@ -16,7 +16,7 @@ const compilerOptions: ts.CompilerOptions = {
 };
 
 /** The JavaScript of a mutant; throws when its text is no TypeScript any more. */
-export function compiledMutant(mutant: Mutant): string {
+export function compileMutant(mutant: Mutant): string {
   const { outputText, diagnostics = [] } = ts.transpileModule(mutated(mutant), {
     compilerOptions,
     fileName: mutant.file,
@@ -30,12 +30,12 @@ export function compiledMutant(mutant: Mutant): string {
   return outputText;
 }
 
-export class Workplace {
+export class MutantWorkspace {
   readonly folder: string;
 
   /** Copies what `npm run build` has left in `dist/`; nothing here ever writes there. */
   constructor(number: number) {
-    this.folder = join(places, String(number));
+    this.folder = join(workspacesDirectory, String(number));
     rmSync(this.folder, { recursive: true, force: true });
     mkdirSync(this.folder, { recursive: true });
     cpSync(join(projectRoot, 'dist'), join(this.folder, 'dist'), {
@@ -47,7 +47,7 @@ export class Workplace {
   /** Runs `work` while the mutant is in place. */
   async with<T>(mutant: Mutant, work: () => Promise<T>): Promise<T> {
     const script = mutant.file.replace(/\.ts$/, '.js');
-    writeFileSync(join(this.folder, 'dist', script), compiledMutant(mutant));
+    writeFileSync(join(this.folder, 'dist', script), compileMutant(mutant));
     try {
       return await work();
     } finally {

@@ -12,25 +12,25 @@ import { projectRoot } from '../project-root.js';
 
 const name = 'redis-7.0.15';
 const build = join(projectRoot, '.build');
-const run = promisify(execFile);
+const execFileAsync = promisify(execFile);
 
 /**
  * Returns the directory that contains `tests/`. Rejects with the reason if the suite is
  * unavailable.
  */
-export async function redisSource(): Promise<string> {
+export async function ensureRedisSource(): Promise<string> {
   // Running an empty script checks that Tcl is installed.
-  await run('tclsh', ['/dev/null']);
+  await execFileAsync('tclsh', ['/dev/null']);
   const source = join(build, name);
   if (existsSync(source)) return source;
   await mkdir(build, { recursive: true });
   const folder = await mkdtemp(join(build, 'redis-source-'));
   try {
-    await download(folder);
+    await downloadSource(folder);
     const archive = `${name.replace('-', '_')}.orig.tar.gz`;
     if (!existsSync(join(folder, archive)))
       throw new Error(`this Debian's source package redis is not ${name}`);
-    await run('tar', ['-xzf', archive, `${name}/tests`], { cwd: folder });
+    await execFileAsync('tar', ['-xzf', archive, `${name}/tests`], { cwd: folder });
     await rename(join(folder, name), source);
     return source;
   } finally {
@@ -38,12 +38,12 @@ export async function redisSource(): Promise<string> {
   }
 }
 
-async function download(folder: string): Promise<void> {
+async function downloadSource(folder: string): Promise<void> {
   const sources = join(folder, 'sources');
   for (const path of [sources, join(folder, 'lists/partial')])
     await mkdir(path, { recursive: true });
-  for (const file of await debianSources())
-    await writeFile(join(sources, basename(file)), ofSource(await readFile(file, 'utf8')));
+  for (const file of await findDebianSources())
+    await writeFile(join(sources, basename(file)), toDebSrcEntries(await readFile(file, 'utf8')));
   const places = {
     'Dir::Etc::SourceList': '/dev/null',
     'Dir::Etc::SourceParts': sources,
@@ -53,13 +53,15 @@ async function download(folder: string): Promise<void> {
     'APT::Sandbox::User': '',
   };
   const options = Object.entries(places).flatMap(([key, value]) => ['-o', `${key}=${value}`]);
-  await run('apt-get', [...options, 'update'], { cwd: folder });
-  await run('apt-get', [...options, 'source', '--download-only', 'redis'], { cwd: folder });
+  await execFileAsync('apt-get', [...options, 'update'], { cwd: folder });
+  await execFileAsync('apt-get', [...options, 'source', '--download-only', 'redis'], {
+    cwd: folder,
+  });
 }
 
 /** Finds the apt source lists that name Debian's repositories. */
-async function debianSources(): Promise<ReadonlySet<string>> {
-  const { stdout } = await run('apt-get', [
+async function findDebianSources(): Promise<ReadonlySet<string>> {
+  const { stdout } = await execFileAsync('apt-get', [
     'indextargets',
     '--format',
     '$(SOURCESENTRY)',
@@ -76,5 +78,5 @@ async function debianSources(): Promise<ReadonlySet<string>> {
  * Converts binary apt sources to source-package entries, in either apt format. Hosts and keys are
  * unchanged.
  */
-const ofSource = (sources: string): string =>
+const toDebSrcEntries = (sources: string): string =>
   sources.replace(/^Types:.*$/gim, 'Types: deb-src').replace(/^deb(?=\s)/gm, 'deb-src');

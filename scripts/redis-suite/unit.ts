@@ -45,7 +45,7 @@ const problemLines = 3;
  * Flags for every run. They exclude tests of Redis' storage and replication, and tests that must
  * start their own server.
  */
-const common = [
+const commonArgs = [
   '--cluster-mode',
   '--durable',
   '--ignore-encoding',
@@ -63,7 +63,7 @@ export async function runUnit(unit: Unit, target: Target): Promise<UnitRun> {
   const name = await prepareFile(unit, source);
   const child = spawn(
     'tclsh',
-    ['tests/test_helper.tcl', ...server, ...common, ...choice, '--single', `unit/${name}`],
+    ['tests/test_helper.tcl', ...server, ...commonArgs, ...choice, '--single', `unit/${name}`],
     // TERM=dumb disables colours in the output.
     { cwd: source, env: { ...process.env, TERM: 'dumb' }, stdio: ['ignore', 'pipe', 'inherit'] },
   );
@@ -73,7 +73,7 @@ export async function runUnit(unit: Unit, target: Target): Promise<UnitRun> {
     lines.push(line);
   });
   await once(child, 'close');
-  return judge(unit, lines);
+  return parseUnitOutput(unit, lines);
 }
 
 /** Applies the unit's edit, if any, and returns the name of the file to run. */
@@ -87,7 +87,7 @@ async function prepareFile({ name, edit }: Unit, source: string): Promise<string
 }
 
 /** Parses the suite's output into a result. */
-export function judge(unit: Unit, lines: readonly string[]): UnitRun {
+export function parseUnitOutput(unit: Unit, lines: readonly string[]): UnitRun {
   const passed: string[] = [];
   const skipped: string[] = [];
   const problems: string[] = [];

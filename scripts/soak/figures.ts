@@ -7,14 +7,14 @@ import { join } from 'node:path';
 import { MiB } from '../../src/bytes.js';
 import type { LocalNode } from '../../src/testing/local-cluster.js';
 import type { LoadReport } from './load-worker.js';
-import { trendOf, type Tolerance } from './trend.js';
+import { computeTrend, type Tolerance } from './trend.js';
 
-interface Figure extends Tolerance {
+interface MetricSpec extends Tolerance {
   readonly unit: string;
 }
 
 /** The tolerated growth of each metric. On a shared machine, timings vary far more than memory. */
-const figures = {
+const metricSpecs = {
   // The heap's sawtooth between collections can be longer than a window, so the heap census is the
   // more sensitive check.
   heap: { unit: 'MiB', share: 0.2, least: 8 },
@@ -27,13 +27,13 @@ const figures = {
   'loop late p99': { unit: 'ms', share: 0.5, least: 10 },
   'latency p50': { unit: 'ms', share: 0.5, least: 5 },
   'latency p99': { unit: 'ms', share: 0.5, least: 20 },
-} as const satisfies Readonly<Record<string, Figure>>;
+} as const satisfies Readonly<Record<string, MetricSpec>>;
 
-type Name = keyof typeof figures;
-export type Sample = Readonly<Partial<Record<Name, number>>>;
+type MetricName = keyof typeof metricSpecs;
+export type Sample = Readonly<Partial<Record<MetricName, number>>>;
 
 /** Samples a node's metrics from its HTTP port and its data directory. */
-export async function sampleOfNode({ httpAddress, directory }: LocalNode): Promise<Sample> {
+export async function sampleNode({ httpAddress, directory }: LocalNode): Promise<Sample> {
   // Avoid keep-alive, because the node would close the idle connection while sampling is paused.
   const headers = { connection: 'close' };
   const text = await (await fetch(`http://${httpAddress}/metrics`, { headers })).text();
@@ -48,14 +48,14 @@ export async function sampleOfNode({ httpAddress, directory }: LocalNode): Promi
     memory: read('process_resident_memory_bytes') / MiB,
     handles: read('nodejs_active_handles_total'),
     descriptors: read('process_open_fds'),
-    disk: bytesIn(directory) / MiB,
+    disk: measureDirectoryBytes(directory) / MiB,
     log: read('quorate_raft_log_bytes') / MiB,
     tables: read('quorate_engine_level_files'),
     'loop late p99': Number(late?.[1]) * 1000,
   };
 }
 
-export function sampleOfClients(report: LoadReport): Sample {
+export function sampleClients(report: LoadReport): Sample {
   const { heapBytes, rssBytes, handles, descriptors, p50Ms, p99Ms } = report;
   return {
     heap: heapBytes / MiB,
@@ -68,7 +68,7 @@ export function sampleOfClients(report: LoadReport): Sample {
 }
 
 /** Returns the size of a directory, tolerating files that are deleted meanwhile. */
-function bytesIn(directory: string): number {
+function measureDirectoryBytes(directory: string): number {
   return readdirSync(directory, { withFileTypes: true, recursive: true })
     .filter((entry) => entry.isFile())
     .reduce((sum, { parentPath, name }) => {
@@ -82,11 +82,11 @@ export interface Verdict {
 }
 
 /** Returns a verdict for each metric of a process. */
-export function judge(process: string, samples: readonly Sample[]): Verdict[] {
-  return Object.entries(figures).flatMap(([name, { unit, ...tolerance }]) => {
-    const values = samples.flatMap((sample) => sample[name as Name] ?? []);
+export function evaluateMetrics(process: string, samples: readonly Sample[]): Verdict[] {
+  return Object.entries(metricSpecs).flatMap(([name, { unit, ...tolerance }]) => {
+    const values = samples.flatMap((sample) => sample[name as MetricName] ?? []);
     if (values.length === 0) return [];
-    const { before, after, rises } = trendOf(values, tolerance);
+    const { before, after, rises } = computeTrend(values, tolerance);
     const highest = Math.max(...values);
     const shown = [before, after, highest].map((value) => `${value.toFixed(value < 100 ? 1 : 0)}`);
     const row = [process, unit === '' ? name : `${name}, ${unit}`, ...shown, rises ? 'RISES' : ''];

@@ -20,13 +20,13 @@ const pollMs = 200;
  * Timeout for writing a heap snapshot, which blocks the node. A 1 GB heap takes a minute on a busy
  * machine.
  */
-const writtenMsMax = 120_000;
+const snapshotTimeoutMs = 120_000;
 
 /**
  * Returns the Node.js flags that make a process write a heap snapshot to the given directory on
  * each signal.
  */
-export function censusArguments(folder: string): readonly string[] {
+export function buildCensusArguments(folder: string): readonly string[] {
   return [`--heapsnapshot-signal=${signal}`, `--diagnostic-dir=${folder}`];
 }
 
@@ -37,20 +37,20 @@ export interface ClassCount {
 
 export type Census = ReadonlyMap<string, ClassCount>;
 
-/** Takes a census of a process started with `censusArguments`. Rejects if no snapshot appears. */
-export async function takeCensus(pid: number, folder: string): Promise<Census> {
+/** Takes a census of a process started with `buildCensusArguments`. Rejects if no snapshot appears. */
+export async function captureCensus(pid: number, folder: string): Promise<Census> {
   process.kill(pid, signal);
-  const deadline = performance.now() + writtenMsMax;
+  const deadline = performance.now() + snapshotTimeoutMs;
   for (;;) {
     await sleep(pollMs);
     const name = readdirSync(folder).find((each) => each.split('.')[3] === String(pid));
-    if (name !== undefined && isWhole(join(folder, name))) {
+    if (name !== undefined && isSnapshotComplete(join(folder, name))) {
       const census = countClasses(readFileSync(join(folder, name)));
       rmSync(join(folder, name));
       return census;
     }
     if (performance.now() > deadline)
-      throw new Error(`process ${pid} wrote no heap snapshot within ${writtenMsMax / 1000} s`);
+      throw new Error(`process ${pid} wrote no heap snapshot within ${snapshotTimeoutMs / 1000} s`);
   }
 }
 
@@ -58,7 +58,7 @@ export async function takeCensus(pid: number, folder: string): Promise<Census> {
  * Checks whether a snapshot file is complete. V8 writes it incrementally, and the closing bracket
  * comes last.
  */
-function isWhole(file: string): boolean {
+function isSnapshotComplete(file: string): boolean {
   const handle = openSync(file, 'r');
   try {
     const end = Buffer.alloc(8);
@@ -70,7 +70,7 @@ function isWhole(file: string): boolean {
   }
 }
 
-interface Meta {
+interface SnapshotMetadata {
   readonly snapshot: {
     readonly meta: {
       readonly node_fields: readonly string[];
@@ -83,8 +83,8 @@ interface Meta {
  * Node types to ignore: V8's code and internals, which grow as functions are compiled, and heap
  * numbers.
  */
-const ofCode = new Set(['code', 'hidden', 'synthetic', 'object shape', 'number']);
-const named = new Set(['object', 'native']);
+const ignoredNodeTypes = new Set(['code', 'hidden', 'synthetic', 'object shape', 'number']);
+const namedNodeTypes = new Set(['object', 'native']);
 
 /**
  * Counts objects per class. Only the needed parts are parsed, because the snapshot may be too large
@@ -98,7 +98,8 @@ export function countClasses(snapshot: Buffer): Census {
   }) as [number, number, number];
   const head = snapshot.toString('utf8', 0, nodesAt - '"nodes":['.length);
   // V8 produced this JSON, so it needs no validation.
-  const { meta } = (JSON.parse(`${head.trimEnd().replace(/,$/, '')}}`) as Meta).snapshot;
+  const { meta } = (JSON.parse(`${head.trimEnd().replace(/,$/, '')}}`) as SnapshotMetadata)
+    .snapshot;
   const end = snapshot.lastIndexOf(']');
   const strings = JSON.parse(`[${snapshot.toString('utf8', stringsAt, end)}]`) as string[];
   const [types] = meta.node_types;
@@ -110,14 +111,14 @@ export function countClasses(snapshot: Buffer): Census {
   const node = new Array<number>(width).fill(0);
   const take = (): void => {
     const type = types[node[typeAt ?? 0] ?? 0] ?? '';
-    if (ofCode.has(type)) return;
-    const name = named.has(type) ? (strings[node[nameAt ?? 0] ?? 0] ?? '') : `(${type})`;
+    if (ignoredNodeTypes.has(type)) return;
+    const name = namedNodeTypes.has(type) ? (strings[node[nameAt ?? 0] ?? 0] ?? '') : `(${type})`;
     const found = classes.get(name) ?? { count: 0, bytes: 0 };
     found.count++;
     found.bytes += node[sizeAt ?? 0] ?? 0;
     classes.set(name, found);
   };
-  eachNumber(snapshot.subarray(nodesAt, edgesAt), (value, n) => {
+  forEachNumber(snapshot.subarray(nodesAt, edgesAt), (value, n) => {
     node[n % width] = value;
     if (n % width === width - 1) take();
   });
@@ -125,7 +126,7 @@ export function countClasses(snapshot: Buffer): Census {
 }
 
 /** Parses a JSON array of unsigned integers, up to its closing bracket. */
-function eachNumber(list: Buffer, take: (value: number, n: number) => void): void {
+function forEachNumber(list: Buffer, take: (value: number, n: number) => void): void {
   let [value, n, isNumber] = [0, 0, false];
   for (const byte of list) {
     const digit = byte - 48;
@@ -151,24 +152,24 @@ export interface ClassGrowth {
  * each of five groups, plus a margin.
  */
 const grownBytesMin = 24 * 1024 * 1024;
-const bytesAWriteMin = 24;
+const bytesPerWriteMin = 24;
 /**
  * Leaked objects per write at which a class is reported. It is far below 1 because many writes
  * share a batch.
  */
-const objectsAWriteMin = 0.05;
+const objectsPerWriteMin = 0.05;
 const objectsMin = 1000;
 /**
  * Generic classes whose object counts are not evidence of a leak, because they include cached Raft
  * log entries.
  */
-const anonymous = /^(Object|Array|Buffer|ArrayBuffer|Uint8Array|\(.*|system \/ .*)$/;
+const genericClassPattern = /^(Object|Array|Buffer|ArrayBuffer|Uint8Array|\(.*|system \/ .*)$/;
 
 /**
  * Returns the classes that grew with the writes between two censuses, in bytes or in objects, worst
  * first.
  */
-export function grownClasses(before: Census, after: Census, writes: number): ClassGrowth[] {
+export function findGrownClasses(before: Census, after: Census, writes: number): ClassGrowth[] {
   return [...after]
     .map(([name, { count, bytes }]) => {
       const was = before.get(name) ?? { count: 0, bytes: 0 };
@@ -176,8 +177,9 @@ export function grownClasses(before: Census, after: Census, writes: number): Cla
     })
     .filter(
       ({ name, count, bytes }) =>
-        bytes > Math.max(grownBytesMin, bytesAWriteMin * writes) ||
-        (!anonymous.test(name) && count > Math.max(objectsMin, objectsAWriteMin * writes)),
+        bytes > Math.max(grownBytesMin, bytesPerWriteMin * writes) ||
+        (!genericClassPattern.test(name) &&
+          count > Math.max(objectsMin, objectsPerWriteMin * writes)),
     )
     .sort((a, b) => b.bytes - a.bytes);
 }

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { QuorateClient } from '../../src/client/index.js';
 
 /** A control message from the parent process. `stop` ends the worker. */
-export type Order = 'pause' | 'resume' | 'stop';
+export type ControlMessage = 'pause' | 'resume' | 'stop';
 
 export interface WorkerOptions {
   readonly endpoints: readonly string[];
@@ -30,14 +30,14 @@ export interface LoadReport {
   readonly descriptors: number;
 }
 
-const lanes = 64;
+const concurrency = 64;
 const fixedKeys = 10_000;
 const largeKeys = 20;
 const largeBytes = 256 * 1024;
 const timeoutMs = 30_000;
 /** Interval at which a short-lived client connects, sends a request and disconnects. */
-const visitEveryMs = 1000;
-const deletionsAtOnce = 500;
+const shortLivedClientIntervalMs = 1000;
+const deleteConcurrency = 500;
 
 const value = Buffer.alloc(256, 'v');
 const largeValue = Buffer.alloc(largeBytes, 'l');
@@ -46,7 +46,7 @@ class Load {
   private readonly options: WorkerOptions;
   private readonly client: QuorateClient;
   private readonly work: Promise<void>[];
-  private state: Order = 'resume';
+  private state: ControlMessage = 'resume';
   private running = 0;
   private writes = 0;
   private operations = 0;
@@ -61,13 +61,15 @@ class Load {
     this.options = options;
     this.client = new QuorateClient({ endpoints: options.endpoints, timeoutMs });
     this.work = [
-      ...Array.from({ length: lanes }, (_, lane) => this.loop((n) => this.act(lane + n * lanes))),
+      ...Array.from({ length: concurrency }, (_, lane) =>
+        this.loop((n) => this.act(lane + n * concurrency)),
+      ),
       this.loop(() => this.emptyGrown()),
       this.loop(() => this.visit()),
     ];
   }
 
-  obey(order: Order): void {
+  obey(order: ControlMessage): void {
     this.state = order;
   }
 
@@ -164,8 +166,8 @@ class Load {
     this.emptyAtMs = performance.now() + this.options.cycleMs;
     const there = this.grown;
     this.grown = 0;
-    for (let from = 0; from < there; from += deletionsAtOnce) {
-      const count = Math.min(deletionsAtOnce, there - from);
+    for (let from = 0; from < there; from += deleteConcurrency) {
+      const count = Math.min(deleteConcurrency, there - from);
       await Promise.all(
         Array.from({ length: count }, (_, n) =>
           this.client.delete({ key: Buffer.from(`grown/${from + n}`) }),
@@ -176,7 +178,7 @@ class Load {
   }
 
   private async visit(): Promise<void> {
-    await sleep(visitEveryMs);
+    await sleep(shortLivedClientIntervalMs);
     const visitor = new QuorateClient({ endpoints: this.options.endpoints, timeoutMs });
     try {
       const key = Buffer.from('visitor');
@@ -189,14 +191,14 @@ class Load {
 }
 
 const load = new Load(JSON.parse(process.argv[2] ?? '') as WorkerOptions);
-const tell = (): void => {
+const sendReport = (): void => {
   process.send?.(load.report());
 };
-const timer = setInterval(tell, 1000);
-process.on('message', (order: Order) => {
+const timer = setInterval(sendReport, 1000);
+process.on('message', (order: ControlMessage) => {
   load.obey(order);
 });
 await load.end();
 clearInterval(timer);
-tell();
+sendReport();
 process.disconnect();

@@ -30,11 +30,16 @@ export interface Trend {
  * noise distribution. A series that converges to a limit also sets new maxima, by shrinking
  * amounts, which the tolerance filters out.
  */
-export function trendOf(samples: readonly number[], { share, least }: Tolerance): Trend {
+export function computeTrend(samples: readonly number[], { share, least }: Tolerance): Trend {
   if (samples.length < 2 * windows)
     throw new RangeError(`${samples.length} samples are too few to see a trend: ${2 * windows}`);
   const floors = Array.from({ length: windows }, (_, n) =>
-    Math.min(...samples.slice(startOf(n, samples.length), startOf(n + 1, samples.length))),
+    Math.min(
+      ...samples.slice(
+        computeWindowStart(n, samples.length),
+        computeWindowStart(n + 1, samples.length),
+      ),
+    ),
   );
   const earlier = floors.slice(0, -lastThird);
   const before = Math.max(...earlier);
@@ -48,6 +53,6 @@ export function trendOf(samples: readonly number[], { share, least }: Tolerance)
   return { before, after, rises: areRecords && after - before > Math.max(least, share * before) };
 }
 
-function startOf(window: number, length: number): number {
+function computeWindowStart(window: number, length: number): number {
   return Math.floor((window * length) / windows);
 }

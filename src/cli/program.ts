@@ -22,7 +22,7 @@ const commands: readonly LazyCommand[] = [
   {
     name: 'dev',
     summary: 'run a local cluster until Ctrl-C',
-    load: async () => (await import('./local/dev.js')).devCommand(),
+    load: async () => (await import('./local/dev.js')).createDevCommand(),
   },
   {
     name: 'server',

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { coverageOf } from '../../jepsen/coverage.js';
+import { evaluateCoverage } from '../../jepsen/coverage.js';
 import type { FaultSpan, Operation } from '../../src/testing/history/history.js';
 
 const second = 1e9;
@@ -22,7 +22,7 @@ function span(nemesis: string, fromS: number, toS: number, hadEffect = true): Fa
 describe('the coverage of a run', () => {
   it('is sufficient if each fault had an effect and operations continued', () => {
     const spans = [span('kill', 1, 3), span('pause', 2, 5), span('pause', 6, 7, false)];
-    const { problems, nemeses } = coverageOf({
+    const { problems, nemeses } = evaluateCoverage({
       operations,
       spans,
       requested: ['kill', 'pause'],
@@ -34,7 +34,7 @@ describe('the coverage of a run', () => {
 
   it('is insufficient if a requested fault never happened or had no effect', () => {
     const spans = [span('pause', 2, 9, false)];
-    const { problems } = coverageOf({
+    const { problems } = evaluateCoverage({
       operations,
       spans,
       requested: ['kill', 'pause'],
@@ -49,16 +49,21 @@ describe('the coverage of a run', () => {
   it('is insufficient if too few faults of a kind had an effect', () => {
     const spans = [span('power', 1, 2), span('power', 3, 4), span('power', 5, 6, false)];
     const requested = ['power'];
-    const { problems } = coverageOf({ operations, spans, requested, effectsWanted: { power: 3 } });
+    const { problems } = evaluateCoverage({
+      operations,
+      spans,
+      requested,
+      effectsWanted: { power: 3 },
+    });
     expect(problems).to.deep.equal(['power: 2 of 3 faults had an effect, at least 3 must']);
-    const enough = coverageOf({ operations, spans, requested, effectsWanted: { power: 2 } });
+    const enough = evaluateCoverage({ operations, spans, requested, effectsWanted: { power: 2 } });
     expect(enough.problems).to.deep.equal([]);
   });
 
   it('is insufficient if very few operations succeeded', () => {
     const spans = [span('kill', 1, 3)];
     const few = operations.slice(0, 30);
-    const { problems } = coverageOf({
+    const { problems } = evaluateCoverage({
       operations: few,
       spans,
       requested: ['kill'],

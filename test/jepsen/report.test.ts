@@ -3,8 +3,8 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'n
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { readHistory, type FaultSpan, type Verdict } from '../../src/testing/history/history.js';
-import { plotSvg } from '../../jepsen/report/plot.js';
-import { conclusionOf, writeReport, type RunReport } from '../../jepsen/report/report.js';
+import { renderPlotSvg } from '../../jepsen/report/plot.js';
+import { determineConclusion, writeReport, type RunReport } from '../../jepsen/report/report.js';
 import { cleanHistory } from '../testing/support/histories.js';
 
 const operations = cleanHistory({
@@ -91,14 +91,14 @@ describe('the report of a run', () => {
   ] as const) {
     it(`has the conclusion "${conclusion}" for these verdicts: ${what}`, () => {
       const judged = verdicts.map((valid) => ({ ...passed, valid }));
-      expect(conclusionOf({ ...run, verdicts: judged, rejected })).to.equal(conclusion);
+      expect(determineConclusion({ ...run, verdicts: judged, rejected })).to.equal(conclusion);
     });
   }
 });
 
 describe('the plot of a run', () => {
   it('shades each fault, and outlines those without effect', () => {
-    const svg = plotSvg(run);
+    const svg = renderPlotSvg(run);
     expect(svg).to.match(/^<svg [^>]+>\n[\s\S]*<\/svg>\n$/);
     expect(svg.match(/opacity="0.12"/g)).to.have.length(2);
     expect(svg).to.include('<title>kill -9 node 1 &amp; &lt;2></title>');
@@ -107,7 +107,7 @@ describe('the plot of a run', () => {
   });
 
   it('can be drawn for an empty run', () => {
-    const svg = plotSvg({ title: 'nothing', operations: [], faults: [] });
+    const svg = renderPlotSvg({ title: 'nothing', operations: [], faults: [] });
     expect(svg).to.not.match(/NaN|undefined|Infinity/);
   });
 });

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { Operation } from '../../src/testing/history/history.js';
-import { judge } from '../../jepsen/check-history.js';
+import { checkHistory } from '../../jepsen/check-history.js';
 
 function operation(fields: Partial<Operation> & Pick<Operation, 'op' | 'key'>): Operation {
   return { client: 1, callNs: 0, returnNs: 1, status: 'ok', ...fields };
@@ -13,7 +13,7 @@ const scan = (pairs: readonly (readonly [string, number])[], callNs: number): Op
   operation({ op: 'scan', key: 'tag', output: pairs, callNs, returnNs: callNs + 10 });
 
 const validOf = (operations: readonly Operation[]): readonly unknown[] =>
-  judge('scan', operations).map(({ valid }) => valid);
+  checkHistory('scan', operations).map(({ valid }) => valid);
 
 describe('the scan checker', () => {
   const history = [write('{tag}1', 1, 0), write('{tag}2', 2, 5), write('{tag}1', 3, 10)];

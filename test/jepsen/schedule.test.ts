@@ -1,13 +1,13 @@
 import { expect } from 'chai';
 import type { LocalCluster } from '../../src/testing/local-cluster.js';
-import type { Fault, Field, Nemesis } from '../../jepsen/nemesis/nemesis.js';
+import type { Fault, NemesisContext, Nemesis } from '../../jepsen/nemesis/nemesis.js';
 import { Random } from '../../jepsen/random.js';
-import { Schedule } from '../../jepsen/schedule.js';
+import { FaultScheduler } from '../../jepsen/schedule.js';
 
 /** The faults in these tests only append to `events`, so they need no cluster. */
-const field: Field = {
+const field: NemesisContext = {
   cluster: {} as LocalCluster,
-  network: {} as Field['network'],
+  network: {} as NemesisContext['network'],
   nodes: [1, 2, 3],
   taken: new Set(),
   keys: () => [],
@@ -17,7 +17,7 @@ const field: Field = {
 };
 
 function nemesis(name: string, events: string[], fields: Partial<Nemesis> = {}): Nemesis {
-  const inject = (_field: Field, random: Random): Promise<Fault> => {
+  const inject = (_field: NemesisContext, random: Random): Promise<Fault> => {
     const target = String(random.integer(1, 1000));
     events.push(`+${name}`);
     return Promise.resolve({
@@ -40,11 +40,11 @@ function nemesis(name: string, events: string[], fields: Partial<Nemesis> = {}):
   };
 }
 
-function scheduleOf(nemeses: readonly Nemesis[], durationMs: number, seed = 1): Schedule {
+function scheduleOf(nemeses: readonly Nemesis[], durationMs: number, seed = 1): FaultScheduler {
   const random = new Random(String(seed));
   const nowNs = (): number => performance.now() * 1e6;
   const rest = { gapFactor: 1, effectsWanted: {}, nowNs, say: () => undefined };
-  return new Schedule({ field, nemeses, random, durationMs, ...rest });
+  return new FaultScheduler({ field, nemeses, random, durationMs, ...rest });
 }
 
 describe('the fault schedule', () => {

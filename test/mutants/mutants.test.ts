@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { allMutants } from '../../scripts/mutants/all-mutants.js';
 import { mutated } from '../../scripts/mutants/mutant.js';
-import { compiledMutant } from '../../scripts/mutants/workplace.js';
+import { compileMutant } from '../../scripts/mutants/workplace.js';
 import { projectRoot } from '../../scripts/project-root.js';
 
 describe('the mutants', () => {
@@ -18,7 +18,7 @@ describe('the mutants', () => {
 
   it('match exactly one place in the source, and stay valid TypeScript', function () {
     this.timeout(60_000);
-    for (const mutant of allMutants) expect(compiledMutant(mutant)).to.be.a('string');
+    for (const mutant of allMutants) expect(compileMutant(mutant)).to.be.a('string');
   });
 
   it('name existing checks', () => {

@@ -3,13 +3,13 @@ import { dirname } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect } from 'chai';
 import { readSkips } from '../../scripts/redis-suite/skips.js';
-import { judge } from '../../scripts/redis-suite/unit.js';
+import { parseUnitOutput } from '../../scripts/redis-suite/unit.js';
 
 const unit = { name: 'type/string', checks: 5 };
 
 describe("the runner of Redis' test suite", () => {
   it('counts tests by outcome, and reports the failures', () => {
-    const run = judge(unit, [
+    const run = parseUnitOutput(unit, [
       'Testing unit/type/string',
       '[ok]: SET and GET (1) (12 ms)',
       '[ok]: APPEND (0 ms)',
@@ -33,8 +33,8 @@ describe("the runner of Redis' test suite", () => {
 
   it('counts tests that did not run as failed', () => {
     const lines = ['[ok]: SET (1 ms)', '[exception]: Executing test client: lost'];
-    expect(judge(unit, lines).failed).to.equal(4);
-    expect(judge(unit, []).failed).to.equal(5);
+    expect(parseUnitOutput(unit, lines).failed).to.equal(4);
+    expect(parseUnitOutput(unit, []).failed).to.equal(5);
   });
 
   it('fails in CI if there is no tclsh', () => {

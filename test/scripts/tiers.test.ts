@@ -2,8 +2,8 @@ import { expect } from 'chai';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { runProgram, type Ended } from '../../scripts/run-program.js';
-import { compiledPath, findTierProblems, listTestFiles } from '../../scripts/test-files.js';
+import { runProgram, type ProcessResult } from '../../scripts/run-program.js';
+import { toCompiledPath, findTierProblems, listTestFiles } from '../../scripts/test-files.js';
 import { tiers } from '../../scripts/tiers.js';
 
 describe('the test tiers', () => {
@@ -13,7 +13,7 @@ describe('the test tiers', () => {
     const words = Object.values(tiers)
       .flat(3)
       .flatMap(({ command }) => command);
-    expect(words).to.include.members(files.map(compiledPath));
+    expect(words).to.include.members(files.map(toCompiledPath));
   });
 
   it('report a test file that belongs to no tier', () => {
@@ -25,7 +25,7 @@ describe('the test tiers', () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
     const file = join(directory, 'skips.test.mjs');
     writeFileSync(file, "it('needs a program', function () { this.skip(); });");
-    const run = (ci: string | undefined): Promise<Ended> =>
+    const run = (ci: string | undefined): Promise<ProcessResult> =>
       runProgram([process.execPath, 'node_modules/mocha/bin/mocha.js', file], { CI: ci });
     try {
       const [local, inCi] = await Promise.all([run(undefined), run('true')]);

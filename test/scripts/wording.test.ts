@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import ts from 'typescript';
-import { wordingProblems } from '../../scripts/wording.js';
+import { findWordingProblems } from '../../scripts/wording.js';
 
 function problemsOf(text: string, file = 'src/sample.ts'): readonly string[] {
-  return wordingProblems(file, ts.createSourceFile(file, text, ts.ScriptTarget.Latest, true));
+  return findWordingProblems(file, ts.createSourceFile(file, text, ts.ScriptTarget.Latest, true));
 }
 
 describe('the wording check', () => {

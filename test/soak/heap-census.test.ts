@@ -4,7 +4,11 @@ import { once } from 'node:events';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { censusArguments, grownClasses, takeCensus } from '../../scripts/soak/heap-census.js';
+import {
+  buildCensusArguments,
+  findGrownClasses,
+  captureCensus,
+} from '../../scripts/soak/heap-census.js';
 
 /** A program that leaks 400 bytes per simulated write, and also allocates short-lived garbage. */
 const leaky = `
@@ -24,20 +28,20 @@ describe('the heap census', () => {
     const folder = mkdtempSync(join(tmpdir(), 'quorate-census-'));
     const program = join(folder, 'leaky.cjs');
     writeFileSync(program, leaky);
-    const child = fork(program, { execArgv: [...censusArguments(folder)] });
+    const child = fork(program, { execArgv: [...buildCensusArguments(folder)] });
     try {
       await once(child, 'message');
       const { pid = 0 } = child;
-      const before = await takeCensus(pid, folder);
+      const before = await captureCensus(pid, folder);
       const told = once(child, 'message');
       child.send(20_000);
       await told;
-      const after = await takeCensus(pid, folder);
+      const after = await captureCensus(pid, folder);
       expect(after.get('Forgotten')?.count).to.equal(20_000);
       expect(after.get('Passing')?.count ?? 0).to.be.below(10);
-      const names = grownClasses(before, after, 20_000).map(({ name }) => name);
+      const names = findGrownClasses(before, after, 20_000).map(({ name }) => name);
       expect(names).to.deep.equal(['Forgotten']);
-      expect(grownClasses(after, after, 20_000)).to.deep.equal([]);
+      expect(findGrownClasses(after, after, 20_000)).to.deep.equal([]);
     } finally {
       child.kill('SIGKILL');
       rmSync(folder, { recursive: true, force: true });

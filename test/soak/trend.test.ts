@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { trendOf } from '../../scripts/soak/trend.js';
+import { computeTrend } from '../../scripts/soak/trend.js';
 import { randomFrom } from '../storage/raft-log/simulated-disk.js';
 
 const length = 180;
@@ -15,7 +15,7 @@ function series(at: (second: number) => number): number[] {
   return Array.from({ length }, (_, second) => at(second));
 }
 
-const rises = (samples: readonly number[]): boolean => trendOf(samples, tolerance).rises;
+const rises = (samples: readonly number[]): boolean => computeTrend(samples, tolerance).rises;
 
 describe('trend detection in a soak run', () => {
   it('detects a leak, even under larger noise and a sawtooth pattern', () => {
@@ -44,12 +44,12 @@ describe('trend detection in a soak run', () => {
     let found = 0;
     for (let seed = 1; seed <= 2000; seed++) {
       const noise = noiseFrom(seed);
-      if (trendOf(series(noise), { share: 0, least: 0 }).rises) found++;
+      if (computeTrend(series(noise), { share: 0, least: 0 }).rises) found++;
     }
     expect(found).to.be.below(4);
   });
 
   it('reports no rise when there are too few samples', () => {
-    expect(() => trendOf([1, 2, 3], tolerance)).to.throw(RangeError, '3 samples');
+    expect(() => computeTrend([1, 2, 3], tolerance)).to.throw(RangeError, '3 samples');
   });
 });

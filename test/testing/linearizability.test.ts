@@ -1,7 +1,10 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { checkLinearizability, decide } from '../../src/testing/history/linearizability.js';
-import { shrink } from '../../src/testing/history/counterexample.js';
+import {
+  checkLinearizability,
+  decideLinearizability,
+} from '../../src/testing/history/linearizability.js';
+import { shrinkHistory } from '../../src/testing/history/counterexample.js';
 import {
   listModel,
   counterModel,
@@ -112,7 +115,7 @@ describe('the linearizability checker', () => {
         fc.property(smallHistory(intent), (operations) => {
           const expected = explainedByTrying(operations, modelOf);
           if (expected) explained++;
-          expect(decide(operations, modelOf)).to.equal(
+          expect(decideLinearizability(operations, modelOf)).to.equal(
             expected ? 'linearizable' : 'notLinearizable',
           );
         }),
@@ -132,7 +135,7 @@ describe('the linearizability checker', () => {
       this.timeout(60_000);
       for (let seed = 1; seed <= 30; seed++) {
         const plan = { seed, kind, operations: 300, clients: 10, lostShare: 0.05 };
-        const decision = decide(cleanHistory(plan), modelOf, { msMax: Infinity });
+        const decision = decideLinearizability(cleanHistory(plan), modelOf, { msMax: Infinity });
         expect(decision, `seed ${seed}`).to.equal('linearizable');
       }
     });
@@ -166,7 +169,7 @@ describe('the linearizability checker', () => {
         const history = spoil === undefined ? offByOne(clean) : spoil(clean, dice);
         if (history === undefined) continue;
         tried++;
-        expect(decide(history, modelOf), `seed ${seed}`).to.equal('notLinearizable');
+        expect(decideLinearizability(history, modelOf), `seed ${seed}`).to.equal('notLinearizable');
       }
     });
   }
@@ -186,7 +189,7 @@ describe('the linearizability checker', () => {
       const history = readsStale(cleanHistory(plan), new Dice(seed));
       if (history === undefined) continue;
       tried++;
-      if (decide(history, registerModel) === 'notLinearizable') caught++;
+      if (decideLinearizability(history, registerModel) === 'notLinearizable') caught++;
     }
     expect(caught).to.be.at.least(32);
   });
@@ -205,9 +208,9 @@ describe('the linearizability checker', () => {
       operation([40, 50], { op: 'read', output: 2 }),
       operation([60, 70], { op: 'read', output: 1 }),
     ];
-    expect(decide(history, registerModel)).to.equal('linearizable');
+    expect(decideLinearizability(history, registerModel)).to.equal('linearizable');
     const again = [...history, operation([80, 90], { op: 'read', output: 2 })];
-    expect(decide(again, registerModel)).to.equal('notLinearizable');
+    expect(decideLinearizability(again, registerModel)).to.equal('notLinearizable');
   });
 
   it('checks each key separately', () => {
@@ -228,7 +231,7 @@ function offByOne(clean: readonly Operation[]): Operation[] | undefined {
 
 describe('the counterexample of a non-linearizable history', () => {
   const fails = (some: readonly Operation[]): boolean =>
-    decide(some, registerModel) === 'notLinearizable';
+    decideLinearizability(some, registerModel) === 'notLinearizable';
 
   it('contains only a few operations, which contradict each other', function () {
     this.timeout(60_000);
@@ -244,7 +247,7 @@ describe('the counterexample of a non-linearizable history', () => {
       const history = readsFuture(cleanHistory(plan), new Dice(seed));
       if (history === undefined) continue;
       tried++;
-      const left = shrink(history, fails);
+      const left = shrinkHistory(history, fails);
       expect(left.length, `seed ${seed}`).to.be.within(1, 6);
       expect(left.every((one) => history.includes(one))).to.equal(true);
     }

@@ -14,11 +14,11 @@ import { paint, startProgressBar } from '../terminal.js';
 
 const defaultBasePort = 7400;
 
-export function step(text: string): void {
+export function printStep(text: string): void {
   console.log(`${paint.cyan('==')} ${text}`);
 }
 
-export function sampleFile(): string {
+export function findSampleFile(): string {
   return findUp('test/data/packages-1000.jsonl');
 }
 
@@ -28,7 +28,7 @@ export function readRecords(file: string): Map<string, Uint8Array> {
   return new Map(items.map(({ key, value }) => [Buffer.from(key).toString('utf8'), value]));
 }
 
-export function bar(total: number, what: string): SingleBar {
+export function createProgressBar(total: number, what: string): SingleBar {
   return startProgressBar(total, {
     format: `   {bar} {percentage}% {value}/{total} ${what}, {duration} s`,
     noTTYOutput: true,
@@ -37,13 +37,13 @@ export function bar(total: number, what: string): SingleBar {
   });
 }
 
-export async function loadWithBar(
+export async function loadWithProgress(
   client: QuorateClient,
   file: string,
   total: number,
 ): Promise<void> {
   const started = performance.now();
-  const shown = bar(total, 'written');
+  const shown = createProgressBar(total, 'written');
   const { records } = await load(client, createReadStream(file), {
     onProgress: (progress) => {
       shown.update(progress.records);
@@ -58,7 +58,7 @@ export async function readAndCompare(
   client: QuorateClient,
   records: ReadonlyMap<string, Uint8Array>,
 ): Promise<void> {
-  const shown = bar(records.size, 'read');
+  const shown = createProgressBar(records.size, 'read');
   const missing: string[] = [];
   let pending: Promise<void>[] = [];
   for (const [key, value] of records) {
@@ -102,7 +102,7 @@ export async function restartAndCatchUp(
  * Finds a base port for `nodes` nodes, trying 7400, 7500 and so on. Returns 0, meaning any free
  * ports, if all are taken.
  */
-export async function freeBase(nodes: number): Promise<number> {
+export async function findFreeBasePort(nodes: number): Promise<number> {
   for (let base = defaultBasePort; base < defaultBasePort + 1000; base += 100) {
     const ports = Array.from({ length: nodes }, (_, n) =>
       [0, 1, 2].map((at) => base + n * 10 + at),

@@ -11,22 +11,22 @@ import type { TopologyReply } from '../../../proto/messages.js';
 import { QuorateClient } from '../../client/index.js';
 import { slotOf } from '../../slots/slot.js';
 import {
-  freeBase,
-  loadWithBar,
+  findFreeBasePort,
+  loadWithProgress,
   readAndCompare,
   readRecords,
   restartAndCatchUp,
-  sampleFile,
-  step,
+  findSampleFile,
+  printStep,
 } from './demo-steps.js';
 import { LocalCluster, redisCommand } from '../../testing/local-cluster.js';
 import { fetchAllStatuses, printStatus } from '../cluster/status-command.js';
-import { reshard } from './reshard-demo.js';
+import { runReshardDemo } from './reshard-demo.js';
 import { paint } from '../terminal.js';
 
 const shards = 4;
 const probeKey = Buffer.from('demo:probe');
-const probeMs = 5;
+const probeIntervalMs = 5;
 
 export interface DemoOptions {
   /** If true, the cluster keeps serving after the demo, until Ctrl-C. */
@@ -39,9 +39,9 @@ export interface DemoOptions {
 /** Runs the demo. Throws Unhealthy if a record was lost. */
 export async function runDemo(options: DemoOptions): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-'));
-  const basePort = await freeBase(options.nodes);
+  const basePort = await findFreeBasePort(options.nodes);
   const interrupted = once(process, 'SIGINT');
-  step(`starting ${options.nodes} nodes with ${shards} shards, data in ${directory}`);
+  printStep(`starting ${options.nodes} nodes with ${shards} shards, data in ${directory}`);
   const cluster = await LocalCluster.start({
     nodes: options.nodes,
     shards,
@@ -50,7 +50,7 @@ export async function runDemo(options: DemoOptions): Promise<void> {
     redis: true,
   });
   const client = new QuorateClient({ endpoints: cluster.endpoints });
-  const steps = options.reshard ? reshard(cluster, client) : runSteps(cluster, client);
+  const steps = options.reshard ? runReshardDemo(cluster, client) : runSteps(cluster, client);
   try {
     const ended = await Promise.race([steps.then(() => 'done'), interrupted.then(() => 'early')]);
     if (ended === 'early') throw new Error('interrupted');
@@ -69,28 +69,28 @@ export async function runDemo(options: DemoOptions): Promise<void> {
 }
 
 async function runSteps(cluster: LocalCluster, client: QuorateClient): Promise<void> {
-  const file = sampleFile();
+  const file = findSampleFile();
   const records = readRecords(file);
-  step(`loading ${records.size} records (Debian package descriptions)`);
-  await loadWithBar(client, file, records.size);
-  step('reading all of them (linearizable)');
+  printStep(`loading ${records.size} records (Debian package descriptions)`);
+  await loadWithProgress(client, file, records.size);
+  printStep('reading all of them (linearizable)');
   await readAndCompare(client, records);
 
-  const shard = shardOf(await client.topology(), probeKey);
+  const shard = findShardForKey(await client.topology(), probeKey);
   const leader = (await cluster.leader(shard)) ?? 0;
-  step(`killing the leader of shard ${shard} (node ${leader}) with SIGKILL`);
+  printStep(`killing the leader of shard ${shard} (node ${leader}) with SIGKILL`);
   const gapMs = await measureWriteGap(client, () => cluster.kill(leader));
   const next = await cluster.leader(shard);
   console.log(
     `   no writes for ${paint.bold(`${Math.round(gapMs)} ms`)}; node ${next} is the new leader`,
   );
 
-  step('writing more without it, then reading everything again');
+  printStep('writing more without it, then reading everything again');
   await client.put({ key: Buffer.from('demo:after-kill'), value: Buffer.from('still here') });
   records.set('demo:after-kill', Buffer.from('still here'));
   await readAndCompare(client, records);
 
-  step(`starting node ${leader} again`);
+  printStep(`starting node ${leader} again`);
   await restartAndCatchUp(cluster, leader, shard);
   await readAndCompare(client, records);
   console.log('');
@@ -98,7 +98,7 @@ async function runSteps(cluster: LocalCluster, client: QuorateClient): Promise<v
   console.log(`\n${paint.green('nothing lost')}: ${records.size} records written and read back`);
 }
 
-function shardOf({ slots }: TopologyReply, key: Uint8Array): number {
+function findShardForKey({ slots }: TopologyReply, key: Uint8Array): number {
   const slot = slotOf(key);
   return slots.find(({ first, last }) => first <= slot && slot <= last)?.shardId ?? 0;
 }
@@ -120,7 +120,7 @@ async function measureWriteGap(client: QuorateClient, kill: () => Promise<void>)
     if (n === 20) killed = kill();
     // A write that took far longer than usual shows that the failover is over.
     if (killed !== undefined && gap > 100 && n > 30) break;
-    await sleep(probeMs);
+    await sleep(probeIntervalMs);
   }
   await killed;
   return gap;

@@ -14,17 +14,17 @@ import { LoopbackNetwork } from '../../testing/network/loopback.js';
 import { TestCluster } from '../../testing/test-cluster.js';
 import { serveFaultRequests } from './fault-protocol.js';
 import {
-  commandsFor,
-  enableRights,
+  listExampleCommands,
+  enableAccessControl,
   isSecure,
-  makeCertificates,
+  createCertificates,
   type LocalCertificates,
 } from './secure.js';
 import { parseInteger } from '../options.js';
 import { formatBytes } from '../output.js';
 import { messageOf } from '../../errors.js';
 
-const watchMs = 500;
+const watchIntervalMs = 500;
 /** The default of the server option --disk-reserve-mib. */
 const diskReserveBytes = 256 * 2 ** 20;
 
@@ -37,7 +37,7 @@ interface DevFlags {
   readonly faults?: boolean;
 }
 
-export function devCommand(): Command {
+export function createDevCommand(): Command {
   return new Command('dev')
     .description('run a local cluster until Ctrl-C')
     .option('--nodes <n>', 'number of nodes', '3')
@@ -56,7 +56,7 @@ async function runDev(flags: DevFlags): Promise<void> {
   const directory = resolve(flags.data);
   mkdirSync(directory, { recursive: true });
   const certificates =
-    flags.secure === true || isSecure(directory) ? await makeCertificates(directory) : undefined;
+    flags.secure === true || isSecure(directory) ? await createCertificates(directory) : undefined;
   let isInterrupted = false;
   const interrupted = Promise.race([once(process, 'SIGINT'), once(process, 'SIGTERM')]).then(() => {
     isInterrupted = true;
@@ -78,7 +78,7 @@ async function runDev(flags: DevFlags): Promise<void> {
     // Ctrl-C also reaches the nodes, so their exit is not the cause.
     if (isInterrupted) throw new Error('interrupted before the cluster was ready');
     const { bavail, bsize } = statfsSync(directory);
-    const hint = hintOf(error, { directory, freeBytes: bavail * bsize });
+    const hint = formatConnectionHint(error, { directory, freeBytes: bavail * bsize });
     if (hint !== undefined) throw new Error(`${messageOf(error)}\n${hint}`, { cause: error });
     throw error;
   });
@@ -87,7 +87,7 @@ async function runDev(flags: DevFlags): Promise<void> {
   try {
     // With --faults, standard output carries only JSON lines.
     await finishSetup(cluster, certificates, testCluster ? console.error : console.log);
-    const endings = [interrupted, tellOfStopped(cluster, watching.signal)];
+    const endings = [interrupted, reportExitedNodes(cluster, watching.signal)];
     if (testCluster) endings.push(serveFaultRequests(testCluster, process.stdin, console.log));
     await Promise.race(endings);
   } finally {
@@ -107,11 +107,11 @@ async function finishSetup(
     // The upgrade fails if a manually added node is down. The cluster still works at its old level.
     print(`the cluster was not upgraded: ${messageOf(error)}`);
   });
-  const token = certificates && (await enableRights(cluster, certificates));
+  const token = certificates && (await enableAccessControl(cluster, certificates));
   for (const node of cluster.nodes) print(describeNode(node));
   if (token !== undefined)
     print(`the user admin may do everything; its token, shown only now: ${token}`);
-  const [first = '', ...others] = commandsFor(cluster, certificates);
+  const [first = '', ...others] = listExampleCommands(cluster, certificates);
   print(`try: ${first}`);
   for (const command of others) print(`     ${command}`);
   print('serving until Ctrl-C');
@@ -144,7 +144,7 @@ function describeNode(node: LocalNode): string {
  * Suggests a remedy for a failed start. Returns undefined if the error needs no further
  * explanation.
  */
-export function hintOf(
+export function formatConnectionHint(
   error: unknown,
   { directory, freeBytes }: { readonly directory: string; readonly freeBytes: number },
 ): string | undefined {
@@ -160,7 +160,7 @@ export function hintOf(
 }
 
 /** Reports each node that exits by itself. Rejects when all nodes have exited. */
-async function tellOfStopped(cluster: LocalCluster, signal: AbortSignal): Promise<void> {
+async function reportExitedNodes(cluster: LocalCluster, signal: AbortSignal): Promise<void> {
   const told = new Set<string>();
   while (!signal.aborted) {
     for (const { message } of cluster.stoppedNodes()) {
@@ -169,6 +169,6 @@ async function tellOfStopped(cluster: LocalCluster, signal: AbortSignal): Promis
     }
     if (told.size === cluster.nodes.length)
       throw new Error('all nodes have stopped: start the cluster again');
-    await sleep(watchMs);
+    await sleep(watchIntervalMs);
   }
 }

@@ -7,13 +7,13 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { MigrationInfo } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import {
-  bar,
-  loadWithBar,
+  createProgressBar,
+  loadWithProgress,
   readAndCompare,
   readRecords,
   restartAndCatchUp,
-  sampleFile,
-  step,
+  findSampleFile,
+  printStep,
 } from './demo-steps.js';
 import type { LocalCluster } from '../../testing/local-cluster.js';
 import { formatCount, printTable, Unhealthy } from '../output.js';
@@ -24,31 +24,31 @@ const newNodes = 2;
 const newShards = 4;
 const workers = 16;
 /** The demo kills a leader when this fraction of the slots has moved. */
-const killAtShare = 0.3;
+const killAtFraction = 0.3;
 const pollMs = 100;
-const endMsMax = 300_000;
+const migrationTimeoutMs = 300_000;
 
-export async function reshard(cluster: LocalCluster, client: QuorateClient): Promise<void> {
-  const file = sampleFile();
+export async function runReshardDemo(cluster: LocalCluster, client: QuorateClient): Promise<void> {
+  const file = findSampleFile();
   const records = readRecords(file);
-  step(`loading ${records.size} records (Debian package descriptions)`);
-  await loadWithBar(client, file, records.size);
-  step(`${workers} clients start to read and write, until the end`);
-  const load = new Load(client, [...records.keys()]);
+  printStep(`loading ${records.size} records (Debian package descriptions)`);
+  await loadWithProgress(client, file, records.size);
+  printStep(`${workers} clients start to read and write, until the end`);
+  const load = new BackgroundLoad(client, [...records.keys()]);
   let killed: number;
   try {
-    step(`adding ${newNodes} nodes and ${newShards} shards`);
-    await grow(cluster, client);
+    printStep(`adding ${newNodes} nodes and ${newShards} shards`);
+    await growCluster(cluster, client);
     const ids = await startRebalance(client);
-    killed = await watch(cluster, client, ids);
-    await report(client, ids);
+    killed = await watchMigrations(cluster, client, ids);
+    await printMigrationReport(client, ids);
   } finally {
     await load.stop();
   }
   load.print();
-  step(`starting node ${killed} again`);
+  printStep(`starting node ${killed} again`);
   await restartAndCatchUp(cluster, killed, 1);
-  step('reading everything (linearizable)');
+  printStep('reading everything (linearizable)');
   await readAndCompare(client, records);
   await load.verify();
   console.log('');
@@ -60,7 +60,7 @@ export async function reshard(cluster: LocalCluster, client: QuorateClient): Pro
 }
 
 /** Generates background load: each worker reads sample records and increments its own counters. */
-class Load {
+class BackgroundLoad {
   requests = 0;
   increments = 0;
   private readonly client: QuorateClient;
@@ -135,7 +135,7 @@ class Load {
   }
 }
 
-async function grow(cluster: LocalCluster, client: QuorateClient): Promise<void> {
+async function growCluster(cluster: LocalCluster, client: QuorateClient): Promise<void> {
   for (let n = 0; n < newNodes; n++) {
     const { node } = await cluster.addNode();
     await cluster.waitFor(`node ${node} in the cluster`, 60_000, async () => {
@@ -160,7 +160,7 @@ async function grow(cluster: LocalCluster, client: QuorateClient): Promise<void>
 /** Prints the rebalance plan, starts its migrations, and returns their ids. */
 async function startRebalance(client: QuorateClient): Promise<readonly number[]> {
   const { moves, version } = await client.planRebalance({ weights: [], thresholdPercent: 2 });
-  step('rebalancing: each shard gets an eighth of the slots');
+  printStep('rebalancing: each shard gets an eighth of the slots');
   printTable(
     ['from shard', 'to shard', 'slots'],
     moves.map(({ source, target, slots }) => [
@@ -184,24 +184,27 @@ async function startRebalance(client: QuorateClient): Promise<readonly number[]>
 /**
  * Shows the progress of the migrations, and kills a leader while they run. Returns the killed node.
  */
-async function watch(
+async function watchMigrations(
   cluster: LocalCluster,
   client: QuorateClient,
   ids: readonly number[],
 ): Promise<number> {
-  const total = (await migrations(client, ids)).reduce((sum, { slotCount }) => sum + slotCount, 0);
-  const shown = bar(total, 'slots moved');
-  const endMs = performance.now() + endMsMax;
+  const total = (await fetchMigrations(client, ids)).reduce(
+    (sum, { slotCount }) => sum + slotCount,
+    0,
+  );
+  const shown = createProgressBar(total, 'slots moved');
+  const endMs = performance.now() + migrationTimeoutMs;
   let killed = 0;
   for (;;) {
-    const now = await migrations(client, ids);
+    const now = await fetchMigrations(client, ids);
     const moved = now.reduce((sum, each) => sum + each.moved, 0);
     shown.update(moved);
-    const open = now.filter(({ state }) => !isEnded(state));
+    const open = now.filter(({ state }) => !isFinalState(state));
     const [first] = open;
     if (first === undefined) break;
     if (performance.now() > endMs) throw new Unhealthy('the rebalance did not end in time');
-    if (killed === 0 && moved >= total * killAtShare) {
+    if (killed === 0 && moved >= total * killAtFraction) {
       killed = (await cluster.leader(first.source)) ?? 0;
       if (killed > 0) await cluster.kill(killed);
     }
@@ -214,8 +217,8 @@ async function watch(
   return killed;
 }
 
-async function report(client: QuorateClient, ids: readonly number[]): Promise<void> {
-  const all = await migrations(client, ids);
+async function printMigrationReport(client: QuorateClient, ids: readonly number[]): Promise<void> {
+  const all = await fetchMigrations(client, ids);
   const bad = all.find(({ state }) => state !== 'done');
   if (bad !== undefined)
     throw new Unhealthy(`migration ${bad.migrationId} is ${bad.state}: ${bad.reason}`);
@@ -232,7 +235,7 @@ async function report(client: QuorateClient, ids: readonly number[]): Promise<vo
   );
 }
 
-async function migrations(
+async function fetchMigrations(
   client: QuorateClient,
   ids: readonly number[],
 ): Promise<readonly MigrationInfo[]> {
@@ -247,6 +250,6 @@ async function migrations(
   }
 }
 
-function isEnded(state: string): boolean {
+function isFinalState(state: string): boolean {
   return state === 'done' || state === 'failed' || state === 'cancelled';
 }

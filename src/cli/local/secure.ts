@@ -19,20 +19,20 @@ export interface LocalCertificates {
   readonly user: string;
 }
 
-const folder = (directory: string): string => join(directory, 'certificates');
+const resolveCertificateDirectory = (directory: string): string => join(directory, 'certificates');
 
 /** Returns whether this data directory was created with --secure, which then stays enabled. */
 export function isSecure(directory: string): boolean {
-  return existsSync(folder(directory));
+  return existsSync(resolveCertificateDirectory(directory));
 }
 
 /**
  * Issues new node and user certificates at each start, so that they never expire. The CA is reused.
  */
-export async function makeCertificates(directory: string): Promise<LocalCertificates> {
+export async function createCertificates(directory: string): Promise<LocalCertificates> {
   // The X.509 libraries are imported lazily to keep startup fast.
   const { createCa, createNode, createUser } = await import('../../auth/issue.js');
-  const at = (name: string): string => join(folder(directory), name);
+  const at = (name: string): string => join(resolveCertificateDirectory(directory), name);
   const [ca, node, ofUser] = [at('ca'), at('node'), at(user)];
   if (!existsSync(ca)) await createCa({ directory: ca });
   await createNode({ directory: node, ca, hosts: ['localhost', host], force: true });
@@ -44,7 +44,7 @@ export async function makeCertificates(directory: string): Promise<LocalCertific
  * Enables access control and returns a token for the first user, or undefined if access control was
  * already enabled.
  */
-export async function enableRights(
+export async function enableAccessControl(
   { endpoints }: LocalCluster,
   { node }: LocalCertificates,
 ): Promise<string | undefined> {
@@ -57,7 +57,7 @@ export async function enableRights(
 }
 
 /** Returns example commands to run against the cluster from another terminal. */
-export function commandsFor(
+export function listExampleCommands(
   cluster: LocalCluster,
   certificates: LocalCertificates | undefined,
 ): readonly string[] {

@@ -8,13 +8,16 @@ import type { Operation } from './history.js';
 import { describeOperation } from './findings.js';
 
 /** Returns true if a history is certainly not linearizable. */
-export type Fails = (operations: readonly Operation[]) => boolean;
+export type FailurePredicate = (operations: readonly Operation[]) => boolean;
 
 /** Shrinks the failing history of one key, and draws the remaining operations on a timeline. */
-export function explain(operations: readonly Operation[], fails: Fails): readonly string[] {
+export function explainViolation(
+  operations: readonly Operation[],
+  fails: FailurePredicate,
+): readonly string[] {
   return [
     'no order of these operations explains their results:',
-    ...draw(shrink(operations, fails)),
+    ...drawTimeline(shrinkHistory(operations, fails)),
   ];
 }
 
@@ -22,7 +25,10 @@ export function explain(operations: readonly Operation[], fails: Fails): readonl
 const shrinkMsMax = 15_000;
 
 /** Returns a small set of operations whose results contradict each other, sorted by call time. */
-export function shrink(operations: readonly Operation[], fails: Fails): readonly Operation[] {
+export function shrinkHistory(
+  operations: readonly Operation[],
+  fails: FailurePredicate,
+): readonly Operation[] {
   const deadline = performance.now() + shrinkMsMax;
   // Each step only removes information. So a shrunk history fails only if the original does, and
   // binary search can find the shortest failing window.
@@ -32,45 +38,63 @@ export function shrink(operations: readonly Operation[], fails: Fails): readonly
   const withoutMisses = left.filter(({ op, output }) => op !== 'cas' || output !== false);
   if (fails(withoutMisses)) left = withoutMisses;
   const ends = left.filter(isOk).map(({ returnNs }) => returnNs);
-  left = shortest(ends.sort(ascending), (end) => until(left, end), fails) ?? left;
+  left =
+    findShortestFailingHistory(
+      ends.sort(compareAscending),
+      (end) => truncateHistoryAfter(left, end),
+      fails,
+    ) ?? left;
   const begins = left.filter(isOk).map(({ returnNs }) => returnNs);
-  left = shortest(begins.sort(ascending).reverse(), (begin) => since(left, begin), fails) ?? left;
+  left =
+    findShortestFailingHistory(
+      begins.sort(compareAscending).reverse(),
+      (begin) => truncateHistoryBefore(left, begin),
+      fails,
+    ) ?? left;
   for (const operation of left.filter(isOk)) {
     if (performance.now() > deadline) break;
-    const without = left.map((one) => (one === operation ? unknown(one) : one));
+    const without = left.map((one) => (one === operation ? withUnknownOutcome(one) : one));
     if (fails(without)) left = without;
   }
   return left.filter(isOk).sort((a, b) => a.callNs - b.callNs);
 }
 
 const isOk = ({ status }: Operation): boolean => status === 'ok';
-const ascending = (a: number, b: number): number => a - b;
+const compareAscending = (a: number, b: number): number => a - b;
 
 /** Returns a copy of the operation with an unknown outcome. */
-function unknown(operation: Operation): Operation {
+function withUnknownOutcome(operation: Operation): Operation {
   const { output: _, ...rest } = operation;
   return { ...rest, status: 'info' };
 }
 
 /** Returns the history as it was known at `endNs`. */
-function until(operations: readonly Operation[], endNs: number): readonly Operation[] {
+function truncateHistoryAfter(
+  operations: readonly Operation[],
+  endNs: number,
+): readonly Operation[] {
   return operations
     .filter(({ callNs }) => callNs <= endNs)
-    .map((one) => (one.returnNs > endNs && isOk(one) ? unknown(one) : one));
+    .map((one) => (one.returnNs > endNs && isOk(one) ? withUnknownOutcome(one) : one));
 }
 
-function since(operations: readonly Operation[], beginNs: number): readonly Operation[] {
-  return operations.map((one) => (one.returnNs < beginNs && isOk(one) ? unknown(one) : one));
+function truncateHistoryBefore(
+  operations: readonly Operation[],
+  beginNs: number,
+): readonly Operation[] {
+  return operations.map((one) =>
+    one.returnNs < beginNs && isOk(one) ? withUnknownOutcome(one) : one,
+  );
 }
 
 /**
  * Finds by binary search the shortest window that still fails. `boundaries` is ordered from the
  * shortest window to the longest.
  */
-function shortest(
+function findShortestFailingHistory(
   places: readonly number[],
   cut: (place: number) => readonly Operation[],
-  fails: Fails,
+  fails: FailurePredicate,
 ): readonly Operation[] | undefined {
   let low = 0;
   let high = places.length - 1;
@@ -98,9 +122,9 @@ const columnsMax = 90;
 /**
  * Draws one line per operation, with a bar from its call to its return. The bars are not to scale.
  */
-export function draw(operations: readonly Operation[]): readonly string[] {
+export function drawTimeline(operations: readonly Operation[]): readonly string[] {
   const moments = [...new Set(operations.flatMap((one) => [one.callNs, one.returnNs]))];
-  moments.sort(ascending);
+  moments.sort(compareAscending);
   const width = Math.max(1, Math.min(columnWidth, Math.floor(columnsMax / moments.length)));
   const column = new Map(moments.map((ns, n) => [ns, n * width]));
   const texts = operations.map(describeOperation);

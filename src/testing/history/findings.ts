@@ -38,7 +38,7 @@ export class Findings {
   }
 }
 
-export function verdict(
+export function buildVerdict(
   checker: string,
   operations: readonly Operation[],
   check: (findings: Findings) => void,
@@ -56,7 +56,9 @@ export function verdict(
   };
 }
 
-export function byKey(operations: readonly Operation[]): ReadonlyMap<string, readonly Operation[]> {
+export function groupByKey(
+  operations: readonly Operation[],
+): ReadonlyMap<string, readonly Operation[]> {
   const keys = new Map<string, Operation[]>();
   for (const operation of operations) {
     const known = keys.get(operation.key);
@@ -66,20 +68,20 @@ export function byKey(operations: readonly Operation[]): ReadonlyMap<string, rea
   return keys;
 }
 
-const textMax = 72;
+const valueLengthMax = 72;
 
 /** Formats an operation for a report, for example `client 3 cas 4 -> 5: true`. */
 export function describeOperation(operation: Operation): string {
   const { client, op, value, expected, output, status } = operation;
   const words = [`client ${client}`, op];
-  if (expected !== undefined) words.push(short(expected), '->');
-  if (value !== undefined) words.push(short(value));
-  const answer = status === 'ok' ? (output === undefined ? 'ok' : short(output)) : status;
+  if (expected !== undefined) words.push(abbreviateValue(expected), '->');
+  if (value !== undefined) words.push(abbreviateValue(value));
+  const answer = status === 'ok' ? (output === undefined ? 'ok' : abbreviateValue(output)) : status;
   return `${words.join(' ')}: ${answer}`;
 }
 
 /** Formats a value as JSON. Of a long value it keeps the end, because that is where lists grow. */
-function short(value: unknown): string {
+function abbreviateValue(value: unknown): string {
   const text = JSON.stringify(value);
-  return text.length <= textMax ? text : `..${text.slice(-textMax)}`;
+  return text.length <= valueLengthMax ? text : `..${text.slice(-valueLengthMax)}`;
 }

@@ -20,10 +20,10 @@ export const operationNames = [
   'transfer',
   'scan',
 ] as const;
-const statuses = ['ok', 'fail', 'info'] as const;
+const operationStatuses = ['ok', 'fail', 'info'] as const;
 
 export type OperationName = (typeof operationNames)[number];
-export type OperationStatus = (typeof statuses)[number];
+export type OperationStatus = (typeof operationStatuses)[number];
 
 /**
  * One operation of a history. The meaning of `value` and `output` depends on `op`:
@@ -80,12 +80,12 @@ export interface Verdict {
   readonly details: readonly string[];
 }
 
-export function historyLine(operation: Operation): string {
+export function formatHistoryLine(operation: Operation): string {
   return `${JSON.stringify(operation)}\n`;
 }
 
 export function writeHistory(file: string, operations: Iterable<Operation>): void {
-  writeFileSync(file, [...operations].map(historyLine).join(''));
+  writeFileSync(file, [...operations].map(formatHistoryLine).join(''));
 }
 
 /**
@@ -133,6 +133,6 @@ export function isOperation(value: unknown): value is Operation {
     typeof callNs === 'number' &&
     typeof returnNs === 'number' &&
     callNs <= returnNs &&
-    statuses.some((name) => name === status)
+    operationStatuses.some((name) => name === status)
   );
 }

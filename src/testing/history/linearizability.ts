@@ -11,8 +11,8 @@
  * reaching one yields "undecided", which is not a pass.
  */
 import type { Operation, Verdict } from './history.js';
-import { explain, type Fails } from './counterexample.js';
-import { byKey, verdict } from './findings.js';
+import { explainViolation, type FailurePredicate } from './counterexample.js';
+import { groupByKey, buildVerdict } from './findings.js';
 import type { Model, ModelFactory, State } from './models.js';
 
 export interface SearchLimits {
@@ -30,7 +30,7 @@ export interface SearchLimits {
 
 export type Decision = 'linearizable' | 'notLinearizable' | 'undecided';
 
-const defaults = { statesMax: 1_000_000, msMax: 10_000 };
+const defaultLimits = { statesMax: 1_000_000, msMax: 10_000 };
 /** The time limit for each of the few dozen searches that shrink a counterexample. */
 const shrinkStepMsMax = 1000;
 
@@ -43,14 +43,15 @@ export function checkLinearizability(
   modelOf: ModelFactory,
   limits: SearchLimits = {},
 ): Verdict {
-  return verdict('linearizability', operations, (report) => {
-    for (const [key, ofKey] of byKey(operations)) {
-      const decision = decide(ofKey, modelOf, limits);
+  return buildVerdict('linearizability', operations, (report) => {
+    for (const [key, ofKey] of groupByKey(operations)) {
+      const decision = decideLinearizability(ofKey, modelOf, limits);
       if (decision === 'undecided') report.undecided(`key ${key}: the search reached its limit`);
       if (decision === 'notLinearizable') {
-        const fails: Fails = (some) =>
-          decide(some, modelOf, { ...limits, msMax: shrinkStepMsMax }) === 'notLinearizable';
-        const lines = report.hasFound ? [] : explain(ofKey, fails);
+        const fails: FailurePredicate = (some) =>
+          decideLinearizability(some, modelOf, { ...limits, msMax: shrinkStepMsMax }) ===
+          'notLinearizable';
+        const lines = report.hasFound ? [] : explainViolation(ofKey, fails);
         report.found([`key ${key}: not linearizable`, ...lines]);
       }
     }
@@ -58,7 +59,7 @@ export function checkLinearizability(
 }
 
 /** Decides whether the operations on one key are linearizable. */
-export function decide(
+export function decideLinearizability(
   operations: readonly Operation[],
   modelOf: ModelFactory,
   limits: SearchLimits = {},
@@ -67,12 +68,15 @@ export function decide(
     ({ status, op }) => status === 'ok' || (status === 'info' && op !== 'read'),
   );
   const model = modelOf(possible);
-  const { statesMax = defaults.statesMax, msMax = defaults.msMax } = limits;
-  return new Search(settle(possible, modelOf), model, { statesMax, msMax }).run();
+  const { statesMax = defaultLimits.statesMax, msMax = defaultLimits.msMax } = limits;
+  return new LinearizationSearch(resolveUnknownOutcomes(possible, modelOf), model, {
+    statesMax,
+    msMax,
+  }).run();
 }
 
 /** The operation that wrote a value, and whether it is the only one that can have written it. */
-interface Origin {
+interface ValueOrigin {
   readonly operation: Operation;
   readonly isOnly: boolean;
 }
@@ -83,9 +87,12 @@ interface Origin {
  * - If the value was observed, the operation took effect before the first result that shows it.
  * - If the value was never observed and cannot affect another result, the operation is dropped.
  */
-function settle(operations: readonly Operation[], modelOf: ModelFactory): readonly Operation[] {
+function resolveUnknownOutcomes(
+  operations: readonly Operation[],
+  modelOf: ModelFactory,
+): readonly Operation[] {
   const model = modelOf(operations);
-  const origins = new Map<string, Origin>();
+  const origins = new Map<string, ValueOrigin>();
   for (const operation of operations) {
     if (operation.op === 'read' || operation.op === 'add') continue;
     const value = JSON.stringify(operation.value ?? null);
@@ -120,12 +127,12 @@ function settle(operations: readonly Operation[], modelOf: ModelFactory): readon
  * Returns whether an operation never changes the state. Such an operation can be linearized as soon
  * as its result fits.
  */
-function isLook({ op, output, status }: Operation): boolean {
+function isReadOnlyOperation({ op, output, status }: Operation): boolean {
   return op === 'read' || (op === 'cas' && output === false && status === 'ok');
 }
 
 /** One step on the search path: the linearized operation and the model state before it. */
-interface Taken {
+interface SearchStep {
   readonly n: number;
   readonly before: State;
   /** True for a read-only operation, for which backtracking need not try an alternative. */
@@ -139,7 +146,7 @@ interface Taken {
  * outcome ("optional" ones) are kept outside the list and tried last, because most of them explain
  * no result.
  */
-class Search {
+class LinearizationSearch {
   /** The operations, sorted by call time. */
   private readonly operations: readonly Operation[];
   private readonly model: Model;
@@ -165,7 +172,7 @@ class Search {
   /** A bit set in which bit n is 1 if operation n has been linearized. */
   private readonly taken: Uint16Array;
   private readonly visited = new Set<string>();
-  private readonly path: Taken[] = [];
+  private readonly path: SearchStep[] = [];
   private state: State;
   /** The number of successful operations that have not been linearized yet. */
   private owed: number;
@@ -311,7 +318,7 @@ class Search {
       this.unlink(this.returnAt[n] ?? 0);
       this.owed--;
     }
-    this.path.push({ n, before, isForced: isLook(operation) });
+    this.path.push({ n, before, isForced: isReadOnlyOperation(operation) });
     this.state = after;
     return true;
   }
@@ -325,7 +332,7 @@ class Search {
     const last = this.path.at(-1);
     if (last === undefined || this.isOwed(last.n)) return false;
     const without = this.model.step(last.before, operation);
-    return without !== undefined && (isLook(operation) || without === after);
+    return without !== undefined && (isReadOnlyOperation(operation) || without === after);
   }
 
   /**
@@ -342,7 +349,7 @@ class Search {
     return false;
   }
 
-  private putBack(): Taken | undefined {
+  private putBack(): SearchStep | undefined {
     const last = this.path.pop();
     if (last === undefined) return undefined;
     this.flip(last.n);

@@ -31,13 +31,13 @@ export interface Model {
 /** Builds a model from the operations on one key, excluding those that certainly had no effect. */
 export type ModelFactory = (operations: readonly Operation[]) => Model;
 
-const text = (value: unknown): string => JSON.stringify(value ?? null);
+const serializeValue = (value: unknown): string => JSON.stringify(value ?? null);
 
 /** Returns whether the operation has a result, which the model must then reproduce. */
-const answered = ({ status }: Operation): boolean => status === 'ok';
+const hasResult = ({ status }: Operation): boolean => status === 'ok';
 
 /** This one state represents all values on which no result depends. */
-const unseen = '#';
+const unobservedState = '#';
 
 /**
  * Models a register with read, write and compare-and-swap. It starts as null, and writing null
@@ -46,12 +46,12 @@ const unseen = '#';
 export const registerModel: ModelFactory = (operations) => {
   const told = new Set(['null']);
   for (const { op, output, expected } of operations) {
-    if (op === 'read') told.add(text(output));
-    if (op === 'cas') told.add(text(expected));
+    if (op === 'read') told.add(serializeValue(output));
+    if (op === 'cas') told.add(serializeValue(expected));
   }
   const written = (operation: Operation): string => {
-    const value = text(operation.value);
-    return told.has(value) ? value : unseen;
+    const value = serializeValue(operation.value);
+    return told.has(value) ? value : unobservedState;
   };
   return {
     initial: 'null',
@@ -61,16 +61,19 @@ export const registerModel: ModelFactory = (operations) => {
       if (operation.op === 'read') return [operation.output];
       return operation.op === 'cas' && operation.output !== false ? [operation.expected] : [];
     },
-    effect: (operation) => `${operation.op} ${text(operation.expected)} ${written(operation)}`,
+    effect: (operation) =>
+      `${operation.op} ${serializeValue(operation.expected)} ${written(operation)}`,
     step: (state, operation) => {
       switch (operation.op) {
         case 'read':
-          return !answered(operation) || state === text(operation.output) ? state : undefined;
+          return !hasResult(operation) || state === serializeValue(operation.output)
+            ? state
+            : undefined;
         case 'write':
           return written(operation);
         case 'cas': {
-          const swaps = state === text(operation.expected);
-          if (answered(operation) && swaps !== (operation.output !== false)) return undefined;
+          const swaps = state === serializeValue(operation.expected);
+          if (hasResult(operation) && swaps !== (operation.output !== false)) return undefined;
           return swaps ? written(operation) : state;
         }
         default:
@@ -89,7 +92,7 @@ export const listModel: ModelFactory = (operations) => {
   let order: readonly string[] = [];
   const listed = new Map<Operation, readonly string[]>();
   for (const read of reads) {
-    const list = elementsOf(read).map(text);
+    const list = extractElements(read).map(serializeValue);
     listed.set(read, list);
     if (list.length > order.length) order = list;
   }
@@ -100,19 +103,19 @@ export const listModel: ModelFactory = (operations) => {
   return {
     initial: 0,
     unseenMatters: false,
-    sees: (operation) => (operation.op === 'read' ? elementsOf(operation) : []),
-    effect: (operation) => `${operation.op} ${text(operation.value)}`,
+    sees: (operation) => (operation.op === 'read' ? extractElements(operation) : []),
+    effect: (operation) => `${operation.op} ${serializeValue(operation.value)}`,
     step: (state, operation) => {
       const length = Number(state);
       if (operation.op === 'append') {
-        const element = text(operation.value);
+        const element = serializeValue(operation.value);
         // An element that no read has observed can only come after all observed elements.
         const fits = length < order.length ? order[length] === element : !seen.has(element);
         return fits ? length + 1 : undefined;
       }
       if (operation.op !== 'read')
         throw new RangeError(`listModel does not support ${operation.op}`);
-      if (!answered(operation)) return state;
+      if (!hasResult(operation)) return state;
       const fits = listed.get(operation)?.length === length && !contradicts.has(operation);
       return fits ? state : undefined;
     },
@@ -126,21 +129,21 @@ export const counterModel: ModelFactory = () => ({
   initial: 0,
   unseenMatters: true,
   sees: () => [],
-  effect: (operation) => `${operation.op} ${text(operation.value)}`,
+  effect: (operation) => `${operation.op} ${serializeValue(operation.value)}`,
   step: (state, operation) => {
     const sum = Number(state);
     if (operation.op === 'read')
-      return !answered(operation) || sum === numberOf(operation.output) ? sum : undefined;
+      return !hasResult(operation) || sum === toNumber(operation.output) ? sum : undefined;
     if (operation.op !== 'add')
       throw new RangeError(`counterModel does not support ${operation.op}`);
-    const next = sum + numberOf(operation.value);
-    const told = answered(operation) ? operation.output : undefined;
-    return told === undefined || numberOf(told) === next ? next : undefined;
+    const next = sum + toNumber(operation.value);
+    const told = hasResult(operation) ? operation.output : undefined;
+    return told === undefined || toNumber(told) === next ? next : undefined;
   },
 });
 
 /** Returns the elements that a read of a list or set has observed. An absent key has none. */
-export function elementsOf({ output, key }: Operation): readonly unknown[] {
+export function extractElements({ output, key }: Operation): readonly unknown[] {
   if (output === null || output === undefined) return [];
   if (!Array.isArray(output)) throw new RangeError(`key ${key}: a list was expected`);
   return output;
@@ -150,7 +153,7 @@ export function elementsOf({ output, key }: Operation): readonly unknown[] {
  * Converts null (an absent key) to 0, and throws a RangeError for any other value that is not a
  * number.
  */
-export function numberOf(value: unknown): number {
+export function toNumber(value: unknown): number {
   if (value === null) return 0;
   if (typeof value !== 'number') throw new RangeError(`${JSON.stringify(value)} is not a number`);
   return value;

@@ -4,7 +4,12 @@ import { finished } from 'node:stream/promises';
 import { z } from 'zod';
 import type { KvError } from '../../errors.js';
 import { parseArgument } from '../arguments.js';
-import { historyLine, operationNames, type Operation, type OperationName } from './history.js';
+import {
+  formatHistoryLine,
+  operationNames,
+  type Operation,
+  type OperationName,
+} from './history.js';
 
 /** The part of an operation that is known before it runs. */
 export interface Invocation {
@@ -82,7 +87,7 @@ export class HistoryRecorder {
 
   private add(operation: Operation): void {
     this.history.push(operation);
-    this.file?.write(historyLine(operation));
+    this.file?.write(formatHistoryLine(operation));
   }
 }
 

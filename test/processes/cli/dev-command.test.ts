@@ -5,7 +5,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { freeBase } from '../../../src/cli/local/demo-steps.js';
+import { findFreeBasePort } from '../../../src/cli/local/demo-steps.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { isSecure } from '../../../src/cli/local/secure.js';
 import { RedisClient } from '../../support/redis-client.js';
@@ -23,7 +23,7 @@ describe('quorate dev', function () {
   });
 
   it('reports a data directory or port that is in use, and a node that has died', async () => {
-    const port = await freeBase(2);
+    const port = await findFreeBasePort(2);
     const dev = (data: string, at: number): readonly string[] =>
       argv`dev --nodes 1 --shards 1 --data ${join(directory, data)} --port ${at}`;
     let isServing = false;
@@ -52,7 +52,7 @@ describe('quorate dev', function () {
   });
 
   it('keeps its data when it restarts on other ports, even on ports that its other nodes used', async () => {
-    const port = await freeBase(3);
+    const port = await findFreeBasePort(3);
     const serve = async (at: number, kv: string, shown: RegExp): Promise<void> => {
       let tried: Promise<unknown> | undefined;
       const dev = argv`dev --nodes 2 --shards 1 --data ${directory} --port ${at}`;
@@ -70,7 +70,7 @@ describe('quorate dev', function () {
   });
 
   it('starts a cluster with TLS and permissions, and prints example commands that work', async () => {
-    const port = await freeBase(1);
+    const port = await findFreeBasePort(1);
     const dev = argv`dev --secure --nodes 1 --shards 1 --data ${directory} --port ${port}`;
     const env = { ...process.env, NODE: process.execPath, QUORATE: quorate };
     let tried: Promise<{ readonly stdout: string }> | undefined;
@@ -90,7 +90,7 @@ describe('quorate dev', function () {
   });
 
   it("prints the plain Redis ports, and takes the first node's from the environment", async () => {
-    const port = await freeBase(2);
+    const port = await findFreeBasePort(2);
     const [chosen = 0] = await freePorts(1);
     const args = ['dev', '--nodes', '2', '--shards', '1', '--data', directory, '--port', `${port}`];
     const env = { ...process.env, QUORATE_REDIS_PLAIN_ADDRESS: `127.0.0.1:${chosen}` };

@@ -15,7 +15,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { projectRoot } from '../../../scripts/project-root.js';
-import { freeBase } from '../../../src/cli/local/demo-steps.js';
+import { findFreeBasePort } from '../../../src/cli/local/demo-steps.js';
 import { redisPortOffset } from '../../../src/config/address.js';
 import { readProgramExample, readShellExample } from './readme-examples.js';
 
@@ -125,7 +125,7 @@ describe('an installed package', function () {
     writeFileSync(join(app, 'readme.mts'), example.code);
     await compile(app, 'readme.mts');
 
-    const port = await freeBase(3);
+    const port = await findFreeBasePort(3);
     const dev = spawn('npx', ['quorate', 'dev', '--port', String(port)], {
       cwd: app,
       detached: true,
@@ -152,7 +152,7 @@ describe('an installed package', function () {
   });
 
   it('answers the requests of docs/testing.md in quorate dev --faults', async () => {
-    const port = await freeBase(3);
+    const port = await findFreeBasePort(3);
     const args = ['quorate', 'dev', '--faults', '--data', 'faults', '--port', String(port)];
     const dev = execute('npx', args, { cwd: app });
     const requests = readTestingExample('jsonl');

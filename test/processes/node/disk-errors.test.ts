@@ -6,22 +6,22 @@ import { constants, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import {
-  badDisk,
-  failuresOf,
-  harmless,
-  steer,
-  well,
-  type Badness,
+  diskNemesisBase,
+  readFailedCalls,
+  harmlessFailurePattern,
+  writeFaultSettings,
+  healthyDiskSettings,
+  type DiskFaultSettings,
 } from '../../../jepsen/nemesis/disk.js';
 import { bytes, expectEqualReplicas, text, withCluster } from '../support/fixture.js';
 
 const { EIO, ENOSPC } = constants.errno;
-const errors: readonly (readonly [string, Badness])[] = [
-  ['EIO of a write', { ...well, writeError: EIO, left: -1 }],
-  ['EIO of one write', { ...well, writeError: EIO, left: 1 }],
-  ['EIO of a sync', { ...well, syncError: EIO, left: -1 }],
-  ['EIO of one sync', { ...well, syncError: EIO, left: 1 }],
-  ['ENOSPC', { ...well, writeError: ENOSPC, left: -1 }],
+const errors: readonly (readonly [string, DiskFaultSettings])[] = [
+  ['EIO of a write', { ...healthyDiskSettings, writeError: EIO, left: -1 }],
+  ['EIO of one write', { ...healthyDiskSettings, writeError: EIO, left: 1 }],
+  ['EIO of a sync', { ...healthyDiskSettings, syncError: EIO, left: -1 }],
+  ['EIO of one sync', { ...healthyDiskSettings, syncError: EIO, left: 1 }],
+  ['ENOSPC', { ...healthyDiskSettings, writeError: ENOSPC, left: -1 }],
 ];
 
 function isRunning({ exitCode, signalCode }: ChildProcess): boolean {
@@ -35,9 +35,9 @@ describe('a node whose disk fails', function () {
     const folder = mkdtempSync(join(tmpdir(), 'quorate-full-'));
     const cluster = await LocalCluster.prepare({ nodes: 1, directory: folder, basePort: 0 });
     try {
-      if ((await badDisk.probe({ folder })) !== undefined) this.skip();
-      const environment = badDisk.environmentOf(folder, 1, `${cluster.node(1).directory}/`);
-      steer(folder, 1, { ...well, writeError: ENOSPC, left: -1 });
+      if ((await diskNemesisBase.probe({ folder })) !== undefined) this.skip();
+      const environment = diskNemesisBase.environmentOf(folder, 1, `${cluster.node(1).directory}/`);
+      writeFaultSettings(folder, 1, { ...healthyDiskSettings, writeError: ENOSPC, left: -1 });
       const node = cluster.startNode(1, {}, environment);
       if (isRunning(node)) await once(node, 'exit');
       expect(cluster.logTail(1)).to.match(/is full: free space there, then start the node again/);
@@ -51,7 +51,7 @@ describe('a node whose disk fails', function () {
     const folder = mkdtempSync(join(tmpdir(), 'quorate-disk-'));
     try {
       // The test uses the disk shim of jepsen/, which needs a C compiler.
-      if ((await badDisk.probe({ folder })) !== undefined) this.skip();
+      if ((await diskNemesisBase.probe({ folder })) !== undefined) this.skip();
       await withCluster({}, async (fixture) => {
         const { cluster, client } = fixture;
         const acknowledged = new Map<string, string>();
@@ -62,21 +62,28 @@ describe('a node whose disk fails', function () {
         const { directory } = cluster.node(2);
         for (const [name, badness] of errors) {
           await cluster.kill(2);
-          const node = cluster.startNode(2, {}, badDisk.environmentOf(folder, 2, `${directory}/`));
+          const node = cluster.startNode(
+            2,
+            {},
+            diskNemesisBase.environmentOf(folder, 2, `${directory}/`),
+          );
           await cluster.waitUntilReady(30_000);
           await put(`${name} before`, 'v');
           expect(isRunning(node), name).to.equal(true);
-          let seen = failuresOf(folder, 2).length;
-          steer(folder, 2, badness);
+          let seen = readFailedCalls(folder, 2).length;
+          writeFaultSettings(folder, 2, badness);
           const deadline = performance.now() + 60_000;
           for (let n = 0; isRunning(node); n++) {
             await put(`${name} ${n}`, 'v'.repeat(1000));
-            const failures = failuresOf(folder, 2).slice(seen);
+            const failures = readFailedCalls(folder, 2).slice(seen);
             // The error may hit the cached topology file, which a node survives. In that case,
             // inject it again.
-            if (failures.length > 0 && failures.every((line) => harmless.test(line))) {
+            if (
+              failures.length > 0 &&
+              failures.every((line) => harmlessFailurePattern.test(line))
+            ) {
               seen += failures.length;
-              steer(folder, 2, badness);
+              writeFaultSettings(folder, 2, badness);
             }
             expect(
               performance.now(),

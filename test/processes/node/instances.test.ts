@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { bootstrapPermissions } from '../../../src/cli/security/auth-steps.js';
-import { makeCertificates } from '../../../src/cli/local/secure.js';
+import { createCertificates } from '../../../src/cli/local/secure.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, text } from '../support/fixture.js';
 import { at, freeHostPort, HostService } from '../support/host-service.js';
@@ -95,7 +95,7 @@ describe('quorate server --instances', function () {
   });
 
   it('scales a single node with TLS and permissions up, and down through crashes, without losing the only copy of a key', async () => {
-    const [host, client] = await founders(1, (await makeCertificates(root)).node);
+    const [host, client] = await founders(1, (await createCertificates(root)).node);
     await host.start().logs(/"serving"/);
     await client.initCluster({ shards: 2, replicas: 1 });
     expect(await bootstrapPermissions(client, 'ann')).to.include({ user: 'ann' });

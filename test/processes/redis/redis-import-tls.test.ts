@@ -1,7 +1,7 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { makeCertificates } from '../../../src/cli/local/secure.js';
+import { createCertificates } from '../../../src/cli/local/secure.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { argv, QuorateCommand } from '../support/quorate-command.js';
 
@@ -10,7 +10,7 @@ describe('an import from a Redis server', function () {
 
   it("connects to a TLS cluster with a user's certificate directory", async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-import-'));
-    const certificates = await makeCertificates(directory);
+    const certificates = await createCertificates(directory);
     const start = (name: string, flags: Readonly<Record<string, string>>): Promise<LocalCluster> =>
       LocalCluster.start({
         directory: join(directory, name),

@@ -5,7 +5,7 @@ import { expect } from 'chai';
 import { Redis } from 'ioredis';
 import { addToken } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
-import { enableRights, makeCertificates } from '../../../src/cli/local/secure.js';
+import { enableAccessControl, createCertificates } from '../../../src/cli/local/secure.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, followerOf, leaderOf } from '../support/fixture.js';
 
@@ -45,7 +45,7 @@ describe('Redis users with one prefix each, connected to a follower', function (
 
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-redis-users-'));
-    const certificates = await makeCertificates(directory);
+    const certificates = await createCertificates(directory);
     ca = readFileSync(join(certificates.user, 'ca.crt'));
     const flags = { tls: certificates.node };
     cluster = await LocalCluster.start({
@@ -56,7 +56,7 @@ describe('Redis users with one prefix each, connected to a follower', function (
       directory,
       flags,
     });
-    await enableRights(cluster, certificates);
+    await enableAccessControl(cluster, certificates);
     const admin = new QuorateClient({ endpoints: cluster.endpoints, tls: certificates.node });
     try {
       for (const name of ['shop', 'hr']) {

@@ -6,7 +6,7 @@ import { Readable } from 'node:stream';
 import { addToken } from '../../../src/cli/security/auth-steps.js';
 import { load } from '../../../src/cli/kv/load-dump.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
-import { enableRights, makeCertificates } from '../../../src/cli/local/secure.js';
+import { enableAccessControl, createCertificates } from '../../../src/cli/local/secure.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
@@ -22,14 +22,14 @@ describe('a user with only write permission', function () {
 
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-writer-'));
-    const certificates = await makeCertificates(directory);
+    const certificates = await createCertificates(directory);
     const flags = { tls: certificates.node };
     cluster = await LocalCluster.start({ nodes: 2, basePort: 0, directory, flags });
     const options = { endpoints: cluster.endpoints, tls: certificates.user, timeoutMs: 20_000 };
     const admin = new QuorateClient(options);
     const write = [Buffer.from('in/').toString('base64')];
     const role = { name: 'writer', read: [], write, backup: false, operate: false };
-    await enableRights(cluster, certificates);
+    await enableAccessControl(cluster, certificates);
     await admin.put({ key, value });
     await admin.changeCluster({ kind: 'setRole', ...role });
     await admin.changeCluster({ kind: 'setUser', name: 'writer', roles: ['writer'] });
