@@ -46,7 +46,7 @@ function changeSlot(served: ServedShard, change: Partial<SlotState>): void {
     slot === slotOfK ? { ...before(slot), ...change } : before(slot);
 }
 
-describe('reads of a shard with a session token', () => {
+describe('reads with a session token (the slot revisions that the client has already seen)', () => {
   const cases: readonly (readonly [string, Partial<SlotPosition>, Partial<SlotState>, boolean])[] =
     [
       ['epoch and revision equal', { epoch: 3, revision: 2 }, { epoch: 3 }, true],
@@ -70,7 +70,7 @@ describe('reads of a shard with a session token', () => {
     });
   }
 
-  it('D24: do not wait for a slot that is absent from the token', async () => {
+  it('D24: are answered without catching up if the token does not mention the slot', async () => {
     const served = await alone();
     expect(await served.values(['k'], atLeast())).to.deep.equal(['2']);
     const other = position({ slot: slotOf(bytes('other')), revision: 9 });
@@ -144,7 +144,7 @@ describe('reads of a shard with a session token', () => {
     expect(call.error.code).to.equal('KV_UNAVAILABLE');
   });
 
-  it('respect max_staleness_ms if it is set', async () => {
+  it('wait for the replica to catch up if it is staler than max_staleness_ms', async () => {
     const served = await alone();
     await served.pass(100);
     const bounded = (maxStalenessMs: number): ReadLevel => ({
@@ -159,7 +159,7 @@ describe('reads of a shard with a session token', () => {
   });
 });
 
-describe('the slot positions that a shard returns for session tokens', () => {
+describe("the slot positions (epoch and revision) that a shard returns for a client's session token", () => {
   it("D24: reflect the slot's state after a write, even if the write changed nothing", async () => {
     const served = ServedShard.leading();
     const first = await served.written(write(put('k', '1')), write(put('{k}2', '2')));
@@ -211,7 +211,7 @@ describe('the slot positions that a shard returns for session tokens', () => {
     });
   }
 
-  it('D24: omit a slot that migrated in after the request and lags behind the token', async () => {
+  it('D24: omit a slot that migrated in after the request arrived, if the replica is behind the token for that slot', async () => {
     const served = await alone();
     const { machine } = served.replica;
     const slotState = machine.live.slotState.bind(machine.live);

@@ -74,7 +74,7 @@ describe('shard codecs', () => {
     expect([encodeHash(78), encodeTime(78)].map(isHashCommand)).to.deep.equal([true, false]);
   });
 
-  it('D21: encode an operation separately from its session', () => {
+  it('D21: encode the same operation to the same bytes, whichever client session sends it', () => {
     const twice = [session(1, 5), session(2, 9, { firstUnacknowledged: 3 })].map((under) =>
       write(put('k', 'v'), under),
     );
@@ -315,7 +315,7 @@ describe('scan cursor', () => {
     }
   });
 
-  it('is rejected, as is a start key, if the request is for a different slot', () => {
+  it('is rejected if it belongs to a slot other than the requested one, and so is a start key', () => {
     const asked = slotOf(bytes('a'));
     const other = slotOf(bytes('b'));
     const nothing = { cursor: undefined, afterKey: undefined };

@@ -92,7 +92,7 @@ describe('the state machine of a shard', () => {
       { numRuns: cases(60) },
     ));
 
-  it('R41: produces the same bytes and results when previous values are too large for one read', () =>
+  it('R41: produces the same bytes and results if the engine returns overwritten values one at a time', () =>
     fc.assert(
       fc.asyncProperty(anyCase, async ({ run, sizes, otherSizes }) => {
         const log = await logOf(run);

@@ -28,7 +28,7 @@ async function withKeys(
   return served;
 }
 
-describe('the expiry sweep', () => {
+describe("the expiry sweep (the leader's background removal of expired keys)", () => {
   it('limits the size of a log entry, even when many collections with long members are deleted', async () => {
     const replica = Replica.fresh();
     const keys = Array.from({ length: 10 }, (_, n) => `{s}${n}`);
@@ -52,7 +52,7 @@ describe('the expiry sweep', () => {
     expect(served.shard.timeSample?.expiryLagMs).to.equal(0);
   });
 
-  it('logs a rejected proposal once, and reports the age of the oldest overdue record', async () => {
+  it('logs one message while its proposals keep being rejected, and reports how long removal is overdue', async () => {
     const served = await withKeys(['k']);
     const propose = served.group.propose.bind(served.group);
     served.group.propose = (_, done) => {

@@ -43,7 +43,7 @@ describe('key expiry in the state machine', () => {
     expect(again.machine.logTimeMs).to.equal(5000);
   });
 
-  it('D22: keeps an overwritten key when an expire command for its old value is applied', async () => {
+  it('D22: keeps a key that was overwritten before the expire command for its old value is applied', async () => {
     const replica = Replica.fresh();
     for (const [name, newer] of [
       ['put with a ttl', put('k', 'new', { ttlMs: 100 })],
@@ -65,7 +65,7 @@ describe('key expiry in the state machine', () => {
     }
   });
 
-  it('D22: ignores a premature expire command', async () => {
+  it('D22: ignores an expire command for a key whose expiry time has not been reached', async () => {
     const replica = Replica.fresh();
     await replica.one(write(put('k', 'v', { ttlMs: 100 })), 1000);
     const due = await replica.due('k');
@@ -84,7 +84,7 @@ describe('key expiry in the state machine', () => {
     expect(replica.machine.keys).to.equal(0);
   });
 
-  it('stores a readable expiry time for any ttl', async () => {
+  it('stores the largest possible TTL so that the key can still be read, also after a restart', async () => {
     const replica = Replica.fresh();
     const far = Number.MAX_SAFE_INTEGER;
     await replica.one(write(put('k', 'v', { ttlMs: far })));
@@ -98,7 +98,7 @@ describe('key expiry in the state machine', () => {
 });
 
 describe('key expiry driven by the shard leader', () => {
-  it('D22: works in an idle shard: the expire entry advances log time and removes the key', async () => {
+  it('D22: removes an expired key in an idle shard, with a log entry that also advances log time', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'v', { ttlMs: 250 })));
     const writtenMs = served.replica.machine.logTimeMs;
@@ -119,7 +119,7 @@ describe('key expiry driven by the shard leader', () => {
     expect(served.group.proposed).to.have.length(1);
   });
 
-  it('D22: is proposed neither by a follower nor by a leader without a log time', async () => {
+  it("D22: is proposed neither by a follower nor by a leader that has not yet established the shard's clock", async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'v', { ttlMs: 100 })));
     served.group.stepDown(lost);
@@ -166,7 +166,7 @@ describe('key expiry driven by the shard leader', () => {
     expect(await served.values(['k'])).to.deep.equal([undefined]);
   });
 
-  it('D22: uses bounded batches, one at a time, until no key is due', async () => {
+  it('D22: removes expired keys in size-limited batches, one at a time, until none is left', async () => {
     const served = ServedShard.leading();
     const keys = Array.from({ length: 1200 }, (_, n) => `{${n % 3}}${n}`);
     await served.written(...keys.map((key) => write(put(key, 'v', { ttlMs: 100 }))));

@@ -19,7 +19,7 @@ describe('writes after a failed proposal', () => {
   });
 });
 
-describe('writes that follow a batch from many clients', () => {
+describe('writes that arrive just after a batch of ten concurrent writes', () => {
   let served: ServedShard;
 
   /**
@@ -36,7 +36,7 @@ describe('writes that follow a batch from many clients', () => {
     expect(await send(10)).to.equal(10);
   });
 
-  it('wait until the batch is as large as the previous one, and share one log entry', async () => {
+  it('wait until ten have arrived again, and then share one log entry', async () => {
     const before = served.group.proposed.length;
     expect([await send(4), await send(5), await send(1)]).to.deep.equal([0, 0, 1]);
     expect(served.group.proposed).to.have.length(before + 1);
@@ -48,12 +48,12 @@ describe('writes that follow a batch from many clients', () => {
     expect(call.answers).to.have.length(1);
   });
 
-  it('are not delayed if they arrive much later', async () => {
+  it('are not delayed for batching if they arrive 6 ms after that batch', async () => {
     await served.pass(6);
     expect(await send(1)).to.equal(1);
   });
 
-  it('are rarely delayed if those clients send no further writes', async () => {
+  it('are delayed at most 7 times in 100 if each batch is smaller than the one before', async () => {
     let waits = 0;
     for (let count = 9 + 100; count > 9; count--) {
       if ((await send(count)) > 0) continue;

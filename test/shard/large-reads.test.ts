@@ -83,7 +83,7 @@ describe('a read of many large values', () => {
     expect(engine.bytes).to.equal(before);
   });
 
-  it('releases the reply budget of values that are not returned to the caller', async () => {
+  it('does not count values that it does not return against the size limit of the reply', async () => {
     const { served } = await filled();
     const replyBudget = { bytesMax: 2 * MiB, bytes: 0 };
     served.group.leaseValid = false;

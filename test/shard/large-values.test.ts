@@ -59,7 +59,7 @@ async function applied(
   return results;
 }
 
-describe('applying writes over large previous values', () => {
+describe('applying writes that overwrite or delete large values', () => {
   it('yields to the event loop after each MiB read by a command with many deletes', async () => {
     const world = await filled();
     const deletes = encodeWrites(
@@ -126,7 +126,7 @@ class CopyingEngine extends MemoryEngine {
   };
 }
 
-describe('the previous values that one command returns', () => {
+describe('the overwritten values that one command reads', () => {
   const many = Array.from({ length: 60 }, (_, n) => `{one}${n}`);
   const value = 'v'.repeat(valueBytes);
   const commands = {

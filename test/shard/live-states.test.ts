@@ -4,8 +4,8 @@ import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from './support/command-texts.js';
 import { Replica } from './support/replica.js';
 
-describe('the counters of a slot', () => {
-  it('D23: are updated by a write in the live state, but not in copies returned earlier', async () => {
+describe('the in-memory state of a slot', () => {
+  it('D23: shows the new key count after a write, while copies taken earlier keep the old count', async () => {
     const replica = Replica.fresh();
     const { machine } = replica;
     const slot = slotOf(bytes('k'));
@@ -20,7 +20,7 @@ describe('the counters of a slot', () => {
     expect(states.map(({ keys }) => keys)).to.deep.equal([0, 1, 1, 2]);
   });
 
-  it('D23: are the only fields that change in place', () => {
+  it('D23: is updated in place only for its counters (change number, keys, bytes, checksum), never for other fields', () => {
     const taken = Object.keys(bootstrapSlotState).filter((field) => {
       const [state, next] = [{ ...bootstrapSlotState }, { ...bootstrapSlotState, [field]: 7 }];
       const isTaken = tryUpdateCounters(state, next);

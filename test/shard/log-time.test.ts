@@ -35,8 +35,8 @@ class Voter {
 
 const none = { logMs: 0, wallMs: 0 };
 
-describe('the clocks of the voters', () => {
-  it('D70: bound the time by a majority that counts unreachable voters too', () => {
+describe("the time range derived from the voters' clocks", () => {
+  it('D70: widens when a voter is unreachable, and is unbounded if a majority is unreachable', () => {
     const down = undefined;
     for (const [readings, earliestMs, latestMs] of [
       [[7], 7, 7],
@@ -49,7 +49,7 @@ describe('the clocks of the voters', () => {
   });
 });
 
-describe('log time of a leader', () => {
+describe("a leader's log time (the clock that it stamps on log entries)", () => {
   it("D22: starts at the last logged time or the voters' clock time, whichever is later", () => {
     for (const aheadMs of [-5000, 5000]) {
       const voter = new Voter();
@@ -80,7 +80,7 @@ describe('log time of a leader', () => {
       expect(voter.errors, 'while it leads').to.deep.equal(none);
     });
 
-  it('D70: does not trust its own clock alone, unless the log has no time yet', () => {
+  it("D70: continues from the last logged time if no other voter's clock is reachable, and uses the leader's clock only for an empty log", () => {
     const voter = new Voter();
     voter.offsetsMs = [hourMs, undefined, undefined];
     voter.lead(voter.clock.wallMs() - 500);
@@ -100,7 +100,7 @@ describe('log time of a leader', () => {
     expect(voter.logged[0]).to.include('log time steps forward');
   });
 
-  it('D70: ignores clocks that are ahead for only two consecutive checks', () => {
+  it("D70: does not jump forward if the voters' clocks are ahead for only two consecutive checks", () => {
     const voter = new Voter();
     voter.lead();
     for (const ms of [hourMs, 0, hourMs, 0]) {
@@ -133,7 +133,7 @@ describe('log time of a leader', () => {
     expect(voter.errors).to.deep.equal({ logMs: hourMs - 30_000, wallMs: 0 });
   });
 
-  it('reports an election that advances it by more than a day', () => {
+  it('logs a message if an election moves the time forward by more than a day', () => {
     for (const [hours, lines] of [
       [24, 0],
       [25, 1],
@@ -144,7 +144,7 @@ describe('log time of a leader', () => {
     }
   });
 
-  it('cancels its timer when leadership ends', () => {
+  it('leaves no timer running after leadership ends', () => {
     const voter = new Voter();
     voter.lead();
     voter.lead();
@@ -153,10 +153,10 @@ describe('log time of a leader', () => {
   });
 });
 
-describe('the conversion between wall-clock time and log time', () => {
+describe("the conversion between wall-clock time and log time (the clock replicated in a shard's log)", () => {
   const scale = new TimeScale(1000, 1050);
 
-  it('D71: gives an expiry that is reached at most 1 ms late, never early, and converts it back', () => {
+  it('D71: makes a key expire at most 1 ms late and never early, and converts the expiry time back to within 1 ms', () => {
     for (let wallMs = 1001; wallMs < 3000; wallMs++) {
       const logMs = scale.toLogExpiry(wallMs);
       expect(scale.toLogTime(wallMs - 1)).to.be.below(logMs);

@@ -89,7 +89,7 @@ async function openHost(engine: RecordingEngine, clock: ManualClock): Promise<Ho
 }
 
 describe('a shard on a real Raft group', () => {
-  it('D26: deletes a range after the batch that releases it, and before the next batch', async () => {
+  it('D26: deletes an obsolete key range after writing the batch that made it obsolete, and before the next batch', async () => {
     const engine = new RecordingEngine();
     const clock = new ManualClock();
     const prefix = replicaPrefix(groupId(1), replicaId(1));
@@ -146,7 +146,7 @@ describe('a shard on a real Raft group', () => {
       expect(node.group().caughtUpAtMs).to.be.greaterThan(Number.NEGATIVE_INFINITY);
     }));
 
-  it('D22: ignores one clock that is ahead while another voter is down', () =>
+  it("D22: keeps the correct log time if one voter's clock is ahead while another voter is down", () =>
     withCluster({}, async (cluster) => {
       for (const node of cluster.nodes) {
         const transport = node.running?.transport;

@@ -54,7 +54,7 @@ async function ordinalOf(replica: Replica, key: string): Promise<number> {
   return decodeValue(stored).ordinal;
 }
 
-describe('state machine of a shard: change numbers', () => {
+describe('state machine of a shard: change numbers (the per-slot counter behind key revisions)', () => {
   it("D20: only a change to a slot's data increments its change number", async () => {
     const replica = Replica.fresh();
     const numbers: number[] = [];
@@ -103,7 +103,7 @@ describe('state machine of a shard: change numbers', () => {
     expect(await again.one(write(put('{2}a', '2')))).to.include({ revision: 2 });
   });
 
-  it('D20: the keys of a transaction share one change number and have distinct ordinals', async () => {
+  it('D20: the keys written by a transaction share one change number, and each has its own position within that change', async () => {
     const replica = Replica.fresh();
     const result = await replica.one(
       write(
@@ -141,7 +141,7 @@ describe('state machine of a shard: transactions', () => {
     expect(await texts(replica, ['{1}a', '{1}b'])).to.deep.equal(['y', 'else']);
   });
 
-  it('changes nothing if one of its increments is rejected', async () => {
+  it('changes nothing if one increment in the transaction is rejected', async () => {
     const replica = Replica.fresh();
     await replica.one(write(put('{1}a', String(Number.MAX_SAFE_INTEGER))));
     const before = await replica.hash();
@@ -298,7 +298,7 @@ describe('state machine of a shard: format versions, crashes and slot ownership'
     }
   }).timeout(5000);
 
-  it('R42: continues with entry N + 1 after a snapshot that includes N', async () => {
+  it('R42: continues with log entry N + 1 after installing a snapshot that ends at entry N', async () => {
     const log = [1, 2, 3, 4].map(() => encodeWrites([write(increment('k', 1))], 1000));
     const leader = Replica.fresh();
     await leader.apply(log.slice(0, 3));
@@ -408,7 +408,7 @@ describe('state machine of a shard: the state visible to readers', () => {
 });
 
 describe('state machine of a shard: keys in the engine', () => {
-  it('D25: a delayed deletion of an old slot instance does not affect the current one', async () => {
+  it("D25: a delayed deletion of data from an earlier ownership of a slot does not affect the slot's current data", async () => {
     const replica = Replica.fresh();
     const slot = slotOf(bytes('k'));
     await replica.one(write(put('k', 'dead', { ttlMs: 10 }), session(1, 1)));

@@ -103,7 +103,7 @@ describe('scan of a shard', () => {
     expect(all[all.length - 1]?.cursor).to.deep.equal(new Uint8Array());
   });
 
-  it('limits the bytes of a page, except for its last record', async () => {
+  it('ends a page at the byte limit, which only the last record may exceed', async () => {
     const keys = Array.from({ length: 20 }, (_, n) => `{s}${String(n).padStart(2, '0')}`);
     const served = await filled(keys, 'x'.repeat(1000));
     const all = await pages(served, { slot: slotOf(bytes('{s}')), bytesMax: 3000 });
@@ -182,7 +182,7 @@ describe('scan of a shard', () => {
     expect(engine.opened, 'views left open').to.equal(0);
   });
 
-  it("returns a slot's state as of the start of the page", async () => {
+  it("returns a slot's keys as they were when the page began", async () => {
     const engine = new HookedEngine();
     const served = new ServedShard(Replica.fresh(engine));
     served.group.lead();

@@ -34,7 +34,7 @@ function errorOfRetry(result: WriteResult): KvError {
   return toRejectionError(result.refusal, result.pin, result.remembered);
 }
 
-describe('sessions', () => {
+describe('client sessions (which deduplicate retried writes by sequence number)', () => {
   it('R50: a retry returns the original result within a session, and is applied twice without one', async () => {
     const replica = Replica.fresh();
     await replica.one(write(increment('bare', 1)));
@@ -113,7 +113,7 @@ describe('sessions', () => {
     expect(await valueOf(replica, '{2}k')).to.equal('1');
   });
 
-  it('D21: a write is accepted up to its not_after, and later fails with an unknown outcome', async () => {
+  it('D21: a write is accepted until its retry deadline (not_after), and later fails with an unknown outcome', async () => {
     const replica = Replica.fresh();
     const until = (sequence: number): ReturnType<typeof session> =>
       session(1, sequence, { notAfterMs: 2000 });
@@ -124,7 +124,7 @@ describe('sessions', () => {
     expect(toRejectionError('sessionExpired').outcome).to.equal('unknown');
   });
 
-  it('D21, R53: a record stays until log time has passed its last not_after', async () => {
+  it("D21, R53: a session's record is kept until log time has passed the latest retry deadline (not_after) of its writes", async () => {
     const replica = Replica.fresh();
     const early = write(increment('k', 1), session(1, 1, { notAfterMs: 2000 }));
     const late = write(increment('k', 1), session(1, 2, { notAfterMs: 5000 }));
@@ -149,7 +149,7 @@ describe('sessions', () => {
     expect(await valueOf(replica, 'k')).to.equal('2');
   });
 
-  it('D21: records below first_unacknowledged are removed, and a late retry fails with an unknown outcome', async () => {
+  it('D21: results that the client has acknowledged are removed, and a late retry of one fails with an unknown outcome', async () => {
     const replica = Replica.fresh();
     for (const sequence of [1, 2, 3])
       await replica.one(write(increment('k', 1), session(1, sequence)));
@@ -165,7 +165,7 @@ describe('sessions', () => {
     expect(toRejectionError('sessionForgotten').outcome).to.equal('unknown');
   });
 
-  it('D21: an old message cannot lower first_unacknowledged', async () => {
+  it("D21: a delayed message cannot take back the client's acknowledgement of results (first_unacknowledged)", async () => {
     const replica = Replica.fresh();
     await replica.one(write(increment('k', 1), session(1, 10, { firstUnacknowledged: 9 })));
     await replica.one(write(increment('k', 1), session(1, 11, { firstUnacknowledged: 2 })));
@@ -202,7 +202,7 @@ describe('sessions', () => {
     expect(sizes).to.deep.equal([-255, -509, -596, -595]);
   }).timeout(5000);
 
-  it('D21: beyond the limit of concurrent writes, the oldest are rejected and never applied twice', async () => {
+  it('D21: with over 1024 unacknowledged writes, a retry of the oldest is rejected instead of applied twice', async () => {
     const replica = Replica.fresh();
     const add = (sequence: number): ReturnType<typeof write> =>
       write(increment('k', 1), session(1, sequence));
@@ -217,7 +217,7 @@ describe('sessions', () => {
     expect(await valueOf(replica, 'k')).to.equal('1025');
   });
 
-  describe('D21: a retry whose original result contained a value', () => {
+  describe('D21: a retried write whose original result contained a value', () => {
     const value = { large: 'x'.repeat(5000), small: 'x'.repeat(50) };
     const returnPrevious = true;
     const showing: Readonly<Record<string, Write['operation']>> = {
@@ -253,7 +253,7 @@ describe('sessions', () => {
       });
     }
 
-    it('D62: reports whether its condition held, and the revision', async () => {
+    it("D62: still reports the revision and whether the write's condition held, if the value was too large to keep", async () => {
       const absent = [{ kind: 'exists', key: bytes('k'), exists: false }] as const;
       const stale = { condition: ifRevision(99) };
       for (const [operation, succeeded, outcome] of [
@@ -278,7 +278,7 @@ describe('sessions', () => {
       }
     });
 
-    it('returns the results of all puts in a transaction if they contained only revisions', async () => {
+    it('returns all results of a 1000-put transaction again, but only if they consist of revisions alone', async () => {
       const puts = Array.from({ length: 1000 }, (_, n) => put(`{s}${n}`, 'v'));
       const replica = Replica.fresh();
       const all = write(transaction([], puts), session(1, 1));
@@ -294,7 +294,7 @@ describe('sessions', () => {
       }
     });
 
-    it('reports again that no value existed, except for an unconditional put', async () => {
+    it('gets the same result again if the key did not exist, except that an unconditional put reports its result as forgotten', async () => {
       const { put: swap, ...others } = showing;
       for (const operation of Object.values(others)) {
         const replica = Replica.fresh();
@@ -336,7 +336,7 @@ describe('sessions', () => {
       .that.includes({ code: 'KV_INVALID' });
   });
 
-  it('the highest possible sequence number can be stored', async () => {
+  it('a session with sequence numbers up to 2^53 - 1 is stored, and then rejects a write with a low number', async () => {
     const replica = Replica.fresh();
     const highest = Number.MAX_SAFE_INTEGER;
     await replica.one(write(put('k', 'v'), session(1, highest)));

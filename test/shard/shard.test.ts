@@ -37,7 +37,7 @@ function changeSlot(
 }
 
 describe('writes of a shard', () => {
-  it('get their results from apply, as one command with one log time', async () => {
+  it('are answered only after they are applied, and those of one request share one log entry and timestamp', async () => {
     const served = ServedShard.leading();
     const call = served.write(write(put('a', '1')), write(increment('a', 4)));
     expect(call.answers, 'not before it is applied').to.have.length(0);
@@ -96,7 +96,7 @@ describe('writes of a shard', () => {
     expect(served.group.proposed).to.have.length(0);
   });
 
-  it('R51: give each caller the result of its own write, in any order', async () => {
+  it('R51: give each caller the result of its own write, in whatever order the proposals complete', async () => {
     const served = ServedShard.leading();
     served.group.atOnce = false;
     const calls = [1, 10].map((delta) => {
@@ -186,7 +186,7 @@ describe('writes of a shard', () => {
     expect(await served.replica.get('b')).to.equal(undefined);
   });
 
-  it('are proposed separately if one request has many, so that a rejection affects no other request', () => {
+  it('get a log entry of their own if one request has thousands, so that a rejection affects no other request', () => {
     const served = ServedShard.leading();
     served.group.atOnce = false;
     // At cluster level 4, this many writes would also start the slot journal.
@@ -199,7 +199,7 @@ describe('writes of a shard', () => {
     ]);
   });
 
-  it('are proposed at once if they are large', async () => {
+  it('are proposed without a batching delay if they are large', async () => {
     const served = ServedShard.leading();
     served.group.atOnce = false;
     const large = 'v'.repeat(40_000);
@@ -228,7 +228,7 @@ describe('writes of a shard', () => {
     expect(served.group.proposed.length, 'a write, an expiry, a write').to.equal(3);
   });
 
-  it('D21: get a default not_after, and are rejected if it is too far in the future', async () => {
+  it('D21: get a default retry deadline (not_after), and are rejected if theirs is too far in the future', async () => {
     const served = ServedShard.leading();
     const nowMs = served.clock.wallMs();
     await served.written(write(put('k', 'v'), session(1, 1, { notAfterMs: 0 })));
@@ -318,7 +318,7 @@ describe('reads of a shard', () => {
     });
   }
 
-  it('use a lease only at the lease level', async () => {
+  it("use the leader's lease only if the request asks for lease consistency", async () => {
     const served = ServedShard.leading();
     await served.values(['k']);
     await served.values(['k'], lease);
@@ -344,7 +344,7 @@ describe('reads of a shard', () => {
     expect(page.error.code).to.equal('KV_UNAVAILABLE');
   });
 
-  it('use a fresh replica directly at the stale level, and refresh an older one', async () => {
+  it('with stale consistency are answered locally within the staleness bound, and after a read index beyond it', async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', '1')));
     served.group.caughtUpAtMs = served.clock.monotonicMs();
@@ -357,7 +357,7 @@ describe('reads of a shard', () => {
     expect(served.group.reads).to.have.length(1);
   });
 
-  it('are rejected at the stale level if the replica is too stale and cannot catch up', async () => {
+  it('with stale consistency are rejected if the replica is too stale and cannot catch up', async () => {
     const served = ServedShard.leading();
     served.group.caughtUpAtMs = served.clock.monotonicMs();
     await served.pass(50);
@@ -369,7 +369,7 @@ describe('reads of a shard', () => {
     expect(call.error.code).to.equal('KV_UNAVAILABLE');
   });
 
-  it('never use a replica at the stale level that has not caught up since its restore', async () => {
+  it('with stale consistency never use a replica that has not caught up since its restore', async () => {
     const served = new ServedShard();
     served.group.readsAtOnce = false;
     const call = served.read(['k'], stale(Number.MAX_SAFE_INTEGER));
@@ -401,7 +401,7 @@ describe('reads of a shard', () => {
       expect(page.error.code).to.equal('KV_UNAVAILABLE');
     });
 
-    it(`D23: check ownership and epoch again after the read at the ${level.kind} level`, async () => {
+    it(`D23: with ${level.kind} consistency check again, after reading the engine, that the shard owns the slot at the same epoch`, async () => {
       for (const change of [{ ownership: SlotOwnership.frozen }, { epoch: 2 }]) {
         const { served, engine } = hooked();
         await served.written(write(put('k', 'v')), write(put('other', 'w')));

@@ -39,7 +39,7 @@ const anyBatches = fc.array(
   { minLength: 10, maxLength: 25 },
 );
 
-describe('the slot journal', () => {
+describe('the slot journal (which stores the state changes of many slots in one record)', () => {
   it('R41: yields the same slot states as without a journal, and the same bytes across batching, restarts and snapshots', () =>
     fc.assert(
       fc.asyncProperty(anyBatches, async (batches) => {
@@ -57,14 +57,14 @@ describe('the slot journal', () => {
       { numRuns: cases(30) },
     ));
 
-  it('uses one record for all slots of a command, and stays short', async () => {
+  it('holds only 3 records after 20 multi-slot commands, with no record written per slot', async () => {
     const replica = await withJournal();
     for (let n = 0; n < 20; n++) await replica.write(puts(10));
     expect(await stored(replica, 'journal/')).to.have.length(3);
     expect(await stored(replica, 'slot/')).to.have.length(0);
   });
 
-  it('D16: compacts idle slots into their own records, in a stable format', async () => {
+  it('D16: moves the state of idle slots into one record per slot, in a stable format', async () => {
     const replica = await withJournal();
     await replica.write(puts(10));
     for (let n = 0; n < 60; n++) await replica.write(puts(1));
@@ -86,7 +86,7 @@ describe('the slot journal', () => {
     expect((await Replica.load(replica.engine)).change('k9')).to.equal(2);
   });
 
-  it('D16: is proposed once, and not below cluster level 4', async () => {
+  it("D16: is enabled by a single proposal, and only once the cluster's feature level is at least 4", async () => {
     const served = ServedShard.leading();
     const proposed = async (level: number): Promise<number> => {
       served.level = level;

@@ -41,7 +41,7 @@ class EndedCall extends Call<string> {
   ended = false;
 }
 
-describe('the optimistic executor', () => {
+describe('the optimistic executor of jobs (Redis commands that run on the leader, which then logs their writes)', () => {
   it('executes the jobs of one event-loop tick in order, and commits them as one log entry', async () => {
     const served = ServedShard.leading();
     const proposed = served.group.proposed.length;
@@ -136,7 +136,7 @@ describe('the optimistic executor', () => {
     expect(await served.values(['k'])).to.deep.equal(['a']);
   });
 
-  it('limits a commit to what fits in one migration chunk', async () => {
+  it('limits a commit to the size that a slot migration can send in one chunk', async () => {
     const served = ServedShard.leading();
     const keys = Array.from({ length: 16 }, (_, n) => `{1}${n}`);
     await served.written(...keys.map((key) => write(put(key, 'x'.repeat(2 ** 20)))));
@@ -186,7 +186,7 @@ describe('the optimistic executor', () => {
     expect(served.replica.machine.logTimeMs).to.be.at.least(served.clock.wallMs() - 10);
   });
 
-  it('stores a collection with its type, which other requests see and do not modify', async () => {
+  it('stores a hash with its type, so that a plain key read fails with KV_WRONG_TYPE and a scan lists it only on request', async () => {
     const served = ServedShard.leading();
     const added = perform(served, ['h'], async (keyspace) => {
       await keyspace
@@ -221,7 +221,7 @@ describe('the optimistic executor', () => {
     expect(await served.values(['{1}0', '{1}65999'])).to.deep.equal(['x', 'x']);
   });
 
-  it('marks a blocked job as possibly applied before its commit reaches the log', async () => {
+  it('marks a blocking pop as possibly applied once it has an element, before its commit reaches the log', async () => {
     const served = ServedShard.leading();
     const call = new Call<Buffer | undefined>();
     const list = (keyspace: Keyspace) => keyspace.getOrCreate(bytes('l'), 'list');

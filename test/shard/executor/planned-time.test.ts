@@ -5,7 +5,7 @@ import { ServedShard } from '../support/served-shard.js';
 
 const hourMs = 3_600_000;
 
-describe('Redis commands in a shard whose log time is 8 hours ahead', () => {
+describe('Redis commands in a shard whose log time (the clock replicated in its log) is 8 hours ahead', () => {
   async function ahead(): Promise<ServedShard> {
     const served = new ServedShard();
     served.group.lead(served.clock.wallMs() + 8 * hourMs);

@@ -18,8 +18,8 @@ function store(served: ServedShard, names: readonly string[]): Promise<string> {
 
 const repeated = (length: number): string[] => Array.from({ length }, () => 'bitmap');
 
-describe('the limit on the bytes that a job writes', () => {
-  it('applies per command, and a batch is committed before it has copied many bytes', async () => {
+describe('the limit on the bytes that a Redis command writes', () => {
+  it('applies to each command separately: 200 concurrent 1 MiB writes all succeed, in 7 to 9 log entries', async () => {
     const served = ServedShard.leading();
     const proposed = served.group.proposed.length;
     const results = await Promise.all(repeated(200).map((name) => store(served, [name])));
@@ -27,7 +27,7 @@ describe('the limit on the bytes that a job writes', () => {
     expect(served.group.proposed.length - proposed).to.be.within(7, 9);
   });
 
-  it('is higher for values that the same command overwrites', async () => {
+  it('is 128 MiB for distinct keys, and 512 MiB if the command keeps overwriting one key', async () => {
     const served = ServedShard.leading();
     const distinct = repeated(200).map((name, n) => `{${name}}${n}`);
     expect(await store(served, repeated(200))).to.equal('done');

@@ -4,7 +4,7 @@ import { bytes } from '../support/command-texts.js';
 import { Replica, WholeShard, entryOf } from '../support/replica.js';
 import { Call, ServedShard } from '../support/served-shard.js';
 
-describe('a job on ten thousand keys', () => {
+describe('a Redis command on ten thousand keys', () => {
   it('yields to the event loop while it is executed, applied and read', async () => {
     let turns = 0;
     const nextTurn = (run: () => void): void => {

@@ -136,7 +136,7 @@ describe("the migration of a slot's data", () => {
     expect(await two.target.get('{s}a')).to.equal(undefined);
   });
 
-  it('D20: never sends only a part of one change', async () => {
+  it('D20: never sends only some of the records that one write changed', async () => {
     const two = new TwoShards([slot]);
     await two.begin();
     await two.copyAll();
@@ -176,7 +176,7 @@ describe("the migration of a slot's data", () => {
     await expectMoved(two, slot);
   });
 
-  it('R76: moves a full session record, including the sequence number below which results were dropped', async () => {
+  it("R76: moves a client's full record of results for retries, including the sequence number below which results were dropped", async () => {
     const two = new TwoShards([slot]);
     const nth = (n: number): Write => write(increment('{s}counter', 1), session(1, n));
     const writes = Array.from({ length: 1030 }, (_, n) => nth(n));
@@ -213,7 +213,7 @@ async function partOf(two: TwoShards, bytesMax: number): Promise<ChunkPart> {
   return part;
 }
 
-describe("the target's copy of a migrating slot", () => {
+describe('the copy of a migrating slot on the target shard', () => {
   async function recordsOf(
     two: TwoShards,
     key: string,
@@ -253,7 +253,7 @@ describe("the target's copy of a migrating slot", () => {
     expect(two.stateAt(two.target).migration).to.deep.equal(copied);
   });
 
-  it('D32: is no longer ready after the source unfreezes and accepts a write', async () => {
+  it('D32: is no longer ready for activation once the source resumes writes to the slot and accepts one', async () => {
     const two = new TwoShards([slot]);
     await two.source.one(write(put('{s}a', 'v')));
     await two.begin();
@@ -352,7 +352,7 @@ describe("the target's copy of a migrating slot", () => {
     }
   });
 
-  it('D26: deletes adjacent slots as one range, without touching other slots', async () => {
+  it('D26: lets the source delete adjacent slots as one range, without touching other slots', async () => {
     const all = Array.from({ length: 8 }, (_, n) => slotOf(bytes(tagOf(n))));
     const leaving = all.filter((_, n) => n !== 3);
     const two = new TwoShards(leaving);
@@ -366,7 +366,7 @@ describe("the target's copy of a migrating slot", () => {
       expect(await two.target.get(`${tagOf(n)}a`)).to.include({ revision: 1 });
   });
 
-  it('D25 D26: deletes only the old instance of a slot that returns in the same batch', async () => {
+  it('D25 D26: keeps the new data and deletes only the old if a slot leaves and returns within one batch', async () => {
     const two = new TwoShards([slot]);
     await two.source.one(write(put('{s}a', 'old')));
     await two.begin();
@@ -429,7 +429,7 @@ describe("the target's copy of a migrating slot", () => {
     });
   });
 
-  it('D22: lets due keys expire once the slot serves again, at the source or the target', async () => {
+  it('D22: lets overdue keys expire once the slot is served again, by the source or the target', async () => {
     for (const end of ['thaw', 'endExport', 'differs', 'activate'] as const) {
       const two = new TwoShards([slot]);
       await two.source.one(write(put('{s}a', 'v', { ttlMs: 10 })));

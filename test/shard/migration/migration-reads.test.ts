@@ -51,7 +51,7 @@ async function errorOf(
   return call.error;
 }
 
-describe('reads during a slot migration', () => {
+describe('reads during a slot migration (copy, freeze the source, activate the target)', () => {
   for (const level of levels) {
     const { kind } = level;
     it(`R35 lease-during-merge/move, ${kind}: are served by the source until the freeze, then rejected, then redirected`, async () => {
@@ -110,7 +110,7 @@ describe('reads during a slot migration', () => {
       }
     });
 
-    it(`R35 D23, ${kind}: are also rejected if they are scans`, async () => {
+    it(`R35 D23, ${kind}: fail with KV_MOVING if they scan a frozen slot`, async () => {
       const { two, source } = await served();
       await frozen(two);
       const scan = source.scan({ slot, level });

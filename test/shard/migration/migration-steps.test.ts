@@ -128,7 +128,7 @@ describe('a crash while a slot migrates', () => {
     }
   }
 
-  it('leaves the written data at its destination', async () => {
+  it('does not lose written data: it ends up on the shard that owns the slot', async () => {
     const [moved, stayed] = [await filled(), await filled()];
     for (const stage of handover) await stage.run(moved);
     for (const stage of abort) await stage.run(stayed);
@@ -180,7 +180,7 @@ async function counting(two: TwoShards, side: Side, id: number): Promise<readonl
   return counted.sort();
 }
 
-describe('each step of a migration', () => {
+describe('each step of a slot migration', () => {
   const cases: readonly {
     readonly behind: string;
     readonly source: readonly string[];
@@ -221,7 +221,7 @@ describe('each step of a migration', () => {
     { behind: 'collect', source: [], target: [] },
   ];
   for (const { behind, source, target } of cases) {
-    it(`D30: takes effect only in the state that it expects, after ${behind}`, async () => {
+    it(`D30: is ignored unless the slot is in the state that the step expects (tried after the stage "${behind}")`, async () => {
       const two = await filled();
       for (const stage of handover.slice(0, handover.findIndex(({ name }) => name === behind) + 1))
         await stage.run(two);

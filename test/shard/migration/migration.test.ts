@@ -16,7 +16,7 @@ async function filled(count = 20): Promise<TwoShards> {
   return two;
 }
 
-describe('a slot that migrates', () => {
+describe('a slot that migrates between shards (copy, freeze writes at the source, hand over)', () => {
   it('keeps its values and revisions, gets the next epoch, and leaves the source empty', async () => {
     const two = await filled();
     const { change } = two.stateAt(two.source);
@@ -47,7 +47,7 @@ describe('a slot that migrates', () => {
     expect(await two.target.one(write(put('{s}new', 'v')))).to.include({ revision: change + 1 });
   });
 
-  it('R70 copy-cutover-gap: includes writes between the copy and the freeze', async () => {
+  it('R70 copy-cutover-gap: arrives with the writes made between the copy and the freeze', async () => {
     const two = await filled();
     await two.begin();
     await two.copyAll();
@@ -183,7 +183,7 @@ describe('a slot that migrates', () => {
     expect([two.stateAt(two.source), two.stateAt(two.target)]).to.deep.equal(before);
   });
 
-  it('D30: can migrate back later, into a new slot instance', async () => {
+  it('D30: can later migrate back to its first shard, where it is stored under a new key prefix', async () => {
     const two = await filled();
     await two.migrate();
     const back = new TwoShards([slot]);
@@ -236,7 +236,7 @@ describe('a slot that migrates', () => {
     expect(await two.target.get('{s}short')).to.equal(undefined);
   });
 
-  it('D30: keeps the time of the latest freeze when an earlier seal arrives late', async () => {
+  it('D30: keeps the log time of the latest freeze when a message from an earlier freeze arrives late', async () => {
     const two = await filled(1);
     await two.begin();
     await two.copyAll();

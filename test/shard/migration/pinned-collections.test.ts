@@ -38,8 +38,8 @@ async function filled(): Promise<Replica> {
   return replica;
 }
 
-describe('pinned collections', () => {
-  it('keep their elements through pin and unpin, while garbage stays in its slot', async () => {
+describe('pinned collections (moved from their hash slot to a slot of their own)', () => {
+  it('keep their elements when pinned and unpinned, while elements of deleted collections stay behind', async () => {
     const replica = await filled();
     const before = await contentOf(replica, home);
     await pinAt(replica, pin, 1);

@@ -40,7 +40,7 @@ const wanted = [
   'caught up',
 ];
 
-describe('keys that are pinned and unpinned while slots migrate among three shards', () => {
+describe('keys that are pinned (given a slot of their own) and unpinned while slots migrate among three shards', () => {
   it('R71 R75 R76 R78 D20 D25 D30: are each served in one place with their latest value, and no write is applied twice, for any order of steps', async function () {
     this.timeout(Math.max(runs, runsThatCount) * 3000);
     const seen = new Map<string, number>();

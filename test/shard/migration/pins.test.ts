@@ -89,7 +89,7 @@ async function filled(engine = new HookedEngine()): Promise<ServedShard> {
   return served;
 }
 
-describe('a scan over pinned keys', () => {
+describe('a scan over pinned keys (keys moved to a slot of their own)', () => {
   it('returns each key once, in the order of its hash slot, even if keys are pinned and unpinned between pages', () =>
     fc.assert(
       fc.asyncProperty(
@@ -153,7 +153,7 @@ describe('a scan over pinned keys', () => {
   });
 });
 
-describe('reads and writes of pinned keys', () => {
+describe('reads and writes of pinned keys (keys moved to a slot of their own, a pin)', () => {
   it('D23: are not served from a slot that the key left during the request', async () => {
     const engine = new HookedEngine();
     const served = await filled(engine);
@@ -201,7 +201,7 @@ describe('reads and writes of pinned keys', () => {
     expect(await served.values(['{s}a', '{s}b'])).to.deep.equal(['2', '3']);
   });
 
-  it('R76: recognise a retry after a pin and after an unpin', async () => {
+  it('R76: apply a retried write only once, even if the key was pinned or unpinned in between', async () => {
     const { replica } = await filled();
     const pin = rule(16_384, '{s}n');
     const more = { firstUnacknowledged: 0, notAfterMs: replica.machine.logTimeMs + 50_000 };
@@ -252,7 +252,7 @@ describe('reads and writes of pinned keys', () => {
     await written('{s}b');
   });
 
-  it('D24: are rejected by a replica that lacks the pin if the session token includes it', async () => {
+  it("D24: are rejected by a replica that has not yet applied the pin, if the client's session token shows that it exists", async () => {
     const served = await filled();
     const { replica } = served;
     const lagging = new ServedShard(await replica.copyTo(new HookedEngine(), 2));
@@ -271,8 +271,8 @@ describe('reads and writes of pinned keys', () => {
   });
 });
 
-describe('the steps that pin and unpin keys', () => {
-  it('D30: take effect only in the state that they expect', async () => {
+describe('the steps that pin keys (move them to a slot of their own) and unpin them', () => {
+  it('D30: are ignored if they arrive late or out of order', async () => {
     const { replica } = await filled();
     const pin = rule(16_384, '{s}', true);
     const home = slotOf(pin.key);

@@ -56,7 +56,7 @@ async function withDeadPin(): Promise<Replica> {
   return replica;
 }
 
-describe('the slot of a key', () => {
+describe('the slot that serves a key (its hash slot, or a pin: a slot of its own)', () => {
   for (const [name, ownership] of [
     ['about to come back', SlotOwnership.ready],
     ['about to leave again', SlotOwnership.frozen],
@@ -99,8 +99,8 @@ describe('the slot of a key', () => {
   });
 });
 
-describe('the session of a transaction whose keys were pinned', () => {
-  it('R76: recognises a retry, and rejects a new transaction', async () => {
+describe('a transaction in a client session, after some of its keys were pinned (moved to a slot of their own)', () => {
+  it('R76: returns its original result if it is a retry, and is rejected for spanning two slots if it is new', async () => {
     const replica = Replica.fresh();
     const { operation } = across;
     const first = await replica.one(write(operation, session(1, 1)));
@@ -114,7 +114,7 @@ describe('the session of a transaction whose keys were pinned', () => {
     expect(replica.machine.slotState(home).change, 'nothing was written').to.equal(change);
   });
 
-  it('D21: reports an unknown outcome if its record may have been removed', async () => {
+  it('D21: fails as an expired session if its retry deadline has passed', async () => {
     const replica = Replica.fresh();
     const { operation } = across;
     await pinAt(replica, pin, 7);
@@ -123,7 +123,7 @@ describe('the session of a transaction whose keys were pinned', () => {
   });
 });
 
-describe('reads of a pin with a session token', () => {
+describe('reads of a pinned key (one with a slot of its own) on a follower, with a session token', () => {
   /** Makes a follower that has the pin but not its hash slot, and gets no messages. */
   async function cutOff(): Promise<{ readonly served: ServedShard; readonly born: SlotPosition }> {
     const served = new ServedShard(Replica.fresh(new HookedEngine()));
@@ -154,7 +154,7 @@ describe('reads of a pin with a session token', () => {
     return false;
   };
 
-  it('D24: are served immediately if the token includes the pin, or predates it', async () => {
+  it("D24: are served immediately if the token names the key's own slot, or dates from before the pinning", async () => {
     const { served, born } = await cutOff();
     expect(await isAnswered(served)).to.equal(true);
     expect(await isAnswered(served, born)).to.equal(true);
@@ -169,7 +169,7 @@ describe('reads of a pin with a session token', () => {
   });
 });
 
-describe('a scan over the keys of a pin and of its hash slot', () => {
+describe('a scan over a hash slot and a pin (keys moved from it to a slot of their own)', () => {
   it('never shows a partial transaction in a page, even if it spans the pin and the hash slot', async () => {
     const engine = new HookedEngine();
     const served = new ServedShard(Replica.fresh(engine));

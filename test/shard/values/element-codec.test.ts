@@ -12,7 +12,7 @@ import {
 
 const score = fc.double({ noNaN: true });
 
-describe('element records', () => {
+describe('the stored records of collection elements', () => {
   it('sort like their scores, from -infinity to infinity', () => {
     fc.assert(
       fc.property(score, score, (one, other) => {

@@ -90,7 +90,7 @@ describe('collections stored as one record per element', () => {
     expect(await replica.dueOf(slot)).to.deep.equal([]);
   });
 
-  it('D20: consume no change number when the same elements are garbage-collected twice', async () => {
+  it("D20: do not advance the slot's revision counter when the same elements are garbage-collected a second time", async () => {
     const replica = Replica.fresh();
     await fill(replica);
     const due = encodeExpire(await sweptFrom(replica, slot, 10), 1000);
@@ -100,7 +100,7 @@ describe('collections stored as one record per element', () => {
     expect(replica.machine.slotState(slot).change).to.equal(change);
   });
 
-  it('R73: are not treated as fully garbage-collected after their slot has migrated away', async () => {
+  it("R73: are left alone by the old shard's garbage collector after their slot has migrated away", async () => {
     const two = new TwoShards([slot]);
     await fill(two.source);
     const place = { slot, instance: two.stateAt(two.source).instance };
@@ -154,7 +154,7 @@ describe('a shard with data that older versions cannot read', () => {
     return summary?.[0];
   };
 
-  it('raises its format version at the first optimistic commit, and keeps it after a restart', async () => {
+  it('raises its format version when it first applies the writes of a Redis command, and keeps that version after a restart', async () => {
     const replica = Replica.fresh(new MemoryEngine());
     await replica.one(write(put('{s}a', '1')));
     expect(await versionOf(replica)).to.equal(1);

@@ -76,7 +76,7 @@ describe('the value of a hash', () => {
       { numRuns: 100 },
     ));
 
-  it('writes only the records of the fields that a job modifies', async () => {
+  it('writes only the records of the fields that a command modifies', async () => {
     const hash = new StoredCollection(HashValue);
     for (let n = 0; n < 1000; n++) await hash.value.set(bytesOf(`f${n}`), bytesOf('v'));
     expect(await hash.store()).to.equal(1000);

@@ -72,7 +72,7 @@ describe('the value of a list', () => {
     expect((await list.slice(250_001, 250_002)).map(String)).to.deep.equal(['last']);
   });
 
-  it('writes few records for changes at either end or to a single element', async () => {
+  it('writes one record per element that is pushed, popped or replaced, and shifts only the shorter side on an insert', async () => {
     const collection = await storedList(numbersTo(3000));
     const written = async (...splice: Parameters<ListValue['splice']>): Promise<number> => {
       await collection.value.splice(...splice);
@@ -105,7 +105,7 @@ describe('the value of a list', () => {
     expect((await popped.value.slice(0, 1)).map(String)).to.deep.equal(['11000']);
   });
 
-  it('rejects moving or removing over 10,000 stored elements if more than that remain', async () => {
+  it('rejects an insert or removal that would rewrite over 10,000 stored elements', async () => {
     const { value } = await storedList(numbersTo(23_000));
     const tooLarge = { code: 'KV_TOO_LARGE', outcome: 'notApplied' };
     const refusal = (work: Promise<unknown>): Promise<unknown> =>

@@ -22,7 +22,7 @@ describe('a sorted set that serves as a queue', () => {
     expect(await run(served, 'zrange z -1 -1')).to.equal('last');
   });
 
-  it('D16: stores its first and last member in its metadata only from cluster level 5', async () => {
+  it("D16: stores its first and last member in its metadata only once the cluster's feature level is at least 5", async () => {
     const engine = new MemoryEngine();
     const served = new ServedShard(Replica.fresh(engine));
     served.group.lead();

@@ -157,7 +157,7 @@ describe('a sorted set', () => {
     expect(taken).to.be.below(10_000);
   });
 
-  it('rejects removing more members at once than the change limit allows', async () => {
+  it('rejects a removal of more members than one command may change', async () => {
     const set = new StoredCollection(SortedSetValue);
     for (let n = 0; n <= changedElementsMax; n++) await set.value.set(Buffer.from(String(n)), n);
     await set.store();
