@@ -71,7 +71,7 @@ for (const { kind, check } of checkers) {
   });
 }
 
-describe('the list checker', () => {
+describe('the checker of list-append histories', () => {
   it('reports an append that returned first but comes last in the list', () => {
     const history = [
       at(0, { op: 'append', value: 'a' }),
@@ -104,7 +104,7 @@ describe('the counter checker', () => {
     { output: 9, valid: false },
     { output: null, valid: false },
   ]) {
-    it(`${valid ? 'accepts' : 'rejects'} ${output} after adding 5, adding 3 with an unknown outcome, and failing to add 7`, () => {
+    it(`${valid ? 'accepts' : 'rejects'} a read of ${output} after adding 5, adding 3 with an unknown outcome, and failing to add 7`, () => {
       expect(checkCounter([...adds, at(30, { op: 'read', output })]).valid).to.equal(valid);
     });
   }
@@ -118,11 +118,11 @@ describe('the counter checker', () => {
   });
 });
 
-describe('the bank checker', () => {
+describe('the checker of bank-transfer histories', () => {
   const bank = { total: 30, accounts: 3 };
   const look = (output: unknown): Verdict => checkBank([at(0, { op: 'scan', output })], bank);
 
-  it('accepts any distribution of the same total, given as pairs or as an object', () => {
+  it('accepts any account balances that add up to the expected total, given as pairs or as an object', () => {
     expect(look({ a: 10, b: 0, c: 20 }).valid).to.equal(true);
     expect(
       look([

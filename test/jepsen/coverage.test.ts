@@ -19,7 +19,7 @@ function span(nemesis: string, fromS: number, toS: number, hadEffect = true): Fa
   return { nemesis, what: nemesis, target: 'node 1', ...times, hadEffect };
 }
 
-describe('the coverage of a run', () => {
+describe('the fault coverage of a Jepsen-style test run', () => {
   it('is sufficient if each fault had an effect and operations continued', () => {
     const spans = [span('kill', 1, 3), span('pause', 2, 5), span('pause', 6, 7, false)];
     const { problems, nemeses } = evaluateCoverage({
@@ -46,7 +46,7 @@ describe('the coverage of a run', () => {
     ]);
   });
 
-  it('is insufficient if too few faults of a kind had an effect', () => {
+  it('is insufficient if fewer faults of a kind had an effect than the required number', () => {
     const spans = [span('power', 1, 2), span('power', 3, 4), span('power', 5, 6, false)];
     const requested = ['power'];
     const { problems } = evaluateCoverage({
@@ -60,7 +60,7 @@ describe('the coverage of a run', () => {
     expect(enough.problems).to.deep.equal([]);
   });
 
-  it('is insufficient if very few operations succeeded', () => {
+  it('is insufficient if fewer than 100 operations succeeded, or fewer than 20 during faults', () => {
     const spans = [span('kill', 1, 3)];
     const few = operations.slice(0, 30);
     const { problems } = evaluateCoverage({

@@ -15,8 +15,8 @@ function history(push: OperationStatus, pop: Pop, left: readonly number[]): Oper
   ];
 }
 
-describe('the queue checker', () => {
-  it('accepts a job that was popped, is still in the list, or has an unknown outcome', () => {
+describe('the checker of queue push and pop histories', () => {
+  it('accepts a pushed element that was popped, is still in the list, or has an unknown outcome', () => {
     for (const operations of [
       history('ok', 7, []),
       history('ok', null, [7]),
@@ -26,7 +26,7 @@ describe('the queue checker', () => {
       expect(checkQueue(operations).valid).to.equal(true);
   });
 
-  it('reports a job that was lost, duplicated or never pushed', () => {
+  it('reports a queue element that was lost, duplicated or never pushed', () => {
     const found = [history('ok', null, []), history('ok', 7, [7]), history('fail', 7, [])].map(
       (operations) => checkQueue(operations).details[0],
     );

@@ -44,7 +44,7 @@ const run: RunReport = {
   rejected: [],
 };
 
-describe('the report of a run', () => {
+describe('the report of a Jepsen-style test run', () => {
   let folder = '';
   beforeEach(() => {
     folder = mkdtempSync(join(tmpdir(), 'report-'));
@@ -89,15 +89,15 @@ describe('the report of a run', () => {
     { what: 'rejected', verdicts: [true, 'unknown'], rejected: ['few'], conclusion: 'rejected' },
     { what: 'one invalid', verdicts: [false, true], rejected: ['few'], conclusion: 'invalid' },
   ] as const) {
-    it(`has the conclusion "${conclusion}" for these verdicts: ${what}`, () => {
+    it(`has the overall conclusion "${conclusion}" for these checker verdicts: ${what}`, () => {
       const judged = verdicts.map((valid) => ({ ...passed, valid }));
       expect(determineConclusion({ ...run, verdicts: judged, rejected })).to.equal(conclusion);
     });
   }
 });
 
-describe('the plot of a run', () => {
-  it('shades each fault, and outlines those without effect', () => {
+describe('the plot of a Jepsen-style test run', () => {
+  it('shades the period of each fault, and only outlines faults that had no effect', () => {
     const svg = renderPlotSvg(run);
     expect(svg).to.match(/^<svg [^>]+>\n[\s\S]*<\/svg>\n$/);
     expect(svg.match(/opacity="0.12"/g)).to.have.length(2);

@@ -23,7 +23,7 @@ describe('the scan checker', () => {
     expect(validOf([...history, scan(pairs, 20)])).to.deep.equal([true]);
   });
 
-  it('lets a scan read each key at a different time', () => {
+  it('accepts a scan that reads each key at a different time, because a scan is not a snapshot', () => {
     // The scan started before either write returned.
     const pairs = [['{tag}2', 2] as const];
     expect(validOf([...history.slice(0, 2), scan(pairs, 0)])).to.deep.equal([true]);

@@ -76,7 +76,7 @@ describe('the fault schedule', () => {
     }
   });
 
-  it('continues until each nemesis has had an effect, then heals everything', async () => {
+  it('continues until each nemesis (fault injector) has had an effect, then heals all faults', async () => {
     const events: string[] = [];
     const durationMs = 500;
     const begunAt = performance.now();

@@ -8,7 +8,7 @@ import { codesNow, type Codes } from './codes.js';
 const file = join(projectRoot, 'test/data/codes.json');
 
 describe('D16: the stored formats of earlier releases', () => {
-  it('keep their encodings, because changed behaviour needs a new code and cluster level', () => {
+  it('are still encoded exactly as recorded, so that an upgrade cannot change the meaning of stored data', () => {
     const now = codesNow();
     const stored: Codes = JSON.parse(readFileSync(file, 'utf8'));
     if (process.env['REWRITE'] !== undefined)

@@ -105,11 +105,11 @@ async function expectUsers({ recorded, cluster, client }: Opened): Promise<void>
   });
 }
 
-describe('the data directory of a release', function () {
+describe('a data directory written by a release and opened by the current code', function () {
   this.timeout(120_000);
 
   for (const release of releases) {
-    it(`keeps its keys, expiry times, counters, pins, slots and sessions: ${release}`, () =>
+    it(`keeps its keys, expiry times, counters, pins (keys with their own slot), slots and sessions: ${release}`, () =>
       withRecordedDirectory(
         release,
         { wallMs: ({ recordedMs }) => recordedMs },
@@ -158,7 +158,7 @@ describe('the data directory of a release', function () {
         },
       ));
 
-    it(`expires keys, finishes the open migration and removes pins when opened a month later: ${release}`, () =>
+    it(`expires keys, finishes its unfinished slot migration and removes pins (keys with their own slot) when opened a month later: ${release}`, () =>
       withRecordedDirectory(
         release,
         { wallMs: ({ recordedMs }) => recordedMs + 30 * 24 * 3_600_000 },

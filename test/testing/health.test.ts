@@ -26,26 +26,26 @@ const isHealthy = (...nodes: (readonly Replica[])[]): boolean =>
   new HealthCheck().isHealthy(nodes.flat(), connected);
 
 describe('the health check of a test cluster', () => {
-  it('accepts a majority, and rejects a leader without one', () => {
+  it('passes if a leader and a majority of nodes respond, and fails if only the leader does', () => {
     expect(isHealthy(node(1), node(2))).to.equal(true);
     expect(isHealthy(node(1))).to.equal(false);
     expect(isHealthy()).to.equal(false);
   });
 
-  it('rejects followers that still name a dead leader', () => {
+  it('fails while followers still report a dead node as their leader', () => {
     expect(isHealthy(node(2), node(3))).to.equal(false);
   });
 
-  it('rejects a cluster whose shards do not own all slots', () => {
+  it('fails if the shards do not own all slots', () => {
     expect(isHealthy(node(1, { slots: 8192 }), node(2))).to.equal(false);
   });
 
-  it('does not confirm an isolated leader, even before the others notice the partition', () => {
+  it('does not accept an isolated leader, even before the other nodes notice the partition', () => {
     const replicas = [node(1), node(2), node(3)].flat();
     expect(findConfirmedLeaders(replicas, isolating(1)).size).to.equal(0);
   });
 
-  it('confirms the new leader while the old one still claims its role', () => {
+  it('accepts the new leader while the old one still claims to be leader', () => {
     const newTerm = { term: 2, leaderNode: 2 };
     const replicas = [node(1), node(2, { ...newTerm, role: 'leader' }), node(3, newTerm)].flat();
     expect(findConfirmedLeaders(replicas, connected).get(1)?.node).to.equal(2);
@@ -57,7 +57,7 @@ describe('the health check of a test cluster', () => {
     expect(new HealthCheck().isHealthy(replicas, isolating(3))).to.equal(true);
   });
 
-  it('compares followers with the commit index of the first poll, so that it passes under load', () => {
+  it('requires followers to reach only the commit index seen at its first poll, so that it passes under constant writes', () => {
     const check = new HealthCheck();
     const poll = (commitIndex: number, appliedIndex: number): boolean =>
       check.isHealthy([node(1, { commitIndex }), node(2, { appliedIndex })].flat(), connected);

@@ -174,7 +174,7 @@ describe('the linearizability checker', () => {
     });
   }
 
-  it('reports most stale reads of a register', () => {
+  it('detects an injected stale read in at least 32 of 40 register histories', () => {
     // Some stale reads are legal, because a concurrent write or a delete can explain the old value.
     let caught = 0;
     let tried = 0;
@@ -194,7 +194,7 @@ describe('the linearizability checker', () => {
     expect(caught).to.be.at.least(32);
   });
 
-  it('is undecided when it reaches a limit', () => {
+  it('returns an undecided verdict when its search reaches a limit', () => {
     const plan = { seed: 7, kind: 'register', operations: 200, clients: 20, lostShare: 0 } as const;
     const verdict = checkLinearizability(cleanHistory(plan), registerModel, { statesMax: 20 });
     expect(verdict.valid).to.equal('unknown');
@@ -253,7 +253,7 @@ describe('the counterexample of a non-linearizable history', () => {
     }
   });
 
-  it('shows a stale read as the two writes and the read', () => {
+  it('consists of only the two writes and the read if the violation is a stale read', () => {
     const history = [
       ...cleanHistory({ seed: 3, kind: 'register', operations: 60, clients: 3, lostShare: 0 }),
       operation([1e8, 2e8], { op: 'write', value: 'old' }),

@@ -15,7 +15,7 @@ async function waitUntil(what: string, isDone: () => boolean | Promise<boolean>)
   }
 }
 
-describe('the loopback network', function () {
+describe('the fault-injecting loopback network of test clusters', function () {
   this.timeout(30_000);
   let network: LoopbackNetwork;
   /** The server plays node 2, and `received` collects what reaches it. */
@@ -64,7 +64,7 @@ describe('the loopback network', function () {
   const waitUntilHeld = (): Promise<void> =>
     waitUntil('the bytes are held', async () => (await network.countAffected()) > 0);
 
-  it('holds the bytes of a cut link until it heals, and lets clients through', async () => {
+  it('holds back traffic on a cut link between nodes until the link heals, and still lets client traffic through', async () => {
     await network.cut([{ from: 1, to: 2 }]);
     send('client');
     await waitUntil('the client is heard', () => received === 'client');
@@ -76,7 +76,7 @@ describe('the loopback network', function () {
     await waitUntil('the held bytes arrive', () => received === 'client node');
   });
 
-  it('cuts only the given direction', async () => {
+  it('blocks traffic only in the given direction when a link is cut one way', async () => {
     await becomeNode1();
     await network.cut([{ from: 2, to: 1 }]);
     send('node');
@@ -104,7 +104,7 @@ describe('the loopback network', function () {
     expect(output.toString()).to.equal('closed\n');
   });
 
-  it('throws for a fault that the machine cannot inject, but still heals', async () => {
+  it('throws FaultUnavailableError for a fault that this machine cannot inject, but still accepts a request to heal all links', async () => {
     const withoutProc = new LoopbackNetwork(false);
     const results = await Promise.allSettled([
       withoutProc.cut([{ from: 1, to: 2 }]),

@@ -49,7 +49,7 @@ async function restoreAfterKill(folder: string, directory: string): Promise<read
 describe('quorate backup create', function () {
   this.timeout(60_000);
 
-  it('takes a consistent cut under writes, then an incremental backup, and both restore into one shard', () =>
+  it('takes a consistent full backup during writes, then an incremental one, and both can be restored into a one-shard cluster', () =>
     withCluster({ nodes: 3, shards: 3 }, async ({ cluster, client, directory }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const folder = join(directory, 'backup');

@@ -69,7 +69,7 @@ describe('a backup restored onto nodes with TLS', function () {
     certificates.remove();
   });
 
-  it('denies anonymous clients on every node and serves the first user, even after an interrupted attempt', async () => {
+  it('denies anonymous clients on every node and serves the admin user that the restore created, even after an interrupted restore', async () => {
     expect(restored.out, restored.err).to.match(/'admin' may do everything[^]*: 13 keys/);
     const { endpoints } = cluster;
     const anonymous = new QuorateClient({ endpoints, tls });
@@ -91,7 +91,7 @@ describe('a backup restored onto nodes with TLS', function () {
     expect(modes).to.deep.equal([0o700, 0o700, 0o700, 0o600]);
   });
 
-  it('leaves no marker behind when SIGTERM stops a backup', async () => {
+  it('leaves no file of an unfinished new backup behind when SIGTERM stops backup create', async () => {
     const directory = join(certificates.directory, 'stopped');
     const files = (): readonly string[] =>
       existsSync(join(directory, 'backups')) ? readdirSync(join(directory, 'backups')) : [];

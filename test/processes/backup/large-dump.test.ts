@@ -37,14 +37,14 @@ async function dumped(client: QuorateClient, afterKey?: Uint8Array): Promise<str
 
 const input = (text: string): Readable => Readable.from([Buffer.from(text)]);
 
-describe('a dump of large collections', function () {
+describe('dump and load of large Redis collections', function () {
   this.timeout(120_000);
   const directory = mkdtempSync(join(tmpdir(), 'quorate-large-'));
   after(() => {
     rmSync(directory, { recursive: true });
   });
 
-  it('splits them into short lines, and loads each collection completely or not at all', () =>
+  it('split each collection over several short lines, and load it completely or not at all', () =>
     withCluster({ nodes: 1, redis: true }, async ({ client, cluster }) => {
       const [{ redisPlainAddress = '' } = {}] = cluster.nodes;
       const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));

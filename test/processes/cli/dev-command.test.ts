@@ -11,7 +11,7 @@ import { isSecure } from '../../../src/cli/local/secure.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { argv, quorate, QuorateCommand } from '../support/quorate-command.js';
 
-describe('quorate dev', function () {
+describe('quorate dev (runs a local development cluster)', function () {
   this.timeout(180_000);
   const command = new QuorateCommand();
   let directory: string;
@@ -51,7 +51,7 @@ describe('quorate dev', function () {
     expect(code).to.equal(1);
   });
 
-  it('keeps its data when it restarts on other ports, even on ports that its other nodes used', async () => {
+  it('keeps its data when restarted on other ports, even if a node gets a port that another node used before', async () => {
     const port = await findFreeBasePort(3);
     const serve = async (at: number, kv: string, shown: RegExp): Promise<void> => {
       let tried: Promise<unknown> | undefined;
@@ -89,7 +89,7 @@ describe('quorate dev', function () {
     expect(isSecure(directory)).to.equal(true);
   });
 
-  it("prints the plain Redis ports, and takes the first node's from the environment", async () => {
+  it("prints each node's non-cluster Redis port, and takes the first node's port from an environment variable", async () => {
     const port = await findFreeBasePort(2);
     const [chosen = 0] = await freePorts(1);
     const args = ['dev', '--nodes', '2', '--shards', '1', '--data', directory, '--port', `${port}`];

@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 
-describe('the top-level key commands', function () {
+describe('the CLI commands get, put and del', function () {
   this.timeout(120_000);
   let running: RunningCluster;
   let quorate: QuorateCommand;
@@ -43,7 +43,7 @@ describe('the top-level key commands', function () {
     expect(remaining).to.deep.equal(['user']);
   });
 
-  it('write a key that kv dump prints to /dev/stdout', async () => {
+  it('store a key that kv dump then prints when its output file is /dev/stdout', async () => {
     await quorate.expect('put dumped 1', 0, /^ok/);
     await quorate.expect(
       'kv dump /dev/stdout --prefix dumped',

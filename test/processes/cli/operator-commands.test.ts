@@ -163,10 +163,10 @@ describe('the operator commands', function () {
     }));
 });
 
-describe('replacing a node with another', function () {
+describe('replacing a node with another by an operator command', function () {
   this.timeout(120_000);
 
-  it('moves all its replicas, including the metadata replica, so that the node can be removed', () =>
+  it('moves all replicas of the old node, including its metadata replica, so that it can be removed', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
       await cluster.addNode();
@@ -187,7 +187,7 @@ describe('replacing a node with another', function () {
 describe('invalid input to the operator commands', function () {
   this.timeout(120_000);
 
-  it('is rejected with the limit and the remedy, and changes nothing', () =>
+  it('is rejected with a message that states the limit and the fix, and changes nothing', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const before = await client.topology();

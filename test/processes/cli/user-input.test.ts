@@ -11,7 +11,7 @@ import { argv, QuorateCommand } from '../support/quorate-command.js';
 
 const lineOf = (fields: object): string => `${JSON.stringify(fields)}\n`;
 
-describe('user data in the kv commands', function () {
+describe('the kv commands of the CLI', function () {
   this.timeout(180_000);
 
   const withCommand = (
@@ -21,7 +21,7 @@ describe('user data in the kv commands', function () {
       run(new QuorateCommand(fixture.cluster.endpoints), fixture),
     );
 
-  it('is stored unchanged, or rejected with the line number and the cause', () =>
+  it('store input data unchanged, or reject it with the line number and the cause', () =>
     withCommand(async (command, { client, directory }) => {
       const file = join(directory, 'in.jsonl');
       const load = async (content: Buffer | string, code: number, shown: RegExp): Promise<void> => {
@@ -46,7 +46,7 @@ describe('user data in the kv commands', function () {
       expect(keys.sort()).to.deep.equal(['lock{a}', 'marked']);
     }));
 
-  it('keeps its expiry time through dump and load, and expired keys are skipped', () =>
+  it("keep a key's expiry time through dump and load, and skip expired keys", () =>
     withCommand(async (command, { client, directory }) => {
       const file = join(directory, 'dump.jsonl');
       await command.expect('kv put session x --ttl 600000', 0, /ok/);
@@ -67,7 +67,7 @@ describe('user data in the kv commands', function () {
       expect((await client.get({ key: bytes('old') })).kv ?? undefined).to.equal(undefined);
     }));
 
-  it('is printed byte for byte, and truncated lists are marked as such', () =>
+  it('print data byte for byte, and mark truncated lists as truncated', () =>
     withCommand(async (command, { cluster, directory }) => {
       const given = join(directory, 'given');
       writeFileSync(given, randomBytes(100_000));
@@ -85,7 +85,7 @@ describe('user data in the kv commands', function () {
       expect(whole.err).to.equal('');
     }));
 
-  it('causes a one-line error if the output path cannot be written', () =>
+  it('print a one-line error if the output path cannot be written', () =>
     withCommand(async (command, { directory }) => {
       for (const path of ['/no/such/x.jsonl', directory]) {
         const { err } = await command.expect(argv`kv dump ${path}`, 1, /^error: E\w+: /);
@@ -97,7 +97,7 @@ describe('user data in the kv commands', function () {
       await command.expect('kv dump --resume', 2, /--resume needs the file/);
     }));
 
-  it('leaves the terminal usable after Ctrl-C, and when a value contains control bytes', () =>
+  it('leave the terminal usable after Ctrl-C, and when a value contains control bytes', () =>
     withCommand(async (command, { directory }) => {
       const pipe = join(directory, 'pipe');
       execFileSync('mkfifo', [pipe]);
@@ -129,7 +129,7 @@ describe('user data in the kv commands', function () {
       expect(missing.err).to.equal('no such key: \\x1b[2J\n');
     }));
 
-  it('is returned without delay even if another endpoint is unreachable', () =>
+  it('finish without waiting for an unreachable endpoint if another endpoint answers', () =>
     withCommand(async (_command, { cluster }) => {
       const deaf = await DeafPort.open();
       try {

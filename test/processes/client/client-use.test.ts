@@ -49,7 +49,7 @@ describe('a client of a three-node cluster', function () {
     expect(keys).to.have.members(['üser:1', 'üser:2']);
   });
 
-  it('learns from every node that a retried, failed compare-and-swap wrote nothing', async () => {
+  it('is told by every node that nothing was written when it retries a put whose ifAbsent condition failed', async () => {
     const key = bytes('document');
     const { revision } = await client.put({ key, value: Buffer.alloc(5000) });
     const session = { clientId: Buffer.alloc(16, 1), sequence: 1 };
@@ -94,7 +94,7 @@ describe('a client of a three-node cluster', function () {
     expect(await Promise.all([PipelineSender, UnarySender].map(upload))).to.eql([true, true]);
   });
 
-  it('sees the keys, commands, connections and uptime in INFO', async () => {
+  it('sees the numbers of keys, commands and connections, and the uptime, in the Redis INFO reply', async () => {
     for (const key of ['a', 'b', 'c']) await client.put({ key: bytes(key), value: bytes('') });
     const readField = async (redis: RedisClient, name: string): Promise<number> =>
       Number(new RegExp(`^${name}(\\d+)`, 'm').exec(String(await redis.ask('INFO')))?.[1] ?? NaN);

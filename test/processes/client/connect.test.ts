@@ -47,9 +47,9 @@ describe('the client library on a real cluster', () => {
     await cluster?.close();
   });
 
-  describe('values of connect()', testValues);
+  describe('storing values through connect()', testValues);
   describe('expiry and conditions', testConditions);
-  describe('update()', testUpdate);
+  describe('update() (read-modify-write with retries)', testUpdate);
   describe('list()', testList);
   describe('txn()', testTransactions);
   describe('redis()', testRedis);
@@ -130,7 +130,7 @@ function testValues(): void {
 }
 
 function testConditions(): void {
-  it('reports the expiry, and clears it on a put without ttlMs', async () => {
+  it("reports a key's expiry time, and clears the expiry on a put without ttlMs", async () => {
     await kv.put('ttl', '1', { ttlMs: 600_000 });
     await kv.increment('ttl-counter', 1, { ttlMs: 600_000 });
     for (const key of ['ttl', 'ttl-counter'])
@@ -183,7 +183,7 @@ function testUpdate(): void {
     expect((await kv.entry('lease'))?.expiresAtMs).to.be.closeTo(Date.now() + 900_000, 30_000);
   });
 
-  it('fails after attemptsMax conflicts', async () => {
+  it('fails once it has hit as many write conflicts as the attemptsMax option allows', async () => {
     let attempts = 0;
     const conflict = (): Promise<string> => kv.increment('busy').then(() => `lost ${++attempts}`);
     const update = (): Promise<string> => kv.update('busy', conflict, { attemptsMax: 3 });
@@ -217,14 +217,14 @@ function testList(): void {
     expect(entries.every((entry) => entry.value === value && entry.revision > 0)).to.equal(true);
   });
 
-  it('applies prefix, limit and after', async () => {
+  it('filters by the prefix option, stops at limit, and resumes behind the key given as after', async () => {
     const all = await listKeys();
     expect(await listKeys({ prefix: 'k1' })).to.eql(all.filter((key) => key.startsWith('k1')));
     expect(await listKeys({ limit: 45 })).to.eql(all.slice(0, 45));
     expect(await listKeys({ after: all[44] })).to.eql(all.slice(45));
   });
 
-  it('sorts the keys of one slot', async () => {
+  it('returns keys of the same hash slot in sorted order', async () => {
     const store = kv.namespace('{sorted}');
     await store.txn().put('b', '').put('c', '').put('a', '').commit();
     expect((await collect(store.list())).map(({ key }) => key)).to.eql(['a', 'b', 'c']);
@@ -285,7 +285,7 @@ function testRedis(): void {
 }
 
 function testRedisErrors(): void {
-  it('throws error replies', async () => {
+  it('throws an exception when a Redis command returns an error reply', async () => {
     await kv.redis('HSET', 'hash', 'a', 'text');
     await expectError(() => kv.redis('LPUSH', 'hash', 'x'), 'KV_WRONG_TYPE', 'WRONGTYPE');
     await expectError(() => kv.redis('HINCRBY', 'hash', 'a', 1), 'KV_INVALID', 'not an integer');
@@ -298,7 +298,7 @@ function testRedisErrors(): void {
     await expectError(() => kv.redis('KEYS', '*'), 'KV_UNIMPLEMENTED', 'keys');
   });
 
-  it('knows the arity of every command on keys', () => {
+  it('knows the number of arguments of every Redis command that takes keys', () => {
     const slotCommands = [...commands.values()].filter(({ kind }) => kind === 'slot');
     const arities = slotCommands.map(({ name, arity }) => [name, arity] as const);
     expect(Object.fromEntries(redisArities)).to.eql(Object.fromEntries(arities));
@@ -323,7 +323,7 @@ function testRedisErrors(): void {
 }
 
 function testConnections(): void {
-  it('reads at every level, and follows a session token of another connection', async () => {
+  it("read another connection's write at every consistency level except stale, given that connection's session token", async () => {
     const sessionToken = new SessionToken();
     await kv.put('session', '1', { sessionToken });
     expect(sessionToken.toString()).not.to.equal(new SessionToken().toString());
@@ -341,7 +341,7 @@ function testConnections(): void {
     }
   });
 
-  it('cancels operations after an abort or disposal', async () => {
+  it('cancel operations after an abort signal or after being disposed', async () => {
     await expectError(() => kv.put('c', '1', { signal: AbortSignal.abort() }), 'KV_CANCELLED');
     const other = connect({ endpoints: cluster.endpoints });
     const view = other.namespace('c');
@@ -415,7 +415,7 @@ function testLowLevelClient(): void {
     expect(keys).to.have.members(['scan:1', 'scan:2']);
   });
 
-  it('shows the right form when a string replaces the request', async () => {
+  it('shows the correct call syntax in its error when get or scan is given a string instead of a request object', async () => {
     await expectError(() => kv.client.scan(untyped('scan:')).next(), 'KV_INVALID', 'scan({ prefix');
     await expectError(() => kv.client.get(untyped('a')), 'KV_INVALID', 'get({ key');
   });

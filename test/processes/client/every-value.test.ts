@@ -39,7 +39,7 @@ const parseLines = (text: string): readonly DumpItem[] =>
   text.split('\n').flatMap((line, at) => (line === '' ? [] : [parseLine(line, at + 1)]));
 const formatLines = (items: readonly DumpItem[]): string => items.map(formatLine).join('\n');
 
-describe('an edge-case value', function () {
+describe('edge-case values (empty, binary or of maximum size)', function () {
   this.timeout(120_000);
   let directory: string;
   let cluster: LocalCluster;
@@ -82,7 +82,7 @@ describe('an edge-case value', function () {
     return items;
   }
 
-  it('survives load followed by dump, scan and get, even when the record is copied with a spread', async () => {
+  it('survive load followed by dump, scan and get, even when records are copied with an object spread', async () => {
     let round = 0;
     const property = fc.asyncProperty(fc.array(anyValue), async (values) => {
       const prefix = `{p${round++}}`;
@@ -97,7 +97,7 @@ describe('an edge-case value', function () {
     await fc.assert(property, { numRuns: 15, examples: [[edgeValues]] });
   });
 
-  it('survives the CLI commands load, dump, scan and backup', async () => {
+  it('survive the CLI commands load, dump, scan and backup', async () => {
     const items = makeExtremes('cli');
     const [file, backup] = [join(directory, 'values.jsonl'), join(directory, 'backup')];
     writeFileSync(file, formatLines(items), { mode: 0o600 });
@@ -110,7 +110,7 @@ describe('an edge-case value', function () {
     expectSame(parseLines(await run('backup', 'cat', backup, '--prefix', 'cli')), items);
   });
 
-  it('is imported from Redis', async function () {
+  it('are imported from Redis unchanged', async function () {
     if (!isInstalled) this.skip();
     const items = makeExtremes('imported');
     const [port] = await freePorts(1);
@@ -126,7 +126,7 @@ describe('an edge-case value', function () {
     expectSame(await scanItems('imported'), items);
   });
 
-  it('is never left in a failed dump that looks complete, and --resume finishes that dump', async () => {
+  it('never end up in a failed dump that looks complete, and --resume finishes that dump', async () => {
     const items = makeItems('resumed', edgeValues);
     await loadItems(items);
     const file = join(directory, 'failed.jsonl');
@@ -145,7 +145,7 @@ describe('an edge-case value', function () {
     expectSame(parseLines(readFileSync(file, 'utf8')), [begun, ...rest]);
   });
 
-  it('is loaded from a line with more elements or bytes than one command accepts', async () => {
+  it('are loaded even from a dump line whose set or list is too large for a single command', async () => {
     const numbers = Array.from({ length: 12_000 }, (_, n) => Buffer.from(String(n)));
     const large = Array.from({ length: 6 }, (_, n) => Buffer.alloc(2 ** 20, n));
     for (const [type, words, question, answer] of [
@@ -158,7 +158,7 @@ describe('an edge-case value', function () {
     }
   });
 
-  it('is dumped from a list whose elements range from one byte to the maximum size', async () => {
+  it('are dumped from a list whose elements range from one byte to the maximum size', async () => {
     const key = bytes('growing');
     const words = [
       ...Array.from({ length: 3 }, () => Buffer.from('x')),

@@ -65,7 +65,7 @@ async function refusal(work: Promise<unknown>): Promise<KvError> {
   throw new Error(`it became ${String(error)}`);
 }
 
-describe('sessions in a cluster', function () {
+describe('read-your-writes sessions (tracked by a token) in a cluster', function () {
   this.timeout(120_000);
 
   it('D24: read their own writes on every node, whichever node took the write', () =>
@@ -115,7 +115,7 @@ describe('sessions in a cluster', function () {
         });
     }));
 
-  it('D24: cover all operations of a batch, on every shard', () =>
+  it('D24: see all writes of their own batch, on every shard', () =>
     withCluster({ shards: 3 }, async ({ cluster }) => {
       const connections = new Connections();
       const batch = (endpoint: string, request: BatchRequest): Promise<BatchReply> =>
@@ -142,7 +142,7 @@ describe('sessions in a cluster', function () {
       connections.close();
     }));
 
-  it('D24: are served by an isolated follower only if it has reached their token', () =>
+  it('D24: are served by an isolated follower only if it has applied the writes recorded in their token', () =>
     withCluster({}, async (fixture) => {
       const { cluster, client } = fixture;
       const follower = await followerOf(cluster);

@@ -2,10 +2,10 @@ import { expect } from 'chai';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 
-describe('a client with a single endpoint', function () {
+describe('a client configured with the address of only one node', function () {
   this.timeout(120_000);
 
-  it('keeps working after that node is removed, as does a node that joined through it', () =>
+  it('keeps working after that node is removed from the cluster, and so does a node that joined through that address', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       const seeded = new QuorateClient({
         endpoints: [cluster.node(3).clientAddress],

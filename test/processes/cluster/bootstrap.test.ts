@@ -8,7 +8,7 @@ import { QuorateClient } from '../../../src/client/index.js';
 describe('cluster bootstrap', function () {
   this.timeout(120_000);
 
-  it('D40: can be requested from a follower before any topology exists', async () => {
+  it('D40: succeeds when the init request is sent to a follower of the metadata Raft group', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
     const cluster = await LocalCluster.prepare({ nodes: 3, directory, basePort: 0 });
     try {

@@ -13,7 +13,7 @@ const flags = { 'log-kept-mib': '1', 'election-ticks': '150' };
 describe('a node that rejoins a shard under writes', function () {
   this.timeout(180_000);
 
-  it('R47: catches up with a single snapshot even if that outlasts the log retention, and cluster status shows it', () =>
+  it('R47: catches up with a single snapshot even if more log is written meanwhile than is normally retained, and cluster status shows the catch-up', () =>
     withCluster({ flags }, async ({ cluster, client }) => {
       const [leader, away] = [await leaderOf(cluster), await followerOf(cluster)];
       const warnings = async (): Promise<string> =>

@@ -64,10 +64,10 @@ async function withJoining(
   });
 }
 
-describe('a node that must not join', function () {
+describe('an invalid attempt of a node to join a cluster', function () {
   this.timeout(180_000);
 
-  it('D40: is rejected if its address is taken, and its directory stays unused', () =>
+  it("D40: is rejected if the node's address is taken, and leaves its data directory unused", () =>
     withJoining(async ({ cluster, join: start, fresh }) => {
       const { clientAddress, peerAddress } = cluster.node(1);
       for (const taken of [{ 'client-address': clientAddress }, { 'peer-address': peerAddress }]) {
@@ -79,7 +79,7 @@ describe('a node that must not join', function () {
       }
     }));
 
-  it('D40: is rejected with a wrong cluster id, and can join with the right one afterwards', () =>
+  it('D40: is rejected for a wrong cluster id, and succeeds with the right id afterwards', () =>
     withJoining(async ({ join: start, fresh }) => {
       const { code, output } = await start({ 'cluster-id': 'another' });
       expect(output).to.contain("this is cluster 'local', not 'another'");

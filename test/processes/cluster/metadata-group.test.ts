@@ -42,7 +42,7 @@ async function repairQuickly(client: QuorateClient): Promise<void> {
     await client.changeCluster({ kind: 'setSetting', name, value });
 }
 
-describe('the metadata group of a running cluster', function () {
+describe('the metadata group (the Raft group that stores the topology) of a running cluster', function () {
   this.timeout(180_000);
 
   it('D40: grows automatically from 1 to 3 and 5 voters, and survives the loss of the first node', () =>
@@ -68,7 +68,7 @@ describe('the metadata group of a running cluster', function () {
       others.close();
     }));
 
-  it('replaces a voter that stays down, and that node can return without a replica', () =>
+  it('replaces a voter that stays down, and that node drops its old replica when it returns', () =>
     withCluster({ nodes: 3 }, async ({ cluster, client }) => {
       await join(cluster, client, 1);
       await repairQuickly(client);

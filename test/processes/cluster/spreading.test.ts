@@ -4,7 +4,7 @@ import { bytes, withCluster } from '../support/fixture.js';
 describe('a cluster with a new node', function () {
   this.timeout(180_000);
 
-  it('automatically moves a share of the replicas and leaders to it, without a failed write', () =>
+  it('automatically moves a share of the replicas and leaders to the new node, without a failed write', () =>
     withCluster({ nodes: 3, shards: 4 }, async ({ cluster, client }) => {
       await client.changeCluster({ kind: 'setSetting', name: 'spreadAfterMs', value: 1_000 });
       let isDone = false;

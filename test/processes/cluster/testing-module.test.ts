@@ -11,7 +11,7 @@ import { startCluster, type TestCluster, type TestNode } from '../../../src/test
 import { isPortFree, parsePort } from '../../../src/testing/ports.js';
 import { rejection } from '../../testing/support/rejection.js';
 
-describe('a cluster of quorate/testing', function () {
+describe('a test cluster started with the quorate/testing module', function () {
   this.timeout(120_000);
   let cluster: TestCluster;
   let kv: ReturnType<typeof connect>;
@@ -77,7 +77,7 @@ describe('a cluster of quorate/testing', function () {
     await cluster.restart(3);
   });
 
-  it('answers each JSON line, and rejects invalid requests without ending', async () => {
+  it('answers each fault-injection request (one JSON line), and keeps serving after an invalid one', async () => {
     const exchanges: readonly (readonly [string, RegExp])[] = [
       ['{"verb":"slow","nodes":[1],"id":1}', /^\{"id":1,"ok":true\}$/],
       ['{"verb":"heal"}', /^\{"ok":true\}$/],

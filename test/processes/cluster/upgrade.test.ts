@@ -23,10 +23,10 @@ function secured(address: string): Promise<'connected' | 'refused' | 'silence'> 
   });
 }
 
-describe('the cluster level', function () {
+describe('the cluster level (the feature version that all nodes must support)', function () {
   this.timeout(120_000);
 
-  it('starts at the highest level if all nodes run this version, and older versions cannot join', () =>
+  it('starts at the highest value if all nodes run this version, and a node of an older version cannot join', () =>
     withCluster({ nodes: 3 }, async ({ cluster }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const version = await quorate.json('cluster version');

@@ -25,7 +25,7 @@ async function told(
   }
 }
 
-describe('the migration commands', function () {
+describe('the CLI commands for slot migration', function () {
   this.timeout(120_000);
 
   it('start, show, pause, resume, throttle and cancel migrations', () =>
@@ -154,7 +154,7 @@ describe('the migration commands', function () {
       await quorate.expect('cluster check', 0, /ok: 2 shards, 6 replicas, 200 keys/);
     }));
 
-  it('reject invalid input with the limit and the remedy, and change nothing', () =>
+  it('reject invalid input with a message that states the limit and the fix, and change nothing', () =>
     withCluster({ nodes: 3, shards: 2 }, async ({ cluster, client }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const before = await client.topology();

@@ -15,7 +15,7 @@ import {
 const slow = 65_536;
 const [first, last] = [0, 8191];
 
-describe('a migration that operators control', function () {
+describe('a slot migration that operators control', function () {
   this.timeout(180_000);
 
   it('can be paused, resumed, throttled and cancelled, and each slot stays complete in one shard', () =>

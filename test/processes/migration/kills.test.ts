@@ -48,7 +48,7 @@ async function killDuring(fixture: Fixture, round: number, choose: Victims): Pro
   await cluster.waitUntilReady(30_000);
 }
 
-describe('R73, R77: a migration whose nodes are killed', function () {
+describe('R73, R77: a slot migration whose nodes are killed', function () {
   this.timeout(240_000);
 
   async function kills(order: readonly Victims[]): Promise<void> {

@@ -12,7 +12,7 @@ const flags = { 'value-bytes-max': String(6 * MiB), 'request-bytes-max': String(
 describe('a maximum-size write to a migrating slot', function () {
   this.timeout(180_000);
 
-  it('R70: reaches the target, for a transaction of 10,000 records, later overwrites of 1 MiB, and a record of 6 MiB', () =>
+  it('R70: reaches the target shard, be it a transaction of 10,000 records, later overwrites of 1 MiB, or a record of 6 MiB', () =>
     withCluster({ shards: 2, flags }, async (fixture) => {
       const { client } = fixture;
       const expected = new Map<string, string>();

@@ -83,11 +83,11 @@ const sizes = [
   { records: isFull ? 200_000 : 20_000, size: 20 },
 ];
 
-describe('a large slot', function () {
+describe('a hash slot with a large amount of data', function () {
   this.timeout(300_000);
 
   for (const { records, size } of sizes)
-    it(`R70: migrates during reads and writes with ${records} values of ${size} bytes`, () =>
+    it(`R70: migrates to another shard during reads and writes when it holds ${records} values of ${size} bytes`, () =>
       withCluster({ shards: 2 }, async (fixture) => {
         const { client, cluster } = fixture;
         const prefix = prefixOf(100);

@@ -113,10 +113,10 @@ async function scanned(client: QuorateClient, prefix = ''): Promise<readonly str
 const bySlot = (a: string, b: string): number =>
   slotOf(bytes(a)) - slotOf(bytes(b)) || Buffer.compare(bytes(a), bytes(b));
 
-describe('pinned keys', function () {
+describe('pinned keys (keys that have a slot of their own)', function () {
   this.timeout(240_000);
 
-  it('R76 R77 D31: move to a shard and back under increments while leaders are killed, and each increment counts once', () =>
+  it('R76 R77 D31: move to another shard and back while they are incremented and leaders are killed, and each increment is applied once', () =>
     withCluster({ shards: 2 }, async (fixture) => {
       const { client, cluster } = fixture;
       const command = new QuorateCommand(cluster.endpoints);

@@ -4,10 +4,10 @@ import { KvError } from '../../../src/client/index.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
 import { ended, expectWhole, fill, migrate, migrationTo, Writing } from '../support/migrating.js';
 
-describe('a migration whose target loses its majority', function () {
+describe('a slot migration whose target shard loses its majority', function () {
   this.timeout(180_000);
 
-  it('D32: fails automatically while the source keeps serving, and leaves no data at the target when that returns', () =>
+  it('D32: fails automatically while the source keeps serving, and leaves no data on the target once the target recovers', () =>
     withCluster({ nodes: 5, shards: 2 }, async (fixture) => {
       const { client, cluster } = fixture;
       const set = (name: string, value: number): Promise<unknown> =>

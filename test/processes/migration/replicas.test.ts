@@ -36,7 +36,7 @@ const [first, last] = [0, 8191];
 describe('replicas that change while slots migrate', function () {
   this.timeout(240_000);
 
-  it('R43: are equal after one is rebuilt from a snapshot, both during an import and after the handover', () => {
+  it('R43: hold identical data after one is rebuilt from a snapshot, both while slots are copied in and after their ownership has moved', () => {
     const flags = { 'log-kept-mib': '1', 'segment-mib': '1' };
     return withCluster({ shards: 2, flags }, async (fixture) => {
       const { client, cluster } = fixture;

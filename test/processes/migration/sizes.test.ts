@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { bytes, withCluster } from '../support/fixture.js';
 import { ended, expectWhole, migrate, ownerOf, prefixOf, Writing } from '../support/migrating.js';
 
-describe('a migration', function () {
+describe('a slot migration between shards', function () {
   this.timeout(180_000);
 
   it('moves the first slot, the last slot, empty slots, and slots under constant writes', () =>

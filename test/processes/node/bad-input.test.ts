@@ -101,7 +101,7 @@ function flagsOf(
 describe('bad input to a running cluster', function () {
   this.timeout(120_000);
 
-  it('is rejected with its size and the limit, and nothing is applied', async () => {
+  it('is rejected if it is too large, with an error that states its size and the limit, and nothing is applied', async () => {
     await withCluster({ nodes: 1 }, async ({ client, cluster }) => {
       const big = await errorOf(
         client.put({ key: bytes('k'), value: Buffer.alloc(1024 * 1024 + 1) }),

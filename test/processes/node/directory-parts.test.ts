@@ -16,10 +16,10 @@ async function refusal(cluster: LocalCluster, node: number): Promise<string> {
   return cluster.logTail(node, 1);
 }
 
-describe('a data directory', function () {
+describe("a node's data directory", function () {
   this.timeout(240_000);
 
-  it('R24: is rejected without its Raft log or identity, but works without its engine or topology', () =>
+  it('R24: is rejected if its Raft log or identity file is missing, but works if its storage engine files or cached topology are missing', () =>
     withCluster({}, async (fixture) => {
       const { cluster, client } = fixture;
       const { directory } = cluster.node(3);
@@ -48,7 +48,7 @@ describe('a data directory', function () {
       }
     }));
 
-  it('R24: is rejected at the first heartbeat if it is an outdated copy', () =>
+  it('R24: is rejected at the first Raft heartbeat if it is an old copy that lacks entries which the node has acknowledged', () =>
     withCluster({}, async (fixture) => {
       const { cluster, client, directory } = fixture;
       const put = (name: string): Promise<unknown> =>
@@ -92,7 +92,7 @@ describe('a data directory', function () {
   });
 
   for (const engine of ['rocksdb', 'memory']) {
-    it(`is locked, whichever path names it, while a node with --engine ${engine} runs`, () =>
+    it(`is locked against a second process, even through a different path, while a node with --engine ${engine} runs`, () =>
       withCluster({ nodes: 1, flags: { engine } }, async ({ cluster, client, directory }) => {
         const twins = await LocalCluster.prepare({
           nodes: 1,

@@ -33,7 +33,7 @@ async function isSpread(client: QuorateClient, count: number, replicas: number):
   );
 }
 
-describe('quorate server --instances', function () {
+describe('quorate server --instances (several node processes on one host)', function () {
   this.timeout(180_000);
   let root = '';
   const hosts: HostService[] = [];
@@ -94,7 +94,7 @@ describe('quorate server --instances', function () {
     }
   });
 
-  it('scales a single node with TLS and permissions up, and down through crashes, without losing the only copy of a key', async () => {
+  it('scales a host with TLS and permissions from one instance to two and back, despite crashes, without losing an unreplicated key', async () => {
     const [host, client] = await founders(1, (await createCertificates(root)).node);
     await host.start().logs(/"serving"/);
     await client.initCluster({ shards: 2, replicas: 1 });

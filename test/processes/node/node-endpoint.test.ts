@@ -58,13 +58,13 @@ async function isLean(address: string): Promise<boolean> {
 }
 
 describe('a node without the option --http2', () => {
-  it('uses the lean HTTP/2 endpoint', () =>
+  it("serves gRPC with the project's own HTTP/2 implementation instead of that of Node.js", () =>
     withCluster({ nodes: 1 }, async ({ cluster }) => {
       expect(await isLean(cluster.node(1).clientAddress)).to.equal(true);
     }));
 });
 
-describe('a cluster with --http2 node', function () {
+describe('a cluster that uses the HTTP/2 server of Node.js (--http2 node)', function () {
   this.timeout(120_000);
 
   it('serves the client, streams, admin calls, health and reflection, and survives the loss of a leader', () =>

@@ -6,7 +6,7 @@ import { withCluster } from '../support/fixture.js';
 describe('a node that cannot write the topology into its data directory', function () {
   this.timeout(120_000);
 
-  it('R45: keeps running with the newest topology and logs the failure, because no acknowledgement depends on that file', () =>
+  it('R45: logs the failure and keeps running with the newest topology, because that file is only a cache', () =>
     withCluster({}, async ({ cluster, client }) => {
       const { node, clientAddress, directory, logFile } = cluster.node(2);
       // A directory with the name of the temporary file makes the next write fail.

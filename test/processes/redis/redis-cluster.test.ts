@@ -19,7 +19,7 @@ async function askOnce(port: number, command: string): Promise<RedisValue> {
 describe('the Redis Cluster port', function () {
   this.timeout(60_000);
 
-  it('redirects each command to the leader of its slot, while the plain port serves every slot', () =>
+  it('redirects each command to the leader of its slot, while the non-cluster Redis port serves every slot without redirects', () =>
     withCluster({ nodes: 3, shards: 4, redis: true }, async ({ cluster }) => {
       const [first] = cluster.nodes;
       const own = portOf(first?.redisAddress);
@@ -50,7 +50,7 @@ describe('the Redis Cluster port', function () {
       );
     }));
 
-  it('may be disabled on some nodes: the others forward to them, and cluster check lists them', () =>
+  it('may be disabled on some nodes: the other nodes then forward commands to them, and cluster check lists them', () =>
     withCluster({ nodes: 3, shards: 3, redis: true }, async ({ cluster }) => {
       const quorate = new QuorateCommand(cluster.endpoints);
       const { out } = await quorate.expect('cluster check', 0, /^ok: 3 shards/);
@@ -67,7 +67,7 @@ describe('the Redis Cluster port', function () {
       await quorate.expect('cluster check', 0, checked);
     }));
 
-  it('is 21 below the client port by default, and the node runs without it if that port is taken', () =>
+  it('defaults to the gRPC client port minus 21, and the node starts without a Redis Cluster port if that one is taken', () =>
     withCluster({ nodes: 1 }, async ({ cluster }) => {
       const port = portOf(cluster.node(1).clientAddress) - 21;
       const restart = async (): Promise<void> => {

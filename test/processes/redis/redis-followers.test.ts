@@ -79,7 +79,7 @@ describe('Redis clients of a follower', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('D66: do not pop a job after they have disconnected', async () => {
+  it('D66: consume no list element through a blocking pop after they have disconnected', async () => {
     const workers = await block('gone', 10);
     await redis.set('behind-the-waits', 1);
     for (const worker of workers) worker.close();
@@ -132,7 +132,7 @@ describe('Redis clients of a follower', function () {
     expect(await unaffected.multi().set('{t}stock', 2).exec()).to.deep.equal([[null, 'OK']]);
   });
 
-  it('D68: get all keys from a SCAN that started while the node was the leader', async () => {
+  it('D68: get all keys from a SCAN that started on the leader, even though that node became a follower midway', async () => {
     const names = range(50).map((n) => `scanned${n}`);
     await Promise.all(names.map((name) => redis.set(name, 1)));
     const master = connect(started().node(await leaderOf(started())).redisAddress);

@@ -117,7 +117,7 @@ class Counting {
 describe('unmodified Redis Cluster client libraries', function () {
   this.timeout(240_000);
 
-  it('lose no write while a leader is killed, slots migrate, a key is pinned and a node stops', () =>
+  it('lose no write while a leader is killed, slots migrate, a key is moved to a slot of its own, and a node stops', () =>
     withCluster({ nodes: 3, shards: 4, redis: true }, async (fixture) => {
       const { cluster, client } = fixture;
       const ports = portsOf(cluster);

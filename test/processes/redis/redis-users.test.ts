@@ -11,7 +11,7 @@ import { bytes, followerOf, leaderOf } from '../support/fixture.js';
 
 const messageOf = (work: Promise<unknown>): Promise<string> => work.then(String, String);
 
-describe('Redis users with one prefix each, connected to a follower', function () {
+describe('Redis users who are each restricted to a key prefix, connected to a follower', function () {
   this.timeout(120_000);
   const tokens = new Map<string, string>();
   const opened: Redis[] = [];

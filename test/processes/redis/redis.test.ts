@@ -200,7 +200,7 @@ describe('Redis clients of a cluster', function () {
       for (const client of clients) client.close();
     }));
 
-  it('R50: are told which increments have an unknown outcome when the leader dies, and lose no others', () =>
+  it('R50: are told which increments have an unknown outcome when the leader dies, and lose no acknowledged increment', () =>
     withCluster({ nodes: 3, redis: true }, async (fixture) => {
       const { cluster } = fixture;
       const leader = (await cluster.leader(1)) ?? 1;

@@ -183,7 +183,7 @@ describe('a node with 1,024 file descriptors and 1 GiB of memory, flooded by ano
     expect(await ask(dial(node.httpAddress), requests)).to.equal('closed');
   });
 
-  it('logs only some of the connections that its peer port rejects', async () => {
+  it('limits how many rejected connections to its node-to-node port it logs', async () => {
     const startMs = performance.now();
     await openMany(500, () =>
       connectPlain(portOf(node.peerAddress), '127.0.0.1')

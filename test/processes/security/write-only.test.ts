@@ -60,7 +60,7 @@ describe('a user with only write permission', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('D63: gets the log time from every node, but learns nothing about the key', async () => {
+  it("D63: can ask any node for the shard's clock with a get, whose reply reveals neither the key's value nor its existence", async () => {
     const request = { key, withoutValue: true, header: { wantLogTime: true } };
     for (const endpoint of cluster.endpoints) {
       const { header, found, kv } = await writer.at(endpoint, rpc.get, request, {});
@@ -68,7 +68,7 @@ describe('a user with only write permission', function () {
     }
   });
 
-  it('puts and deletes keys, even while a first write to another key is denied', async () => {
+  it('can put and delete a permitted key, even if a concurrent put to a forbidden key is denied', async () => {
     const [refused, { applied }] = await Promise.all([
       errorOf(writer.put({ key: bytes('out'), value })),
       writer.put({ key: bytes('in/2'), value }),
