@@ -593,6 +593,6 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/driver.ts',
     find: "if (verdict.kind === 'appended') this.node.serveReadsFrom(verdict.index);",
     replace: '',
-    checks: [tests('group/reads', 'the first command of a new leader')],
+    checks: [tests('group/reads', 'a new leader proposes on taking office')],
   },
 ];

@@ -251,7 +251,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/applier.ts',
     find: 'this.driver.node.reportApplyProgress();',
     replace: '',
-    checks: [tests('group/outcomes', 'it is slow to apply')],
+    checks: [tests('group/outcomes', 'that is slow to apply')],
   },
   {
     name: 'compaction-relies-on-what-is-applied',

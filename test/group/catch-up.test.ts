@@ -43,7 +43,7 @@ function expectGivenUp({ leader, firstIndex }: Transfer, reason: string): void {
   expect(leader.group().status().firstIndex).to.be.above(firstIndex + 20);
 }
 
-describe('a follower that needs a snapshot under writes', () => {
+describe('a Raft follower that needs a snapshot while the leader keeps writing', () => {
   it('R47: catches up with one snapshot, and then the leader compacts its log', () =>
     withCluster(compacting, async (cluster) => {
       const { leader, follower, finish, firstIndex } = await stuckSnapshot(cluster);
@@ -56,7 +56,7 @@ describe('a follower that needs a snapshot under writes', () => {
       expect(leader.group().status().firstIndex).to.be.above(firstIndex + 20);
     }));
 
-  it('R47: can continue from the log even if entries reach it slowly after the snapshot', () =>
+  it("R47: continues from the leader's log after the snapshot, even if the entries reach it slowly", () =>
     withCluster(compacting, async (cluster) => {
       const { leader, follower, finish } = await stuckSnapshot(cluster);
       cluster.network.filter = (_from, to, { message }) =>
@@ -86,7 +86,7 @@ describe('a follower that needs a snapshot under writes', () => {
       expect(follower.group().getStats()['snapshotsInstalled']).to.equal(1);
     }));
 
-  it('has a stalled transfer aborted, and catches up with another snapshot', () =>
+  it('catches up with a second snapshot after the leader aborts a stalled transfer', () =>
     withCluster(compacting, async (cluster) => {
       const transfer = await stuckSnapshot(cluster);
       cluster.clock.stall(noProgressMsMax);
@@ -98,7 +98,7 @@ describe('a follower that needs a snapshot under writes', () => {
       await cluster.until('its status is gone', () => phasesAt(transfer.leader).length === 0);
     }));
 
-  it("loses its log retention when the leader's disk is nearly full, and the log shrinks without a further write", () =>
+  it("no longer holds back log compaction once the leader's disk is nearly full, even if no further write arrives", () =>
     withCluster(compacting, async (cluster) => {
       const transfer = await stuckSnapshot(cluster);
       const host = transfer.leader.running?.host;
@@ -107,7 +107,7 @@ describe('a follower that needs a snapshot under writes', () => {
       expectGivenUp(transfer, 'disk is nearly full');
     }));
 
-  it('loses its log retention when the snapshot transfer fails', () =>
+  it("no longer holds back the leader's log compaction once the snapshot transfer fails", () =>
     withCluster(compacting, async (cluster) => {
       const transfer = await stuckSnapshot(cluster);
       cluster.network.setNode(transfer.follower.id, false);

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { withCluster } from './cluster.js';
 
-describe('a small log entry', () => {
-  it('does not retain the large buffer that it was sliced from', () =>
+describe('a small Raft log entry that was sliced from a large buffer', () => {
+  it('does not keep that buffer in memory', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       let keptBytes = 0;

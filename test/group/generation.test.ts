@@ -4,8 +4,8 @@ import { withCluster } from './cluster.js';
 
 const group = groupId(1);
 
-describe('D07: a former member of a force-recovered group', () => {
-  it('notifies the old majority that its generation is outdated, even without a replica', () =>
+describe('D07: a node that knows that a Raft group was force-recovered (restarted from one survivor)', () => {
+  it('tells the old members that they are outdated, so that none of them leads, even if it has no replica itself', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('old');
       const leader = await cluster.leader();

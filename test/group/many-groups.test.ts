@@ -25,7 +25,7 @@ async function writeEverywhere(cluster: Cluster, text: string): Promise<void> {
 const syncs = (cluster: Cluster): number =>
   cluster.nodes.reduce((sum, node) => sum + (node.running?.log.statistics().syncs ?? 0), 0);
 
-describe('64 groups on three nodes', () => {
+describe('64 Raft groups on three nodes', () => {
   it('share disk syncs and network frames across concurrent writes', () =>
     withCluster({ groups }, async (cluster) => {
       await allLed(cluster);
@@ -69,7 +69,7 @@ describe('64 groups on three nodes', () => {
       }
     }));
 
-  it('keep working when one of them has a full queue and rejects writes', () =>
+  it('keep accepting writes while one group rejects writes because its proposal queue is full', () =>
     withCluster({ groups: 4, limits: { proposalsMax: 2 } }, async (cluster) => {
       await allLed(cluster);
       const busy = groupId(2);
@@ -85,18 +85,18 @@ describe('64 groups on three nodes', () => {
     }));
 });
 
-describe('the creation of many groups', () => {
+describe('newly created Raft groups', () => {
   const allLedBy = (cluster: Cluster, id: number): boolean =>
     cluster.groupIds().every((group) => cluster.node(id).group(group).isLeader);
 
-  it('needs no election timeout: the first member of each campaigns at once and leads term 1', () =>
+  it('elect a leader without an election timeout: the first member of each campaigns at once and leads term 1', () =>
     withCluster({ groups }, async (cluster) => {
       await cluster.tick(quickRaft.heartbeatTicks + 1);
       expect(allLedBy(cluster, 1)).to.equal(true);
       for (const group of cluster.groupIds()) expect(cluster.node(1).group(group).term).to.equal(1);
     }));
 
-  it('elects the same leaders when the other members are created slightly later', () =>
+  it('elect their first member in term 1 even if the other members are reachable only slightly later', () =>
     withCluster({ groups: 8 }, async (cluster) => {
       cluster.network.setNode(nodeId(1), false);
       await cluster.tick(quickRaft.heartbeatTicks + 1);
@@ -106,7 +106,7 @@ describe('the creation of many groups', () => {
     }));
 });
 
-describe('the message handler of a node', () => {
+describe('the Raft message handler of a node', () => {
   it('D01: never creates a replica in response to a message, and drops messages for another replica id', () =>
     withCluster({ groups: 1 }, async (cluster) => {
       await cluster.write('x');
@@ -158,8 +158,8 @@ describe('the message handler of a node', () => {
     }));
 });
 
-describe('the membership of a running group', () => {
-  it('D06, R23: accepts only one of two changes based on the same membership', () =>
+describe('a membership change in a running Raft group', () => {
+  it('D06, R23: is rejected if another change based on the same membership is pending', () =>
     withCluster({ nodes: 3 }, async (cluster) => {
       await cluster.write('x');
       const leader = await cluster.leader();
@@ -220,7 +220,7 @@ describe('the membership of a running group', () => {
     }));
 });
 
-describe('a stalled event loop', () => {
+describe("a stall of the Raft leader's event loop", () => {
   it('is not mistaken for a hung disk, so the leader does not step down during a write', () =>
     withCluster({ nodes: 1 }, async (cluster) => {
       const leader = await cluster.leader();

@@ -39,7 +39,7 @@ async function strandedProposals(
   return { old, outcomes };
 }
 
-describe('a proposal', () => {
+describe('a Raft proposal', () => {
   it('gets the result and position of its own entry when it is applied', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
@@ -92,7 +92,7 @@ describe('a proposal', () => {
       await expectTexts(cluster, ['later-0', 'later-1', 'later-2']);
     }));
 
-  it('D04: is reported as applied if the next leader commits it', () =>
+  it('D04: is reported as applied if its leader is deposed and the next leader commits the entry', () =>
     withCluster({}, async (cluster) => {
       const old = await cluster.leader();
       // The entry reaches the followers, but their responses are lost.
@@ -112,7 +112,7 @@ describe('a proposal', () => {
       expect(ended.map(({ kind }) => kind)).to.deep.equal(['unknown', 'unknown', 'unknown']);
     }));
 
-  it('D04: completes if it is made at the end of an event-loop tick, even if the node is closing or closed', () =>
+  it('D04: is reported as not applied, instead of hanging, if deferred to the end of the event-loop tick on a closing or closed node', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       const group = leader.group();
@@ -178,7 +178,7 @@ describe('a proposal', () => {
       expect([...calls].filter(([, count]) => count !== 1)).to.deep.equal([]);
     }));
 
-  it('R12: is applied once by every replica, whatever faults occur', () =>
+  it('R12: is applied exactly once by every replica despite injected faults', () =>
     withCluster({ nodes: 5 }, async (cluster) => {
       const acknowledged: string[] = [];
       const proposed: string[] = [];
@@ -211,7 +211,7 @@ describe('a proposal', () => {
       await expectTexts(cluster, texts);
     }));
 
-  it('R14: is rejected without a fatal error if the queue is full, it is too large, or followers are missing', () =>
+  it('R14: is rejected, without stopping the node, if the proposal queue is full or the command is too large', () =>
     withCluster({ limits: { proposalsMax: 4 } }, async (cluster) => {
       const leader = await cluster.leader();
       const reasons = async (texts: readonly string[]): Promise<readonly string[]> => {
@@ -247,7 +247,7 @@ describe('a proposal', () => {
       await cluster.until('another leader', () => others.some((node) => node.group().isLeader));
     }));
 
-  it('neither deposes the leader nor blocks other work if it is slow to apply', () =>
+  it('that is slow to apply neither deposes the leader nor blocks other work', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       const { term } = leader.group();
@@ -266,7 +266,7 @@ describe('a proposal', () => {
       expect(leader.group().term).to.equal(term);
     }));
 
-  it("is applied once if the leader's disk hangs, which makes another node lead", () =>
+  it("is applied exactly once if the leader's disk hangs and another node takes over", () =>
     withCluster({}, async (cluster) => {
       await cluster.write('before');
       const old = await cluster.leader();

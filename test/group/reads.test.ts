@@ -15,7 +15,7 @@ async function read(
 }
 
 describe('linearizable reads', () => {
-  it('include every write acknowledged before, on the leader and on every follower', () =>
+  it('see every previously acknowledged write, on the leader and on every follower', () =>
     withCluster({}, async (cluster) => {
       for (let i = 0; i < 5; i++) {
         await cluster.write(`w${i}`);
@@ -56,7 +56,7 @@ describe('linearizable reads', () => {
       expect(await leader.ledger().texts()).to.deep.equal(['acknowledged']);
     }));
 
-  it('D22: include the first command of a new leader, on the leader and on every follower', () =>
+  it('D22: see the command that a new leader proposes on taking office, on the leader and on every follower', () =>
     withCluster({}, async (cluster) => {
       const old = await cluster.leader();
       await cluster.write('before');
@@ -117,7 +117,7 @@ describe('linearizable reads', () => {
       expect(await read(cluster, old)).to.equal('noQuorum');
     }));
 
-  it('D08, R30: use a new read context when a heartbeat round is lost, and ignore late responses to the old one', () =>
+  it('D08, R30: retry a lost heartbeat round under a new ReadIndex request id, and ignore late responses to the old id', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');
       const leader = await cluster.leader();
@@ -134,7 +134,7 @@ describe('linearizable reads', () => {
       expect(new Set(contexts).size).to.equal(contexts.length);
     }));
 
-  it('D08: never reuse a read context after a restart', () =>
+  it('D08: never reuse a ReadIndex request id after a restart', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');
       const contexts: string[] = [];
@@ -153,7 +153,7 @@ describe('linearizable reads', () => {
       expect(new Set(contexts).size).to.equal(contexts.length);
     }));
 
-  it('R34: include what the next leader acknowledged if leadership was transferred meanwhile', () =>
+  it('R34: on a former leader see the writes that its successor acknowledged after a leadership transfer', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('one');
       const old = await cluster.leader();
@@ -171,7 +171,7 @@ describe('linearizable reads', () => {
       expect(await old.ledger().texts()).to.deep.equal(['one', 'two']);
     }));
 
-  it('each fail immediately, and exactly once, when the node closes', () =>
+  it('that are pending fail immediately, and exactly once, when the node closes', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');
       const leader = await cluster.leader();
@@ -183,7 +183,7 @@ describe('linearizable reads', () => {
       expect(ended.map(({ kind }) => kind)).to.deep.equal(Array(5).fill('notReady'));
     }));
 
-  describe('with a lease', () => {
+  describe('with a leader lease', () => {
     const leased = { raft: { leaseTicks: 7 } };
 
     it('need no messages while the lease holds', () =>
@@ -212,7 +212,7 @@ describe('linearizable reads', () => {
         expect(outcome.isLeaseValid()).to.equal(false);
       }));
 
-    it('R30: ask for a quorum after a long pause of the leader, and include newer writes', () =>
+    it('R30: fall back to a quorum check after a long pause of the leader, and see the writes made meanwhile', () =>
       withCluster(leased, async (cluster) => {
         await cluster.write('old');
         const old = await cluster.leader();
@@ -231,7 +231,7 @@ describe('linearizable reads', () => {
         expect(await read(cluster, old, true)).to.deep.equal(['old', 'new']);
       }));
 
-    it('R31: stop on a partitioned leader before another leader can write', () =>
+    it('R31: are no longer served by a partitioned leader by the time another leader can write', () =>
       withCluster(leased, async (cluster) => {
         await cluster.write('old');
         const old = await cluster.leader();
@@ -263,7 +263,7 @@ describe('linearizable reads', () => {
         expect(await read(cluster, old, true)).to.deep.equal(['old', 'new']);
       }));
 
-    it('get a read index from the leader when made on a follower, and are equally fresh', () =>
+    it('on a follower get a read index from the leader, and are as fresh as reads on the leader', () =>
       withCluster(leased, async (cluster) => {
         const texts: string[] = [];
         for (let n = 0; n < 5; n++) {

@@ -36,7 +36,7 @@ function planned(
   return planRecovery(listings, { force: false, giveUpUnusable: false, generation: 7, ...options });
 }
 
-describe('D07: the plan for a forced recovery', () => {
+describe('D07: the plan for a forced recovery (restarting a Raft group without quorum from one surviving replica)', () => {
   it('chooses the log with the highest last term, then with the highest index', () => {
     const longer = listing(1, { lastTerm: 4, lastIndex: 99 });
     const { recoveries } = planned([longer, listing(2)]);
@@ -52,7 +52,7 @@ describe('D07: the plan for a forced recovery', () => {
     expect(planned(three, { force: true }).recoveries).to.have.length(1);
   });
 
-  it('counts a majority on both sides of a joint configuration', () => {
+  it('recovers a group in joint consensus that has a majority in only one of its two configurations', () => {
     const joint = {
       majorities: [
         [1, 2, 3],
@@ -63,7 +63,7 @@ describe('D07: the plan for a forced recovery', () => {
     expect(recoveries).to.have.length(1);
   });
 
-  it('ignores replicas of older generations', () => {
+  it('ignores replicas that predate an earlier forced recovery, even if their logs are longer', () => {
     const old = [listing(1, { lastIndex: 99 }), listing(2), listing(3)];
     const newer = listing(4, { generation: 9, majorities: [[4, 6]] });
     const { recoveries } = planned([...old, newer]);
@@ -79,7 +79,7 @@ describe('D07: the plan for a forced recovery', () => {
     expect(planned([same]).hopeless).to.deep.equal([1]);
   });
 
-  it('skips an unusable newer log only on request, and reports it', () => {
+  it('chooses an older log over a newer but unusable one only if the operator allows that, and reports the skipped replica', () => {
     const newer = listing(1, { usable: false, reason: 'half a snapshot', lastIndex: 99 });
     const asked = planned([newer, listing(2)]);
     expect(asked).to.deep.include({ recoveries: [], hopeless: [], passedOver: [newer] });
@@ -88,7 +88,7 @@ describe('D07: the plan for a forced recovery', () => {
     expect(told.passedOver).to.deep.equal([newer]);
   });
 
-  it('assigns a unique generation, higher than that of earlier plans', () => {
+  it('gets a unique generation (recovery epoch), higher than that of earlier plans', () => {
     const wall = fc.integer({ min: 1_700_000_000, max: 8_000_000_000 }).map((s) => s * 1000);
     const random = fc.integer({ min: 0, max: randomBound - 1 });
     const plan = fc.record({ wall, random });

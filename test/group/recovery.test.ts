@@ -25,7 +25,7 @@ async function expectEverywhere(cluster: Cluster, texts: readonly string[]): Pro
   }
 }
 
-describe('a replica that restarts', () => {
+describe('a Raft replica that restarts', () => {
   it('R40: has data consistent with its applied index after any power failure', () =>
     withCluster({}, async (cluster) => {
       const texts: string[] = [];
@@ -68,7 +68,7 @@ describe('a replica that restarts', () => {
       await expectEverywhere(cluster, texts);
     }));
 
-  it('D12: catches up when its engine is ahead of its own synced log', () =>
+  it('D12: catches up when its storage engine has applied more than its own synced log contains', () =>
     withCluster({}, async (cluster) => {
       await cluster.writeMany('before-', 3);
       const leader = await cluster.leader();
@@ -92,7 +92,7 @@ describe('a replica that restarts', () => {
       await expectEverywhere(cluster, texts);
     }));
 
-  it('D12: refuses to start if the engine has applied an entry that the log never had', () =>
+  it('D12: refuses to start if its storage engine has applied an entry that the log never had', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');
       const node = await firstFollower(cluster);
@@ -110,7 +110,7 @@ describe('a replica that restarts', () => {
       );
     }));
 
-  it('D12, R24: refuses to start if its log is missing but the engine has its state', () =>
+  it('D12, R24: refuses to start if its Raft log is missing but its storage engine still has its data', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');
       await cluster.converge();
@@ -142,7 +142,7 @@ describe('a replica that restarts', () => {
       expect(node.fatal?.message).to.match(/has acknowledged, is not in its Raft log.*Remedy/);
     }));
 
-  it('D13: serves nothing until it is rebuilt if its engine lost data that the log no longer has', () =>
+  it('D13: serves nothing until it is rebuilt, if its storage engine lost data that was already compacted out of the log', () =>
     withCluster({}, async (cluster) => {
       const texts = await cluster.writeMany('w', 120, 500);
       const node = await firstFollower(cluster);
@@ -164,7 +164,7 @@ describe('a replica that restarts', () => {
       await expectEverywhere(cluster, texts);
     }));
 
-  it('D13: never compacts its log beyond what is durable in the engine', () =>
+  it('D13: never compacts its log beyond what is durable in the storage engine', () =>
     withCluster({ limits: { durableMarkBytes: 4096, logKeptBytes: 0 } }, async (cluster) => {
       for (let round = 0; round < 12; round++) {
         await cluster.writeMany(`${round}-`, 20, 400);
@@ -212,7 +212,7 @@ describe('a replica that restarts', () => {
       await expectEverywhere(cluster, texts);
     }));
 
-  it('R45: stops its node on a failed engine write, before replying', () =>
+  it('R45: stops its node, before replying, when a write to the storage engine fails', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('sound');
       const leader = await cluster.leader();
@@ -222,7 +222,7 @@ describe('a replica that restarts', () => {
       expect(leader.fatal?.message).to.match(/no space left/);
     }));
 
-  it('D03: grants no vote for one election timeout', () =>
+  it('D03: grants no vote during the first election timeout after the restart', () =>
     withCluster({}, async (cluster) => {
       await cluster.write('x');
       const leader = await cluster.leader();

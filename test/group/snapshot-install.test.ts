@@ -38,8 +38,8 @@ async function expectRebuilt(
   expect((await node.group().hash()).hash).to.equal(hash);
 }
 
-describe('snapshot installation', () => {
-  it("updates a follower that is behind the log's start, which then continues from the log", () =>
+describe('Raft snapshot installation', () => {
+  it('catches up a follower that needs compacted entries, after which normal log replication resumes', () =>
     withCluster(compacting, async (cluster) => {
       const { node, texts } = await laggard(cluster);
       cluster.network.setNode(node.id, true);
@@ -82,7 +82,7 @@ describe('snapshot installation', () => {
       expect(node.fatal).to.equal(undefined);
     }));
 
-  it('D15: keeps the replica from serving and campaigning until it completes, and is retried if interrupted', () =>
+  it('D15: keeps the replica from serving and campaigning until the snapshot is complete, and is retried if interrupted', () =>
     withCluster(compacting, async (cluster) => {
       const { node, texts } = await laggard(cluster);
       let breaks = 2;
@@ -104,7 +104,7 @@ describe('snapshot installation', () => {
       await expectRebuilt(cluster, node, texts);
     }));
 
-  it('D15: keeps the replica from serving and campaigning also after a restart in the middle', () =>
+  it('D15: that is interrupted by a restart still keeps the replica from serving and campaigning', () =>
     withCluster(compacting, async (cluster) => {
       const { node, texts } = await laggard(cluster);
       cluster.network.onChunk = async () => {
@@ -126,7 +126,7 @@ describe('snapshot installation', () => {
       await expectRebuilt(cluster, node, texts);
     }));
 
-  it('D15: discards a batch that is being applied when the snapshot arrives', () =>
+  it('D15: discards the batch of log entries that the follower is applying when the snapshot arrives', () =>
     withCluster(compacting, async (cluster) => {
       const texts = await cluster.writeMany('early-', 5);
       const [node] = cluster.followers(await cluster.leader());
@@ -148,7 +148,7 @@ describe('snapshot installation', () => {
       await expectRebuilt(cluster, node, texts);
     }));
 
-  it("R42: gets data that matches the snapshot's index", async () => {
+  it("R42: receives data that matches the snapshot's log index, even if the leader is in the middle of a write", async () => {
     // Start the snapshot at different points of the leader's write.
     for (let moment = 0; moment < 8; moment++) {
       await withCluster(compacting, async (cluster) => {

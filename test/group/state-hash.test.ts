@@ -42,7 +42,7 @@ async function damage(node: ClusterNode): Promise<void> {
   await engine.write(batch, { sync: false });
 }
 
-describe('replica state hashes at a log index', () => {
+describe("hashes of a replica's data at a given log index (for consistency checks)", () => {
   it('are equal on every replica during writes, and cover exactly the entries before the index', () =>
     withCluster({}, async (cluster) => {
       await cluster.writeMany('before', 20);
@@ -71,7 +71,7 @@ describe('replica state hashes at a log index', () => {
       expect(hashOf(damaged)).to.not.equal(hashOf(leader));
     }));
 
-  it('are pending before the index, and missing after a restart', () =>
+  it('are reported as pending until the replica reaches the index, and as missing after a restart', () =>
     withCluster({}, async (cluster) => {
       const index = await hashAmong(cluster, texts('a', 4));
       const node = cluster.followers(await cluster.leader())[0];

@@ -16,8 +16,8 @@ function setBacklog(node: ClusterNode, backlog: number): void {
 
 const large = (name: string): string => name.padEnd(100 * KiB, '.');
 
-describe('write throttling when engine compaction lags', () => {
-  it('slows bulk work first, then proposals, then the apply loop, each for a second at most', () => {
+describe("write throttling when the storage engine's compaction falls behind", () => {
+  it('delays bulk work first, then also proposals, then also the apply loop as the backlog grows, each by at most 1 s', () => {
     expect(delaysAt(0.45)).to.deep.equal([0, 0, 0]);
     expect(delaysAt(0.6)).to.deep.equal([62, 0, 0]);
     expect(delaysAt(0.75)).to.deep.equal([500, 31, 0]);
@@ -41,7 +41,7 @@ describe('write throttling when engine compaction lags', () => {
       expect(leader.group().term).to.equal(term);
     }));
 
-  it("appends no delayed proposal during a backup's write barrier, and keeps the order afterwards", () =>
+  it('appends no delayed proposal to the log while a backup blocks writes, and keeps their order afterwards', () =>
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       setBacklog(leader, 0.85);

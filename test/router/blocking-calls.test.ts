@@ -6,7 +6,7 @@ import { Forwarder, type BlockingControl } from '../../src/router/forwarder.js';
 import { waitUntil } from '../api/client-port.js';
 import { ManualClock } from '../support/manual-clock.js';
 
-describe('forwarded blocking commands', function () {
+describe('blocking Redis commands (such as BLPOP) that are forwarded to another node', function () {
   this.timeout(30_000);
 
   it('block neither each other nor other requests, and one can be cancelled while all are blocked', async () => {

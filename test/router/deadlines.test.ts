@@ -4,7 +4,7 @@ import { Deadlines, type DeadlineWaiter } from '../../src/router/deadlines.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 describe('the deadline tracker', () => {
-  it('expires each request once, however often requests are added and removed', () => {
+  it('expires each tracked request exactly once and no removed one, after any sequence of additions and removals', () => {
     fc.assert(
       fc.property(fc.array(fc.tuple(fc.nat(5), fc.boolean()), { minLength: 10 }), (steps) => {
         const clock = new ManualClock();

@@ -76,7 +76,7 @@ describe('a request for a shard on another node', () => {
     expect(clock.timersSet, 'waits for nothing').to.equal(0);
   });
 
-  it('D41: is forwarded with the remaining time', async () => {
+  it('D41: is forwarded with the time that remains until its deadline', async () => {
     const server = createServer();
     const timeout = new Promise((resolve) => {
       server.on('stream', (stream, headers) => {

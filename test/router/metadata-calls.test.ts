@@ -38,7 +38,7 @@ function changeAtNodeOne() {
   return { view, state, reply, pass };
 }
 
-describe('a topology change sent to a node that does not lead the metadata group', () => {
+describe('a cluster topology change sent to a node that does not lead the metadata Raft group', () => {
   it('is acknowledged once that node has received the new topology', async () => {
     const { view, state, reply, pass } = changeAtNodeOne();
     await pass(100);

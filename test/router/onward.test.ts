@@ -74,8 +74,8 @@ const examples = {
 const logged = (writes: readonly Write[]): string =>
   Buffer.from(encodeWrites(writes, 1)).toString('hex');
 
-describe('a forwarded write', () => {
-  it('R50: has the same bytes in the log as a direct one, so that a retry is recognised', () => {
+describe('a write that is forwarded to another node', () => {
+  it('R50: has the same bytes in the Raft log as if sent directly, so that a retry by either route is recognised as a duplicate', () => {
     fc.assert(
       fc.property(sendable, (write) => {
         const { path, encodeRequest: request } = buildForwardedWrites([write], terms);
@@ -84,7 +84,7 @@ describe('a forwarded write', () => {
     );
   });
 
-  it("returns the other node's result", () => {
+  it('returns the result of the node that executed it, unchanged', () => {
     fc.assert(
       fc.property(anyResult, (brought) => {
         if (brought.kind === 'refused') return;
@@ -107,7 +107,7 @@ describe('a forwarded write', () => {
     );
   });
 
-  it('fails if the reply has no result, or one of another kind', () => {
+  it('fails with an unknown outcome if the reply has no result, or the result of a different kind of operation', () => {
     const onward = buildForwardedWrites(
       [{ operation: examples.increment, session: undefined }],
       terms,

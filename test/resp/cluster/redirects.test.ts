@@ -167,7 +167,7 @@ describe('a command on the Redis Cluster port', () => {
     expect(await stage.ask('MGET b c')).to.match(/^-CROSSSLOT Keys in request don't hash/);
   });
 
-  it('on a pinned key gets an ASK redirect, but only from the leader of its hash slot', async () => {
+  it('on a pinned key (one placed apart from its hash slot) gets an ASK redirect, but only from the leader of the hash slot', async () => {
     expect(await stage.ask('GET {b}hot')).to.equal('-ASK 3300 n2:7379');
     expect(await stage.ask('GET {b}cold')).to.equal('here');
     stage.leaders.set(1, 3);
@@ -216,7 +216,7 @@ describe('a command on the Redis Cluster port', () => {
     expect(stage.clock.timersSet).to.equal(0);
   });
 
-  it('is not executed if its client disconnected while it waited', async () => {
+  it('is not executed if its client disconnected while the command waited for a leader', async () => {
     stage.leaders.delete(2);
     const asked = stage.ask('SET c 1');
     stage.isGone = true;
@@ -225,7 +225,7 @@ describe('a command on the Redis Cluster port', () => {
     expect(await asked).to.match(/^-CLUSTERDOWN/);
   });
 
-  it('is forwarded by any node when clients cannot reach the leader', async () => {
+  it('is forwarded instead of redirected if the leader has no Redis address for clients', async () => {
     stage.peers.set(2, { node: 2, connected: true, redisAddress: undefined });
     expect(await stage.ask('SET c 1')).to.equal('here');
     expect(await stage.run('CLUSTER NODES')).to.not.contain('n2:');

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { Glob } from '../../../src/resp/protocol/glob.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 
-describe('CONFIG parameters', () => {
+describe('Redis CONFIG parameters', () => {
   const find = (parameters: ConfigParameters, ...patterns: string[]) =>
     Object.fromEntries(parameters.find(patterns.map((each) => new Glob(Buffer.from(each)))));
 
@@ -23,7 +23,7 @@ describe('CONFIG parameters', () => {
     });
   });
 
-  it('all stay unchanged if one cannot be set, and the error matches that of Redis', () => {
+  it('all stay unchanged if CONFIG SET rejects one of several, with the same error as in Redis', () => {
     const failed = (name: string, why: string): string =>
       `ERR CONFIG SET failed (possibly related to argument '${name}') - ${why}`;
     const parameters = new ConfigParameters();

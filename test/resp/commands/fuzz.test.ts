@@ -76,8 +76,8 @@ const options = [
   'STORE',
 ];
 
-describe('a fuzzed Redis data command', () => {
-  it('gets a reply for any arguments, and produces a log that every replica can apply', async function () {
+describe('a Redis data command with random arguments', () => {
+  it('always gets a reply, and writes only Raft log entries that every replica can apply', async function () {
     this.timeout(60_000);
     const random = new Random(7);
     const served = ServedShard.leading();

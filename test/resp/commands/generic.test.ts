@@ -18,7 +18,7 @@ describe('Redis commands on keys of any type', () => {
       ['TTL a', -2],
     ]));
 
-  it('EXPIRE respects its conditions', () =>
+  it('EXPIRE respects the conditions NX, XX, GT and LT', () =>
     expectReplies([
       ['SET a 1', 'OK'],
       ['EXPIRE a 10 XX', 0],
@@ -44,7 +44,7 @@ describe('Redis commands on keys of any type', () => {
       ['DEL a b c c', 2],
     ]));
 
-  it('COPY creates an independent collection', () =>
+  it('COPY of a collection creates a copy that is independent of the original', () =>
     expectReplies([
       ['RPUSH a 1', 1],
       ['COPY a b', 1],
@@ -53,7 +53,7 @@ describe('Redis commands on keys of any type', () => {
       ['LRANGE b 0 -1', ['1', '2']],
     ]));
 
-  it('SORT orders the elements without reading other keys', () =>
+  it('SORT rejects BY and GET patterns that would read other keys, but accepts BY nosort and GET #', () =>
     expectReplies([
       ['RPUSH a 2 1', 2],
       ['SORT a BY nosort GET #', ['2', '1']],

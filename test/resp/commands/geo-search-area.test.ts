@@ -49,8 +49,8 @@ const directions = fc.array(fc.tuple(share, share), { maxLength: 30 });
 /** Includes scores that are not valid geohashes, since ZADD accepts any score. */
 const scores = fc.array(fc.double({ min: 0, max: 4 ** 27, noNaN: true }), { maxLength: 10 });
 
-describe('the geohash score ranges of a search area', () => {
-  it('cover every location in the shape', () => {
+describe('the geohash score ranges that a geospatial search scans', () => {
+  it('cover every location in the searched circle or box', () => {
     let inside = 0;
     fc.assert(
       fc.property(places, shapes, directions, scores, (center, shape, near, any) => {
@@ -69,7 +69,7 @@ describe('the geohash score ranges of a search area', () => {
     expect(inside).to.be.above(10_000);
   });
 
-  it('are few, sorted and disjoint', () =>
+  it('number at most 48, and are sorted and disjoint', () =>
     fc.assert(
       fc.property(places, shapes, (center, shape) => {
         const spans = findCoveringScoreSpans(shape, center);
@@ -81,7 +81,7 @@ describe('the geohash score ranges of a search area', () => {
       }),
     ));
 
-  it('cover a small part of the map for a small shape', () => {
+  it('cover less than a ten-millionth of the map for a circle of 1 km radius', () => {
     const size = findCoveringScoreSpans(
       { kind: 'circle', radiusM: 1000 },
       { longitude: 13, latitude: 52 },

@@ -4,7 +4,7 @@ import { MemoryRedis } from '../support/memory-redis.js';
 import { expectSameReplies } from '../support/random-commands.js';
 import { isInstalled, RealRedis } from '../support/real-redis.js';
 
-describe('commands on hashes', () => {
+describe('Redis commands on hashes', () => {
   it('set fields, and read them', async () => {
     await expectReplies([
       ['HSET h a 1 b 2', 2],

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { KeyCount } from '../../../src/resp/commands/server/key-count.js';
 import { ManualClock } from '../../support/manual-clock.js';
 
-describe('the count of keys in INFO', () => {
+describe('the number of keys that Redis INFO reports', () => {
   it('falls back to the last known value while a shard is unresponsive or after an error', async () => {
     const clock = new ManualClock();
     const asked: { resolve: (keys: number) => void; reject: (error: Error) => void }[] = [];

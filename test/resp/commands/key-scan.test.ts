@@ -70,7 +70,7 @@ class Port {
   }
 }
 
-describe('commands on all keys of a node', () => {
+describe('Redis commands that iterate over all keys of a node', () => {
   let port: Port;
   beforeEach(async () => {
     port = new Port();
@@ -81,7 +81,7 @@ describe('commands on all keys of a node', () => {
     port.slots = [];
   };
 
-  it('D68: SCAN finishes the slots that it started with, and the next SCAN uses the new assignment', async () => {
+  it('D68: SCAN still returns the keys of slots that the node loses during the scan, and the next SCAN omits them', async () => {
     port.afterPage = loseSlots;
     expect(await port.scanAll()).to.include.members(lowerNames);
     expect(await port.scanAll()).to.deep.equal([]);
@@ -102,7 +102,7 @@ describe('commands on all keys of a node', () => {
     expect(remembered.length).to.be.below(names.length);
   });
 
-  it('D68: KEYS and FLUSHALL finish the slots that they began with', async () => {
+  it('D68: KEYS and FLUSHALL still cover the slots that the node loses while they run', async () => {
     port.afterPage = loseSlots;
     expect(await port.ask('KEYS *')).to.have.members(lowerNames);
     port.slots = lowerHalf;
@@ -110,7 +110,7 @@ describe('commands on all keys of a node', () => {
     expect(port.deleted).to.have.members(lowerNames);
   });
 
-  it('D04: FLUSHALL fails with UNKNOWN once it has deleted a key, and with CLUSTERDOWN before', async () => {
+  it('D04: an interrupted FLUSHALL fails with UNKNOWN if it has already deleted a key, and otherwise with CLUSTERDOWN', async () => {
     port.afterPage = () => {
       port.isDown = true;
     };

@@ -118,7 +118,7 @@ const stories: Readonly<
 describe('Redis commands on lists', () => {
   for (const [title, steps] of Object.entries(stories)) it(title, () => expectReplies(steps));
 
-  it('write only a few records when they modify a large list', async () => {
+  it('write at most 10 storage records for a small change to a list of 3,000 elements', async () => {
     const list = new StoredCollection(ListValue);
     const elements = Array.from({ length: 3000 }, (_, at) => Buffer.from(String(at)));
     await list.value.splice(0, 0, elements);

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { MemoryRedis } from '../support/memory-redis.js';
 
 describe('MEMORY USAGE', () => {
-  it('grows with the value', async () => {
+  it('reports more bytes for a larger value', async () => {
     const redis = new MemoryRedis();
     expect(await redis.ask('MEMORY USAGE list')).to.equal(null);
     await redis.ask('RPUSH list 1');

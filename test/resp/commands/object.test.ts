@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { MemoryRedis } from '../support/memory-redis.js';
 
-describe('OBJECT', () => {
+describe('the Redis OBJECT command', () => {
   it('reports the encoding that Redis would use', async () => {
     const redis = new MemoryRedis();
     const long = 'v'.repeat(45);

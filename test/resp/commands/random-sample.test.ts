@@ -5,7 +5,7 @@ import {
   type SampleSource,
 } from '../../../src/resp/commands/support/random-sample.js';
 
-describe('random sampling of elements', () => {
+describe('random sampling of a Redis collection (as in SRANDMEMBER)', () => {
   const all = ['a', 'b', 'c', 'd'];
   const generator = new Random(1);
   const random = (): number => generator.nextInt(2 ** 30) / 2 ** 30;
@@ -32,7 +32,7 @@ describe('random sampling of elements', () => {
       for (const found of times.values()) expect(found).to.be.closeTo(expected, 100);
     });
 
-  it('returns exactly that many uniformly distributed elements for a negative count', async () => {
+  it('returns exactly n uniformly distributed elements, repeats allowed, for a count of -n', async () => {
     const chosen = await choose(-400);
     expect(chosen).to.have.length(400);
     for (const each of all)
@@ -40,7 +40,7 @@ describe('random sampling of elements', () => {
     expect(await choose(-5, [])).to.deep.equal([]);
   });
 
-  it('returns distinct elements of a large collection without reading more than it needs', async () => {
+  it('picks 1,000 of 5,000 elements without listing the whole collection', async () => {
     const many = Array.from({ length: 5000 }, (_, n) => `e${n}`);
     const all = (): never => expect.fail('all were read');
     const chosen = await sampleElements({ ...from(many), listAll: all }, 1000, random);

@@ -3,7 +3,7 @@ import type { CommandContext } from '../../../src/resp/command.js';
 import { CommandCounts } from '../../../src/observe/command-counts.js';
 import { buildCommandStatsSection, info } from '../../../src/resp/commands/server/server-report.js';
 
-describe('INFO', () => {
+describe('the Redis INFO command', () => {
   const counts = new CommandCounts();
   const facts = { Server: { quorate_node: 7 }, CPU: { used_cpu_user: 0.5 } };
   // INFO uses no other part of the context.
@@ -28,7 +28,7 @@ describe('INFO', () => {
     expect(ask()).to.include('redis_version:7.0.15\r\nredis_mode:standalone\r\nquorate_node:7\r\n');
   });
 
-  it('reports command stats since the last reset on request, counted as in /metrics', () => {
+  it('reports per-command statistics on request, counted as in /metrics but since the last statistics reset', () => {
     counts.add('get', '', 0.000_010);
     counts.add('get', 'WRONGTYPE', 0.000_005);
     counts.add('get', 'MOVED', 0);

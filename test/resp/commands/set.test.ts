@@ -6,7 +6,7 @@ import { isInstalled, RealRedis } from '../support/real-redis.js';
 
 const wrongType = '-WRONGTYPE Operation against a key holding the wrong kind of value';
 
-describe('commands on sets', () => {
+describe('Redis commands on sets', () => {
   it('add, remove and look up members', async () => {
     await expectReplies([
       ['SADD s a b a', 2],

@@ -14,7 +14,7 @@ describe('Redis commands on strings', () => {
       ['SET a 4 EX 0', "-ERR invalid expire time in 'set' command"],
     ]));
 
-  it('SET keeps or drops the expiry', () =>
+  it("SET keeps a key's expiry with KEEPTTL, and drops it otherwise", () =>
     expectReplies([
       ['SET a 1 EX 10', 'OK'],
       ['SET a 2 KEEPTTL', 'OK'],

@@ -81,7 +81,7 @@ const commands = [
 ];
 
 describe('Redis commands on sorted sets', () => {
-  it('support lexicographic ranges over differing scores if both orders agree', () =>
+  it('support BYLEX ranges over members with different scores, if score order equals lexicographic order', () =>
     expectReplies([
       ['ZADD z 1 a 2 b 3 c 4 d', 4],
       ['ZRANGE z [b [c BYLEX', ['b', 'c']],
@@ -139,7 +139,7 @@ describe('Redis commands on sorted sets', () => {
       ['ZRANGE z 0 -1', ['c', 'd']],
     ]));
 
-  it('combines sorted sets', () =>
+  it('computes combinations of several sorted sets, such as unions and intersections', () =>
     expectReplies([
       ['ZADD x 1 a 2 b', 2],
       ['ZADD y 10 b 20 c', 2],

@@ -116,7 +116,7 @@ describe('admission of Redis clients', () => {
     expect(await idle.ask('PING')).to.equal('PONG');
   });
 
-  it('evicts idle unauthenticated clients when full, and rejects users over their connection quota (D76)', async () => {
+  it('evicts idle unauthenticated clients at the connection limit, and rejects users over their connection quota (D76)', async () => {
     await listen();
     const user = connect();
     await user.ask(auth);

@@ -204,7 +204,7 @@ describe('a Redis connection', () => {
     return release;
   }
 
-  it('D69: keeps the order of its writes to a key that is pinned meanwhile', async () => {
+  it('D69: keeps the order of two writes to a key that is moved to a slot of its own (pinned) between them', async () => {
     const release = holdFirst();
     const first = client.ask('SET a 1');
     await waitUntil('the first write', () => store.begun === 1);
@@ -216,7 +216,7 @@ describe('a Redis connection', () => {
     expect(store.values.get('a')).to.equal('2');
   });
 
-  it('D69: publishes in order and after its earlier writes, without delaying later writes', async () => {
+  it('D69: executes PUBLISH commands in order and after its earlier writes, without delaying later writes', async () => {
     const subscriber = new RedisClient(listener.port);
     await subscriber.ask('SUBSCRIBE c');
     const heard = Promise.all([1, 2, 3].map(() => subscriber.reply()));
@@ -302,7 +302,7 @@ describe('a Redis connection', () => {
     expect(replies.match(/^:\d+\r$/gm)).to.have.length(applied);
   });
 
-  it('gets a share of the node-wide limit on unread replies', async () => {
+  it('stops executing commands when the unread replies of all clients reach the node-wide limit', async () => {
     store.values.set('k', 'v'.repeat(valueBytes));
     const own = { ...limits, unreadBytesMax: 1_000_000_000 };
     const options = { ...listenerOptions(), limits: own, allUnreadBytesMax: 1_000_000 };
@@ -371,7 +371,7 @@ describe('a Redis connection', () => {
     ]);
   });
 
-  it('counts its commands, labelled with the first word of each error', async () => {
+  it('counts each command for the metrics, and labels a failed one with its error prefix, such as WRONGTYPE', async () => {
     await client.askAll(['SET a x', 'INCR a', 'LPOP a', 'PING']);
     expect(counted.sort()).to.deep.equal(['incr ERR', 'lpop WRONGTYPE', 'ping', 'set']);
   });
@@ -391,7 +391,7 @@ describe('a Redis connection', () => {
     );
   });
 
-  it('negotiates the protocol version', async () => {
+  it('negotiates the RESP version with HELLO', async () => {
     const [, missing, hello] = await client.askAll(['HELLO 3', 'GET none', 'HELLO 2']);
     expect([missing, hello]).to.deep.equal([
       null,
@@ -423,7 +423,7 @@ describe('a Redis connection', () => {
     ['KV_DISK_FULL', 'notApplied', '-OOM'],
     ['KV_NOT_INTEGER', 'notApplied', '-ERR'],
   ] as readonly (readonly [ErrorCode, Outcome, string])[])
-    it(`replies ${first.slice(1)} for ${code}, ${outcome}`, async () => {
+    it(`replies ${first.slice(1)} when a write fails with the internal error ${code} and the outcome ${outcome}`, async () => {
       store.fails = new KvError('as the test says', { code, outcome });
       expect(String(await client.ask('SET a 1')).split(' ')[0]).to.equal(first);
     });

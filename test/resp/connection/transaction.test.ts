@@ -57,7 +57,7 @@ describe('a Redis MULTI transaction', () => {
     ]);
   });
 
-  it('detects a change to a watched key made in the same batch of jobs', async () => {
+  it('detects a change to a watched key by another command that executes in the same batch', async () => {
     await client.askAll(['WATCH k', 'MULTI', 'RPUSH k mine']);
     const [, reply] = await Promise.all([other.ask('RPUSH k theirs'), client.ask('EXEC')]);
     const elements = await client.ask('LRANGE k 0 -1');
@@ -128,7 +128,7 @@ describe('a Redis MULTI transaction', () => {
       ['EXEC', []],
     ]));
 
-  it('is limited in command count and in bytes', async () => {
+  it('is aborted by EXEC if its queued commands exceeded the size limit', async () => {
     const element = 'x'.repeat(9000);
     const replies = await client.askAll([
       'MULTI',

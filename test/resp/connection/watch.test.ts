@@ -14,7 +14,7 @@ import { ShardRedis } from '../support/shard-redis.js';
 const lock = '{t}lock';
 const comeAndGo = (key: string) => [write(put(key, 'v')), write(remove(key))];
 
-describe('WATCH of a missing key', () => {
+describe('Redis WATCH of a missing key', () => {
   let redis: ShardRedis;
   let client: RedisClient;
   let other: RedisClient;
@@ -55,7 +55,7 @@ describe('WATCH of a missing key', () => {
       expect(await exec()).to.equal(null);
     });
 
-  it('ignores other keys, earlier values, commands without an effect, and a new leader', async () => {
+  it('does not abort EXEC for writes to other keys, writes before WATCH, commands without an effect, or a leader change', async () => {
     await other.askAll([`SET ${lock} 1`, `DEL ${lock}`, `SET ${lock} 1 PX 1`]);
     await redis.served.pass(2);
     await client.ask(`WATCH ${lock}`);
@@ -67,7 +67,7 @@ describe('WATCH of a missing key', () => {
     expect(await exec()).to.deep.equal(['OK']);
   });
 
-  it('D67: aborts EXEC when the key is created and deleted by entries that are not yet applied', async () => {
+  it('D67: aborts EXEC when the key is created and deleted by Raft log entries that are not yet applied', async () => {
     const { served } = redis;
     await client.ask(`WATCH ${lock}`);
     await exec();
@@ -114,12 +114,12 @@ function historyOf({ machine }: { readonly machine: ShardMachine }): SlotHistory
   return openHistory(machine, slot, machine.slotState(slot));
 }
 
-describe('the history of deleted keys in a slot', function () {
+describe('the history of deleted keys, which tells WATCH whether a missing key existed meanwhile', function () {
   this.timeout(30_000);
   const hadValue = (replica: Replica, position: string): boolean =>
     historyOf(replica).hadValueSince(position, bytes(lock), 0);
 
-  it('D67: assumes a change for positions before a restart, but not for later ones', async () => {
+  it('D67: after a restart, assumes a change for a WATCH from before the last deletion, but not for a later WATCH', async () => {
     const replica = Replica.fresh();
     const before = historyOf(replica).position();
     await replica.write(comeAndGo(lock));
@@ -128,7 +128,7 @@ describe('the history of deleted keys in a slot', function () {
     expect([hadValue(restarted, before), hadValue(restarted, after)]).to.deep.equal([true, false]);
   });
 
-  it('D67: assumes a change for keys that it has evicted, and is unaffected by other slots', async () => {
+  it('D67: after evicting a deletion, assumes a change for a WATCH from before that deletion, but not for a later WATCH', async () => {
     const replica = Replica.fresh();
     const before = historyOf(replica).position();
     await replica.write(comeAndGo(lock));
@@ -138,7 +138,7 @@ describe('the history of deleted keys in a slot', function () {
     expect([hadValue(replica, before), hadValue(replica, after)]).to.deep.equal([true, false]);
   });
 
-  it('D67: detects a key that was created and deleted before a migration', async () => {
+  it('D67: detects a key that was created and deleted before its slot migrated to another shard', async () => {
     const shards = new TwoShards([slotOf(bytes(lock))]);
     const before = historyOf(shards.source).position();
     await shards.source.write(comeAndGo(lock));
@@ -147,7 +147,7 @@ describe('the history of deleted keys in a slot', function () {
     expect(hadValue(shards.target, historyOf(shards.target).position())).to.equal(false);
   });
 
-  it('D67: detects a key that was created and deleted while pinned', async () => {
+  it('D67: detects a key that was created and deleted while it had a slot of its own (was pinned)', async () => {
     const replica = Replica.fresh();
     const pin = { slot: toSlotOrPin(16_384), key: bytes(lock), isPrefix: false };
     const before = historyOf(replica).position();

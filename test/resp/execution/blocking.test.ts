@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
-describe('a Redis client in a blocking command', () => {
+describe('a Redis client in a blocking command such as BLPOP', () => {
   let redis: ShardRedis;
   let other: RedisClient;
   beforeEach(async () => {
@@ -44,7 +44,7 @@ describe('a Redis client in a blocking command', () => {
     expect(await other.ask('LLEN {t}l')).to.equal(0);
   });
 
-  it('gets a reply when its timeout expires', async () => {
+  it('gets a nil reply when its timeout expires', async () => {
     const { replies } = await waiting('BLMOVE {t}a {t}b LEFT LEFT 7.5');
     await redis.served.pass(7400);
     expect(replies).to.deep.equal([]);

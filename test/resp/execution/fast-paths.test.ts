@@ -1,14 +1,14 @@
 import { expect } from 'chai';
 import { ShardRedis } from '../support/shard-redis.js';
 
-describe('simple Redis writes on the fast path', () => {
+describe('simple Redis writes such as SET and INCR (the fast path)', () => {
   let redis: ShardRedis;
   beforeEach(async () => {
     redis = await ShardRedis.open();
   });
   afterEach(() => redis.close());
 
-  it('are logged directly, batched across all clients', async () => {
+  it('from several clients are batched into shared Raft log entries', async () => {
     const clients = [redis.client(), redis.client()];
     await Promise.all(clients.map((client) => client.ask('PING')));
     const { length } = redis.served.group.proposed;
@@ -20,7 +20,7 @@ describe('simple Redis writes on the fast path', () => {
     expect(redis.served.group.proposed.length - length).to.be.at.most(2);
   });
 
-  it('also serve a multi-key command that spans several slots', async () => {
+  it('include an MSET across several slots of one shard, which takes one Raft log entry', async () => {
     const client = redis.client();
     await client.ask('PING');
     const { length } = redis.served.group.proposed;
@@ -31,7 +31,7 @@ describe('simple Redis writes on the fast path', () => {
     expect(redis.served.group.proposed.length - length).to.equal(1);
   });
 
-  it('implement Redis counters, with 64-bit range and the same errors', async () => {
+  it('increment and decrement counters with the 64-bit range and the errors of Redis', async () => {
     const client = redis.client();
     expect(
       await client.askAll([

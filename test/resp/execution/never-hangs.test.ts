@@ -178,7 +178,7 @@ class Run {
   }
 }
 
-describe('blocked Redis clients', () => {
+describe('Redis clients in a blocking pop', () => {
   it('never stay blocked while an element is available, and no element is lost or popped twice under random faults', async function () {
     this.timeout(60_000);
     for (let seed = 1; seed <= 30; seed++) {

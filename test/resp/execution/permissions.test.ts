@@ -126,13 +126,13 @@ describe('the permissions that Redis commands require', () => {
         expect(allowed(command), command).to.equal(may);
     });
 
-  it('are checked without compiling a pattern, which would take gigabytes here', () => {
+  it('are checked without compiling the glob pattern of KEYS or PSUBSCRIBE, which could take gigabytes of memory', () => {
     const sets = '[^]'.repeat(1_000_000);
     for (const command of ['keys', 'psubscribe', 'pubsub channels'])
       expect(allowed(`${command} r${sets}`), command).to.equal('reader both all');
   });
 
-  it('depend on the keys, and on options that reveal a value', () => {
+  it('depend on the keys that a command accesses, and include read permission for options that reveal a value, such as SET with GET', () => {
     expect({
       'get r': allowed('get r'),
       'mget r w': allowed('mget r w'),
@@ -309,7 +309,7 @@ describe('a Redis client with access control enabled', () => {
       await closed;
     });
 
-  it('scans no key outside its pattern, even with a forged cursor', async () => {
+  it('cannot make SCAN read keys outside the permitted prefix of its MATCH pattern, even with a forged cursor', async () => {
     await client.ask(`AUTH ${tokenOf('reader')}`);
     expect(await client.ask('SCAN 12345 MATCH r*')).to.deep.equal(['0', []]);
     expect([...scanned]).to.deep.equal(['r']);

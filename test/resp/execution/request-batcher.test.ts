@@ -6,7 +6,7 @@ import { RequestBatcher } from '../../../src/resp/execution/request-batcher.js';
 const failure = (code: ErrorCode, outcome: Outcome = 'notApplied'): KvError =>
   new KvError(code, { code, outcome });
 
-describe('single-key requests in one event-loop tick', () => {
+describe('single-key Redis requests that arrive in the same event-loop tick', () => {
   /** One string per batch that was sent. */
   let asked: string[];
   let answer: (request: string, together: number) => string | KvError;
@@ -48,7 +48,7 @@ describe('single-key requests in one event-loop tick', () => {
     expect(asked).to.have.length(3);
   });
 
-  it('are retried individually if their slot has moved or the reply was full', async () => {
+  it("are retried individually if their slot has moved or the batch's reply was too large", async () => {
     answer = (request, together) => {
       if (together === 1) return 'alone';
       if (request === 'a2') return failure('KV_WRONG_SHARD');
@@ -57,7 +57,7 @@ describe('single-key requests in one event-loop tick', () => {
     expect(await results('a1', 'a2', 'a3')).to.deep.equal(['together', 'alone', 'alone']);
   });
 
-  it('are not retried if the outcome is unknown or they were sent alone', async () => {
+  it('are not retried if they failed with an unknown outcome, or failed outside a batch', async () => {
     answer = (request) =>
       request === 'a1' ? failure('KV_MOVING', 'unknown') : failure('KV_MOVING');
     expect(await results('a1', 'a2')).to.deep.equal(['KV_MOVING', 'KV_MOVING']);

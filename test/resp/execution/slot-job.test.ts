@@ -22,7 +22,7 @@ async function messageOf(work: Promise<unknown>): Promise<string> {
   );
 }
 
-describe('Redis commands in one slot job', () => {
+describe('Redis commands on one hash slot that execute together as a batch', () => {
   it("see each other's writes, and a rejected command does not affect the others", async () => {
     const [first, refused, last] = await replies(Buffer.from('1'), 'INCR k', 'LPOP k', 'GET k');
     expect(first).to.deep.equal({ kind: 'integer', value: 2n });
@@ -42,8 +42,8 @@ describe('Redis commands in one slot job', () => {
   });
 });
 
-describe('the reply of another node', () => {
-  it('round-trips through its encoding', () => {
+describe('a Redis reply that is relayed from another node', () => {
+  it('is unchanged by encoding and decoding, in RESP2 and RESP3', () => {
     const items: readonly Reply[] = [
       { kind: 'integer', value: -1n },
       { kind: 'bulk', value: Buffer.from('a\r\nb') },

@@ -8,7 +8,7 @@ import { Call } from '../../shard/support/served-shard.js';
 import type { RedisClient } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
-describe('unblocking a blocking command', () => {
+describe('a blocking Redis command such as BLPOP', () => {
   let redis: ShardRedis;
   let other: RedisClient;
   beforeEach(async () => {
@@ -41,7 +41,7 @@ describe('unblocking a blocking command', () => {
       .then(String, (error: unknown) => `${(error as KvError).code} ${(error as KvError).outcome}`);
   }
 
-  it('D66: drops the rest of the pipeline of a disconnected client', async () => {
+  it('D66: is not followed by the rest of its pipeline if the client disconnects while blocked', async () => {
     await other.ask('RPUSH b 1 2');
     const client = redis.client();
     await block(client, 'BLPOP a 0\r\nBLPOP b 0\r\nLPOP b\r\n');
@@ -50,7 +50,7 @@ describe('unblocking a blocking command', () => {
     expect(await other.ask('LLEN b')).to.equal(2);
   });
 
-  it('D66: delivers an element whose pop is already logged, and CLIENT UNBLOCK returns 0', async () => {
+  it('D66: still delivers its element if CLIENT UNBLOCK arrives after the pop was proposed, and CLIENT UNBLOCK returns 0', async () => {
     const { served } = redis;
     const client = redis.client();
     const id = await client.ask('CLIENT ID');
@@ -65,7 +65,7 @@ describe('unblocking a blocking command', () => {
     expect([await pushed, await reply, await unblocked]).to.deep.equal([1, ['l', 'a'], 0]);
   });
 
-  it('D66: pops nothing if the first attempt conflicts after the client has disconnected', async () => {
+  it('D66: is cancelled instead of retried if its pop conflicts with a write after the client has disconnected', async () => {
     await other.ask('RPUSH l a');
     const ending = new AbortController();
     const popped = pop(ending.signal, () => {
@@ -77,7 +77,7 @@ describe('unblocking a blocking command', () => {
     expect(await popped).to.equal('KV_CANCELLED notApplied');
   });
 
-  it('does not block if the client disconnected during the first attempt', async () => {
+  it('does not start waiting if the client disconnected during the first attempt to pop', async () => {
     const ending = new AbortController();
     const popped = pop(ending.signal, () => {
       ending.abort();
@@ -85,7 +85,7 @@ describe('unblocking a blocking command', () => {
     expect(await popped).to.equal('undefined');
   });
 
-  it('does not block if the leader changed during the first attempt', async () => {
+  it('fails as unavailable instead of waiting if the leader changed during the first attempt to pop', async () => {
     const { group } = redis.served;
     const popped = pop(undefined, () => {
       group.stepDown({ kind: 'notApplied', reason: 'notLeader' });
@@ -95,14 +95,14 @@ describe('unblocking a blocking command', () => {
     expect(await popped).to.equal('KV_UNAVAILABLE notApplied');
   });
 
-  it('does not block if slots migrated during the first attempt', async () => {
+  it('fails as unavailable instead of waiting if slots migrated during the first attempt to pop', async () => {
     const popped = pop(undefined, redis.served.replica.machine.onSlotsMoved);
     await redis.served.settle();
     await redis.served.pass(1000);
     expect(await popped).to.equal('KV_UNAVAILABLE notApplied');
   });
 
-  it('D66: cancels a forwarded blocking command, even if the cancellation arrives first', () => {
+  it('D66: that is forwarded to another node is cancelled there, even if the cancellation arrives before the command', () => {
     const waits = new ForwardedWaits();
     const controllers = ['early', 'late', 'never'].map((id) => {
       const controller = new AbortController();
@@ -114,7 +114,7 @@ describe('unblocking a blocking command', () => {
     expect(controllers.map(({ signal }) => signal.aborted)).to.deep.equal([true, true, false]);
   });
 
-  it('releases a forwarded blocking command whose RPC ended without a reply', () => {
+  it('that was forwarded from another node is no longer tracked after its RPC ended without a reply', () => {
     const waits = new ForwardedWaits();
     const forgotten = new AbortController();
     waits.add(bytes('old'), forgotten, { ended: true });

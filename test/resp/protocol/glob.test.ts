@@ -37,7 +37,7 @@ describe('patterns of KEYS and SCAN', () => {
     );
   });
 
-  it('with many stars match in time bounded by pattern length times key length', () => {
+  it('with many * wildcards match in time bounded by pattern length times key length', () => {
     expect(matches(`${'a*'.repeat(2000)}b`, 'a'.repeat(4000))).to.equal(false);
   });
 });

@@ -188,7 +188,7 @@ describe('pub/sub messages to other nodes', () => {
     expect(heard).to.deep.equal(['1', '2', '3', '4']);
   });
 
-  it('count towards the queue limit even if they are empty', async () => {
+  it('count towards the size limit of the send queue even if their payload is empty', async () => {
     const [calls, clock] = [new HeldCalls(), new ManualClock()];
     const relay = new PubSubRelay({ calls, clock, addresses: () => ['n2:7400'] });
     for (let n = 0; n < 200_000; n++) relay.send(message(''));

@@ -41,7 +41,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
     'cjson.encode_number_precision(2) cjson.encode_max_depth(1)',
     'error(setmetatable({}, {__tostring = error, __index = error}))',
   ])
-    it(`is not affected by: ${change} (D64)`, async () => {
+    it(`is not affected by another script that runs: ${change} (D64)`, async () => {
       const alone = await runAround(observer, () => Promise.resolve());
       expect(alone).to.match(/^\d+ \d+ 5 A \[\[0.33333333333333]] key 1 false nil key$/);
       expect(await runAround(observer, () => run(change)), 'meanwhile').to.equal(alone);
@@ -66,7 +66,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
       expect(problem).to.be.instanceOf(KvError).with.property('code', 'KV_INVALID');
     }
 
-    it('continues without running a command twice (D65)', async () => {
+    it('continues without executing any of its Redis commands twice (D65)', async () => {
       const script = `local first = redis.call("a", math.random())
         return first .. redis.call("b") .. redis.call("c")`;
       expect(await runAround(script, crash)).to.equal('123');
@@ -76,7 +76,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
       ['makes other calls', 'redis.call("a", collectgarbage("count")) redis.call("b")'],
       ['has sent too much', 'redis.call("a", ("x"):rep(3000):rep(3000)) redis.call("b")'],
     ] as const)
-      it(`is told to try again if it ${what} (D65)`, async () => {
+      it(`fails with a retryable error if it ${what} (D65)`, async () => {
         // After this the memory in use differs from that of a new thread.
         await run('return string.rep("x", 1e5)');
         const problem: unknown = await runAround(script, crash).catch((error: unknown) => error);

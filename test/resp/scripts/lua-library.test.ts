@@ -135,8 +135,8 @@ const scripts: Readonly<Record<string, readonly string[]>> = {
   ],
 };
 
-describe('the Lua standard library in scripts', () => {
-  it('formats a time in milliseconds', async () => {
+describe('the Lua standard library in Redis scripts', () => {
+  it('formats integers beyond 32 bits, such as millisecond timestamps, exactly with %d and %x', async () => {
     const script = 'return string.format("%d %x", 1798208384123, tonumber("1a2ad926c7b", 16))';
     expect(await run(new MemoryRedis(), script)).to.equal('$25\r\n1798208384123 1a2ad926c7b\r\n');
   });

@@ -128,7 +128,7 @@ describe('Redis Lua scripts', () => {
     );
   });
 
-  it('get the clock that determines key expiry from TIME', async () => {
+  it('that call TIME get the time from the same clock that expires keys', async () => {
     const redis = new MemoryRedis();
     redis.nowMs = 1_700_000_000_123;
     expect(await run(redis, 'return table.concat(redis.call("time"), ".")')).to.equal(
