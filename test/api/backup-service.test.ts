@@ -67,7 +67,7 @@ async function failureOf(call: Promise<unknown>): Promise<string> {
   );
 }
 
-describe('the engine snapshots of the backup service', () => {
+describe('the storage engine snapshots from which the backup service reads', () => {
   let node: Node;
   beforeEach(() => {
     node = new Node();
@@ -77,7 +77,7 @@ describe('the engine snapshots of the backup service', () => {
     expect(node.open.size).to.equal(0);
   });
 
-  it('returns consecutive slots in one read, stopping at a slot that has more parts', async () => {
+  it('returns consecutive hash slots in one read, and stops at a slot whose data needs a further read', async () => {
     const view = await node.openView();
     const parts = await node.read(view, [1, 2, 9, 3]);
     expect(parts.map(({ slot, end }) => [slot, end])).to.deep.equal([
@@ -103,7 +103,7 @@ describe('the engine snapshots of the backup service', () => {
     expect(await failureOf(node.read(unused, [1]))).to.match(/this view has ended/);
   });
 
-  it('evicts the least recently read snapshot when the limit is reached', async () => {
+  it('closes the least recently read snapshot when too many are open', async () => {
     const first = await node.openView();
     for (let n = 0; n < 2; n++) await node.openView();
     await node.read(first, []);

@@ -137,7 +137,7 @@ function ask(
 const codes = ({ results }: BatchReply): string[] =>
   (results ?? []).map(({ error }) => error?.code ?? '');
 
-describe('the results of a batch', () => {
+describe("a node's reply to a batch of key-value operations", () => {
   it('R51: returns results in operation order, whichever shard replies first', async () => {
     const [one, two] = [new SlowShard(1), new SlowShard(2)];
     const slotOfOne = slotOf(key('one'));
@@ -184,7 +184,7 @@ describe('the results of a batch', () => {
     expect(codes(reply).filter((code) => code === 'KV_TOO_LARGE')).to.have.length(996);
   });
 
-  it('D04: drops read values from an oversized reply first, and still reports applied writes', async () => {
+  it('D04: drops read values first when it is too large, and never reports an applied write as not applied', async () => {
     const shard = new SlowShard(1, 1_000_000);
     const removes = [1, 2, 3, 4, 5].map((n) => ({
       delete: { key: key(`{s}${n}`), returnPrevious: true },

@@ -16,7 +16,7 @@ async function* requests(): AsyncGenerator<BatchRequest> {
   }
 }
 
-describe('a Pipeline stream of batches', () => {
+describe('the Pipeline RPC (a bidirectional stream of batches)', () => {
   it('applies backpressure to a slow reader, bounding the memory of queued replies', async () => {
     const clock = new ManualClock();
     const limits = { ...defaultLimits, unreadBytesMax: 1_000_000 };

@@ -14,7 +14,7 @@ import { endpointKinds, openPort } from './client-port.js';
 const key = Buffer.from('k');
 
 for (const kind of endpointKinds)
-  describe(`a node of cluster dev/2, through the ${kind} endpoint`, () => {
+  describe(`a node that checks which cluster a request is meant for (${kind} gRPC endpoint)`, () => {
     /**
      * Sends each kind of RPC as a client of `cluster`. Returns the results and the number of RPCs
      * executed.

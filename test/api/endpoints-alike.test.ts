@@ -26,7 +26,7 @@ const empty = framed(Buffer.alloc(0));
 const answer: UnaryMethod = (_request, _call, done) => done(undefined, Buffer.alloc(0));
 
 for (const kind of endpointKinds) {
-  describe(`behaviour common to both endpoints: ${kind}`, () => {
+  describe(`either implementation of the gRPC endpoint (here: ${kind})`, () => {
     let port: TestPort;
     let session: ClientHttp2Session;
     let onPipeline: StreamMethods['pipeline'];
@@ -72,7 +72,7 @@ for (const kind of endpointKinds) {
         expect(await statusOf(path, { 'x-trace': '~'.repeat(60 * 1024) })).to.equal('0');
     });
 
-    it('accepts 100 concurrent large requests that all stay incomplete until the end', async () => {
+    it('answers 100 concurrent 1 MB requests that are all uploaded before any of them ends', async () => {
       const body = framed(Buffer.alloc(1_000_000));
       const streams = Array.from({ length: 100 }, () => begin(put));
       for (const stream of streams) await new Promise((resolve) => stream.write(body, resolve));
@@ -81,7 +81,7 @@ for (const kind of endpointKinds) {
       expect(new Set(port.counted)).to.deep.equal(new Set(['OK']));
     });
 
-    it('keeps serving a connection that has many unread streams', async () => {
+    it('still answers an RPC on a connection whose other streams hold more unconsumed data than its flow-control window', async () => {
       const operations = [{ put: { key: Buffer.of(1), value: Buffer.alloc(100) } }];
       const batch = framed(
         createCodec<BatchRequest>('quorate.v1.BatchRequest').encode({ operations }),

@@ -222,7 +222,7 @@ async function waitUntil(what: string, done: () => boolean): Promise<void> {
 }
 
 for (const kind of ['http2', 'lean', 'grpc'] as const) {
-  describe(`unary RPCs through the ${kind} endpoint of the client port`, () => {
+  describe(`the client-facing gRPC server (${kind} implementation)`, () => {
     let endpoint: Endpoint;
     beforeEach(async () => {
       endpoint = await openEndpoint(kind);
@@ -258,7 +258,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       session.destroy();
     });
 
-    it('reports the status, code, outcome and leader of an error, including non-ASCII text', async () => {
+    it("sends an error's gRPC status, error code, write outcome and leader hint to the client, including non-ASCII text", async () => {
       const error = await failure(get(endpoint, 'refuse'));
       expect(error.code).to.equal(status.UNAVAILABLE);
       expect(error.details).to.equal('ask 100 % of node 3 – ünïcode');
@@ -274,7 +274,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       expect(error.code).to.equal(status.DEADLINE_EXCEEDED);
     });
 
-    it('D04: reports an unknown outcome when the deadline passes after the proposal', async () => {
+    it('D04: reports an unknown outcome when the deadline passes after a write was proposed to Raft', async () => {
       const session = connect(`http://127.0.0.1:${endpoint.port}`);
       const body = frame(getRequest.encode({ key: Buffer.from('hang-applied') }));
       const { headers } = await rawPost(session, '/quorate.v1.KV/Get', body, {
@@ -287,7 +287,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       if (kind !== 'grpc') expect(headers['grpc-message']).to.contain('may have been applied');
     });
 
-    it('passes the deadline and the forwarded flag of an RPC to the service', async () => {
+    it("tells the service an RPC's deadline, and whether another node forwarded the RPC", async () => {
       const metadata = new Metadata();
       metadata.set('x-quorate-forwarded', '1');
       await get(endpoint, 'a', { timeoutMs: 3000, metadata });
@@ -431,7 +431,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
 }
 
 for (const kind of ['http2', 'lean'] as const) {
-  describe(`client port with the ${kind} endpoint`, () => {
+  describe(`the listener of the client-facing gRPC server (${kind} implementation)`, () => {
     it('reports the address and a remedy when the port is in use', async () => {
       const blocker = createServer().listen(0, '127.0.0.1');
       await once(blocker, 'listening');

@@ -102,14 +102,14 @@ async function passedOn(
   return { error, learned };
 }
 
-describe('the error of a forwarded request', () => {
-  it('D31: an error that names a pin updates the owner of the pin, not of the hash slot', async () => {
+describe('a node that forwards a request and gets an error back', () => {
+  it("D31: if the error is about a pin (keys with a slot of their own), learns which shard owns the pin, not the key's hash slot", async () => {
     const { error, learned } = await passedOn({ ...elsewhere, pinSlot: pin });
     expect([...learned]).to.deep.equal([[pin, { shard: 2, epoch: 5 }]]);
     expect(error?.fields).to.deep.include({ ...elsewhere, pinSlot: pin });
   });
 
-  it('D31: an error that names no pin updates the owner of the hash slot, and reaches the client unchanged', async () => {
+  it('D31: if the error is about an ordinary hash slot, learns which shard owns the slot, and passes the error to the client unchanged', async () => {
     const { error, learned } = await passedOn(elsewhere);
     expect([...learned]).to.deep.equal([[home, { shard: 2, epoch: 5 }]]);
     expect(error?.fields).to.deep.include(elsewhere);
@@ -121,13 +121,13 @@ describe('the error of a forwarded request', () => {
     expect([error?.code, error?.outcome]).to.deep.equal(['KV_UNAVAILABLE', 'notApplied']);
   });
 
-  it('does not report a client error when the leader does not recognise the forwarding node', async () => {
+  it("tells the client KV_UNAVAILABLE, not KV_UNAUTHENTICATED, when the leader rejects the forwarding node's credentials", async () => {
     const { error } = await passedOn({ code: 'KV_UNAUTHENTICATED', outcome: 'notApplied' });
     expect([error?.code, error?.outcome]).to.deep.equal(['KV_UNAVAILABLE', 'notApplied']);
     expect(error?.message).to.include('certificate of the node');
   });
 
-  it('D31: fills in the slot owner from the local slot map if the remote error has none', () => {
+  it('D31: adds the shard that owns the slot to the error, from its own slot map, if the error names none', () => {
     const known = new Map<Slot, OwnerHint>([
       [home, { shard: 4, epoch: 1, node: undefined }],
       [toSlotOrPin(0), { shard: 9, epoch: 9, node: undefined }],

@@ -6,7 +6,7 @@ import { connectTo, endpointKinds, framed, openPort, RawCall, waitUntil } from '
 
 const origin = { identity: '', isUser: false };
 
-describe('the internal connection to grpc-js', () => {
+describe('the in-process connection over which a node relays RPCs to its grpc-js server', () => {
   it('opens a new HTTP/2 session before stream ids run out', async () => {
     const endpoint = new GrpcEndpoint({
       server: new Server(),

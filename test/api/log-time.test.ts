@@ -70,8 +70,8 @@ function shardThat(isLeader: boolean, logTimeMs: () => number): ShardAccess {
   };
 }
 
-describe('a read that asks for the log time', () => {
-  it('D21: only the leader returns the log time; a follower redirects that read but serves others', () => {
+describe("a read that asks for the log time (the clock replicated in a shard's Raft log)", () => {
+  it('D21: is answered only by the leader; a follower redirects it, but still serves ordinary reads', () => {
     const at = { clock: new ManualClock(), shard: shardThat(false, () => 0) };
     const { error } = read(at, true).answer ?? {};
     expect([error?.code, error?.fields.leaderAddress]).to.deep.equal([
@@ -81,7 +81,7 @@ describe('a read that asks for the log time', () => {
     expect(read(at, false).answer?.result?.logTimeMs).to.equal(0);
   });
 
-  it('D21: waits until a new leader has a log time', async () => {
+  it('D21: is delayed by a newly elected leader until that leader knows the log time', async () => {
     const clock = new ManualClock();
     let timeMs = 0;
     const asked = read({ clock, shard: shardThat(true, () => timeMs) }, true);

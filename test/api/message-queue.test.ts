@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { MessageQueue } from '../../src/api/endpoints/message-queue.js';
 import { frameMessage } from '../../src/wire/grpc-frame.js';
 
-describe('the queue of a streaming request', () => {
+describe('the queue that splits the body of a streaming gRPC request into messages', () => {
   it('yields the sent messages, however the body is chunked and whenever they are consumed', () => {
     const anyMessages = fc.array(fc.uint8Array({ maxLength: 60, size: 'max' }));
     const anySteps = fc.infiniteStream(fc.tuple(fc.integer({ min: 1, max: 40 }), fc.boolean()));

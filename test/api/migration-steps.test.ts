@@ -54,8 +54,8 @@ function chunk(record: MigrationRecord): MigrationStep {
   return { kind: 'chunk', id: 1, peer: 1, parts: [{ slot, progress, records: [record] }] };
 }
 
-describe('a migration step sent to the target', () => {
-  it('D73: rejects a step before the handover if log time skew would expire keys early', async () => {
+describe('the target shard of a slot migration, on receiving a migration step', () => {
+  it('D73: rejects a step before it takes over the slot if clock skew between the two shards would expire keys early', async () => {
     const begin = { kind: 'importBegin', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;
     for (const [logTimeMs, atSource, atTarget, isRefused] of [
       [103_000, false, true, true],
@@ -75,7 +75,7 @@ describe('a migration step sent to the target', () => {
     }
   });
 
-  it('appends a step meant for the target shard to the log', async () => {
+  it('appends a valid step to its Raft log', async () => {
     const good = chunk({ kind: KeyKind.value, key, change: 3, stored });
     expect(await sent(good)).to.deep.equal({ problem: undefined, logged: ['chunk'] });
     const begin = { kind: 'importBegin', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;
@@ -96,7 +96,7 @@ describe('a migration step sent to the target', () => {
     expect(session.problem).to.include({ code: 'KV_INVALID' });
   });
 
-  it('rejects a step that is meant for the source, names an invalid slot, or cannot be decoded', async () => {
+  it('rejects a step that is meant for the source shard, names an invalid slot, or cannot be decoded', async () => {
     const handover = { kind: 'handover', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;
     expect(String((await sent(handover)).problem)).to.contain('only the source itself');
     const far = { kind: 'seal', id: 1, peer: 1, slots: toEmptyStepArgs([65_534 as Slot]) } as const;

@@ -83,7 +83,7 @@ async function openPort(kind: Kind): Promise<{ port: number; close(): Promise<vo
 }
 
 for (const kind of ['http2', 'lean'] as const) {
-  describe(`unusual requests to the ${kind} endpoint of the client port`, () => {
+  describe(`the client-facing gRPC server (${kind} implementation) with unusual requests`, () => {
     let port: Awaited<ReturnType<typeof openPort>>;
     beforeEach(async () => {
       port = await openPort(kind);
@@ -149,7 +149,7 @@ for (const kind of ['http2', 'lean'] as const) {
   });
 }
 
-describe('client port with the lean endpoint', () => {
+describe('the lean (hand-written) gRPC server with unusual requests', () => {
   it('resets an RPC with too many header fields, using the same error code as grpc-js', async () => {
     const port = await openPort('lean');
     const peer = await RawPeer.connect(port.port, hello);

@@ -32,7 +32,7 @@ const largeReply = {
 };
 
 for (const kind of endpointKinds) {
-  describe(`a Pipeline on the ${kind} endpoint`, () => {
+  describe(`the Pipeline RPC (a bidirectional stream of batches) on the ${kind} endpoint`, () => {
     let port: TestPort;
     let session: ClientHttp2Session;
     let clock: ManualClock;

@@ -21,7 +21,7 @@ const replyBytes = 7;
 const graceMs = 1000;
 
 for (const kind of endpointKinds)
-  describe(`a Pipeline on the ${kind} endpoint during graceful shutdown`, () => {
+  describe(`a stream of batches (Pipeline RPC) on the ${kind} endpoint during graceful shutdown`, () => {
     let port: TestPort;
     let clock: ManualClock;
     let session: ClientHttp2Session;
@@ -75,7 +75,7 @@ for (const kind of endpointKinds)
       expect(await endOf(call)).to.deep.equal([2, 'KV_UNAVAILABLE', 'notApplied']);
     });
 
-    it('reports an unknown outcome when a batch takes too long', async () => {
+    it('reports an unknown outcome when a started batch does not finish in time', async () => {
       pipelines.stop(graceMs);
       begun[0]?.();
       await waitUntil('the first reply', () => call.bytes === replyBytes);

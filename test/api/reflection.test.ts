@@ -42,7 +42,7 @@ describe('gRPC server reflection', () => {
   });
   after(() => port.close());
 
-  it('lists every service of the port', async () => {
+  it('lists every gRPC service that the node offers on the port', async () => {
     const { listServicesResponse } = await ask(port, { listServices: '*' });
     expect(listServicesResponse?.service.map(({ name }) => name)).to.include.members([
       'quorate.v1.KV',

@@ -29,7 +29,7 @@ const page = {
 };
 
 for (const kind of endpointKinds)
-  describe(`an RPC that the ${kind} endpoint relays to grpc-js`, () => {
+  describe(`RPCs that the ${kind} endpoint relays to the node's internal grpc-js server`, () => {
     let port: TestPort;
     let clock: ManualClock;
     let session: ClientHttp2Session;
@@ -127,7 +127,7 @@ for (const kind of endpointKinds)
     });
   });
 
-describe('the socket of the session with grpc-js', () => {
+describe('the Unix socket over which a node relays RPCs to its internal grpc-js server', () => {
   let directory: string;
   beforeEach(() => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
@@ -137,7 +137,7 @@ describe('the socket of the session with grpc-js', () => {
   });
 
   for (const name of process.platform === 'linux' ? ['data', 'long'.repeat(40)] : ['data'])
-    it(`falls back to a directory with a ${name.length}-byte name, and leaves no socket file there`, async () => {
+    it(`is created in a fallback directory (name of ${name.length} bytes) if the first is missing, and leaves no file there`, async () => {
       const data = join(directory, name);
       mkdirSync(data);
       const outside = createSocketPair([join(directory, 'missing'), data], (inside) =>

@@ -45,7 +45,7 @@ const large = framed(
 const [ok, invalid, deadline, exhausted, aborted, unauthenticated] = '0 3 4 8 10 16'.split(' ');
 
 for (const kind of endpointKinds)
-  describe(`the request budget of the ${kind} endpoint`, () => {
+  describe(`the memory budget for requests that are still arriving (${kind} gRPC endpoint)`, () => {
     let port: TestPort;
     let clock: ManualClock;
     let session: ClientHttp2Session;
@@ -112,7 +112,7 @@ for (const kind of endpointKinds)
         await waitUntil('all bytes are given back', () => port.budget.bytes === 0);
       });
 
-    it('counts only the incomplete batch of a Pipeline against the budget', async () => {
+    it('charges a stream of batches only for the batch that has not fully arrived', async () => {
       const body = Buffer.concat(Array.from({ length: 2 }, () => large));
       const call = new RawCall(session, rpc.pipeline.path, undefined, login);
       for (let n = 1; n <= 3; n++) {
@@ -164,7 +164,7 @@ for (const kind of endpointKinds)
     });
 
     if (kind === 'lean')
-      it('rejects unauthenticated callers while their cancelled RPCs accumulate', () => {
+      it('rejects a new unauthenticated RPC, but not an authenticated one, while too many unauthenticated RPCs are pending', () => {
         const request = (isAnonymous: boolean): void => {
           const origin = { identity: '', isUser: false, isAnonymous };
           port.grpcEndpoint.request({ ':path': check }, origin)?.on('error', () => undefined);
@@ -174,7 +174,7 @@ for (const kind of endpointKinds)
         expect(() => request(false)).not.to.throw();
       });
 
-    it('drains a rejected request for a limited time before responding', async () => {
+    it('delays the rejection of an unauthenticated RPC until its body has arrived or a timeout passes', async () => {
       const slow = new RawCall(session, rpc.put.path, undefined);
       const endless = new RawCall(session, rpc.put.path, undefined);
       await roundTrips();
@@ -185,12 +185,12 @@ for (const kind of endpointKinds)
       expect(await statusOf(endless)).to.equal(unauthenticated);
     });
 
-    it('rejects a Pipeline immediately, because its client is waiting for a reply', async () => {
+    it('rejects an unauthenticated stream of batches immediately, because its client waits for a reply before it ends the stream', async () => {
       const call = new RawCall(session, rpc.pipeline.path, undefined);
       expect(await statusOf(call)).to.equal(unauthenticated);
     });
 
-    it('reports the full size of an oversized request', async () => {
+    it('states the full size of an oversized request in the error', async () => {
       const call = new RawCall(session, rpc.put.path, framed(Buffer.alloc(2_000_000)), login);
       expect(await statusOf(call)).to.equal(invalid);
       expect(call.headers['grpc-message']).to.contain('request is 2000000 bytes');

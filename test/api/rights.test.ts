@@ -59,7 +59,7 @@ for (const kind of endpointKinds)
       expect(seen).to.deep.equal([]);
     });
 
-    it('passes the user to services, and denies RPCs reserved for operators and nodes', async () => {
+    it('tells the service which user is calling, and denies users the RPCs reserved for operators and nodes', async () => {
       const statuses = await ask([
         [rpc.get.path, bearer('ann')],
         [rpc.status.path, bearer('ann')],
@@ -114,7 +114,7 @@ for (const kind of endpointKinds)
       expect(decodeIdentity(entrance.identity)).to.deep.equal(identity);
     });
 
-    it('trusts the forwarding and identity headers only from nodes', async () => {
+    it('trusts headers that say a request was forwarded for a user only if the caller is a cluster node', async () => {
       const claims = { [forwardedHeader]: '1', [identityHeader]: 'node:Infinity:' };
       const calls = [rpc.get.path, rpc.transferLeader.path] as const;
       const asked = (headers: object) => ask(calls.map((path) => [path, headers] as const));

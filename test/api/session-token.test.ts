@@ -29,8 +29,8 @@ function refusal(run: () => unknown): KvError {
   throw new Error('it was not refused');
 }
 
-describe('a session token at the endpoint', () => {
-  it('D24: decodes an empty token to no positions', () => {
+describe("a node's handling of session tokens (per-slot revisions that a client has seen, for read-your-writes)", () => {
+  it('D24: treats an empty token as a client that has seen nothing', () => {
     for (const header of [undefined, null, {}, { token: new Uint8Array() }])
       expect(decodeToken(header, 'here').size).to.equal(0);
   });
@@ -44,7 +44,7 @@ describe('a session token at the endpoint', () => {
     );
   });
 
-  it('D24: yields the highest position of each slot, and only for the requested slots', () => {
+  it('D24: decodes to the newest position of each slot, and can be restricted to the slot being read', () => {
     const header = tokenOf(
       'here',
       position({ epoch: 2, revision: 5 }),
@@ -69,7 +69,7 @@ describe('a session token at the endpoint', () => {
       expect(refusal(() => decodeToken(header, 'here')).code).to.equal('KV_INVALID');
   });
 
-  it('D24: returns a token only on request, with the cluster id and one position per slot', () => {
+  it('D24: puts a token in a reply only if the client asks, with the cluster id and one position per slot', () => {
     const places = (): SlotPosition[] =>
       [3, 4].map((revision) => ({ ...position({ revision }), slot: slot(1) }));
     expect(buildReplyToken(undefined, 'here', places)).to.deep.equal({});

@@ -154,7 +154,7 @@ async function batchAt(address: string, forwarder: Forwarder): Promise<BatchRepl
 const errorOf = (asked: Promise<unknown>): Promise<KvError> =>
   asked.then(() => new KvError('none', { code: 'KV_INTERNAL', outcome: 'unknown' }), toKvError);
 
-describe("a foreign server listening at a node's address", () => {
+describe("RPCs to a node's address at which some other kind of server is listening", () => {
   for (const [what, answer] of Object.entries(strange))
     it(`fails only the affected RPC when the server sends ${what}`, () =>
       withStranger(answer, async (address, forwarder) => {

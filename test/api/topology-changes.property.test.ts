@@ -135,7 +135,7 @@ async function play(init: MetaCommand, history: Action[][][], seen: Set<string>)
   expect(digestTopology(node.view.topology)).to.equal(digestTopology(reloaded(topology)));
 }
 
-describe('random topology deltas', () => {
+describe('deltas between random versions of the cluster topology', () => {
   it('nodes and clients reach the same state from deltas as from the full topology', async () => {
     const seen = new Set<string>();
     const property = fc.asyncProperty(first, events, (init, history) => play(init, history, seen));
@@ -152,7 +152,7 @@ describe('random topology deltas', () => {
     await fc.assert(property, { numRuns: 20 });
   });
 
-  it('computes correct deltas for lists in any order', () => {
+  it('reproduce the new topology whatever the order of the lists in it', () => {
     const list = fc.array(fc.record({ id: fc.nat(5), value: fc.nat(1) }));
     fc.assert(
       fc.property(list, list, (before, now) => {

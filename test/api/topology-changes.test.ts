@@ -27,7 +27,7 @@ async function watching(known = v1): Promise<{ source: Source; node: Follower }>
   return { source, node };
 }
 
-describe('topology deltas sent to a node', () => {
+describe('sending cluster topology changes to a node as deltas', () => {
   it('encodes a change to one of 1,024 shards in under 1 KB, and reuses the other records', async () => {
     const large = clusterOf(3, { shards: 1024 });
     const { source, node } = await watching(large);
@@ -75,7 +75,7 @@ describe('topology deltas sent to a node', () => {
     expect(node.view.topology).to.deep.equal(v4);
   });
 
-  it('answers a topology request with deltas, without breaking a watch that lags behind', async () => {
+  it('lets a node fetch newer deltas from a second node while its watch on a lagging node keeps working', async () => {
     const { source, node } = await watching();
     const other = new Source(v1);
     await other.take(v2, v3);
@@ -95,7 +95,7 @@ describe('topology deltas sent to a node', () => {
     expect(node.view.topology).to.deep.equal(v3);
   });
 
-  it('D07: sends the full topology after a forced recovery', async () => {
+  it('D07: sends the full topology instead of deltas after a forced recovery from quorum loss', async () => {
     const { source, node } = await watching();
     const members = [{ replica: 1, node: 1 }];
     await source.take(after(v1, { kind: 'recoverGroup', group: 0, generation: 9, members }));
@@ -136,7 +136,7 @@ describe('topology deltas sent to a node', () => {
     expect(node.view.topology).to.deep.equal(v3);
   });
 
-  it('sends no deltas to a watcher of an older version', async () => {
+  it('sends only full topologies to a watcher that does not ask for deltas, as older software does not', async () => {
     const source = new Source(v1);
     source.watch({ withDocument: true }, () => undefined);
     await source.take(v2);
@@ -144,7 +144,7 @@ describe('topology deltas sent to a node', () => {
   });
 });
 
-describe('topology deltas sent to a client', () => {
+describe('a client that receives cluster topology changes as deltas', () => {
   let node: FakeNode;
   let source: Source;
   let client: QuorateClient;

@@ -167,7 +167,7 @@ describe('a node that watches the topology on other nodes', function () {
     node.tell(watcher, { topology: buildTopologyReply(topology), version, heartbeatMs: 3_600_000 });
   };
 
-  it('watches a node of the metadata group, and the next one if that is unreachable', async () => {
+  it('watches a member of the metadata Raft group, and the next member if that one is unreachable', async () => {
     const {
       stage: made,
       one,
@@ -228,7 +228,7 @@ describe('a node that watches the topology on other nodes', function () {
     expect(made.view.topology.clusterId).to.equal('prod');
   });
 
-  it('stops watching when its own metadata replica is up to date again', async () => {
+  it('stops watching once its own replica of the metadata Raft group is up to date again', async () => {
     const {
       stage: made,
       one,

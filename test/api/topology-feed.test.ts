@@ -67,15 +67,15 @@ function feedAt(
   };
 }
 
-describe('polling other nodes for the topology', () => {
-  it('D07: polls even while the local metadata group responds, because it may be a stale majority', async () => {
+describe('a node that polls other nodes for the cluster topology', () => {
+  it('D07: polls even while its own metadata Raft group responds, because that group may be an outdated majority', async () => {
     const { view, pass, close } = feedAt(newer, known);
     await pass(1000);
     expect(view.topology.generation).to.equal(7);
     close();
   });
 
-  it('polls every ten seconds, and immediately after a version hint', async () => {
+  it('polls every ten seconds, and immediately on hearing of a newer topology version', async () => {
     const { asked, pass, hint, close } = feedAt(known, known);
     await pass(60_000);
     // Each round polls the two other nodes.

@@ -98,7 +98,7 @@ function world(): {
   };
 }
 
-describe('Topology.Watch', () => {
+describe('the RPC that streams cluster topology changes (Topology.Watch)', () => {
   it('sends newer topologies, leader changes and heartbeats, each in its most compact form', async () => {
     const { service, change, lead, pass } = world();
     const sink = new Sink();
@@ -150,7 +150,7 @@ describe('Topology.Watch', () => {
     service.close();
   });
 
-  it('sends the current version to a watcher that claims a higher one, and reports the claimed version', async () => {
+  it('sends the current topology to a watcher that claims a higher version, and tells its own node of the claimed version', async () => {
     const { service, change, named } = world();
     await change(3);
     const sink = new Sink();

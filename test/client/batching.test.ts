@@ -121,7 +121,7 @@ describe('client batching of operations started in one event-loop tick', () => {
       expect(node.unary.map(({ method }) => method)).to.deep.equal(['Get']);
     }));
 
-  it('D21: sends at most 500 writes past the oldest pending write to a slot, so that its session record is retained', () =>
+  it('D21: holds back further writes to a slot while 500 are unanswered, so that the server can still deduplicate the oldest', () =>
     withNodes({}, async ({ client, node, store }) => {
       await puts(client, 1);
       node.batches.length = 0;
@@ -144,7 +144,7 @@ describe('client batching of operations started in one event-loop tick', () => {
       expect(store.values.get('hot')).to.equal('1200');
     }));
 
-  it('limits both the operations in flight and those queued in the client', () =>
+  it('keeps about 8 MiB in flight, and fails operations with KV_OVERLOADED once 256 MiB are waiting', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 1);
       node.batches.length = 0;
@@ -170,7 +170,7 @@ describe('client batching of operations started in one event-loop tick', () => {
       expect(node.batches.length).to.be.at.most(17);
     }));
 
-  it('sends a large operation on its own', () =>
+  it('sends a 2 MiB put in a separate RPC instead of batching it with small operations', () =>
     withNodes({}, async ({ client, node }) => {
       await puts(client, 1);
       node.batches.length = 0;
@@ -265,7 +265,7 @@ describe('deadlines and abort signals within a batch', () => {
     })).timeout(15_000);
 });
 
-describe('a batch of any length', () => {
+describe('a batch that the application passes to the client explicitly', () => {
   it('splits a long batch, and returns the results in order', () =>
     withNodes({}, async ({ client, node }) => {
       const operations = Array.from({ length: 25_000 }, (_, n): OperationMessage =>

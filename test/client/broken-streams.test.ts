@@ -5,7 +5,7 @@ import { OutcomeCode, type IncrementReply } from '../../proto/messages.js';
 import { refusal, type BatchCall } from './support/fake-node.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
-describe('a client whose Pipeline stream breaks', () => {
+describe('a client whose stream of batches to a node breaks', () => {
   it('R50: does not apply a write twice if its batch was applied before the stream broke', () =>
     withNodes({}, async ({ client, node, store }) => {
       await client.put({ key: bytes('a'), value: bytes('1') });
@@ -44,7 +44,7 @@ describe('a client whose Pipeline stream breaks', () => {
     { how: 'broken', lose: (call: BatchCall) => call.breakStream() },
     { how: 'ended by the node', lose: (call: BatchCall) => call.endStream() },
   ]) {
-    it(`D04, R52: reports an unknown outcome if every retry is rejected: ${how}`, () =>
+    it(`D04, R52: reports an unknown outcome for a write whose first reply is lost and whose retry is rejected: ${how}`, () =>
       withNodes({}, async ({ client, node }) => {
         await client.put({ key: bytes('a'), value: bytes('1') });
         const from = node.batches.length;

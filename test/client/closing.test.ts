@@ -59,7 +59,7 @@ for (const batching of [true, false])
         client.close();
       }));
 
-    it('fails a request that is in retry backoff, and one that is waiting for the log time', () =>
+    it("fails a request that is in retry backoff, and a write that is still waiting to learn its shard's clock", () =>
       withNodes({ batching, timeoutMs: 40_000 }, async ({ client, node }) => {
         node.kill();
         const begun = Object.values(calls).map((call) => errorOf(call(client, node.endpoint)));
@@ -106,7 +106,7 @@ async function withSwallower(run: (endpoint: string) => Promise<void>): Promise<
   }
 }
 
-describe('a process with a client', () => {
+describe('a Node.js process that uses the client library', () => {
   /** Returns the program's output, and how long it ran afterwards. */
   const run = async (
     ...args: string[]

@@ -43,7 +43,7 @@ describe('leader updates in the client', () => {
   });
 });
 
-describe('the topology of another cluster', () => {
+describe('a client that receives a topology from the wrong cluster', () => {
   it("ignores another cluster's topology, even with the same name and a newer version", () => {
     const routes = new Routes(['a:1', 'b:1']);
     routes.applyTopology({ ...topology, identity: 'c/1' });

@@ -10,7 +10,7 @@ const refused = (code: ErrorCode): KvError =>
 
 const within = (ms: number, signal?: AbortSignal) => ({ deadline: Date.now() + ms, signal });
 
-describe('fetching the log time in the client', () => {
+describe("a client that needs the log time (a shard's replicated clock) before it can send a write", () => {
   it("fetches the log time from the write's shard, once for all waiting writes", async () => {
     const book = new SessionTracker();
     const asked: string[] = [];
@@ -37,7 +37,7 @@ describe('fetching the log time in the client', () => {
     expect(asked).to.deep.equal(['lost', 'led']);
   });
 
-  it('fails only the write whose key is rejected during the log time fetch', async () => {
+  it("fails only one of the waiting writes if the node rejects that write's key during the fetch", async () => {
     const book = new SessionTracker();
     const time = new LogTimeFetcher(book, (key) => {
       if (key.byteLength === 0) return Promise.reject(refused('KV_INVALID'));
@@ -66,7 +66,7 @@ describe('fetching the log time in the client', () => {
     );
   });
 
-  it('takes the log time only from the leader', () =>
+  it('fails the write unsent if the leader reports no log time, and succeeds once it does', () =>
     withNodes({}, async ({ client, node, store }) => {
       node.logTimeMs = () => 0;
       await client.get({ key: bytes('k') });

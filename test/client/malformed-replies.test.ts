@@ -31,7 +31,7 @@ function tellLeader(node: FakeNode, clientAddress: string): void {
 
 const odd = ['', 'no address', 'a:1:2', 'http://x', '[::1', '127.0.0.1:99999'];
 
-describe('an invalid leader address', () => {
+describe('a client that is given an invalid leader address', () => {
   for (const address of odd)
     for (const batching of [true, false])
       it(`ignores the leader address '${address}' with ${batching ? 'batches' : 'single calls'}`, () =>
@@ -78,7 +78,7 @@ describe('an invalid leader address', () => {
   });
 });
 
-describe('an invalid topology event', () => {
+describe('a client that receives an invalid event on its topology watch', () => {
   it('ends the watch with an error instead of crashing the process', () =>
     withNodes({}, async ({ node }) => {
       node.version = 3;
@@ -100,7 +100,7 @@ describe('an invalid topology event', () => {
     }));
 });
 
-describe('a reply with an incompatible session token', () => {
+describe('a client whose write is answered with a malformed or foreign read-your-writes token', () => {
   for (const batching of [true, false])
     it(`D04: never reports an applied write as not applied, with ${batching ? 'batches' : 'single calls'}`, () =>
       withNodes({ batching }, async ({ client, node, store }) => {
@@ -127,14 +127,14 @@ describe('a reply with an incompatible session token', () => {
       }));
 });
 
-describe('an error with invalid details', () => {
+describe('a client that receives an error with invalid details', () => {
   it('falls back to the gRPC status when the error details are invalid', () => {
     const status = { 'grpc-status': '12', 'grpc-status-details-bin': '////' };
     expect(statusToError(status, 'a:1').code).to.equal('KV_UNIMPLEMENTED');
   });
 });
 
-describe('an error that names an out-of-range slot', () => {
+describe('a client that receives an error naming an out-of-range hash slot', () => {
   for (const batching of [true, false])
     it(`fails the attempt instead of crashing the process, with ${batching ? 'batches' : 'single calls'}`, () =>
       withNodes({ batching, timeoutMs: 20_000 }, async ({ client, node }) => {
@@ -154,7 +154,7 @@ describe('an error that names an out-of-range slot', () => {
       }));
 });
 
-describe('the status RESOURCE_EXHAUSTED without details', () => {
+describe('a client that receives the gRPC status RESOURCE_EXHAUSTED without details', () => {
   const codeOf = (message: string): string =>
     statusToError({ 'grpc-status': '8', 'grpc-message': message }, 'x:1').code;
 
@@ -164,8 +164,8 @@ describe('the status RESOURCE_EXHAUSTED without details', () => {
   });
 });
 
-describe('a read that times out', () => {
-  it('reports a read timeout without mentioning a write outcome', () =>
+describe('a client whose read times out', () => {
+  it('reports the timeout without the wording about whether a write was applied', () =>
     withNodes({ batching: false }, async ({ client, node }) => {
       node.onUnary = () => 'silence';
       const error = await errorOf(client.get({ key }, { timeoutMs: 200 }));

@@ -20,7 +20,7 @@ const calls: readonly (readonly [string, Call])[] = [
   ['pageBytes', (client, pageBytes) => client.scan({ pageBytes }).next()],
 ];
 
-describe('a number that is invalid for its field', () => {
+describe('a client call with a number that is invalid for its request field', () => {
   for (const batching of [true, false])
     it(`rejects the number with an error that shows it, and sends nothing: ${batching ? 'batches' : 'single calls'}`, () =>
       withNodes({ batching }, async ({ client, node }) => {
@@ -37,7 +37,7 @@ describe('a number that is invalid for its field', () => {
         expect(node.store.applied).to.deep.equal([]);
       }));
 
-  it('rejects an invalid number as a timeout', () =>
+  it('also rejects an invalid number given as the timeout option', () =>
     withNodes({}, async ({ client, node }) => {
       const options = { timeoutMs: NaN };
       for (const call of [

@@ -108,7 +108,7 @@ const queryArbitrary: fc.Arbitrary<Query> = fc.record({
   target: boundArbitrary,
 });
 
-describe('QuorateLevel on one node', () => {
+describe('QuorateLevel (the LevelDB-style abstract-level adapter) on one node', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-space-'));
   let cluster: LocalCluster | undefined;
   let client = new QuorateClient({ endpoints: ['127.0.0.1:1'] });
@@ -158,7 +158,7 @@ describe('QuorateLevel on one node', () => {
     expect(await level.keys({ reverse: true, gte: long }).all()).to.deep.equal([long]);
   });
 
-  it('never reads or clears keys of another space, even in the same slot or with a longer name', async () => {
+  it('never reads or clears keys of another namespace, even one in the same hash slot or with a longer name', async () => {
     const neighbour = neighbourOf('mine');
     const mine = open(client, 'mine');
     const others = [open(client, neighbour), open(client, 'min'), open(client, 'mine!')];
@@ -174,7 +174,7 @@ describe('QuorateLevel on one node', () => {
     for (const other of others) expect(await other.get(bytes('k'))).to.equal('theirs');
   });
 
-  it('rejects a space name that could close the hash tag early', () => {
+  it('rejects a namespace name that could close the {hash tag} of its keys early', () => {
     for (const space of ['', 'a}b', 'a{b', 'x'.repeat(257)])
       expect(() => open(client, space), space).to.throw(RangeError, 'space must have');
   });
@@ -234,7 +234,7 @@ describe('QuorateLevel on one node', () => {
     expect(await keysOf(level)).to.deep.equal([]);
   });
 
-  it('limits the memory of a reverse iteration, and suggests an alternative', async () => {
+  it('fails a reverse iteration that would buffer more than reverseBytesMax, and names that option in the error', async () => {
     const level = open(client, 'backwards', 20_000);
     const value = 'x'.repeat(1_000);
     await level.batch(
@@ -270,7 +270,7 @@ describe('QuorateLevel on one node', () => {
   });
 });
 
-describe('QuorateLevel on three nodes', function () {
+describe('QuorateLevel (the LevelDB-style abstract-level adapter) on three nodes', function () {
   this.timeout(60_000);
 
   it('continues iterating and writing when the leader is killed', async () => {
@@ -327,7 +327,7 @@ describe('QuorateLevel on three nodes', function () {
   });
 });
 
-describe('a QuorateLevel batch whose first reply was lost', () => {
+describe('a batch of the abstract-level adapter whose first reply was lost', () => {
   /** A client whose transactions all fail like a retry whose original result was not retained. */
   class ForgetfulClient extends QuorateClient {
     fields: { readonly limit?: number } = {};
@@ -338,7 +338,7 @@ describe('a QuorateLevel batch whose first reply was lost', () => {
     }
   }
 
-  it('succeeds only if an earlier attempt was applied', () =>
+  it('succeeds if the error of the retry shows that the first attempt was applied, and fails otherwise', () =>
     withNodes({}, async ({ node }) => {
       const client = new ForgetfulClient({ endpoints: [node.endpoint] });
       const level = open(client, 'space');

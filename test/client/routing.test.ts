@@ -42,7 +42,7 @@ describe('client routing to the leader', () => {
       expect(leader.batches).to.have.length(6);
     }));
 
-  it('rediscovers the leader through the endpoints after it fails, without losing or duplicating writes', () =>
+  it('finds the new leader through its configured addresses after the old one fails, without losing or duplicating writes', () =>
     withNodes({ nodes: 2 }, async ({ client, nodes, store }) => {
       const [first, leader] = pair(nodes);
       first.onBatch = follow(() => leader.endpoint);
@@ -116,7 +116,7 @@ describe('client routing to the leader', () => {
       expect(watched()).to.equal(1);
     }));
 
-  it('D31: learns the route of a pinned key from an error, without changing the route of its hash slot', () =>
+  it('D31: learns from an error where a pinned key (one with its own slot) lives, without rerouting the rest of its hash slot', () =>
     withNodes({ nodes: 2 }, async ({ client, nodes }) => {
       const [a, b] = pair(nodes);
       const slots = [{ first: 0, last: slotCount - 1, shardId: 1, epoch: 1 }];

@@ -113,7 +113,7 @@ async function scanned(
   return keys;
 }
 
-describe('a client scan', () => {
+describe("a client's paged scan over keys", () => {
   it("requests pages only from the leader of each slot's shard", () =>
     withShards(async (cluster) => {
       const { client, shards, nodes } = cluster;
@@ -142,7 +142,7 @@ describe('a client scan', () => {
       expect(shards.pagesAsked).to.deep.equal([2, 2, 0]);
     }));
 
-  it('returns each key once when slots move during the scan', () =>
+  it('returns each key once when hash slots move between shards during the scan', () =>
     withShards(async (cluster) => {
       const { client, shards } = cluster;
       await informed(cluster);

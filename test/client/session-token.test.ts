@@ -38,7 +38,7 @@ function refusal(run: () => unknown): KvError {
   throw new Error('it was not refused');
 }
 
-describe('a session token of the client', () => {
+describe("a client's session token (per-slot revisions that it has seen, for read-your-writes)", () => {
   it('D24: keeps the highest position that any reply reported for each slot', () => {
     const token = new SessionToken();
     token.learn(reply('c', at(1, 5), at(2, 1)));
@@ -51,7 +51,7 @@ describe('a session token of the client', () => {
     ]);
   });
 
-  it('D24: sends only the slot that a read needs, and none with a write', () => {
+  it('D24: is sent with a read only for the slot being read, and not at all with a write', () => {
     const token = new SessionToken();
     expect(token.headerOf({ from: slot(0) }).token).to.have.length(0);
     token.learn(reply('c', at(1, 5), at(2, 1)));
@@ -92,7 +92,7 @@ describe('a session token of the client', () => {
   });
 });
 
-describe('follower reads', () => {
+describe('a client that reads from followers', () => {
   it('rotates among the endpoints, skipping one that was recently unreachable', () => {
     const endpoints = ['a:1', 'b:1', 'c:1'];
     const routes = new Routes(endpoints);

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { SessionTracker } from '../../src/client/session-tracker.js';
 
-describe("the client's session tracker", () => {
-  it('D21: gives each write a new sequence number under one random client id', () => {
+describe("the client's request ids, by which servers deduplicate retried writes", () => {
+  it('D21: consist of one random client id and a new sequence number for each write', () => {
     const book = new SessionTracker();
     book.recordLogTime(1000);
     const [a, b] = [book.begin(), book.begin()];
@@ -14,7 +14,7 @@ describe("the client's session tracker", () => {
     );
   });
 
-  it('D21: reports the lowest sequence number that is still pending', () => {
+  it('D21: carry the lowest sequence number that is still unanswered', () => {
     const book = new SessionTracker();
     book.recordLogTime(1000);
     const [a, b, c] = [book.begin(), book.begin(), book.begin()];
@@ -24,7 +24,7 @@ describe("the client's session tracker", () => {
     expect(book.begin().firstUnacknowledged).to.equal(c.sequence);
   });
 
-  it('D21: makes a write expire about 50 s after the current log time', () => {
+  it("D21: expire about 50 s after the current log time (the shard's replicated clock)", () => {
     const book = new SessionTracker();
     expect(book.knowsLogTime).to.equal(false);
     book.recordLogTime(5_000_000);
@@ -33,7 +33,7 @@ describe("the client's session tracker", () => {
     expect(book.begin().notAfterMs).to.be.within(5_050_000, 5_051_000);
   });
 
-  it("D21: bases a write's expiry on its own shard's log time if that shard lags", () => {
+  it("D21: expire by the replicated clock of the write's own shard if that clock lags behind other shards", () => {
     const book = new SessionTracker();
     book.recordLogTime(5_000_000);
     book.markShardLagging(2, 1_000_000);

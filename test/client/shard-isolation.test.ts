@@ -70,7 +70,7 @@ const keysOf = (shard: number, count: number): string[] => {
   return keys;
 };
 
-describe('shards whose log times are far apart', () => {
+describe('a client that writes to two shards whose replicated clocks are far apart', () => {
   for (const batching of [true, false])
     it(`D21: both shards accept writes in ${batching ? 'batches' : 'single calls'}, after at most one rejection`, () =>
       withNodes({ nodes: 2, batching }, async (cluster) => {

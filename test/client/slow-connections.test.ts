@@ -25,7 +25,7 @@ async function overLine(
 }
 
 for (const batching of [true, false])
-  describe(`a slow connection, ${batching ? 'batches' : 'single calls'}`, () => {
+  describe(`a client on a slow connection, sending ${batching ? 'batches' : 'single calls'}`, () => {
     const gets = (node: FakeNode): number =>
       batching ? node.batches.length : node.unary.filter(({ method }) => method === 'Get').length;
 

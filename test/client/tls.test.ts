@@ -82,7 +82,7 @@ describe('a client with TLS', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('connects with a certificate directory, with its file contents, or with only the CA', async () => {
+  it('connects when given a certificate directory, the contents of its files, or only the CA certificate', async () => {
     const endpoint = await withFolder(at('node'));
     const text = (name: string): string => readFileSync(join(at('ann'), name), 'utf8');
     const contents = { ca: text('ca.crt'), cert: text('tls.crt'), key: text('tls.key') };

@@ -177,7 +177,7 @@ describe("the client's topology cache", () => {
     }));
 });
 
-describe('reading the topology after a cluster change', () => {
+describe("a client that reads the topology after it has changed the cluster's configuration", () => {
   it("returns a topology that includes the client's own changes, even if one node is stale", () =>
     withNodes({ nodes: 2 }, async ({ client, nodes }) => {
       describeCluster(nodes, 5);
@@ -200,7 +200,7 @@ describe('reading the topology after a cluster change', () => {
     }));
 });
 
-describe("D31: hints about a slot's owner", () => {
+describe('D31: a client that gets redirects naming the shard that owns a slot', () => {
   const range = { first: 0, last: slotCount - 1, shardId: 1 };
   const rest = {
     nodes: [],
@@ -227,7 +227,7 @@ describe("D31: hints about a slot's owner", () => {
       leaderAddress,
     });
 
-  it('applies an owner hint with a higher epoch, regardless of the map version', () => {
+  it("follows whichever of the redirect and the slot map has the higher ownership epoch for the slot, whatever the map's version", () => {
     const routes = new Routes(['a:1']);
     routes.applyTopology(topology(5, 2));
     routes.onFailure(slot(7), 'a:1', wrong(2, 3, 'b:1'));
@@ -242,7 +242,7 @@ describe("D31: hints about a slot's owner", () => {
     expect(routes.findShard(slot(7)), 'the map has caught up').to.equal(1);
   });
 
-  it('R72: follows owner hints until the request succeeds, keeping one request id', () =>
+  it('R72: follows the redirects until the request succeeds, keeping one request id', () =>
     withSeed(2, async (client, nodes, seed) => {
       const other = nodeAt(nodes, 1);
       describeCluster(nodes, 3);

@@ -18,7 +18,7 @@ describe('an unbatched write', () => {
     }));
 });
 
-describe('a cluster change whose reply was lost', () => {
+describe('an admin request to change the cluster, whose reply was lost', () => {
   const asked = async (command: object): Promise<number> => {
     let count = 0;
     await withNodes({ timeoutMs: 20_000 }, async ({ client, node }) => {
@@ -31,14 +31,14 @@ describe('a cluster change whose reply was lost', () => {
     return count;
   };
 
-  it('retries the change, unless it creates a shard', async () => {
+  it('is retried by the client, unless it creates a shard, which is not idempotent', async () => {
     expect(await asked({ kind: 'setWeight', node: 1, weight: 5 })).to.equal(2);
     expect(await asked({ kind: 'createShard', replication: 3 })).to.equal(1);
   });
 });
 
 describe('a Redis command whose reply was lost', () => {
-  it('is not sent again, because no session deduplicates it', () =>
+  it('is not sent again by the client, because the server does not deduplicate Redis commands', () =>
     withNodes({ timeoutMs: 20_000 }, async ({ client, node }) => {
       let count = 0;
       node.onUnary = ({ method }) =>

@@ -95,7 +95,7 @@ function typeTextOf({ type, repeated, message, inOneof }: ProtoField): string {
   return message || inOneof ? `Optional<${type}>` : type;
 }
 
-describe('the TypeScript types of the messages', () => {
+describe('the TypeScript types of the protobuf messages', () => {
   const interfaces = new Map(interfacesOf(source).map((each) => [each.name, each]));
   const messages = messageNames().filter((name) => !handshake.has(name));
 

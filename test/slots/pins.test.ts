@@ -16,10 +16,10 @@ const rule = (slot: number, key: string, isPrefix = false): PinRule => ({
   isPrefix,
 });
 
-describe('the pins of a slot map', () => {
+describe('pins (keys or key prefixes that have a slot of their own)', () => {
   const pins = new Pins([rule(16_384, 'a'), rule(16_385, '{t}x', true), rule(16_386, '{t}y')]);
 
-  it('maps pinned keys and keys with a pinned prefix to their pin, and other keys to their hash slot', () => {
+  it('a key belongs to the slot of the pin that matches it exactly or by prefix, and otherwise to its hash slot', () => {
     for (const [key, slot] of [
       ['a', 16_384],
       ['ab', slotOf(bytes('ab'))],
@@ -33,7 +33,7 @@ describe('the pins of a slot map', () => {
       expect(pins.findSlot(bytes(key)), key).to.equal(slot);
   });
 
-  it('treats two pins as overlapping if a key could match both', () => {
+  it('two pins overlap if some key could match both', () => {
     expect(pinsOverlap(rule(1, '{t}', true), rule(2, '{t}x'))).to.equal(true);
     expect(pinsOverlap(rule(1, '{t}x'), rule(2, '{t}', true))).to.equal(true);
     expect(pinsOverlap(rule(1, '{t}x'), rule(2, '{t}x', true))).to.equal(true);
@@ -41,7 +41,7 @@ describe('the pins of a slot map', () => {
     expect(pinsOverlap(rule(1, '{t}x', true), rule(2, '{t}y', true))).to.equal(false);
   });
 
-  it('divides the keys of a hash slot into ordered segments', () => {
+  it("split a hash slot into key ranges, and a lookup returns a key's slot and the end of its range", () => {
     const anyByte = fc.constantFrom(0, 0x61, 0x62, 0xff);
     const anyKey = fc
       .array(anyByte, { maxLength: 3 })

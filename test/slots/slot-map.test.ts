@@ -15,8 +15,8 @@ function mapOf(cuts: readonly number[]): SlotMap {
   return { version: 1, ranges };
 }
 
-describe('a slot map', () => {
-  it('finds the range of any slot', () => {
+describe('the map from ranges of hash slots to shards', () => {
+  it('finds the range that contains any given slot', () => {
     const cuts = fc.array(fc.integer({ min: 1, max: slotCount - 1 }), { maxLength: 40 });
     fc.assert(
       fc.property(cuts, fc.nat(slotCount - 1), (each, wanted) => {
@@ -32,7 +32,7 @@ describe('a slot map', () => {
     );
   });
 
-  it('reports the uncovered slot if the map is corrupt', () => {
+  it('names the slot in its error if a corrupt map has no range for it', () => {
     const gap: SlotMap = {
       version: 4,
       ranges: [

@@ -27,7 +27,7 @@ function slowSlot(key: Uint8Array): number {
   return slowCrc16(tagged ? Buffer.from(tag, 'latin1') : key) % slotCount;
 }
 
-describe('the slot of a key', () => {
+describe('the hash slot of a key', () => {
   // Taken from a Redis Cluster: CLUSTER KEYSLOT.
   const known: readonly (readonly [string, number])[] = [
     ['123456789', 0x31c3],
@@ -65,7 +65,7 @@ describe('the slot of a key', () => {
     expect(slotOf(bytes('}{a}'))).to.equal(slotOf(bytes('a')));
   });
 
-  it('matches the bit-by-bit reference implementation for any bytes', () => {
+  it('matches a bit-by-bit reference CRC16 for any key', () => {
     const byte = fc.oneof(
       { weight: 3, arbitrary: fc.constantFrom(0x7b, 0x7d) },
       { weight: 5, arbitrary: fc.nat(255) },

@@ -97,7 +97,7 @@ describe('sockets that share one read buffer', () => {
     expect(String(await once(client, 'data'))).to.equal('late');
   });
 
-  it('does not replace a socket that has already read data', async () => {
+  it('leaves a socket that has already read data as it is, instead of switching it to the shared buffer', async () => {
     const [client, accepted] = await accept();
     open.push(accepted);
     client.write('first');

@@ -120,7 +120,7 @@ const floods: readonly {
   },
 ];
 
-describe('the lean HTTP/2 server under abuse', () => {
+describe('the lean (hand-written) HTTP/2 server under abuse', () => {
   for (const { title, limits, allowed, tooMuch } of floods) {
     it(`closes a connection that floods it with ${title}`, async () => {
       const server = await echoServer(limits);
@@ -142,7 +142,7 @@ describe('the lean HTTP/2 server under abuse', () => {
     });
   }
 
-  it('refills the flood allowance over time', async () => {
+  it('tolerates more flood-limited frames as time passes, because the allowance refills', async () => {
     const server = await echoServer({ idleFrames: { burst: 1, perSecond: 1_000_000 } });
     const peer = await RawPeer.connect(server.port, hello);
     for (let n = 0; n < 10; n++) {

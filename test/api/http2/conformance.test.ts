@@ -392,7 +392,7 @@ const beginnings: readonly (readonly [string, Buffer, number])[] = [
   ],
 ];
 
-describe('the lean HTTP/2 server and RFC 9113', () => {
+describe('the lean (hand-written) HTTP/2 server, by section of RFC 9113', () => {
   let server: EchoServer;
   before(async () => {
     server = await echoServer();

@@ -4,8 +4,8 @@ import { projectRoot } from '../../../scripts/project-root.js';
 import { checkInput } from './fuzzing/check-input.js';
 import { Corpus, corpusPath, readInputs } from './fuzzing/corpus.js';
 
-describe('the corpus of `npm run fuzz`', () => {
-  it('parses every input as the reference models do, and violates no connection invariant', async () => {
+describe('the saved inputs of the HTTP/2 fuzzer (`npm run fuzz`)', () => {
+  it('are parsed alike by the server and by simple reference parsers, and violate no connection invariant', async () => {
     const inputs = readInputs(join(projectRoot, corpusPath));
     expect(inputs.length).to.be.greaterThan(100);
     for (const [at, input] of inputs.entries())
@@ -14,7 +14,7 @@ describe('the corpus of `npm run fuzz`', () => {
       });
   });
 
-  it('keeps the shortest input per coverage feature, and stores none that only changes a hit count', () => {
+  it('are reduced to the shortest input per covered code block, without those that only change how often a block runs', () => {
     const corpus = new Corpus();
     corpus.offer(Buffer.from('long'), ['a*1']);
     corpus.offer(Buffer.from('s'), ['a*1']);

@@ -20,7 +20,7 @@ const grant = (streamId: number, bytes: number): Buffer =>
 const window = (bytes: number): Buffer => settings([Setting.INITIAL_WINDOW_SIZE, bytes]);
 const opened = (streamId: number, path = '/echo'): Buffer => headers(streamId, path, WHOLE);
 
-describe('flow control of the lean HTTP/2 server', () => {
+describe('flow control of the lean (hand-written) HTTP/2 server', () => {
   let server: EchoServer;
   let peer: RawPeer;
   beforeEach(async () => {

@@ -31,7 +31,7 @@ function read(chunks: readonly Buffer[]): string[] {
   return lines;
 }
 
-describe('FrameReader', () => {
+describe('the HTTP/2 frame parser', () => {
   it('reads the same frames however their bytes are split into chunks', () => {
     const frames = fc.array(
       fc.tuple(fc.nat(300), fc.nat(255), fc.nat(0x7fff_ffff)).map((parts) => frameOf(...parts)),

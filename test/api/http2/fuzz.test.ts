@@ -264,8 +264,8 @@ async function recordedSession(): Promise<Buffer> {
   return Buffer.concat(recorded);
 }
 
-describe('the lean HTTP/2 server with random input', () => {
-  it('stays within its limits, sends only complete frames, and reports each event once', async () => {
+describe('the lean (hand-written) HTTP/2 server with random input', () => {
+  it('stays within its resource limits, sends only complete frames, and tells the service of each cancelled stream at most once', async () => {
     await fc.assert(
       fc.asyncProperty(
         session,
@@ -293,7 +293,7 @@ describe('the lean HTTP/2 server with random input', () => {
     );
   });
 
-  it('sends the same bytes however the input of one tick is chunked', async () => {
+  it('sends the same bytes however the input that arrives in one event-loop tick is split into chunks', async () => {
     await fc.assert(
       fc.asyncProperty(
         session,

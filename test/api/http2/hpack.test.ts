@@ -148,7 +148,7 @@ const examples: readonly {
   },
 ];
 
-describe('HPACK', () => {
+describe('HPACK (HTTP/2 header compression)', () => {
   for (const { name, tableBytesMax, blocks } of examples) {
     it(`decodes the example ${name} of RFC 7541`, () => {
       const decoder = new HpackDecoder({ ...limits, tableBytesMax: tableBytesMax ?? 4096 });

@@ -105,7 +105,7 @@ const cases: readonly Case[] = [
   ['8.3.1: two methods', [rawRequest('83838684')], { reset: PROTOCOL_ERROR }],
 ];
 
-describe('request validation in the lean HTTP/2 server', () => {
+describe('request validation in the lean (hand-written) HTTP/2 server, by section of RFC 9113', () => {
   let server: EchoServer;
   before(async () => {
     server = await echoServer();
