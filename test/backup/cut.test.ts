@@ -37,7 +37,7 @@ function chooseShards(
   return slots && (Object.fromEntries(slots) as Record<number, number>);
 }
 
-describe('the choice of a snapshot for each slot', () => {
+describe("a backup's choice of the shard snapshot from which to read each hash slot", () => {
   const pins = [{ slot: 16_384, key: Buffer.from('k'), prefix: false }];
   const cases: readonly (readonly [string, readonly ShardSnapshot[], object | undefined])[] = [
     [
@@ -155,8 +155,8 @@ async function captureFailure(cluster: FakeCluster, perShard = false): Promise<s
   }
 }
 
-describe('a consistent cut', () => {
-  it("is retried until every shard's write barrier has held, and leaves no snapshot open", async () => {
+describe('taking a snapshot of all shards at one point in time for a backup', () => {
+  it('retries until every shard has kept its writes paused throughout, and leaves no snapshot open', async () => {
     const cluster = new FakeCluster({ kept: [false, false, true] });
     const cut = await takeCut(cluster);
     expect([cut.isConsistent, cut.takenMs, cut.heldMs]).to.deep.equal([true, 7, 5]);
@@ -166,7 +166,7 @@ describe('a consistent cut', () => {
     expect(cluster.open.size).to.equal(0);
   });
 
-  it('fails after three attempts, unless --per-shard waives consistency', async () => {
+  it('fails after three attempts in which a shard resumed writes too early, unless --per-shard waives consistency', async () => {
     const cluster = new FakeCluster({ kept: [false, false, false] });
     expect(await captureFailure(cluster)).to.match(
       /in 3 attempts.*shard 2 could not keep.*--per-shard/,

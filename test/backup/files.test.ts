@@ -53,7 +53,7 @@ describe('a backup repository', () => {
     return String(reason);
   };
 
-  it('returns the records that were written, for any pack and block size', async () => {
+  it('returns the records that were written, for any size of data files and of their blocks', async () => {
     const record = fc.record({
       kind: fc.constantFrom(KeyKind.value, KeyKind.element, KeyKind.garbage),
       key: fc.uint8Array({ minLength: 1, maxLength: 20 }),
@@ -85,7 +85,7 @@ describe('a backup repository', () => {
     );
   });
 
-  it('splits a slot that is larger than a pack', async () => {
+  it('splits a hash slot that exceeds the size limit of a data file across several files', async () => {
     const repository = createRepository();
     const value = randomBytes(1000);
     const sizes = { packBytesMax: 8000, blockBytes: 500 };
@@ -124,7 +124,7 @@ describe('a backup repository', () => {
     expect(third.copied.map(({ slot }) => slot)).to.have.members([a.slot, pin.slot]);
   });
 
-  it('copies a slot again if its change number is the same but its data differs', async () => {
+  it('copies a slot again in an incremental backup if its data differs, even though its change counter is the same', async () => {
     const repository = createRepository();
     await writeBackup(repository, createFakeCut(small));
     const [a, b] = small as [FakeSlot, FakeSlot];
@@ -145,7 +145,7 @@ describe('a backup repository', () => {
     await verifyBackup(repository, await repository.read());
   });
 
-  it('loses no data when identical records are backed up while a prune deletes their old packs', async () => {
+  it('loses no data when identical records are backed up while a prune deletes their old data files', async () => {
     const repository = createRepository();
     class SlowStore extends DirectoryStore {
       override async remove(path: string): Promise<void> {
@@ -163,7 +163,7 @@ describe('a backup repository', () => {
     await verifyBackup(repository, await repository.read());
   });
 
-  it('does not commit a backup that prune has treated as killed', async () => {
+  it('fails a slow backup whose in-progress marker a prune has deleted, and stores no manifest', async () => {
     const repository = createRepository();
     const { sources, ...cut } = createFakeCut(small);
     const backups = join(repository.store.name, 'backups');
@@ -181,7 +181,7 @@ describe('a backup repository', () => {
     expect(readdirSync(backups)).to.deep.equal([]);
   });
 
-  it('reports a flipped byte, a missing pack and a newer format', async () => {
+  it('reports a flipped byte, a missing data file and a newer format', async () => {
     const repository = createRepository();
     const { manifest } = await writeBackup(repository, createFakeCut(small));
     const pack = join(join(repository.store.name, 'data'), manifest.packs[0]?.sha256 ?? '');

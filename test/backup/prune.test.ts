@@ -60,7 +60,7 @@ describe('a backup directory', () => {
       expect(paths()).to.deep.equal([other]);
     });
 
-  it('accepts a first backup if it contains only the packs of a failed one', async () => {
+  it('accepts a first backup if the directory contains only the data files of a failed backup', async () => {
     await store.remove(manifestPath((await create()).id));
     expect((await create()).id).to.equal((await repository.read()).id);
   });
@@ -94,7 +94,7 @@ describe('a backup directory', () => {
     expect(paths()).to.deep.equal(before);
   });
 
-  it('keeps older backups while the latest one lacks a pack (D60)', async () => {
+  it('keeps older backups during a prune if the latest backup lacks a data file (D60)', async () => {
     const [old, latest] = [await create(), await create()];
     await store.remove(packPath(latest));
     await rejects(pruneBackups(repository, 1), /is missing or incomplete/);
@@ -102,7 +102,7 @@ describe('a backup directory', () => {
   });
 
   for (const wrong of [1, 2, 3])
-    it(`keeps the packs of a backup that is missing from prune's listing number ${wrong} (D60)`, async () => {
+    it(`keeps a backup's data files during a prune even if directory listing number ${wrong} omits its manifest (D60)`, async () => {
       const [, , latest] = [await create(), await create(), await create()];
       const list = store.list.bind(store);
       let listings = 0;
@@ -131,7 +131,7 @@ describe('a backup directory', () => {
     expect(paths()).to.have.members([...pathsOf(latest), markerPath(latest.id)]);
   });
 
-  it('keeps no marker of a backup that was aborted while waiting for a node', async () => {
+  it('contains no leftover file after a backup is aborted while waiting for a node', async () => {
     const controller = new AbortController();
     const sources = cut.sources.map(({ metadata }) => ({
       metadata,

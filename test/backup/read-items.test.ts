@@ -30,7 +30,7 @@ function createElement(number: number): MigrationRecord {
   return { kind: KeyKind.element, key, change, stored };
 }
 
-describe('the dump items of a backup', () => {
+describe('exporting the keys of a backup as a dump', () => {
   const repository = new BackupRepository(
     new DirectoryStore(mkdtempSync(join(tmpdir(), 'quorate-backup-'))),
   );
@@ -38,7 +38,7 @@ describe('the dump items of a backup', () => {
     rmSync(repository.store.name, { recursive: true });
   });
 
-  it('contain a large collection completely, or fail if some of its elements are in a pin', async () => {
+  it('exports a whole list, but fails if the backup caught its elements halfway through a move to another slot', async () => {
     const ends = async (...records: readonly MigrationRecord[]): Promise<readonly unknown[]> => {
       const { manifest } = await writeBackup(
         repository,

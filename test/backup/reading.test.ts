@@ -53,7 +53,7 @@ describe('reading a backup', () => {
     repository = new BackupRepository(store);
   });
 
-  it('fetches each pack once after six incremental backups', async () => {
+  it('fetches each data file only once, even after six incremental backups', async () => {
     for (let night = 0; night <= 6; night++) await create(slotsOfNight(night));
     const manifest = await repository.read();
     const packBytes = manifest.packs.map(({ bytes }) => bytes);
@@ -69,7 +69,7 @@ describe('reading a backup', () => {
     expect(store.packReads).to.deep.equal(packBytes);
   });
 
-  it('reads ahead within a bounded window, and skips large gaps', async () => {
+  it('prefetches only a bounded amount of a data file, and skips large unneeded ranges', async () => {
     const { packs, slots } = await create([
       { slot: 1, chunks: [[createStringRecord('a', randomBytes(MiB))]] },
     ]);
@@ -89,7 +89,7 @@ describe('reading a backup', () => {
     expect(fetched).to.deep.equal([7, 7, 7, 7, 7, 7, 7, 10, 10, 10]);
   });
 
-  it('splits a collection of many short elements into lines that each fit in one transaction', async () => {
+  it('exports a set of 2,500 members as commands of at most 1,000, so that each fits in one transaction', async () => {
     const [count, change, birth] = [2500, 1, Buffer.alloc(collectionIdBytes, 7)];
     const bytes = Buffer.concat([birth, Buffer.alloc(24)]);
     bytes.writeBigUInt64BE(BigInt(count), collectionIdBytes);
@@ -118,7 +118,7 @@ describe('reading a backup', () => {
       );
     });
 
-  it('fails for a truncated pack', async () => {
+  it('fails if a data file is truncated', async () => {
     const manifest = await create(one);
     const path = `data/${manifest.packs[0]?.sha256 ?? ''}`;
     await store.write(path, (await store.read(path, { from: 0, length: 30 })) ?? Buffer.alloc(0));
@@ -126,7 +126,7 @@ describe('reading a backup', () => {
     await rejects(create(one), /is missing or incomplete/);
   });
 
-  it('happens during create, which fails if the store has corrupted a pack', async () => {
+  it('is part of creating a backup, so creation fails if the storage has corrupted a data file', async () => {
     const write = store.write.bind(store);
     store.write = (path, bytes) =>
       write(path, path.startsWith('data/') ? Buffer.from(bytes).fill(0, 0, 16) : bytes);
@@ -135,7 +135,7 @@ describe('reading a backup', () => {
   });
 });
 
-describe("reading a node's snapshot", () => {
+describe("an incremental backup that reads a node's snapshot", () => {
   /**
    * Creates a cut whose node returns at most `perReply` slots in a reply, and appends each slot
    * that it sends to `sent`.

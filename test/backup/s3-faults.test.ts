@@ -132,7 +132,7 @@ describe('the S3 client', () => {
       expect(warnings[0]).to.include(name).and.include('next attempt in 0.1 s');
     });
 
-  it('gives up after five minutes, and uses a shorter retry limit for the cleanup', async () => {
+  it('fails a backup after five minutes of 503 replies, and retries the cleanup only briefly', async () => {
     let isDown = false;
     server.fault = ({ url = '' }) =>
       (isDown ||= url.includes('/data/')) ? transient['SlowDown'] : undefined;
@@ -145,7 +145,7 @@ describe('the S3 client', () => {
     expect(warnings.at(-1)).to.match(/\.begun stays/);
   });
 
-  it('gives up early if the service has never replied', async () => {
+  it('gives up after 13 seconds if the service has never replied', async () => {
     server.fault = () => 'reset';
     await rejects(
       open().list('data'),

@@ -41,7 +41,7 @@ describe('the import of a slot from a backup', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('resumes after interruptions, and raises the change number', async () => {
+  it("resumes and completes after repeated lost replies, and raises the slot's change counter", async () => {
     const { manifest } = await writeBackup(
       repository,
       createFakeCut([{ slot, chunks: [records] }]),

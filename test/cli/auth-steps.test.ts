@@ -9,7 +9,7 @@ import { changePermissions } from '../../src/meta/commands/permission-commands.j
 import type { PermissionCommand } from '../../src/meta/commands/permission-schema.js';
 import { emptyTopology } from '../../src/meta/topology/topology.js';
 
-describe('bootstrapping permissions', () => {
+describe('creating the initial administrator and enabling access control', () => {
   it('completes on a retry after the first attempt failed halfway', async () => {
     let rights: Permissions = emptyPermissions;
     let failing: PermissionCommand['kind'] | undefined = 'setUser';

@@ -28,7 +28,7 @@ async function check(pending: (poll: number) => Partial<ReplicaHashReply>): Prom
   return { replica: verdict?.replicas[0], progress: run.progress, hashesTaken };
 }
 
-describe('the timeout of cluster check', () => {
+describe('the timeout of `quorate cluster check`, which compares the data hashes of replicas', () => {
   it('does not expire while a replica is hashing', async () => {
     const { replica, progress } = await check((poll) => ({ hashedBytes: poll * 2 ** 20 }));
     expect(replica).to.include({ hash: 'abc', error: '' });

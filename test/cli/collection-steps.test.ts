@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { deriveTemporaryKey } from '../../src/cli/kv/collection-steps.js';
 import { slotOf } from '../../src/slots/slot.js';
 
-describe('a temporary key', () => {
+describe('the name of the temporary key under which a collection is imported', () => {
   const expectSameSlot = (key: Uint8Array): void => {
     const copy = deriveTemporaryKey(key);
     expect(slotOf(copy), copy.toString()).to.equal(slotOf(key));

@@ -6,13 +6,13 @@ describe('the hint of quorate dev when its cluster does not start', () => {
   const roomy = { directory: '/data', freeBytes: 2 ** 40 };
   const full = { directory: '/data', freeBytes: 2 ** 20 };
 
-  it('names a full disk, which the nodes only log', () => {
+  it('says that the disk is nearly full and suggests --data, if startup times out with 1 MiB free', () => {
     const late = new Error('no answer within the deadline');
     expect(formatConnectionHint(late, full)).to.match(/^Only 1\.0 MiB are free in \/data.*--data/);
     expect(formatConnectionHint(late, roomy)).to.equal(undefined);
   });
 
-  it('names a cluster that is running already', () => {
+  it('says that a cluster is already running, if another process has locked the data directory', () => {
     const locked = new NodeStopped('node 1 has stopped: /data is in use by another process');
     expect(formatConnectionHint(locked, roomy)).to.match(/already runs here.*--data and --port/);
   });

@@ -22,7 +22,7 @@ async function writeDump(path: string, text: string, resume = false): Promise<vo
   }
 }
 
-describe('a dump in a read-only directory', () => {
+describe('writing a dump file in a read-only directory', () => {
   let directory = '';
   let path = '';
 

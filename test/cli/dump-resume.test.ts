@@ -36,7 +36,7 @@ describe('an interrupted dump', () => {
     );
   });
 
-  it('finds the last key even if its value has many megabytes', () => {
+  it('finds the key to resume from even if the last line holds a multi-megabyte value', () => {
     const big = formatLine({ key: Buffer.from('big'), value: Buffer.alloc(5_000_000, 'x') });
     writeFileSync(
       file,

@@ -23,7 +23,7 @@ describe('a duration flag', () => {
       expect(() => parseDurationMs('--ttl', text, anyMs), text).to.throw(UsageError, '--ttl must');
   });
 
-  it('applies the same range with and without a unit', () => {
+  it('rejects an out-of-range value, whether or not it is written with a unit', () => {
     const range = { unit: 's', min: 1, max: 3600 } as const;
     expect(parseDurationMs('--within', '1h', range)).to.equal(3_600_000);
     for (const text of ['0', '999ms', '3601', '61m'])

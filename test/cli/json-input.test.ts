@@ -7,7 +7,7 @@ import { parseTxn } from '../../src/cli/kv/txn-command.js';
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 
-describe('JSON input', () => {
+describe('JSON input to the CLI commands txn and load', () => {
   for (const [what, json, message] of [
     ['a misnamed condition', '{"if":[],"then":[]}', /field "if".*compare/],
     [
@@ -54,7 +54,7 @@ describe('JSON input', () => {
     });
   }
 
-  it('for txn supports every condition and option of the service', () => {
+  it('can express every condition and option of the transaction API', () => {
     const put = { key: 'a', value: 'é', ttl_ms: 5, if_revision: 7 };
     const { then, compare } = parseTxn(
       JSON.stringify({
@@ -94,7 +94,7 @@ describe('JSON input', () => {
     }
   });
 
-  it('for load may be the output of scan, even if values contain field names', () => {
+  it('may be the output of scan, even if a value contains JSON text with a field named "key"', () => {
     const line =
       '{"key":"k","value":"{\\"key\\": 1, \\"key\\": 2}","revision":4,"expires_at_ms":9}';
     const { value, expiresAtMs } = parseLine(line, 1);

@@ -5,14 +5,14 @@ import { claim, freePorts } from '../../src/testing/ports.js';
 
 const ports = new URL('../../src/testing/ports.js', import.meta.url);
 
-describe('the free ports of a local cluster', () => {
-  it('are given once', async () => {
+describe('the port allocator for local clusters', () => {
+  it('returns distinct ports, and refuses to reserve any of them again', async () => {
     const given = await freePorts(10);
     expect(new Set(given)).to.have.length(10);
     for (const port of given) expect(await claim(port), String(port)).to.equal(false);
   });
 
-  it('are not given to another process before the first one has ended', async () => {
+  it('keeps a port reserved against other processes until the process that reserved it exits', async () => {
     const [port = 0] = await freePorts(1);
     const code = `
       const { claim, freePorts } = await import('${ports.href}');

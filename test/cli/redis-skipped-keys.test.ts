@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { describeSkippedData, findSkippedData } from '../../src/cli/redis/skipped-keys.js';
 
-describe('the data that a Redis import skips', () => {
+describe('the report of what a Redis import did not copy', () => {
   const info = (...lines: readonly string[]): string => `${lines.join('\r\n')}\r\n`;
 
   it('is empty if the source is an in-sync replica with one database', () => {
@@ -10,7 +10,7 @@ describe('the data that a Redis import skips', () => {
     expect(left).to.deep.equal({ databases: [], functions: 0, isStaleReplica: false });
   });
 
-  it('includes the latest key count of each other database, and a replication link that was ever down', () => {
+  it('lists the keys in other databases and the functions, and flags a source replica whose replication link was down', () => {
     const before = info('master_link_status:down', 'db0:keys=9', 'db12:keys=1');
     const after = info('master_link_status:up', 'number_of_functions:1', 'db12:keys=1000');
     const left = findSkippedData([before, after], 0);

@@ -47,7 +47,7 @@ describe("a node's view of the cluster", () => {
     expect(view.version).to.equal(4);
   });
 
-  it('D31: knows the pins in the slot map, and keeps hinted pins until a map includes them', () => {
+  it('D31: learns of pins (keys with a slot of their own) from the slot map or from hints, and keeps a hinted pin until a map includes it', () => {
     const view = new ClusterView();
     const key = Buffer.from('a');
     const pin = {
@@ -111,7 +111,7 @@ describe("a node's view of the cluster", () => {
     }
   });
 
-  it('D31: keeps an owner hint received before the first slot map if the hint is newer', () => {
+  it("D31: prefers an earlier hint about a slot's owner to the first slot map only if the hint has a higher epoch", () => {
     const view = new ClusterView();
     view.learnOwner(slot(5), { shard: 2, epoch: 3 });
     view.learnOwner(slot(6), { shard: 2, epoch: 1 });
@@ -143,7 +143,7 @@ describe("a node's view of the cluster", () => {
     expect(remote.bestNode).to.equal(2);
   });
 
-  it("keeps its knowledge of the remaining nodes when a shard's replicas change", () => {
+  it("remembers a shard's leader across a membership change, as long as that node is still a member", () => {
     const remote = new RemoteReplicas(shard(1, [1, 2, 3]));
     remote.learnLeader(2);
     remote.update(shard(1, [5, 3, 2]));

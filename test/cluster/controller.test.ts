@@ -104,7 +104,7 @@ async function onStage(play: (stage: Stage) => Promise<void>): Promise<void> {
   }
 }
 
-describe('the cluster controller', () => {
+describe('the cluster controller (the repair loop on the metadata leader)', () => {
   it('issues no commands and queries no shard while all nodes are up', () =>
     onStage(async (stage) => {
       await stage.pass(20);
@@ -141,7 +141,7 @@ describe('the cluster controller', () => {
       expect(infos.length).to.equal(5);
     }));
 
-  it('D06: measures node downtime from the start of its leadership', () =>
+  it("D06: measures a node's downtime only from when the controller became leader", () =>
     onStage(async (stage) => {
       stage.isLeader = false;
       stage.away.add(2);
@@ -171,7 +171,7 @@ describe('the cluster controller', () => {
       expect(stage.stateOf(2)).to.equal('down');
     }));
 
-  it('D06: resets downtime timers after a round that took too long', () =>
+  it("D06: resets the nodes' downtime timers after a loop iteration that took too long", () =>
     onStage(async (stage) => {
       stage.away.add(2);
       let release: () => void = () => undefined;
@@ -275,7 +275,7 @@ describe('the cluster controller', () => {
       expect(stage.ran.length).to.equal(2);
     }));
 
-  it('identifies a replacement by replica ids rather than node ids', () =>
+  it('does not finish a replica replacement while the shard reports the old replica ids, even if they equal the new node ids', () =>
     onStage(async (stage) => {
       stage.topology = after(stage.topology, {
         kind: 'replaceReplica',

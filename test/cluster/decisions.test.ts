@@ -22,7 +22,7 @@ import {
   type World,
 } from './decision-cases.js';
 
-describe('decisions about nodes', () => {
+describe("the cluster controller's decisions about nodes", () => {
   const three = clusterOf(3, { shards: 1 });
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
     { title: 'changes nothing while all nodes are connected', topology: three, expected: [] },
@@ -94,7 +94,7 @@ describe('decisions about nodes', () => {
   });
 });
 
-describe('decisions about lost replicas', () => {
+describe("the cluster controller's decisions about lost replicas", () => {
   const lost = { silent: { 2: replaceAfterMs } } as const;
   const lostReplica =
     findShard(spareCluster(), 1)?.replicas.find(({ node }) => node === 2)?.replica ?? 0;
@@ -205,7 +205,7 @@ describe('decisions about lost replicas', () => {
   });
 });
 
-describe('decisions about a replacement in progress', () => {
+describe("the cluster controller's decisions about a replica replacement in progress", () => {
   // Operation 1 replaces replica 5 on node 2 with a new replica on node 4.
   const begun = spareCluster(down(2), replace(2, 4));
   const before = replicasOf(spareCluster());
@@ -327,7 +327,7 @@ describe('decisions about a replacement in progress', () => {
     });
 });
 
-describe('decisions about a drain', () => {
+describe("the cluster controller's decisions about draining a node", () => {
   const noMetadata = metadataOn(1, 3);
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
     {
@@ -404,7 +404,7 @@ describe('decisions about a drain', () => {
     });
 });
 
-describe('the groups whose membership the metadata leader queries', () => {
+describe('the Raft groups whose membership the metadata leader queries', () => {
   const asked = (world: World): readonly number[] => listGroupsNeedingReports(situationOf(world));
   const cluster = after(clusterOf(3, { shards: 2 }), joinOf(4));
 
@@ -420,7 +420,7 @@ describe('the groups whose membership the metadata leader queries', () => {
     expect(asked({ topology: after(cluster, drain(4)) })).to.deep.equal([]);
   });
 
-  it('queries only the groups under repair once repairsMax is reached', () => {
+  it('queries only the groups under repair once the limit on concurrent repairs is reached', () => {
     const moving = after(cluster, drain(1), setting('repairsMax', 1), replace(1, 4));
     expect(asked({ topology: moving })).to.deep.equal([0, 1]);
   });
@@ -430,7 +430,7 @@ describe('the groups whose membership the metadata leader queries', () => {
     expect(asked({ topology: after(cluster, forced) })).to.deep.equal([0, 1, 2]);
   });
 
-  it('counts an added replica as a repair until it becomes a voter', () => {
+  it('keeps querying a group whose added replica is not yet a voter, even at the limit on concurrent repairs', () => {
     const forced: MetaCommand = { kind: 'removeNode', node: 2, force: true, nowMs: 3_000 };
     const topology = after(cluster, forced, setting('repairsMax', 1));
     const commands = decided({ topology });

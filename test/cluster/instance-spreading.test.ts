@@ -19,8 +19,8 @@ function hostsOf(instances: number, shards: number, label = 'host-instance'): To
   return topology;
 }
 
-describe('balancing replicas across the instances of a host', () => {
-  it('gives each of 3 x 16 instances three replicas and a leader, without waiting for spreadAfterMs', () => {
+describe('balancing replicas across instances (several node processes on one host)', () => {
+  it('gives each of 16 instances on 3 hosts three replicas and one leader, without the usual rebalancing delay', () => {
     let topology = hostsOf(16, 48);
     for (let round = 0; round < 50; round++) {
       const situation = situationOf({ topology });
@@ -39,14 +39,14 @@ describe('balancing replicas across the instances of a host', () => {
     expect(nextReplicaMove(topology)).to.equal(undefined);
   });
 
-  it('moves spreadMax replicas at a time on each host', () => {
+  it('limits concurrent replica moves to spreadMax per host', () => {
     const topology = hostsOf(4, 12);
     expect(decided({ topology })).to.have.length(3);
     expect(decided({ topology: after(topology, setting('spreadMax', 2)) })).to.have.length(6);
     expect(decided({ topology: after(topology, setting('spreadMax', 0)) })).to.have.length(0);
   });
 
-  it('expedites only the replica moves that put two voters on one host', () => {
+  it('treats a replica move as urgent only if its source and target are on the same host', () => {
     const topology = after(hostsOf(2, 2), joinOf(7));
     expect(
       listShardsMovingWithinHost(after(topology, replace(1, 4))).map(({ id }) => id),
@@ -54,7 +54,7 @@ describe('balancing replicas across the instances of a host', () => {
     expect(listShardsMovingWithinHost(after(topology, replace(1, 7)))).to.deep.equal([]);
   });
 
-  it('pauses the drain of an instance while its host may be shutting down', () => {
+  it('pauses the drain of an instance that has just disconnected, and resumes it after ten seconds', () => {
     const topology = after(hostsOf(2, 1), drain(1));
     const moves = (silent: Record<number, number>): boolean =>
       decided({ topology, silent }).some(({ kind }) => kind === 'replaceReplica');
@@ -65,7 +65,7 @@ describe('balancing replicas across the instances of a host', () => {
     expect(decided({ topology: hostsOf(4, 12), silent: { 12: 1 } })).to.deep.equal([]);
   });
 
-  it('does not treat nodes as instances merely because they share a host label', () => {
+  it('moves no replicas between ordinary nodes that merely share a host label', () => {
     expect(decided({ topology: hostsOf(4, 12, 'rack') })).to.deep.equal([]);
   });
 });

@@ -13,7 +13,7 @@ import {
   type World,
 } from './decision-cases.js';
 
-describe('decisions about the metadata group', () => {
+describe("the cluster controller's decisions about the members of the metadata Raft group", () => {
   const three = { metadata: { voters: [1, 2, 3] } };
   const one = { topology: after(clusterOf(3, { shards: 1 }), metadataOn(1)), voters: null };
   const forced: MetaCommand = { kind: 'removeNode', node: 2, force: true, nowMs: 3_000 };

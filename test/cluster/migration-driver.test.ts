@@ -22,7 +22,7 @@ async function driven(
 
 const kindsOf = ({ told }: DrivenMigration): readonly string[] => told.map(({ kind }) => kind);
 
-describe('the migration driver', () => {
+describe('a migration of hash slots between shards', () => {
   it('respects its rate limit, and applies a new rate immediately', () =>
     driven({ keys: 80, size: 10_000 }, async (migration) => {
       migration.change({ bytesPerSecond: 40_000 });
@@ -36,7 +36,7 @@ describe('the migration driver', () => {
       expect(migration.atTarget).to.equal(SlotOwnership.owned);
     }));
 
-  it('R73: retries with pauses while keys move between the slot and a pin, and eventually fails', () =>
+  it('R73: retries with pauses while keys of the slot are being moved to a dedicated slot (pinned), and eventually fails', () =>
     driven({ keys: 1, size: 1 }, async (migration) => {
       const { source } = migration.two;
       const between = { slot: toSlotOrPin(16_384), key: bytes('{a}0'), isPrefix: false };
@@ -62,7 +62,7 @@ describe('the migration driver', () => {
       expect(migration.atTarget).to.equal(SlotOwnership.absent);
     }));
 
-  it("R72: records the slot's owner before ending the migration, even under a leader that has not applied the handover yet", () =>
+  it("R72: records the target as owner when cancelled after the ownership handover, even if the source's new leader has not applied the handover yet", () =>
     driven({ keys: 3, size: 10 }, async (migration) => {
       const { two, slot } = migration;
       await two.begin();
@@ -79,7 +79,7 @@ describe('the migration driver', () => {
       expect(migration.atTarget).to.equal(SlotOwnership.owned);
     }));
 
-  it('R77: does not report a slot as lost under a leader that has not applied the handover yet', () =>
+  it("R77: does not report a slot as lost when the source's new leader has not yet applied the ownership handover", () =>
     driven({ keys: 3, size: 10 }, async (migration) => {
       const { two, slot } = migration;
       await two.begin();
@@ -105,7 +105,7 @@ describe('the migration driver', () => {
       expect(migration.atSource).to.equal(SlotOwnership.absent);
     }));
 
-  it('R79: tolerates a metadata group outage of any length, and fails only if the target stays unreachable', () =>
+  it('R79: completes after the metadata group was unavailable for a minute', () =>
     driven({ keys: 3, size: 10 }, async (migration) => {
       migration.metadataIsAway = true;
       migration.begin();
@@ -146,7 +146,7 @@ describe('the migration driver', () => {
       expect(kindsOf(migration)).to.deep.equal(['moveSlots']);
     }));
 
-  it('D32: completes after the handover even if the target was unreachable for longer than freezeMsMax', () =>
+  it('D32: completes after the ownership handover even if the target was unreachable for longer than writes may be blocked', () =>
     driven({ keys: 3, size: 10 }, async (migration) => {
       migration.change({ freezeMsMax: 500 });
       migration.targetMs = 50;
@@ -161,7 +161,7 @@ describe('the migration driver', () => {
       expect(migration.atTarget).to.equal(SlotOwnership.owned);
     }));
 
-  it('R70: buffers changes while paused and fails when there are too many, while the source keeps serving', () =>
+  it('R70: fails if too many writes accumulate while it is paused, and the source keeps serving', () =>
     driven({ keys: 80, size: 10_000 }, async (migration) => {
       migration.change({ bytesPerSecond: 100_000 });
       migration.begin();
@@ -202,7 +202,7 @@ describe('the migration driver', () => {
       expect((await migration.two.target.get('{a}99'))?.value.byteLength).to.equal(20);
     }));
 
-  it('fails without freezing repeatedly when the backlog of changes does not shrink', () =>
+  it('fails, instead of blocking writes again and again, if the target is too slow for the final catch-up', () =>
     driven({ keys: 2, size: 10 }, async (migration) => {
       migration.change({ freezeMsMax: 100, giveUpMs: 5000 });
       let freezes = 0;

@@ -58,7 +58,7 @@ describe('slot ownership reported by a shard', () => {
       expect(restarted?.owners.at(-1)).to.equal(gone);
     }));
 
-  it('D31: writes do not cause the owner to be reported again', () =>
+  it("D31: ordinary writes do not cause a replica to report the slot's owner to its node again", () =>
     withShardCluster({}, async (cluster) => {
       await cluster.write(20);
       for (const { owners } of cluster.nodes) expect(owners).to.deep.equal([]);

@@ -41,7 +41,7 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
   const cluster = clusterOf(3);
   const setLevel = { kind: 'setLevel', level: 4 } as const;
 
-  it('raises the cluster level only if every node supports it, and only for the topology that it checked', () => {
+  it("raises the cluster's feature level only if every node supports it, and only if the topology has not changed since the check", () => {
     const { version } = cluster;
     const all = { 1: 4, 2: 4, 3: 4 };
     expect(proposed(setLevel, cluster, all)).to.deep.equal({
@@ -65,7 +65,7 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
     expect(proposed(enable, alone, {}).command).to.equal(enable);
   });
 
-  it('rejects a cluster level that some nodes do not support, and lists those nodes', () => {
+  it('rejects a feature level that some nodes do not support, and lists those nodes', () => {
     const old = refusal(setLevel, cluster, { 1: 4, 2: 3 });
     expect(old.code).to.equal('KV_INVALID');
     expect(old.message)
@@ -92,7 +92,7 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
     expect(proposed(reachable, cluster, {}).command).to.equal(reachable);
   });
 
-  it('accepts an address change only from cluster level 4 on, because older versions lack the command', () => {
+  it('accepts a node address change only from feature level 4 on, because older versions lack the command', () => {
     const { directoryId } = firstNode(2);
     const addresses = { peerAddress: 'b:1', clientAddress: 'b:2' };
     const move = { kind: 'moveNode', directoryId, ...addresses } as const;
@@ -106,7 +106,7 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
     expect(reasonOf(apply(raised, foreign).result), 'another cluster').to.equal('unknownNode');
   });
 
-  it('rejects an unpin while the pin is migrating', () => {
+  it('rejects returning a pinned key to its hash slot while the key is migrating between shards', () => {
     const key = Buffer.from('k').toString('base64');
     const pinned = after(
       cluster,
@@ -132,7 +132,7 @@ describe('D16: checks by the metadata leader before it proposes a command', () =
     expect(proposed(unpin, there, {}).ifVersion).to.equal(there.version);
   });
 
-  it('bootstraps a cluster at the highest level that all its nodes support', () => {
+  it('bootstraps a cluster at the highest feature level that all its nodes support', () => {
     const init = initOf(firstNodes(3));
     const levelWith = (levels: Levels): number | undefined => {
       const { command } = proposed(init, emptyTopology, levels);

@@ -85,8 +85,8 @@ async function outcomeOf<T>(promise: Promise<T>): Promise<T> {
   return promise;
 }
 
-describe('D07: a recovered metadata group', () => {
-  it('D01: issues no id before it has skipped those that the lost majority may have issued', async () => {
+describe('D07: the metadata group after a forced recovery from the loss of its majority', () => {
+  it('D01: rejects joins until it has skipped the ids that the lost majority may have issued', async () => {
     const { metadata, host } = await metadataOf(5);
     const metadataMembers = [{ replica: 1, node: 1 }];
     const init = initOf([firstNode(1)], { metadata: metadataMembers, replication: 1 });
@@ -174,7 +174,7 @@ function replicasIn(topology: Topology): readonly number[] {
   return (findShard(topology, shard)?.replicas ?? []).map(({ replica }) => replica);
 }
 
-describe('D07: the member list that a recovered shard reports', () => {
+describe('D07: the member list that a shard reports after a forced recovery from the loss of its majority', () => {
   const topology = clusterOf(4, { shards: 1 });
 
   it('includes all committed members, even those added since the recovery', () => {
@@ -193,7 +193,7 @@ describe('D07: the member list that a recovered shard reports', () => {
     expect(topologyAfter(topology, joint)).to.equal(topology);
   });
 
-  it('omits the replaced replica, or its replacement while that is a learner, to stay within the wanted size', () => {
+  it('has only one of the two replicas of a replacement: the new one if it is a voter, otherwise the old one', () => {
     const voters = [memberOn(1), memberOn(2), memberOn(3), memberOn(4, 10)];
     expect(replicasIn(topologyAfter(topology, createMembership(voters)))).to.deep.equal([1, 10, 3]);
     const building = createMembership(voters.slice(0, 3), voters.slice(3));

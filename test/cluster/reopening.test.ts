@@ -83,7 +83,7 @@ class LoneNode {
 }
 
 describe('a node that reopens its replicas', () => {
-  it('opens no replica twice when a topology arrives during the reopening', async () => {
+  it('opens no replica twice if a topology update arrives meanwhile', async () => {
     const node = new LoneNode();
     const topology: Topology = {
       ...clusterOf(1, { shards: 5, replication: 1 }),

@@ -166,7 +166,7 @@ describe('replica replacement', () => {
       await expectNothing();
     }));
 
-  it('D06: keeps the old replica while it hears from a leader, because its replacement may never become a voter', () =>
+  it('D06: keeps the old replica voting while the node of its replacement is down', () =>
     withShardCluster({}, async (cluster) => {
       const [from, to] = [await followerOf(cluster), cluster.spare];
       to.kill();
@@ -179,7 +179,7 @@ describe('replica replacement', () => {
       await expectGone(cluster, from, replica.old);
     }));
 
-  it('D01: gives a node that lost its replica a new one with a new id', () =>
+  it('D01: gives a replica that moves back to its former node a new id, and deletes the old data', () =>
     withShardCluster({}, async (cluster) => {
       const [from, to] = [await followerOf(cluster), cluster.spare];
       const first = cluster.replace(from, to);
@@ -236,7 +236,7 @@ describe('replica replacement', () => {
       await expectWhole(cluster);
     }));
 
-  it('restores the old members and drops the new replica if it is cancelled in time', () =>
+  it('restores the old members and drops the new replica when cancelled before it completes', () =>
     withShardCluster({}, async (cluster) => {
       await cluster.write(20);
       const [from, to] = [await followerOf(cluster), cluster.spare];

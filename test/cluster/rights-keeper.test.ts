@@ -6,7 +6,7 @@ import { ManualClock } from '../support/manual-clock.js';
 const rightsAt = (version: number): Permissions => ({ ...emptyPermissions, version });
 const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
-describe('the permissions cached by a node', () => {
+describe("a node's cache of access permissions", () => {
   const state = { wanted: 0, answer: emptyPermissions };
   const clock = new ManualClock();
 
@@ -21,7 +21,7 @@ describe('the permissions cached by a node', () => {
       fetchPermissions: () => Promise.resolve(state.answer),
     });
 
-  it('keeps the previous permissions until it has fetched the change', async () => {
+  it('keeps the previous permissions after a change is announced, and sends clients to another node until it has fetched the change', async () => {
     Object.assign(state, { wanted: 0, answer: emptyPermissions });
     const node = keeper();
     node.refresh();
@@ -38,7 +38,7 @@ describe('the permissions cached by a node', () => {
     expect([node.areMissing, node.current.version]).to.deep.equal([false, 5]);
   });
 
-  it('treats permissions as missing if they changed before the node first fetched them', async () => {
+  it('reports permissions as missing until the first fetch succeeds, if the cluster has some and the node has no saved copy', async () => {
     Object.assign(state, { wanted: 5, answer: emptyPermissions });
     const node = keeper();
     node.refresh();

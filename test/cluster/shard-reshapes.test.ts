@@ -31,7 +31,7 @@ const cancel = (id: number): MetaCommand => ({
   nowMs,
 });
 
-describe('decisions about shard merges and splits', () => {
+describe("the cluster controller's decisions about shard merges and splits", () => {
   const merging = after(clusterOf(3), { kind: 'mergeShard', shard: 2, into: [3, 4], nowMs });
 
   it('reports the progress of a merge, and removes the shard once it is empty', () => {
@@ -49,7 +49,7 @@ describe('decisions about shard merges and splits', () => {
     expect(whole.removedShards).to.deep.equal([2]);
   });
 
-  it('finishes a merge whose previous leader stopped after removing the shard', () => {
+  it('marks a merge as done if the previous metadata leader already removed the merged shard', () => {
     const whole = after(merging, moved(1, 4096, 6143), moved(2, 6144, 8191), {
       kind: 'removeShard',
       shard: 2,
@@ -57,7 +57,7 @@ describe('decisions about shard merges and splits', () => {
     expect(settled(whole).operations[0]?.state).to.equal('done');
   });
 
-  it('fails an operation when one of its migrations fails or is cancelled', () => {
+  it('fails a merge or split when one of its slot migrations fails or is cancelled', () => {
     const failed = settled(after(merging, cancel(2)));
     expect(failed.operations[0]).to.deep.include({
       state: 'failed',

@@ -128,7 +128,7 @@ describe('leader balancing', () => {
   });
 });
 
-describe('decisions about unbalanced replicas', () => {
+describe("the cluster controller's decisions about unevenly distributed replicas", () => {
   /**
    * Nodes 1 to 3 host four shards, node 4 none. All have been up for at least 3 s.
    */

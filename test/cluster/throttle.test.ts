@@ -15,7 +15,7 @@ describe('migration throttling', () => {
     expect(throttle.waitMs(1_000_000)).to.equal(0);
   });
 
-  it('under client load, pauses after each chunk for as long as the chunk took, up to one second', () => {
+  it('under client load, pauses after each chunk for as long as sending the chunk took, up to one second', () => {
     const clock = new ManualClock();
     const courtesy = new ClientBackoff(clock);
     courtesy.begin(1000);
@@ -26,7 +26,7 @@ describe('migration throttling', () => {
     expect(courtesy.backoffMs(9000)).to.equal(1000);
   });
 
-  it('counts rate-limit waits towards the pause after a chunk', () => {
+  it('shortens the pause after a chunk by the time already spent waiting for the rate limit', () => {
     const clock = new ManualClock();
     const courtesy = new ClientBackoff(clock);
     courtesy.begin(0);

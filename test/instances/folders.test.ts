@@ -12,7 +12,7 @@ import {
 } from '../../src/instances/directories.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 
-describe('the data directories of instances', () => {
+describe('the data directories of instances (several node processes on one host)', () => {
   let root = '';
   beforeEach(() => {
     root = mkdtempSync(join(tmpdir(), 'quorate-folders-'));
@@ -48,11 +48,11 @@ describe('the data directories of instances', () => {
     expect(readdirSync(folder)).to.deep.equal(['photos']);
   });
 
-  it('does not match a node that has the same id but a different directory id', () => {
+  it('does not attribute a directory to a cluster node that has the same node id but a different directory id', () => {
     expect(findNodeInDirectory(nodeFolder('instance-2', 2), clusterOf(3))).to.equal(undefined);
   });
 
-  it('gives a new instance 1 the host label of the other instances', () => {
+  it("lets a re-created first instance inherit the host label stored in another instance's directory", () => {
     const folder = nodeFolder('instance-2', 4);
     const directoryId = Identity.readDirectoryId(folder) ?? '';
     writeTopologyCache(

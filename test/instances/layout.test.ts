@@ -11,7 +11,7 @@ function hostWith(flags: Record<string, unknown> = {}): Config {
 
 const upTo = (count: number): number[] => Array.from({ length: count }, (_, at) => at + 1);
 
-describe('the configuration of instances', () => {
+describe('the configuration of instances (several node processes on one host)', () => {
   it('gives each of 256 instances four distinct ports', () => {
     const host = hostWith();
     const ports = upTo(256).flatMap((instance) =>
@@ -22,7 +22,7 @@ describe('the configuration of instances', () => {
     expect(validateLayout(host, upTo(256))).to.deep.equal([]);
   });
 
-  it('makes the additional instances of a bootstrap node join, and offsets every address', () => {
+  it('makes the additional instances of a bootstrap node join the cluster, each with its own ports and data directory', () => {
     const host = hostWith({
       initialCluster: '1=127.0.0.1:7401/127.0.0.1:7400,2=b:7401/b:7400',
       httpAddress: 'a:0',

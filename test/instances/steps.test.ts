@@ -37,8 +37,8 @@ function stepOf(topology: Topology, facts: Partial<InstanceFacts> = {}): Instanc
   });
 }
 
-describe("the supervisor's next step for an instance", () => {
-  it('sets the host label of instance 1 before another instance joins', () => {
+describe('the supervisor of instances (several node processes on one host)', () => {
+  it('gives the first instance a host label before it lets a second instance join the cluster', () => {
     expect(stepOf(clusterOf(3)).kind).to.equal('none');
     expect(stepOf(clusterOf(3), { instance: 1 })).to.deep.include({
       labels: labelsOf(1, 'node-1'),
@@ -49,13 +49,13 @@ describe("the supervisor's next step for an instance", () => {
     expect(stepOf(labelled).kind).to.equal('join');
   });
 
-  it('uses the host label that instance 1 has in the cluster', () => {
+  it('gives the other instances the host label that the first instance has in the cluster, not the locally configured one', () => {
     expect(stepOf(joined, { labels: { host: 'b' } }).kind).to.equal('none');
     const renamed = after(joined, { kind: 'setLabels', node: 1, labels: labelsOf(1, 'b') });
     expect(stepOf(renamed)).to.deep.equal({ kind: 'label', node: 4, labels: labelsOf(2, 'b') });
   });
 
-  it('deletes a surplus instance only after it is drained and removed', () => {
+  it('deletes an instance beyond the configured count only after it is drained and removed from the cluster', () => {
     const empty = after(draining, {
       kind: 'endOperation',
       id: 1,
@@ -83,7 +83,7 @@ describe("the supervisor's next step for an instance", () => {
       .that.includes('start or replace node 3');
   });
 
-  it('delays shutdown only for replica moves within the host', () => {
+  it('delays shutdown only while a replica is moving between two instances of its own host', () => {
     const moving = after(joined, replace(1, 4));
     expect(listReceivingNodes(moving, [1, 4])).to.deep.equal([4]);
     expect(listReceivingNodes(moving, [2, 4])).to.deep.equal([]);

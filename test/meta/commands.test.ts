@@ -52,7 +52,7 @@ describe('nodes of the cluster', () => {
     expect(moved.nodes).to.have.length(3);
   });
 
-  it('D40: a bootstrap node without a directory id can set it only once', () => {
+  it("D40: a bootstrap node's first join records its data directory's id, and a join with another directory is rejected", () => {
     const nodes = [firstNode(1, { directoryId: '' }), firstNode(2, { directoryId: '' })];
     const cluster = after(emptyTopology, initOf(nodes));
     const known = after(cluster, joinOf(2));
@@ -97,7 +97,7 @@ describe('nodes of the cluster', () => {
     expect(apply(back, { kind: 'undrain', node: 2, nowMs: 8 }).topology).to.equal(back);
   });
 
-  it('the target node of a drain cannot be changed', () => {
+  it('a second drain of a node is rejected if it names a different destination for the replicas', () => {
     const cluster = after(clusterOf(3), joinOf(4), joinOf(5));
     const draining = after(cluster, { kind: 'drain', node: 2, to: 4, nowMs: 5 });
     expect(draining.operations[0]).to.deep.include({
@@ -115,7 +115,7 @@ describe('nodes of the cluster', () => {
     expect(reasonOf(result)).to.equal('operationRunning');
   });
 
-  it('setLeader only changes the order of the replicas', () => {
+  it("setting a shard's preferred leader moves that replica to the front of the list, and changes no members", () => {
     const cluster = clusterOf(3, { shards: 1 });
     const nodesOf = (topology: Topology): readonly number[] =>
       topology.shards[0]?.replicas.map(({ node }) => node) ?? [];
@@ -135,7 +135,7 @@ describe('nodes of the cluster', () => {
     expect(ended('done')).to.equal('draining');
   });
 
-  it("a forced removal drops the node's replicas, and lists them in its operation", () => {
+  it("a forced removal drops the node's replicas, and lists them in the record of the operation", () => {
     const removed = after(clusterOf(4, { shards: 2 }), {
       kind: 'removeNode',
       node: 1,
@@ -151,7 +151,7 @@ describe('nodes of the cluster', () => {
     expect(removed.operations.at(-1)?.progress).to.contain('metadata, shard 1');
   });
 
-  it('a forced removal completes replacements from the node, and reverts replacements onto it', () => {
+  it('forcibly removing a node completes the replica moves away from it, and reverts those onto it', () => {
     const cluster = after(clusterOf(3, { shards: 2 }), joinOf(4), joinOf(5), {
       kind: 'replaceReplica',
       shard: 1,
@@ -168,7 +168,7 @@ describe('nodes of the cluster', () => {
     expect(replicasOf(force(4), 1)).to.deep.equal(before);
   });
 
-  it("label names such as 'constructor' are treated as ordinary names or rejected", () => {
+  it("node labels named 'constructor' or '__proto__' cause no prototype pollution", () => {
     const cluster = clusterOf(1);
     const labels = { constructor: 'x', hasownproperty: 'y' };
     const named = after(cluster, { kind: 'setLabels', node: 1, labels });

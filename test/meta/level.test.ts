@@ -15,7 +15,7 @@ const piecesOf = (topology: Topology): readonly (readonly [string, string])[] =>
 
 const headOf = (topology: Topology): string => new Map(piecesOf(topology)).get('map/head') ?? '';
 
-describe('D16: the cluster level in the topology', () => {
+describe('D16: the cluster level (the feature version that all nodes must support)', () => {
   const old = clusterOf(3);
   const raised = after(old, { kind: 'setLevel', level: 4 });
 
@@ -32,7 +32,7 @@ describe('D16: the cluster level in the topology', () => {
       .and.not.contain('level');
   });
 
-  it('a raised level stops older versions, through a command version and a header format that they do not know', () => {
+  it('raising the level makes older releases halt, because they do not know its command version and header format', () => {
     expect(versionOf({ kind: 'setLevel', level: 4 })).to.equal('4');
     expect(versionOf(initOf(firstNodes(3), { level: 4 }))).to.equal('4');
     expect(headOf(raised)).to.match(/^\{"format":4,/);
@@ -45,7 +45,7 @@ describe('D16: the cluster level in the topology', () => {
     expect(parseTopology(JSON.stringify(released)).level).to.equal(3);
   });
 
-  it('preserves records of unknown kinds, and includes them in snapshots', async () => {
+  it('the metadata state machine preserves stored records of unknown kinds, and includes them in snapshots', async () => {
     const engine = new MemoryEngine();
     const machine = new MetaMachine(engine, replicaPrefix(groupId(0), replicaId(1)));
     const batch = engine.batch();
@@ -58,7 +58,7 @@ describe('D16: the cluster level in the topology', () => {
     expect([Buffer.compare(start, key), Buffer.compare(key, end)]).to.deep.equal([-1, -1]);
   });
 
-  it('init may include a level, and counts as the same init with or without it', () => {
+  it('the init command may set a level, and a retry without the level changes nothing', () => {
     const born = clusterOf(3, { level: 4 });
     expect(born).to.deep.equal({ ...old, level: 4 });
     expect(apply(born, initOf(firstNodes(3))).topology).to.equal(born);
@@ -69,7 +69,7 @@ describe('a cluster bootstrapped for a restore', () => {
   const restoring = initOf(firstNodes(3), { level: 4, restoring: 'backup-1' });
   const born = after(emptyTopology, restoring);
 
-  it("has shards without slots, a map of the slots' intended owners, and a reserved migration id", () => {
+  it('plans an owner for every slot, but starts its shards without slots and reserves a migration id for the import', () => {
     const plain = clusterOf(3, { level: 4 });
     expect(born.slots).to.deep.equal(plain.slots);
     expect(born.shards.flatMap(({ birthSlots }) => birthSlots)).to.deep.equal([]);

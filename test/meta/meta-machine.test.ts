@@ -142,7 +142,7 @@ describe('state machine of the metadata group', () => {
     expect(await hashReplica(engine, machine.range)).to.deep.equal(before);
   });
 
-  it('publishes a topology only after its batch is written to the engine', async () => {
+  it('publishes a new topology only after it has been written to the storage engine', async () => {
     const engine = new MemoryEngine();
     const machine = await open(engine);
     const seen: number[] = [];
@@ -286,7 +286,7 @@ describe('state machine of the metadata group', () => {
       expect(() => encodeMetaCommand({ kind: 'setWeight', node: 1, weight })).to.throw();
   });
 
-  it('reports leadership changes to its owner', async () => {
+  it('calls its listener when the replica gains or loses leadership', async () => {
     const machine = await open(new MemoryEngine());
     const seen: boolean[] = [];
     machine.onLeading = ({ leading }) => seen.push(leading);

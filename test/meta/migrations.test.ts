@@ -53,10 +53,10 @@ function ownerOf({ slots }: Topology, slot: number): { shard: number; epoch: num
   return { shard: found.shard, epoch: found.epoch };
 }
 
-describe('a migration in the topology', () => {
+describe('a slot migration in the cluster metadata', () => {
   const running = after(cluster, start());
 
-  it('starts immediately if the limits allow, and merges adjacent ranges', () => {
+  it('starts immediately if the concurrency limits allow, and merges adjacent slot ranges', () => {
     const slots = [5, 3, 4, 9].map((slot) => ({ first: slot, last: slot }));
     const { topology, result } = apply(cluster, start([{ slots, source: 1, target: 2 }]));
     expect(result).to.have.deep.property('issued', { migrations: [1] });
@@ -100,7 +100,7 @@ describe('a migration in the topology', () => {
     ]);
   });
 
-  it('D30: ignores a duplicate report', () => {
+  it('D30: ignores a duplicate report that slots have moved', () => {
     const half = after(running, moved(0, 49));
     expect(apply(half, moved(0, 49)).topology).to.equal(half);
     const more = after(half, moved(40, 59));
@@ -165,7 +165,7 @@ describe('a migration in the topology', () => {
       });
   });
 
-  it("waits for the source's cleanup before ending if it has ever run, even when queued again", () => {
+  it("waits for the source shard's cleanup when cancelled while queued, if it has run before", () => {
     const queued = after(running, set('pause'), limit(0), set('resume'));
     expect(migrationOf(queued)).to.deep.include({ state: 'queued', hasRun: true });
     expect(migrationOf(after(queued, set('cancel'))).state).to.equal('cancelling');
@@ -227,7 +227,7 @@ describe('the migration queue', () => {
     expect(statesOf(after(four, limit(0)))).to.deep.equal(statesOf(four));
   });
 
-  it('runs at most one migration per source and two per target', () => {
+  it('runs at most one migration per source shard and two per target shard', () => {
     const topology = after(
       cluster,
       limit(64),
@@ -286,7 +286,7 @@ describe('merging, splitting and removing shards', () => {
     expect(statesOf(cancelled)).to.deep.equal(['cancelling', 'cancelled']);
   });
 
-  it('D01: removing a shard without slots ends its replacement, and its id is never reused', () => {
+  it("D01: removing a shard without slots ends its running replica replacement, and the shard's id is never reused", () => {
     const created = after(cluster, { kind: 'createShard', replication: 3 });
     const [first] = created.shards[4]?.replicas ?? [];
     const free = created.nodes.find(

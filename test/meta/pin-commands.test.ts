@@ -49,8 +49,8 @@ function only({ pins }: Topology): Topology['pins'][number] {
   return found;
 }
 
-describe('a pin in the metadata group', () => {
-  it('D25: starts in the shard of its hash slot, and migrates to the target once it holds its keys', () => {
+describe('a pin (a key or prefix with a slot of its own, placed on a chosen shard)', () => {
+  it("D25: starts in the shard of its keys' hash slot, and migrates to the chosen shard once the keys have moved into it", () => {
     const begun = after(cluster, pin('a', 2));
     expect(only(begun)).to.include({ slot: 16_384, state: 'pinning', shard: 4, epoch: 0 });
     expect(hashSlotOfPin(only(begun))).to.equal(slotOfA);
@@ -90,7 +90,7 @@ describe('a pin in the metadata group', () => {
     expect(apply(back, unpin('a')).topology).to.equal(back);
   });
 
-  it('moves when its shard is merged, and stays when slots are rebalanced or split', () => {
+  it('moves to another shard when its shard is merged away, but stays during a rebalance or a split', () => {
     const there = after(cluster, pin('a', 2), filled(16_384), moved(2, 16_384));
     const merged = after(there, { kind: 'mergeShard', shard: 2, into: [1, 3], nowMs: 15 });
     const taken = merged.migrations.flatMap(({ slots, source }) => (source === 2 ? slots : []));

@@ -43,7 +43,7 @@ describe('replica placement', () => {
     );
   });
 
-  it('gives nodes a share of replicas and leaders proportional to their weight, within 1.5', () => {
+  it('gives nodes a number of replicas and leaders that is within 1.5 of their weighted share', () => {
     const weights = fc.array(fc.integer({ min: 50, max: 200 }), { minLength: 3, maxLength: 10 });
     fc.assert(
       fc.property(
@@ -96,7 +96,7 @@ describe('replica placement', () => {
     }
   });
 
-  it('puts a replacement on the least loaded node that is up, on a host without a replica', () => {
+  it('puts a replacement replica on the least loaded live node whose host has no replica of that shard', () => {
     const labelled = after(
       clusterOf(3, { shards: 4 }),
       joinOf(4, { labels: { host: 'big' } }),

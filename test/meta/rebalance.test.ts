@@ -50,7 +50,7 @@ const scattered = (count: number): fc.Arbitrary<Topology> => {
 
 const settingMax: MetaCommand = { kind: 'setSetting', name: 'migrationsMax', value: 64 };
 
-describe('the rebalance plan', () => {
+describe('the plan for rebalancing hash slots across shards', () => {
   it('gives every shard its weighted share to within one slot, and moves no slot needlessly', () => {
     const weights = fc.array(fc.integer({ min: 0, max: 5 }), { minLength: 6, maxLength: 6 });
     fc.assert(
@@ -81,7 +81,7 @@ describe('the rebalance plan', () => {
     );
   });
 
-  it('rounds shares up where that avoids a move', () => {
+  it('leaves the remainder slot of an uneven division with a shard that already has it, to avoid a move', () => {
     const base = clusterOf(3, { shards: 3 });
     // Each share is 5461 1/3. One shard may keep an extra slot, and the plan picks a shard that
     // already has it.
@@ -94,7 +94,7 @@ describe('the rebalance plan', () => {
     expect(moves.reduce((sum, move) => sum + countSlots(move.slots), 0)).to.equal(461);
   });
 
-  it('skips shards whose share is within the threshold', () => {
+  it("moves nothing if each shard's slot count is within the tolerated deviation from its share", () => {
     const base = clusterOf(3, { shards: 2 });
     const cut = (at: number): Topology => ({
       ...base,
@@ -143,7 +143,7 @@ describe('the rebalance plan', () => {
     expect(plan.moves.some(({ target }) => target === 2)).to.equal(false);
   });
 
-  it('does not move migrating slots, and counts them towards their target', () => {
+  it("does not move slots that are already migrating, and counts them as the target shard's", () => {
     const topology = after(clusterOf(3, { shards: 2 }), {
       kind: 'startMigrations',
       moves: [{ slots: [{ first: 0, last: 8191 }], source: 1, target: 2 }],

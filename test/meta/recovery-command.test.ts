@@ -18,7 +18,7 @@ function recovered(topology: Topology, group: number, generation: number): Topol
   return applyCommand(topology, { command }).topology;
 }
 
-describe('D07: the topology after a forced recovery', () => {
+describe('D07: the topology after a Raft group is forcibly recovered from the loss of its majority', () => {
   it('lists only the surviving replica, keeps the target replica count, and ignores a duplicate report', () => {
     const now = recovered(three, 1, 1);
     const [before] = three.shards;
@@ -37,7 +37,7 @@ describe('D07: the topology after a forced recovery', () => {
       expect(now.next[kind]).to.equal(three.next[kind] + 1_000_001);
   });
 
-  it('D01 D16: skips the pin ids that the lost majority may have used, unless the command is from a release without pins', () => {
+  it('D01 D16: skips the ids of pins (dedicated slots for keys) that the lost majority may have used, unless the command is from a release without pins', () => {
     const members = three.metadata.slice(0, 1);
     const command: MetaCommand = { kind: 'recoverGroup', group: 0, generation: 1, members };
     const idAfter = (version?: 2): number =>

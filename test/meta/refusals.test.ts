@@ -99,7 +99,7 @@ describe('the init command', () => {
     }
   });
 
-  it('D01: issues unique replica ids, higher than those of the metadata group', () => {
+  it("D01: gives shard replicas unique ids, higher than those of the metadata group's replicas", () => {
     const ids = cluster.shards.flatMap(({ replicas }) => replicas.map(({ replica }) => replica));
     expect(ids).to.deep.equal(ids.map((_, at) => at + 4));
     expect(cluster.next).to.deep.equal({
@@ -439,7 +439,7 @@ describe('rejected shard, setting and operation commands', () => {
     ],
   ]);
 
-  it('rejects a command for a different map version, whether lower or higher', () => {
+  it('rejects a command that expects a topology version other than the current one', () => {
     const { version } = cluster;
     const command: MetaCommand = { kind: 'setWeight', node: 1, weight: 5 };
     expect(reasonOf(apply(cluster, command, version - 1).result)).to.equal('versionMoved');

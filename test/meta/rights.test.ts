@@ -50,7 +50,7 @@ function refusal(command: MetaCommand, rights: Permissions): string {
 }
 
 describe('permissions in the metadata group', () => {
-  it('applies permission commands, each of which raises the map version', () => {
+  it('applies permission commands, each of which raises the topology version', () => {
     const { version, ...rights } = after(history);
     const { kind: _, ...reader } = { ...role, name: 'reader' };
     expect(version).to.be.greaterThan(0);
@@ -81,7 +81,7 @@ describe('permissions in the metadata group', () => {
       expect(refusal(command, rights), JSON.stringify(command)).to.equal(reason);
   });
 
-  it('requires cluster level 4, and keeps permissions out of the topology', () => {
+  it('requires cluster feature level 4, and stores permissions separately from the topology', () => {
     expect(history.map(requiredCommandVersion)).to.deep.equal(history.map(() => 4));
     const [first] = history;
     if (first === undefined) throw new Error('no command');

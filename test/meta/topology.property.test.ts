@@ -124,7 +124,7 @@ describe('any sequence of metadata commands', () => {
       expect(happened.get(kind) ?? 0, `${kind} happened`).to.be.greaterThan(0);
   });
 
-  it('D25: keeps pins disjoint and each in one shard, and never reuses their ids', () => {
+  it('D25: keeps pins (dedicated slots for keys or prefixes) from overlapping, keeps each in one shard, and never reuses their ids', () => {
     const some = fc.oneof({ weight: 5, arbitrary: pinning }, { weight: 2, arbitrary: migrating });
     const happened = playMany(fc.array(some, { minLength: 30, maxLength: 80 }));
     if (happened === undefined) return;

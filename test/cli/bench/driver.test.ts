@@ -124,7 +124,7 @@ describe('the driver of quorate bench', () => {
     expect([...failures]).to.deep.equal([['KV_OVERLOADED', { count: 25, message: 'no 4' }]]);
   });
 
-  it('aborts on an error that is not a KvError', async () => {
+  it('aborts the run on an unexpected error, one that is not a database error (KvError)', async () => {
     const next = (): BenchOperation => ({
       kind: 'read',
       run: () => Promise.reject(new TypeError('bug')),

@@ -28,7 +28,7 @@ function countDraws(draw: () => number, draws: number): Map<number, number> {
 }
 
 describe('the zipfian generator of quorate bench', () => {
-  it('computes the same zeta as a plain loop, and the same as YCSB for ten billion items', () => {
+  it('computes the same normalising constant (zeta) as a plain loop, and the same as YCSB for ten billion items', () => {
     fc.assert(
       fc.property(fc.integer({ min: 1, max: 20_000 }), (items) => {
         let sum = 0;
@@ -79,7 +79,7 @@ describe('the zipfian generator of quorate bench', () => {
     );
   });
 
-  it('draws the same ranks after a resize as a new generator of that size', () => {
+  it('draws the same sequence after its item count changes as a new generator with that count', () => {
     fc.assert(
       fc.property(
         fc.integer({ min: 1, max: 100_000 }),
