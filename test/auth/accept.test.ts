@@ -93,7 +93,7 @@ describe('accepting TLS connections', () => {
     }
   });
 
-  it('starts the handshakes of nodes without queueing them', async () => {
+  it('starts handshakes on a port for other nodes at once, without the per-tick limit of clients', async () => {
     await listen('nodes');
     for (let n = 0; n < 20; n++) dial();
     await until(() => taken.length === 20);
@@ -134,7 +134,7 @@ describe('accepting TLS connections', () => {
     assert.equal(again.isSessionReused(), false);
   });
 
-  it('presents a new certificate to new connections, and keeps existing connections open', async () => {
+  it('uses a replaced server certificate for new connections, and keeps existing connections open', async () => {
     await listen('nodes');
     const before = dial();
     await once(before, 'secureConnect');

@@ -19,7 +19,7 @@ function errorOf(work: () => unknown): KvError {
   throw new Error('it was allowed');
 }
 
-describe('a set of prefixes', () => {
+describe('a set of key prefixes in a permission', () => {
   it('covers exactly the keys that start with one of its prefixes', () => {
     const bytes = fc.uint8Array({ max: 2, maxLength: 4 });
     fc.assert(
@@ -49,7 +49,7 @@ describe('access control', () => {
     return access;
   };
 
-  it('grants users the permissions of their roles, and names a missing permission and its remedy', () => {
+  it('grants users the permissions of their roles, and says in a denial which permission is missing and how to get it', () => {
     const ann = accessOf('ann');
     ann.requireKey('read', key('b/1'));
     ann.requireKey('write', key('a/'));
@@ -98,7 +98,7 @@ describe('access control', () => {
     expect(control.refusals[0]).to.equal(': a call without a token or certificate');
   });
 
-  it('applies permission changes and token expiry to existing callers', () => {
+  it('applies permission changes and token expiry to callers that have already authenticated', () => {
     const state = { rights: rightsOf(users, 1000), nowMs: 0 };
     const control = new TestControl(state);
     const caller = new Caller(control, noOne);
@@ -129,7 +129,7 @@ describe('access control', () => {
     expect(new Caller(control, noOne).access(tokenOf('ann'))?.user).to.equal('ann');
   });
 
-  it('denies users but admits nodes until the permissions are loaded', () => {
+  it('rejects users but admits other nodes until this node has loaded the permissions', () => {
     const control = new TestControl({ rights: undefined });
     // The error is retryable, because access control may turn out to be off.
     for (const token of [tokenOf('ann'), undefined])

@@ -22,7 +22,7 @@ class FakeSocket extends EventEmitter {
   }
 }
 
-describe('the connection budget of a node (D76)', () => {
+describe('the limit on the open connections of a node (D76)', () => {
   let budget: ConnectionBudget;
   let ports: Server[];
   let evicted: string[];
@@ -49,7 +49,7 @@ describe('the connection budget of a node (D76)', () => {
     limitFiles(16);
   });
 
-  it('limits all ports together to half of the file descriptors, and evicts the oldest anonymous connections', () => {
+  it('allows all ports together half of the file descriptors, and closes the oldest unauthenticated connections to make room', () => {
     const users = connect(3);
     for (const user of users) assert.ok(budget.admit(user, 'client'));
     const idle = connect(100);
@@ -57,14 +57,14 @@ describe('the connection budget of a node (D76)', () => {
     assert.equal(evicted.length, 95);
   });
 
-  it('lets a flood from one address evict only its own connections', () => {
+  it('closes only connections of the flooding address when one address floods the node', () => {
     const slow = connect(2, 'b');
     connect(100);
     assert.equal(open(slow).length, 2);
     assert.deepEqual(new Set(evicted), new Set('a'));
   });
 
-  it('reserves a quarter of the connections for nodes', () => {
+  it('reserves a quarter of the connections for other nodes of the cluster', () => {
     const clients = connect(7);
     const admitted = clients.map((client) => budget.admit(client, 'client'));
     assert.deepEqual(admitted, [true, true, true, true, true, true, false]);
@@ -82,7 +82,7 @@ describe('the connection budget of a node (D76)', () => {
     assert.deepEqual([evicted, budget.queues().map(({ length }) => length)], [[], [0, 0]]);
   });
 
-  it('limits anonymous connections when logins are required, even without a descriptor limit', () => {
+  it('keeps at most 2,048 unauthenticated connections if logins are required, even without a file descriptor limit', () => {
     limitFiles(Infinity);
     const pool = connect(3000);
     assert.equal(open(pool).length, 3000);

@@ -24,7 +24,7 @@ describe('TLS credentials', () => {
     for (const name of names) cpSync(join(from, name), join(directory, name));
   };
 
-  it('report an invalid file by name, with the remedy', async () => {
+  it('fail to load from an invalid file, with an error that names the file and the fix', async () => {
     assert.throws(
       () => new Credentials('/none', () => 0),
       /cannot read \/none\/ca.crt.*quorate cert/,
@@ -53,7 +53,7 @@ describe('TLS credentials', () => {
     assert.throws(open, /not issued by a CA in .*ca.crt: add/);
   });
 
-  it('of a node are not replaced by those of a user or of another cluster', async () => {
+  it('of a node stay in use if a reload finds the certificate of a user or of another cluster', async () => {
     const openNode = (): Credentials =>
       new Credentials(directory, () => Date.now(), 'node.quorate');
     const credentials = openNode();

@@ -56,7 +56,7 @@ describe('dialling a node with TLS', () => {
     socket.destroy();
   });
 
-  it('rejects a server with a user, wildcard or untrusted certificate, even in prefer mode', async () => {
+  it('rejects a server with a user, wildcard or untrusted certificate, even if TLS is only preferred', async () => {
     const foreign = await Certificates.make();
     try {
       const cases = [
@@ -78,7 +78,7 @@ describe('dialling a node with TLS', () => {
     }
   });
 
-  it('falls back to plaintext in prefer mode when TLS is rejected, and then tries TLS again', async () => {
+  it('falls back to plaintext if TLS is only preferred and the peer rejects it, and later tries TLS again', async () => {
     const plain = refusing();
     const address = await listen(plain);
     const dial = createTlsDialer({ ...options, mode: 'prefer' });
@@ -95,7 +95,7 @@ describe('dialling a node with TLS', () => {
     next.destroy();
   });
 
-  it('never falls back to plaintext in require mode', async () => {
+  it('never falls back to plaintext if TLS is required', async () => {
     const address = await listen(refusing());
     const dial = createTlsDialer(options);
     for (let turn = 0; turn < 3; turn++)

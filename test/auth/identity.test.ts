@@ -14,7 +14,7 @@ import { Certificates, pemOf } from './certificates.js';
 const node: Identity = { kind: 'node' };
 const alice: Identity = { kind: 'user', name: 'alice' };
 
-describe('certificate identities', () => {
+describe('the identity (node or user) that a TLS certificate proves', () => {
   let certificates: Certificates;
   let foreign: Certificates;
   let server: Server;
@@ -54,7 +54,7 @@ describe('certificate identities', () => {
     });
   }
 
-  it('a cluster with a custom TLS name accepts only that name for its nodes', async () => {
+  it('a cluster configured with its own certificate name for nodes treats only that name as a node', async () => {
     const certificate = new X509Certificate(pemOf(await certificates.node('node.orders')).cert);
     assert.deepEqual(parseIdentity(certificate, 'node.orders'), node);
     assert.equal(parseIdentity(certificate), undefined);
@@ -90,7 +90,7 @@ describe('certificate identities', () => {
     assert.deepEqual(resumed.identity, identity);
   });
 
-  it('a resumed TLS session without a certificate has no identity, although it counts as authorized', async () => {
+  it('a resumed TLS session without a client certificate has no identity, although Node.js marks its socket as authorized', async () => {
     const { identity, session } = await meet({});
     assert.equal(identity, undefined);
     const resumed = await meet({}, session);

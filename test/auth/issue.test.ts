@@ -7,7 +7,7 @@ import { createCa, createNode, createUser } from '../../src/auth/issue.js';
 
 const byName = { subject: 'never', wildcards: false } as const;
 
-describe('the certificates of a cluster', () => {
+describe('the TLS certificates issued for a cluster', () => {
   let directory: string;
   let ca: string;
   const at = (name: string): string => join(directory, name);
@@ -24,7 +24,7 @@ describe('the certificates of a cluster', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('identify a node by its TLS name and not by its address', async () => {
+  it('identify a node by a name that all nodes share, and not by its network address', async () => {
     await createNode({ directory: at('node'), ca });
     const node = certificate(at('node'));
     expect(node.checkHost('node.quorate', byName)).to.equal('node.quorate');

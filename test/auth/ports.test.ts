@@ -125,7 +125,7 @@ describe('the ports of a node', () => {
     answerTo(connectPlain(ports[name], '127.0.0.1'), name);
 
   for (const http2 of ['node', 'lean'])
-    it(`serve clients over TLS, and the peer port serves only nodes (--http2 ${http2})`, async () => {
+    it(`serve clients over TLS, except the node-to-node port, which requires a node certificate (--http2 ${http2})`, async () => {
       await open({ tls: certificates.anyNode, http2 });
       const oldDays = { fromMs: Date.now() - 2 * 86_400_000, days: 1 };
       const foreignPair = pemOf(await foreign.node());
@@ -162,7 +162,7 @@ describe('the ports of a node', () => {
       }
     });
 
-  it('close immediately even with open connections', async () => {
+  it('close immediately at shutdown, even with open connections', async () => {
     await open({ tls: certificates.anyNode });
     const silent = portNames.map((name) => connectPlain(ports[name], '127.0.0.1'));
     const ended = silent.map(

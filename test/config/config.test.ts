@@ -64,7 +64,7 @@ describe('the server configuration', () => {
     expect(Object.isFrozen(config)).to.equal(true);
   });
 
-  it('reports all errors in a file at once, each with its rule and the given value', () => {
+  it('reports all invalid options of a file at once, each with what is allowed and what was given', () => {
     const path = file(
       'tickMs = "soon"\nclientAddress = "nowhere"\nengine = "paper"\nleases = 3\nnoSuchOption = 1\n',
     );
@@ -81,7 +81,7 @@ describe('the server configuration', () => {
     expect(all).to.contain(`noSuchOption (from ${path}): unknown option`);
   });
 
-  it('rejects limits that contradict each other', () => {
+  it('rejects a heartbeat interval of more than half the election timeout', () => {
     const flags = { ...required, electionTicks: '6', heartbeatTicks: '5' };
     expect(collectProblems(sources({ flags })).join()).to.contain(
       'at most half of electionTicks (6)',
@@ -93,7 +93,7 @@ describe('the server configuration', () => {
     expect(collectProblems(sources({ flags })).join()).to.contain('does not name this node');
   });
 
-  it('names the invalid element of --initial-cluster', () => {
+  it('quotes the malformed entry of an --initial-cluster list in its error', () => {
     const flags = { ...required, initialCluster: '1=127.0.0.1:7401/127.0.0.1:7400,2=oops' };
     expect(collectProblems(sources({ flags })).join()).to.contain('"2=oops"');
   });
@@ -128,7 +128,7 @@ describe('the server configuration', () => {
     expect(problems[1]).to.match(/^tickMs/);
   });
 
-  it('reports an invalid list option once, and not also as missing', () => {
+  it('reports a malformed list option only as invalid, and not also as missing', () => {
     const { initialCluster: _, nodeId: __, ...flags } = required;
     const problems = collectProblems(sources({ flags: { ...flags, join: 'nowhere' } }));
     expect(problems).to.have.length(1);

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { expect } from 'chai';
 import { Identity, IdentityMismatch } from '../../src/config/identity.js';
 
-describe('the identity of a data directory', () => {
+describe('the identity file of a data directory (cluster id, node id and directory id)', () => {
   let directory: string;
   beforeEach(() => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-identity-'));
@@ -13,7 +13,7 @@ describe('the identity of a data directory', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('D40: is created once and never changes', () => {
+  it('D40: is created at the first start, and has the same directory id when reopened', () => {
     const first = Identity.open({ directory, clusterId: 'c', nodeId: 1 });
     const again = Identity.open({ directory, clusterId: 'c', nodeId: 1 });
     expect(first.isNew).to.equal(true);
@@ -39,7 +39,7 @@ describe('the identity of a data directory', () => {
     });
   }
 
-  it('rejects a corrupt identity file', () => {
+  it('causes an error if it is corrupt', () => {
     writeFileSync(join(directory, 'identity.json'), '{"version":1');
     expect(() => Identity.open({ directory, clusterId: 'c', nodeId: 1 })).to.throw(
       IdentityMismatch,

@@ -8,7 +8,7 @@ function scrapeText(metric: Histogram): Promise<string> {
   return registry.metrics();
 }
 
-describe('the fast histogram', () => {
+describe("the server's own fast implementation of a Prometheus histogram", () => {
   for (const label of [undefined, 'method'])
     it(`produces the same scrape output as a prom-client histogram with ${label ? 'a' : 'no'} label`, async () => {
       const [head, bounds] = [{ name: 'x', help: 'y' }, [0.5, 2]];

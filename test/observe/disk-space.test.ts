@@ -4,7 +4,7 @@ import { DiskSpace } from '../../src/observe/disk-space.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 describe('the disk space monitor', () => {
-  it('R46: periodically reclaims the space of deleted data while free space is below the reserve', async () => {
+  it('R46: periodically reclaims the space of deleted data while free disk space is below the configured minimum', async () => {
     const clock = new ManualClock();
     let freeBytes = 400 * MiB;
     const asked: number[] = [];

@@ -58,7 +58,7 @@ async function withMetrics(run: (fixture: Fixture) => Promise<void>): Promise<vo
 const filterQuorateMetrics = (families: ReadonlyMap<string, Family>): readonly Family[] =>
   [...families.values()].filter(({ name }) => name.startsWith('quorate_'));
 
-describe('metrics', () => {
+describe('the Prometheus metrics of a node', () => {
   it('have HELP, TYPE, and names that end in their unit, or in _total for counters', () =>
     withMetrics(async ({ scrape }) => {
       const families = filterQuorateMetrics(await scrape());
@@ -71,7 +71,7 @@ describe('metrics', () => {
       }
     }));
 
-  it('report the values of the components, labelled by shard, peer and queue', () =>
+  it('report current values such as lag, role and request counts, labelled by shard, peer and queue', () =>
     withMetrics(async ({ scrape }) => {
       const families = await scrape();
       const shard = { shard: '1' };

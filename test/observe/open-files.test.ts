@@ -5,7 +5,7 @@ import { checkOpenTableFiles } from '../../src/node/open-files.js';
 describe('the open file limit check', () => {
   const tables = { 'num-files-at-level0': 2, 'num-files-at-level6': 499, 'block-cache-usage': 1e9 };
 
-  it('warns when RocksDB tables reach half of the limit, and names both numbers and the remedy', () => {
+  it('warns when the number of RocksDB table files reaches half of the limit, and gives both numbers and the fix', () => {
     expect(checkOpenTableFiles(tables, 1002)).to.equal(undefined);
     expect(checkOpenTableFiles(tables, 1000))
       .to.include('501 table files')

@@ -40,7 +40,7 @@ describe('the suspend-aware monotonic clock', () => {
     expect(time.nowMs() - start).to.be.closeTo(13_852, 10);
   });
 
-  it('ignores changes of the wall clock, and detects a suspend that such a change hides', () => {
+  it('does not follow a change of the wall clock, and still detects a suspend that coincides with one', () => {
     const machine = new Machine();
     const { time } = machine;
     const start = time.nowMs();

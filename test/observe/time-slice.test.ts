@@ -3,7 +3,7 @@ import { timeSlice, timeSliceMs } from '../../src/observe/time-slice.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { longestStall } from '../support/slow-engine.js';
 
-describe('a time slice', () => {
+describe('a time slice (how long a long-running loop may block the event loop)', () => {
   async function work(clock: ManualClock, steps: number, done: () => void): Promise<void> {
     const pause = timeSlice(clock);
     for (let step = 0; step < steps; step++) {
@@ -27,7 +27,7 @@ describe('a time slice', () => {
     expect(stallMs).to.equal(timeSliceMs);
   });
 
-  it('is shared by all waiting loops, and each loop makes progress', async () => {
+  it('is shared by concurrent loops, so that together they block for about one slice and each makes progress', async () => {
     const clock = new ManualClock();
     const order: number[] = [];
     const loops = (): Promise<void[]> =>

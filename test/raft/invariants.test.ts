@@ -83,7 +83,7 @@ function violation(act: () => void): Invariant | undefined {
   return undefined;
 }
 
-describe('the invariant checks for one member', () => {
+describe('the Raft invariant checks for one member', () => {
   it('accept a healthy follower, candidate and leader', () => {
     checkMember(status(), undefined);
     checkMember(status({ commitIndex: 8, appliedIndex: 7, lastIndex: 10 }), status());
@@ -98,7 +98,7 @@ describe('the invariant checks for one member', () => {
     checkMember(status(leader), status(leader));
   });
 
-  it('allow the applied index of a restoring member to be below the start of its log', () => {
+  it('allow the applied index to be below the start of the log while a snapshot is being restored', () => {
     const damaged = { firstIndex: 5, appliedIndex: 2, restoring: true };
     checkMember(status(damaged), undefined);
     expect(
@@ -207,7 +207,7 @@ describe('the invariant checks for one member', () => {
   });
 });
 
-describe('the invariant checks for a message', () => {
+describe('the Raft invariant checks for a message', () => {
   const limits = { messageBytesMax: 10, entryBytesMax: 100 };
   const head = { from: replicaId(1), to: replicaId(2), term: 3 };
   const append = (entries: Entry[]): Message => {
@@ -242,7 +242,7 @@ describe('the invariant checks for a message', () => {
   });
 });
 
-describe('the check that messages are durable before they are sent', () => {
+describe('the check that a Raft member persists its state before it sends a message that depends on it', () => {
   const durable = (term: number, vote: number, lastIndex: number): DurableState => ({
     hardState: { term, vote: vote as ReplicaId, commit: 0 },
     lastIndex,
@@ -282,13 +282,13 @@ describe('the check that messages are durable before they are sent', () => {
     expect(broken({ ...acknowledged, rejected: true }, durable(3, 0, 4))).to.equal(undefined);
   });
 
-  it('exempts messages of an old term once a later term is durable', () => {
+  it('allows a vote or acknowledgement of an old term once a later term is durable', () => {
     expect(broken(granted, durable(4, 0, 0))).to.equal(undefined);
     expect(broken(acknowledged, durable(4, 0, 0))).to.equal(undefined);
   });
 });
 
-describe('the invariant checks for a group', () => {
+describe('the Raft invariant checks across the members of a group', () => {
   const everywhere = (): boolean => true;
   const nowhere = (): boolean => false;
   const leader = (id: number, changes: Partial<RaftStatus> = {}): RaftStatus =>
@@ -333,7 +333,7 @@ describe('the invariant checks for a group', () => {
     expect(violation(other)).to.equal('leader completeness');
   });
 
-  it('leader completeness: require only uncompacted entries of earlier terms', () => {
+  it('leader completeness: accept a leader that lacks only compacted entries or entries committed in a later term', () => {
     const group = new GroupInvariants();
     commit(group, leader(1, { term: 5, commitIndex: 2 }), log(3, 5));
     group.checkLeader(leader(2, { term: 4 }), log(3, 4));

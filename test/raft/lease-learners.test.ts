@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { createMembership } from '../../raft/index.js';
 import { LoneMember, members, stateWith } from './support/lone-member.js';
 
-describe('the lease of a group with learners (thesis §6.4.1, §4.2.1)', () => {
+describe('the leader lease of a Raft group with learners (thesis §6.4.1, §4.2.1)', () => {
   it('is renewed only by heartbeat replies from voters', () => {
     const membership = createMembership(members(1, 2, 3), members(4, 5));
     const options = { leaseTicks: 6, checkQuorum: true, promoteLagMax: -1 };

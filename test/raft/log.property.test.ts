@@ -196,7 +196,7 @@ describe('the Raft log in memory', () => {
     expect(() => log.commitTo(3)).to.throw(RaftInvariantError);
   });
 
-  it('D15: skips the entries that a snapshot includes, and keeps the later ones', () => {
+  it('D15: marks the entries that a snapshot covers as committed and applied, and keeps the later ones', () => {
     const log = emptyLog(1000);
     log.append([entry(1, 1), entry(2, 1), entry(3, 1)]);
     log.skipTo(2);
@@ -221,7 +221,7 @@ describe('the Raft log in memory', () => {
     expect(log.persistedIndex, 'the batch in flight was of the old log').to.equal(2);
   });
 
-  it('returns at least one entry, however small the byte limit', () => {
+  it('returns at least one entry from a read, even if that entry exceeds the byte limit', () => {
     const log = emptyLog(1000);
     log.append([entry(1, 1), entry(2, 1)]);
     expect(log.entries(1, 2, 1)).to.have.length(1);

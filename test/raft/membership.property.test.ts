@@ -47,14 +47,14 @@ function quorums(membership: Membership): number[] {
   return found.filter((set) => !found.some((other) => other < set && (other & set) === other));
 }
 
-describe('a membership', () => {
+describe('a Raft membership (the voters and learners of a group)', () => {
   it('drops the removed voters when it leaves a joint configuration', () => {
     const removal = { addVoters: [], addLearners: [], remove: ids(3) };
     const joint = enterChange(createMembership(members(1, 2, 3)), removal);
     expect(joint && leaveJoint(joint)).to.deep.equal(createMembership(members(1, 2)));
   });
 
-  it('has quorums that intersect every quorum of the next membership', () => {
+  it('has quorums that intersect every quorum of the membership that follows it in a change', () => {
     fc.assert(
       fc.property(some(1), changes, (voters, wanted) => {
         const list = chain(createMembership(members(...voters)), wanted);
@@ -84,7 +84,7 @@ describe('a membership', () => {
     );
   });
 
-  it('needs a joint configuration unless only learners change', () => {
+  it('changes through a joint configuration unless only learners change', () => {
     fc.assert(
       fc.property(some(1), change, (voters, wanted) => {
         const start = createMembership(members(...voters));

@@ -21,7 +21,7 @@ const granted = { type: 'voteReply', granted: true } as const;
 
 const inTerm = (term: number): HardState => ({ term, vote: noReplica, commit: 0 });
 
-describe('paper: elections', () => {
+describe('Raft paper: elections', () => {
   describe('terms (§5.1)', () => {
     for (const role of ['follower', 'candidate', 'leader'] as const) {
       it(`a ${role} that receives a higher term becomes a follower in that term`, () => {
@@ -42,7 +42,7 @@ describe('paper: elections', () => {
       expect(member.node.status()).to.include({ term: 3, vote: noReplica, leader: noReplica });
     });
 
-    it('a member has no vote when it enters a new term', () => {
+    it('a member forgets its earlier vote when it enters a new term', () => {
       const member = new LoneMember();
       member.step(message(2, 1, vote([0, 0])));
       expect(member.node.status().vote).to.equal(2);
@@ -276,7 +276,7 @@ describe('paper: elections', () => {
       expect(member.take('preVote')[0]).to.include({ term: 2, lastIndex: 1, lastTerm: 1 });
     });
 
-    it('counts pre-votes only during the pre-vote, and votes only during the election', () => {
+    it('counts pre-vote replies only in the pre-vote phase, and real votes only in the election that follows', () => {
       const member = new LoneMember({ preVote: true });
       member.tick(20);
       for (const from of [2, 3]) member.step(message(from, 0, granted));
@@ -333,7 +333,7 @@ describe('paper: elections', () => {
     });
   });
 
-  describe('members with a leader (thesis §4.2.3)', () => {
+  describe('members that have recently heard from a leader (thesis §4.2.3)', () => {
     const hearing = (more = {}): LoneMember => {
       const member = new LoneMember({ checkQuorum: true, preVote: true, ...more });
       member.step(message(2, 1, heartbeat()));
@@ -372,7 +372,7 @@ describe('paper: elections', () => {
       expect(member.take('voteReply').filter(({ granted }) => granted)).to.have.length(1);
     });
 
-    it('D03: grant no vote for silentTicks after a restart', () => {
+    it('D03: grant no vote for a configured number of ticks after a restart', () => {
       const member = new LoneMember({ silentTicks: 10 });
       for (const body of [vote([9, 1]), preVote([9, 1])]) member.step(message(3, 2, body));
       member.tick(9);
@@ -398,7 +398,7 @@ describe('paper: elections', () => {
       ['incoming', [2]],
       ['outgoing', [4]],
     ] as const) {
-      it(`a leader in a joint configuration steps down with only the ${side} majority (§6)`, () => {
+      it(`a leader in a joint configuration steps down if it hears only from a majority of the ${side} voters (§6)`, () => {
         const membership = {
           ...voters(1, 2, 3),
           outgoing: ids(1, 4, 5),
@@ -425,7 +425,7 @@ describe('paper: elections', () => {
     });
   });
 
-  describe('D01: identity', () => {
+  describe('D01: replica ids in messages', () => {
     it('messages addressed to another replica are dropped, whatever their term', () => {
       const member = new LoneMember();
       member.step({ ...message(2, 9, heartbeat()), to: ids(7)[0] ?? noReplica });

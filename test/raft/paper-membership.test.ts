@@ -42,7 +42,7 @@ function leader(options: Partial<RaftOptions> = {}, others = [2, 3]): LoneMember
 const inForce = (member: LoneMember): ReturnType<typeof voters> =>
   member.node.status().membership.membership;
 
-describe('paper: a membership change', () => {
+describe('Raft paper: a membership change', () => {
   it('takes effect when it is appended, before it is committed (thesis §4.1)', () => {
     const member = leader();
     expect(change(member, { remove: ids(3) }).kind).to.equal('appended');
@@ -66,7 +66,7 @@ describe('paper: a membership change', () => {
     expect(member.node.status().commitIndex, 'outgoing 1 2 4').to.equal(2);
   });
 
-  it('leaves the joint configuration automatically once that is committed', () => {
+  it('leaves the joint configuration automatically once the joint entry is committed', () => {
     const member = leader();
     change(member, { remove: ids(3) });
     member.acknowledge(2, 2);
@@ -74,7 +74,7 @@ describe('paper: a membership change', () => {
     expect(member.node.status().lastIndex).to.equal(3);
   });
 
-  it('stays in the joint configuration while only earlier entries are committed', () => {
+  it('stays in the joint configuration while only entries before the joint entry are committed', () => {
     const member = leader();
     member.do((node) => node.propose(Uint8Array.of(1)));
     change(member, { remove: ids(3) });
@@ -98,7 +98,7 @@ describe('paper: a membership change', () => {
     expect(inForce(member)).to.deep.equal(voters(1, 2, 4));
   });
 
-  it('needs both majorities for an election in its joint configuration', () => {
+  it('requires majorities of both the old and the new voters to elect a leader in the joint configuration', () => {
     const joint = { ...voters(1, 2, 3), outgoing: ids(1, 4, 5), members: members(1, 2, 3, 4, 5) };
     const member = new LoneMember({}, stateWith([], { membership: joint }));
     member.do((node) => node.campaign());
@@ -151,7 +151,7 @@ describe('paper: a membership change', () => {
     });
   }
 
-  it('D01: cannot move a learner to another node by making it a voter', () => {
+  it('D01: is rejected if it promotes a learner but names a different node for that replica', () => {
     const membership = createMembership(members(1, 2), members(3));
     const member = new LoneMember({ promoteLagMax: -1 }, stateWith([], { membership }));
     member.lead([2]);
@@ -245,7 +245,7 @@ describe('paper: a membership change', () => {
     });
   });
 
-  it('throws an invariant error if the disk reports more entries than were written', () => {
+  it('a leader throws an invariant error if told that an index beyond its log was applied, persisted or compacted', () => {
     const member = leader();
     expect(() => member.node.applied(99)).to.throw(RaftInvariantError);
     expect(() => member.node.persisted({ term: 1, index: 99 })).to.throw(RaftInvariantError);

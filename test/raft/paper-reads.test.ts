@@ -33,7 +33,7 @@ function leader(more = {}): LoneMember {
   return member;
 }
 
-describe('paper: reads', () => {
+describe('Raft paper: reads, leadership transfer and snapshots', () => {
   describe('read index (thesis §6.4)', () => {
     it("R04: is available only after an entry of the leader's own term is committed", () => {
       const member = new LoneMember();
@@ -46,7 +46,7 @@ describe('paper: reads', () => {
       expect(member.take('readIndexReply')[0]).to.include({ context: 'b', refused: true });
     });
 
-    it('is confirmed when a majority acknowledges its heartbeat round', () => {
+    it('is confirmed when a majority acknowledges the heartbeats sent for the read', () => {
       const member = leader();
       expect(member.do((node) => node.readIndex('a')).kind).to.equal('pending');
       expect(member.reads).to.deep.equal([]);
@@ -54,7 +54,7 @@ describe('paper: reads', () => {
       expect(member.reads).to.deep.equal([{ context: 'a', index: 1 }]);
     });
 
-    it('is not confirmed by replies to an older or a future heartbeat round', () => {
+    it('is not confirmed by replies to heartbeats that were sent before the read, or were never sent', () => {
       const member = leader();
       member.tick(2);
       const older = roundOf(member);
@@ -82,7 +82,7 @@ describe('paper: reads', () => {
       expect(member.take('heartbeat')).to.have.length(2);
     });
 
-    it('R34: is the commit index at the start of its heartbeat round, even if confirmed late', () => {
+    it('R34: is the commit index from when the heartbeats for the read were sent, even if they are acknowledged late', () => {
       const member = leader();
       member.do((node) => node.readIndex('a'));
       const round = roundOf(member);
@@ -133,14 +133,14 @@ describe('paper: reads', () => {
       return member;
     };
 
-    it('is requested from the leader and returned under the same context', () => {
+    it('is requested from the leader and returned with the id of the request', () => {
       const member = asking();
       expect(member.take('readIndex')[0]).to.include({ to: 2, context: 'a' });
       member.answer(2, { type: 'readIndexReply', context: 'a', index: 5, refused: false });
       expect(member.reads).to.deep.equal([{ context: 'a', index: 5 }]);
     });
 
-    it('D08: ignores duplicate replies and replies with an unknown context', () => {
+    it('D08: ignores duplicate replies and replies with an unknown request id', () => {
       const member = asking();
       for (const context of ['a', 'a', 'x']) {
         member.answer(2, { type: 'readIndexReply', context, index: 5, refused: false });
@@ -165,7 +165,7 @@ describe('paper: reads', () => {
     });
   });
 
-  describe('lease (thesis §6.4.1)', () => {
+  describe('leader lease (thesis §6.4.1)', () => {
     const leased = (): LoneMember => {
       const member = leader({ leaseTicks: 6, checkQuorum: true });
       member.tick(2);
@@ -180,7 +180,7 @@ describe('paper: reads', () => {
       );
     });
 
-    it('serves reads without messages until it expires', () => {
+    it('lets the leader serve reads without contacting followers until the lease expires', () => {
       const member = leased();
       expect(member.do((node) => node.readIndex('a'))).to.deep.equal({
         kind: 'lease',
@@ -206,14 +206,14 @@ describe('paper: reads', () => {
       expect(isLeased(member)).to.equal(false);
     });
 
-    it('R30: ages while the process is paused, and is valid only in its term', () => {
+    it('R30: runs out while the process is paused, and is valid only in the term in which it was acquired', () => {
       const member = leased();
       expect(member.node.leaseValid(0)).to.equal(false);
       member.node.reportMissedTicks(6);
       expect(isLeased(member)).to.equal(false);
     });
 
-    it('D03: keeps followers from voting even after their event loop has stalled', () => {
+    it('D03: a follower refuses votes for a full election timeout of ticks, not counting ticks missed in an event-loop stall', () => {
       const member = new LoneMember({ preVote: true, checkQuorum: true });
       member.step(message(2, 1, heartbeat()));
       member.node.reportMissedTicks(100);
@@ -227,7 +227,7 @@ describe('paper: reads', () => {
       expect(member.take('preVoteReply')).to.have.length(1);
     });
 
-    it('D03: does not let an event-loop stall shorten the voting pause after a restart or time out reads', () => {
+    it('D03: ticks missed in an event-loop stall neither shorten the no-vote period after a restart nor time out pending reads', () => {
       const member = new LoneMember({ checkQuorum: true, silentTicks: 5 });
       member.node.reportMissedTicks(100);
       member.step(message(3, 1, vote([0, 0])));
@@ -240,7 +240,7 @@ describe('paper: reads', () => {
     });
 
     for (const held of ['disk', 'state machine'] as const) {
-      it(`does not treat ${held} as hung after an event-loop stall`, () => {
+      it(`a leader does not count ticks missed in an event-loop stall towards the timeout for a hung ${held}`, () => {
         const member = leader({ stalledTicksMax: 40 });
         if (held === 'disk') member.holdsPersist = true;
         else member.holdsApply = true;
@@ -255,7 +255,7 @@ describe('paper: reads', () => {
       });
     }
 
-    it('D03: is revoked for the rest of the term by TimeoutNow, even if the transfer fails', () => {
+    it('D03: is given up for the rest of the term once the leader sends TimeoutNow, even if the leadership transfer fails', () => {
       const member = leased();
       expect(member.do((node) => node.transferLeadership(replicaId(2)))).to.equal(true);
       expect(member.take('timeoutNow')).to.have.length(1);
@@ -380,7 +380,7 @@ describe('paper: reads', () => {
       expect(member.take('appendReply')[0]).to.include({ rejected: false, index: 2 });
     });
 
-    it('is answered with the commit index if it ends below that index', () => {
+    it("is not installed if its last index is below the follower's commit index, and the follower replies with that commit index", () => {
       const member = new LoneMember();
       member.step(message(2, 1, append([0, 0], [entry(1, 1), entry(2, 1)], 2)));
       member.take();
@@ -400,7 +400,7 @@ describe('paper: reads', () => {
       expect(member.node.status()).to.include({ role: 'follower', term: 1, restoring: true });
     });
 
-    it('D13, D15: is requested by a damaged member with every heartbeat until it arrives', () => {
+    it('D13, D15: is requested in every heartbeat reply by a member with a damaged state machine, until it arrives', () => {
       const member = new LoneMember({}, stateWith([1, 1], { restoring: true }));
       member.step(message(2, 1, heartbeat()));
       expect(member.take('appendReply')[0]).to.include({ rejected: true, index: 0 });

@@ -29,7 +29,7 @@ function termsOf(member: LoneMember): number[] {
   return Array.from({ length: lastIndex }, (_, at) => member.node.termAt(at + 1) ?? -1);
 }
 
-describe('paper: replication', () => {
+describe('Raft paper: log replication', () => {
   describe('a follower (figure 2, AppendEntries)', () => {
     it('rejects an append whose previous entry it lacks, and reports the end of its log', () => {
       const member = new LoneMember({}, stateWith([1, 1]));
@@ -86,13 +86,13 @@ describe('paper: replication', () => {
       expect(termsOf(member)).to.deep.equal([1, 1, 1]);
     });
 
-    it('acknowledges only the entries that the append covers', () => {
+    it('acknowledges only up to the last entry of the append, even if its own log is longer', () => {
       const member = new LoneMember({}, stateWith([1, 1, 1]));
       member.step(message(2, 2, append([1, 1], [])));
       expect(member.take('appendReply')[0]).to.include({ rejected: false, index: 1 });
     });
 
-    it('R07: commits only the entries that the append has verified', () => {
+    it("R07: commits only entries that the append has shown to match the leader's log", () => {
       const member = new LoneMember({}, stateWith([1, 1, 1]));
       member.step(message(2, 2, append([1, 1], [], 3)));
       expect(member.node.status().commitIndex).to.equal(1);
@@ -118,7 +118,7 @@ describe('paper: replication', () => {
       expect(member.node.lostAcknowledgedIndex).to.equal(9);
     });
 
-    it('R05: answers an append below its commit index with that index', () => {
+    it('R05: replies with its commit index to an append that starts below that index', () => {
       const member = new LoneMember();
       member.step(message(2, 1, append([0, 0], [entry(1, 1), entry(2, 1)], 2)));
       member.take();
@@ -177,7 +177,7 @@ describe('paper: replication', () => {
       ]);
     });
 
-    it('sends entries before its own disk has them (thesis §10.2.1), and counts itself only afterwards', () => {
+    it('sends entries before its own disk has them (thesis §10.2.1), but counts its own copy towards the quorum only once it is durable', () => {
       const member = new LoneMember();
       member.lead([2, 3]);
       member.holdsPersist = true;
@@ -287,7 +287,7 @@ describe('paper: replication', () => {
       expect(member.take('append')).to.deep.equal([]);
     });
 
-    it('sends entries fetched from disk only if they still match its log', () => {
+    it('discards entries read from disk for a follower if their terms no longer match its log, and reads them again', () => {
       const state = stateWith([1, 1, 1], { tail: [] });
       const member = new LoneMember({}, state);
       member.do((node) => node.campaign());
@@ -312,7 +312,7 @@ describe('paper: replication', () => {
       expect(member.take('append')[0]).to.include({ prevIndex: 0 });
     });
 
-    it('limits uncommitted bytes, but always accepts a single entry', () => {
+    it('rejects proposals beyond the limit of uncommitted bytes, and accepts them again after a commit', () => {
       const member = new LoneMember({ uncommittedBytesMax: 100 });
       member.lead([2, 3]);
       const propose = (): string => {
@@ -349,7 +349,7 @@ describe('paper: replication', () => {
     }
   });
 
-  describe('restart', () => {
+  describe('a restarted member', () => {
     it('keeps the term, vote, log and applied index', () => {
       const membership = voters(1, 2, 3);
       const hardState = { term: 4, vote: replicaId(2), commit: 1 };
@@ -382,13 +382,13 @@ describe('paper: replication', () => {
       expect(member.applied.map(({ index }) => index)).to.deep.equal([2, 3]);
     });
 
-    it('D15: adopts the term of the last log entry if the hard state is behind it', () => {
+    it('D15: adopts the term of its last log entry if its persisted term is lower', () => {
       const hardState = { term: 1, vote: replicaId(1), commit: 0 };
       const member = new LoneMember({}, stateWith([1, 3], { hardState }));
       expect(member.node.status()).to.include({ term: 3, vote: 0 });
     });
 
-    it('D13: treats a state machine that is behind the start of its log as damaged', () => {
+    it('D13: treats its state machine as damaged if the applied index is below the start of its log', () => {
       const base = {
         firstIndex: 5,
         lastIndex: 4,
@@ -406,7 +406,7 @@ describe('paper: replication', () => {
     });
   });
 
-  describe('invalid input', () => {
+  describe('an invalid Raft message', () => {
     const flawed = (body: object): unknown => ({ from: 2, to: 1, term: 1, ...body });
     const rows: readonly (readonly [string, unknown])[] = [
       ['an unknown type', flawed({ type: 'gossip' })],
@@ -448,7 +448,7 @@ describe('paper: replication', () => {
       ['an empty context', flawed({ type: 'readIndex', context: '' })],
     ];
     for (const [name, input] of rows) {
-      it(`is dropped and counted, and changes nothing: ${name}`, () => {
+      it(`is dropped and counted as dropped, and changes no state: ${name}`, () => {
         const member = new LoneMember();
         const before = member.node.status();
         member.step(input as Parameters<LoneMember['step']>[0]);

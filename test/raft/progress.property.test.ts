@@ -25,7 +25,7 @@ const step = fc.oneof(
   { weight: 1, arbitrary: fc.constant({ kind: 'snapshot' } as const) },
 );
 
-describe('the progress of a follower', () => {
+describe("a leader's record of the replication progress of a follower", () => {
   it('never lowers the match index, probes above it, and respects the in-flight limits', () => {
     fc.assert(
       fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
@@ -81,7 +81,7 @@ describe('the progress of a follower', () => {
     );
   });
 
-  it('pauses while a probe or a disk fetch is in flight', () => {
+  it('pauses sending while a probing append or a disk read for that follower is outstanding', () => {
     const peer = new Progress(replicaId(2), 5, false);
     peer.recordSent(5, 10);
     expect(peer.isPaused(messagesMax, bytesMax)).to.equal(true);

@@ -29,7 +29,7 @@ function leader(more: Partial<RaftOptions> = {}): LoneMember {
   return member;
 }
 
-describe('a raw node', () => {
+describe('RawNode (the Raft algorithm without I/O)', () => {
   describe('construction', () => {
     const impossible: readonly (readonly [string, Partial<RaftOptions>])[] = [
       ['refuses heartbeats that are not more frequent than elections', { heartbeatTicks: 10 }],
@@ -64,13 +64,13 @@ describe('a raw node', () => {
       });
     }
 
-    it('D15: keeps its log after a crash during a snapshot installation, and has no vote in that term', () => {
+    it('D15: adopts the term of its last entry, without a vote, if a crash during a snapshot installation left an older persisted term', () => {
       const state = stateWith([3, 3], { hardState: { term: 2, vote: replicaId(2), commit: 0 } });
       const { node } = new LoneMember({}, state);
       expect(node.status()).to.include({ term: 3, vote: noReplica, lastIndex: 2 });
     });
 
-    it('waits for its first append if it knows no members yet', () => {
+    it('stays silent if it knows no members yet, and accepts the first append from a leader', () => {
       const member = new LoneMember({}, newGroupState(createMembership([])));
       member.tick(100);
       expect(member.take()).to.deep.equal([]);
@@ -79,7 +79,7 @@ describe('a raw node', () => {
     });
   });
 
-  describe('a Ready', () => {
+  describe('a Ready (a batch of writes, messages and entries to apply for the caller)', () => {
     it('is available only when there is work, and hands that work over once', () => {
       const node = new RawNode({ ...usualOptions, id: replicaId(1) }, stateWith([]));
       expect(node.hasReady()).to.equal(false);
@@ -90,7 +90,7 @@ describe('a raw node', () => {
       expect(node.hasReady(), 'the batch is out').to.equal(false);
     });
 
-    it('has one persist batch in flight at a time, while other output continues (thesis §10.2.1)', () => {
+    it('contains no second disk write while one is in flight, but still contains other work (thesis §10.2.1)', () => {
       const member = leader();
       member.holdsPersist = true;
       member.do((node) => node.propose(payload));
@@ -115,7 +115,7 @@ describe('a raw node', () => {
       expect(member.batch?.entries).to.have.length(5);
     });
 
-    it('does not persist a hard state in which only the commit index has changed', () => {
+    it('requests no disk write if only the commit index has changed', () => {
       const member = new LoneMember();
       member.step(message(2, 1, append([0, 0], [entry(1, 1)])));
       member.holdsPersist = true;
@@ -169,8 +169,8 @@ describe('a raw node', () => {
     });
   });
 
-  describe('completions', () => {
-    it('are accepted only for work that was handed out', () => {
+  describe("the caller's reports of completed I/O", () => {
+    it('throw an invariant error for work that was never requested', () => {
       const { node } = leader();
       expect(() => node.persisted(undefined)).to.throw(RaftInvariantError);
       expect(() => node.applied(2)).to.throw(RaftInvariantError);
@@ -179,7 +179,7 @@ describe('a raw node', () => {
       expect(() => node.reportMissedTicks(0.5)).to.throw(RaftInvariantError);
     });
 
-    it('D12: throw an invariant error if entries to apply are not on disk', () => {
+    it('D12: throw an invariant error if a disk read returns none of the committed entries to apply', () => {
       const hardState = { term: 1, vote: noReplica, commit: 2 };
       const member = new LoneMember({}, stateWith([1, 1], { tail: [], hardState }));
       member.do(() => undefined);
@@ -188,7 +188,7 @@ describe('a raw node', () => {
       expect(() => member.node.entriesFetched(fetch, [])).to.throw(RaftInvariantError);
     });
 
-    it('are ignored if they are stale', () => {
+    it('change nothing if they concern a snapshot, disk read or peer that the node is not waiting for', () => {
       const member = leader();
       const { node } = member;
       const before = node.status();
@@ -201,8 +201,8 @@ describe('a raw node', () => {
     });
   });
 
-  describe('its results and status', () => {
-    it('include a snapshot message only while it is leader, and only in its current term', () => {
+  describe('return values', () => {
+    it('a leader creates a snapshot message with its current term, and a deposed leader creates none', () => {
       const membership = { index: 0, membership: voters(1, 2, 3) };
       const snapshot = { index: 1, term: 1, membership };
       const member = leader();
@@ -214,7 +214,7 @@ describe('a raw node', () => {
       expect(member.node.createSnapshotMessage(replicaId(3), snapshot)).to.equal(undefined);
     });
 
-    it('name the leader when a follower rejects a membership change or transfer', () => {
+    it('a follower rejects a leadership transfer, and rejects a membership change with the id of the leader', () => {
       const member = new LoneMember();
       member.step(message(2, 1, heartbeat()));
       const change = { basedOn: 0, addVoters: members(4), addLearners: [], remove: [] };
@@ -227,7 +227,7 @@ describe('a raw node', () => {
       expect(member.node.membershipAt(0)).to.deep.equal(member.node.membership);
     });
 
-    it('are copies that later state changes do not affect', () => {
+    it('the status is a copy that later state changes do not affect', () => {
       const member = leader();
       const before = member.node.status();
       const { lastIndex, dropped } = structuredClone(before);

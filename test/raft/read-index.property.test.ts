@@ -26,7 +26,7 @@ interface Asked {
   index: number;
 }
 
-describe('the heartbeat rounds of reads (thesis §6.4)', () => {
+describe('the heartbeat rounds that confirm leadership for reads (thesis §6.4)', () => {
   it('R34: complete each read once, in order, with the commit index of its own round', () => {
     fc.assert(
       fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
@@ -66,13 +66,13 @@ describe('the heartbeat rounds of reads (thesis §6.4)', () => {
   });
 });
 
-describe('the lease (thesis §6.4.1)', () => {
+describe('the leader lease (thesis §6.4.1)', () => {
   const events = fc.array(
     fc.record({ waits: fc.nat(4), confirms: fc.option(fc.nat(4), { nil: undefined }) }),
     { maxLength: 40 },
   );
 
-  it('R32: expires exactly leaseTicks after the newest confirmed heartbeat round was sent', () => {
+  it('R32: expires exactly one lease duration after the newest heartbeat round that a majority acknowledged was sent', () => {
     fc.assert(
       fc.property(fc.integer({ min: 0, max: 9 }), events, (leaseTicks, taken) => {
         const lease = new Lease(leaseTicks);

@@ -132,8 +132,8 @@ const tickBy =
   (member) =>
     member.tick(count);
 
-describe('input from other nodes', () => {
-  it('never throws or violates an invariant, whatever the message type and order', () => {
+describe('arbitrary Raft messages from other nodes', () => {
+  it('never make the receiver throw or violate an invariant, whatever their type and order', () => {
     const options = fc.record({ preVote: boolean, checkQuorum: boolean });
     fc.assert(
       fc.property(options, fc.array(act, { minLength: 5, maxLength: 60 }), (more, acts) => {

@@ -16,7 +16,7 @@ function simulate(...flags: readonly string[]): Promise<{ stdout: string }> {
   return run(process.execPath, [...process.execArgv, command, ...flags]);
 }
 
-describe('the simulation of one group', () => {
+describe('the fault simulation of one Raft group', () => {
   it('keeps every invariant through 500 seeds that together inject every kind of fault', async function () {
     this.timeout(300_000);
     const { stdout } = await simulate('--seeds', '500', '--workers', '2');

@@ -20,7 +20,7 @@ function breakTheCore(): () => void {
   };
 }
 
-describe('the report of a failed seed', () => {
+describe('the report of a failed simulation run', () => {
   it('contains the end of the trace, the reason, and the command that reproduces the failure', async () => {
     const mend = breakTheCore();
     try {

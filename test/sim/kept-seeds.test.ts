@@ -4,7 +4,7 @@ import { keptSeeds } from './kept-seeds.js';
 import { nodeKind } from './kinds.js';
 import { runNodeSim } from './node/node-sim.js';
 
-describe('a regression seed that once found a bug', function () {
+describe('a simulation seed that once found a bug', function () {
   this.timeout(60_000);
 
   for (const { seed, found } of keptSeeds('seeds.txt'))

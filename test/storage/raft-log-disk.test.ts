@@ -9,8 +9,8 @@ import { segmentSizes } from '../../src/node/infrastructure.js';
 
 const intMax = 2 ** 31 - 1;
 
-describe('the disk of the Raft log', () => {
-  it('reads a segment of more than 2 GiB, which needs several calls', async () => {
+describe('the file access of the Raft log', () => {
+  it('reads a segment file of more than 2 GiB completely, by using several read calls', async () => {
     const directory = fs.mkdtempSync(join(tmpdir(), 'quorate-disk-'));
     const lengths: number[] = [];
     const read = mock.method(fs, 'read', (...args: unknown[]) => {

@@ -60,7 +60,7 @@ describe("a failure of the Raft log's disk", () => {
     expect(writes, 'writes after the failed one').to.have.length(1);
   });
 
-  it('R45: makes recovery rewrite the bytes of a failed sync', async () => {
+  it('R45: loses no recovered entry in a later power failure, because recovery rewrites the bytes whose sync failed', async () => {
     const disk = new SimulatedDisk();
     const { log, failures } = await openLog(disk);
     await createGroup(log, 1);
@@ -163,7 +163,7 @@ describe("a failure of the Raft log's disk", () => {
     await log.close();
   });
 
-  it('closes the files only after the write in progress', async () => {
+  it('makes the log close its files only after the write in progress has ended', async () => {
     const disk = new SimulatedDisk();
     const { log, failures } = await openLog(disk);
     await createGroup(log, 1);

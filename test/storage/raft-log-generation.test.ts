@@ -11,8 +11,8 @@ import {
 } from './raft-log/fixture.js';
 import { SimulatedDisk } from './raft-log/simulated-disk.js';
 
-describe('D07: the generation in the Raft log', () => {
-  it('survives a restart, even when only the checkpoint of a later segment holds it', async () => {
+describe("D07: a group's generation (its count of forced recoveries) in the Raft log", () => {
+  it('survives a restart, even after compaction of the entries that it was written with', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 1_000 });
     await createGroup(log, 1);

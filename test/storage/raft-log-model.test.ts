@@ -205,7 +205,7 @@ async function run(seed: number): Promise<void> {
   }
 }
 
-describe('the Raft log and its model', () => {
+describe('the Raft log and a simple reference model of it', () => {
   it(`R02 R43 D11: agree after ${seeds} random histories: no acknowledged entry is lost, none is invented`, async function () {
     this.timeout(60_000);
     for (let seed = firstSeed; seed < firstSeed + seeds; seed++) {
@@ -217,7 +217,7 @@ describe('the Raft log and its model', () => {
     }
   });
 
-  it('encounter every kind of fault often enough in the random histories', () => {
+  it('are exposed to every kind of fault at least 10 times by the random histories', () => {
     if (seeds === 1 || !isFullSize) return;
     for (const [what, times] of Object.entries(met)) expect(times, what).to.be.at.least(10);
   });

@@ -91,7 +91,7 @@ function addWrite(disk: SimulatedDisk, record: LogRecord, version?: number): voi
   disk.place(first, Buffer.concat([bytes, added]));
 }
 
-describe('the recovery of the Raft log', () => {
+describe('the recovery of the Raft log from its segment files', () => {
   it('R43 torn tail: resumes from the last complete write after a truncation at any byte', async () => {
     const { disk, starts } = await oneSegment(6);
     const bytes = Buffer.from(disk.bytesOf(first));
@@ -184,7 +184,7 @@ describe('the recovery of the Raft log', () => {
     expect((await damageOf(disk)).offset).to.equal(start);
   });
 
-  it('D11: keeps the complete frames before a torn one in the same write', async () => {
+  it('D11: keeps the complete records before a torn one in the same write', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     for (const id of [1, 2]) await createGroup(log, id);
@@ -200,7 +200,7 @@ describe('the recovery of the Raft log', () => {
     expect(texts(last?.tail ?? [])).to.deep.equal(['1:7:1:7.1']);
   });
 
-  it('R44: reports corruption at the end of a sealed segment', async () => {
+  it('R44: reports corruption at the end of a segment that is no longer the newest', async () => {
     const disk = await manySegments(40);
     const sealed = disk.paths()[1] ?? '';
     const bytes = disk.bytesOf(sealed);
@@ -210,7 +210,7 @@ describe('the recovery of the Raft log', () => {
     expect(error.reason).to.include('sealed segment');
   });
 
-  it('rejects a truncated sealed segment, even if it ends between two frames', async () => {
+  it('rejects a truncated older segment, even if it ends exactly between two records', async () => {
     const disk = await manySegments(40);
     const sealed = disk.paths()[1] ?? '';
     const last = scanSegment(disk.bytesOf(sealed), 2).frames.at(-1)?.offset ?? 0;
@@ -220,7 +220,7 @@ describe('the recovery of the Raft log', () => {
     expect(error.reason).to.match(/write \d+ .*after write \d+/);
   });
 
-  it('rejects a sealed segment that lost a frame in the middle of its last write', async () => {
+  it('rejects an older segment that lost a record in the middle of its last write', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 1_000 });
     for (const id of [1, 2]) await createGroup(log, id);
@@ -287,7 +287,7 @@ describe('the recovery of the Raft log', () => {
     expect((await damageOf(disk)).reason).to.equal('group 1 is replica 1, not 2');
   });
 
-  it('D16: rejects a valid frame of another format version instead of truncating it', async () => {
+  it('D16: fails on an intact record of another format version instead of truncating the log there', async () => {
     const { disk } = await oneSegment(3);
     addWrite(disk, { kind: 'closed' }, 1);
     expect((await damageOf(disk)).reason).to.equal('format version 1; this binary reads 3');

@@ -53,7 +53,7 @@ function relocationsOn(disk: SimulatedDisk): number {
   return frames.filter(({ kind }) => kind === RecordKind.relocation).length;
 }
 
-describe('the segments of the Raft log', () => {
+describe('the segment files of the Raft log, which all groups of a node share', () => {
   it('are deleted after compaction, oldest first, each durably before the next', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 1_000 });
@@ -102,7 +102,7 @@ describe('the segments of the Raft log', () => {
     await segmentsAtMost(log, 2);
   });
 
-  it('D10: stay limited in number behind a lagging group, which loses no entry', async () => {
+  it('D10: stay bounded in number while one group never compacts its log, and that group loses no entry', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 2_000, heldSegmentsMax: 3 });
     await createGroup(log, 1);
@@ -123,7 +123,7 @@ describe('the segments of the Raft log', () => {
     expect(texts(again.recovered[0]?.tail ?? [])).to.deep.equal(texts(commands(1, 8, 1)));
   });
 
-  it('D10: stay few with the default size ratios, even if one old entry is still needed', async () => {
+  it('D10: number at most 5 with the default size ratios, even if one old entry is still needed', async () => {
     const disk = new SimulatedDisk();
     // Scale down the segment size and the retained log size, keeping their default ratio.
     const { log } = await openLog(disk, segmentSizes({ segmentMib: 1 / 256, logKeptMib: 1 / 512 }));
@@ -139,7 +139,7 @@ describe('the segments of the Raft log', () => {
     expect(texts(await readAll(log, 1))).to.deep.equal(texts([command(1, 1)]));
   });
 
-  it('D10: hold relocated entries that do not truncate newer entries on recovery', async () => {
+  it('D10: recover the newer entries of a group even if its older entries were later copied to a new segment', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 2_000, heldSegmentsMax: 2 });
     await createGroup(log, 1);
@@ -166,7 +166,7 @@ describe('the segments of the Raft log', () => {
     );
   });
 
-  it('D10: lose no entry in a power failure at any step of a relocation', async () => {
+  it('D10: lose no entry in a power failure at any step of copying still-needed entries out of an old segment', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 2_000, heldSegmentsMax: 2 });
     await createGroup(log, 1);
@@ -190,7 +190,7 @@ describe('the segments of the Raft log', () => {
     }
   });
 
-  it('D10: are deleted only when the relocated copy is durable', async () => {
+  it('D10: are deleted only once the copy of their still-needed entries in a newer segment is durable', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 2_000, heldSegmentsMax: 1 });
     await createGroup(log, 1);
@@ -219,7 +219,7 @@ describe('the segments of the Raft log', () => {
     expect(relocations).to.be.above(0);
   });
 
-  it('are relocated at a cost of about one copied byte for each freed byte', async () => {
+  it('are freed by copying their still-needed entries forward, at about one copied byte per freed byte', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 4_000, heldSegmentsMax: 1 });
     for (const id of [1, 2]) await createGroup(log, id);

@@ -18,8 +18,8 @@ async function later(microtasks: number): Promise<void> {
   for (let n = 0; n < microtasks; n++) await Promise.resolve();
 }
 
-describe('the Raft log with its real scheduler', () => {
-  it('writes an append that arrives any number of microtasks after a completion', async () => {
+describe('the write scheduling of the Raft log', () => {
+  it('never misses an append that arrives a few microtasks after the previous append has completed', async () => {
     const disk = new SimulatedDisk();
     const log = await RaftLog.open(options, { disk: disk.mount(), schedule: queueMicrotask });
     await createGroup(log, 1);

@@ -23,7 +23,7 @@ async function written(disk: SimulatedDisk, count: number): Promise<OpenLog['log
 const bytesOn = (disk: SimulatedDisk): number =>
   disk.paths().reduce((sum, path) => sum + disk.bytesOf(path).length, 0);
 
-describe('the preallocated zeros of the Raft log', () => {
+describe('the zero bytes that the Raft log preallocates at the end of its file', () => {
   it('are overwritten by the next writes, and truncated when the log is closed', async () => {
     const disk = new SimulatedDisk(64);
     const log = await written(disk, 80);

@@ -53,7 +53,7 @@ describe('the Raft log', () => {
     expect(texts(found?.tail ?? [])[1]).to.equal('2:2:1:2.2');
   });
 
-  it('replaces entries from the first appended index on', async () => {
+  it('replaces the existing entries from that index on when an append starts at an index that it already has', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1);
@@ -70,7 +70,7 @@ describe('the Raft log', () => {
     expect(found?.memberships.map((at) => at.index)).to.deep.equal([0]);
   });
 
-  it('reads ranges within a frame and across frames, up to a byte limit', async () => {
+  it('reads a range of entries from one or several on-disk records, up to a byte limit', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1);
@@ -104,7 +104,7 @@ describe('the Raft log', () => {
     expect(keptBytes).to.be.at.most(3 * 8_192);
   });
 
-  it('frees the recovered state on request', async () => {
+  it('drops its in-memory copy of the state recovered at startup when the caller releases it', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1);
@@ -115,7 +115,7 @@ describe('the Raft log', () => {
     expect(again.recovered).to.deep.equal([]);
   });
 
-  it('waits for an overlapping write in flight before it reads', async () => {
+  it('delays a read until a write in flight to the same entries has finished', async () => {
     const { log } = await openLog(new SimulatedDisk());
     await createGroup(log, 1);
     log.append({ group: group(1), entries: commands(1, 3, 1) }, () => undefined);
@@ -191,7 +191,7 @@ describe('the Raft log', () => {
     for (const { bytes } of writes) expect(bytes).to.be.below(6_000_000);
   });
 
-  it('splits a large append into frames, so that reading one entry is cheap', async () => {
+  it('splits a large append into several on-disk records, so that reading one entry is cheap', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk, { segmentBytes: 2 ** 30 });
     await createGroup(log, 1);
@@ -211,7 +211,7 @@ describe('the Raft log', () => {
     expect(found?.tail.map((entry) => entry.index)).to.deep.equal([38, 39, 40]);
   });
 
-  it('D13: stores the durable applied index with the compaction', async () => {
+  it("D13: persists the state machine's durable applied index with a compaction, and refuses to compact beyond that index", async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1);
@@ -231,7 +231,7 @@ describe('the Raft log', () => {
     expect(found?.tail.map((entry) => entry.index)).to.deep.equal([7, 8, 9]);
   });
 
-  it('D15: is empty after a reset, and starts after the snapshot index', async () => {
+  it('D15: is empty after a reset to a snapshot, and continues after the snapshot index', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1);
@@ -251,7 +251,7 @@ describe('the Raft log', () => {
     expect(texts(found?.tail ?? [])).to.deep.equal(['101:6:1:6.101']);
   });
 
-  it('D01: never recreates a removed replica, and starts its successor with an empty log', async () => {
+  it('D01: never recreates a removed replica, and gives a new replica of the same group an empty log', async () => {
     const disk = new SimulatedDisk();
     const { log } = await openLog(disk);
     await createGroup(log, 1, 5);

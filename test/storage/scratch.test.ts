@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { MemoryEngine, allocateScratch } from '../../storage/index.js';
 
-describe('scratch buffers', () => {
+describe('scratch buffers (short-lived slices of a shared allocation)', () => {
   it('never overlap, at any size', () => {
     const sizes = Array.from({ length: 250 }, (_, n) => (n * 1237) % 10_000);
     const pieces = sizes.map((size, n) => allocateScratch(size).fill(n));
@@ -9,7 +9,7 @@ describe('scratch buffers', () => {
       expect(pieces[n]?.equals(Buffer.alloc(size, n)), `piece ${n}`).to.equal(true);
   });
 
-  it('are copied, not retained, by the memory engine', async () => {
+  it('are copied by the in-memory storage engine, so that a stored value does not keep the shared allocation alive', async () => {
     const [engine, piece] = [new MemoryEngine(), allocateScratch(8).fill(1)];
     const batch = engine.batch();
     batch.put(piece, piece);

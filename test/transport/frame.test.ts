@@ -43,7 +43,7 @@ const asSent = ({ kind, body }: Frame | Sent): { kind: number; body: string } =>
   body: Buffer.from(body).toString('hex'),
 });
 
-describe('frames', () => {
+describe('frames of the node-to-node protocol', () => {
   it('are parsed as they were written, however the stream is split', () => {
     fc.assert(
       fc.property(anyFrames, anySizes, (frames, sizes) => {
@@ -108,7 +108,7 @@ describe('frames', () => {
     }
   });
 
-  it('may be longer as soon as the limit is raised, even within one chunk', () => {
+  it('are checked against a raised size limit at once, even if they arrived in the chunk that raised it', () => {
     const parser = new FrameParser(100);
     const stream = streamOf([
       { kind: FrameKind.hello, body: Buffer.alloc(50) },

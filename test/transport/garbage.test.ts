@@ -6,7 +6,7 @@ import { FrameKind, encodeFrame } from '../../src/transport/frame.js';
 import { SimRandom } from '../sim/random.js';
 import { host, numbered, openSockets, Stage, until, type TestNode } from './fixture.js';
 
-describe('invalid data on the peer port', () => {
+describe('invalid input on the node-to-node port', () => {
   let stage = new Stage();
   beforeEach(() => {
     stage = new Stage();
@@ -57,7 +57,7 @@ describe('invalid data on the peer port', () => {
     expect(node.figure('bytesIn')).to.equal(8);
   });
 
-  it('holds at most 256 sockets for silent unidentified connections, and peers can still connect', async () => {
+  it('ties up at most 256 sockets with connections that never send a handshake, and real peers can still connect', async () => {
     const two = await stage.node(2, { peers: { 1: 1 }, limits: { handshakeMsMax: 60_000 } });
     const strangers = await Promise.all(Array.from({ length: 400 }, () => stage.rawPeer(two.port)));
     const open = (): number => strangers.filter(({ closed }) => !closed).length;
@@ -72,7 +72,7 @@ describe('invalid data on the peer port', () => {
     expect(one.receiver.breaks).to.equal(0);
   });
 
-  it('is dropped or closes the connection if a known peer sends it in valid frames', async () => {
+  it('from an identified peer, inside well-formed frames, is dropped or closes the connection', async () => {
     const seed = 4711;
     const random = new SimRandom(seed);
     const node = await stage.node(1, { peers: { 2: 1 } });

@@ -217,7 +217,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     });
   }
 
-  it('also tries the address from the command line, in case all nodes have moved', async () => {
+  it('reaches a peer at its command-line address if the address recorded in the cluster does not answer', async () => {
     const fake = await stage.fakePeer();
     const node = await stage.node(1, { peers: { 2: 1 }, startPeers: { 2: fake.port } });
     await until('it is connected', () => node.isConnected(2));
@@ -244,7 +244,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     expect(node.receiver.connections).to.deep.equal([]);
   });
 
-  it('closes a connection whose first frame is not a hello', async () => {
+  it('closes a connection whose first frame is not a handshake request', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
     const peer = await stage.rawPeer(node.port);
     peer.send(FrameKind.messages, Buffer.from([1]));

@@ -6,14 +6,14 @@ import { Stage, until, type TestNode } from './fixture.js';
 const tooOld = (node: TestNode): readonly string[] =>
   node.lines.filter(({ text }) => text.includes('TOO_OLD')).map(({ text }) => text);
 
-describe('D16: the cluster level between nodes', () => {
+describe('D16: the cluster level (the feature version that all nodes must support) in handshakes', () => {
   let stage = new Stage();
   beforeEach(() => {
     stage = new Stage();
   });
   afterEach(() => stage.close());
 
-  it('defaults to the first level for a binary that reports none', async () => {
+  it('a peer that reports no level is assumed to support only the lowest one', async () => {
     const fake = await stage.fakePeer();
     const node = await stage.node(1, { peers: { 2: fake.port } });
     await until('it is connected', () => node.isConnected(2));
@@ -23,7 +23,7 @@ describe('D16: the cluster level between nodes', () => {
     expect(await peer.reply()).to.include({ accepted: true, level: supportedClusterLevel });
   });
 
-  it('rejects a binary that does not support it with TOO_OLD, before storing its identity', async () => {
+  it('a peer that supports only a lower level is rejected with TOO_OLD, and its identity is not stored', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
     node.transport.updatePeers(node.addresses, 4);
     for (const level of [undefined, 3]) {
@@ -39,7 +39,7 @@ describe('D16: the cluster level between nodes', () => {
     expect(await peer.reply()).to.include({ accepted: true });
   });
 
-  it('disconnects only the peers with old binaries when it is raised', async () => {
+  it('raising the level disconnects only the peers that do not support the new one', async () => {
     const [one, two] = await stage.pair();
     const old = await stage.fakePeer();
     one.addresses.set(two.id, { host: '127.0.0.1', port: two.port });

@@ -75,13 +75,13 @@ describe('an encoded Raft message', () => {
     );
   });
 
-  it('decodes to safe integers or throws MalformedMessage if it is random bytes', () => {
+  it('replaced by random bytes either throws MalformedMessage or decodes with all numbers as safe integers', () => {
     fc.assert(fc.property(fc.uint8Array({ maxLength: 200 }), expectTypedErrorOrSafe), {
       numRuns: 500,
     });
   });
 
-  it('decodes to safe integers or throws MalformedMessage if only its version and type are valid', () => {
+  it('with random bytes after a valid version and type either throws MalformedMessage or decodes with all numbers as safe integers', () => {
     const body = fc.uint8Array({ maxLength: 300 });
     fc.assert(
       fc.property(fc.integer({ min: 0, max: 13 }), body, (type, bytes) => {
@@ -91,7 +91,7 @@ describe('an encoded Raft message', () => {
     );
   });
 
-  it('decodes to safe integers or throws MalformedMessage if any bytes are corrupted', () => {
+  it('with corrupted bytes either throws MalformedMessage or decodes with all numbers as safe integers', () => {
     const change = fc.record({ at: fc.nat(), byte: fc.integer({ min: 0, max: 255 }) });
     fc.assert(
       fc.property(

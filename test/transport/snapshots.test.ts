@@ -195,7 +195,7 @@ describe('a snapshot over TCP', () => {
     expect(reason).to.include('no progress for 600 ms');
   });
 
-  it('may take longer than the stall timeout to install once it has arrived', async () => {
+  it('does not time out as stalled while the receiver installs it, after all bytes have arrived', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
     const peer = await stage.rawPeer(node.port);
     peer.hello({ purpose: 'snapshot' });
@@ -212,7 +212,7 @@ describe('a snapshot over TCP', () => {
     expect(peer.frames.map(({ kind }) => kind)).to.deep.equal([FrameKind.hello, FrameKind.verdict]);
   });
 
-  it('can be rejected at any point, and leaves no socket open', async () => {
+  it('can be rejected by its receiver at any point of the transfer, and leaves no socket open', async () => {
     const [one, two] = await stage.pair({ snapshotStallMsMax: 60_000 });
     const before = openSockets();
     const source = new Source(400);

@@ -18,7 +18,7 @@ import {
   type TestNode,
 } from './fixture.js';
 
-describe('the transport over TCP', () => {
+describe('the node-to-node transport over TCP', () => {
   let stage = new Stage();
   beforeEach(() => {
     stage = new Stage();
@@ -83,7 +83,7 @@ describe('the transport over TCP', () => {
       expect(node.figure('framesOut')).to.equal(0);
     });
 
-    it('wait in a bounded queue if the peer does not read, and are dropped beyond it', async () => {
+    it('wait in a bounded queue if the peer does not read, and are dropped once the queue is full', async () => {
       const queueBytesMax = 2 * MiB;
       const [node, fake] = await withFakePeer({
         limits: { queueBytesMax, pingEveryMs: 1000, silenceMsMax: 60_000 },
@@ -127,7 +127,7 @@ describe('the transport over TCP', () => {
     });
   });
 
-  it('report a nearly full disk to peers, and assume free space for peers that report nothing', async () => {
+  it('tell peers when the disk is nearly full, and a peer that reports nothing is assumed to have free space', async () => {
     const [one, two] = await stage.pair();
     two.transport.isDiskFull = true;
     await until('node 1 knows', () => one.transport.isDiskFullAt(two.id));
@@ -157,7 +157,7 @@ describe('the transport over TCP', () => {
     expect(one.transport.peers()[0]?.ledShards).to.deep.equal([]);
   });
 
-  describe('a peer connection that breaks', () => {
+  describe('a connection to a peer', () => {
     it('is restored after a restart of the peer, and carries messages again', async () => {
       const [one, two] = await stage.pair();
       const { port } = two;
@@ -194,7 +194,7 @@ describe('the transport over TCP', () => {
       expect(new Set(pauses).size).to.be.above(3);
     });
 
-    it('is closed on a flipped bit, and delivers no corrupt message before or after', async () => {
+    it('is closed if a bit flips in transit, and delivers no corrupt message before or after', async () => {
       const two = await stage.node(2, { peers: { 1: 1 } });
       const wire = await stage.wire(() => two.port);
       const one = await stage.node(1, { peers: { 2: wire.port } });
@@ -232,7 +232,7 @@ describe('the transport over TCP', () => {
       expect(two.figure('malformed')).to.be.above(0);
     });
 
-    it('is detected if it is half open', async () => {
+    it('is closed and reopened if the peer falls silent without closing it (half open)', async () => {
       const two = await stage.node(2, { peers: { 1: 1 } });
       const wire = await stage.wire(() => two.port);
       const one = await stage.node(1, { peers: { 2: wire.port } });
@@ -248,7 +248,7 @@ describe('the transport over TCP', () => {
       await until('messages arrive', () => two.receiver.messages.length === 1);
     });
 
-    it('leaves no socket open at the listening end', async () => {
+    it('is closed by the accepting node if the connecting peer falls silent after the handshake', async () => {
       const node = await stage.node(1, { peers: { 2: 1 } });
       const peer = await stage.rawPeer(node.port);
       peer.hello();
@@ -275,7 +275,7 @@ describe('the transport over TCP', () => {
       await until('it is cut', () => node.receiver.breaks === 1);
     });
 
-    it('is not considered dead while the peer is still receiving bytes', async () => {
+    it('stays open despite unanswered pings as long as the peer keeps reading queued data', async () => {
       const clock = new ManualClock();
       const [node, fake] = await withFakePeer({ clock });
       fake.answers = false;
@@ -302,7 +302,7 @@ describe('the transport over TCP', () => {
     }).timeout(10_000);
   });
 
-  describe('a transport', () => {
+  describe('a transport instance', () => {
     it('names the address and the remedy if its port is in use', async () => {
       const taken = createServer();
       await new Promise<void>((resolve) => taken.listen(0, host, resolve));
@@ -317,7 +317,7 @@ describe('the transport over TCP', () => {
       await new Promise((resolve) => taken.close(resolve));
     });
 
-    it('lets an exception from its receiver crash the process', async () => {
+    it('does not swallow an exception from its message handler, so that the process crashes', async () => {
       const [one, two] = await stage.pair();
       const bug = new Error('invariant broken');
       two.receiver.onFrame = () => {

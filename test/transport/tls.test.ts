@@ -49,7 +49,7 @@ describe('the transport with TLS', () => {
     expect(errors).to.deep.equal([]);
   });
 
-  it('logs the problem once if the certificates are incompatible', async () => {
+  it('logs the TLS error only once if the certificates of two nodes are incompatible', async () => {
     const attempts = ([, other]: readonly TestNode[]): boolean =>
       (other?.lines.filter(({ text }) => text.startsWith('peer connection failed')).length ?? 0) >
       3;

@@ -3,7 +3,7 @@ import { Backups, planOfBackups, type BackupTally } from './backups.js';
 import { runNodeScript } from './node-sim.js';
 
 describe('backups of a live cluster', () => {
-  it('are causally consistent across shards while slots, pins and leaders move', async function () {
+  it('are causally consistent across shards while leaders change, and hash slots and individually placed keys move between shards', async function () {
     this.timeout(60_000);
     const tally: BackupTally = { taken: 0, refused: 0, writes: 0, pins: 0 };
     const wanted = 12;

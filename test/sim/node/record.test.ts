@@ -94,7 +94,7 @@ const impossible: Readonly<Record<string, () => Told>> = {
       .add('delete', { from: 6, to: 9, key: '{a}del', ending: 'refused' }),
 };
 
-describe('the history check in the simulation of whole nodes', () => {
+describe('the linearizability check of client histories in the cluster simulation', () => {
   for (const [what, told] of Object.entries(possible))
     it(`accepts ${what}`, () => {
       const { record } = told();
@@ -107,7 +107,7 @@ describe('the history check in the simulation of whole nodes', () => {
       expect(() => linearized(told().record)).to.throw(HistoryBroken, 'not linearizable');
     });
 
-  it('detects a stale read, a lost write, and a failed write that took effect, by their revisions', () => {
+  it('uses revision numbers to detect a stale read, a lost write, and a failed write that took effect', () => {
     const written = new Told()
       .add('put', { from: 0, to: 5, value: 'x', revision: 1 })
       .add('put', { from: 6, to: 9, value: 'y', revision: 2 });
@@ -129,7 +129,7 @@ describe('the history check in the simulation of whole nodes', () => {
     }).to.throw(HistoryBroken, 'a write that failed was read');
   });
 
-  it('reports when the search reaches its limit', () => {
+  it('returns "undecided" if a history has too many possible orders to search', () => {
     const told = new Told();
     // Any of these writes may have been the last, so the search must try all their orders.
     for (let n = 0; n < 20; n++) {

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { runNodeScript } from './node-sim.js';
 import { planOfKills, StepKills, steps, type Victim } from './step-kills.js';
 
-describe('killing a leader at each step of a migration', () => {
+describe('killing a leader at each step of a slot migration between shards', () => {
   const victims: readonly Victim[] = ['source', 'target', 'metadata'];
   for (const [n, victim] of victims.entries())
     it(`R73 R77 R79: ${steps.length} migrations end without help and lose no acknowledged write when the ${victim} leader is killed`, async function () {

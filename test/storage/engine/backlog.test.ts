@@ -5,8 +5,8 @@ import { expect } from 'chai';
 import { RocksEngine } from '../../../storage/index.js';
 import { bytes } from './engine-contract.js';
 
-describe('the backlog of RocksDB', () => {
-  it('R49: reports one full memtable as a fifth of the write-stall limit', async () => {
+describe('the backlog measure of RocksDB (0 when idle, 1 when writes stall)', () => {
+  it('R49: is 0.2 when one full memtable waits to be flushed', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-backlog-'));
     const engine = await RocksEngine.open({ directory, memoryBytesMax: 8 << 20 });
     try {

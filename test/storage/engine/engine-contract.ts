@@ -70,7 +70,7 @@ export function engineContract(open: () => Promise<Engine>): void {
       expect(await engine.getMany([])).to.deep.equal([]);
     }));
 
-  it('stops reading at a byte limit, and reports which keys it has not read', () =>
+  it('stops a multi-key read at a byte limit, and reports which keys it has not read', () =>
     using(async (engine) => {
       const keys = Array.from({ length: 100 }, (_, n) => bytes(`k${n}`));
       const batch = engine.batch();
@@ -134,7 +134,7 @@ export function engineContract(open: () => Promise<Engine>): void {
       expect(await list(engine, { start: bytes('x'), end: bytes('x') })).to.deep.equal([]);
     }));
 
-  it('returns pages of at least one record and about the requested size', () =>
+  it('iterates in pages of about the requested byte size, each with at least one record', () =>
     using(async (engine) => {
       const pairs = Object.fromEntries(
         Array.from({ length: 50 }, (_, i) => [`k${String(i).padStart(2, '0')}`, 'v'.repeat(100)]),

@@ -134,7 +134,7 @@ async function checkViews(engine: Engine, steps: readonly (Change | ViewStep)[])
 
 const steps = fc.array(fc.oneof(change, viewStep), { maxLength: 30 });
 
-describe('the iterators of a state engine', function () {
+describe('the iterators of a storage engine', function () {
   this.timeout(30_000);
   let base = '';
   let opened = 0;

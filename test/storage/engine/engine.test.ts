@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { EngineFailure, MemoryEngine } from '../../../storage/index.js';
 import { bytes, engineContract, get, list, put } from './engine-contract.js';
 
-describe('the state engine in memory', () => {
+describe('the in-memory storage engine', () => {
   engineContract(() => Promise.resolve(new MemoryEngine()));
 
   it('keeps the synced writes and a prefix of the unsynced ones after a power failure', async () => {

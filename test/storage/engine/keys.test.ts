@@ -67,8 +67,8 @@ const isIn = (key: Uint8Array, { start, end }: KeyRange): boolean =>
 const beginsWith = (key: Uint8Array, prefix: Uint8Array): boolean =>
   Buffer.compare(key.subarray(0, prefix.length), prefix) === 0;
 
-describe('engine keys (D25)', () => {
-  it("yield the user key's suffix after a prefix without decoding, if it has no zero byte", () => {
+describe('the encoded keys of the storage engine (D25)', () => {
+  it('allow the part of a user key after a prefix to be extracted without decoding, unless that part has a zero byte', () => {
     fc.assert(
       fc.property(trickyBytes, trickyBytes, (head, rest) => {
         const [prefix, place] = [replicaPrefix(groupId(1), replicaId(1)), { slot: 1, instance: 0 }];
@@ -80,7 +80,7 @@ describe('engine keys (D25)', () => {
     );
   });
 
-  it('are ordered by group, replica, slot, instance, kind, user key and subkey', () => {
+  it('sort by Raft group, replica, slot, copy of the slot, record kind, user key and subkey', () => {
     fc.assert(
       fc.property(parts, parts, (a, b) => {
         expect(Math.sign(Buffer.compare(encode(a), encode(b)))).to.equal(Math.sign(order(a, b)));
@@ -116,7 +116,7 @@ describe('engine keys (D25)', () => {
     );
   });
 
-  it('lie only in the ranges of their own replica, slot, instance, kind and prefix', () => {
+  it('fall only within the scan ranges of their own replica, slot, copy of the slot, record kind and key prefix', () => {
     fc.assert(
       fc.property(parts, parts, trickyBytes, (range, key, userPrefix) => {
         const prefix = replicaPrefix(groupId(range.group), replicaId(range.replica));
@@ -137,7 +137,7 @@ describe('engine keys (D25)', () => {
     );
   });
 
-  it('are in the snapshot range if they belong to the state machine, but not if they are replica markers', () => {
+  it("are in the range that a snapshot copies if they hold state machine data, but not if they hold a replica's own bookkeeping", () => {
     const prefix = replicaPrefix(groupId(3), replicaId(9));
     const machine = stateMachineKey(prefix, 'log-time');
     const mark = replicaMarkerKey(prefix, 'applied');
@@ -166,7 +166,7 @@ describe('engine keys (D25)', () => {
     expect(() => decodeSlotKey(broken)).to.throw(RangeError, /no terminated user key/);
   });
 
-  it('allow slots up to 65533 and instances up to 2^53 - 1', () => {
+  it('allow slot numbers up to 65533, and ids of slot copies up to 2^53 - 1', () => {
     const prefix = replicaPrefix(groupId(1), replicaId(1));
     const place = { slot: 0xfffd, instance: Number.MAX_SAFE_INTEGER };
     const { slot, instance } = decodeSlotKey(

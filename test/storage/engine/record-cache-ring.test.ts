@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { RecordCache } from '../../../storage/record-cache.js';
 import { bytes } from './engine-contract.js';
 
-describe('the ring buffer of the record cache', () => {
+describe('the ring buffer that caches RocksDB records in memory', () => {
   it('evicts a record as soon as a newer one overwrites its bytes', () => {
     const cache = new RecordCache(8192);
     const [first, second, third] = [1, 2, 3].map((fill) => Buffer.alloc(3000, fill));

@@ -39,7 +39,7 @@ async function written(
   return engine;
 }
 
-describe('the markers of a replica', () => {
+describe('the markers of a replica (stored records of its applied index and snapshot installation)', () => {
   it('start at applied index 0 and term 0, with no restore in progress', async () => {
     const engine = new MemoryEngine();
     expect(await readAppliedMarker(engine, prefix)).to.deep.equal({ index: 0, term: 0 });

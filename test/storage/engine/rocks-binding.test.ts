@@ -128,7 +128,7 @@ describe('the RocksDB binding', function () {
     await engine.close();
   });
 
-  it('makes the engine fail if a read returns no key at all', async () => {
+  it('makes the storage engine fail with an error if a multi-get stops before its first key', async () => {
     const engine = await open();
     levelOf(engine)._getManySync = (keys) => keys.map(() => null);
     const error = await get(engine, 'a').catch((reason: unknown) => reason);
@@ -159,7 +159,7 @@ describe('the RocksDB binding', function () {
     await again.close();
   });
 
-  it('throws for a closed iterator without breaking the engine', async () => {
+  it('throws if a closed iterator is used, and the storage engine keeps working', async () => {
     const engine = await open();
     await put(engine, { a: '1', b: '2' });
     const iterator = engine.iterate({ ...everything, pageBytesMax: 1 });

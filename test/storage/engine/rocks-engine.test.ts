@@ -57,7 +57,7 @@ async function filled(directory: string): Promise<void> {
   await engine.close();
 }
 
-describe('the state engine on RocksDB', function () {
+describe('the storage engine on RocksDB', function () {
   this.timeout(60_000);
   let base = '';
   let opened = 0;
@@ -165,7 +165,7 @@ describe('the state engine on RocksDB', function () {
     expect(String(errors[0])).to.contain(path);
   });
 
-  it('fails to open a directory that another process has locked, and names it and the remedy', async () => {
+  it('fails to open a directory that another process has locked, with an error that names the directory and the fix', async () => {
     const path = directory();
     const engine = await open(path);
     const error = await open(path).catch((reason: unknown) => reason);
@@ -176,7 +176,7 @@ describe('the state engine on RocksDB', function () {
     await (await open(path)).close();
   });
 
-  it('fails to open a path that is not a directory, and names it', async () => {
+  it('fails to open a path that is not a directory, with an error that names the path', async () => {
     const path = directory();
     writeFileSync(path, 'a file');
     const error = await open(path).catch((reason: unknown) => reason);
@@ -184,7 +184,7 @@ describe('the state engine on RocksDB', function () {
     expect(String(error)).to.contain(path);
   });
 
-  it('rejects a batch from another engine', async () => {
+  it('rejects a write batch that another engine created', async () => {
     const engine = await open();
     const foreign = { put: () => undefined, delete: () => undefined, length: 0, bytes: 0 };
     const error = await engine.write(foreign, { sync: false }).catch((reason: unknown) => reason);

@@ -62,7 +62,7 @@ describe('a snapshot stream', function () {
     rmSync(base, { recursive: true, force: true });
   });
 
-  it('copies a state machine to another replica, between engines of any kind', async () => {
+  it('copies a state machine to another replica, between any combination of in-memory and RocksDB engines', async () => {
     const open = async (name: string): Promise<readonly Engine[]> => [
       new MemoryEngine(),
       await RocksEngine.open({ directory: join(base, name), memoryBytesMax: 8 << 20 }),
@@ -101,7 +101,7 @@ describe('a snapshot stream', function () {
     expect((await hashReplica(target, stateMachineRange(to))).hash).to.equal(hash);
   });
 
-  it('empties the target if the state machine is empty', async () => {
+  it("deletes the receiver's existing data if the sender's state machine is empty", async () => {
     const target = new MemoryEngine();
     await fill(target, to, 20);
     await install(target, await chunksOf(new MemoryEngine(), from));
