@@ -49,7 +49,11 @@ export class AppendWorkload implements Workload {
  * Appends by compare-and-swap. It retries only after a conflict, which proves that the write was
  * not applied.
  */
-async function appendElement({ kv, level }: Actor, key: string, element: number): Promise<undefined> {
+async function appendElement(
+  { kv, level }: Actor,
+  key: string,
+  element: number,
+): Promise<undefined> {
   for (let conflicts = 0; conflicts < conflictsMax; conflicts++) {
     const before = await readValue({ kv, level }, key);
     const list = before === undefined ? [] : decodeList(before.value);

@@ -476,7 +476,10 @@ class BatchExecution {
    * Updates an operation's slot from the routing hint in an error, or else from the current
    * topology.
    */
-  private reroute(routed: RoutedOperation<unknown>, hint: Parameters<Dispatch['findHintedSlot']>[1]): void {
+  private reroute(
+    routed: RoutedOperation<unknown>,
+    hint: Parameters<Dispatch['findHintedSlot']>[1],
+  ): void {
     routed.slot =
       this.dispatch.findHintedSlot(routed.home, hint) ?? this.dispatch.findSlot(routed.key);
   }

@@ -46,7 +46,9 @@ export function fitResultsToLimit(
       const saved = countValueBytes(result) - errorBytesMax;
       if (saved <= 0 || !isCandidate(result)) continue;
       left[at] = {
-        error: toErrorDetail(valueOmittedError(classifyResult(result), { size: bytes, limit: bytesMax })),
+        error: toErrorDetail(
+          valueOmittedError(classifyResult(result), { size: bytes, limit: bytesMax }),
+        ),
       };
       excess -= saved;
     }

@@ -124,7 +124,9 @@ export class ShardImport {
     const ready = await this.executeSteps(hashSlots, [chunk, buildStep('seal', ends)]);
     for (const [n, hashSlot] of hashSlots.entries()) this.verifyImportedSlot(hashSlot, ready[n]);
     const active = await this.executeSteps(hashSlots, [buildStep('activate', ends)]);
-    const inactive = hashSlots.find((_, n) => (active[n]?.lastEndedMigration ?? 0) < restoreMigrationId);
+    const inactive = hashSlots.find(
+      (_, n) => (active[n]?.lastEndedMigration ?? 0) < restoreMigrationId,
+    );
     if (inactive !== undefined)
       throw new Unhealthy(`slot ${inactive.slot} does not serve yet: repeat the same command`);
   }

@@ -17,6 +17,10 @@ export default class Reporter extends Mocha.reporters.Base {
       if (spec === undefined) console.log(`skipped: ${title}`);
       if (process.env['CI'] !== undefined && !isAllowedSkip(title)) this.forbiddenSkips.push(title);
     });
+    // A tier runs for minutes, so each failure is also named as soon as its file has ended.
+    runner.on('fail', (test, error: Error) => {
+      if (spec === undefined) console.log(`failed: ${test.fullTitle()}: ${error.message}`);
+    });
     runner.once('end', () => {
       if (spec === undefined) this.epilogue();
     });

@@ -106,7 +106,7 @@ export interface OptimisticExecutorOptions {
   readonly commit: (run: OptimisticCommit) => Promise<CommitOutcome>;
   readonly now: () => ShardTime;
   readonly random: () => number;
-  /** Returns the cluster level. */
+  /** Returns the cluster level, which is the newest data format that may be written. */
   readonly level: () => number;
   /** Resolves when all writes that any leader has accepted so far are applied or lost. Rejects with KvError. */
   readonly drainWrites: () => Promise<void>;
@@ -127,7 +127,10 @@ export class OptimisticExecutor {
   private readonly options: OptimisticExecutorOptions;
   /** Queued jobs by slot. A slot has an entry for as long as `drainQueue` runs for it. */
   private readonly queues = new Map<Slot, QueuedJob[]>();
-  /** Deferred writes by locked slot. A slot is locked for an exclusive or a starving batch. */
+  /**
+   * Holds the writes that wait for a locked slot. A slot is locked for a batch that relies on a key
+   * staying absent, and for a batch that has lost too many conflicts.
+   */
   private readonly deferredWrites = new Map<Slot, (() => void)[]>();
   private readonly blockedJobs: BlockedJobs<QueuedJob>;
   /** Incremented whenever leadership is lost or the shard's slots change. */

@@ -23,7 +23,7 @@ export const publicMessageBytesMax = 4 * KiB;
  */
 const publicCallBytesMax = 64 * KiB;
 const overheadBytes = 128;
-/** A public call must deliver its next message, or end its request, within this time. */
+/** An RPC that needs no login must send its next message, or end, within this time. */
 export const publicRequestTimeoutMs = 10_000;
 
 export interface RelayedRequestOptions {
