@@ -69,7 +69,9 @@ describe('a cluster with access control', function () {
 
       const { endpoints } = cluster;
       expect(await codeOf(client.get({ key: bytes('x') }))).to.equal('KV_UNAUTHENTICATED');
-      expect(cluster.logTail(1, 100)).to.include('this node has no TLS: tokens can be read');
+      expect(cluster.logTail(1, 100)).to.include(
+        'this node has no TLS: tokens are sent in plaintext',
+      );
       const metrics = `http://${cluster.node(1).httpAddress}/metrics`;
       expect(await (await fetch(metrics)).text()).to.match(/send a token/);
       const headers = { authorization: `Bearer ${annToken}` };
