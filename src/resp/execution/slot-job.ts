@@ -200,7 +200,8 @@ async function executeHandler({ command, argv }: JobCommand, keyspace: Keyspace)
   } catch (cause) {
     // A command that throws one of these errors has changed nothing, so the job's other commands
     // still take effect.
-    if (cause instanceof CommandError || cause instanceof WrongTypeError) return error(cause.message);
+    if (cause instanceof CommandError || cause instanceof WrongTypeError)
+      return error(cause.message);
     throw cause;
   }
 }

@@ -41,7 +41,10 @@ interface Options {
   countMax: number;
 }
 
-type Combine = (sources: readonly WeightedInput[], options: Options) => Promise<readonly ScoredMember[]>;
+type Combine = (
+  sources: readonly WeightedInput[],
+  options: Options,
+) => Promise<readonly ScoredMember[]>;
 
 /**
  * Replaces NaN by 0, as Redis does. NaN results from infinity minus infinity, and from 0 times
@@ -56,7 +59,10 @@ const aggregates: ReadonlyMap<string, Aggregate> = new Map([
   ['MAX', (left, right) => (right > left ? right : left)],
 ]);
 
-async function listWeightedMembers({ value, weight }: WeightedInput): Promise<readonly ScoredMember[]> {
+async function listWeightedMembers({
+  value,
+  weight,
+}: WeightedInput): Promise<readonly ScoredMember[]> {
   const members =
     value.type === 'zset'
       ? await value.select({})
