@@ -8,13 +8,14 @@ import { sleep } from './shell.js';
 
 const MiB = 1024 * 1024;
 /**
- * Large values load quickly. Half of each value is random, so that the engine's tables compress to
- * half their size.
+ * The size of each bulk value. Large values fill a shard quickly. Half of each value is random, so
+ * that the storage engine compresses it to half its size.
  */
 export const ballastValueBytes = 32 * 1024;
 const writerCount = 16;
 const attemptsMax = 5;
 
+/** Writes bulk data that makes a shard large. */
 export class Ballast {
   /** Counts the acknowledged bytes and the failed writes of `overwrite`. */
   readonly steady = { bytes: 0, failures: 0 };
@@ -22,7 +23,7 @@ export class Ballast {
   private readonly prefix: string;
   private readonly keys: number;
 
-  /** All keys start with `prefix`. A hash tag in the prefix keeps them in one shard. */
+  /** All keys start with `keyPrefix`. A hash tag in the prefix keeps them in one shard. */
   constructor(client: QuorateClient, prefix: string, mib: number) {
     this.client = client;
     this.prefix = prefix;
@@ -30,8 +31,8 @@ export class Ballast {
   }
 
   /**
-   * Writes every key once, as fast as the cluster allows. Rejects if one write fails `attemptsMax`
-   * times.
+   * Writes every key once, as fast as the cluster allows. Rejects if one write fails
+   * `writeAttemptsMax` times.
    */
   async fill(): Promise<void> {
     let next = 0;

@@ -11,6 +11,7 @@ import { createActor, type Actor, type Workload } from './workloads/workload.js'
 export interface ClientsOptions {
   readonly endpoints: readonly string[];
   readonly redisEndpoints: readonly string[];
+  /** The number of concurrent clients. */
   readonly clients: number;
   /** The maximum number of operations per second, for all clients together. */
   readonly rate: number;
@@ -22,10 +23,14 @@ export interface ClientsOptions {
   readonly workload: Workload;
 }
 
-/** The number of actors that share one QuorateClient, and so one connection to each node. */
+/**
+ * The number of actors (simulated users) that share one QuorateClient, and so one connection to
+ * each node.
+ */
 const actorsPerConnection = 4;
 
 export class Clients {
+  /** The simulated users, each of which runs one operation at a time. */
   readonly actors: readonly Actor[];
   private readonly options: ClientsOptions;
   private readonly connections: readonly QuorateClient[];

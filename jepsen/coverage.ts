@@ -4,8 +4,9 @@
  */
 import type { FaultSpan, Operation } from '../src/testing/history/history.js';
 
+/** Says whether a run injected enough faults and completed enough operations to be meaningful. */
 export interface Coverage {
-  /** The reasons to reject the run. The list is empty if the run counts. */
+  /** The reasons to reject the run. The list is empty if the run tested enough. */
   readonly problems: readonly string[];
   /**
    * Holds, for each nemesis, the number of faults, of effective faults, and of operations that
@@ -15,12 +16,18 @@ export interface Coverage {
 }
 
 export interface NemesisCoverage {
+  /** The number of faults that this fault source injected. */
   readonly faults: number;
+  /** The number of those faults that had an observable effect. */
   readonly effective: number;
+  /** The number of operations that succeeded while one of those faults was active. */
   readonly okOperations: number;
 }
 
-/** Maps a nemesis to the number of its faults that must have an effect. The default is 1. */
+/**
+ * Maps the name of a nemesis (a source of faults) to the number of its faults that must have an
+ * effect. The default is 1.
+ */
 export type RequiredEffects = Readonly<Record<string, number>>;
 
 /** Returns the nemeses that have had fewer effective faults than required. */

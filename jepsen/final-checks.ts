@@ -17,6 +17,7 @@ const migrationTimeoutMs = 90_000;
 const readConcurrency = 16;
 const keysTriedMax = 20_000;
 
+/** Appends the problems that it finds, and resolves with the number of items that it checked. */
 type FinalCheck = (problems: string[]) => Promise<number>;
 
 /**
@@ -91,8 +92,8 @@ function findKeyPerShard({ slots }: TopologyReply): ReadonlyMap<number, string> 
 }
 
 /**
- * Undrains nodes and resumes migrations, in case a nemesis could not do so because the cluster was
- * unavailable.
+ * Cancels every node drain and resumes every paused migration. The fault that started one could not
+ * undo it if the cluster was unavailable at the time.
  */
 async function undoOperatorCommands({ admin }: LocalCluster, problems: string[]): Promise<number> {
   const { nodes, migrations: all } = await admin.topology();
@@ -112,7 +113,7 @@ async function undoOperatorCommands({ admin }: LocalCluster, problems: string[])
   return commands.length;
 }
 
-/** Checks that every migration finishes, whatever faults it met. */
+/** Checks that every slot migration finishes, even if faults interrupted it. */
 async function checkMigrationsFinish(cluster: LocalCluster, problems: string[]): Promise<number> {
   let all: TopologyReply['migrations'] = [];
   const ended = await pollUntil(migrationTimeoutMs, async () => {

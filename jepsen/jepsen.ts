@@ -16,21 +16,32 @@ const exitCode = { passed: 0, anomaly: 1, usage: 2, undecided: 3, rejected: 4, b
 
 interface Flags {
   readonly nodes: number;
+  /** The number of seconds during which faults are injected. */
   readonly time: number;
   readonly shards: number;
   readonly replicas: number;
   readonly workload: string;
+  /** The names of the kinds of fault to inject. */
   readonly nemesis: readonly string[];
   readonly seed: number;
   readonly clients: number;
+  /** The operations per second of all clients together. */
   readonly rate: number;
+  /** The timeout of one operation, in milliseconds. */
   readonly timeout: number;
+  /** Enables leader leases, and makes every second client use lease reads. */
   readonly leases?: boolean;
+  /** The HTTP/2 implementation of the nodes: their --http2 option. */
   readonly http2?: string;
+  /** Multiplies the pauses between faults. */
   readonly gap: number;
+  /** For each kind of fault, how many must have an effect for the run to count. */
   readonly effectsWanted?: RequiredEffects;
+  /** The directory to which the report is written. */
   readonly report?: string;
+  /** If true, the test runs in its own Linux network, mount and PID namespaces. */
   readonly sandbox: boolean;
+  /** Selects the short preset for CI. */
   readonly smoke?: boolean;
 }
 

@@ -16,10 +16,14 @@ const formatNamespaceName = (node: number): string => `quorate-n${node}`;
 
 export class NamespaceNetwork implements Network {
   readonly kind = 'namespaces';
+  /** The reason why this machine cannot cut links, or undefined if it can. */
   readonly cannotCut: string | undefined;
+  /** The reason why this machine cannot drop packets, or undefined if it can. */
   readonly cannotLose: string | undefined;
+  /** The reason why this machine cannot limit bandwidth, or undefined if it can. */
   readonly cannotSlow: string | undefined;
   private readonly nodes: readonly number[];
+  /** The nodes whose bandwidth is currently limited. */
   private readonly slow = new Set<number>();
   /** The number of packets delayed by rate limits that have since been removed. */
   private held = 0;
@@ -66,7 +70,8 @@ export class NamespaceNetwork implements Network {
   }
 
   commandPrefix(node: number): readonly string[] {
-    // `ip netns exec` would give each node a private copy of the mounts, which survives our umount.
+    // `nsenter` is used because `ip netns exec` would give each node a private copy of the mounts,
+    // which would keep a volume mounted after the test unmounts it.
     return ['nsenter', `--net=/run/netns/${formatNamespaceName(node)}`];
   }
 
@@ -74,6 +79,7 @@ export class NamespaceNetwork implements Network {
     // The packet filter identifies a node by its interface, so it needs no process id.
   }
 
+  /** Blocks all packets on these links, and restores all other links. */
   async cut(links: readonly Link[]): Promise<void> {
     await applyNftScript(buildReplaceSetScript('cut', links));
   }
@@ -98,6 +104,7 @@ export class NamespaceNetwork implements Network {
     }
   }
 
+  /** Counts the packets that faults have dropped or delayed so far. */
   async countAffected(): Promise<number> {
     const held = await Promise.all([...this.slow].map(countDelayedPackets));
     const waiting = held.reduce((sum, packets) => sum + packets, this.held);

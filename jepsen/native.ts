@@ -10,7 +10,10 @@ export function resolveNativePath(folder: string, source: NativeHelper): string 
   return join(folder, isPreloaded(source) ? `${source}.so` : source);
 }
 
-/** The variables that load a compiled shim into a process. LD_PRELOAD cannot hold a path with a space. */
+/**
+ * Returns the environment variables that preload a compiled helper library into a process. The
+ * directory goes into LD_LIBRARY_PATH, because LD_PRELOAD cannot hold a path with a space.
+ */
 export function buildPreloadEnvironment(
   folder: string,
   source: NativeHelper,

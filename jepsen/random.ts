@@ -13,7 +13,10 @@ export class Random {
     this.state = createHash('sha256').update(seed).digest().readUInt32LE(0);
   }
 
-  /** Derives a stream that is independent of how many numbers this one has produced. */
+  /**
+   * Derives a named child generator, whose output does not depend on how many numbers this
+   * generator has produced.
+   */
   split(name: string): Random {
     return new Random(`${this.seed}/${name}`);
   }
@@ -32,6 +35,7 @@ export class Random {
     return min + Math.floor(this.next() * (max - min + 1));
   }
 
+  /** Returns true with the given probability, from 0 to 1. */
   chance(share: number): boolean {
     return this.next() < share;
   }

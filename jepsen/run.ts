@@ -31,16 +31,20 @@ export interface RunPlan {
   readonly replicas: number;
   readonly durationMs: number;
   readonly workload: string;
+  /** The names of the kinds of fault to inject. */
   readonly nemeses: readonly string[];
   readonly seed: number;
   readonly clients: number;
+  /** The operations per second of all clients together. */
   readonly rate: number;
   readonly timeoutMs: number;
+  /** Enables leader leases, and makes every second client use lease reads. */
   readonly leases: boolean;
   /** Overrides the nodes' --http2 option. */
   readonly http2?: string;
   /** Multiplies the pauses between faults. */
   readonly gapFactor: number;
+  /** For each kind of fault, how many must have an effect for the run to count. */
   readonly effectsWanted: RequiredEffects;
   /** The directory for the history, logs and verdicts. It is created if it is missing. */
   readonly report: string;
@@ -52,8 +56,10 @@ export interface RunOutcome {
   readonly plan: RunPlan;
   readonly network: Network['kind'];
   readonly operations: readonly Operation[];
+  /** The injected faults, each with its start and end time. */
   readonly spans: readonly FaultSpan[];
   readonly verdicts: readonly Verdict[];
+  /** Says whether enough faults had an effect and enough operations succeeded. */
   readonly coverage: Coverage;
   /** Maps each requested nemesis that this machine does not support to the reason. */
   readonly skipped: ReadonlyMap<string, string>;

@@ -9,12 +9,14 @@ import type { Fault, NemesisContext, Nemesis } from './nemesis/nemesis.js';
 import type { Random } from './random.js';
 
 export interface ScheduleOptions {
+  /** The cluster and the shared state into which faults are injected. */
   readonly field: NemesisContext;
   readonly nemeses: readonly Nemesis[];
   readonly random: Random;
   readonly durationMs: number;
   /** Multiplies each nemesis's pause between two faults. */
   readonly gapFactor: number;
+  /** For each kind of fault, how many must have an effect before the run may end. */
   readonly effectsWanted: RequiredEffects;
   readonly nowNs: () => number;
   /** Prints a progress line. */
@@ -22,6 +24,7 @@ export interface ScheduleOptions {
 }
 
 export class FaultScheduler {
+  /** The faults that have healed so far, each with its start and end time. */
   readonly spans: FaultSpan[] = [];
   private readonly options: ScheduleOptions;
   private readonly gate = new Gate();
@@ -35,9 +38,9 @@ export class FaultScheduler {
   }
 
   /**
-   * Resolves when the duration has passed and every fault has healed. The run is extended, up to
-   * twice the duration, while a nemesis has had too few effective faults. Rejects if a fault cannot
-   * be healed.
+   * Injects faults, and resolves when the duration has passed and every fault has healed. The run
+   * is extended, up to twice the duration, while a nemesis has had too few effective faults.
+   * Rejects if a fault cannot be healed.
    */
   async run(): Promise<void> {
     const { durationMs } = this.options;
@@ -115,11 +118,12 @@ export class FaultScheduler {
 }
 
 /**
- * A readers-writer lock for faults. A waiting exclusive fault goes before all faults that arrive
- * later.
+ * A readers-writer lock: ordinary faults share it, and a fault that must run alone holds it
+ * exclusively. A waiting exclusive fault goes before all faults that arrive later.
  */
 class Gate {
   private inside = 0;
+  /** Resolves when the most recently queued exclusive fault releases the lock. */
   private alone: Promise<void> = Promise.resolve();
   private readonly emptied: (() => void)[] = [];
 

@@ -7,6 +7,7 @@ const timeoutMs = 30_000;
 const searchDirectories = [...(process.env['PATH'] ?? '').split(delimiter), '/usr/sbin', '/sbin'];
 
 export interface RunOptions {
+  /** The text for the program's standard input. */
   readonly input?: string;
   readonly timeoutMs?: number;
   /** The exit codes that count as success. Default: only 0. */

@@ -3,6 +3,7 @@
  * the types for the other files.
  */
 
+/** Opens a view: a snapshot of one shard, from which a backup reads. */
 export interface OpenViewRequest {
   shardId: number;
 }
@@ -11,10 +12,12 @@ export interface OpenViewReply {
   viewId: string;
 }
 
+/** Names the view (shard snapshot) to release or close. */
 export interface ViewRequest {
   viewId: string;
 }
 
+/** The reply to Backup.Release, which lets writes continue after a snapshot was opened. */
 export interface ReleaseViewReply {
   kept: boolean;
   logTimeMs: number;
@@ -23,6 +26,7 @@ export interface ReleaseViewReply {
   heldMs: number;
 }
 
+/** The state of one slot in a backup's snapshot of a shard. */
 export interface SlotInView {
   slot: number;
   epoch: number;
@@ -33,12 +37,14 @@ export interface SlotInView {
   sum: number;
 }
 
+/** A pin (a dedicated slot for one key or prefix) in a backup's snapshot of a shard. */
 export interface PinInView {
   slot: number;
   key: Uint8Array;
   prefix: boolean;
 }
 
+/** Requests the records of some slots from a backup's snapshot of a shard. */
 export interface ReadViewRequest {
   viewId: string;
   slots: number[];
@@ -49,6 +55,7 @@ export interface ReadViewReply {
   parts: SlotPart[];
 }
 
+/** One chunk of a slot's records. `next` is the cursor for the following chunk. */
 export interface SlotPart {
   slot: number;
   records: Uint8Array;
@@ -57,5 +64,6 @@ export interface SlotPart {
 }
 
 export interface CloseViewReply {
+  /** Never set. It only keeps the type of this empty message from accepting any object. */
   readonly reserved?: never;
 }

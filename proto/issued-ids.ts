@@ -1,6 +1,6 @@
 /**
- * The JSON in `ChangeClusterReply.issued`: the ids that the command allocated, or that an earlier
- * identical command did.
+ * The JSON in `ChangeClusterReply.issued`: the ids that a cluster command allocated. A repeated
+ * command returns the ids from its first execution.
  */
 export interface IssuedIds {
   readonly node?: number;

@@ -15,6 +15,7 @@ export const ReadLevel = { LINEARIZABLE: 0, LEASE: 1, STALE: 2, AT_LEAST: 3 } as
 /** The possible outcomes of a failed write, numbered as in errors.proto. */
 export const OutcomeCode = { NOT_APPLIED: 0, UNKNOWN: 1 } as const;
 
+/** Identifies one write, so that the server can deduplicate its retries. */
 export interface SessionMessage {
   clientId: Uint8Array;
   sequence: number;
@@ -22,6 +23,7 @@ export interface SessionMessage {
   notAfterMs?: number;
 }
 
+/** The version of one slot that a client has observed. */
 export interface SlotPositionMessage {
   slot: number;
   epoch: number;
@@ -118,6 +120,7 @@ export interface IncrementReply {
   revision: number;
 }
 
+/** One condition of a transaction. */
 export interface CompareMessage {
   key: Uint8Array;
   exists?: Optional<boolean>;
@@ -196,6 +199,7 @@ export interface ScanReply {
   leftOut?: number;
 }
 
+/** One Redis command: its name and its arguments. */
 export interface CommandWords {
   words?: Uint8Array[];
 }
@@ -236,6 +240,7 @@ export interface ErrorDetail {
 }
 
 export interface StatusRequest {
+  /** Never set: the message has no fields. */
   readonly reserved?: never;
 }
 
@@ -245,10 +250,12 @@ export interface InitClusterRequest {
   restoring?: string;
 }
 
+/** Requests the roles, users and auth tokens. The message has no fields. */
 export interface GetRightsRequest {
   readonly reserved?: never;
 }
 
+/** The roles, users and hashed auth tokens, as a JSON document. */
 export interface GetRightsReply {
   document: string;
 }
@@ -275,6 +282,7 @@ export interface TopologyReply {
   patches?: string[];
 }
 
+/** Describes a pin: a dedicated slot for one key, or for all keys with a prefix. */
 export interface PinInfo {
   slot: number;
   key: Uint8Array;
@@ -310,6 +318,7 @@ export interface PlannedMove {
   target: number;
 }
 
+/** A shard's slot count before (`slots`) and after (`share`) a planned rebalance. */
 export interface ShardShare {
   shardId: number;
   weight: number;
@@ -367,6 +376,7 @@ export interface ChangeClusterReply {
   issued: string;
 }
 
+/** A long-running cluster operation, such as draining a node. */
 export interface OperationInfo {
   operationId: number;
   kind: string;
@@ -469,11 +479,13 @@ export interface TransferLeaderReply {
   leaderNode: number;
 }
 
+/** Requests the statistics of a shard. */
 export interface ShardFiguresRequest {
   shardId: number;
   withSlots?: boolean;
 }
 
+/** The statistics of a shard, its slots and its outgoing migrations. */
 export interface ShardFiguresReply {
   keys: number;
   bytes: number;
@@ -482,6 +494,7 @@ export interface ShardFiguresReply {
   exports: ExportFigures[];
 }
 
+/** The size and load of one slot. */
 export interface SlotFigures {
   slot: number;
   keys: number;
@@ -489,6 +502,7 @@ export interface SlotFigures {
   operationsPerSecond: number;
 }
 
+/** The progress of a slot migration, as its source shard sees it. */
 export interface ExportFigures {
   migrationId: number;
   slotsLeft: number;
@@ -504,6 +518,7 @@ export interface ExportFigures {
   trouble: string;
 }
 
+/** Carries the steps of a slot migration for the target shard to append to its log. */
 export interface StepMigrationRequest {
   shardId: number;
   steps: Uint8Array[];
@@ -512,14 +527,17 @@ export interface StepMigrationRequest {
   hasExpiring?: boolean;
 }
 
+/** The encoded states of the requested slots, after the migration steps were applied. */
 export interface StepMigrationReply {
   states: Uint8Array[];
 }
 
+/** Asks all replicas of a group to hash their state at the same log index. */
 export interface TakeHashRequest {
   groupId: number;
 }
 
+/** The log index at which the replicas hash their state. */
 export interface TakeHashReply {
   index: number;
 }

@@ -13,7 +13,7 @@ export class CommitThrottle {
   private readonly options: RaftOptions;
   /** The number of commits announced or applied in this tick. */
   private commitsThisTick = 0;
-  /** True if the previous tick reached `busyAfter` commits. */
+  /** True if the previous tick had at least `busyAfter` commits. */
   private wasBusy = false;
   /** The remaining ticks during which throttling is suspended. */
   private suspendedTicks = 0;
@@ -29,9 +29,9 @@ export class CommitThrottle {
   }
 
   /**
-   * True if applying should wait for a log write in progress, because the leader is waiting for that
-   * acknowledgement. A tick without any apply clears this, so continuous log writes cannot starve the state
-   * machine.
+   * True if applying entries should wait for a log write in progress, because the leader is waiting
+   * for that write's acknowledgement. The value becomes false after a tick without any apply, so
+   * continuous log writes cannot starve the state machine.
    */
   get waitsForLogWrite(): boolean {
     return this.wasBusy && this.suspendedTicks === 0;

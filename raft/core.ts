@@ -32,9 +32,13 @@ type CurrentRole = Follower | Candidate | Leader;
 
 /** The Raft state machine behind a `RawNode`. It processes inputs and queues its output in `replica`. */
 export class RaftCore {
+  /** The state and pending output that all roles of this member share. */
   readonly replica: Replica;
   role: CurrentRole;
-  /** No vote is granted before this tick, because a lease may rely on a reply from before the restart (D03). */
+  /**
+   * No vote is granted before this tick, because the leader's lease may rely on a heartbeat reply
+   * that this replica sent before it restarted (D03).
+   */
   private readonly noVoteUntilTick: number;
   /** True while the local disk or state machine hangs. The replica then neither leads nor campaigns. */
   private stalled = false;
@@ -169,11 +173,12 @@ export class RaftCore {
   }
 
   /**
-   * Returns true if the message belongs to this replica's generation and may be processed (D07). This check
-   * comes before the term check, because terms, votes and logs are not comparable between generations.
+   * Returns true if the message belongs to this replica's generation and may be processed (D07).
+   * Each forced recovery after a quorum loss starts a new generation. This check comes before the
+   * term check, because terms, votes and logs are not comparable between generations.
    *
-   * A sender of an older generation gets a reply whose only purpose is to carry our generation. A sender of a
-   * newer generation gets no reply, so two replicas never answer each other endlessly.
+   * A sender of an older generation gets a reply whose only purpose is to carry our generation. A
+   * sender of a newer generation gets no reply, so two replicas never answer each other endlessly.
    */
   private checkGeneration({ from: to }: Message, generation: Generation): boolean {
     const { replica } = this;
@@ -189,7 +194,10 @@ export class RaftCore {
     return false;
   }
 
-  /** Marks this replica as outdated if `generation` is higher. It then no longer leads, votes or replies. */
+  /**
+   * Marks this replica as outdated if `generation` is higher than its own, which means that the
+   * group was force-recovered without it. An outdated replica no longer leads, votes or replies.
+   */
   learnGeneration(generation: Generation): void {
     const { replica } = this;
     if (generation <= Math.max(replica.generation, replica.outdatedBy)) return;
@@ -198,10 +206,11 @@ export class RaftCore {
   }
 
   /**
-   * Returns true for a vote request from a non-member to a quiet follower (R22). A member that missed its own
-   * removal does not know a newer leader. Its requests would wake only followers, and one of them would
-   * depose the quiet leader. A quiet follower has the current membership, because any change would have woken
-   * it.
+   * Returns true if a non-member requests a vote while the group is quiet, that is, idle without
+   * heartbeats (R22). Such a request comes from a replica that missed its own removal and does not
+   * know the current leader. Its requests would wake only followers, and one of them would then
+   * depose the quiet leader. A quiet follower can recognise non-members, because any membership
+   * change would have woken it.
    */
   private isNonMemberVoteRequestWhileQuiet({ type, from }: Message): boolean {
     const { role, replica } = this;
@@ -210,9 +219,9 @@ export class RaftCore {
   }
 
   /**
-   * Wakes a quiet group on any message except heartbeats and their replies (D05). This runs before the term
-   * check, so that a woken follower ignores candidates for another election timeout, which gives the leader
-   * time to resume heartbeats.
+   * Wakes a quiet (idle) group on any message except heartbeats and their replies (D05). This runs
+   * before the term check, so that a woken follower ignores candidates for another election
+   * timeout, which gives the leader time to resume heartbeats.
    */
   private wakeOnMessage(message: Message): void {
     if (message.type !== 'heartbeat' && message.type !== 'heartbeatReply') this.wake();
@@ -248,8 +257,9 @@ export class RaftCore {
       // A pre-vote carries a hypothetical term, which must not be adopted (thesis §9.6).
       if (message.type === 'preVote') return true;
     }
-    // A granted pre-vote echoes the hypothetical term. A denied one carries the voter's real term, which we
-    // adopt; otherwise a member with an old term would never get a pre-vote.
+    // A granted pre-vote echoes the candidate's planned term, which is not adopted. A denied one
+    // carries the voter's real term, which is adopted; otherwise a member with an old term would
+    // never get a pre-vote.
     if (message.type === 'preVoteReply' && message.granted) return true;
     this.enterTerm(message.term, inferLeader(message));
     return true;
@@ -289,7 +299,7 @@ export class RaftCore {
         );
         break;
       default:
-        // Replies from an older term are valid only for that term.
+        // Drop replies from an older term, because they say nothing about the current term.
         replica.countDropped('lowerTerm');
     }
   }
@@ -335,8 +345,9 @@ export class RaftCore {
         if (this.role.kind === 'leader') this.role.onHeartbeatReply(message);
         break;
       case 'timeoutNow':
-        // A stalled replica ignores the transfer, because it would step down again. TimeoutNow from a replica
-        // other than the leader is stale or forged, and would make voters ignore the lease.
+        // Ignore the leadership transfer if our storage is stalled, because we would step down
+        // again. Also ignore TimeoutNow from a non-leader: it is stale or forged, and would make
+        // voters ignore the leader's lease.
         if (this.role.kind === 'follower' && message.from === this.replica.leader && !this.stalled)
           this.campaign('candidate', true);
         break;
@@ -380,7 +391,8 @@ export class RaftCore {
   private onVoteRequest(message: VoteRequest): void {
     const { replica, role } = this;
     const { type, from: to } = message;
-    // Check this for our own term too, because a delayed reply may have raised the term without a vote.
+    // Apply the rule against disruptive candidates in the current term too, because a delayed reply
+    // may have raised our term without a vote.
     const isIgnoring = this.ignoresCandidates(message);
     const canVote =
       type === 'preVote'
@@ -492,9 +504,9 @@ export class RaftCore {
   }
 
   /**
-   * Called when a snapshot restore has finished. The acknowledgement is sent only after the log reset is
-   * durable (D15). It goes to the current leader even if another one sent the snapshot, because all leaders
-   * agree on committed entries.
+   * Called when a snapshot restore has finished. The snapshot is acknowledged only after the log
+   * reset is durable (D15). The acknowledgement goes to the current leader even if an earlier
+   * leader sent the snapshot, because all leaders agree on committed entries.
    */
   onRestored(snapshot: SnapshotMeta, ok: boolean): void {
     const { replica } = this;

@@ -24,6 +24,7 @@ import type { Entry, LogIndex, SnapshotMeta, Term, TermRun } from './types.js';
 export interface LogState {
   readonly firstIndex: LogIndex;
   readonly lastIndex: LogIndex;
+  /** The run-length encoded terms of the log. */
   readonly termRuns: readonly TermRun[];
   /** The last entries, contiguous up to `lastIndex`; may be empty. */
   readonly tail: readonly Entry[];
@@ -32,8 +33,8 @@ export interface LogState {
 }
 
 /**
- * Returns the size of an entry for windows and limits: its data plus 24 bytes, about the size of its header
- * on disk. The overhead also bounds the number of empty entries.
+ * Returns the size of an entry for cache and flow-control limits: its data plus 24 bytes, about the
+ * size of its header on disk. The overhead also bounds the number of empty entries.
  */
 export function entryBytes(entry: Entry): number {
   return entry.data.length + 24;
@@ -53,16 +54,20 @@ export class RaftLog {
   appliedIndex: LogIndex;
   /** The last index that was handed to the driver to apply. It is at least `appliedIndex`. */
   applyingIndex: LogIndex;
-  /** First entry not yet handed out to be persisted. */
+  /** The index of the first entry that has not yet been handed to the driver to persist. */
   private nextToPersist: LogIndex;
   /**
-   * The last index of the persist batch in flight that still matches the log. Truncation lowers it, because
-   * the replacement entries are written by a later batch. So an entry that is truncated and then appended
-   * again (the ABA problem) counts as durable only after that later batch.
+   * The last index of the persist batch in flight that still matches the log. Truncation lowers
+   * this index, because the replacement entries are written by a later batch. So an entry that is
+   * truncated and then appended again (the ABA problem) counts as durable only after that later
+   * batch.
    */
   private inFlightTo: LogIndex;
   private readonly terms: TermRuns;
-  /** The entries from `windowFirst` to `lastIndex`. It always includes all entries that are not yet durable. */
+  /**
+   * The in-memory window: the entries from `firstCachedIndex` to `lastIndex`. It always includes
+   * all entries that are not yet durable.
+   */
   private window: Entry[];
   private windowFirst: LogIndex;
   private windowBytes = 0;
@@ -171,8 +176,8 @@ export class RaftLog {
   }
 
   /**
-   * Returns the entries for the next persist batch. Call `persisted` before calling this again, because
-   * `inFlightTo` tracks only one batch.
+   * Returns the entries for the next persist batch. Call `markPersisted` before calling this again,
+   * because `persistingLastIndex` tracks only one batch.
    */
   takeUnpersisted(): readonly Entry[] {
     if (!this.hasUnpersisted) return [];
@@ -212,7 +217,7 @@ export class RaftLog {
     this.commitIndex = index;
   }
 
-  /** Last index that may be handed out to be applied now. */
+  /** The last index that may be applied now, because it is both committed and durable locally. */
   get applicableIndex(): LogIndex {
     return Math.min(this.commitIndex, this.persistedIndex);
   }
@@ -285,7 +290,7 @@ export class RaftLog {
     this.applyingIndex = index;
     this.persistedIndex = index;
     this.nextToPersist = index + 1;
-    // The persist batch in flight belongs to the old log.
+    // Ignore the persist batch in flight, because its entries belong to the discarded log.
     this.inFlightTo = index;
   }
 
@@ -320,7 +325,10 @@ export class RaftLog {
     if (first - this.windowFirst >= 64 || bytes * 2 < this.windowBytes) this.dropBelow(first);
   }
 
-  /** Drops entries from the window only; the first index of the log stays. */
+  /**
+   * Removes the entries below `index` from memory only. They stay on disk, so `firstIndex` does not
+   * change.
+   */
   private dropBelow(index: LogIndex): void {
     const count = Math.min(index - this.windowFirst, this.window.length);
     if (count <= 0) {

@@ -76,6 +76,7 @@ export function isMember(membership: Membership, id: ReplicaId): boolean {
 export interface MemberChanges {
   readonly addVoters: readonly Member[];
   readonly addLearners: readonly Member[];
+  /** The ids of the voters and learners to remove. */
   readonly remove: readonly ReplicaId[];
 }
 
@@ -115,7 +116,7 @@ export function enterChange(membership: Membership, change: MemberChanges): Memb
   if (sameVoters && learners.length === membership.learners.length && addLearners.length === 0) {
     return undefined;
   }
-  // Learners are in no quorum: adding or removing them changes no majority and needs no joint step.
+  // Learners count in no quorum, so adding or removing them needs no joint configuration.
   const outgoing = sameVoters ? [] : membership.incoming;
   return buildMembership(
     { incoming, outgoing, learners, learnersNext: [], autoLeave: !sameVoters },

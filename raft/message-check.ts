@@ -10,8 +10,12 @@ import { decodeMembership, encodeMembership } from './membership.js';
 import type { AppendRequest, Message, SnapshotRequest, VoteRequest } from './message.js';
 import { EntryKind, type Entry, type LogIndex, type Term } from './types.js';
 
-/** The maximum length of a read context in characters; the driver uses about 30. It bounds memory for reads. */
+/**
+ * The maximum length in characters of a read context, the id of a ReadIndex request. The driver
+ * uses about 30. The limit bounds the memory of pending reads.
+ */
 const contextLengthMax = 256;
+/** The largest replica id, because ids are stored in 32 bits. */
 const idMax = 0xffff_ffff;
 
 const isNonNegativeInteger = (value: number): boolean => Number.isSafeInteger(value) && value >= 0;
@@ -86,7 +90,8 @@ function isValidContext(context: unknown): boolean {
 }
 
 /**
- * Checks that entries are contiguous from prevIndex + 1, with non-decreasing terms from 1 up to the sender's.
+ * Checks that the entries are contiguous from `prevIndex + 1`, and that their terms never decrease
+ * and lie between 1 and the sender's term.
  */
 function isValidAppend({ prevIndex, prevTerm, commit, entries, term }: AppendRequest): boolean {
   if (!isValidEntryId({ index: prevIndex, term: prevTerm }) || prevTerm > term) return false;
@@ -130,7 +135,10 @@ function isValidMembership(bytes: Uint8Array): boolean {
   }
 }
 
-/** Checks that the snapshot has index 1 or more, and the membership of that index or of an earlier one. */
+/**
+ * Checks that the snapshot's index is at least 1, and that its membership is valid and not from a
+ * later index.
+ */
 function isValidSnapshot({ snapshot, term }: SnapshotRequest): boolean {
   const { membership } = snapshot;
   if (!isValidEntryId(snapshot) || snapshot.index === 0 || snapshot.term > term) return false;

@@ -38,6 +38,7 @@ export interface VoteReply extends MessageHeader<'voteReply' | 'preVoteReply'> {
 export interface AppendRequest extends MessageHeader<'append'> {
   readonly prevIndex: LogIndex;
   readonly prevTerm: Term;
+  /** The leader's commit index. */
   readonly commit: LogIndex;
   readonly entries: readonly Entry[];
 }
@@ -53,16 +54,24 @@ export interface AppendRequest extends MessageHeader<'append'> {
 export interface AppendReply extends MessageHeader<'appendReply'> {
   readonly index: LogIndex;
   readonly rejected: boolean;
+  /** In a rejection, the last index at which the follower's log could match the leader's. */
   readonly hintIndex: LogIndex;
+  /** The term of the follower's entry at `hintIndex`. */
   readonly hintTerm: Term;
 }
 
 /** Keeps followers from campaigning. Replies to `round` confirm leadership for the reads of that round. */
 export interface Heartbeat extends MessageHeader<'heartbeat'> {
-  /** min(receiver's match index, commit index), which the receiver can adopt without a consistency check. */
+  /**
+   * The lower of the receiver's match index and the leader's commit index. The receiver can adopt
+   * this value without a consistency check.
+   */
   readonly commit: LogIndex;
+  /** The sequence number of this round of heartbeats within the leader's term, from 1. */
   readonly round: number;
-  /** True if this is the last heartbeat before the idle group becomes quiet (D05). */
+  /**
+   * True if this is the last heartbeat before the leader stops heartbeats in an idle group (D05).
+   */
   readonly quiet: boolean;
 }
 
@@ -72,6 +81,7 @@ export interface Heartbeat extends MessageHeader<'heartbeat'> {
  * heartbeat has round 0.
  */
 export interface HeartbeatReply extends MessageHeader<'heartbeatReply'> {
+  /** The sequence number of the heartbeat round that is being answered. */
   readonly round: number;
 }
 
@@ -88,6 +98,7 @@ export interface SnapshotRequest extends MessageHeader<'snapshot'> {
  * leader's lease ends when it sends this message, whatever the result of the campaign (D03).
  */
 export interface TimeoutNow extends MessageHeader<'timeoutNow'> {
+  /** An unused field, which is always 0. */
   readonly reserved: 0;
 }
 
@@ -105,7 +116,9 @@ export interface ReadIndexRequest extends MessageHeader<'readIndex'> {
  * serve reads yet.
  */
 export interface ReadIndexReply extends MessageHeader<'readIndexReply'> {
+  /** The id of the read, copied from the request. */
   readonly context: string;
+  /** The index that the follower must apply before it serves the read. */
   readonly index: LogIndex;
   readonly refused: boolean;
 }

@@ -53,8 +53,9 @@ export interface RaftOptions {
   /** A learner is promoted if it lags by at most this many entries after a catch-up round. -1 disables this. */
   readonly promoteLagMax: number;
   /**
-   * After this many commits or read rounds in one tick, the group sends fewer messages for the rest of the
-   * tick (commit-throttle.ts, read-quorum.ts). It must be at least 1; undefined disables this.
+   * A group counts as busy after this many commits or ReadIndex heartbeat rounds in one tick. It
+   * then sends fewer messages for the rest of the tick (commit-throttle.ts, read-quorum.ts). The
+   * value must be at least 1; undefined disables this throttling.
    */
   readonly busyAfter?: number | undefined;
   /** The unsigned 32-bit seed for election timeouts, which is the only source of randomness. */
@@ -63,14 +64,17 @@ export interface RaftOptions {
 
 /** The state that is loaded from the Raft log after a restart. `newGroupState` creates it for a new group. */
 export interface RestoredState {
-  /** The forced-recovery generation of this replica. It is constant while the replica runs (D07). */
+  /**
+   * Identifies the latest forced recovery of the group, or is 0 if there was none. The value is
+   * constant while the replica runs (D07).
+   */
   readonly generation: Generation;
   readonly hardState: HardState;
   /** The first index in the log. `firstIndex - 1` is the last index of the snapshot. */
   readonly firstIndex: LogIndex;
   /** Last index on disk, `firstIndex - 1` if the log is empty. */
   readonly lastIndex: LogIndex;
-  /** Terms of [firstIndex - 1, lastIndex]; the first run covers firstIndex - 1. */
+  /** The run-length encoded terms of the indexes from `firstIndex - 1` to `lastIndex`. */
   readonly termRuns: readonly TermRun[];
   /** The memberships in ascending index order, starting with the one in effect at `firstIndex - 1`. */
   readonly memberships: readonly MembershipAt[];
@@ -91,6 +95,7 @@ export interface MembershipChange {
   readonly addVoters: readonly Member[];
   /** Learners to add. The leader promotes them to voters once they have caught up (`promoteLagMax`). */
   readonly addLearners: readonly Member[];
+  /** The ids of the voters and learners to remove. */
   readonly remove: readonly ReplicaId[];
 }
 
@@ -98,9 +103,12 @@ export interface MembershipChange {
  * The immediate result of a proposal.
  *
  * - `appended`: the entry is in the leader's log at (term, index), but not yet committed.
+ *
  * - `notLeader`: nothing was appended. `leader` is the replica to try, or `noReplica`.
- * - `refused`: nothing was appended. `overloaded`, `transferring` and `membershipPending` are temporary.
- *   `staleMembership` needs a recomputed change (D06). `tooLargeError` and `invalidMembership` are permanent.
+ *
+ * - `refused`: nothing was appended. `overloaded`, `transferring` and `membershipPending` are
+ *   temporary. `staleMembership` needs a recomputed change (D06). `tooLarge` and
+ *   `invalidMembership` are permanent.
  */
 export type ProposeResult =
   | { readonly kind: 'appended'; readonly term: Term; readonly index: LogIndex }
@@ -116,7 +124,10 @@ export type ProposeResult =
         | 'invalidMembership';
     };
 
-/** The immediate result of `readIndex`. No read state follows after `refused` or `notLeader`. */
+/**
+ * The immediate result of `readIndex`. After `refused` or `notLeader`, the read will not appear in
+ * `Ready.readStates`.
+ */
 export type ReadIndexResult =
   /** The read index will arrive in `Ready.readStates` under the same context. */
   | { readonly kind: 'pending' }
@@ -131,10 +142,13 @@ export type Role = 'follower' | 'preCandidate' | 'candidate' | 'leader';
 /** A copy of the leader's replication progress for one member. */
 export interface ProgressStatus {
   readonly id: ReplicaId;
+  /** The highest index known to be replicated on the member. */
   readonly match: LogIndex;
+  /** The index of the next entry to send to the member. */
   readonly next: LogIndex;
   readonly state: 'probe' | 'replicate' | 'snapshot';
   readonly learner: boolean;
+  /** True if the member has replied since the leader's last quorum check. */
   readonly recentlyActive: boolean;
 }
 
@@ -142,9 +156,11 @@ export interface ProgressStatus {
 export interface RaftStatus {
   readonly id: ReplicaId;
   readonly role: Role;
+  /** Identifies the group's latest forced recovery, or is 0 if there was none. */
   readonly generation: Generation;
   /**
-   * The higher generation that this replica has learned of, or 0. If set, the replica no longer participates.
+   * The generation of a later forced recovery that excluded this replica, or 0. If set, the replica
+   * no longer participates.
    */
   readonly outdatedBy: Generation;
   readonly term: Term;
@@ -156,7 +172,9 @@ export interface RaftStatus {
   readonly commitIndex: LogIndex;
   readonly appliedIndex: LogIndex;
   readonly membership: MembershipAt;
+  /** The target of a leadership transfer in progress, or `noReplica`. */
   readonly transferTo: ReplicaId;
+  /** True while the state machine is waiting for a snapshot or installing one. */
   readonly restoring: boolean;
   /** True if this replica believes that the group is quiet (idle, without heartbeats). */
   readonly quiet: boolean;

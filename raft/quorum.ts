@@ -14,7 +14,7 @@ export type VoteResult = 'won' | 'lost' | 'pending';
 /** A reusable sort buffer. Sorting a fresh copy for each acknowledgement was 7 times slower. */
 const sortBuffer: number[] = [];
 
-/** The highest number that more than half of the voters have reached or passed. */
+/** Returns the highest value that more than half of the voters have reached or passed. */
 function computeMajorityValue(
   voters: readonly ReplicaId[],
   reached: (id: ReplicaId) => number,

@@ -74,17 +74,23 @@ export class RawNode {
     return this.core.role.kind === 'leader';
   }
 
-  /** The forced-recovery generation, which is sent with every message and is constant while running (D07). */
+  /**
+   * Identifies the group's latest forced recovery. The generation is sent with every message, and
+   * is constant while the replica runs (D07).
+   */
   get generation(): Generation {
     return this.replica.generation;
   }
 
-  /** The higher generation that has replaced this replica's, or 0. */
+  /** The generation of a later forced recovery that excluded this replica, or 0. */
   get outdatedBy(): Generation {
     return this.replica.outdatedBy;
   }
 
-  /** An acknowledged index that this replica's disk has lost, or 0. If set, the driver must stop. */
+  /**
+   * An index that this replica acknowledged but that its disk has since lost, or 0. If set, the
+   * driver must stop.
+   */
   get lostAcknowledgedIndex(): LogIndex {
     return this.replica.lostAcknowledgedIndex;
   }
@@ -120,9 +126,10 @@ export class RawNode {
   }
 
   /**
-   * Processes an incoming message. Stale, misaddressed and malformed messages are dropped and counted.
-   * `generation` is the sender's, also for a message to itself. It defaults to that of a group that was never
-   * recovered, so omitting it can only cause messages to be dropped.
+   * Processes an incoming message. Stale, misaddressed and malformed messages are dropped and
+   * counted. `generation` is the sender's forced-recovery generation, and is also needed for a
+   * replica's message to itself. The default is that of a group that was never recovered, so
+   * omitting the argument can only cause messages to be dropped.
    */
   step(message: Message, generation: Generation = 0): void {
     this.core.step(message, generation);
@@ -187,17 +194,19 @@ export class RawNode {
   }
 
   /**
-   * Makes this leader confirm no read, local or forwarded, with a read index below `index`. The state machine
-   * uses this so that all reads of a term see the entry that it proposes at the start of that term.
+   * Makes this leader delay all reads, local or forwarded, until `index` is committed. The state
+   * machine uses this so that all reads of a term see the entry that it proposes at the start of
+   * that term.
    */
   serveReadsFrom(index: LogIndex): void {
     if (this.core.role.kind === 'leader') this.core.role.serveReadsFrom(index);
   }
 
   /**
-   * Reports ticks that passed without `tick()` calls during an event-loop stall. They age only the lease
-   * (R30), so a stall starts no election and does not make the disk look hung. Call this before every use of
-   * the lease. Throws RaftInvariantError unless `ticks` is a non-negative integer.
+   * Reports ticks that passed without `tick()` calls during an event-loop stall. Missed ticks count
+   * only towards lease expiry (R30), so a stall starts no election and does not make the disk look
+   * hung. Call this before every use of the lease. Throws RaftInvariantError unless `ticks` is a
+   * non-negative integer.
    */
   reportMissedTicks(ticks: number): void {
     assert(
@@ -368,8 +377,8 @@ export class RawNode {
   }
 
   /**
-   * Returns the next batch of entries to apply. Only one batch is in flight, so `applyBytesMax` bounds the
-   * driver's queue however fast the group commits.
+   * Returns the next batch of entries to apply. Only one batch is in flight, so
+   * `applyBatchBytesMax` bounds the driver's queue however fast the group commits.
    */
   private takeCommitted(): readonly Entry[] {
     const { log } = this.replica;
@@ -444,8 +453,9 @@ export class RawNode {
   }
 
   /**
-   * Delivers the result of one of `Ready.fetches`: entries from `fetch.from` on. An empty result means that
-   * they were compacted, which triggers a snapshot for `send` and violates an invariant for `apply`.
+   * Delivers the entries that the driver read from disk for one of `Ready.fetches`, starting at
+   * `fetch.from`. An empty result means that the entries were compacted. A follower that needed
+   * them then gets a snapshot; if they were needed for applying, an invariant is violated.
    */
   entriesFetched(
     fetch: { readonly purpose: 'send' | 'apply'; readonly to: ReplicaId; readonly from: LogIndex },
@@ -454,7 +464,7 @@ export class RawNode {
     const { role } = this.core;
     if (fetch.purpose === 'apply') {
       this.fetchingToApply = false;
-      // A snapshot was installed meanwhile.
+      // Discard the fetched entries if a snapshot was installed during the fetch.
       if (fetch.from !== this.replica.log.applyingIndex + 1) return;
       // Unapplied entries are never compacted, and an empty result would repeat this fetch endlessly.
       assert(entries.length > 0, () => `entry ${fetch.from} to apply is not in the log on disk`);

@@ -12,7 +12,10 @@
 import type { Entry, HardState, LogIndex, ReplicaId, SnapshotMeta, Term } from './types.js';
 import type { Message } from './message.js';
 
-/** Identifies a log entry by term and index. Completions carry it, so that stale ones can be detected. */
+/**
+ * Identifies a log entry by term and index. The driver passes it when it reports a finished write,
+ * so that stale reports can be detected.
+ */
 export interface EntryId {
   readonly term: Term;
   readonly index: LogIndex;
@@ -27,9 +30,11 @@ export interface Fetch {
   readonly purpose: 'send' | 'apply';
   /** The follower for `send`; `noReplica` for `apply`. */
   readonly to: ReplicaId;
+  /** The first index to read. */
   readonly from: LogIndex;
   /** The last index to read, inclusive. */
   readonly last: LogIndex;
+  /** The size limit of the returned entries. The first entry may exceed it. */
   readonly bytesMax: number;
 }
 
@@ -38,6 +43,7 @@ export interface Fetch {
  * undefined `index` means that the read was rejected because the leader changed or is unknown.
  */
 export interface ReadState {
+  /** The id that the caller passed to `readIndex`. */
   readonly context: string;
   readonly index: LogIndex | undefined;
 }

@@ -11,10 +11,15 @@ import { encodeMembership, createMembership } from './membership.js';
 import type { RestoredState } from './options.js';
 import { EntryKind, type Entry, type Generation, type HardState, type Member } from './types.js';
 
-/** The records of a forced recovery. They must be written atomically while the replica is stopped. */
+/**
+ * The Raft log records that a forced recovery writes. They must be written atomically while the
+ * replica is stopped.
+ */
 export interface ForcedRecovery {
+  /** The group's new generation, which fences off the replicas from before the recovery. */
   readonly generation: Generation;
   readonly hardState: HardState;
+  /** The membership entry that makes the survivor the only voter. */
   readonly entries: readonly [Entry];
 }
 

@@ -39,16 +39,19 @@ export class Replica {
   readonly id: ReplicaId;
   readonly options: RaftOptions;
   readonly log: RaftLog;
+  /** Identifies the group's latest forced recovery, or is 0 if there was none (D07). */
   readonly generation: Generation;
   /**
-   * The highest newer generation that this replica has learned of, or 0. Once set, the replica stays inactive
-   * until it is rebuilt, because a forced recovery has overruled its log and votes (D07).
+   * The generation of the latest forced recovery that excluded this replica, or 0. Once set, the
+   * replica stays inactive until it is rebuilt, because the recovery has invalidated its log and
+   * votes (D07).
    */
   outdatedBy: Generation = 0;
   readonly random: Random;
   readonly commitThrottle: CommitThrottle;
   /** The current term. `enterTerm` advances it and clears `vote`. */
   term: Term;
+  /** The candidate that this replica voted for in `term`, or `noReplica`. */
   vote: ReplicaId;
   /** The leader of `term`, or `noReplica` if unknown. A term has at most one (election safety, paper §5.2). */
   leader: ReplicaId = noReplica;
@@ -70,7 +73,7 @@ export class Replica {
   private memberships: MembershipAt[];
   /** The snapshot being installed. Meanwhile the replica applies nothing and ignores appends and commits. */
   restoring: PendingRestore | undefined;
-  /** The state machine is not usable until a snapshot is installed (rules D13, D15). */
+  /** True if the state machine is unusable until a snapshot is installed (rules D13, D15). */
   needsSnapshot: boolean;
 
   /**
@@ -83,11 +86,18 @@ export class Replica {
   messages: Message[] = [];
   messagesAfterPersist: Message[] = [];
   readStates: ReadState[] = [];
+  /** Requests for the driver to read entries from disk. */
   fetches: Fetch[] = [];
+  /** The followers to which the driver should send a snapshot. */
   snapshotsWanted: ReplicaId[] = [];
+  /** A received snapshot that the driver should restore into the state machine. */
   restore: PendingRestore | undefined;
+  /** An installed snapshot after which the log on disk must restart. */
   logReset: SnapshotMeta | undefined;
-  /** The number of dropped messages per reason. The reasons are the few constants passed to `drop`. */
+  /**
+   * The number of dropped messages for each reason. The reasons are the few constants passed to
+   * `countDropped`.
+   */
   readonly dropped: Record<string, number> = {};
   /** The hard state of the last persist batch. It is durable, or will be before any later batch. */
   private hardState: HardState;
@@ -109,7 +119,8 @@ export class Replica {
         lastIndex: state.lastIndex,
         termRuns: state.termRuns,
         tail: state.tail,
-        // A restarted member may have applied more than its last hard state said (rule D12).
+        // The stored commit index may lag behind the applied index after a restart, so take the
+        // highest known value (rule D12).
         commitIndex: Math.max(state.hardState.commit, state.appliedIndex, state.firstIndex - 1),
         appliedIndex: Math.max(state.appliedIndex, state.firstIndex - 1),
       },
@@ -127,10 +138,12 @@ export class Replica {
   }
 
   /**
-   * The current time in ticks, including the ticks missed in stalls, so it never lags behind the time that
-   * the driver last reported. It measures the lease, which must not last too long. Promises use `ticks`
-   * instead: a heartbeat queued during a stall is processed before the driver reports the stall, so on this
-   * clock the promise would be shortened by the whole stall.
+   * The current time in ticks, including the ticks missed in event-loop stalls. This clock measures
+   * the leader lease, which must never last too long.
+   *
+   * A follower's promise not to vote is measured with `ticks` instead. A heartbeat that was queued
+   * during a stall is processed before the driver reports the stall, so on this clock the promise
+   * would be shortened by the whole stall.
    */
   get now(): number {
     return this.ticks + this.missedTicks;
@@ -278,7 +291,10 @@ export class Replica {
     return this.hardState;
   }
 
-  /** True if the term or vote has changed. Both must be durable before a promise is sent in that term. */
+  /**
+   * True if the term or vote has changed since the last persist batch. Both must be durable before
+   * a vote or acknowledgement is sent in that term.
+   */
   get hardStateChanged(): boolean {
     return this.term !== this.hardState.term || this.vote !== this.hardState.vote;
   }

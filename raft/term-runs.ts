@@ -37,7 +37,7 @@ export class TermRuns {
     throw new RangeError(`term runs: index ${index} lies before the first run`);
   }
 
-  /** First index of the run that holds `index`. */
+  /** Returns the first index that has the same term as `index`. */
   findRunStart(index: LogIndex): LogIndex {
     for (let n = this.runs.length - 1; n >= 0; n--) {
       const run = this.runs[n];

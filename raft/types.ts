@@ -35,6 +35,7 @@ export type ReplicaId = number & { readonly __brand: 'ReplicaId' };
 /** Stands for "no known leader" or "no vote cast". No replica has this id. */
 export const noReplica = 0 as ReplicaId;
 
+/** The largest node, group or replica id, because ids are stored in 32 bits. */
 const idMax = 0xffff_ffff;
 
 function assertId(kind: string, value: number, min: number): void {
@@ -88,6 +89,7 @@ export interface HardState {
   readonly term: Term;
   /** The candidate this member voted for in `term`, or `noReplica`. */
   readonly vote: ReplicaId;
+  /** The commit index, which may lag behind the real one. */
   readonly commit: LogIndex;
 }
 
@@ -106,9 +108,12 @@ export interface Member {
  * outgoing voters that become learners when the joint configuration ends.
  */
 export interface Membership {
+  /** The voters. In a joint configuration, these are the new voters (C-new). */
   readonly incoming: readonly ReplicaId[];
+  /** The old voters (C-old) of a joint configuration, and otherwise empty. */
   readonly outgoing: readonly ReplicaId[];
   readonly learners: readonly ReplicaId[];
+  /** The outgoing voters that become learners when the joint configuration ends. */
   readonly learnersNext: readonly ReplicaId[];
   /** If set, the leader leaves the joint configuration automatically once it is committed. */
   readonly autoLeave: boolean;
@@ -123,6 +128,7 @@ export interface MembershipAt {
 
 /** Consecutive entries of one term, from index `from` up to the start of the next run. */
 export interface TermRun {
+  /** The index of the first entry with this term. */
   readonly from: LogIndex;
   readonly term: Term;
 }

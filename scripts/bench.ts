@@ -43,26 +43,36 @@ import { tracePut } from './bench/trace.js';
 const execFileAsync = promisify(execFile);
 const shard = 1;
 /**
- * Duration of the idle-group measurement. Over this time, 1 % of a core is about a third of a CPU
- * second.
+ * Duration of the CPU measurement of idle Raft groups. At a load of 1 % of a core, a node uses
+ * about 0.3 CPU seconds in this time.
  */
 const idleSeconds = 30;
 const awakeSeconds = 10;
-/** Size of the replica that is rebuilt. */
+/** Size of the replica that the scale benchmark rebuilds on another node. */
 const rebuiltMib = 128;
-/** Number of consistent cuts that the backup benchmark takes. */
+/**
+ * Number of consistent cuts (point-in-time views of all shards) that the backup benchmark takes.
+ */
 const consistentCutCount = 50;
 /** Data written to measure the copy speed of a migration. */
 const migratedMib = 64;
 
 interface Options {
+  /** Duration of each measurement round. */
   readonly seconds: number;
+  /** Number of rounds per case. The median is reported. */
   readonly turns: number;
+  /** Number of keys loaded for the memory and restart measurements. */
   readonly keys: number;
+  /** Number of times that the failover benchmark kills the leader. */
   readonly kills: number;
+  /** Number of Raft groups in the idle and scale benchmarks. */
   readonly groups: number;
+  /** A benchmark name, or a substring that selects load cases by name. */
   readonly only: string | undefined;
+  /** Factor applied to the request counts of a comparison, or to the data size of `catch-up`. */
   readonly scale: number;
+  /** Path of ledis-server, to include LedisDB in the Redis comparison. */
   readonly ledis: string | undefined;
 }
 
@@ -82,7 +92,10 @@ const benchmarks: Readonly<Record<string, (options: Options) => Promise<void>>> 
   simulator: measureSimulator,
 };
 
-/** These run only on demand: the trace needs h2load, and the catch-up takes minutes. */
+/**
+ * All benchmarks that `--only` accepts. The two added here are not part of a default run, because
+ * `trace` needs h2load and `catch-up` takes minutes.
+ */
 const namedBenchmarks: typeof benchmarks = {
   ...benchmarks,
   trace: tracePut,
@@ -105,6 +118,7 @@ interface LoadCase {
 
 const keys = 100_000;
 const base = { keys, valueBytes: 256, batch: 1 } as const;
+/** The load cases. "64 x 16" means 64 connections with 16 requests in flight on each. */
 const cases: readonly LoadCase[] = [
   { name: 'put 1 x 1', spec: { ...base, operation: 'put', connections: 1, streams: 1 } },
   { name: 'put 64 x 1', spec: { ...base, operation: 'put', connections: 64, streams: 1 } },

@@ -45,7 +45,8 @@ const rules: readonly Rule[] = [
   { from: 'src/client', may: ['src/errors.ts', 'proto', 'src/auth', 'src/wire', 'src/slots'] },
   // Only `quorate server` loads the server's entry point.
   { from: 'src/cli/server-command.ts', may: ['src/main.ts'] },
-  // This code works on the files of stopped nodes.
+  // The recovery command works directly on the files of stopped nodes, so it needs some server
+  // code.
   {
     from: 'src/cli/cluster/recovery.ts',
     may: [
@@ -56,7 +57,8 @@ const rules: readonly Rule[] = [
       'src/group/recovery-plan.ts',
     ],
   },
-  // Backups contain shard records, and a restore sends them as a migration does.
+  // Backup code needs shard modules, because backups contain shard records and a restore imports
+  // them with the slot migration protocol.
   {
     from: 'src/backup',
     may: [

@@ -1,10 +1,10 @@
 /**
- * Generates proto/kv.proto and its siblings as copies of the files in proto/quorate/v1/. Run it
- * after changing those: `node dist/scripts/flat-protos.js`.
+ * Copies the .proto files in proto/quorate/v1/ to top-level paths such as proto/kv.proto. Run it
+ * after changing the originals: `node dist/scripts/flat-protos.js`.
  *
- * Existing clients load and compile the flat paths. A stub with `import public` would not work for
- * them, because protoc generates services, and for Go and Java all classes, only from the defining
- * file.
+ * Existing clients load and compile the top-level paths. A stub with `import public` would not work
+ * for them, because protoc generates services (and, for Go and Java, all classes) only from the
+ * defining file.
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';

@@ -15,6 +15,7 @@ import { build } from 'hdr-histogram-js';
 import { RocksEngine } from '../storage/index.js';
 
 const batchLength = 100;
+/** Bytes written without sync between two synced checkpoint batches. */
 const markBytes = 8 << 20;
 const memoryBytesMax = 128 << 20;
 const valueBytes = 256;

@@ -19,7 +19,7 @@ import { describeCheck, runCheck, type CheckResult } from './mutants/run-check.j
 import { MutantWorkspace } from './mutants/workplace.js';
 import { projectRoot } from './project-root.js';
 
-/** Fraction of its mutants that a slice must catch. A full run must catch all. */
+/** Fraction of mutants that a partial run (`--slice`) must catch. A full run must catch all. */
 const sliceCaughtFractionMin = 0.9;
 
 export interface MutantResult {
@@ -30,9 +30,11 @@ export interface MutantResult {
 
 interface Plan {
   readonly mutants: readonly Mutant[];
-  /** Runs the remaining checks even after one has caught the mutant. */
+  /** If true, the remaining checks run even after one has caught the mutant. */
   readonly allChecks: boolean;
+  /** Number of mutants that are tested in parallel. */
   readonly workers: number;
+  /** True if the run covers all mutants, and so rewrites docs/mutants.md. */
   readonly isWhole: boolean;
 }
 
@@ -116,8 +118,8 @@ async function mapInWorkers<T, R>(
 }
 
 /**
- * Returns the checks that caught a mutant, limited to the part that ran. They must pass on
- * unmodified code.
+ * Returns the checks that caught a mutant, with each simulation cut off at the seed that failed.
+ * The caller verifies that they pass on unmodified code.
  */
 function listDetectingChecks(results: readonly MutantResult[]): readonly Check[] {
   const proving = new Map<string, Check>();
@@ -134,7 +136,10 @@ function listDetectingChecks(results: readonly MutantResult[]): readonly Check[]
   return [...proving.values()];
 }
 
-/** Simulations with the same first seed share a key, because the longest run covers the others. */
+/**
+ * Returns the key by which checks are deduplicated. Simulations with the same first seed share a
+ * key, because the longest run covers the others.
+ */
 const buildCheckKey = (check: Check): string =>
   check.kind === 'sim' ? `sim ${check.seedFrom}` : describeCheck(check);
 

@@ -57,7 +57,10 @@ async function installNode(version: string): Promise<string> {
   return program;
 }
 
-/** Runs the tests on one version, and adds the result of its finished demo. */
+/**
+ * Runs the tests on one Node.js version. The counts also include the result of `quorate demo`,
+ * which has already run on that version.
+ */
 async function runTestsOnVersion(
   version: string,
   node: string,

@@ -49,7 +49,10 @@ The \`quorate\` package contains the server, the CLI, \`quorate/testing\` and th
 
 const readProjectFile = (path: string): string => readFileSync(join(projectRoot, path), 'utf8');
 
-/** Follows code and declarations separately, because a type-only import needs only the .d.ts file. */
+/**
+ * Finds the files and packages that the client imports, transitively. It traces .js and .d.ts files
+ * separately, because a type-only import needs only the .d.ts file.
+ */
 function traceImports(): ImportGraph {
   const files = new Set([`${entryPoint}.js`, `${entryPoint}.d.ts`]);
   const packages = new Set<string>();

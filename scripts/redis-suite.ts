@@ -14,7 +14,10 @@ import { readSkips, skipFile } from './redis-suite/skips.js';
 import { ensureRedisSource } from './redis-suite/source.js';
 import { runUnit, type Unit, type UnitRun } from './redis-suite/unit.js';
 
-/** `protocol` must run first, because `list` leaves configuration limits behind that break it. */
+/**
+ * The files ("units") of Redis' test suite to run. `protocol` must run first, because `list` leaves
+ * configuration limits behind that would make `protocol` fail.
+ */
 const units: readonly Unit[] = [
   { name: 'protocol', checks: 19 },
   // The unit has one more test, which runs only on servers that use jemalloc.
@@ -35,7 +38,8 @@ const units: readonly Unit[] = [
   { name: 'bitops', checks: 45 },
   { name: 'geo', checks: 59 },
   { name: 'hyperloglog', checks: 16 },
-  // The unit writes 66,000 values for tests that it skips in cluster mode.
+  // The edit skips writing 66,000 values, which are needed only by tests that do not run in cluster
+  // mode.
   {
     name: 'sort',
     checks: 17,
@@ -43,9 +47,10 @@ const units: readonly Unit[] = [
   },
   { name: 'dump', checks: 11 },
   { name: 'pubsub', checks: 30 },
-  // The unit is tagged to be skipped on external servers.
+  // The edit removes the tag that makes the suite skip this unit on external servers.
   { name: 'pubsubshard', checks: 9, edit: { find: ' external:skip', replace: '' } },
-  // The unit runs its tests twice under the same names, first with FUNCTION, which Quorate lacks.
+  // The unit runs its tests twice under the same names, with FUNCTION and with EVAL. The edit keeps
+  // only the EVAL pass, because Quorate lacks FUNCTION.
   { name: 'scripting', checks: 102, edit: { find: 'is_eval {0 1}', replace: 'is_eval {1}' } },
   { name: 'other', checks: 13 },
   { name: 'introspection', checks: 27 },
@@ -64,9 +69,12 @@ const flags = {
 };
 
 interface Options {
+  /** The units (test files) to run. By default, all run. */
   readonly only?: readonly Unit[];
+  /** If set, runs only the tests in the skip list, and reports those that pass. */
   readonly listed?: true;
   readonly verbose?: true;
+  /** An existing server to test instead of a new cluster. All its data is deleted. */
   readonly against?: Address;
 }
 

@@ -14,13 +14,17 @@ import { simKinds, type SimKind, type SimResult } from '../test/sim/kinds.js';
 
 interface SimArguments {
   readonly kind: SimKind;
+  /** Number of consecutive seeds to run, starting at `seedFrom`. */
   readonly seeds: number;
   readonly seedFrom: number;
   /** No new seed starts after this many minutes. 0 means no time limit. */
   readonly minutes: number;
+  /** Virtual time that each seed simulates. */
   readonly seconds: number;
   readonly workers: number;
+  /** The run stops after this many seeds have failed. */
   readonly failuresMax: number;
+  /** If true, runs only the first seed and prints its event trace. */
   readonly trace: boolean;
   /** Prints each seed's trace hash, which must be the same in every run. */
   readonly hashes: boolean;
@@ -80,7 +84,7 @@ class Report {
   readonly coverage: Coverage<string>;
   readonly failures: SimResult[] = [];
   private done = 0;
-  /** With `twice`, the results of seeds whose second run is still pending. */
+  /** With `--twice`, the first result of each seed whose second run is still pending. */
   private readonly single = new Map<number, SimResult>();
   private readonly began = performance.now();
   private shownAt = this.began;
@@ -165,8 +169,8 @@ async function runInProcess(args: SimArguments, report: Report): Promise<void> {
 }
 
 /**
- * Runs the seeds in worker processes. Each takes every `workers`-th seed, or all seeds with
- * `twice`.
+ * Runs the seeds in worker processes. The seeds are divided round-robin among the workers, except
+ * that with `--twice` each worker runs all seeds.
  */
 async function runInWorkers(args: SimArguments, report: Report): Promise<void> {
   const workers = Array.from({ length: args.workers }, (_, share) =>

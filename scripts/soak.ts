@@ -23,7 +23,10 @@ import {
 } from './soak/heap-census.js';
 import type { LoadReport, ControlMessage, WorkerOptions } from './soak/load-worker.js';
 
-/** Small files and caches reach their limits long before the last third of the run. */
+/**
+ * Server flags that keep log files and caches small, so that they stop growing long before the last
+ * third of the run, in which growth counts as a leak.
+ */
 const flags = {
   'log-level': 'warn',
   'segment-mib': '1',
@@ -32,18 +35,24 @@ const flags = {
   'disk-reserve-mib': '64',
 };
 const clients = 'clients';
-/** Number of times that the growing keys are deleted, which is twice per trend window. */
+/**
+ * Number of times per run that the load deletes its accumulated `grown/` keys. This is twice per
+ * window of the trend analysis in soak/trend.ts.
+ */
 const cycles = 24;
 const migrations = 6;
 const movedSlots = 256;
 /**
- * Fraction of the run after which the first heap census is taken, once caches and sessions have
- * filled up.
+ * Fraction of the run after which live heap objects are first counted. By then, caches and sessions
+ * have filled up.
  */
 const firstCensus = 0.45;
 const migrationMsMax = 120_000;
 const pausedMsMax = 60_000;
-/** Minimum number of writes between two heap censuses. */
+/**
+ * Minimum number of writes between the two heap object counts for their comparison to be
+ * meaningful.
+ */
 const writesMin = 1000;
 
 class SoakTest {
@@ -73,7 +82,8 @@ class SoakTest {
   }
 
   /**
-   * Runs the soak test and returns the problems found. Heap censuses do not count towards `runMs`.
+   * Runs the soak test and returns the problems found. The time spent on heap snapshots does not
+   * count towards `runMs`.
    */
   async run(runMs: number): Promise<readonly string[]> {
     await this.watch(firstCensus * runMs, runMs / migrations);
@@ -120,7 +130,8 @@ class SoakTest {
   }
 
   /**
-   * Takes the heap censuses with no request in flight, so that only retained objects are counted.
+   * Pauses the load and counts the heap objects of every process. With no request in flight, only
+   * retained objects are counted.
    */
   private async countObjects(): Promise<{ writes: number; heaps: ReadonlyMap<string, Census> }> {
     this.isPaused = true;
@@ -142,13 +153,17 @@ class SoakTest {
     return { writes: this.last.writes, heaps };
   }
 
-  /** Migrates slots from their current shard to the other one. */
+  /**
+   * Migrates a range of slots back or forth between shards 1 and 2, and waits for the migration to
+   * end.
+   */
   private async migrate(): Promise<void> {
     const { slots, migrations: earlier } = await this.client.topology();
     const source = slots.find(({ first }) => first === 0)?.shardId ?? 1;
     const target = source === 1 ? 2 : 1;
     const moves = [{ source, target, slots: [{ first: 0, last: movedSlots - 1 }] }];
-    // If the first reply is lost, the retry is rejected, so check the topology for the migration.
+    // An error does not prove that the migration failed to start: if the first reply is lost, the
+    // retry is rejected. So the loop below looks for the migration in the topology.
     const refusal = await this.client.changeCluster({ kind: 'startMigrations', moves }).then(
       () => '',
       (error: unknown) => String(error),

@@ -90,7 +90,10 @@ const matchesPattern = (pattern: string, file: string): boolean =>
 const findPatternIndex = (file: string): number =>
   patterns.findIndex(({ name }) => matchesPattern(name, file));
 
-/** Lists the sources, because `dist/` keeps the output of deleted files. */
+/**
+ * Lists all test files in start order. It reads the source directory, because `dist/` keeps the
+ * output of deleted files.
+ */
 export function listTestFiles(): readonly string[] {
   return readdirSync(join(projectRoot, 'test'), { recursive: true, encoding: 'utf8' })
     .filter((path) => path.endsWith('.test.ts'))

@@ -4,13 +4,17 @@
  */
 import { toCompiledPath, filterBySource, listTier } from './test-files.js';
 
+/** One command of a test tier, such as a mocha run or a static check. */
 export interface Part {
   readonly name: string;
   readonly command: readonly [string, ...string[]];
   readonly environment?: Readonly<Record<string, string>>;
 }
 
-/** The rows of a stage run in parallel, and the parts of a row run sequentially. */
+/**
+ * One step of a test tier, as a list of rows. The rows run in parallel, and the parts (commands)
+ * within a row run sequentially.
+ */
 export type Stage = readonly (readonly Part[])[];
 
 const defineScriptPart = (name: string, file: string, ...args: readonly string[]): Part => ({
@@ -18,7 +22,10 @@ const defineScriptPart = (name: string, file: string, ...args: readonly string[]
   command: ['node', `dist/${file}.js`, ...args],
 });
 
-/** Static checks have no timeout, so they yield the CPU to the tests that run in parallel. */
+/**
+ * Defines a static check that runs at low CPU priority. Unlike the tests that run alongside it, it
+ * has no timeout to miss.
+ */
 const defineStaticCheck = (name: string): Part => ({
   name,
   command: ['nice', '-n', '10', 'npm', 'run', '--silent', name],
@@ -43,7 +50,10 @@ function defineMochaPart(
   };
 }
 
-/** Tests with this word in their title start redis-server, and belong to the tier `compat` whatever their file. */
+/**
+ * Mocha flags that select the tests with "redis-server" in their title. These tests start a real
+ * Redis, so they belong to the `compat` tier regardless of their file.
+ */
 const withRedisServer = ['--fgrep', 'redis-server'];
 const withoutRedisServer = [...withRedisServer, '--invert'];
 
@@ -104,7 +114,8 @@ export const tiers = {
     [[defineScriptPart('jepsen', 'jepsen/jepsen', '--smoke')]],
     // The soak test runs alone, because it needs a constant load throughout.
     [[defineScriptPart('soak', 'scripts/soak', '--minutes', '3')]],
-    // The mutants run alone: a check that starves and times out would count as a caught mutant.
+    // Mutation testing runs alone, because a check that times out for lack of CPU would count as
+    // having caught its mutant.
     [[defineScriptPart('mutants', 'scripts/mutants', '--slice', 'rota/8')]],
   ],
 } satisfies Readonly<Record<string, readonly Stage[]>>;

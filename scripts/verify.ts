@@ -1,6 +1,7 @@
 /**
- * Runs test tiers: `npm test` and `npm run test:TIER` run one, `npm run verify` runs all and the simulations. Each part
- * ends with one line, and the last line is `N passed, N failed`.
+ * Runs test tiers. `npm test` and `npm run test:TIER` run one tier; `npm run verify` runs all tiers
+ * and the simulations. It prints one result line per part (command), and finally `N passed, N
+ * failed`.
  */
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -18,8 +19,8 @@ const logDirectory = join(projectRoot, '.build/logs');
 const total = { passed: 0, failed: 0, skipped: 0 };
 
 /**
- * Runs one part, which counts as one test unless it reports its own counts. `isLive` streams its
- * output.
+ * Runs one command of a tier. It counts as one test unless it prints its own counts. If `isLive` is
+ * true, its output is printed as it arrives.
  */
 async function runPart({ name, command, environment }: Part, isLive: boolean): Promise<void> {
   const begunAt = performance.now();
@@ -72,8 +73,8 @@ async function runStages(stages: readonly Stage[]): Promise<void> {
   for (const rows of stages) await Promise.all(rows.map(runRow));
 }
 
-// A full run invokes `npm test` first and starts the simulations afterwards, so that its duration
-// is what a user would see.
+// A full run starts the simulations only after `npm test` has finished, so that the reported
+// duration of `npm test` is what a user would see.
 await runStages(
   only === undefined ? [[[{ name: 'npm-test', command: ['npm', '--silent', 'test'] }]]] : quick,
 );

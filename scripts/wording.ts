@@ -1,4 +1,4 @@
-/** Finds wording that hides the actor: comments that begin with "Of", and banned words. */
+/** Finds vague wording: comments that begin with "Of", and banned words in comments and strings. */
 import ts from 'typescript';
 
 const leadingOfPattern = /(?:\/\/[ \t]*|\/\*[\s*]*)Of\b/g;

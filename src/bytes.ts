@@ -53,8 +53,8 @@ function putU32(bytes: Uint8Array, at: number, value: number): void {
 export function readU64(bytes: Buffer, at: number): number {
   const high = bytes.readInt32BE(at);
   const low = bytes.readInt32BE(at + 4);
-  // V8 would represent the sum below as a float, and deoptimize all code that finds it in an
-  // integer field.
+  // Return small values directly. V8 would represent the sum below as a float, and storing a float
+  // in an integer field deoptimizes the code that reads the field.
   if (high === 0 && low >= 0) return low;
   const value = (high >>> 0) * 2 ** 32 + (low >>> 0);
   if (!Number.isSafeInteger(value)) throw new RangeError(`${value} is no safe integer`);

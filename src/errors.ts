@@ -54,6 +54,7 @@ export interface KvErrorFields {
   readonly outcome: Outcome;
   readonly leaderNode?: number;
   readonly leaderAddress?: string;
+  /** The version of the cluster map that the answering node has. */
   readonly mapVersion?: number;
   /**
    * The shard that owns the slot according to the answering node. `slotEpoch` is the epoch of that
@@ -61,9 +62,13 @@ export interface KvErrorFields {
    */
   readonly shardId?: number;
   readonly slotEpoch?: number;
-  /** The pin that the error refers to. If absent, the error refers to the key's hash slot. */
+  /**
+   * The pin (a separate slot for a hot key or prefix) that the error refers to. If absent, the
+   * error refers to the key's hash slot.
+   */
   readonly pinSlot?: number;
   readonly retryAfterMs?: number;
+  /** The limit that the request exceeded. `size` is the request's value in the same unit. */
   readonly limit?: number;
   readonly size?: number;
   /**

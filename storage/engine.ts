@@ -19,8 +19,9 @@ export interface KeyRange {
 export interface EngineBatch {
   put(key: Uint8Array, value: Uint8Array): void;
   delete(key: Uint8Array): void;
-  /** The number of operations in the batch. `bytes` is the total size of their keys and values. */
+  /** The number of operations in the batch. */
   readonly length: number;
+  /** The total size of the keys and values in the batch. */
   readonly bytes: number;
 }
 
@@ -33,6 +34,7 @@ export interface IterateOptions extends KeyRange {
   readonly keysOnly?: boolean;
 }
 
+/** A key and its value in the storage engine. */
 export interface Pair {
   readonly key: Uint8Array;
   /** The value, or an empty array if the iterator was opened with `keysOnly`. */
@@ -51,6 +53,7 @@ export interface EngineIterator {
 
 export interface SnapshotPageOptions extends KeyRange {
   readonly reverse?: boolean;
+  /** The maximum number of key-value pairs to return. */
   readonly lengthMax: number;
 }
 
@@ -79,12 +82,13 @@ export interface Engine {
   iterate(options: IterateOptions): EngineIterator;
   /** Opens a snapshot of `range`. Pass `fillsCache: false` for a one-time scan, to spare the block cache. */
   openSnapshot(range: KeyRange, options?: { readonly fillsCache?: boolean }): EngineSnapshot;
+  /** Creates an empty write batch. */
   batch(): EngineBatch;
   /** Writes a batch atomically. With `sync`, this and all earlier writes are durable on return. */
   write(batch: EngineBatch, options: { readonly sync: boolean }): Promise<void>;
   /**
-   * Deletes all keys in the range. This is not part of any batch, so writes must not be reordered around it
-   * (D26).
+   * Deletes all keys in the range. A range delete is not part of any batch, so the caller must keep
+   * it in order with the writes before and after it (D26).
    */
   clear(range: KeyRange): Promise<void>;
   /**

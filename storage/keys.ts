@@ -20,7 +20,9 @@ import { joinUint64 } from './uint64.js';
  */
 export const KeyKind = {
   value: 1,
+  /** The record of a client session, which deduplicates retried commands. */
   session: 2,
+  /** An entry of the index that orders keys by their expiry time. */
   expiry: 3,
   /** One element of a large collection, which stores each element in its own record. */
   element: 4,
@@ -28,12 +30,16 @@ export const KeyKind = {
   score: 5,
   /** Marks a deleted collection whose elements have not been garbage-collected yet. */
   garbage: 6,
+  /** Records that a key changed while its slot migrates. */
   change: 10,
   tombstone: 11,
 } as const;
 export type KeyKind = (typeof KeyKind)[keyof typeof KeyKind];
 
-/** Slot numbers 0 to 16383 are hash slots, and up to 65533 pins. The last two are reserved for metadata. */
+/**
+ * Slot numbers 0 to 16383 are hash slots. Those up to 65533 are for pins, which give one key or key
+ * prefix a slot of its own. The last two numbers are reserved for metadata.
+ */
 const stateMachineSlot = 0xfffe;
 const replicaMarkerSlot = 0xffff;
 const prefixBytes = 8;
@@ -56,8 +62,8 @@ export function replicaRange(prefix: Uint8Array): KeyRange {
 }
 
 /**
- * Returns the range of the state machine's keys, which Raft snapshots carry. It excludes the replica's
- * markers.
+ * Returns the range of the state machine's keys, which Raft snapshots carry. The range excludes
+ * replica-local records such as the applied index.
  */
 export function stateMachineRange(prefix: Uint8Array): KeyRange {
   return { start: prefix, end: reservedSlotKey(prefix, replicaMarkerSlot, '') };
@@ -68,7 +74,10 @@ export function stateMachineKey(prefix: Uint8Array, name: string): Uint8Array {
   return reservedSlotKey(prefix, stateMachineSlot, name);
 }
 
-/** Returns the key of a replica marker, which is not part of Raft snapshots. `name` must be ASCII. */
+/**
+ * Returns the key of a replica marker: a replica-local record, such as the applied index, that is
+ * not part of Raft snapshots. `name` must be ASCII.
+ */
 export function replicaMarkerKey(prefix: Uint8Array, name: string): Uint8Array {
   return reservedSlotKey(prefix, replicaMarkerSlot, name);
 }
@@ -81,6 +90,7 @@ function reservedSlotKey(prefix: Uint8Array, reservedSlot: number, name: string)
   return key;
 }
 
+/** Identifies one copy of a slot on a shard. Each migration to the shard creates a new copy. */
 export interface SlotInstance {
   readonly slot: number;
   /** The id of the migration that brought the slot to this shard, or 0 if it never moved. */
@@ -105,7 +115,10 @@ export function slotKey(
   return key;
 }
 
-/** Returns the range of all keys of a slot, across all its instances. */
+/**
+ * Returns the range of all keys of a slot, including old copies that earlier migrations left
+ * behind.
+ */
 export function slotRange(prefix: Uint8Array, slot: number): KeyRange {
   const start = Buffer.allocUnsafe(prefixBytes + 2);
   start.set(prefix);
@@ -113,7 +126,10 @@ export function slotRange(prefix: Uint8Array, slot: number): KeyRange {
   return { start, end: prefixUpperBound(start) };
 }
 
-/** Returns the range of all keys of one instance of a slot. */
+/**
+ * Returns the range of all keys of one slot instance, that is, of the copy of the slot that one
+ * migration brought here.
+ */
 export function instanceRange(prefix: Uint8Array, slotInstance: SlotInstance): KeyRange {
   const header = Buffer.allocUnsafe(keyHeaderBytes);
   writeKeyHeader(header, prefix, slotInstance, KeyKind.value);
@@ -150,6 +166,7 @@ export function kindsRange(
 export interface SlotKeyParts extends SlotInstance {
   readonly kind: number;
   readonly userKey: Uint8Array;
+  /** The unescaped bytes that follow the user key. They are empty if the key has no subkey. */
   readonly subkey: Uint8Array;
 }
 
@@ -196,8 +213,9 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
 }
 
 /**
- * Returns the part of the user key that follows the start key of a `kindRange`, without decoding the whole
- * key. Returns undefined if that part contains a zero byte. The key must not have a subkey.
+ * Returns the rest of the user key after a prefix, without decoding the whole key. The second
+ * argument is the start key of the `kindRange` for that prefix. Returns undefined if the rest
+ * contains a zero byte. The key must not have a subkey.
  */
 export function extractKeySuffix(
   key: Uint8Array,

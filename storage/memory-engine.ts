@@ -30,7 +30,9 @@ class SortedMap {
   readonly values: Map<string, Pair>;
   /** The sorted keys. The list may include keys that have since been deleted. */
   private keys: string[] = [];
-  /** The keys added since the last sort, unordered. There are at most about twice as many as live keys. */
+  /**
+   * The keys added since the last sort. The list holds at most about twice as many keys as the map.
+   */
   private added: string[] = [];
 
   constructor(values: Iterable<[string, Pair]> = []) {
@@ -102,7 +104,10 @@ type Change = { readonly operations: readonly EngineOperation[] } | { readonly c
 
 export class MemoryEngine implements Engine {
   private live = new SortedMap();
-  /** The state that survives a power failure. `unsynced` holds the changes made since the last sync. */
+  /**
+   * The state that survives a power failure. `unsyncedChanges` holds the changes made since the
+   * last sync.
+   */
   private durable = new SortedMap();
   private unsynced: Change[] = [];
   private readonly snapshots = new Set<MemorySnapshot>();
@@ -180,7 +185,8 @@ export class MemoryEngine implements Engine {
     if (!(batch instanceof OperationList))
       throw new TypeError('the batch belongs to another engine');
     this.throwInjectedFailure();
-    // Copy the bytes, because scratch buffers would keep their whole blocks alive.
+    // Copy the bytes, because keys and values may be slices of large pooled buffers, which they
+    // would keep alive.
     const operations = batch.operations.map(({ key, value }) => ({
       key: Buffer.from(key),
       value: value && Buffer.from(value),

@@ -16,6 +16,7 @@ const [capacityOffset, lengthOffset, headerBytes] = [2, 4, 6];
 const noValue = 0xffff;
 /** A hash bucket has eight entries of two numbers each: the key's hash and the record's position. */
 const bucketLength = 16;
+/** The hash table has one bucket for this many bytes of the ring buffer. */
 const ringBytesPerBucket = 1024;
 
 export class RecordCache {
@@ -68,7 +69,10 @@ export class RecordCache {
     this.entries[entry + 1] = this.append(key, value);
   }
 
-  /** Updates a cached key after a write. Uncached keys are not added, so write-only index keys stay out. */
+  /**
+   * Updates a cached key after a write. Uncached keys are not added, so that index keys, which are
+   * written but never looked up, do not fill the cache.
+   */
   update(key: Uint8Array, value: Uint8Array | undefined): void {
     const entry = this.find(key, hashKey(key));
     if (entry === undefined) return;

@@ -29,13 +29,16 @@ const noOptions = {};
 const noValue = new Uint8Array();
 /** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
 const pageLengthMax = 1000;
-/** The binding's `min_write_buffer_number_to_merge`. */
+/**
+ * RocksDB flushes once this many memtables are full. The value is the binding's
+ * `min_write_buffer_number_to_merge`.
+ */
 const memtablesPerTable = 2;
 /** The approximate size limit of one page read from an engine snapshot. */
 const snapshotPageBytes = 1024 * 1024;
 /** A key that no replica uses, because all replica keys start with a longer prefix. */
 const unusedKey = Buffer.of(0xff);
-/** The number of dummy deletes per batch in `reclaim`. One batch takes about 5 ms. */
+/** The number of dummy deletes per batch in `reclaimSpace`. One batch takes about 5 ms. */
 const dummyDeletesPerBatch = 2000;
 /** The default number of levels in RocksDB. */
 const levels = 7;
@@ -78,7 +81,7 @@ export class RocksEngine implements Engine {
   /** The native batch, which is reused because creating one costs more than a small write. */
   private nativeBatch: RocksBatch | undefined;
   private failure: EngineFailure | undefined;
-  /** True if data was deleted since the last call of `reclaim`. */
+  /** True if data was deleted since the last call of `reclaimSpace`. */
   private hasDeleted = false;
   private closed = false;
 
@@ -89,8 +92,8 @@ export class RocksEngine implements Engine {
   }
 
   /**
-   * Throws EngineLocked when another process has the directory open, EngineFailure when it cannot
-   * be opened for another reason; both name the directory.
+   * Opens the database. Throws EngineLocked if another process has the directory open, and
+   * EngineFailure for any other failure. Both errors name the directory.
    */
   static async open(options: RocksEngineOptions): Promise<RocksEngine> {
     const { directory, memoryBytesMax } = options;
@@ -98,7 +101,8 @@ export class RocksEngine implements Engine {
       createIfMissing: true,
       keyEncoding: 'buffer',
       valueEncoding: 'buffer',
-      // One memtable is a quarter of the budget and up to six may exist: 1.5 times the budget.
+      // RocksDB may keep six memtables, each a quarter of this budget. A third of our memory as the
+      // budget therefore limits them to half of our memory.
       memtableMemoryBudget: Math.floor(memoryBytesMax / 3),
       // The binding stores the size in 32 bits, so 4 GiB would wrap to 0 and disable the cache.
       cacheSize: Math.min(Math.floor(memoryBytesMax / 2), 2 ** 32 - 1),
@@ -257,7 +261,8 @@ export class RocksEngine implements Engine {
         throw new TypeError('the batch belongs to another engine');
       this.pinSnapshots();
       const nativeBatch = (this.nativeBatch ??= this.db.batch());
-      // Otherwise the database would retain each batch until it is closed asynchronously.
+      // Detach the batch, because the database would otherwise keep a reference to it until an
+      // asynchronous close.
       this.db.detachResource(nativeBatch);
       // Updating the cache before the write is safe, because the engine serves nothing after a failed write.
       for (const { key, value } of batch.operations) {
@@ -287,10 +292,10 @@ export class RocksEngine implements Engine {
   }
 
   /**
-   * Forces a flush, so that compaction can free the space of deleted data. Deletes reach an SST file only
-   * when two memtables are full, and the binding has no flush call. So this fills the memtables with deletes
-   * of an unused key. Each costs 3 bytes of WAL and about 30 of memory, or one CPU second in total by
-   * default.
+   * Forces a flush, so that compaction can free the space of deleted data. Deletes reach an SST
+   * file only when two memtables are full, and the binding has no flush call. So this method fills
+   * the memtables with deletes of an unused key. Each delete costs 3 bytes of WAL and about 30
+   * bytes of memory. With default settings, the whole call takes one CPU second.
    */
   async reclaimSpace(pause: () => Promise<void>): Promise<void> {
     if (!this.hasDeleted) return;
@@ -298,7 +303,7 @@ export class RocksEngine implements Engine {
     for (let before = 0; ; await pause()) {
       this.assertUsable();
       const full = Number(this.db.getProperty('rocksdb.num-immutable-mem-table'));
-      // A flush is already running, and may not include the newest deletes.
+      // Wait for a flush that is already running, because it may not include the newest deletes.
       if (full >= memtablesPerTable) continue;
       if (full < before) return;
       before = full;
@@ -360,7 +365,10 @@ export class RocksEngine implements Engine {
     this.snapshots.delete(view);
   }
 
-  /** Pins the current state for all open engine snapshots. Called before every write. */
+  /**
+   * Makes all open engine snapshots capture the current state, so that they do not see the coming
+   * write. Called before every write.
+   */
   private pinSnapshots(): void {
     for (const view of this.snapshots) view.pin();
   }
@@ -371,7 +379,10 @@ export class RocksEngine implements Engine {
     this.db.detachResource(iterator);
   }
 
-  /** Runs a synchronous binding call and returns its result as a promise. An exception breaks the engine. */
+  /**
+   * Runs a synchronous binding call and returns its result as a promise. If the call throws, the
+   * engine fails permanently.
+   */
   runAsPromise<T>(operation: string, call: () => T): Promise<T> {
     try {
       return Promise.resolve(this.runSync(operation, call));
@@ -380,7 +391,10 @@ export class RocksEngine implements Engine {
     }
   }
 
-  /** Runs a synchronous binding call. If it fails, breaks the engine and throws EngineFailure. */
+  /**
+   * Runs a synchronous binding call. If the call throws, the engine fails permanently and throws
+   * EngineFailure.
+   */
   runSync<T>(operation: string, call: () => T): T {
     this.assertUsable();
     try {
@@ -410,7 +424,10 @@ export class RocksEngine implements Engine {
 
 const isOutOfFiles = (text: string): boolean => text.includes('Too many open files');
 
-/** The remedy for "too many open files". RocksDB keeps every SST file open, and sizes them by its memory. */
+/**
+ * The remedy for "too many open files". RocksDB keeps every SST file open, and creates fewer,
+ * larger files if it has more memory.
+ */
 export const fileLimitRemedy =
   'allow this process more open files (systemd: LimitNOFILE, shell: ulimit -n), or give it a larger ' +
   '--engine-memory-mib, with which tables are larger and fewer';
@@ -516,7 +533,8 @@ class RocksSnapshot implements EngineSnapshot {
   }
 
   private runRead<T>(read: () => T): T {
-    // Check first, because the binding would throw and break the engine permanently.
+    // Check for a closed snapshot here, because an exception from the binding would fail the whole
+    // engine permanently.
     if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
     return this.engine.runSync('read', read);
   }
@@ -545,7 +563,8 @@ class RocksEngineIterator implements EngineIterator {
   }
 
   next(): Promise<readonly Pair[]> {
-    // Check first, because the binding would throw and break the engine permanently.
+    // Check for a closed iterator here, because an exception from the binding would fail the whole
+    // engine permanently.
     if (this.closing !== undefined)
       return Promise.reject(new EngineClosed('the iterator is closed'));
     return this.engine.runAsPromise('iterate', () => {

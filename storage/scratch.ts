@@ -10,8 +10,8 @@ let block = new ArrayBuffer(blockBytes);
 let used = 0;
 
 /**
- * Allocates uninitialised bytes. They are never reused, but keep their whole block alive, so copy long-lived
- * data.
+ * Allocates uninitialised bytes from a shared block. The bytes are never reused, but they keep the
+ * whole block alive, so the caller must copy data that it keeps for long.
  */
 export function allocateScratch(length: number): Buffer {
   if (length > pooledBytesMax) return Buffer.allocUnsafe(length);

@@ -32,7 +32,7 @@ function checkOneCounter(operations: readonly Operation[], findings: Findings): 
   );
   for (const one of told) {
     const value = toNumber(one.output);
-    // The sum that an addition returns includes that addition.
+    // If this operation is an addition, the counter value that it returned includes its own amount.
     const own = one.op === 'add' ? toNumber(one.value) : 0;
     const least = mustRise.before(one.callNs) + canFall.upTo(one.returnNs) + Math.max(0, own);
     const most = canRise.upTo(one.returnNs) + mustFall.before(one.callNs) + Math.min(0, own);

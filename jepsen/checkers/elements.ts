@@ -155,8 +155,8 @@ function checkRealTimeOrder(
   const appends = new Map(
     operations.filter(({ op }) => op === 'append').map((one) => [serializeElement(one.value), one]),
   );
-  // Tracks the append with the latest call so far. No later element may have been acknowledged
-  // before that call.
+  // The append that started last among the elements visited so far. An element further down the
+  // list must not have been acknowledged before that append started.
   let latest: Operation | undefined;
   for (const name of longest) {
     const append = appends.get(name);

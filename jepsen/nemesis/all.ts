@@ -1,4 +1,4 @@
-/** Lists every nemesis by name. */
+/** Lists every nemesis (source of faults) by name. */
 import { clockMinorityNemesis, clockRateNemesis, clockStepNemesis } from './clock.js';
 import { corruptionNemesis } from './damage.js';
 import { diskErrorNemesis, diskFullNemesis, slowDiskNemesis } from './disk.js';

@@ -22,8 +22,9 @@ import { encodeUtf8 } from '../workloads/workload.js';
 
 const clockOffsets = ['+7200', '-7200', '+45', '-45', '+2', '-2'] as const;
 /**
- * A lease lasts 60 % of an election timeout. With the leader's clock rate at 0.85 and a follower's
- * at 1.2, the lease still expires before another node can be elected: 0.6 / 0.85 < 1 / 1.2.
+ * The clock speeds to inject, all of which leader leases must tolerate. A lease lasts 60 % of an
+ * election timeout. With the leader's clock rate at 0.85 and a follower's at 1.2, the lease still
+ * expires before another node can be elected: 0.6 / 0.85 < 1 / 1.2.
  */
 const clockRates = [0.85, 0.9, 1.1, 1.2] as const;
 
@@ -69,7 +70,10 @@ export const clockMinorityNemesis: Nemesis = {
 };
 
 const aheadSeconds = 7200;
-/** The TTL is longer than the fault lasts, and shorter than the clock's offset. */
+/**
+ * The TTL of the test keys. It is longer than the fault lasts, but shorter than the clock jump, so
+ * the keys expire only if the shard trusts the wrong clock.
+ */
 const ttlMs = 1_800_000;
 
 /**

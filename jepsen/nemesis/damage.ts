@@ -30,8 +30,8 @@ import { sleep, pollUntil } from '../shell.js';
 const corruptionKinds = ['log flip', 'log tail', 'state flip', 'state flip', 'state tail'] as const;
 type CorruptionKind = (typeof corruptionKinds)[number];
 /**
- * The time for other nodes to take over the killed node's leaderships, so that it is not asked for
- * a vote after losing part of its log.
+ * The wait after killing a node, in which other nodes replace it as leader. No election then needs
+ * the vote of the node, which is about to lose part of its log.
  */
 const settleMs = 3000;
 const startMsMax = 20_000;

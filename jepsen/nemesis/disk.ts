@@ -30,7 +30,9 @@ export const harmlessFailurePattern = /\/(topology|identity)\.json\.new failed$/
 
 /** The fields of the control file that native/bad-disk.c reads. */
 export interface DiskFaultSettings {
+  /** The errno with which writes fail, or 0 if they succeed. */
   readonly writeError: number;
+  /** The errno with which syncs fail, or 0 if they succeed. */
   readonly syncError: number;
   readonly syncDelayUs: number;
   /** The number of calls that will still fail, or -1 for all calls. */
@@ -55,7 +57,7 @@ export const diskNemesisBase = {
       BAD_DISK_CONTROL: resolveControlFile(folder, node),
       BAD_DISK_DATA: data,
       BAD_DISK_LOG: resolveShimLogFile(folder, node),
-      // The shim cannot intercept I/O that goes through io_uring.
+      // The preloaded fault-injection library cannot intercept I/O that goes through io_uring.
       UV_USE_IO_URING: '0',
     };
   },
@@ -163,7 +165,10 @@ function resolveShimLogFile(folder: string, node: number): string {
   return join(folder, `bad-disk-${node}.txt`);
 }
 
-/** Returns the shim's log lines, each of which names a failed call and its file. */
+/**
+ * Returns the log lines of the fault-injection library, each of which names a failed system call
+ * and its file.
+ */
 export function readFailedCalls(folder: string, node: number): readonly string[] {
   const diary = resolveShimLogFile(folder, node);
   return existsSync(diary) ? readFileSync(diary, 'utf8').split('\n').filter(Boolean) : [];
@@ -174,8 +179,8 @@ function resolveControlFile(folder: string, node: number): string {
 }
 
 /**
- * Updates the control file in place, because the node has it memory-mapped. The shim's counter of
- * affected calls is kept.
+ * Writes the disk fault settings to a node's control file. The write is in place, because the node
+ * has the file memory-mapped. The file's counter of affected calls is left unchanged.
  */
 export function writeFaultSettings(folder: string, node: number, badness: DiskFaultSettings): void {
   const path = resolveControlFile(folder, node);

@@ -8,6 +8,10 @@ import type { Random } from '../random.js';
 import { pollUntil } from '../shell.js';
 
 const timeoutMs = 5000;
+/**
+ * What happens to a migration. `whole` runs undisturbed, and is listed twice to be picked more
+ * often.
+ */
 const migrationKinds = ['whole', 'whole', 'cancelled', 'paused'] as const;
 /** Up to this many slots on each side of the key's slot migrate with it. */
 const neighboursMax = 30;
@@ -43,8 +47,8 @@ async function injectMigration(field: NemesisContext, random: Random): Promise<F
     target: `shard ${move.source} to ${move.target}, ${countSlots(move)} slots`,
     heal: async () => {
       if (id === undefined) return;
-      // Both requests are rejected if the migration has finished. The final checks resume a
-      // migration that stays paused.
+      // The cancel or resume is rejected if the migration has already finished. If a migration
+      // stays paused, the checks at the end of the run resume it.
       if (kind === 'cancelled') await tryRequest(() => act('cancel'));
       if (kind === 'paused') await tryRequest(() => act('resume'));
       await pollUntil(15_000, async () => {

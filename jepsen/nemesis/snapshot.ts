@@ -15,7 +15,10 @@ import {
 import type { Random } from '../random.js';
 import { pollUntil } from '../shell.js';
 
-/** These writes exceed the 1 MiB of log that each of several shards retains for slow followers. */
+/**
+ * The number of filler writes. Together they exceed the 1 MiB of Raft log that each shard retains
+ * for slow followers, even when they are spread over several shards.
+ */
 const ballastCount = 160;
 const ballastBytes = 64 * 1024;
 const writeConcurrency = 8;

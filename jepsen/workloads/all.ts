@@ -10,7 +10,7 @@ import { ScanWorkload } from './scan.js';
 import { SetWorkload } from './set.js';
 import type { Workload } from './workload.js';
 
-/** `activeKeys` is the number of keys in use at the same time. */
+/** Creates a workload that uses `activeKeyCount` keys at the same time. */
 type WorkloadFactory = (random: Random, width: number) => Workload;
 
 export const workloads: ReadonlyMap<string, WorkloadFactory> = new Map<string, WorkloadFactory>([

@@ -29,6 +29,7 @@ export class AppendWorkload implements Workload {
     return this.supply.used;
   }
 
+  /** Executes and records one random read or append. */
   async step(actor: Actor): Promise<void> {
     const key = this.supply.take(actor.random);
     if (actor.random.chance(0.4)) {
@@ -39,6 +40,7 @@ export class AppendWorkload implements Workload {
     await actor.record({ op: 'append', key, value }, () => this.calls.append(actor, key, value));
   }
 
+  /** Reads the list and records the read in the history. Returns false if it failed. */
   async readBack(actor: Actor, key: string): Promise<boolean> {
     const read = await actor.record({ op: 'read', key }, () => this.calls.read(actor, key));
     return read !== undefined;

@@ -32,6 +32,7 @@ export class BankWorkload implements Workload {
     return this.supply.used;
   }
 
+  /** Executes and records one random read or transfer. */
   async step(actor: Actor): Promise<void> {
     const key = this.supply.take(actor.random);
     if (actor.random.chance(0.35)) {
@@ -46,6 +47,7 @@ export class BankWorkload implements Workload {
     await actor.record({ op: 'transfer', key, value }, () => this.transfer(actor, key, value));
   }
 
+  /** Reads all balances and records the read in the history. Returns false if it failed. */
   async readBack(actor: Actor, key: string): Promise<boolean> {
     const seen = await actor.record({ op: 'scan', key }, async () => {
       const balances = await this.look(actor, key);

@@ -36,6 +36,7 @@ export class CounterWorkload implements Workload {
     return this.supply.used;
   }
 
+  /** Executes and records one random read or increment. */
   async step(actor: Actor): Promise<void> {
     const key = this.supply.take(actor.random);
     if (actor.random.chance(0.3)) {
@@ -46,6 +47,7 @@ export class CounterWorkload implements Workload {
     await actor.record({ op: 'add', key, value }, () => this.calls.add(actor, key, value));
   }
 
+  /** Reads the counter and records the read in the history. Returns false if it failed. */
   async readBack(actor: Actor, key: string): Promise<boolean> {
     const read = await actor.record({ op: 'read', key }, () => this.calls.read(actor, key));
     return read !== undefined;

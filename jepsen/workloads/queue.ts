@@ -9,15 +9,19 @@ import { redisListOperations } from './redis.js';
 import type { Actor, Workload } from './workload.js';
 
 /**
- * A node drops a silent connection to the leader after 4 s, and the notice of the worker's
- * disconnect may be lost with it.
+ * If the push finishes later than this after the worker's disconnect, the pop's outcome counts as
+ * unknown. The reason is that a node drops a silent connection to the leader after 4 s, so the
+ * leader may never learn of the disconnect.
  */
 const undisturbedMsMax = 2000;
 
+/** The participants of one race between a blocked BLPOP and a push. */
 interface QueueRound {
   readonly actor: Actor;
   readonly key: string;
+  /** The unique number that is pushed to the list. */
   readonly job: number;
+  /** The connection that blocks in BLPOP. */
   readonly worker: RedisConnection;
   /** A second connection to the worker's node. */
   readonly other: RedisConnection;

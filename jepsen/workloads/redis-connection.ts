@@ -32,8 +32,9 @@ export class RedisConnection {
   }
 
   /**
-   * Resolves to the reply's line, to the element that a pop has taken, or to undefined if the node closed the connection
-   * without a reply. Rejects with KvError for an error reply or a broken connection.
+   * Sends a command. Resolves to the first line of the reply, to the popped element for BLPOP, or
+   * to undefined if the node closed the connection without a reply. Rejects with KvError for an
+   * error reply or a broken connection.
    */
   async ask(command: string): Promise<string | undefined> {
     this.text = '';
@@ -49,7 +50,7 @@ export class RedisConnection {
     throw new KvError(reply, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
   }
 
-  /** Works like `ask`, but rejects if the node closes the connection without a reply. */
+  /** Works like `sendCommand`, but rejects if the node closes the connection without a reply. */
   async expect(command: string): Promise<string> {
     const reply = await this.ask(command);
     if (reply === undefined) throw createUnknownOutcomeError('the node has closed the connection');

@@ -19,6 +19,7 @@ export class RegisterWorkload implements Workload {
     return this.supply.used;
   }
 
+  /** Executes and records one random read, write or compare-and-swap. */
   async step(actor: Actor): Promise<void> {
     const key = this.supply.take(actor.random);
     const expected = this.seen.get(key);
@@ -27,6 +28,7 @@ export class RegisterWorkload implements Workload {
     else await this.swap(actor, key, expected);
   }
 
+  /** Reads the register and records the read in the history. Returns false if it failed. */
   async readBack(actor: Actor, key: string): Promise<boolean> {
     const read = await actor.record({ op: 'read', key }, async () => {
       const { kv } = await actor.kv.get({ key: encodeUtf8(key), level: actor.level });

@@ -17,6 +17,7 @@ export class ScanWorkload implements Workload {
     return this.supply.used;
   }
 
+  /** Executes and records one random scan or write. */
   async step(actor: Actor): Promise<void> {
     const tag = this.supply.take(actor.random);
     if (actor.random.chance(0.2)) {
@@ -30,6 +31,7 @@ export class ScanWorkload implements Workload {
     });
   }
 
+  /** Scans the keys with this hash tag and records the scan. Returns false if it failed. */
   async readBack(actor: Actor, tag: string): Promise<boolean> {
     const read = await actor.record({ op: 'scan', key: tag }, async () => {
       const found = await scanPrefix(actor, `{${tag}}`);

@@ -17,6 +17,7 @@ export class SetWorkload implements Workload {
     return this.supply.used;
   }
 
+  /** Executes and records one random read or insertion. */
   async step(actor: Actor): Promise<void> {
     const key = this.supply.take(actor.random);
     if (actor.random.chance(0.15)) {
@@ -29,6 +30,7 @@ export class SetWorkload implements Workload {
     });
   }
 
+  /** Reads the set and records the read in the history. Returns false if it failed. */
   async readBack(actor: Actor, key: string): Promise<boolean> {
     const prefix = `{${key}}`;
     const read = await actor.record({ op: 'read', key }, async () => {

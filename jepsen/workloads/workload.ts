@@ -5,6 +5,7 @@ import type { Invocation, HistoryRecorder } from '../../src/testing/history/reco
 
 /** One logical client, which runs one operation at a time. */
 export interface Actor {
+  /** The number that identifies this client in the history. */
   readonly client: number;
   readonly kv: QuorateClient;
   /** The plain Redis ports of all nodes, as host:port. */
@@ -12,6 +13,7 @@ export interface Actor {
   readonly random: Random;
   /** The ReadLevel of this client's reads. */
   readonly level: number;
+  /** Runs an operation and records it in the history. Resolves with undefined if it fails. */
   record<T>(what: Omit<Invocation, 'client'>, act: () => Promise<T>): Promise<T | undefined>;
 }
 
@@ -41,6 +43,7 @@ export function createActor(options: {
  * history short enough to check.
  */
 export class KeyPool {
+  /** Every key that the pool has created, oldest first. */
   readonly used: string[] = [];
   private readonly prefix: string;
   private readonly random: Random;

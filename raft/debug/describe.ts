@@ -59,7 +59,8 @@ function describeEncodedMembership(payload: Uint8Array): string {
   try {
     return describeMembership(decodeMembership(payload));
   } catch {
-    // Only a malformed message gets here, and step() drops it.
+    // Only a malformed message has an undecodable membership. `step()` drops such a message, but it
+    // may still be logged.
     return `malformed membership ${describePayload(payload)}`;
   }
 }
@@ -98,7 +99,10 @@ function describeMember(membership: Membership, id: ReplicaId): string {
   return Number(member.node) === Number(id) ? `${id}` : `${id}/n${member.node}`;
 }
 
-/** Formats snapshot metadata. `7@3 voters(1 2 3) since 4` ends at 7@3 and has the membership of entry 4. */
+/**
+ * Formats snapshot metadata. For example, `7@3 voters(1 2 3) since 4` is a snapshot up to index 7
+ * in term 3, whose membership was set at index 4.
+ */
 export function describeSnapshot(snapshot: SnapshotMeta): string {
   const { index, membership } = snapshot.membership;
   const entryId = describeEntryId(snapshot.index, snapshot.term);

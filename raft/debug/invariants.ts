@@ -15,7 +15,10 @@ import type { EntryId } from '../ready.js';
 import type { Entry, HardState, LogIndex, Membership, ReplicaId, Term } from '../types.js';
 import { noReplica } from '../types.js';
 
-/** The names under which a violation is reported; the first five are those of paper, figure 3. */
+/**
+ * The names under which a violation is reported. The first five are from figure 3 of the Raft
+ * paper.
+ */
 export type Invariant =
   | 'election safety'
   | 'leader append-only'
@@ -64,6 +67,7 @@ export interface LogTerms {
 /** The durable contents of a member's disk, which it would load if it restarted now. */
 export interface DurableState extends LogTerms {
   readonly hardState: HardState;
+  /** The last log index on the disk. */
   readonly lastIndex: LogIndex;
 }
 
@@ -204,7 +208,10 @@ function checkOnePendingMembership(status: RaftStatus, before: RaftStatus): void
   }
 }
 
-/** Checks that lists are sorted without duplicates, no voter is a learner, and `members` names all once. */
+/**
+ * Checks that the id lists of a membership are sorted without duplicates, that no voter is also a
+ * learner, and that `members` lists each id exactly once.
+ */
 export function checkMembershipForm(membership: Membership): void {
   const { incoming, outgoing, learners, learnersNext, members } = membership;
   const ids = members.map((member) => member.id);
@@ -331,16 +338,17 @@ interface KnownEntry {
   readonly previousTerm: Term;
 }
 
-/** One advance of the group's commit index, by whichever leader. */
+/** Records that a leader advanced the group's commit index to the entry at (index, term). */
 interface CommitStep {
   readonly index: LogIndex;
   readonly term: Term;
-  /** The term of the leader that committed up to here. */
+  /** The term of the leader that advanced the commit index. */
   readonly committedIn: Term;
 }
 
 /**
- * Returns true if `holds` is true for a majority of each active voter set. It avoids the core's quorum code.
+ * Returns true if the predicate `holds` is true for a majority of each active voter set. The core's
+ * quorum code is deliberately not reused, so that its bugs are not shared.
  */
 export function holdsForQuorum(membership: Membership, holds: (id: ReplicaId) => boolean): boolean {
   const majority = (ids: readonly ReplicaId[]): boolean => {
@@ -351,7 +359,10 @@ export function holdsForQuorum(membership: Membership, holds: (id: ReplicaId) =>
   return majority(membership.incoming) && majority(membership.outgoing);
 }
 
-/** The history of a group, against which every step of every member is checked. */
+/**
+ * Records the leaders, entries and commits of a group, and checks each event of each member against
+ * that history.
+ */
 export class GroupInvariants {
   /** The leader of each term. */
   private readonly leaders = new Map<Term, ReplicaId>();
@@ -359,7 +370,7 @@ export class GroupInvariants {
   private readonly entries: KnownEntry[][] = [];
   /** Committed entries by index; filled as they are applied for the first time. */
   private readonly committed: Entry[] = [];
-  /** Advances of the group's commit index, ascending. */
+  /** All advances of the group's commit index, in ascending order. */
   private readonly commits: CommitStep[] = [];
 
   /**

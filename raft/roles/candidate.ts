@@ -12,6 +12,7 @@ import type { ReplicaId } from '../types.js';
 /** Tallies the votes of one campaign. Each campaign gets a new object, so earlier votes never count. */
 export class Candidate {
   readonly kind: 'preCandidate' | 'candidate';
+  /** The ticks since this campaign started. */
   electionElapsed = 0;
   /** The randomized election timeout in ticks. When it expires, a new campaign starts. */
   readonly electionTimeout: number;

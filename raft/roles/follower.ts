@@ -11,12 +11,17 @@ import type { AppendRequest, Heartbeat, ReadIndexReply, SnapshotRequest } from '
 import type { Replica } from '../replica.js';
 import type { Entry, LogIndex, ReplicaId } from '../types.js';
 
-/** Limits for deferring an apply. A larger backlog is applied at once, or it would delay the next append. */
+/**
+ * The most entries and bytes whose applying a follower may defer. A larger backlog is applied at
+ * once, because applying it later would delay the next append.
+ */
 const deferredApplyMax = { entries: 32, bytes: 6 * 1024, bytesWhileWriting: 64 * 1024 } as const;
 
 /** A local read whose read index has been requested from the leader. */
 interface ForwardedRead {
+  /** The unique id of the read. */
   readonly context: string;
+  /** The tick at which the request was sent to the leader. */
   readonly sinceTick: number;
 }
 
@@ -42,8 +47,9 @@ export class Follower {
   }
 
   /**
-   * Resets the election timer on a message from the leader. Our reply may extend its lease, so the promise
-   * not to vote starts here (see `Replica.leaderHeardAt`).
+   * Resets the election timer on a message from the leader. Our reply may extend the leader's
+   * lease, so the period in which we refuse to vote for others starts now (see
+   * `Replica.leaderHeardAt`).
    */
   onLeaderContact(leader: ReplicaId): void {
     this.electionElapsed = 0;
@@ -67,7 +73,8 @@ export class Follower {
   onAppend(message: AppendRequest): void {
     const { replica } = this;
     const { log } = replica;
-    // The restore may reset the log, which would invalidate any reply sent now.
+    // Ignore appends during a snapshot restore. The restore may reset the log, which would
+    // invalidate any reply sent now.
     if (replica.restoring !== undefined) return;
     if (replica.needsSnapshot) {
       this.requestSnapshot(message.from);
@@ -115,8 +122,8 @@ export class Follower {
   }
 
   /**
-   * Rejects an append immediately, because a rejection does not depend on the disk. `hintIndex` is the last
-   * index at which this log could match the leader's (see `Replication.onRejected`).
+   * Rejects an append immediately, because a rejection does not depend on the disk. `hintIndex` is
+   * the last index at which this log could match the leader's (see `Replication.onAppendRejected`).
    */
   private rejectAppend(message: AppendRequest, hintIndex: LogIndex): void {
     const { replica } = this;
@@ -164,7 +171,7 @@ export class Follower {
         replica.countDropped('commitBeyondLog');
         replica.lostAcknowledgedIndex = message.commit;
       } else if (message.commit > log.commitIndex) log.commitTo(message.commit);
-      // Become quiet only with a fully committed log. Otherwise the election timer must keep running.
+      // Stop the election timer for an idle group only if the whole local log is committed.
       this.quiet = message.quiet && message.commit === log.lastIndex;
     }
     const { id: from, term } = replica;
@@ -194,8 +201,8 @@ export class Follower {
       replica.acknowledge(from, snapshot.index);
       return;
     }
-    // The state machine must never go back, because readers have seen its state. Each heartbeat requests
-    // another snapshot until the leader has a recent enough one.
+    // Drop a snapshot older than the applied state, which readers have already seen. The follower
+    // requests another snapshot on each heartbeat until the leader has a recent enough one.
     if (snapshot.index < replica.log.appliedIndex) {
       replica.countDropped('snapshotTooOld');
       return;
@@ -216,7 +223,8 @@ export class Follower {
   }
 
   /**
-   * Completes a forwarded read. Replies of other terms never get here, and a leader change rejects all reads.
+   * Completes a read that was forwarded to the leader. The reply is never from an earlier leader:
+   * replies of other terms are dropped, and a leader change rejects all forwarded reads.
    */
   onReadIndexReply({ context, index, refused }: ReadIndexReply): void {
     const at = this.forwardedReads.findIndex((read) => read.context === context);
@@ -248,8 +256,9 @@ export class Follower {
   }
 
   /**
-   * True if a few small committed entries should wait to be applied with later ones (commit-throttle.ts). A
-   * quiet group never defers, because no tick would end the wait.
+   * True if a few small committed entries should wait to be applied together with later ones
+   * (commit-throttle.ts). A quiet (idle) group never defers, because it gets no tick that would end
+   * the wait.
    */
   get defersApply(): boolean {
     const { log, commitThrottle: pace } = this.replica;

@@ -58,8 +58,9 @@ export class Leader {
   private readonly readQuorum: ReadQuorumSelector;
   private readonly reads = new ReadIndexQueue();
   /**
-   * Reads are served only once this index is committed. It starts at the no-op of this term, before which the
-   * commit index may be stale (R04). `serveReadsFrom` can raise it.
+   * Reads are served only once this index is committed. It is initially the index of this term's
+   * no-op entry, because until that commits, the commit index may be stale (R04). `serveReadsFrom`
+   * can raise the index.
    */
   private readIndexMin: LogIndex;
   /** This leader's uncommitted entries. `uncommittedBytesMax` limits their total size. */
@@ -114,11 +115,12 @@ export class Leader {
     return undefined;
   }
 
-  // ---- quiet groups
+  // ---- quiet groups (idle groups that send no heartbeats)
 
   /**
-   * True if the group may become quiet: nothing is in flight, and every member has the whole log and replied
-   * recently. A lagging or unreachable member needs continued heartbeats (D05).
+   * True if the idle group may stop its heartbeats: nothing is in flight, and every member has the
+   * whole log and replied recently. A lagging or unreachable member needs continued heartbeats
+   * (D05).
    */
   private get canBecomeQuiet(): boolean {
     const { options, log, membership } = this.replica;
@@ -170,9 +172,9 @@ export class Leader {
   }
 
   /**
-   * Sends a round of heartbeats and assigns the queued reads to it. Their read index is the current commit
-   * index, and any reply to this round is sent after they arrived (thesis §6.4, steps 2 and 3). The lease is
-   * counted from now and not from the replies (R32).
+   * Sends a round of heartbeats and assigns the queued reads to that round. Their read index is the
+   * current commit index, and any reply to this round is sent after the reads arrived (thesis §6.4,
+   * steps 2 and 3). The lease is counted from now and not from the replies (R32).
    */
   private beginRound(selectedPeers?: readonly Progress[]): void {
     const { log, now } = this.replica;
@@ -290,9 +292,10 @@ export class Leader {
   }
 
   /**
-   * Promotes a learner that has caught up, measured in rounds as in thesis §4.2.1. A round ends when the
-   * learner reaches the index that was last when the round began. If its lag is small then, it keeps up with
-   * the current load and will not delay commits as a voter.
+   * Promotes a learner to voter once it has caught up, measured in catch-up rounds as in thesis
+   * §4.2.1. A round ends when the learner has all entries that the leader had at the start of the
+   * round. If the learner's lag is small then, it keeps up with the current load and will not delay
+   * commits as a voter.
    */
   private maybePromote(peer: Progress): void {
     if (!peer.learner) return;
@@ -316,6 +319,7 @@ export class Leader {
     this.maybeSendTimeoutNow();
   }
 
+  /** True if `flush` has a message to send. */
   get needsFlush(): boolean {
     return (
       (this.reads.hasQueued && this.canServeReads) ||
@@ -395,8 +399,8 @@ export class Leader {
   }
 
   /**
-   * True if reads may use the lease. A leadership transfer disables it, because voters ignore it for the
-   * target.
+   * True if reads may use the lease. A leadership transfer disables the lease, because voters may
+   * then elect the transfer target before the lease expires.
    */
   get leaseValid(): boolean {
     return (

@@ -51,8 +51,9 @@ export class Progress {
   }
 
   /**
-   * Returns true if no further append may be sent now. The limits bound the follower's queue after a stall
-   * and the data wasted after a rejection; 256 messages of 64 KiB are 16 MiB.
+   * Returns true if no further append may be sent now. The limits bound how much a stalled follower
+   * has to queue, and how much sent data a rejection wastes. For example, 256 messages of 64 KiB
+   * are 16 MiB.
    */
   isPaused(messagesMax: number, bytesMax: number): boolean {
     if (this.fetching || this.state === 'snapshot') return true;

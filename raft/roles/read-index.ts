@@ -16,6 +16,7 @@ export const pendingReadsMax = 65_536;
 
 /** A read that is waiting for its read index to be assigned or confirmed. */
 export interface PendingRead {
+  /** The unique id of the read. */
   readonly context: string;
   /** The replica that requested the read: the leader itself or a follower. */
   readonly from: ReplicaId;
@@ -23,7 +24,9 @@ export interface PendingRead {
 
 /** A heartbeat round together with the reads that it will confirm. */
 interface ReadRound {
+  /** The sequence number of the heartbeat round. */
   readonly number: number;
+  /** The read index: the commit index at the start of the round. */
   readonly index: LogIndex;
   readonly reads: readonly PendingRead[];
 }
@@ -93,7 +96,10 @@ export class ReadIndexQueue {
  */
 export class Lease {
   private readonly leaseTicks: number;
-  /** The send ticks of unconfirmed rounds, ascending. Check-quorum limits how many can accumulate. */
+  /**
+   * The tick at which each unconfirmed heartbeat round was sent, in ascending order. The list stays
+   * short, because a leader without a quorum steps down.
+   */
   private readonly unconfirmedRounds: { readonly round: number; readonly tick: number }[] = [];
   /** The tick at which the lease expires. A late reply to an older round never lowers it. */
   private expiresAtTick = 0;
@@ -106,8 +112,8 @@ export class Lease {
   }
 
   /**
-   * Records when a round was sent. `tick` may be too early, which only shortens the lease, but never too
-   * late.
+   * Records when a heartbeat round was sent. `tick` must not be later than the real send time; an
+   * earlier value only shortens the lease.
    */
   onRoundSent(round: number, tick: number): void {
     if (this.leaseTicks > 0) this.unconfirmedRounds.push({ round, tick });

@@ -13,6 +13,7 @@ const unconfirmedRoundsMax = 2;
 
 export class ReadQuorumSelector {
   private readonly options: RaftOptions;
+  /** The followers whose replies confirmed the last heartbeat round. */
   private fastestPeers: readonly Progress[] = [];
   /** The number of heartbeat rounds started for reads in this tick. */
   private roundsThisTick = 0;
@@ -42,7 +43,10 @@ export class ReadQuorumSelector {
     this.fastestPeers = allPeers.filter((peer) => peer.round >= round);
   }
 
-  /** Starts a new tick. Returns true if a partial round is unconfirmed, so all followers must be contacted. */
+  /**
+   * Starts a new tick. Returns true if a round that went to only some followers is still
+   * unconfirmed, so that all followers must be contacted.
+   */
   tick(): boolean {
     const isOverdue = this.lastPartialRound > this.confirmedRound;
     this.roundsThisTick = 0;

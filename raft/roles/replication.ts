@@ -165,7 +165,7 @@ export class Replication {
     const commit = log.commitIndex;
     const to = peer.id;
     this.replica.send({ type: 'append', from, to, term, prevIndex, prevTerm, commit, entries });
-    // Except as a probe, an empty append does not count against the in-flight limits.
+    // An empty append counts against the in-flight limits only if it is a probe.
     if (entries.length === 0 && peer.state !== 'probe') return;
     let bytes = 0;
     for (const entry of entries) bytes += entryBytes(entry);
@@ -195,7 +195,7 @@ export class Replication {
     const peer = this.peer(to);
     if (peer === undefined || !peer.fetching) return;
     peer.fetching = false;
-    // The follower's next index changed while the disk was being read.
+    // Discard the entries if the follower's next index changed during the disk read.
     if (peer.next !== from) return;
     const { log } = this.replica;
     // A fetch from an earlier term of leadership may contain entries that have since been truncated.
@@ -224,7 +224,8 @@ export class Replication {
   private onAccepted(peer: Progress, index: LogIndex): boolean {
     const { log } = this.replica;
     if (index > log.lastIndex) {
-      // No member can match entries that this leader does not have.
+      // Drop the reply, because a follower cannot have acknowledged entries that this leader does
+      // not have.
       this.replica.countDropped('acknowledgedBeyondLog');
       return false;
     }
@@ -238,9 +239,10 @@ export class Replication {
   }
 
   /**
-   * Handles a failed consistency check by skipping whole terms (paper §5.3, end). The follower reports its
-   * last index whose term is not above that of the rejected entry, and the logs can match only where ours has
-   * that term or a lower one. So backtracking takes one round trip per conflicting term.
+   * Handles a rejected append by skipping back whole terms (end of paper §5.3). The follower's hint
+   * is its last entry whose term is not above that of the rejected entry. The logs can match only
+   * where our term is at most the hint's term. So backtracking takes one round trip per conflicting
+   * term.
    */
   private onRejected(peer: Progress, message: AppendReply): void {
     const { log } = this.replica;
@@ -288,8 +290,9 @@ export class Replication {
   retransmitIfNeeded(peer: Progress, answeredRound: number): void {
     const { log } = this.replica;
     if (peer.state === 'probe') {
-      // A probe is overdue only if a later round was acknowledged. Otherwise the first heartbeat after an
-      // election, which overtakes the first append, would cause a duplicate.
+      // Resend a probe only after the follower has answered a later heartbeat round. The first
+      // heartbeat after an election overtakes the first append, and its reply would otherwise cause
+      // a duplicate probe.
       if (answeredRound <= peer.probeRound) return;
       peer.probeInFlight = false;
       if (peer.next > log.lastIndex && peer.match < log.lastIndex)

@@ -1,6 +1,7 @@
 /**
- * Measures the cost of a backup under load: request latency during a consistent cut, throughput
- * during the copy, and restore speed. It also runs standalone:
+ * Measures the cost of a backup under load: request latency during a consistent cut (a
+ * point-in-time view of all shards), throughput during the copy, and restore speed. It also runs
+ * standalone:
  *
  * `node dist/scripts/bench/backups.js --turns 50`
  */
@@ -29,9 +30,9 @@ const cutIntervalMs = 100;
 const copiedMib = 32;
 
 interface CutDelays {
-  /** For each cut, the longest write barrier of any shard. */
+  /** For each cut, the longest time in milliseconds for which any shard paused its writes. */
   readonly held: readonly number[];
-  /** For each cut, the latency of the slowest request. */
+  /** For each cut, the latency of the slowest request in milliseconds. */
   readonly slowest: readonly number[];
 }
 
@@ -47,7 +48,7 @@ async function measureCutDelays(
     load.slowestMs = 0;
     const cut = await takeCut(createClusterAccess(client));
     held.push(cut.heldMs);
-    // Let the requests that the barrier delayed complete.
+    // Wait for the requests that were delayed while the cut paused writes.
     await sleep(cutIntervalMs);
     slowest.push(load.slowestMs);
     await cut.close();

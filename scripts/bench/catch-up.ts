@@ -90,7 +90,10 @@ async function restartFollower(
   };
 }
 
-/** The node has caught up when it has applied what was committed one poll earlier. */
+/**
+ * Waits until the restarted node has applied everything that was committed one poll interval
+ * earlier.
+ */
 async function waitForCatchUp(
   cluster: LocalCluster,
   away: number,
@@ -123,8 +126,8 @@ async function measureLongestStall(
 }
 
 /**
- * Returns the number of shard snapshots that the nodes have sent, and the sum of the shard's and
- * the metadata group's terms.
+ * Returns the number of snapshots sent for the shard, and the sum of the Raft terms of the shard
+ * and the metadata group. A higher sum indicates an election.
  */
 async function readCounters(
   nodes: readonly LocalNode[],

@@ -15,6 +15,7 @@ import { median } from './median.js';
 
 export interface DurabilityOptions {
   readonly seconds: number;
+  /** Number of measurement rounds. The median is reported. */
   readonly turns: number;
 }
 
@@ -33,6 +34,7 @@ const loads = [
 ] as const;
 
 interface Measurement {
+  /** Throughput in puts per second. */
   readonly perSecond: number;
   readonly p50Ms: number;
   readonly p99Ms: number;

@@ -30,6 +30,7 @@ interface BenchContext {
 
 interface GrowthCase {
   readonly name: string;
+  /** The typical workload size. The case runs at this size and at ten times this size. */
   readonly usual: number;
   /** Setup that is excluded from the timing. */
   readonly prepare?: (bench: BenchContext, size: number) => Promise<void>;
@@ -76,7 +77,8 @@ const cases: readonly GrowthCase[] = [
     },
   },
   { name: 'slots in a migration', usual: 256, run: moveSlots },
-  // This case runs last, because the state left by its many clients would distort the others.
+  // This case runs last, because the server state left by its many clients would distort the other
+  // cases.
   {
     name: 'connections, one read on each',
     usual: 50,
@@ -104,7 +106,7 @@ async function putAll(client: QuorateClient, prefix: string, count: number): Pro
     );
 }
 
-/** Migrates slots from their current shard to the other one. */
+/** Migrates the first `size` slots from their current shard to the other of the two shards. */
 async function moveSlots({ client }: BenchContext, size: number): Promise<void> {
   const { slots } = await client.topology();
   const source = slots.find(({ first }) => first === 0)?.shardId ?? 1;
@@ -122,8 +124,9 @@ async function moveSlots({ client }: BenchContext, size: number): Promise<void> 
 }
 
 interface Measurement {
+  /** Median duration of the case. */
   readonly ms: number;
-  /** Memory of all nodes at the end of the case. */
+  /** Total resident memory of all nodes at the end of the case, in MiB. */
   readonly mib: number;
 }
 

@@ -24,6 +24,7 @@ export interface RpcLoad {
   /** Total number of RPCs, which must be a multiple of the number of bodies. */
   readonly calls: number;
   readonly connections: number;
+  /** Requests in flight on each connection. */
   readonly streams: number;
   /** Directory for temporary files. */
   readonly directory: string;

@@ -1,6 +1,7 @@
 /**
  * Measures the cost of idle Raft groups: the time from `cluster init` until they serve, and the CPU
- * time and memory of each of three nodes once all groups are quiet. It also runs standalone:
+ * time and memory of each of three nodes once all groups have stopped sending heartbeats. It also
+ * runs standalone:
  *
  * `node dist/scripts/bench/idle-groups.js --groups 1000 --seconds 30`
  */
@@ -13,13 +14,17 @@ import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { readCpuSeconds, readRssMiB } from './process-figures.js';
 
 export interface IdleOptions {
+  /** Number of shards (Raft groups), each replicated on all three nodes. */
   readonly groups: number;
+  /** Duration of the CPU measurement. */
   readonly seconds: number;
   /** Extra Node.js flags for the server processes, such as --cpu-prof. */
   readonly execArguments?: readonly string[];
 }
 
-/** Time for all groups to become quiet after their last entry, with a margin. */
+/**
+ * Time for all idle groups to stop sending heartbeats after their last log entry, with a margin.
+ */
 const settleMs = 12_000;
 const startMsMax = 180_000;
 

@@ -23,7 +23,10 @@ export interface LoadSpec {
   readonly connections: number;
   /** Requests in flight on each connection. */
   readonly streams: number;
-  /** Operations in one request; above 1 the requests are batches on Pipeline streams. */
+  /**
+   * Operations per request. If it is above 1, requests are sent as batches on the streaming
+   * Pipeline RPC.
+   */
   readonly batch: number;
   readonly seconds: number;
   /** Stops early after this many operations. 0 means no limit. */
@@ -48,6 +51,7 @@ export interface LoadResult {
   readonly errors: number;
   readonly firstError: string;
   readonly seconds: number;
+  /** Median request latency in microseconds. */
   readonly p50Us: number;
   readonly p99Us: number;
   readonly p999Us: number;
@@ -115,8 +119,8 @@ class Load {
   }
 
   /**
-   * Returns a framed batch. It only patches the key digits into a template, because the generator
-   * shares its cores with the nodes.
+   * Returns the next batch as a gRPC frame. To leave CPU time to the nodes on the same machine, it
+   * copies an encoded template and overwrites only the digits of each key.
    */
   nextBatch(id: number): Buffer {
     const one = (this.encoded ??= Buffer.from(
@@ -197,7 +201,7 @@ function readGrpcStatus(headers: Record<string, unknown>): string | undefined {
   return typeof status === 'string' ? status : undefined;
 }
 
-/** Sends batches on one Pipeline stream, keeping `streams` of them in flight. */
+/** Sends batches on one stream of the Pipeline RPC, keeping `spec.streams` batches in flight. */
 async function runPipelineLoop(
   session: ClientHttp2Session,
   load: Load,

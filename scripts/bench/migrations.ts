@@ -1,6 +1,7 @@
 /**
  * Measures the cost of migrating a quarter of the slots: client throughput before and during the
- * migration, freeze durations, and copy speed without load. It also runs standalone:
+ * migration, how long slots are frozen (unavailable) for the handover, and copy speed without load.
+ * It also runs standalone:
  *
  * `node dist/scripts/bench/migrations.js --turns 3 --mib 64`
  */
@@ -16,6 +17,7 @@ import { QuorateClient } from '../../src/client/index.js';
 import { median } from './median.js';
 
 export interface MigrationBenchOptions {
+  /** Number of migrations under load. The median is reported. */
   readonly turns: number;
   /** MiB of 1 KiB values written for the copy speed measurement. Half of them are migrated. */
   readonly mib: number;
@@ -77,7 +79,9 @@ async function startMigration(
 
 interface MigrationResult {
   readonly seconds: number;
+  /** Bytes copied to the target shard. */
   readonly bytes: number;
+  /** Median time for which a slot was frozen (unavailable) during its handover. */
   readonly freezeMsMedian: number;
   readonly freezeMsP99: number;
   readonly freezeMsMax: number;

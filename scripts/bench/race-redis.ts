@@ -37,17 +37,23 @@ interface RedisCase extends RedisTest {
   readonly bar: number | undefined;
 }
 
-/** `names` is the number of keys, or of elements if a test uses a single collection. */
+/**
+ * The number of requests per test, and the number of distinct keys (or of elements, if a test uses
+ * a single collection).
+ */
 const [calls, names] = [50_000, 100_000];
 
-/** Target fractions of Redis' rate for each command, one per pipeline depth. */
+/**
+ * Target throughput for each command as a fraction of Redis' throughput, with one value per entry
+ * of `pipelineDepths`.
+ */
 const targetRatios: Readonly<Record<string, readonly number[]>> = {
   set: [0.3, 0.12],
   get: [0.6, 0.2],
 };
 /**
- * Approximate duration of a case with a target. With a fixed request count, Redis would finish too
- * quickly to measure.
+ * Approximate duration of a case that has a throughput target. With a fixed request count, Redis
+ * would finish too quickly to measure.
  */
 const targetRunSeconds = 3;
 const tests = [
@@ -83,7 +89,8 @@ async function startQuorate(directory: string): Promise<RespServer> {
   const metrics = async (): Promise<string> =>
     (await fetch(`http://${leader.httpAddress}/metrics`)).text();
   return {
-    // Use the plain port, which splits an MSET whose keys are in several slots.
+    // Use the port for non-cluster Redis clients, because it accepts an MSET whose keys are in
+    // several slots.
     port: Number(leader.redisPlainAddress?.split(':').at(-1)),
     cpuSeconds: () =>
       cluster.nodes.reduce((sum, { node }) => sum + readCpuSeconds(cluster.pid(node)), 0),
@@ -119,11 +126,12 @@ async function runRound(
       await warmUp(warmUpTests);
       const figures: RedisStats[] = [];
       for (const test of cases) {
-        // RPOP consumes the list that LPUSH built, so keep it.
+        // Clear the collections before each new command, except before RPOP, which consumes the
+        // list that LPUSH built.
         if (test.depth === pipelineDepths[0] && test.name !== 'rpop')
           await clearCollections(server);
-        // Only cases with a target get their own warm-up. In the others it would grow the
-        // collections.
+        // Only cases with a throughput target (SET and GET) get their own warm-up. Warming up the
+        // other commands would enlarge their collections.
         if (test.bar === undefined) figures.push(await drive(test));
         else {
           const calls = Math.ceil(targetRunSeconds * (await warmUp([test])));

@@ -19,9 +19,11 @@ import type { ComparedStore } from './raced-store.js';
 import { warmUpCpuSeconds, warmUpSeconds } from './warm-up.js';
 
 export interface ComparisonOptions {
+  /** Number of rounds per case. The median is reported. */
   readonly turns: number;
   /** Scale factor for the request count of each case. Smaller values are faster but noisier. */
   readonly scale: number;
+  /** If set, only the cases whose name contains this text run. */
   readonly only: string | undefined;
 }
 
@@ -29,9 +31,11 @@ export interface ComparisonCase {
   readonly name: string;
   readonly operation: 'put' | 'get';
   readonly connections: number;
+  /** Requests in flight on each connection. */
   readonly streams: number;
   /** Number of request bodies. Each has its own key and its own h2load process. */
   readonly bodies: number;
+  /** Total number of requests in one round. */
   readonly calls: number;
   /** Target ratio of Quorate's throughput to the other store's. */
   readonly bar: number;
@@ -117,14 +121,18 @@ const value = Buffer.alloc(256, 'v');
 const warmUpFraction = 1 / 8;
 
 export interface Result {
+  /** Throughput in operations per second. */
   readonly perSecond: number;
+  /** CPU time per operation in microseconds, summed over all nodes. */
   readonly cpuUs: number;
+  /** Median request latency in microseconds. */
   readonly p50Us: number;
   readonly p99Us: number;
 }
 
 /**
- * Target ratios for batches on Pipeline streams, which is how the client library sends requests.
+ * Target ratios of Quorate's batched throughput to etcd's best throughput. Batches use the
+ * streaming Pipeline RPC, as the client library does.
  */
 const batchTargetRatios = { put: 3, get: 10 };
 const batchSeconds = 8;
@@ -174,8 +182,8 @@ async function prepareLoad(
     streams,
     directory,
   };
-  // Avoid the client library here: closing its session would consume a change number and be counted
-  // as a put.
+  // Avoid the client library here: closing its session would advance the slot's revision counter,
+  // which `countAppliedPuts` would count as a put.
   await runRpcLoad({ ...puts, calls: keys.length, connections: keys.length, streams: 1 });
   if (operation === 'put') return puts;
   return { ...puts, path: store.getPath, bodies: keys.map((key) => store.getBody(key)) };

@@ -19,7 +19,9 @@ const pollMs = 50;
 const { Writer } = protobuf;
 
 interface Member {
+  /** The member's client address, as host:port. */
   readonly client: string;
+  /** The member's URL for Raft traffic. */
   readonly peer: string;
   readonly process: ChildProcess;
 }
@@ -86,7 +88,9 @@ async function startMembers(directory: string): Promise<Member[]> {
 }
 
 interface MemberStatus {
+  /** Member ID of the leader, or '0' if none is known. */
   readonly leader: string;
+  /** ID of the member that replied. */
   readonly self: string;
 }
 

@@ -11,7 +11,10 @@ import type { ComparedStore } from './raced-store.js';
 const putRequest = createCodec<PutRequest>('quorate.v1.PutRequest');
 const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
 
-/** Starts a cluster with `--http2 node`. */
+/**
+ * Starts a cluster that serves clients with the built-in `node:http2` module instead of Quorate's
+ * own HTTP/2 implementation.
+ */
 export function startWithNodeHttp2(directory: string): Promise<ComparedStore> {
   return startQuorate(directory, { flags: { http2: 'node' } });
 }
@@ -67,7 +70,8 @@ export async function startQuorate(
     getPath: '/quorate.v1.KV/Get',
     putBody: (key, value) => putRequest.encode({ key: Buffer.from(key), value }),
     getBody: (key) => getRequest.encode({ key: Buffer.from(key) }),
-    // Each put increments its slot's change number, and each benchmark key is in a different slot.
+    // Revisions are counted per slot, and each benchmark key is in a different slot. So the sum of
+    // the keys' revisions grows by one with each put.
     putsApplied: async (keys) => {
       const found = await Promise.all(keys.map((key) => client.get({ key: Buffer.from(key) })));
       return found.reduce((sum, { kv }) => sum + Number(kv?.revision ?? 0), 0);

@@ -8,10 +8,12 @@ export interface ComparedStore {
   readonly hasTls?: boolean;
   /** The auth token to send with each request. */
   readonly token?: string | undefined;
+  /** The gRPC path of the put method, as /package.Service/Method. */
   readonly putPath: string;
   readonly getPath: string;
-  /** These methods encode request bodies. Gets are linearizable. */
+  /** Encodes the protobuf body of a put request. */
   putBody(key: string, value: Uint8Array): Uint8Array;
+  /** Encodes the protobuf body of a linearizable get request. */
   getBody(key: string): Uint8Array;
   /** Returns a counter that increases by exactly one for each applied put to one of the keys. */
   putsApplied(keys: readonly string[]): Promise<number>;

@@ -15,6 +15,7 @@ import { readCpuSeconds } from './process-figures.js';
 
 export interface ReadLevelOptions {
   readonly seconds: number;
+  /** Number of measurement rounds. The median is reported. */
   readonly turns: number;
 }
 
@@ -26,9 +27,11 @@ const levels = [
 ] as const;
 
 interface Measurement {
+  /** Throughput in gets per second. */
   readonly perSecond: number;
   readonly p50Ms: number;
   readonly p99Ms: number;
+  /** CPU time per get in microseconds, summed over all nodes. */
   readonly cpuUs: number;
 }
 

@@ -25,6 +25,7 @@ export interface RedisTest {
   readonly name: string;
   /** The Redis command that the test sends. */
   readonly command: string;
+  /** Total number of requests to send. */
   readonly calls: number;
   /** Number of keys, or of elements in the one collection that the test uses. */
   readonly names: number;
@@ -33,7 +34,9 @@ export interface RedisTest {
 }
 
 export interface RedisStats {
+  /** Throughput in requests per second. */
   readonly perSecond: number;
+  /** Server CPU time per request, in microseconds. */
   readonly cpuUs: number;
 }
 

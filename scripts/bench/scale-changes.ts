@@ -24,6 +24,7 @@ export const changeColumns = [
   'client ms',
 ];
 
+/** Number of measurement rounds for incremental (`change`) and full (`whole`) updates. */
 const rounds = { change: 61, whole: 7 } as const;
 type UpdateFormat = keyof typeof rounds;
 
@@ -45,7 +46,7 @@ function applySampleChange(topology: Topology, round: number): Topology {
 class Sender {
   private readonly history = new TopologyHistory();
 
-  /** Returns the events for nodes and for clients. */
+  /** Encodes a topology change as two watch events: one for nodes and one for clients. */
   send(form: UpdateFormat, before: Topology, after: Topology): readonly [Uint8Array, Uint8Array] {
     this.history.record(before);
     this.history.record(after);
@@ -61,8 +62,8 @@ class Sender {
 }
 
 /**
- * Processes an event as a node does, including the work for its own watchers and the first request
- * routed by the new map.
+ * Processes a watch event as a node does: updates its topology, records the change for its own
+ * watchers, and routes one request with the new slot map.
  */
 function decodeAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Array): void {
   const { topology, patches = [] } = eventCodec.decode(bytes);
@@ -85,7 +86,10 @@ function readCpuMs(): number {
   return (user + system) / 1000;
 }
 
-/** Returns a row for `changeColumns`. */
+/**
+ * Measures the size and CPU cost of a topology change in the given format, and returns a table row
+ * that matches `changeCostColumns`.
+ */
 export function measureChangeCosts(first: Topology, form: UpdateFormat): readonly string[] {
   const [sender, view, history, routes] = [
     new Sender(),

@@ -59,8 +59,8 @@ const sumCpuSeconds = (cluster: LocalCluster): number =>
   cluster.nodes.reduce((sum, { node }) => sum + readCpuSeconds(cluster.pid(node)), 0);
 
 /**
- * Measures the heartbeats of groups that never become quiet, and then the failure of the node that
- * leads a third of them.
+ * Measures the heartbeat cost of idle groups with quiescence disabled. Then kills a node, which
+ * leads a third of the groups, and measures the failover time.
  */
 async function measureActiveGroups({ groups, seconds }: ScaleOptions): Promise<void> {
   await withNodes({ nodes: 3, shards: groups, awake: true }, async (cluster) => {

@@ -93,7 +93,8 @@ function buildTopology(nodeCount: number, shardCount: number): Topology {
 }
 
 /**
- * Builds the input for a healthy cluster in which `away` nodes have been unreachable for an hour.
+ * Builds the input of the cluster controller's `decide`, for a cluster that is healthy except that
+ * `away` nodes have been unreachable for an hour.
  */
 function buildDecisionInput(topology: Topology, away: number): DecisionInput {
   const nowMs = 10_000_000;

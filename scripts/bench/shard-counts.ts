@@ -10,6 +10,7 @@ import { warmUpSeconds } from './warm-up.js';
 
 export interface ShardCountOptions {
   readonly seconds: number;
+  /** Number of measurement rounds. The median is reported. */
   readonly turns: number;
 }
 

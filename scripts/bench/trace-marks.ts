@@ -13,6 +13,7 @@ import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
 
 export interface Mark {
   readonly step: 'read' | 'proposed' | 'entry' | 'synced' | 'acknowledged' | 'applying' | 'replied';
+  /** Time of the step on the system's monotonic clock, in microseconds. */
   readonly atUs: number;
 }
 
@@ -20,6 +21,7 @@ const marksMax = 40_000;
 const marks: Mark[] = [];
 let count = 0;
 
+/** Wraps a method so that each call records a timestamp for the step that `stepOf` returns. */
 function markCalls<T extends object>(
   prototype: T,
   name: keyof T,

@@ -13,12 +13,17 @@ import { startQuorate } from './raced-quorate.js';
 import type { Mark } from './trace-marks.js';
 
 interface NodeMark extends Mark {
+  /** True if the leader recorded the timestamp, false if a follower did. */
   readonly atLeader: boolean;
 }
 
 interface Step extends Omit<NodeMark, 'atUs'> {
+  /** The step's description in the printed table. */
   readonly text: string;
-  /** Marks a step that runs concurrently with the others, at any time after the request. */
+  /**
+   * True for a step that has no fixed position in the sequence, and may occur at any time after the
+   * request.
+   */
   readonly isBeside?: true;
 }
 
@@ -33,7 +38,7 @@ const steps: readonly Step[] = [
   { step: 'read', atLeader: true, text: 'the leader reads the next request' },
 ];
 
-/** Runs the load, and returns the marks of all nodes in chronological order. */
+/** Runs a load of puts, and returns the step timestamps of all nodes in chronological order. */
 async function recordMarks(directory: string): Promise<readonly NodeMark[]> {
   const program = join(import.meta.dirname, `trace-marks${extname(import.meta.filename)}`);
   const store = await startQuorate(directory, {
@@ -59,7 +64,8 @@ async function recordMarks(directory: string): Promise<readonly NodeMark[]> {
 }
 
 /**
- * Returns each step's time since the first mark, or undefined if the marks do not belong to a put.
+ * Returns the microseconds from the first timestamp (the request's arrival) to each step of a put,
+ * or undefined if a step is missing.
  */
 function computeStepTimes([request, ...marks]: readonly NodeMark[]): readonly number[] | undefined {
   const times: number[] = [];

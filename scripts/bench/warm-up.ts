@@ -1,7 +1,7 @@
 /**
  * Duration of the warm-up before a measurement. With all cores busy, V8 keeps optimizing for about
- * ten seconds: at 64 x 1, the first 30,000 puts run at 6,000 a second, and from the third 30,000 on
- * at 10,000.
+ * ten seconds. For example, with 64 connections and one request in flight on each, the first 30,000
+ * puts run at 6,000 per second, and the rate reaches 10,000 per second after 60,000 puts.
  */
 export const warmUpSeconds = 10;
 

@@ -1,4 +1,7 @@
-/** Bugs in what a client gets without valid credentials: connections, memory, and access after its certificate has expired. */
+/**
+ * Mutants that give a client without valid credentials too much: unlimited connections, unlimited
+ * memory, or access after its certificate has expired.
+ */
 import { tests, type Mutant } from './mutant.js';
 
 const budget = tests('auth/connection-budget');
@@ -15,7 +18,7 @@ export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'clients-take-the-reserve',
-    breaks: 'Clients leave no connection for other nodes (D76)',
+    breaks: 'Clients use up the connections reserved for other nodes (D76)',
     file: 'src/auth/connection-budget.ts',
     find: 'this.counts.client >= this.clientsMax',
     replace: 'this.counts.client >= this.connectionsMax',
@@ -23,7 +26,7 @@ export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'large-command-before-the-login',
-    breaks: 'A Redis client without a login holds megabytes of an unfinished command (D77)',
+    breaks: 'A node buffers megabytes of a command from an unauthenticated Redis client (D77)',
     file: 'src/resp/connection/admission.ts',
     find: 'bytes > commandBytesMax',
     replace: 'bytes > 1024 * commandBytesMax',

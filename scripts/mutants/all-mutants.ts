@@ -16,7 +16,7 @@ import { tlsMutants } from './tls-mutants.js';
 import { topologyMutants } from './topology-mutants.js';
 import { wireMutants } from './wire-mutants.js';
 
-/** Each section spread over all slices. */
+/** All mutants. `--slice` takes every n-th entry, so each slice gets mutants from every section. */
 export const allMutants: readonly Mutant[] = [
   ...raftMutants.map((bug) => ({ ...bug, section: 'raft' }) as const),
   ...storageMutants.map((bug) => ({ ...bug, section: 'storage' }) as const),

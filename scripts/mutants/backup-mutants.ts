@@ -1,4 +1,7 @@
-/** Bugs of the backup commands: what prune deletes, which backup is the latest, and what verify and restore check. */
+/**
+ * Mutants of the backup commands. They change what `prune` deletes, which backup counts as the
+ * latest, and what `verify` and `restore` check.
+ */
 import { tests, type Mutant } from './mutant.js';
 
 const pruning = tests('backup/prune');
@@ -23,7 +26,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'prune-trusts-a-shorter-listing',
-    breaks: 'Prune continues after a listing that lacks a kept backup (D60)',
+    breaks: 'Prune continues although a file listing omits a backup that must be kept (D60)',
     file: 'src/backup/prune.ts',
     find: 'kept.find(({ name }) => !listing',
     replace: 'kept.slice(0, 0).find(({ name }) => !listing',
@@ -31,7 +34,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'prune-ignores-new-manifests',
-    breaks: 'Prune deletes the packs of a backup that its first listing lacked (D60)',
+    breaks: 'Prune deletes the pack files of a backup that appeared after its first listing (D60)',
     file: 'src/backup/prune.ts',
     find: 'readBackups(repository, added)',
     replace: 'readBackups(repository, added.slice(0, 0))',
@@ -47,7 +50,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'partial-listing-accepted',
-    breaks: 'A reply of S3 that is no complete page counts as the end of a listing (D60)',
+    breaks: 'An incomplete S3 reply is treated as the last page of a listing (D60)',
     file: 'src/backup/stores/s3-replies.ts',
     find: "isTruncated !== 'false' &&",
     replace: "isTruncated === 'true' &&",
@@ -63,7 +66,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'backup-named-by-the-clock-alone',
-    breaks: 'A new backup sorts before one from a clock that was ahead (D61)',
+    breaks: 'A new backup sorts before an older one that was named by a fast clock (D61)',
     file: 'src/backup/repository.ts',
     find: 'Math.max(nowMs, lastMs + 1)',
     replace: 'nowMs',
@@ -87,7 +90,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'create-ignores-pack-length',
-    breaks: 'An incremental backup shares a pack that was cut short',
+    breaks: 'An incremental backup reuses a truncated pack file',
     file: 'src/backup/packs.ts',
     find: 'files.get(sha256) !== bytes',
     replace: '(files.get(sha256) ?? Infinity) > bytes',
@@ -95,7 +98,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'manifest-checksum-ignored',
-    breaks: 'A manifest that was changed is used',
+    breaks: 'A manifest with a wrong checksum is accepted',
     file: 'src/backup/manifest.ts',
     find: 'hashJson(file.backup) !== file.sha256 || ',
     replace: '',

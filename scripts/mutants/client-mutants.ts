@@ -1,11 +1,11 @@
-/** Bugs in what a client is told about its writes. */
+/** Mutants that change what the reply to a write tells the client. */
 import { tests, type Mutant } from './mutant.js';
 
 export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'rejected-write-called-applied',
     breaks:
-      'The retry of a compare-and-set that lost against a large value is called applied (D62)',
+      'A retried compare-and-set that failed against a large value is reported as applied (D62)',
     file: 'src/shard/apply/sessions.ts',
     find: 'succeeded: applied, hasWritten: applied',
     replace: 'succeeded: true, hasWritten: true',
@@ -22,7 +22,7 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'writer-sees-the-key',
-    breaks: 'A user who may only write learns the revision of a key with the log time (D63)',
+    breaks: 'A write-only user who asks for the log time also learns the revision of a key (D63)',
     file: 'src/api/kv-service.ts',
     find: 'mayRead ? values[0] : undefined',
     replace: 'values[0]',

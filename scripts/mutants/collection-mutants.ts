@@ -1,4 +1,6 @@
-/** Bugs of collections that have a record for each element. */
+/**
+ * Mutants of the code for large Redis collections, which store each element as a separate record.
+ */
 import { tests, type Mutant } from './mutant.js';
 
 const expanded = tests('shard/values/expanded');
@@ -8,7 +10,7 @@ const lists = tests('shard/values/list-value');
 export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'old-score-stays-in-the-index',
-    breaks: 'A member of a sorted set is still found by the score that it had before',
+    breaks: 'A member of a sorted set is still indexed under its previous score',
     file: 'src/shard/apply/working-state.ts',
     find: 'if (score !== undefined) this.batch.delete(score);',
     replace: 'void score;',
@@ -25,7 +27,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'elements-taken-for-litter',
     breaks:
-      'A restart after a migration deletes the garbage of collections, whose elements then stay',
+      'A restart after a migration drops the cleanup records of deleted collections, leaking their elements',
     file: 'src/shard/migration/orphaned-ranges.ts',
     find: 'kindRange(prefix, slotInstance, KeyKind.garbage).end',
     replace: 'kindRange(prefix, slotInstance, KeyKind.score).end',
@@ -33,7 +35,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'garbage-never-swept',
-    breaks: 'Nothing deletes the elements of a collection that is gone',
+    breaks: 'The elements of a deleted collection are never removed',
     file: 'src/shard/apply/stored-values.ts',
     find: 'this.state.scheduleExpiry(slot, buildGarbageExpiry(collectionId, garbage));',
     replace: 'void buildGarbageExpiry;',
@@ -41,7 +43,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'renamed-collection-is-garbage',
-    breaks: 'The elements of a collection are deleted when it gets another name',
+    breaks: 'The elements of a collection are deleted when it is renamed',
     file: 'src/shard/apply/stored-values.ts',
     find: 'this.markElementsAsGarbage(slot, old, liveCollections);',
     replace: 'this.markElementsAsGarbage(slot, old);',
@@ -49,7 +51,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'swept-again-takes-a-change',
-    breaks: 'A change number without a change holds up a migration (D20)',
+    breaks: 'A repeated cleanup uses up a change number, and the gap stalls a migration (D20)',
     file: 'src/shard/apply/command-applier.ts',
     find: 'if (this.state.get(slot, kind, key) === undefined) return;',
     replace: '',
@@ -65,7 +67,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'expired-on-the-way-to-a-pin',
-    breaks: 'Elements are lost in a pin when their collection expires before all of it is there',
+    breaks: 'Elements are lost if their collection expires while it moves to a pinned slot',
     file: 'src/shard/apply/command-applier.ts',
     find: 'if (isKey && this.isInPinTransfer(slot, due.key)) return;',
     replace: '',
@@ -73,7 +75,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'popped-element-stays-in-the-store',
-    breaks: 'The store keeps what was removed from the right end of a large list',
+    breaks: 'Elements popped from the tail of a large list stay in storage',
     file: 'src/shard/values/list-value.ts',
     find: 'for (let sequence = end; sequence < storedRange.to; sequence++) yield toRemoval(sequence);',
     replace: 'void end;',

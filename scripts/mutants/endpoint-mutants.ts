@@ -1,4 +1,4 @@
-/** Bugs of the client port by which one client harms the others. */
+/** Mutants of the gRPC endpoint that let one client disrupt other clients. */
 import { tests, type Mutant } from './mutant.js';
 
 export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
@@ -20,7 +20,7 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'anonymous-calls-without-limit',
-    breaks: 'Callers without a login hold any number of calls (D75)',
+    breaks: 'Unauthenticated callers can keep unlimited calls open (D75)',
     file: 'src/api/endpoints/request-budget.ts',
     find: 'if (this.anonymous.size <= anonymousCallsMax) return;',
     replace: 'if (this.anonymous.size <= this.bytesMax) return;',

@@ -1,11 +1,11 @@
-/** Bugs that only large data or a slow disk shows. */
+/** Mutants whose effects appear only with large amounts of data or a slow disk. */
 import { tests, type Mutant } from './mutant.js';
 
 export const largeShardMutants: readonly Mutant[] = [
   {
     name: 'log-compacted-under-a-snapshot',
     section: 'storage',
-    breaks: 'A leader drops the entries that follow a snapshot under way (R47)',
+    breaks: 'A leader compacts entries that follow a snapshot it is still sending (R47)',
     file: 'src/group/applier.ts',
     find: 'const indexLimit = catchUps.compactionLimit;',
     replace: 'const indexLimit = Math.max(Infinity, catchUps.compactionLimit);',
@@ -23,7 +23,7 @@ export const largeShardMutants: readonly Mutant[] = [
   {
     name: 'snapshot-without-a-pause',
     section: 'storage',
-    breaks: 'A snapshot keeps the event loop until it has ended (R48)',
+    breaks: 'A snapshot blocks the event loop until it is complete (R48)',
     file: 'src/group/snapshots.ts',
     find: 'await pause();',
     replace: 'void pause;',
@@ -32,7 +32,7 @@ export const largeShardMutants: readonly Mutant[] = [
   {
     name: 'scan-without-a-pause',
     section: 'service',
-    breaks: 'A scan keeps the event loop for a whole page (R48)',
+    breaks: 'A scan blocks the event loop for a whole page (R48)',
     file: 'src/shard/shard-scans.ts',
     find: 'await this.pause();',
     replace: 'void this.pause;',

@@ -1,19 +1,24 @@
 /**
- * A mutant: one small bug, put into one file of the product, and the checks that have to notice it.
- * Production code carries no switch: the bug is a change of text, compiled in a copy of `dist/`.
+ * Defines a mutant: a small bug injected into one source file, and the checks that must catch it.
+ * The bug is a text replacement that is compiled into a copy of `dist/`, so production code needs
+ * no test switches.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../project-root.js';
 
-/** Compiled tests, by the paths of their sources without `.ts`, and the titles that are run of them. */
+/** A check that runs mocha test files. */
 export interface TestCheck {
   readonly kind: 'tests';
+  /** Paths of the test files, relative to `test/` and without `.test.ts`. */
   readonly files: readonly string[];
+  /** Pattern for mocha's --grep, or undefined to run all tests in the files. */
   readonly titles: string | undefined;
 }
 
-/** The core-level simulator, from `seedFrom` on, `seeds` of them. */
+/**
+ * A check that runs the Raft core simulator with `seeds` consecutive seeds, starting at `seedFrom`.
+ */
 export interface SimCheck {
   readonly kind: 'sim';
   readonly seeds: number;
@@ -22,37 +27,56 @@ export interface SimCheck {
 
 export type Check = TestCheck | SimCheck;
 
+/** The section of docs/mutants.md that lists a mutant. `--only` accepts these names too. */
 export type Section = 'raft' | 'storage' | 'service';
 
 interface Mutation {
-  /** Kebab-case, as it is called in the table. */
+  /** The mutant's name in kebab-case, as used by `--only` and in docs/mutants.md. */
   readonly name: string;
-  /** The wrong behaviour in one sentence, with the rule or section that it breaks. */
+  /**
+   * Describes the wrong behaviour in one sentence, and cites the rule or Raft paper section that it
+   * violates.
+   */
   readonly breaks: string;
+  /** Path of the source file to mutate, relative to the project root. */
   readonly file: string;
-  /** Stands in the file exactly once: otherwise the code has changed, and the mutant with it. */
+  /**
+   * The source text to replace. It must occur exactly once in the file; otherwise the mutant needs
+   * updating.
+   */
   readonly find: string;
+  /** The buggy text that replaces `find`. */
   readonly replace: string;
 }
 
 export type Mutant = Mutation & {
   readonly section: Section;
-  /** The fastest that catches it first. */
+  /** The checks to run against the mutant. The fastest one that catches it comes first. */
   readonly checks: readonly Check[];
-  /** Why no check can ever notice it; undefined: it has to be caught. */
+  /**
+   * For an equivalent mutant, the reason why no check can detect it. If absent, a check must catch
+   * the mutant.
+   */
   readonly equivalent?: string;
 };
 
-/** `titles`: a part of the titles to run, as mocha's --grep. */
+/**
+ * Creates a check that runs test files. If `titles` is given, only tests that match it run (mocha's
+ * --grep).
+ */
 export function tests(files: string | readonly string[], titles?: string): TestCheck {
   return { kind: 'tests', files: typeof files === 'string' ? [files] : files, titles };
 }
 
+/** Creates a check that runs the Raft core simulator with the given number of seeds. */
 export function sim(seeds: number, seedFrom = 1): SimCheck {
   return { kind: 'sim', seeds, seedFrom };
 }
 
-/** The file's text with the bug in it. Throws when the place is not there, or not the only one. */
+/**
+ * Returns the source file's text with the mutation applied. Throws unless `find` occurs exactly
+ * once.
+ */
 export function mutated({ name, file, find, replace }: Mutation): string {
   const text = readFileSync(join(projectRoot, file), 'utf8');
   const first = text.indexOf(find);

@@ -1,4 +1,7 @@
-/** Writes docs/mutants.md: each mutant, the test that notices it, and how many seeds the simulator needs. */
+/**
+ * Renders docs/mutants.md, which lists each mutant, the test that catches it, and how many seeds
+ * the simulator needs to catch it.
+ */
 import type { CheckResult } from './run-check.js';
 import type { Mutant, Section } from './mutant.js';
 
@@ -32,7 +35,10 @@ export function renderMutantsPage(rows: readonly Row[]): string {
 
 const isDetection = ({ caughtBy }: CheckResult): boolean => caughtBy !== undefined;
 
-/** The simulator runs the Raft core alone, so only that section has a column for it. */
+/**
+ * Renders the table of one section. Only the Raft section has a seeds column, because the simulator
+ * runs only the Raft core.
+ */
 function renderSectionTable(rows: readonly Row[], section: Section): readonly string[] {
   const own = rows.filter(({ mutant }) => mutant.section === section);
   const cells = own.map((row) => {
@@ -52,7 +58,7 @@ function renderSectionTable(rows: readonly Row[], section: Section): readonly st
 
 const renderRow = (cells: readonly string[]): string => `| ${cells.join(' | ')} |`;
 
-/** The files of the first check that noticed the mutant. */
+/** Formats the test files of the first check that caught the mutant. */
 function formatDetectingTests({ mutant, results }: Row): string {
   if (mutant.equivalent !== undefined) return `none can: ${mutant.equivalent}`;
   const check = mutant.checks[results.findIndex(isDetection)];
@@ -60,7 +66,10 @@ function formatDetectingTests({ mutant, results }: Row): string {
   return check.kind === 'sim' ? 'simulation' : check.files.map((file) => `\`${file}\``).join(', ');
 }
 
-/** Empty: the simulator does not run this code. */
+/**
+ * Formats the number of seeds that the simulator needed to catch the mutant. Returns '-' if it
+ * missed the mutant, and '' if no simulation applies.
+ */
 function formatSeeds({ mutant, results }: Row): string {
   const at = mutant.checks.findIndex(({ kind }) => kind === 'sim');
   const check = mutant.checks[at];

@@ -1,4 +1,7 @@
-/** Bugs of the Raft core: most of them are in some system's history, all in somebody's first try. */
+/**
+ * Mutants of the Raft core. They are typical implementation mistakes, and most have occurred in
+ * real systems.
+ */
 import { sim, tests, type Mutant } from './mutant.js';
 
 const scenarios = tests('raft/scenarios');
@@ -120,7 +123,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'check-quorum-off',
-    breaks: 'A leader that hears no majority continues to lead (R09)',
+    breaks: 'A leader that has lost contact with the majority does not step down (R09)',
     file: 'raft/roles/leader.ts',
     find: "if (options.checkQuorum && !this.isQuorumActive()) return 'stepDown';",
     replace: '',
@@ -128,7 +131,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'candidates-heard-under-a-leader',
-    breaks: 'A replica votes although it hears a leader (R22)',
+    breaks: 'A replica votes although it has recently heard from a leader (R22)',
     file: 'raft/core.ts',
     find: "return role.kind === 'leader' || replica.ticks - replica.leaderHeardAt < electionTicks;",
     replace: 'return false;',
@@ -320,7 +323,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'members-of-another-generation-heard',
-    breaks: 'A replica accepts messages of another generation (D07)',
+    breaks: 'A replica accepts messages from before a forced recovery of its group (D07)',
     file: 'raft/raw-node.ts',
     find: 'this.core.step(message, generation);',
     replace: 'this.core.step(message, this.generation);',
@@ -330,7 +333,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   // ---- reads
   {
     name: 'no-no-op',
-    breaks: 'A new leader appends no entry of its own (R04)',
+    breaks: 'A new leader does not append a no-op entry (R04)',
     file: 'raft/roles/leader.ts',
     find: 'this.readIndexMin = this.append(EntryKind.noop, noData);',
     replace: 'this.readIndexMin = replica.log.lastIndex;',
@@ -355,7 +358,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'read-index-with-old-answers',
-    breaks: 'An answer to an older round confirms a newer read (thesis §6.4)',
+    breaks: 'A reply to an older heartbeat round confirms a newer read (thesis §6.4)',
     file: 'raft/roles/replication.ts',
     find: 'peer.round = Math.max(peer.round, message.round);',
     replace: 'peer.round = this.round;',
@@ -388,7 +391,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'lease-measured-from-receipt',
-    breaks: 'A lease counts from the answers, not from the heartbeat (R32)',
+    breaks: 'A lease starts when replies arrive instead of when the heartbeat was sent (R32)',
     file: 'raft/roles/leader.ts',
     find: 'this.lease.onRoundSent(round, now);',
     replace:
@@ -405,7 +408,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'lease-of-a-quiet-group',
-    breaks: 'The leader of a quiet group keeps its lease (D03)',
+    breaks: 'The leader of an idle group keeps its lease after heartbeats stop (D03)',
     file: 'raft/roles/leader.ts',
     find: 'this.lease.expire();',
     replace: '',

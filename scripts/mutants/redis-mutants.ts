@@ -1,4 +1,4 @@
-/** Bugs of blocking commands, WATCH, SCAN and the order within a Redis connection. */
+/** Mutants of Redis blocking commands, WATCH, SCAN, and the order of commands on one connection. */
 import { tests, type Mutant } from './mutant.js';
 
 const unblocking = tests('resp/execution/unblocking');
@@ -17,7 +17,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'ended-wait-is-planned-again',
-    breaks: 'A blocking command takes an element after its client has gone (D66)',
+    breaks: 'A blocking command pops an element after its client has disconnected (D66)',
     file: 'src/shard/executor/optimistic-executor.ts',
     find: 'if (job.blocking?.signal?.aborted === true) {',
     replace: 'if (job.blocking?.timeoutMs === -1) {',
@@ -25,7 +25,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'pipeline-of-gone-client-runs',
-    breaks: 'The commands behind a blocking one run after their client has gone (D66)',
+    breaks: 'Commands queued behind a blocking one run after their client has disconnected (D66)',
     file: 'src/resp/connection/connection.ts',
     find: 'if (reply === noReply) this.isClosing = true;',
     replace: '',
@@ -33,7 +33,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'leader-not-told-of-gone-client',
-    breaks: 'A forwarded blocking command takes an element after its client has gone (D66)',
+    breaks: 'A forwarded blocking command pops an element after its client has disconnected (D66)',
     file: 'src/router/forwarder.ts',
     find: "signal.addEventListener('abort', end);",
     replace: '',
@@ -41,7 +41,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'watch-ignores-expired-value',
-    breaks: 'WATCH misses a key that came and expired, and is still stored (D67)',
+    breaks: 'WATCH misses a key that was created and has expired, but is still stored (D67)',
     file: 'src/shard/executor/slot-history.ts',
     find: 'Math.max(storedRevision, removals',
     replace: 'Math.max(0 * storedRevision, removals',
@@ -49,7 +49,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'watch-trusts-forgotten-removals',
-    breaks: 'WATCH misses a key that came and went before a restart or many other removals (D67)',
+    breaks: 'WATCH misses a key created and deleted before a restart or many other deletes (D67)',
     file: 'src/shard/apply/recent-removals.ts',
     find: '??\n      this.evictedMaxBySlot.get(slot)',
     replace: '',
@@ -57,7 +57,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'watch-ignores-pending-writes',
-    breaks: 'EXEC misses a watched key that comes and goes in entries before its own (D67)',
+    breaks: 'EXEC misses a watched key that earlier pending writes create and delete (D67)',
     file: 'src/shard/executor/optimistic-executor.ts',
     find: 'await this.options.drainWrites();',
     replace: '',
@@ -81,7 +81,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'ordered-by-pin',
-    breaks: 'Writes of one connection to a key overtake each other when it is pinned (D69)',
+    breaks: 'Writes to a key on one connection are reordered when the key is pinned (D69)',
     file: 'src/resp/connection/connection.ts',
     find: 'keys.map((key) => slotOf(key));',
     replace: 'keys.map((key) => this.context.store.slotOf(key));',

@@ -1,4 +1,7 @@
-/** Runs one check in a workplace, as a process of its own, until it fails or is through. */
+/**
+ * Runs one check (tests or a simulation) in a child process against a mutant workspace, and stops
+ * at the first failure.
+ */
 import { spawn } from 'node:child_process';
 import { existsSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -8,19 +11,23 @@ import type { Check, SimCheck, TestCheck } from './mutant.js';
 /** The result of one check. `caughtBy` names the failure, and is undefined if the check passed. */
 export interface CheckResult {
   readonly caughtBy: string | undefined;
-  /** Number of seeds that a simulation took. */
+  /** Number of seeds that a simulation ran, up to and including the first one that failed. */
   readonly seeds: number | undefined;
+  /** Duration of the check. */
   readonly ms: number;
 }
 
-/** A mutant may make a loop endless. A check that passes takes a small part of this. */
+/**
+ * Timeout for one check, because a mutant may cause an infinite loop. A passing check takes far
+ * less time.
+ */
 const checkMsMax = 180_000;
 const testMsMax = 30_000;
 const outputLengthMax = 200_000;
 
 interface ProcessResult {
   readonly code: number | null;
-  /** The end of what it printed. */
+  /** The last `outputLengthMax` characters of the process's stdout and stderr. */
   readonly output: string;
   readonly timedOut: boolean;
 }

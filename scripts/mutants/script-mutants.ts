@@ -1,4 +1,4 @@
-/** Bugs of Lua scripts: one script affects another. */
+/** Mutants that let one Lua script affect another. */
 import { tests, type Mutant } from './mutant.js';
 
 export const scriptMutants: readonly Omit<Mutant, 'section'>[] = [
@@ -12,7 +12,7 @@ export const scriptMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'replay-repeats-commands',
-    breaks: 'A script whose thread was ended runs its commands twice',
+    breaks: 'A script whose worker thread was terminated runs its commands twice',
     file: 'src/resp/scripts/lua.ts',
     find: 'return recorded.reply;',
     replace: 'return this.host(name, values);',

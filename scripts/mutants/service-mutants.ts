@@ -1,4 +1,4 @@
-/** Bugs of the service: outcomes, sessions, reads and the migration of slots. */
+/** Mutants of the layers above Raft: backups, write outcomes, sessions, reads and migrations. */
 import { tests, type Mutant } from './mutant.js';
 
 const outcomes = tests('group/outcomes');
@@ -16,7 +16,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   // ---- backups
   {
     name: 'writes-not-held-for-a-backup',
-    breaks: 'A shard writes while others open their views for a backup (D50)',
+    breaks: 'A shard accepts writes while other shards take their backup snapshots (D50)',
     file: 'src/group/driver.ts',
     find: 'this.throttle.barrier ?? this.barrier;',
     replace: 'this.throttle.barrier;',
@@ -24,7 +24,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'backup-without-the-end-of-the-log',
-    breaks: 'A backup lacks a write that was on its way when the shard was held (D50)',
+    breaks: 'A backup lacks a write that was in flight when the shard paused writes (D50)',
     file: 'src/shard/backup-snapshot.ts',
     find: '(await barrier.applied) && (await confirmLeadership(group))',
     replace: 'await confirmLeadership(group)',
@@ -32,7 +32,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'late-release-kept',
-    breaks: 'A backup uses the view of a shard that has written meanwhile (D50)',
+    breaks: 'A backup uses the snapshot of a shard that resumed writes too early (D50)',
     file: 'src/shard/backup-snapshot.ts',
     find: 'if (!barrier.isActive) return false;',
     replace: '',
@@ -40,7 +40,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'backup-from-a-deposed-leader',
-    breaks: 'A backup uses the view of a leader that was deposed before others opened theirs (D50)',
+    breaks: 'A backup uses the snapshot of a leader deposed before all shards had paused (D50)',
     file: 'src/shard/backup-snapshot.ts',
     find: 'return (await confirmLeadership(group)) && group.isLeader && group.term === term;',
     replace: 'return (await confirmLeadership(group)) && term > 0;',
@@ -48,7 +48,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'lost-moment-used',
-    breaks: 'A backup is written although a shard did not keep its moment (D50)',
+    breaks: 'A backup is written although a shard reported that its write pause was lost (D50)',
     file: 'src/backup/cut.ts',
     find: 'if (!reply.kept && !perShard)',
     replace: 'if (!reply.kept && perShard)',
@@ -82,7 +82,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
 
   {
     name: 'run-over-a-newer-value',
-    breaks: 'Planned work replaces a value that it has not read (D43)',
+    breaks: 'An optimistic commit overwrites a value that changed after it was read (D43)',
     file: 'src/shard/apply/command-applier.ts',
     find: "if ((this.values.read(slot, key)?.revision ?? 0) !== revision) return 'changed';",
     replace: 'this.values.read(slot, key);',
@@ -98,7 +98,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'last-client-served-first',
-    breaks: 'Of the clients that wait for a value, the last one gets it',
+    breaks: 'Blocked clients are served newest first instead of oldest first',
     file: 'src/shard/executor/blocked-jobs.ts',
     find: 'jobs.toSpliced(index + 1, 0, job)',
     replace: 'jobs.toSpliced(index * 0, 0, job)',
@@ -106,7 +106,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'waits-because-of-a-plan-that-failed',
-    breaks: 'A client waits for a value that is there, because a plan would have taken it',
+    breaks: 'A client stays blocked on a value that a failed optimistic commit did not pop',
     file: 'src/shard/executor/optimistic-executor.ts',
     find: 'return [...remaining, ...this.unblock(blocked), ...postponed];',
     replace: 'return [...remaining, ...postponed];',
@@ -115,7 +115,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'expiry-without-a-revision',
     breaks:
-      'A key keeps its revision when only its expiry changes, so that a migration may bring the old one (D20)',
+      'A key keeps its revision when only its expiry changes, so a migration may restore the old expiry (D20)',
     file: 'src/shard/apply/command-applier.ts',
     find: 'this.values.storeValue(slot, key, { ...old, ...change, expiresAtMs });',
     replace: 'this.values.storeValue(slot, key, { ...old, expiresAtMs });',
@@ -147,7 +147,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'retry-under-a-new-sequence',
-    breaks: 'A client reports open sequence numbers as finished (R50)',
+    breaks: 'A client reports in-flight sequence numbers as finished (R50)',
     file: 'src/client/session-tracker.ts',
     find: 'while (!this.unfinished.has(this.lowestUnfinished)) this.lowestUnfinished += 1;',
     replace: 'this.lowestUnfinished = sequence;',
@@ -165,7 +165,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'old-news-of-leaders',
-    breaks: 'A node with old data sends clients back to the old leader',
+    breaks: 'A stale leader hint sends clients back to the previous leader',
     file: 'src/client/routing/routes.ts',
     find: 'if (address === undefined || term <= known || this.isAvoided(address)) continue;',
     replace: 'if (address === undefined || term === known || this.isAvoided(address)) continue;',
@@ -215,7 +215,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'expiry-not-judged-again',
-    breaks: 'A late expiry removes a newer value (D22)',
+    breaks: 'A delayed expiry command removes a newer value (D22)',
     file: 'src/shard/apply/command-applier.ts',
     find: 'if (value?.revision !== due.revision || value.expiresAtMs !== due.dueMs) return;',
     replace: 'if (value === undefined) return;',
@@ -316,7 +316,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'slot-leaves-while-keys-are-between',
-    breaks: 'A slot moves away while keys are on their way to a pin (R71)',
+    breaks: 'A slot migrates while some of its keys are moving to a pinned slot (R71)',
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (hasPinInTransfer(target.state, target.state.slot(target.slot))) return;',
     replace: '',
@@ -358,7 +358,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'contents-not-compared',
-    breaks: 'A copy that differs from the source takes over (D32)',
+    breaks: 'The target takes over a slot although its copy differs from the source (D32)',
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (slot.keys !== args.keys || slot.checksum !== args.checksum) {',
     replace: 'if (slot.keys < 0) {',
@@ -415,7 +415,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'abort-leaves-the-target-serving',
-    breaks: 'The target serves after a migration was ended (R71)',
+    breaks: 'The target serves a slot after its migration was aborted (R71)',
     file: 'src/shard/apply/apply-migration.ts',
     find: 'slot.ownership = SlotOwnership.absent;\n  slot.lastEndedMigration = target.id;',
     replace: 'slot.ownership = SlotOwnership.owned;\n  slot.lastEndedMigration = target.id;',
@@ -504,7 +504,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('cluster/recovered-groups')],
   },
 
-  // ---- who leads, and who answers
+  // ---- leader placement and request forwarding
   {
     name: 'leadership-to-a-full-disk',
     breaks: 'Leadership returns to a node whose disk is nearly full',
@@ -531,7 +531,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'forwarded-request-waits',
-    breaks: 'The second node, too, waits for a leader (D41)',
+    breaks: 'A node that receives a forwarded request waits for a leader again (D41)',
     file: 'src/router/dispatch.ts',
     find: 'return !call.forwarded && (',
     replace: 'return (',
@@ -545,7 +545,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     replace: 'call.deadlineMs',
     checks: [tests('router/forwarding')],
   },
-  // ---- spreading
+  // ---- replica balancing, expiry and write batching
   {
     name: 'replicas-move-in-circles',
     breaks: 'Replicas move between equally loaded nodes again and again',
@@ -564,7 +564,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'failed-command-counts-for-ever',
-    breaks: 'After a failed command every write waits (R51)',
+    breaks: 'A failed proposal still counts as in flight and blocks all later writes (R51)',
     file: 'src/shard/write-batcher.ts',
     find: "      this.inFlight--;\n      this.scheduleProposal();\n      if (outcome.kind !== 'applied') {\n        for (const { done } of requests) done(outcome);\n        return;\n      }\n",
     replace:
@@ -581,7 +581,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'new-leader-without-a-time',
-    breaks: 'Keys that expired without a leader are visible again (D22)',
+    breaks: 'Keys that expired while the shard had no leader are visible again (D22)',
     file: 'src/shard/shard.ts',
     find: 'open?.(encodeTime(this.time.now(machine.logTimeMs)));',
     replace: '',

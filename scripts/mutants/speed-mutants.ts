@@ -1,11 +1,14 @@
-/** Bugs in what saves work: the slot journal, the record cache, zeros ahead of the log, and busy groups. */
+/**
+ * Mutants of performance optimizations, such as the slot journal (batched writes of slot states),
+ * the record cache, zero-filled log preallocation, and shortcuts for busy Raft groups.
+ */
 import { tests, type Mutant } from './mutant.js';
 
 export const speedMutants: readonly Mutant[] = [
   {
     name: 'journal-without-its-entry',
     section: 'service',
-    breaks: 'A shard uses the slot journal before its log says so (D16)',
+    breaks: 'A shard uses the slot journal before a log entry has enabled it (D16)',
     file: 'src/shard/apply/slot-journal.ts',
     find: 'end.hasJournal && ',
     replace: '',
@@ -14,7 +17,7 @@ export const speedMutants: readonly Mutant[] = [
   {
     name: 'journal-below-its-level',
     section: 'service',
-    breaks: 'A leader begins the slot journal while older programs apply its log (D16)',
+    breaks: 'A leader enables the slot journal while replicas run an older version (D16)',
     file: 'src/shard/shard.ts',
     find: ' || this.level() < 4',
     replace: '',
@@ -23,7 +26,7 @@ export const speedMutants: readonly Mutant[] = [
   {
     name: 'journal-hides-a-newer-state',
     section: 'service',
-    breaks: 'A small command writes the own record of a slot that the journal has (R40)',
+    breaks: 'A small command bypasses the slot journal, whose older state then wins (R40)',
     file: 'src/shard/apply/slot-journal.ts',
     find: 'this.newest.get(slot) !== undefined',
     replace: 'slot < 0',
@@ -32,7 +35,7 @@ export const speedMutants: readonly Mutant[] = [
   {
     name: 'journal-dropped-without-folding',
     section: 'service',
-    breaks: 'The slot journal drops states that still hold (R40)',
+    breaks: 'Compaction of the slot journal drops states that are still current (R40)',
     file: 'src/shard/apply/slot-journal.ts',
     find: 'this.newest.set(slot, undefined);',
     replace: 'this.newest.set(slot, undefined); continue;',
@@ -68,7 +71,7 @@ export const speedMutants: readonly Mutant[] = [
   {
     name: 'zeros-in-a-full-segment',
     section: 'storage',
-    breaks: 'Zeros stay behind the last frame of a full segment (R43)',
+    breaks: 'Preallocated zeros remain after the last frame of a full log segment (R43)',
     file: 'storage/raft-log/writer.ts',
     find: 'segmentBytes - end, ',
     replace: '',
@@ -77,7 +80,7 @@ export const speedMutants: readonly Mutant[] = [
   {
     name: 'follower-read-waits-for-a-tick',
     section: 'raft',
-    breaks: 'A follower of a busy group puts off applying while a read waits',
+    breaks: 'A follower of a busy group delays applying entries although a read is waiting',
     file: 'raft/roles/follower.ts',
     find: 'this.replica.commitThrottle.suspend();',
     replace: '',
@@ -104,7 +107,7 @@ export const speedMutants: readonly Mutant[] = [
   {
     name: 'every-command-waits-for-writers',
     section: 'service',
-    breaks: 'Each command waits for clients that do not return',
+    breaks: 'Every write batch is delayed to wait for clients that send no further writes',
     file: 'src/shard/linger-policy.ts',
     find: 'this.backoffLeft === 0 && ',
     replace: '',
@@ -122,7 +125,7 @@ export const speedMutants: readonly Mutant[] = [
   {
     name: 'paused-socket-reads-on',
     section: 'service',
-    breaks: 'A paused socket takes all that its client sends',
+    breaks: 'A paused socket keeps reading everything that its client sends',
     file: 'src/wire/shared-reads.ts',
     find: 'return socket.push(piece);',
     replace: 'return socket.push(piece) || true;',

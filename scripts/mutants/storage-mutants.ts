@@ -1,4 +1,7 @@
-/** Bugs of the disk side: what is durable when, and what is believed after a restart. */
+/**
+ * Mutants of the storage code. They change when data becomes durable, and which data recovery
+ * trusts after a restart.
+ */
 import { tests, type Mutant } from './mutant.js';
 
 const failures = tests('storage/raft-log-failure');
@@ -37,7 +40,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'damage-taken-for-a-torn-tail',
-    breaks: 'The log ends at any bad frame, whatever follows (R44, D11)',
+    breaks: 'Recovery truncates the log at a bad frame although valid frames follow (R44, D11)',
     file: 'storage/raft-log/recovery.ts',
     find: 'if (laterFrame !== undefined) {',
     replace: 'if (laterFrame !== undefined && laterFrame < 0) {',
@@ -45,7 +48,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'forgotten-replica-begins-anew',
-    breaks: 'A replica that the log has lost keeps its data and forgets its vote (D12, R24)',
+    breaks: 'A replica missing from the Raft log keeps its data but forgets its vote (D12, R24)',
     file: 'src/group/host.ts',
     find: 'await assertNoEngineState({ group: id, replica }, engine, prefix);',
     replace:
@@ -247,7 +250,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'slow-machine-taken-for-stalled',
-    breaks: 'A leader gives up its leadership during one long command',
+    breaks: 'A leader steps down while it applies one slow command',
     file: 'src/group/applier.ts',
     find: 'this.driver.node.reportApplyProgress();',
     replace: '',
@@ -255,7 +258,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'compaction-relies-on-what-is-applied',
-    breaks: 'The log is compacted up to what is applied, durable or not (D13, D14)',
+    breaks: 'The log is compacted up to the applied index before the state is durable (D13, D14)',
     file: 'src/group/applier.ts',
     find: 'if (this.appliedBytes - this.checkpointBytes < durableMarkBytes) return;\n    this.checkpointBytes = this.appliedBytes;\n    const mark = dependencies.engine.batch();\n    putAppliedMarker(mark, prefix, last);\n    await dependencies.engine.write(mark, { sync: true });',
     replace:

@@ -1,4 +1,7 @@
-/** Bugs in log time, expiry and its removal. */
+/**
+ * Mutants of log time (a shard's clock, recorded in its Raft log), key expiry, and the removal of
+ * expired keys.
+ */
 import { tests, type Mutant } from './mutant.js';
 
 const logTime = tests('shard/log-time');
@@ -15,7 +18,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'absent-peer-keeps-its-clock',
-    breaks: 'The last reading of a peer that is down still counts (D70)',
+    breaks: 'The last clock reading of a peer that is down still counts (D70)',
     file: 'src/transport/outgoing-connection.ts',
     find: 'this.clockBaseMs = undefined;',
     replace: '',
@@ -32,7 +35,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'expiry-not-converted',
-    breaks: 'A wall-clock expiry is stored as log time that is ahead (D71)',
+    breaks: 'A wall-clock expiry is stored without conversion to log time (D71)',
     file: 'src/shard/executor/key-snapshot.ts',
     find: 'scale.toLogExpiry(mutation.expiresAtMs)',
     replace: 'mutation.expiresAtMs',
@@ -64,7 +67,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'sweep-without-a-byte-limit',
-    breaks: 'Long members make an expiry entry that is too large for the log',
+    breaks: 'Long collection members make an expiry command exceed the log entry size limit',
     file: 'src/shard/expiry-sweep.ts',
     find: 'this.bytesLeft -= due.key.length;',
     replace: '',
@@ -72,7 +75,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'new-member-beyond-the-edges',
-    breaks: 'A new first member of a sorted set is outside the edges in its head',
+    breaks: 'A new lowest member of a sorted set is outside the bounds stored in its header',
     file: 'src/shard/values/sorted-set-value.ts',
     find: '[this.sorted[0], this.sorted.at(-1)]',
     replace: '[this.sorted.at(-1)]',

@@ -1,4 +1,7 @@
-/** Bugs of TLS: who is taken for whom, and who gets in. */
+/**
+ * Mutants of TLS authentication. They change which identity a certificate proves, and which
+ * connections are accepted.
+ */
 import { tests, type Mutant } from './mutant.js';
 
 const identity = tests('auth/identity');
@@ -7,7 +10,7 @@ const ports = tests('auth/ports');
 export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'identity-of-any-ca',
-    breaks: 'A certificate of another CA makes its holder a node',
+    breaks: 'A certificate from another CA is accepted as a node identity',
     file: 'src/auth/identity.ts',
     find: 'if (!socket.authorized)',
     replace: 'if (socket.destroyed)',
@@ -15,7 +18,7 @@ export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'wildcard-is-a-node',
-    breaks: 'A certificate for *.quorate makes its holder a node',
+    breaks: 'A wildcard certificate for *.quorate is accepted as a node identity',
     file: 'src/auth/identity.ts',
     find: 'wildcards: false',
     replace: 'wildcards: true',
@@ -23,7 +26,7 @@ export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'user-at-the-peer-port',
-    breaks: 'A user with a certificate reaches the port of the nodes',
+    breaks: 'A user certificate is accepted on the peer port',
     file: 'src/auth/accept.ts',
     find: "identity?.kind !== 'node'",
     replace: "identity === undefined || identity.kind === 'rejected'",
@@ -31,7 +34,7 @@ export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'plain-although-tls-is-required',
-    breaks: 'A node that requires TLS takes connections without it',
+    breaks: 'A node that requires TLS accepts plaintext connections',
     file: 'src/auth/accept.ts',
     find: "if (mode === 'require') {",
     replace: "if (mode !== 'require') {",
@@ -39,7 +42,7 @@ export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'certificate-until-the-restart',
-    breaks: 'A node shows its old certificate until it is restarted',
+    breaks: 'A node presents its old certificate until it is restarted',
     file: 'src/auth/accept.ts',
     find: 'this.tls.setSecureContext({ ...credentials.pem, ...noResumption });',
     replace: '',

@@ -1,4 +1,4 @@
-/** Bugs in how nodes and clients learn changes of the topology. */
+/** Mutants of the code that delivers topology changes to nodes and clients. */
 import { tests, type Mutant } from './mutant.js';
 
 const scenarios = tests('api/topology-changes');
@@ -6,7 +6,7 @@ const scenarios = tests('api/topology-changes');
 export const topologyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'changes-by-version-alone',
-    breaks: 'A watcher gets changes of another topology with the same version (D07)',
+    breaks: 'A watcher gets deltas based on a different topology with the same version (D07)',
     file: 'src/api/topology-history.ts',
     find: 'this.deltas[at]?.fromDigest === digest',
     replace: 'at >= 0 && digest !== 0',
@@ -14,7 +14,7 @@ export const topologyMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'changes-to-an-old-watcher',
-    breaks: 'An old watcher gets changes, which it cannot read',
+    breaks: 'A watcher from an older release gets deltas, which it cannot decode',
     file: 'src/api/topology-service.ts',
     find: 'withChanges ? this.history.since(version, digest) : undefined',
     replace: 'this.history.since(version, digest)',

@@ -1,4 +1,4 @@
-/** Bugs of the client port: what clients of gRPC send and get. */
+/** Mutants of gRPC request and reply handling on the client port. */
 import { tests, type Mutant } from './mutant.js';
 
 const replies = tests('api/reply-flow');
@@ -8,7 +8,7 @@ const rights = tests('api/rights');
 export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'replies-without-flow-control',
-    breaks: 'A node keeps all replies to a client that does not read',
+    breaks: 'A node buffers unlimited replies for a client that does not read them',
     file: 'src/api/endpoints/reply-flow.ts',
     find: 'return this.unreadBytes + this.running * replyBytes < this.bytesMax;',
     replace: 'return this.unreadBytes + this.running * replyBytes >= 0;',
@@ -48,7 +48,7 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'forwarded-by-a-user',
-    breaks: 'A user is taken for a node because of a header',
+    breaks: 'A user is treated as a node because its request has the forwarding header',
     file: 'src/api/endpoints/unary-call.ts',
     find: 'this.forwarded = head.forwarded && head.access === undefined;',
     replace: 'this.forwarded = head.forwarded;',

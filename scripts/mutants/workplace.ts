@@ -1,4 +1,7 @@
-/** A copy of the compiled project in which one file at a time is replaced by a mutant of it. */
+/**
+ * A mutant workspace is a copy of the compiled project, in which one file at a time is replaced by
+ * a mutated version.
+ */
 import { cpSync, copyFileSync, mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import ts from 'typescript';
@@ -15,7 +18,7 @@ const compilerOptions: ts.CompilerOptions = {
   useDefineForClassFields: false,
 };
 
-/** The JavaScript of a mutant; throws when its text is no TypeScript any more. */
+/** Compiles the mutated source file to JavaScript. Throws if the mutation causes a syntax error. */
 export function compileMutant(mutant: Mutant): string {
   const { outputText, diagnostics = [] } = ts.transpileModule(mutated(mutant), {
     compilerOptions,
@@ -33,7 +36,7 @@ export function compileMutant(mutant: Mutant): string {
 export class MutantWorkspace {
   readonly folder: string;
 
-  /** Copies what `npm run build` has left in `dist/`; nothing here ever writes there. */
+  /** Copies the build output from `dist/`. The original directory is never modified. */
   constructor(number: number) {
     this.folder = join(workspacesDirectory, String(number));
     rmSync(this.folder, { recursive: true, force: true });
@@ -44,7 +47,7 @@ export class MutantWorkspace {
     });
   }
 
-  /** Runs `work` while the mutant is in place. */
+  /** Installs the mutant, runs `work`, and then restores the original file. */
   async with<T>(mutant: Mutant, work: () => Promise<T>): Promise<T> {
     const script = mutant.file.replace(/\.ts$/, '.js');
     writeFileSync(join(this.folder, 'dist', script), compileMutant(mutant));

@@ -1,4 +1,4 @@
-/** Runs one unit of Redis' test suite against a server, in a child process. */
+/** Runs one unit (test file) of Redis' test suite against a server, in a child process. */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { readFile, writeFile } from 'node:fs/promises';
@@ -10,8 +10,8 @@ export interface Unit {
   /** Number of tests that Redis itself passes with the same options. */
   readonly checks: number;
   /**
-   * Changes which parts of the file run, by replacing the first occurrence of a text in a copy. The
-   * tests themselves are unchanged.
+   * A text replacement that is applied once to a copy of the test file. It changes which tests run,
+   * but not the tests themselves.
    */
   readonly edit?: { readonly find: string; readonly replace: string };
 }
@@ -23,6 +23,7 @@ export interface UnitRun {
   readonly skipped: readonly string[];
   /** Number of failed tests, including those that never ran because the unit aborted. */
   readonly failed: number;
+  /** The suite's output for each failure. */
   readonly problems: readonly string[];
 }
 
@@ -31,7 +32,7 @@ export interface Target {
   readonly source: string;
   readonly host: string;
   readonly port: number;
-  /** Extra arguments for the test runner. */
+  /** Test runner arguments that select which tests run (`--only` or `--skipfile`). */
   readonly choice: readonly string[];
   readonly isVerbose: boolean;
 }

@@ -1,6 +1,6 @@
 /** Markdown helpers for the generated reference pages. */
 
-/** Starts every generated page, so that readers edit the source instead. */
+/** The first line of every generated page, which tells readers not to edit the page. */
 export const generatedNotice = '<!-- Generated from the code by `npm run docs`. Do not edit. -->';
 
 export const formatCode = (text: string): string => `\`${text}\``;

@@ -5,7 +5,10 @@ import { Meters } from '../../src/observe/meters.js';
 import { Metrics, nodeGaugeHelp, type MetricsSource } from '../../src/observe/metrics.js';
 import { escapeText, formatCode, renderPage, renderTable } from './markdown.js';
 
-/** A source without shards, peers or queues. Registration does not depend on the values. */
+/**
+ * A stub metrics source without shards, peers or queues. It suffices for listing the metrics,
+ * because their registration does not depend on values.
+ */
 export const emptyMetricsSource: MetricsSource = {
   shards: () => [],
   shardTimes: () => [],

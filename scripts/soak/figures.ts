@@ -15,8 +15,8 @@ interface MetricSpec extends Tolerance {
 
 /** The tolerated growth of each metric. On a shared machine, timings vary far more than memory. */
 const metricSpecs = {
-  // The heap's sawtooth between collections can be longer than a window, so the heap census is the
-  // more sensitive check.
+  // Heap usage is a coarse leak check, because garbage collections can be further apart than one
+  // trend window. The object counts in heap-census.ts are more sensitive.
   heap: { unit: 'MiB', share: 0.2, least: 8 },
   memory: { unit: 'MiB', share: 0.1, least: 16 },
   handles: { unit: '', share: 0, least: 4 },
@@ -77,7 +77,9 @@ function measureDirectoryBytes(directory: string): number {
 }
 
 export interface Verdict {
+  /** The metric's row in the result table. */
   readonly row: readonly string[];
+  /** True if the metric was still growing at the end of the run, which suggests a leak. */
   readonly rises: boolean;
 }
 

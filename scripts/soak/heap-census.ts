@@ -35,9 +35,13 @@ export interface ClassCount {
   readonly bytes: number;
 }
 
+/** The number and total size of a process's live heap objects, by class name. */
 export type Census = ReadonlyMap<string, ClassCount>;
 
-/** Takes a census of a process started with `buildCensusArguments`. Rejects if no snapshot appears. */
+/**
+ * Counts the live objects per class in a process started with `buildHeapSnapshotFlags`. Rejects if
+ * no heap snapshot appears.
+ */
 export async function captureCensus(pid: number, folder: string): Promise<Census> {
   process.kill(pid, signal);
   const deadline = performance.now() + snapshotTimeoutMs;
@@ -143,7 +147,9 @@ function forEachNumber(list: Buffer, take: (value: number, n: number) => void): 
 
 export interface ClassGrowth {
   readonly name: string;
+  /** Increase in the number of objects between two heap snapshots. */
   readonly count: number;
+  /** Increase in the objects' total size between two heap snapshots. */
   readonly bytes: number;
 }
 
@@ -160,14 +166,14 @@ const bytesPerWriteMin = 24;
 const objectsPerWriteMin = 0.05;
 const objectsMin = 1000;
 /**
- * Generic classes whose object counts are not evidence of a leak, because they include cached Raft
- * log entries.
+ * Matches generic classes such as Object and Buffer. Growth in their object counts is not evidence
+ * of a leak, because cached Raft log entries consist of them.
  */
 const genericClassPattern = /^(Object|Array|Buffer|ArrayBuffer|Uint8Array|\(.*|system \/ .*)$/;
 
 /**
- * Returns the classes that grew with the writes between two censuses, in bytes or in objects, worst
- * first.
+ * Compares two heap censuses, and returns the classes whose bytes or object counts grew enough per
+ * write to suggest a leak. The largest growth comes first.
  */
 export function findGrownClasses(before: Census, after: Census, writes: number): ClassGrowth[] {
   return [...after]

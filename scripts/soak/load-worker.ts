@@ -11,7 +11,7 @@ export type ControlMessage = 'pause' | 'resume' | 'stop';
 
 export interface WorkerOptions {
   readonly endpoints: readonly string[];
-  /** Interval at which all growing keys are deleted. */
+  /** Interval at which the keys that accumulate under `grown/` are deleted. */
   readonly cycleMs: number;
 }
 
@@ -26,7 +26,9 @@ export interface LoadReport {
   readonly p99Ms: number;
   readonly heapBytes: number;
   readonly rssBytes: number;
+  /** Number of active Node.js resources, such as sockets and timers. */
   readonly handles: number;
+  /** Number of open file descriptors. */
   readonly descriptors: number;
 }
 
@@ -53,7 +55,10 @@ class Load {
   private failures = 0;
   private firstFailure = '';
   private latencies: number[] = [];
-  /** Upper bound on the numbers of the growing keys that may exist. */
+  /**
+   * Number of keys written under `grown/` since they were last deleted, and so the suffix of the
+   * next one.
+   */
   private grown = 0;
   private emptyAtMs = 0;
 
@@ -159,7 +164,7 @@ class Load {
 
   private async emptyGrown(): Promise<void> {
     if (performance.now() < this.emptyAtMs) {
-      // Sleep in short steps, because a pause request waits for this loop.
+      // Sleep in short steps, because the load cannot pause until this call returns.
       await sleep(100);
       return;
     }

@@ -4,8 +4,8 @@
  */
 
 /**
- * Number of windows per run. Each is longer than a sawtooth period, so its minimum (its floor) is
- * the metric's baseline.
+ * Number of time windows into which a run is divided. Each window is longer than a periodic rise
+ * and fall, such as a GC cycle, so its minimum (its floor) is the metric's baseline.
  */
 const windows = 12;
 const lastThird = windows / 3;
@@ -18,17 +18,19 @@ export interface Tolerance {
 }
 
 export interface Trend {
-  /** The metric's baseline before the last third, and at the end of the run. */
+  /** The metric's baseline before the last third of the run: the highest window minimum. */
   readonly before: number;
+  /** The metric's minimum in the last window of the run. */
   readonly after: number;
+  /** True if the metric was still growing by more than the tolerance at the end of the run. */
   readonly rises: boolean;
 }
 
 /**
- * Reports a rise if the floor of every window in the last third is a new maximum for the run. For a
- * series without a trend, that has a probability of 1 in 11,880 (9 x 10 x 11 x 12), whatever the
- * noise distribution. A series that converges to a limit also sets new maxima, by shrinking
- * amounts, which the tolerance filters out.
+ * Reports a rise if, in the last third of the run, each window's minimum exceeds the minimums of
+ * all earlier windows. For a series without a trend, that has a probability of 1 in 11,880 (9 x 10
+ * x 11 x 12), whatever the noise distribution. A series that converges to a limit also keeps
+ * rising, but by shrinking amounts, which the tolerance filters out.
  */
 export function computeTrend(samples: readonly number[], { share, least }: Tolerance): Trend {
   if (samples.length < 2 * windows)

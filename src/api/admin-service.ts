@@ -36,7 +36,9 @@ import type { AdminGroup, LeaderCalls } from '../router/leader-calls.js';
 import type { AdminMethods } from './endpoints/relay/grpc-server.js';
 
 export interface AdminServiceOptions {
+  /** Returns the Raft groups that have a replica on this node. */
   readonly groups: () => readonly AdminGroup[];
+  /** Runs admin RPCs on a group's leader, forwarding them if necessary. */
   readonly leaderCalls: LeaderCalls;
   readonly topology: () => Topology;
   /**
@@ -49,6 +51,7 @@ export interface AdminServiceOptions {
    * KV_NOT_LEADER.
    */
   readonly initCluster: (request: InitClusterRequest, forwarded: boolean) => Promise<Topology>;
+  /** Handles a new node's request to join the cluster. */
   readonly join: (
     request: JoinRequest,
     forwarded: boolean,
@@ -57,6 +60,7 @@ export interface AdminServiceOptions {
     request: ChangeClusterRequest,
     forwarded: boolean,
   ) => Promise<ChangeClusterReply>;
+  /** Returns the users and their permissions. */
   readonly rights: () => Permissions;
   /** Returns the node-level fields of the Status reply, without the Raft groups. */
   readonly nodeStatus: () => Omit<StatusReply, 'groups'>;

@@ -31,7 +31,7 @@ const idleCheckIntervalMs = 10_000;
  * The maximum number of open views per shard. Opening another closes the least recently used one.
  */
 const viewsPerShardMax = 3;
-/** A Read reply includes further slots until it reaches this size. */
+/** The server keeps adding slots to a Read reply until the reply reaches this size. */
 const replyBytesTarget = MiB;
 
 export interface BackupServiceOptions {
@@ -42,8 +42,9 @@ export interface BackupServiceOptions {
 }
 
 /**
- * The non-serving slot states in which a shard still owns the slot's data: a frozen slot may be
- * thawed, and a filling or draining pin holds keys that its hash slot does not have.
+ * The states in which a shard does not serve a slot but still owns its data. A frozen slot may
+ * resume serving if its migration is aborted. A pin (a dedicated slot for one key or prefix) that
+ * is filling or draining holds keys that its hash slot does not have.
  */
 const owningStates: ReadonlySet<SlotOwnership> = new Set([
   SlotOwnership.frozen,
@@ -52,9 +53,11 @@ const owningStates: ReadonlySet<SlotOwnership> = new Set([
 ]);
 const noBytes = new Uint8Array();
 
+/** A point-in-time view of one shard that a backup is reading. */
 interface OpenView {
   readonly id: string;
   readonly shard: number;
+  /** The snapshot of the shard from which this view reads. */
   readonly moment: BackupSnapshot;
   lastUsedMs: number;
 }
@@ -169,6 +172,7 @@ function parseSlot(number: number): Slot {
   }
 }
 
+/** Converts a slot's state to the message that describes the slot in a backup view. */
 function toSlotInView([slot, state]: readonly [Slot, SlotState]): SlotInView {
   const { ownership, epoch, change, checksum: sum, migration, pins } = state;
   const isHandedOver = ownership === SlotOwnership.handedOver;

@@ -39,6 +39,7 @@ export type BatchExecutor = (
 export class BatchPipeline {
   private readonly terms: RpcEnvironment;
   private readonly run: BatchExecutor;
+  /** The stream to which replies are sent. */
   private readonly sink: PipelineSink;
   private readonly replyBudget: ReplyBudget;
   private readonly inFlight = new Set<Promise<void>>();
@@ -152,9 +153,11 @@ function failAllOperations(request: BatchRequest, error: KvError): BatchReply {
 /** The request context of one batch in a Pipeline stream, with its own deadline. */
 class PipelineCall implements CallContext, DeadlineWaiter {
   readonly forwarded = false;
+  /** The caller's permissions, or undefined if the caller is unrestricted. */
   access: UserPermissions | undefined;
   ended = false;
   mayHaveApplied = false;
+  /** Called with the deadline error if the batch times out. */
   onExpire: (error: KvError) => void = () => undefined;
   readonly deadlineMs: number;
   private readonly done: (reply: BatchReply) => void;

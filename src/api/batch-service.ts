@@ -69,11 +69,15 @@ interface RoutedOperation<T> {
   readonly key: Uint8Array;
   /** The hash slot of the key. */
   readonly home: Slot;
-  /** The slot to route to: the key's pin if this node knows of one, otherwise the hash slot. */
+  /**
+   * The slot to route to. This is the key's pin (a dedicated slot for one key or prefix) if this
+   * node knows of one, and otherwise the hash slot.
+   */
   slot: Slot;
 }
 
 export interface BatchServiceOptions extends RpcEnvironment {
+  /** Routes each sub-batch to its shard. */
   readonly dispatch: Dispatch;
 }
 
@@ -192,7 +196,9 @@ class BatchExecution {
   /** The retryable errors so far, from operations that may succeed later or on another node. */
   private readonly retryableErrors: KvError[] = [];
   private reject: UnaryDone = () => undefined;
+  /** The latest log time (a shard's replicated clock) that any sub-batch reported. */
   private logTimeMs = 0;
+  /** The number of sub-batches whose writes may have taken effect. */
   private maybeAppliedSubBatches = 0;
   /**
    * The byte budget for the values that reads return. Writes have a separate budget, because the
@@ -200,11 +206,9 @@ class BatchExecution {
    */
   private readonly room: ReplyBudget;
   private readonly writeBudget: ReplyBudget;
-  /**
-   * The slot positions from the batch's session token. `seen` collects the positions for the token
-   * in the reply.
-   */
+  /** The slot positions from the session token that the client sent with the batch. */
   private positions: Positions = new Map();
+  /** The slot positions collected so far for the session token in the reply. */
   private readonly seen = new Map<Slot, SlotPosition>();
   private readonly dispatch: Dispatch;
   private readonly limits: ApiLimits;
@@ -256,6 +260,7 @@ class BatchExecution {
     }
   }
 
+  /** Validates an operation and adds it to `writes`, or to the `reads` of its consistency level. */
   private classifyOperation(
     index: number,
     message: OperationMessage,
@@ -372,7 +377,7 @@ class BatchExecution {
 
   /**
    * Executes a sub-batch of reads that share a consistency level. Their session tokens are merged,
-   * so that the read satisfies all of them.
+   * so that the replica is up to date enough for every read.
    */
   private read(subBatch: readonly RoutedOperation<Read>[]): void {
     const [first] = subBatch;
@@ -408,8 +413,8 @@ class BatchExecution {
   }
 
   /**
-   * Records an operation's slot positions for the batch's session token. Returns a header with a
-   * token of its own if the operation requested one.
+   * Records an operation's slot positions for the batch's session token. If the operation asked for
+   * its own token, returns a reply header with that token.
    */
   private buildResultHeader(
     index: number,

@@ -68,6 +68,7 @@ interface WriteCall {
   readonly write: Write;
   /** The key used for routing. For a transaction, this is any one of its keys. */
   readonly key: Uint8Array;
+  /** Encodes the RPC's reply from the write's outcome. */
   readonly reply: (result: WriteOutcome, header: ReplyHeader) => Uint8Array;
 }
 
@@ -154,7 +155,8 @@ export class KvService {
     if (call.access !== undefined) authorizeTransaction(call.access, request);
     const keys = listTransactionKeys(operation);
     const [key] = keys;
-    // Check only the hash slots here. The shard checks whether some of the keys are pinned.
+    // Check here only that all keys share one hash slot. The shard checks whether some of them are
+    // pinned to a separate slot.
     if (key === undefined || new Set(keys.map(slotOf)).size !== 1)
       throw toRejectionError('tooManySlots');
     const bytesMax = getReplyBytesMax(request.header, this.limits);

@@ -13,8 +13,8 @@ import { unwrapResult, getResultRecord } from '../wire/operations.js';
 const errorBytesMax = 250;
 
 /**
- * Returns the largest reply that the client accepts. gRPC clients accept 4 MiB by default. A client
- * that sends a map version is a QuorateClient or behaves like one, and accepts more.
+ * Returns the largest reply that the client accepts. Plain gRPC clients accept 4 MiB by default. A
+ * client that sends a slot map version is assumed to be a QuorateClient, which accepts more.
  */
 export function getReplyBytesMax(
   header: RequestHeader | null | undefined,

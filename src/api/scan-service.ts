@@ -70,8 +70,8 @@ export class ScanService {
   }
 
   /**
-   * Returns the slot at which the scan continues after `cursor`. That is a pin if the next keys are
-   * pinned.
+   * Returns the slot at which the scan continues after `cursor`. If the next keys are pinned to a
+   * dedicated slot, returns that slot.
    */
   private findNextSlot(cursor: Uint8Array): Slot {
     return this.options.dispatch.findScanSlot({ cursor, slot: undefined, afterKey: undefined });

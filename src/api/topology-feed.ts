@@ -1,9 +1,8 @@
 /**
- * Delivers topology updates to a node from other nodes, in two ways:
- * - A node without a connected metadata replica watches a node that has one.
- * - Every node polls a few others when a request mentions a newer map version. It also polls
- *   periodically, because the metadata group may have been recovered by force without this node
- *   (D07).
+ * Fetches topology updates from other nodes, in two ways. First, a node without a connected
+ * metadata replica watches a node that has one. Second, every node polls a few others when a
+ * request mentions a newer map version. It also polls periodically, because the metadata group may
+ * have been recovered by force without this node (D07).
  *
  * Both ways transfer patches if the other node has them, and otherwise the full topology. Every
  * update goes through `onTopology`, which ignores older versions.
@@ -26,8 +25,8 @@ const checkIntervalMs = 500;
  */
 const watchRotationMs = 15_000;
 /**
- * The shorter rotation interval used while no topology is known. The watched node may have none
- * either, or take 5 s to say so.
+ * How long one node is watched while this node has no topology yet. The interval is short because
+ * the watched node may have no topology either, and can take 5 s to report that.
  */
 const initialRotationMs = 6000;
 /**
@@ -44,6 +43,7 @@ const nodesPerPollMax = 3;
 export interface TopologyFeedOptions {
   readonly clock: Clock;
   readonly log: Log;
+  /** This node's id. */
   readonly node: number;
   readonly clusterId: string;
   /** The id of this node's data directory, in the topology's hexadecimal form. */
@@ -53,7 +53,9 @@ export interface TopologyFeedOptions {
    * known.
    */
   readonly initialAddresses: readonly string[];
+  /** This node's current knowledge of the topology. */
   readonly view: ClusterView;
+  /** The client for admin RPCs to other nodes. */
   readonly link: Pick<NodeLink, 'getTopology'>;
   /**
    * Returns true if this node's own metadata replica receives updates, so that no watch is needed.
@@ -143,8 +145,8 @@ export class TopologyFeed {
       this.loggedProblems.set(endpoint, reason);
       log('warn', { endpoint, reason }, 'the topology watch ended: trying another node');
     };
-    // Track the topology of this watch separately, because its patches build on what it sent, even
-    // if the view is updated from elsewhere.
+    // Keep a separate copy of the topology for this watch. Each patch builds on the previous event
+    // of the same watch, whereas `view` may also be updated by polls.
     let watchedTopology = view.topology;
     this.stopWatch = watch({
       endpoint,

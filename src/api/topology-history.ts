@@ -16,8 +16,8 @@ import { emptyTopology, type Topology } from '../meta/topology/topology.js';
 import { buildRoutingReply } from './admin-service.js';
 
 /**
- * The maximum number of changes kept. A node that catches up copies the topology's lists once per
- * change.
+ * The maximum number of changes kept. It bounds the work of a node that catches up, which copies
+ * the topology's arrays for every change that it applies.
  */
 export const deltasMax = 128;
 
@@ -28,12 +28,15 @@ const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
  */
 export interface TopologyDelta {
   readonly fromVersion: number;
+  /** The checksum of the topology to which this change applies. */
   readonly fromDigest: number;
+  /** The number of topology records in the patch, as a measure of its size. */
   readonly records: number;
   /** The topology patch as JSON. */
   readonly patch: string;
-  /** The change as an encoded WatchEvent for nodes. `forClients` has only the routing fields. */
+  /** The change as an encoded WatchEvent for watchers that are nodes. */
   readonly forNodes: Uint8Array;
+  /** The change as an encoded WatchEvent for clients, with only the routing fields. */
   readonly forClients: Uint8Array;
 }
 
@@ -54,8 +57,8 @@ export class TopologyHistory {
       return;
     }
     this.deltas.push(buildDelta(before, topology));
-    // Keep no more records than the topology has, since the full topology would then be the smaller
-    // message.
+    // Drop old changes once they contain more records than the topology itself, because sending the
+    // full topology is then cheaper.
     const recordsMax = countTopologyRecords(topology);
     let records = this.deltas.reduce((sum, delta) => sum + delta.records, 0);
     while (this.deltas.length > deltasMax || records > recordsMax)

@@ -34,7 +34,7 @@ export interface TopologyServiceOptions {
   readonly topology: () => Topology;
   /** Returns the known leader of each shard. */
   readonly leaders: () => Iterable<KnownLeader>;
-  /** Called with the map version that a watcher claims to have, which may not exist. */
+  /** Called with the slot map version that a watcher claims to have. The claim is unverified. */
   readonly onMapVersion: (version: number) => void;
   readonly watchersMax: number;
 }
@@ -42,13 +42,17 @@ export interface TopologyServiceOptions {
 /** One Watch stream, and the state that has been sent on it so far. */
 interface Watcher {
   readonly sink: ReplySink<Uint8Array>;
+  /** True if the watcher wants the topology's full JSON document, as nodes do. */
   readonly withDocument: boolean;
+  /** True if the watcher accepts deltas instead of full topologies. */
   readonly withChanges: boolean;
+  /** The version of the topology that the watcher has. */
   version: number;
+  /** The checksum of the topology that the watcher has. */
   digest: number;
   /**
-   * The value of the leader change counter at the last event. Leaders with a higher count have yet
-   * to be sent.
+   * The value of `leaderChangeCount` when the last event was sent. Later leader changes have yet to
+   * be sent.
    */
   change: number;
   /** Wakes the watcher's loop. It is undefined while the loop is not waiting. */

@@ -88,7 +88,8 @@ export class TlsPorts {
   /** Queues a TLS handshake, to be started within the per-tick limit. */
   enqueue(socket: Socket, handshake: () => void): void {
     this.queuedHandshakes.set(socket, handshake);
-    // Evicted connections leave the queue, so the connection budget bounds it.
+    // A connection that is closed or evicted leaves the queue, so the node's connection limit also
+    // bounds the queue's length.
     socket.once('close', () => this.queuedHandshakes.delete(socket));
     this.startQueuedHandshakes();
   }
@@ -142,7 +143,8 @@ class TlsListener extends Server {
     this.tls.on('secureConnection', (socket) => {
       this.onSecure(socket);
     });
-    // Forward the event, because the HTTP server starts enforcing its timeouts on it.
+    // Forward the `listening` event, because an HTTP server starts enforcing its timeouts only
+    // after that event.
     this.once('listening', () => protocolServer.emit('listening'));
     this.on('connection', (socket: Socket) => {
       this.detectProtocol(socket);

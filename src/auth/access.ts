@@ -20,7 +20,9 @@ export interface AccessControlOptions {
   readonly isCurrent: () => boolean;
   /** Returns the identity in the client certificate of a connection. */
   readonly identify: (socket: Duplex) => Identity | undefined;
+  /** The node's connection limiter, which is told whether logins are required. */
   readonly budget?: ConnectionBudget;
+  /** Returns the current time in Unix milliseconds. */
   readonly wallMs: () => number;
   readonly onDenied: (user: string, reason: string) => void;
 }
@@ -42,7 +44,9 @@ export class CertificateExpired extends KvError {
 /** The permissions of one user at one version. The `require` methods throw KvError if one is missing. */
 export class UserPermissions {
   readonly user: string;
+  /** The key prefixes that the user may read. */
   private readonly read: PrefixSet;
+  /** The key prefixes that the user may write. */
   private readonly write: PrefixSet;
   private readonly globalPermissions: ReadonlySet<Permission>;
   private readonly onDenied: AccessControlOptions['onDenied'];

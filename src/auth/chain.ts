@@ -27,8 +27,9 @@ export function normalizePem(text: string): string {
 }
 
 /**
- * Follows the chain of `leaf` to its root, and returns the earliest expiry on the way. As in OpenSSL, a trusted issuer comes
- * before one that is sent with the leaf. Of a CA that was renewed with the same key, the later certificate counts.
+ * Follows the chain of `leaf` to its root, and returns the earliest expiry on the way. As in
+ * OpenSSL, a trusted issuer takes precedence over one that is sent with the leaf. If a CA was
+ * renewed with the same key, its certificate with the later expiry is used.
  */
 export function findFirstToExpire(
   leaf: X509Certificate,

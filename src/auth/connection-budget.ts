@@ -10,7 +10,10 @@
  */
 import type { Server, Socket } from 'node:net';
 
-/** The budget's share of the descriptors. Storage and the connections that this node opens need the rest. */
+/**
+ * The fraction of the process's file descriptors that accepted connections may use. Storage and
+ * outgoing connections need the rest.
+ */
 const acceptedShare = 0.5;
 /** The share of the budget for clients that have logged in. */
 const clientShare = 0.75;
@@ -29,7 +32,11 @@ interface AcceptedConnection {
 export class ConnectionBudget {
   readonly connectionsMax: number;
   readonly clientsMax: number;
-  /** While permissions are off every client is trusted, and a pool may open all its connections before it uses one. */
+  /**
+   * True if access control is on, which also limits the number of anonymous connections. Without
+   * access control that limit must not apply, because a client's pool may open all its connections
+   * before it uses one.
+   */
   isLoginNeeded = false;
   /** The accepted connections, keyed by both endpoints, because servers see wrappers such as TLS sockets. */
   private readonly accepted = new Map<string, AcceptedConnection>();

@@ -39,7 +39,9 @@ export class Credentials {
   /** Listeners that are called when a new certificate, key or CA list is in use. */
   readonly onChange: (() => void)[] = [];
   readonly directory: string;
+  /** Returns the current time in Unix milliseconds. */
   readonly wallMs: () => number;
+  /** The DNS name that a node's certificate must have, or undefined for a client's credentials. */
   readonly nodeName: string | undefined;
   /** The reason why other nodes would reject the current files, as found by `verify`. */
   problem: string | undefined;
@@ -76,8 +78,8 @@ export class Credentials {
     if (pem === undefined) return false;
     const expiry = validateFiles(pem, this);
     const problem = await this.findProblem(pem);
-    // A single-node cluster may run despite a problem, and must be able to renew a certificate that has it
-    // too.
+    // Reject the files only for a new problem. A single-node cluster may run with a certificate
+    // that peers would reject, and must be able to renew that certificate.
     if (problem !== undefined && problem !== this.problem) throw new CertificateError(problem);
     this.problem = problem;
     this.install(pem, expiry);

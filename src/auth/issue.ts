@@ -23,6 +23,7 @@ export interface CertificateOptions {
   readonly directory: string;
   /** If set, existing files are overwritten. */
   readonly force?: boolean;
+  /** The length of the validity period. */
   readonly days?: number;
   /** The start of the validity period in Unix milliseconds. The default is one hour ago. */
   readonly fromMs?: number;
@@ -38,6 +39,7 @@ export interface NodeCertificateOptions extends CertificateOptions {
 }
 
 export interface UserCertificateOptions extends CertificateOptions {
+  /** The directory of the CA. */
   readonly ca: string;
   readonly name: string;
 }

@@ -7,6 +7,7 @@ export interface Role {
   readonly name: string;
   /** The readable key prefixes, in base64. An empty prefix covers all keys. */
   readonly read: readonly string[];
+  /** The writable key prefixes, in base64. */
   readonly write: readonly string[];
   /** True if the role may read all data for a backup. */
   readonly backup: boolean;

@@ -8,7 +8,10 @@ import { connect, createServer, type SecureContextOptions, type TLSSocket } from
 import { messageOf } from '../errors.js';
 import { explainRejection } from './identity.js';
 
-/** Returns undefined if both ends accept the certificate, or else a phrase that follows its file name. */
+/**
+ * Returns undefined if both ends accept the certificate. Otherwise returns a description of the
+ * problem, worded to follow the certificate's file name in an error message.
+ */
 export async function findHandshakeProblem(pem: SecureContextOptions): Promise<string | undefined> {
   const [clientEnd, serverEnd] = createPipe();
   try {

@@ -11,21 +11,23 @@ export interface ShardSnapshot extends Pick<ReleaseViewReply, 'logTimeMs' | 'slo
   readonly shard: number;
 }
 
+/** A slot, with the shard snapshot that the backup reads it from. */
 export interface ChosenSlot<V> {
   readonly metadata: SlotMetadata;
   readonly snapshot: V;
 }
 
+/** A shard snapshot that contains a slot, with the slot's state in that snapshot. */
 interface Candidate<V> {
   readonly state: SlotInView;
   readonly snapshot: V;
 }
 
 /**
- * Chooses one snapshot for each slot that was ever written, and for the pins that its state lists
- * there. If several shards know a slot, the highest epoch wins. If that shard has handed the slot
- * over, its copy is used as long as the new owner's snapshot does not own the slot yet. Returns
- * undefined if some slot is in no snapshot.
+ * Chooses the snapshot to read from for each hash slot that was ever written, and for each of its
+ * pins (separate slots for hot keys). If several shards know a slot, the highest ownership epoch
+ * wins. If that shard has handed the slot over, its copy is used as long as the new owner's
+ * snapshot does not own the slot yet. Returns undefined if some slot is in no snapshot.
  */
 export function chooseSlots<V extends ShardSnapshot>(
   snapshots: readonly V[],
@@ -56,8 +58,8 @@ export function chooseSlots<V extends ShardSnapshot>(
     return found;
   };
   for (const [slot, candidates] of candidatesBySlot) {
-    // Pins are chosen below, through their hash slot. Epoch 0 everywhere means that the first
-    // owner never wrote the slot, so it is empty.
+    // Slot numbers from `slotCount` up are pins, which are chosen below together with their hash
+    // slot. A slot with epoch 0 on every shard was never written, so it is empty.
     if (slot >= slotCount || candidates.every(({ state }) => state.epoch === 0)) continue;
     const hashSlot = choose(slot);
     if (hashSlot === undefined) return undefined;

@@ -1,7 +1,8 @@
 /**
- * Takes a consistent cut of a running cluster with a write barrier. Every shard leader pauses
- * writes and opens an engine snapshot. When all snapshots are open, each leader resumes writes and
- * confirms that it has led throughout (proto/backup.proto, src/shard/backup-snapshot.ts).
+ * Takes a consistent cut, that is, a point-in-time snapshot of all shards of a running cluster.
+ * Every shard leader pauses writes (the write barrier) and opens an engine snapshot. When all
+ * snapshots are open, each leader resumes writes and confirms that it was the leader throughout
+ * (proto/backup.proto, src/shard/backup-snapshot.ts).
  *
  * Invariant: if write A was acknowledged before write B was sent, a cut that contains B also
  * contains A, even when they went to different shards.
@@ -43,6 +44,7 @@ export interface ClusterAccess {
   sleep(ms: number): Promise<void>;
   /** Starts a periodic timer, and returns a function that cancels it. */
   startInterval(ms: number, run: () => void): () => void;
+  /** Returns the wall-clock time in Unix milliseconds. */
   wallMs(): number;
   /** Returns a random number in [0, 1). */
   random(): number;
@@ -51,7 +53,7 @@ export interface ClusterAccess {
 const attemptsMax = 3;
 const backoffMsMax = 1000;
 /**
- * The timeout for opening a snapshot. The write barrier itself pauses a shard for at most one
+ * The timeout for opening a snapshot. A shard pauses its writes for a backup for at most one
  * second.
  */
 const openTimeoutMs = 2000;
@@ -74,6 +76,7 @@ const permanentErrorCodes: ReadonlySet<string> = new Set([
 interface OpenSnapshot extends ShardSnapshot {
   readonly address: string;
   readonly id: string;
+  /** How long the shard paused its writes for this snapshot. */
   readonly heldMs: number;
 }
 
@@ -114,8 +117,8 @@ export async function takeCut(cluster: ClusterAccess, perShard = false): Promise
       }
       failure = foundLeaders ? createCutError(messageOf(error), perShard) : error;
     }
-    // With `perShard`, snapshots are kept across attempts: a slot that migrated between two shards'
-    // snapshots is in an older snapshot or in the next ones.
+    // With `perShard`, snapshots stay open across attempts. A slot that migrated while the
+    // snapshots were being opened is then found in an earlier or a later attempt's snapshot.
     if (!perShard || attempt === attemptsMax) await closeSnapshots(cluster, snapshots.splice(0));
     if (attempt === attemptsMax) throw failure;
     await cluster.sleep(backoffMsMax * cluster.random());
@@ -123,8 +126,8 @@ export async function takeCut(cluster: ClusterAccess, perShard = false): Promise
 }
 
 /**
- * Opens a snapshot of every shard and releases the write barriers. On failure, closes the snapshots
- * that it has opened.
+ * Opens a snapshot of every shard, which pauses its writes, and then lets all shards resume writes.
+ * On failure, closes the snapshots that were opened.
  */
 async function openSnapshots(
   cluster: ClusterAccess,

@@ -1,7 +1,7 @@
 /**
- * The manifest lists a backup's slots and the packs that hold their records. It is a JSON file with
- * the fields `format`, `backup`, and `sha256`, the checksum of the JSON text of `backup`. Later
- * versions must read every format that an earlier version has written.
+ * A backup's manifest lists its slots, and the packs (data files) that hold their records. It is a
+ * JSON file with the fields `format`, `backup`, and `sha256`, the checksum of the JSON text of
+ * `backup`. Later versions must read every format that an earlier version has written.
  */
 import { createHash } from 'node:crypto';
 import { z } from 'zod';
@@ -12,13 +12,20 @@ const format = 1;
 
 const int = z.number().int().nonnegative();
 const packSchema = z.object({ sha256: z.string().regex(/^[0-9a-f]{64}$/), bytes: int });
-/** An extent is a run of consecutive blocks, stored as [pack index, byte offset, byte length]. */
+/**
+ * An extent locates consecutive blocks in a pack file, as [pack index, byte offset, byte length].
+ */
 const extentSchema = z.tuple([int, int, int]);
 const slotSchema = z.object({
   slot: int,
-  /** The pinned key or prefix, in base64. Absent for a hash slot. */
+  /**
+   * If this slot is a pin (a separate slot for a hot key or prefix), the key or prefix in base64.
+   * Absent for a hash slot.
+   */
   pin: z.object({ key: z.string(), isPrefix: z.boolean() }).exactOptional(),
+  /** The slot's ownership epoch, which rises whenever the slot moves to another shard. */
   epoch: int,
+  /** The slot's change number, which every write raises. */
   change: int,
   /**
    * The shard's checksum of the slot. Older backups lack it, and an incremental backup then copies
@@ -28,7 +35,9 @@ const slotSchema = z.object({
   logTimeMs: int,
   keys: int,
   bytes: int,
+  /** The checksum of the slot's backed-up records. */
   sum: int,
+  /** The locations of the slot's records in the pack files. */
   places: z.array(extentSchema),
 });
 const backupSchema = z.object({
@@ -43,7 +52,9 @@ const fileSchema = z.object({ format: int, sha256: z.string(), backup: z.unknown
 
 export type Manifest = z.output<typeof backupSchema>;
 export type ManifestSlot = z.output<typeof slotSchema>;
+/** A data file of a backup, identified by its SHA-256. */
 export type Pack = z.output<typeof packSchema>;
+/** A byte range in a pack file: [pack index, byte offset, byte length]. */
 export type Extent = z.output<typeof extentSchema>;
 
 export function encodeManifest(manifest: Manifest): string {
@@ -83,8 +94,9 @@ function createDamagedError(name: string): Unhealthy {
 }
 
 /**
- * Returns the hash slot that a slot or pin belongs to. Keys move between a hash slot and its pins
- * without a new change number, so they are always backed up together.
+ * Returns the slot's own number or, for a pin (a separate slot for a hot key), the hash slot of the
+ * pinned key. Keys move between a hash slot and its pins without raising the change number, so
+ * these slots are always backed up together.
  */
 export function findHashSlot({ slot, pin }: Pick<ManifestSlot, 'slot' | 'pin'>): number {
   return pin === undefined ? slot : slotOf(Buffer.from(pin.key, 'base64'));

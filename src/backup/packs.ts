@@ -21,7 +21,10 @@ export const packDirectory = 'data';
 
 export interface PackSizes {
   readonly packBytesMax: number;
-  /** The target size of a block before compression. The last chunk of records may exceed it. */
+  /**
+   * The target size of a block before compression. A block may exceed it by its last chunk of
+   * records.
+   */
   readonly blockBytes: number;
 }
 
@@ -36,15 +39,15 @@ const saltBytes = 16;
 const blockBytesMax = 1024 * MiB;
 
 /**
- * Blocks up to this size are compressed synchronously, because the thread pool would cost more than
- * it saves.
+ * Blocks up to this size are compressed synchronously, because handing them to the thread pool
+ * would take longer.
  */
 const syncCompressionBytesMax = 64 * KiB;
 /** The size of a reader's read-ahead window. An extent that is larger is fetched on its own. */
 const windowBytes = 8 * MiB;
 /**
- * Extents of one pack with at most this gap between them are fetched in one request, which is
- * cheaper than two.
+ * Two byte ranges of one pack file are fetched in a single request if at most this many bytes lie
+ * between them, because one request is cheaper than two.
  */
 const gapBytesMax = 256 * KiB;
 const concurrentReads = 4;
@@ -70,8 +73,8 @@ export class PackWriter {
   }
 
   /**
-   * Writes the records of one slot and returns their extents. `onChunk` receives each chunk before
-   * it is compressed.
+   * Writes the records of one slot, and returns their locations in the pack files. `onChunk`
+   * receives each chunk before it is compressed.
    */
   async write(
     chunks: AsyncIterable<Uint8Array>,
@@ -152,9 +155,9 @@ export interface ReadPlan {
 }
 
 /**
- * Reads the records of slots from packs. After incremental backups, neighbouring slots are spread
- * over many packs. The reader therefore takes the next extents of its plan as a read-ahead window,
- * and fetches them pack by pack in a few range requests.
+ * Reads the records of slots from pack files. After incremental backups, neighbouring slots are
+ * spread over many packs. The reader therefore prefetches the next byte ranges of its ReadPlan, and
+ * merges those of the same pack into a few range requests.
  */
 export class PackReader {
   private readonly store: BackupStore;
@@ -201,7 +204,7 @@ export class PackReader {
         if (bytes.byteLength < end - from) throw createMissingPackError(sha256);
         for (const extent of inside) {
           const start = extent[1] - from;
-          // Copying the extent lets the garbage collector free the gaps of the fetched range.
+          // The extent is copied, so that the rest of the fetched buffer can be garbage collected.
           this.window.set(extent, Buffer.from(bytes.subarray(start, start + extent[2])));
         }
       }

@@ -1,16 +1,19 @@
 /**
- * Deletes old backups by mark and sweep. It deletes only files that Quorate has written, and only
- * after it has read every manifest (D60). Backups may be written concurrently, so the order of the
- * steps matters:
+ * Deletes old backups and their packs (data files) by mark and sweep. It deletes only files that
+ * Quorate has written, and only after it has read every manifest (D60). Backups may be written
+ * concurrently, so the order of the steps matters:
  *
- * - Step 1: Read all manifests, list the packs, and choose the old backups. A failure up to here
- *   deletes nothing.
- * - Step 2: Delete the old manifests. A backup that starts from now on can only share packs of the
- *   retained backups.
- * - Step 3: Look for running backups. Each writes its marker before it reuses or writes a pack. If
- *   there is one, keep all packs.
- * - Step 4: Read the manifests that have appeared since, and delete the packs of step 1 that no
- *   manifest references.
+ * Step 1: Read all manifests, list the packs, and choose the old backups. A failure up to here
+ * deletes nothing.
+ *
+ * Step 2: Delete the old manifests. A backup that starts from now on can only share packs of the
+ * retained backups.
+ *
+ * Step 3: If a backup is running, keep all packs. Each backup writes a marker file before it reuses
+ * or writes a pack.
+ *
+ * Step 4: Read the manifests that have appeared since, and delete the packs of step 1 that no
+ * manifest references.
  */
 import { Unhealthy } from '../command-errors.js';
 import {
@@ -28,7 +31,9 @@ import { stripTemporarySuffix } from './stores/store.js';
 const runningMsMax = 24 * 60 * 60_000;
 
 export interface PruneResult {
+  /** The names of the deleted backups. */
   readonly backups: readonly string[];
+  /** The number of deleted pack files. */
   readonly packs: number;
   /**
    * The name of a backup that is in progress, or was killed less than a day ago. While there is
@@ -39,6 +44,7 @@ export interface PruneResult {
 
 interface ListedBackup {
   readonly name: string;
+  /** True for a manifest that an operator has copied to another name. It is never pruned. */
   readonly isCopy: boolean;
   readonly packs: readonly Pack[];
 }
@@ -69,8 +75,8 @@ export async function pruneBackups(
 
   const { begun, manifests } = await listAgain(repository, kept);
   const recent = begun.filter((name) => Date.now() - parseStartTime(name) < runningMsMax);
-  // A complete backup may still have its marker, if its credentials lacked permission to delete
-  // files.
+  // A complete backup may still have its in-progress marker file, if its credentials lacked
+  // permission to delete files.
   const running = recent.find((name) => !manifests.includes(name));
   if (running !== undefined) return { backups, packs: 0, running };
   for (const name of begun) if (!recent.includes(name)) await store.remove(markerPath(name));

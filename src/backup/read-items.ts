@@ -21,7 +21,10 @@ import { decodeRecords, type BackupRecord } from './records.js';
  * itself.
  */
 const elementNameOffset = collectionIdBytes + 4;
-/** A dump line is full once its elements reach this size. */
+/**
+ * A large collection continues on a new dump line once the elements of the current line reach this
+ * size.
+ */
 const lineBytes = 512 * 1024;
 /**
  * `kv load` writes each line in one transaction, which may only have a limited number of
@@ -49,8 +52,8 @@ export async function* readDumpItems(
 }
 
 /**
- * Returns false if the slot cannot hold keys with this prefix. A prefix with a complete hash tag
- * confines its keys to one hash slot and its pins.
+ * Returns false if the slot cannot hold keys with this prefix. If the prefix contains a complete
+ * hash tag, its keys can only be in that tag's hash slot, or be pinned from that slot.
  */
 function mayContainPrefix(slot: ManifestSlot, prefix: Uint8Array): boolean {
   const hasTag = /^[^{]*\{[^}]+\}/.test(Buffer.from(prefix).toString('latin1'));

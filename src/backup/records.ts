@@ -29,6 +29,7 @@ export function* decodeRecords(chunk: Uint8Array): Generator<BackupRecord> {
 export interface RecordTotals {
   readonly keys: number;
   readonly bytes: number;
+  /** The sum of the records' checksums. */
   readonly sum: number;
 }
 

@@ -1,12 +1,12 @@
 /**
- * A backup repository holds the backups of one cluster in a store. `data/` contains the packs,
- * which backups share, and `backups/NAME.json` is a backup's manifest. The manifest is written last
- * and commits the backup. Until then, the marker `backups/NAME.begun` shows that the backup is in
- * progress.
+ * A backup repository holds the backups of one cluster in a directory or an S3 bucket. `data/`
+ * contains the packs (data files), which backups share, and `backups/NAME.json` is a backup's
+ * manifest. The manifest is written last and commits the backup. Until then, the marker file
+ * `backups/NAME.begun` shows that the backup is in progress.
  *
  * Names sort in the order in which the backups started (D61). A manifest whose file name differs
- * from its id is a copy that an operator wants to keep: it can be read by that name, and never
- * counts as the latest backup.
+ * from its id is a copy that an operator wants to keep. Such a copy can be read by its file name,
+ * and never counts as the latest backup.
  */
 import { randomBytes } from 'node:crypto';
 import { messageOf } from '../errors.js';
@@ -24,9 +24,9 @@ export const markerPath = (name: string): string => `${manifestDirectory}/${name
 
 /** The result of one listing of `backups/`. Both lists are sorted. */
 export interface Listing {
-  /** Names of all manifests, including copies. */
+  /** The names of all manifests, including copies that an operator has saved under another name. */
   readonly manifests: readonly string[];
-  /** Backups that have a `.begun` marker. */
+  /** The names of the backups that have a `.begun` file, which marks a backup as in progress. */
   readonly begun: readonly string[];
 }
 
@@ -84,8 +84,8 @@ export class BackupRepository {
   }
 
   /**
-   * Writes the marker of a new backup and returns its name. The name is the current time, unless
-   * that would sort before an existing backup (D61).
+   * Chooses the name of a new backup, writes its in-progress marker file, and returns the name. The
+   * name is the current time, unless that would sort before an existing backup (D61).
    */
   async begin(): Promise<string> {
     const { manifests, begun: unfinished } = await this.list();
@@ -128,14 +128,15 @@ export class BackupRepository {
 
   /**
    * Commits a backup by writing its manifest. Rejects with Unhealthy if `prune` has meanwhile
-   * treated the backup as killed.
+   * removed the backup's in-progress marker, assuming that the backup was killed.
    */
   async commit(manifest: Manifest): Promise<void> {
     const { store } = this;
     const path = manifestPath(manifest.id);
     await store.write(path, Buffer.from(encodeManifest(manifest)));
-    // The marker is checked after the manifest is written: either a concurrent `prune` sees the
-    // manifest, or this read sees that the marker is gone.
+    // The in-progress marker is checked after the manifest is written. Thus either a concurrent
+    // `prune` sees the manifest and keeps the data, or this read detects that `prune` has removed
+    // the marker.
     if ((await store.read(markerPath(manifest.id))) !== undefined)
       return this.removeMarker(manifest.id);
     // If the manifest is gone too, `prune` saw a complete backup and deleted it in favour of newer
@@ -149,8 +150,8 @@ export class BackupRepository {
   }
 
   /**
-   * Deletes the marker of a finished or failed backup. A failure is only a warning, because the
-   * credentials may forbid deletion.
+   * Deletes the in-progress marker file of a finished or failed backup. A failed deletion only
+   * prints a warning, because the credentials may forbid deletion.
    */
   async removeMarker(name: string): Promise<void> {
     await this.store.remove(markerPath(name)).catch((error: unknown) => {

@@ -1,8 +1,8 @@
 /**
- * Restores a backup into a new cluster, as a migration whose source is the backup. The cluster is
- * created without slots, and each shard imports its slots with the steps of a migration target (see
- * docs/architecture.md). The slot states record the progress, so a restore can be killed and repeated. A
- * slot serves requests as soon as it is complete.
+ * Restores a backup into a new cluster by reusing slot migration, with the backup as the source.
+ * The new shards start without slots, and each imports its slots as a migration target does (see
+ * docs/architecture.md). The shards store the progress of each slot, so a restore can be killed and
+ * repeated. A slot serves requests as soon as it is complete.
  */
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';
 import { KvError, type QuorateClient } from '../client/index.js';
@@ -62,7 +62,10 @@ export async function restoreBackup(
   return topology;
 }
 
-/** Creates the cluster without slots, unless an earlier attempt has done so. */
+/**
+ * Creates the cluster with shards that own no slots yet, unless an earlier restore attempt has done
+ * so.
+ */
 export async function createCluster(
   client: QuorateClient,
   manifest: Manifest,
@@ -116,7 +119,10 @@ async function rejectSameClusterId(
   );
 }
 
-/** Returns the data to import for each hash slot: its own records and those of its pins. */
+/**
+ * Returns the data to import for each hash slot. Pinned keys, which had slots of their own, go back
+ * into their hash slot.
+ */
 function groupByHashSlot({ slots }: Manifest): readonly HashSlotData[] {
   const groups = groupBy(slots, findHashSlot);
   return Array.from({ length: slotCount }, (_, slot) => {

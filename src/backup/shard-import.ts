@@ -21,13 +21,18 @@ import type { Manifest, Extent } from './manifest.js';
 import { PackReader } from './packs.js';
 import { decodeRecords, type RecordTotals, type BackupRecord } from './records.js';
 
-/** The backed-up data of a hash slot, including the records of its pins. */
+/** The backed-up data of a hash slot, including its keys that were pinned to slots of their own. */
 export interface HashSlotData {
   readonly slot: Slot;
-  /** The highest change number of the hash slot and its pins. */
+  /**
+   * The highest change number (a slot's write counter) of the hash slot and of its pinned keys'
+   * slots.
+   */
   readonly change: number;
+  /** The shard's replicated clock at the time of the backup, in Unix milliseconds. */
   readonly logTimeMs: number;
   readonly totals: RecordTotals;
+  /** The locations of the slot's records in the backup's pack files. */
   readonly places: readonly Extent[];
 }
 
@@ -42,11 +47,15 @@ export interface ImportOptions {
 
 /** The migration id that cluster bootstrap reserves for a restore. */
 const restoreMigrationId = 1;
-/** The id of the source shard. No real shard has id 0, and the data comes from files. */
+/**
+ * The source shard id in the migration steps of a restore. The data comes from files, so the id is
+ * 0, which no real shard has.
+ */
 const peer = 0;
 /**
- * The gap that a restore adds to change numbers. The old cluster may have issued more after the
- * backup, and no revision or fencing token may be issued twice.
+ * A restore raises each slot's change number (its write counter) by this amount. The old cluster
+ * may have issued more numbers after the backup, and no revision or fencing token may be issued
+ * twice.
  */
 const changeNumberGap = 1e9;
 const chunkBytes = 512 * KiB;

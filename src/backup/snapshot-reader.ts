@@ -5,8 +5,8 @@
 import type { ReadViewReply, SlotPart } from '../../proto/backup-messages.js';
 
 /**
- * The maximum number of slots in one request. Each takes about 50 microseconds on the node, which
- * blocks its other requests.
+ * The maximum number of slots in one request. Reading a slot takes the node about 50 microseconds,
+ * during which it serves no other requests.
  */
 const prefetchSlotsMax = 64;
 
@@ -23,8 +23,8 @@ export class SnapshotReader {
   /** The prefetched first part of each slot, by slot number. */
   private readonly prefetched = new Map<number, SlotPart>();
   /**
-   * The prefetch request in flight. Only its reply shows how many slots it covered, so the next
-   * request waits for it.
+   * The prefetch request in flight. The next request waits for it, because the node may return
+   * fewer slots than were requested.
    */
   private fetching: Promise<void> | undefined;
 

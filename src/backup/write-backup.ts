@@ -1,6 +1,6 @@
 /**
- * Writes a full or incremental backup of a cut to a repository, and verifies the new data before
- * committing the manifest.
+ * Writes a full or incremental backup from a cluster snapshot (a Cut) to a repository. The new data
+ * is verified before the manifest is committed.
  */
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -22,7 +22,7 @@ import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';
 import { verifySlots } from './verify.js';
 import { shellQuote } from '../config/shell-quote.js';
 
-/** The number of slots that are copied concurrently. Each writer fills its own pack. */
+/** The number of slots that are copied concurrently. Each writer fills its own pack file. */
 const writersMax = 4;
 
 export interface WriteOptions {
@@ -33,6 +33,7 @@ export interface WriteOptions {
   readonly since?: string | undefined;
   /** An optional rate limit for reading from the cluster. */
   readonly bytesPerSecond?: number | undefined;
+  /** Overrides the default sizes of pack files and of their blocks. */
   readonly sizes?: PackSizes;
   /**
    * Aborts the backup immediately with the signal's reason, unless the manifest is already being
@@ -43,11 +44,12 @@ export interface WriteOptions {
 }
 
 /**
- * The result of a backup. `copied` lists the slots and pins that it wrote itself; the others are
- * shared with its base backup.
+ * The result of a backup. `copied` lists the slots whose data was written anew. The data of the
+ * other slots is shared with the base backup.
  */
 export interface WrittenBackup {
   readonly manifest: Manifest;
+  /** The slots whose data this backup wrote itself. */
   readonly copied: readonly ManifestSlot[];
 }
 
@@ -134,7 +136,7 @@ class BackupWriter {
   }
 
   /**
-   * Reuses the extents of slots that have not changed since the base backup, and returns the slots
+   * Reuses the base backup's data for the slots that have not changed since, and returns the slots
    * that must be copied.
    */
   private reuseUnchangedSlots(base: Manifest | undefined): readonly SlotSource[] {
@@ -211,9 +213,9 @@ function toManifestEntry({
 }
 
 /**
- * Returns true if a slot is the same as in the base backup. Every write raises the change number,
- * and every new owner the epoch. Both numbers can repeat with different data, after a forced
- * recovery or in a new cluster with an old id, so the checksum is compared too.
+ * Returns true if a slot is the same as in the base backup. Every write raises the slot's change
+ * number, and every change of owner raises its epoch. Both numbers can repeat with different data,
+ * after a forced recovery or in a new cluster with an old id, so the checksum is compared too.
  */
 function isUnchanged(
   previous: ManifestSlot,

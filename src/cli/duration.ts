@@ -34,7 +34,8 @@ function sumUnits(text: string): number | undefined {
   let ms = 0;
   for (const [, amount, unit] of text.matchAll(/([\d.]+)([a-z]+)/g))
     ms += Number(amount) * unitsMs[unit as keyof typeof unitsMs];
-  // The tolerance absorbs floating-point error, as in 1.1 * 3600000. Rounding 0.4ms to 0 would mean "never expires".
+  // Fractions of a millisecond are rejected, because a TTL of 0.4ms would round to 0, which means
+  // "never expires". The tolerance only absorbs floating-point error, as in 1.1 * 3600000.
   const rounded = Math.round(ms);
   return Math.abs(ms - rounded) <= rounded * 1e-12 ? rounded : undefined;
 }

@@ -12,7 +12,9 @@ export interface ClientFlags {
   readonly endpoints: string;
   readonly timeout: string;
   readonly output: OutputFormat;
+  /** The directory that holds the TLS certificates. */
   readonly tls?: string;
+  /** The server name that the nodes' certificates must have. */
   readonly tlsName?: string;
   readonly authToken?: string;
 }
@@ -111,7 +113,7 @@ export function readCredentials(
 
 /**
  * Reads an environment variable. A blank value counts as unset, because Docker Compose expands an
- * unset `${TOKEN}` to one.
+ * unset `${TOKEN}` to an empty string.
  */
 function readVariable(name: string): string | undefined {
   return process.env[name]?.trim() || undefined;

@@ -111,7 +111,10 @@ const commands: readonly LazyCommand[] = [
   },
 ];
 
-/** Returns a program that can parse `args`. Commands that `args` does not name are placeholders for the help page. */
+/**
+ * Builds the command tree, loading only the command that `args` names. The other commands are
+ * placeholders for the help page.
+ */
 export function loadProgramFor(args: readonly string[]): Promise<Command> {
   // No option of the program itself takes a value, so the first operand is the command.
   const [first, second] = args.filter((arg) => !arg.startsWith('-'));

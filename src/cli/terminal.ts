@@ -14,8 +14,8 @@ import pc from 'picocolors';
  */
 const controlCharacters = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]|\r(?!\n)/g;
 /**
- * A random number that marks this process's own colour codes. User data cannot predict it, and
- * terminals ignore it.
+ * A random number that is inserted into this process's own ANSI colour codes, to tell them from
+ * escape codes in user data. Users cannot predict the number, and terminals ignore it.
  */
 const colourMarker = randomInt(100_000, 1_000_000);
 const markedColourCodes = new RegExp(`\\x1b\\[${colourMarker};(?=\\d{1,2}m)`, 'g');
@@ -27,8 +27,8 @@ const controlsExceptColours = new RegExp(
 type ColourFunction = (text: string) => string;
 
 /**
- * Wraps colour functions so that their escape codes are marked as our own, which
- * `escapeExceptColours` preserves.
+ * Wraps colour functions so that their ANSI codes contain `colourMarker`. `escapeExceptColours`
+ * leaves such codes intact.
  */
 export function markColours(
   colours: Record<'bold' | 'cyan' | 'green' | 'red' | 'yellow', ColourFunction>,
@@ -117,7 +117,8 @@ export function startProgressBar(
   ) as typeof cliProgress;
   const bar = new SingleBar({ hideCursor: true, ...options }, Presets.shades_classic);
   if (bars.size === 0) process.once('exit', stopBars);
-  // An existing SIGINT handler shuts down cleanly, and the `exit` listener then stops the bars.
+  // If the command has its own SIGINT handler, that handler exits cleanly, and the `exit` listener
+  // stops the bars.
   if (process.listenerCount('SIGINT') === 0) onInterrupt();
   bars.add(bar);
   bar.start(total, 0, payload);

@@ -1,7 +1,7 @@
 /**
  * The retry policy of one request: decides which errors are retried and after what delay, and
  * builds the final error. If any attempt of a write has an unknown outcome, so does the write,
- * unless a later reply settles it (D04).
+ * unless a later reply reveals the outcome (D04).
  */
 import { KvError, type ErrorCode, type FailedAttempt, type Outcome } from '../errors.js';
 
@@ -35,14 +35,15 @@ export function isTransientError({ code, fields }: KvError): boolean {
   return transientCodes.has(code);
 }
 
+/** Tracks the failed attempts of one request, and decides whether to retry it. */
 export class Attempts {
   private readonly history: FailedAttempt[] = [];
   private count = 0;
   private redirects = 0;
   private maybeApplied = false;
   /**
-   * True while every attempt has failed in TLS. One node with an expired certificate says nothing
-   * about the other nodes.
+   * True as long as every attempt has failed with a TLS error. One such failure is not final,
+   * because the other nodes may have valid certificates.
    */
   private tlsFailed = true;
   private readonly isRead: boolean;
@@ -75,8 +76,8 @@ export class Attempts {
 
   /**
    * Records a failed attempt. Returns the delay before the next one, or undefined if a retry is
-   * pointless or would miss the deadline. All attempts carry the same session, so an unknown
-   * outcome lasts only until the server's session record answers a later attempt (D04).
+   * pointless or would miss the deadline. The server deduplicates the attempts of a write, so a
+   * retry can reveal the outcome of an earlier attempt (D04).
    */
   recordFailure(endpoint: string, error: KvError, deadline: number): number | undefined {
     this.count += 1;
@@ -100,7 +101,8 @@ export class Attempts {
    * attempts.
    */
   toFinalError(error: KvError): KvError {
-    // An error that comes from the session record states the outcome of all attempts.
+    // If `succeeded` is set, the server has recognized a retry and reported the write's result, so
+    // the outcome is no longer in doubt.
     if (error.fields.succeeded !== undefined) this.maybeApplied = false;
     const outcome = this.isRead ? 'notApplied' : this.maybeApplied ? 'unknown' : error.outcome;
     // A later rejection does not undo what an earlier attempt may have done.

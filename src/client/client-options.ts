@@ -3,8 +3,8 @@ import type { AuthOptions } from './connections.js';
 import type { SessionToken } from './session-token.js';
 
 /**
- * The longest timeout is below the 50 s lifetime of a write's session record, so the server
- * recognizes every retry.
+ * The maximum timeout of an operation. It is below the 50 s for which the server deduplicates a
+ * write, so the server recognizes every retry.
  */
 export const timeoutMsMax = 45_000;
 

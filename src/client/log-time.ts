@@ -1,5 +1,7 @@
 /**
- * Fetches the server's log time before a client's first write. Concurrent writes share one request.
+ * Fetches the log time before a client's first write, whose deadline is expressed in that time. The
+ * log time is the clock that a shard's leader stamps on Raft log entries. Concurrent writes share
+ * one request.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../errors.js';
@@ -44,8 +46,8 @@ export class LogTimeFetcher {
   }
 
   /**
-   * Resolves once the log time is known. A write needs it to compute `notAfterMs`, the time after
-   * which it must not be applied.
+   * Resolves once the log time (the shard's clock) is known. A write needs that time to compute
+   * `notAfterMs`, after which the write must not be applied.
    */
   async waitUntilKnown(key: Uint8Array, context: RequestContext): Promise<void> {
     this.keys.set(context, key);

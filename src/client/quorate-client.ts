@@ -414,7 +414,7 @@ export class QuorateClient {
     return reply;
   }
 
-  /** Fetches the log time from the leader of the key's shard. */
+  /** Fetches the log time (the shard's replicated clock) from the leader of the key's shard. */
   private async fetchLogTime(key: Uint8Array, context: RequestContext): Promise<number> {
     const options = { ...context, key, isRead: true, header: { wantLogTime: true } };
     const { header } = await this.calls.call(rpc.get, { key, withoutValue: true }, options);
@@ -456,8 +456,8 @@ export class QuorateClient {
   }
 
   /**
-   * Executes a write with a session. `key` determines the routing; for a transaction, any of its
-   * keys will do.
+   * Executes a write exactly once. `key` determines the routing; for a transaction, any of its keys
+   * will do.
    */
   private async write<R extends WithHeader>(
     key: Uint8Array,
@@ -475,9 +475,10 @@ export class QuorateClient {
   }
 
   /**
-   * Calls `send` with a new session record. A shard whose log time lags far behind the others
-   * rejects the write's `notAfterMs` as too far ahead. The write is then sent once more, with a new
-   * sequence number and that shard's time.
+   * Calls `send` with a new session, which holds the write's sequence number and its deadline
+   * `notAfterMs`. A shard whose clock lags far behind the others rejects that deadline as too far
+   * ahead. The write is then sent once more, with a new sequence number and a deadline based on
+   * that shard's clock.
    */
   private async sendWithSession<R>(
     key: Uint8Array,

@@ -15,7 +15,10 @@ import { slotOf } from '../slots/slot.js';
 import { unwrapOperation, isWrite } from '../wire/operations.js';
 import { SessionToken } from './session-token.js';
 
-/** `batch` keeps at most this many operations, and this many value bytes, in flight. */
+/**
+ * `QuorateClient.batch` sends its operations in consecutive slices, each with at most this many
+ * operations and value bytes.
+ */
 const sliceLengthMax = 10_000;
 const sliceBytesMax = 16 * 1024 * 1024;
 
@@ -85,8 +88,8 @@ const examples = {
 } as const;
 
 /**
- * Rejects a key passed in place of a request object, which plain JavaScript allows. A scan would
- * otherwise return all keys.
+ * Throws if the caller passed a key in place of a request object, as plain JavaScript allows.
+ * Without this check, `scan('prefix')` would return all keys.
  */
 export function checkRequest(method: keyof typeof examples, request: unknown): void {
   const isObject = typeof request === 'object' && request !== null;

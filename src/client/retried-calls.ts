@@ -101,8 +101,8 @@ export class RetriedCalls {
 }
 
 /**
- * Returns the pin that an error names. A scan gets such an error if the first keys of its page are
- * pinned.
+ * Returns the pin (a dedicated slot for one key or prefix) that an error names. A scan gets such an
+ * error if the first keys of its page are pinned.
  */
 function findPinHint({ fields: { pinSlot, shardId = 0 } }: KvError): Slot | undefined {
   return shardId > 0 ? pinSlotOr(pinSlot, undefined) : undefined;

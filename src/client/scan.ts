@@ -46,7 +46,8 @@ async function fetchPage(
 ): Promise<ScanReply> {
   const { token } = context;
   const level = request.level ?? (token && ReadLevel.AT_LEAST);
-  // Any hash slot can follow a pin in scan order, so the token must then cover all slots.
+  // If the page starts at an unknown slot or at a pin (a dedicated slot for some keys), any hash
+  // slot may come next. The session token must then cover all slots.
   const isKnown = startSlot !== undefined && !isPin(startSlot);
   const slots = toOptionalSlot(request.slot) ?? { from: isKnown ? startSlot : slotNumber(0) };
   const page = await calls.call(

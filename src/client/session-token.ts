@@ -22,7 +22,9 @@ const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 export class SessionToken {
   /** The cluster that the token belongs to. Empty until the first reply. */
   private clusterId = '';
+  /** The newest version that the session has observed of each slot, by slot number. */
   private readonly positions = new Map<number, SlotPositionMessage>();
+  /** The slots in `positions` that are pins: dedicated slots for one key or prefix. */
   private readonly pins = new Set<number>();
 
   /**
@@ -78,9 +80,9 @@ export class SessionToken {
   }
 
   /**
-   * Builds a request header with the positions that the request needs: one hash slot, all slots
-   * from a given one, or none for a write. Reads also get all pins, because the client does not
-   * know which pins they will touch.
+   * Builds a request header with the part of the token that the request needs: one hash slot, all
+   * slots from a given one, or none for a write. A read also gets the slots of all pinned keys,
+   * because the client does not know which of them it will touch.
    */
   headerOf(slots: Slot | { readonly from: Slot } | 'none'): RequestHeader {
     return { token: this.encode(this.selectPositions(slots)), returnToken: true };

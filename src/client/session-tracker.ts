@@ -7,8 +7,8 @@ import { randomBytes } from 'node:crypto';
 import type { SessionMessage } from '../../proto/messages.js';
 
 /**
- * A write may be applied up to this long after its first attempt, measured in the server's log
- * time.
+ * A write may be applied up to this long after its first attempt, measured in log time (the shard's
+ * replicated clock).
  */
 const lifetimeMs = 50_000;
 
@@ -31,7 +31,7 @@ export class SessionTracker {
   private lowestUnfinished = 1;
   /** The highest log time that any shard has reported. */
   private latest: LogTimeSample = { logTimeMs: 0, atMs: 0 };
-  /** The log times of the shards that lag far behind `latest`, by shard id. */
+  /** The log times of the shards that lag far behind `latestLogTime`, by shard id. */
   private readonly laggingShards = new Map<number, LogTimeSample>();
 
   constructor(clientId: Uint8Array = randomBytes(16), nowMs = () => performance.now()) {
@@ -39,7 +39,10 @@ export class SessionTracker {
     this.nowMs = nowMs;
   }
 
-  /** Whether a reply has reported the server's log time, which `begin` needs. */
+  /**
+   * Whether a reply has reported the log time (the shard's clock), which `beginWrite` needs for a
+   * write's deadline.
+   */
   get knowsLogTime(): boolean {
     return this.latest.logTimeMs > 0;
   }

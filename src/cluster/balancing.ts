@@ -34,6 +34,7 @@ export interface LeaderMove {
 export interface NodeLoad {
   readonly node: NodeRecord;
   replicas: number;
+  /** The number of shards whose preferred leader is on this node. */
   leaders: number;
 }
 
@@ -133,13 +134,15 @@ export function computeNodeLoads({ nodes, shards }: Topology): readonly NodeLoad
   return [...loads.values()];
 }
 
+/** Returns the node's replica count, adjusted by `step`, relative to the node's weight. */
 export function replicasPerWeight({ node, replicas }: NodeLoad, step: number): number {
   return (replicas + step) / node.weight;
 }
 
 /**
- * Chooses the shard whose replica moves. The new replica inherits the old one's position in the
- * list, so a shard that the donor leads is preferred exactly when the receiver needs more leaders.
+ * Chooses which shard's replica moves from `donor` to `receiver`. The new replica inherits the old
+ * one's role as preferred leader. So if the receiver leads too few shards, a shard that the donor
+ * leads is chosen, and otherwise one that the donor does not lead.
  */
 function chooseShardToMove(
   topology: Topology,

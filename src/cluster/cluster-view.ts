@@ -35,8 +35,9 @@ export class ClusterView {
   private pins = new Pins([]);
   private pinOwners: ReadonlyMap<Slot, SlotOwner> = new Map();
   /**
-   * Slot owners with a higher epoch than the slot map has, since a handover takes effect before any
-   * map shows it (D31). An entry is dropped once the map catches up.
+   * The slot owners that are newer (have a higher epoch) than those in the slot map. They exist
+   * because a migrated slot changes owner before the map is updated (D31). An entry is dropped once
+   * the map catches up.
    */
   private readonly newerOwners = new Map<Slot, SlotOwner>();
   private readonly remotes = new Map<GroupId, RemoteReplicas>();
@@ -58,7 +59,8 @@ export class ClusterView {
       this.pinOwners = new Map(topology.pins.map(({ slot, ...owner }) => [slot, owner]));
     }
     for (const [slot, owner] of this.newerOwners) {
-      // Forget the owner of a pin that the topology has removed.
+      // Forget the owner of a pin (a dedicated slot for one key or prefix) that the topology has
+      // removed.
       const isGone = isPin(slot) && slot < topology.next.pin && !this.pinOwners.has(slot);
       if (isGone || owner.epoch <= (this.findOwnerInMap(slot)?.epoch ?? 0))
         this.newerOwners.delete(slot);
@@ -84,14 +86,17 @@ export class ClusterView {
     return this.map && findSlotRange(this.map, slot);
   }
 
-  /** Returns the slot of a key: its pin if the topology has one, otherwise its hash slot. */
+  /**
+   * Returns the slot of a key: the dedicated slot of its pin if the key is pinned, and otherwise
+   * its hash slot.
+   */
   findKeySlot(key: Uint8Array): Slot {
     return this.pins.findSlot(key);
   }
 
   /**
-   * Returns the slot (a pin or the hash slot itself) that a scan of `hashSlot` must read at key
-   * `from`. An empty key means the start.
+   * Returns the slot that a scan of `hashSlot` must read at key `from`: a pin's dedicated slot if
+   * that key is pinned, and otherwise `hashSlot`. An empty key means the start of the scan.
    */
   findScanSlot(hashSlot: Slot, from: Uint8Array): Slot {
     return findSegment(hashSlot, this.pins.inHashSlot(hashSlot), from).slot;

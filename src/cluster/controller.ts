@@ -22,8 +22,8 @@ import { MigrationStallDetector } from './migration/stall-detector.js';
 const roundIntervalMs = 1000;
 
 /**
- * How long a round waits for membership reports. It is well below the round interval, so that a
- * leaderless shard is not mistaken for a controller stall.
+ * How long a round waits for shard leaders to report their membership. It is well below the round
+ * interval, because a round that takes longer than the interval is treated as a stall of this node.
  */
 const reportTimeoutMs = roundIntervalMs / 2;
 
@@ -148,8 +148,8 @@ export class Controller {
     const startedMs = clock.monotonicMs();
     const facts = this.collectFacts();
     if (facts === undefined) return;
-    // All commands of a round share one timestamp, so their JSON identifies the commands that were
-    // already tried.
+    // All commands of a round share one timestamp, so a repeated command has identical JSON and is
+    // recognized as already tried.
     const wallMs = Math.floor(clock.wallMs());
     const reports = await this.collectReports(listGroupsNeedingReports(facts));
     const tried = new Set<string>();

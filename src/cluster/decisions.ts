@@ -174,8 +174,8 @@ class CommandPlan {
       const report = reports.get(shard.id);
       if (report === undefined || findRunningReplacement(this.topology, shard.id) !== undefined)
         return false;
-      // A non-voting replica on a disconnected node is not being built. Counting it as a repair
-      // would delay its own replacement.
+      // A non-voting replica on a disconnected node is not catching up, so it does not count
+      // against the repair limit. Counting it would delay its own replacement.
       return shard.replicas.some(
         ({ replica, node }) => !report.voters.includes(replica) && this.isConnected(node),
       );
@@ -274,7 +274,8 @@ function describeReplacementProgress(
 // ---- new replacements and additions
 
 /**
- * How long a host may take to stop all its instances, measured from the first one, with a margin.
+ * An upper estimate of the time that a host needs to stop all its instances (server processes),
+ * measured from the moment the first one stops.
  */
 const hostStopMs = 10_000;
 
@@ -282,6 +283,7 @@ type ReplacementReason = 'lost' | 'draining';
 
 interface ReplacementCandidate {
   readonly shard: ShardRecord;
+  /** The replica to be replaced. */
   readonly from: ReplicaRecord;
   /**
    * The number of the shard's other replicas that are connected. Shards with the fewest are
@@ -306,8 +308,8 @@ function startReplacements(plan: CommandPlan, reason: ReplacementReason): void {
     if (left <= 0) return;
     const to = chooseReplicaNode(plan, shard, from.node);
     if (to === undefined) continue;
-    // Recompute the capacity instead of decrementing it: a shard whose old replica no longer votes
-    // was already counted as a repair.
+    // Recompute the capacity instead of decrementing it, because a shard whose old replica is not a
+    // voter already counted against the repair limit.
     if (plan.tryCommand({ kind: 'replaceReplica', shard: shard.id, from: from.node, to, nowMs }))
       left = plan.repairCapacity;
   }
@@ -340,9 +342,10 @@ function findReplacementCandidate(
   if (findRunningReplacement(plan.topology, shard.id) !== undefined) return undefined;
   const others = shard.replicas.filter((each) => each !== from);
   if (!others.every(({ replica }) => report.voters.includes(replica))) return undefined;
-  // Wait while the shard is removing unlisted members, which it does once all listed replicas vote.
-  // Do not wait if the lost replica is not a voter, because it never will be: its replacement was
-  // cancelled in the last step, and then its node failed again.
+  // Wait while the shard removes Raft members that the topology does not list. The shard does so
+  // only once all listed replicas are voters, so do not wait if the lost replica is not a voter: it
+  // never will be. That happens if its replacement was cancelled in the last step, and then its
+  // node failed again.
   if (hasUnlistedMembers(shard, report) && report.voters.includes(from.replica)) return undefined;
   const live = others.filter(({ node }) => plan.isConnected(node)).length;
   // A replacement temporarily adds a voter, which can enlarge the quorum. A drain therefore
@@ -496,8 +499,8 @@ function describeDrainProgress(
 // ---- balancing of replicas and leaders
 
 /**
- * Balances replicas across the instances of each host, and then balances all leaders. No move
- * starts while a host is stopping.
+ * Balances replicas across the instances (server processes) of each host, and then balances all
+ * leaders. No move starts while a host is shutting down.
  */
 function decideInstanceBalancing(plan: CommandPlan): void {
   if (!shouldBalanceInstances(plan.placementTopology)) return;

@@ -11,6 +11,9 @@ export type ConnectionState =
   /** `sinceMs` is the monotonic time at which the node was first seen disconnected. */
   | { readonly connected: false; readonly sinceMs: number };
 
+/**
+ * What the metadata leader has observed about the cluster, as input for the controller's decisions.
+ */
 export interface ClusterFacts {
   readonly topology: Topology;
   /** The connection state of each node. Nodes without an entry keep their state. */

@@ -22,8 +22,9 @@ import {
 } from './balancing.js';
 
 /**
- * The number of candidate shards per host. Each candidate costs a membership report, but one is too
- * few, because another host may move that shard first.
+ * The maximum number of shards per host that are considered for the next move. Each candidate costs
+ * a membership query to its leader. One candidate is too few, because another host may move that
+ * shard first.
  */
 const candidateShardsMax = 8;
 

@@ -40,6 +40,7 @@ import { isMembershipReconciled, nextMembershipStep } from './membership-reconci
 
 export interface LocalShardsOptions {
   readonly node: NodeId;
+  /** The container that runs all Raft groups of this node. */
   readonly host: Host;
   readonly engine: Engine;
   readonly clock: Clock;
@@ -114,10 +115,10 @@ const fastReconcileIntervalMs = 50;
 const concurrentCreationsMax = 64;
 
 /**
- * How many consecutive rounds without a leader an orphaned replica waits before it is deleted, if
- * its own log still lists it as a voter. A replica that was offline during its removal is never
- * notified, hence the timeout. A replica that still has a leader is kept, because its successor may
- * never become a voter.
+ * The number of consecutive leaderless reconciliation rounds after which a replica is deleted, if
+ * the topology has dropped it but its own log still lists it as a voter. The timeout is needed
+ * because a replica that was offline during its removal is never notified. A replica that still has
+ * a leader is kept, because its successor may never become a voter.
  */
 const removalGraceRounds = 10;
 
@@ -283,8 +284,8 @@ export class LocalShards {
     // learns the membership from the leader.
     const { id, founders } = record;
     const generation = Math.max(0, record.generation ?? 0);
-    // After a forced recovery the founders no longer apply, because the group restarted with only
-    // the survivor.
+    // After a forced recovery (generation above 0), the initial voters no longer apply, because the
+    // group restarted from one surviving replica.
     const isFounder = generation === 0 && founders.some(({ replica }) => replica === own.replica);
     await this.open(id, own.replica, isFounder ? founders : [], generation);
   }
@@ -301,8 +302,8 @@ export class LocalShards {
         if (!isOrphaned(topology, id, group.replica) || group.isLeader) return false;
         const { membership, outdatedBy } = group.status();
         const rounds = this.orphanedRounds.get(group.replica) ?? 0;
-        // A non-voter can be deleted at once. So can a replica of an outdated generation, whatever
-        // its own log says.
+        // A non-voter can be deleted at once. So can a replica from before a forced recovery of its
+        // group (an outdated generation), even if its own log lists it as a voter.
         if (outdatedBy > 0 || !isVoter(membership.membership, group.replica)) return true;
         return rounds >= removalGraceRounds;
       })
@@ -384,8 +385,8 @@ export class LocalShards {
     for (const record of listGroupRecords(topology)) {
       const group = this.replicas.get(record.id);
       const { generation = 0 } = record;
-      // A group with an outdated generation must stop, even if its whole majority has come back
-      // (D07).
+      // A replica from before a forced recovery (an older generation) must stop, even if a majority
+      // of the old members has come back (D07).
       group?.learnGeneration(generation);
       // If the group's generation is higher than the record's, the record lists the members from
       // before the recovery and must not be enforced.
@@ -475,8 +476,9 @@ export function ownerFromSlotState(shard: GroupId, state: SlotState): SlotOwner 
 }
 
 /**
- * Lists the desired membership of the metadata group and of all shards. The metadata group has no
- * founders here, because its founders exist before any topology.
+ * Lists the desired membership of the metadata group and of all shards. The metadata group's
+ * `founders` (initial voters) are left empty, because those replicas are created before any
+ * topology exists.
  */
 function listGroupRecords({ metadata, generation = 0, shards }: Topology): readonly GroupRecord[] {
   return [{ id: metadataGroup, replicas: metadata, founders: [], generation }, ...shards];

@@ -19,6 +19,7 @@ import {
  */
 const groupSizes = [5, 3];
 
+/** The cluster state from which the metadata group's next members are chosen. */
 export interface MetadataFacts {
   readonly topology: Topology;
   readonly isConnected: (node: NodeId) => boolean;

@@ -35,6 +35,7 @@ export interface MetadataServiceOptions {
   readonly engine: Engine;
   /** Returns a node's client address, or an empty string if it is unknown. */
   readonly getClientAddress: (node: number) => string;
+  /** Returns the highest cluster level (feature version) that a node's software supports. */
   readonly getNodeLevel: LeaderState['getNodeLevel'];
   readonly hasTls: LeaderState['hasTls'];
   /**
@@ -45,8 +46,8 @@ export interface MetadataServiceOptions {
 }
 
 /**
- * The maximum number of attempts for a command that is validated at one map version and loses the
- * race against other changes.
+ * The maximum number of attempts for a command that keeps failing because the topology changes
+ * between its validation and its commit.
  */
 const attemptsMax = 10;
 
@@ -128,8 +129,9 @@ export class MetadataService implements MetadataReplica {
     for (let attempt = 1; ; attempt++) {
       const { result } = await this.propose(command, ifVersion);
       if (result.kind === 'done') return result;
-      // A rejected command may be a retry of one that succeeded, unless its version comes from
-      // another cluster or from before a restore.
+      // A rejected command may be a retry of one that already succeeded, so look for the earlier
+      // result. Skip this if the caller expects a future map version, which comes from another
+      // cluster or from before a restore.
       const before =
         result.reason === 'futureVersion'
           ? undefined

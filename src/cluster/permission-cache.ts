@@ -22,6 +22,7 @@ export interface PermissionCacheOptions {
   readonly log: Log;
   /** The permissions that an earlier run saved in the data directory. */
   readonly stored: Permissions | undefined;
+  /** Saves the permissions in the data directory. */
   readonly write: (rights: Permissions) => void;
   /** Returns the version of the permissions according to this node's topology. */
   readonly requiredVersion: () => number;
@@ -52,9 +53,9 @@ export class PermissionCache {
   }
 
   /**
-   * True if the cluster has permissions, but this node has never had a copy. The node denies all
-   * users until it has one. A node that saw the cluster without permissions treats that state as
-   * its last copy.
+   * True if the cluster has permissions, but this node has never had a copy of them. The node then
+   * denies all users. Having seen the cluster before it had any permissions counts as having a
+   * copy.
    */
   get areMissing(): boolean {
     return !this.hasCopy && this.options.requiredVersion() > 0;

@@ -20,6 +20,7 @@ export interface Proposal {
   readonly ifVersion: number;
 }
 
+/** What the metadata leader knows when it validates a command. */
 export interface LeaderState {
   readonly topology: Topology;
   /**
@@ -95,8 +96,8 @@ function checkAddresses(command: MetaCommand): void {
 }
 
 /**
- * Rejects unpinning while the pin is migrating. Otherwise the pin would be stranded at the
- * migration's target, or the migration would have nothing to move.
+ * Rejects unpinning while the pin (a dedicated slot for one key or prefix) is migrating. Otherwise
+ * the pin would be left at the migration's target, or the migration would have nothing to move.
  */
 function checkUnpin(command: CommandOf<'unpinKeys'>, topology: Topology): void {
   const pin = findPinByKey(topology, command);
@@ -111,7 +112,9 @@ function checkUnpin(command: CommandOf<'unpinKeys'>, topology: Topology): void {
   );
 }
 
-/** Sets a new cluster's level to the highest level that all its nodes support. */
+/**
+ * Sets a new cluster's level (its feature version) to the highest one that all its nodes support.
+ */
 function withInitialLevel(
   command: CommandOf<'init'>,
   { topology, getNodeLevel }: LeaderState,

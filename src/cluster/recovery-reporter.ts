@@ -90,8 +90,9 @@ type Members = CommandOf<'recoverGroup'>['members'];
 
 /**
  * Lists all members of the group, or none while a membership change is in progress. The list must
- * be complete, or a recovered metadata group would treat recently added members as unlisted. It is
- * ordered by priority to keep: the leader, then voters from newest to oldest, then learners.
+ * be complete, or a recovered metadata group would not know about recently added members. Surplus
+ * members are dropped from the end, so the leader comes first, then voters from newest to oldest,
+ * then learners.
  */
 function listCommittedMembers({ id, membership, commitIndex }: RaftStatus): Members {
   const { index, membership: now } = membership;

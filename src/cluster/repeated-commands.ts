@@ -115,8 +115,8 @@ function haveReplication(
 }
 
 /**
- * Finds a completed replacement that matches the command. `apply` itself recognizes the repetition
- * of a running one.
+ * Finds a completed replica replacement that matches the command. A replacement that is still
+ * running needs no lookup here, because `applyCommand` accepts its repetition.
  */
 function findSameReplacement(
   topology: Topology,

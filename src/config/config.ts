@@ -15,7 +15,9 @@ import { formatAddress, parseAddress, type Address } from './address.js';
  */
 export interface ClusterMember {
   readonly node: number;
+  /** The address for Raft traffic between nodes. */
   readonly peer: Address;
+  /** The address for gRPC clients. */
   readonly client: Address;
 }
 

@@ -9,7 +9,10 @@
  */
 import { KvError } from '../errors.js';
 
-/** The level of a cluster that was never upgraded, and of versions that do not report a level. */
+/**
+ * The cluster level (feature version) of a cluster that was never upgraded. It is also assumed for
+ * releases that do not report a level.
+ */
 export const baseClusterLevel = 3;
 
 /** The highest cluster level that this version supports. */

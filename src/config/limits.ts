@@ -9,6 +9,7 @@ export interface ApiLimits {
   readonly valueBytesMax: number;
   /** The maximum size of a request message. On a stream, the limit applies to each message. */
   readonly requestBytesMax: number;
+  /** The maximum number of operations in a batch or transaction. */
   readonly batchLengthMax: number;
   /**
    * The maximum size of an RPC that carries migration steps, and of the resulting entry in the
@@ -46,8 +47,8 @@ export interface ApiLimits {
 /** The overhead of a migration record in addition to its key and value. */
 const recordOverheadBytes = 64;
 /**
- * Extra capacity for the largest session record (1024 results of 4 KiB) and for a chunk that was
- * already full when a change was added to it.
+ * The extra room in a migration step for the largest client session record (1024 results of 4 KiB),
+ * and for a chunk that was already full when a change was added to it.
  */
 const stepHeadroomBytes = 8 * MiB;
 /** The largest log entry that fits in one frame between nodes (src/transport/frame.ts). */

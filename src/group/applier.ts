@@ -21,18 +21,21 @@ import type { StateHashes } from './state-hashes.js';
 /** The log position of a synced applied index. The log is compacted only at checkpoints. */
 interface Checkpoint {
   readonly index: LogIndex;
-  /** Bytes applied from the start of the node up to `index`. */
+  /** The total bytes applied from the start of the node up to `index`. */
   readonly bytes: number;
 }
 
+/** A caller that waits until the entry at (term, index) is applied. */
 interface IndexWaiter {
   readonly index: LogIndex;
   readonly term: Term;
   readonly done: (outcome: ProposeOutcome<undefined>) => void;
 }
 
+/** Applies a replica's committed entries to its state machine, whose results have type `R`. */
 export class Applier<R> {
   appliedIndex: LogIndex;
+  /** The number of entries applied since the node started. */
   appliedEntries = 0;
   private running: Promise<void> | undefined;
   private appliedBytes = 0;
@@ -68,6 +71,7 @@ export class Applier<R> {
     );
   }
 
+  /** Resolves when the current batch has been applied. */
   idle(): Promise<void> {
     return this.running ?? Promise.resolve();
   }
@@ -83,12 +87,16 @@ export class Applier<R> {
     this.indexWaiters.push({ ...position, done });
   }
 
-  /** Calls `done`, between two batches, once all entries up to `index` are in the engine. */
+  /**
+   * Calls `done` once all entries up to `index` are written to the engine. The call happens between
+   * two apply batches.
+   */
   whenApplied(index: LogIndex, done: () => void): void {
     if (index <= this.appliedIndex) done();
     else this.waitForIndex({ index, term: this.driver.term }, done);
   }
 
+  /** Moves the applied index to an installed snapshot, and fails all waiters. */
   reset({ index }: SnapshotMeta): void {
     this.appliedIndex = index;
     this.checkpointIndex = index;
@@ -105,8 +113,8 @@ export class Applier<R> {
   }
 
   /**
-   * Splits the batch after each hash request, so that the hash covers exactly the state at that
-   * index.
+   * Applies the entries, and ends a write batch after each entry that requests a state hash, so
+   * that the hash covers exactly the state at that index.
    */
   private async applyAll(entries: readonly Entry[]): Promise<void> {
     let from = 0;
@@ -137,12 +145,13 @@ export class Applier<R> {
       );
     }
     putAppliedMarker(batch, prefix, last);
-    // The state cannot have changed: the next batch and snapshot installs wait for this one.
+    // The engine cannot have changed during the await above, because the next batch and snapshot
+    // installs wait for this batch.
     await engine.write(batch, { sync: false });
     machine.onWritten();
     for (const range of clears) await engine.clear(range);
-    // Start the hash before reporting the index as applied, or a client could find the hash
-    // missing.
+    // Start computing the state hash before reporting the index as applied. Otherwise a client
+    // could ask for the hash and be told that it is missing.
     if (endsWithHash) this.hashes.startHash(last.index);
     this.advanceApplied(entries, last.index);
     this.resolveIndexWaiters(last.index);
@@ -166,8 +175,8 @@ export class Applier<R> {
   }
 
   /**
-   * Continues a batch after a pause: throws if the group was closed, and otherwise reports
-   * progress.
+   * Throws if the group was closed while a batch was paused, and otherwise tells the Raft core that
+   * applying still makes progress.
    */
   private resume(): void {
     // Aborting is safe: the batch is not in the engine yet, and the next start replays it from the

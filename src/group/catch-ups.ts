@@ -12,9 +12,13 @@ import type { GroupId, LogIndex, NodeId, RawNode, ReplicaId } from '../../raft/i
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 
-/** Twice the timeout after which the transport aborts a stalled snapshot. */
+/**
+ * The leader stops retaining the log for a follower that makes no progress for this long. The value
+ * is twice the timeout after which the transport aborts a stalled snapshot.
+ */
 export const noProgressMsMax = 60_000;
 
+/** Whether a follower is receiving its snapshot, replaying the log after it, or was given up on. */
 export type CatchUpPhase =
   | { readonly kind: 'snapshot'; readonly sentBytes: number }
   | { readonly kind: 'log'; readonly entriesBehind: number }
@@ -32,11 +36,13 @@ export interface SnapshotProgress {
   onEnded(verdict: { readonly ok: boolean; readonly reason: string }): void;
 }
 
+/** The state of one follower that is being rebuilt from a snapshot. */
 interface CatchUp {
   readonly node: NodeId;
   /** The follower needs the entries after this index. */
   index: LogIndex;
   phase: CatchUpPhase;
+  /** The monotonic time of the follower's last progress. */
   progressMs: number;
 }
 
@@ -50,6 +56,9 @@ interface LeadingGroup {
   };
 }
 
+/**
+ * Tracks the followers that are being rebuilt from a snapshot, to retain the log that they need.
+ */
 export class CatchUpTracker {
   private readonly followers = new Map<ReplicaId, CatchUp>();
   private readonly group: LeadingGroup;
@@ -116,8 +125,8 @@ export class CatchUpTracker {
       const peer = progress.find(({ id }) => id === replica);
       const isDone =
         peer === undefined || (peer.state === 'replicate' && peer.match >= recentIndex);
-      // Keep tracking a snapshot in flight: its transfer survives an election, which this replica
-      // may win.
+      // Keep tracking a snapshot that is still being sent: the transfer continues during an
+      // election, and this replica may become leader again.
       if (isDone && catchUp.phase.kind !== 'snapshot') {
         this.followers.delete(replica);
         continue;

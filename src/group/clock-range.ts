@@ -10,13 +10,16 @@
  * known, both bounds equal the median.
  */
 export interface ClockRange {
-  /** A majority of the clocks has reached this time. */
+  /** A lower bound: a majority of the clocks shows this time or a later one. */
   readonly earliestMs: number;
-  /** A majority of the clocks has not passed this time. */
+  /** An upper bound: a majority of the clocks shows this time or an earlier one. */
   readonly latestMs: number;
 }
 
-/** Takes one reading for each voter, undefined if it is unknown. Without a majority of readings the range is unbounded. */
+/**
+ * Computes bounds on the current time from one wall-clock reading per voter, which is undefined if
+ * unknown. Without readings from a majority, the range is unbounded.
+ */
 export function findClockRange(readings: readonly (number | undefined)[]): ClockRange {
   const majority = (readings.length >> 1) + 1;
   const known = readings.filter((ms) => ms !== undefined).sort((a, b) => a - b);

@@ -47,9 +47,11 @@ import { ProposalThrottle } from './write-throttle.js';
 export interface DriverOptions<R> {
   readonly id: GroupId;
   readonly replica: ReplicaId;
+  /** The common prefix of this replica's keys in the storage engine. */
   readonly prefix: Uint8Array;
   readonly machine: StateMachine<R>;
   readonly raft: RaftOptions;
+  /** The Raft state that was loaded from disk, or that of a new replica. */
   readonly state: RestoredState;
   /**
    * True for the one initial member that campaigns at once, so that a new group need not wait for
@@ -59,13 +61,17 @@ export interface DriverOptions<R> {
   readonly dependencies: DriverDependencies;
 }
 
+/** Runs one Raft replica and performs its I/O. `R` is the state machine's result type. */
 export class Driver<R> implements Group<R>, GroupContext<R> {
   readonly id: GroupId;
   readonly replica: ReplicaId;
+  /** The Raft core of this replica. */
   readonly node: RawNode;
+  /** The common prefix of this replica's keys in the storage engine. */
   readonly prefix: Uint8Array;
   readonly machine: StateMachine<R>;
   readonly dependencies: DriverDependencies;
+  /** The monotonic time at which this replica last had the leader's commit index applied. */
   caughtUpAtMs = Number.NEGATIVE_INFINITY;
   private readonly raft: RaftOptions;
   private readonly proposals = new Proposals<R>();
@@ -75,6 +81,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   private readonly snapshots: Snapshots<R>;
   private readonly hashes: StateHashes<R>;
   readonly replicaNodes: ReplicaNodes;
+  /** Tracks the followers that are being rebuilt from a snapshot. */
   readonly catchUps: CatchUpTracker = new CatchUpTracker(this);
   private readonly throttle: ProposalThrottle;
   private leading = false;
@@ -160,8 +167,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
         done({ kind: 'notApplied', reason });
       });
     };
-    // The throttle comes first: it queues the older commands, and releases them into a backup's
-    // barrier.
+    // Queue behind the throttle's barrier first. It holds the older commands, which move on to a
+    // backup's write barrier when released, so the order is kept.
     const pause = this.throttle.barrier ?? this.barrier;
     if (this.closed) {
       reject('closed');
@@ -173,8 +180,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       };
       if (!pause.defer(propose, payload.length)) reject('overloaded');
     } else {
-      // Copy a shared buffer: the core caches 16 MiB of entries, and counts only each payload's own
-      // size.
+      // Copy a payload that is a slice of a larger buffer. The Raft core caches 16 MiB of entries
+      // by payload size, and a slice would retain its whole buffer.
       const verdict = this.node.propose(copyIfShared(payload));
       if (verdict.kind === 'appended') {
         this.counts.proposals++;
@@ -208,7 +215,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   atEndOfTick(run: () => void): void {
     if (this.closed) {
-      // A closed driver gets no more passes. Run the callback anyway; its proposals are rejected.
+      // The host no longer processes a closed driver. Run the callback anyway; its proposals will
+      // be rejected.
       queueMicrotask(run);
       return;
     }
@@ -307,14 +315,15 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       this.catchUps.updateProgress(this.applier.checkpointIndex);
       this.applier.compactLog();
     }
-    // Do not schedule a pass for a quiescent group that has no work.
+    // Do not schedule `processReady` for a quiescent (idle) group that has no work.
     const { node, reads, dependencies } = this;
     if (!node.isQuiet || node.hasReady() || reads.length > 0) dependencies.wake();
   }
 
   /**
-   * True if the group is quiescent, its peers were checked and no request is waiting. The host then
-   * stops ticking it until it is woken or a connection changes.
+   * True if the group needs no ticks: it is quiescent (idle), its peers are connected and no
+   * request is waiting. The host then stops ticking the group until it is woken or a connection
+   * changes.
    */
   get isAsleep(): boolean {
     return (
@@ -503,7 +512,9 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   // ---- Helpers
 
-  /** Detects that a forced recovery excluded this replica, which must then serve no reads (D07). */
+  /**
+   * Stops serving reads and logs a warning once a forced recovery has excluded this replica (D07).
+   */
   private checkGeneration(): void {
     const { generation, outdatedBy } = this.node;
     if (outdatedBy === this.outdatedBy) return;

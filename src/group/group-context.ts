@@ -29,8 +29,10 @@ export interface DriverDependencies {
   readonly transport: Transport;
   readonly clock: Clock;
   readonly tickMs: number;
+  /** Writes a line to the node's diagnostic log. */
   readonly logLine: Log;
   readonly limits: GroupLimits;
+  /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
   /** Returns true if the disk is too full to retain the log for followers that are catching up. */
   readonly isNearDiskReserve: () => boolean;
@@ -50,7 +52,9 @@ export interface DriverDependencies {
 }
 
 export interface GroupLimits {
+  /** The maximum number of pending proposals per group. */
   readonly proposalsMax: number;
+  /** The maximum number of pending linearizable reads per group. */
   readonly readsMax: number;
   /** The number of applied bytes between two syncs of the applied index. */
   readonly durableMarkBytes: number;
@@ -64,6 +68,7 @@ export interface GroupContext<R> {
   readonly replica: ReplicaId;
   /** The common prefix of this replica's engine keys. */
   readonly prefix: Uint8Array;
+  /** The Raft core of this replica. */
   readonly node: RawNode;
   readonly machine: StateMachine<R>;
   readonly dependencies: DriverDependencies;
@@ -72,13 +77,15 @@ export interface GroupContext<R> {
   readonly appliedIndex: LogIndex;
   /** True once the replica is closed. The Raft core must not be called after that. */
   readonly closed: boolean;
+  /** Maps the group's replica ids to the nodes that host them. */
   readonly replicaNodes: ReplicaNodes;
+  /** Tracks the followers that are being rebuilt from a snapshot. */
   readonly catchUps: CatchUpTracker;
   /** Resolves when no entry is being applied. */
   applierIdle(): Promise<void>;
   /**
-   * Returns the size budget for an entry's result, which is empty unless its proposer waits on this
-   * node.
+   * Returns the callback that limits the size of an entry's result. It allows no bytes unless the
+   * entry's proposer is waiting on this node.
    */
   getResultBudget(entry: Entry): ResultBudget;
   /**

@@ -9,6 +9,7 @@ import { noReplica, type RaftOptions, type RawNode } from '../../raft/index.js';
 import type { DriverDependencies } from './group-context.js';
 
 export interface GroupTickerOptions {
+  /** The Raft core that receives the ticks. */
   readonly node: RawNode;
   readonly raft: RaftOptions;
   /**
@@ -20,6 +21,7 @@ export interface GroupTickerOptions {
 }
 
 export class GroupTicker {
+  /** The number of ticks delivered so far. */
   ticks = 0;
   private readonly node: RawNode;
   private readonly raft: RaftOptions;
@@ -27,7 +29,8 @@ export class GroupTicker {
   private accountedMs: number;
   private campaignsAtBootstrap: boolean;
   /**
-   * True if all members of the quiescent group were found connected since the last message arrived.
+   * True if all members of the quiescent (idle) group were found to be connected since the last
+   * message arrived.
    */
   private arePeersChecked = false;
 
@@ -47,8 +50,8 @@ export class GroupTicker {
   }
 
   /**
-   * Reports ticks that a stalled event loop missed. They are not replayed, but they age the lease
-   * (R30).
+   * Reports to the Raft core the ticks that a stalled event loop missed. Missed ticks are not
+   * replayed, but count towards lease expiry (R30).
    */
   accountElapsedTime(ticks = 0): void {
     const { clock, tickMs } = this.dependencies;
@@ -59,16 +62,16 @@ export class GroupTicker {
   }
 
   /**
-   * Forces a new check of the peers: a message may wake the group briefly, and a connection may
-   * break meanwhile.
+   * Forces a new check of the peer connections, because a message may wake an idle group briefly,
+   * and a connection may break meanwhile.
    */
   onMessage(): void {
     this.arePeersChecked = false;
   }
 
   /**
-   * Wakes a quiescent group that has lost a member, which no heartbeat would detect (D05). Call
-   * after each tick.
+   * Wakes a quiescent (idle) group if one of its members is disconnected, because the group sends
+   * no heartbeats that would detect that (D05). Call this after each tick.
    */
   checkQuiescence(): void {
     if (this.node.isQuiet) this.wakeIfPeerLost();

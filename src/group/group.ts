@@ -58,10 +58,14 @@ export type ReadOutcome =
       readonly reason: 'notLeader' | 'overloaded' | 'noQuorum' | 'closed' | 'restoring';
     };
 
+/** This node's replica of a Raft group. `R` is the state machine's result type. */
 export interface Group<R> {
   readonly id: GroupId;
   readonly replica: ReplicaId;
-  /** The recovery generation of this replica, which never changes (D07). */
+  /**
+   * Identifies the group's latest forced recovery, or is 0 if there was none. The value never
+   * changes for this replica (D07).
+   */
   readonly generation: Generation;
   readonly isLeader: boolean;
   readonly term: Term;
@@ -111,12 +115,13 @@ export interface Group<R> {
   ): void;
   transferLeadership(to: ReplicaId): boolean;
   /**
-   * Reports the group's current generation. A replica of an older generation stops participating.
+   * Tells the replica the generation of the group's latest forced recovery. A replica of an older
+   * generation stops participating.
    */
   learnGeneration(generation: Generation): void;
   /**
-   * Ends the group's quiescence (rule D05), because a member, possibly this one, may have been
-   * lost.
+   * Resumes heartbeats and election timers in an idle group (rule D05). Called when a member,
+   * possibly this one, may have been lost.
    */
   wakeUp(): void;
   status(): RaftStatus;
@@ -124,16 +129,22 @@ export interface Group<R> {
   getStats(): GroupStats;
   /** Hashes the state machine's keys and values at the current applied index. */
   hash(): Promise<ReplicaHash>;
-  /** Returns the state hash that the hash request at `index` produced. */
+  /**
+   * Returns the hash of the state at `index`. A replica computes that hash when it applies a hash
+   * request entry at that index.
+   */
   hashAt(index: LogIndex): HashAt;
 }
 
+/** Counters and queue lengths of one group, by metric name. */
 export type GroupStats = Readonly<Record<string, number>>;
 
+/** A hash of a replica's state at one applied index, for comparing replicas. */
 export interface ReplicaHash {
   readonly appliedIndex: LogIndex;
   /** The SHA-256 digest in hexadecimal. */
   readonly hash: string;
+  /** The number of key-value pairs in the storage engine that were hashed. */
   readonly pairs: number;
   /** The number of user-visible keys, as counted by the state machine. */
   readonly keys: number;

@@ -3,7 +3,7 @@
  * them.
  *
  * Invariant: only groups that have work cost CPU time. For example, if 3 of 100 groups receive a
- * message, the pass at the end of that event-loop tick visits only those 3.
+ * message, only those 3 are processed at the end of that event-loop tick.
  */
 import { randomBytes } from 'node:crypto';
 import {
@@ -43,6 +43,7 @@ export interface HostOptions {
   readonly tickMs: number;
   readonly raft: RaftSettings;
   readonly limits: GroupLimits;
+  /** Writes a line to the node's diagnostic log. */
   readonly logLine: Log;
   /** An unsigned 32-bit random seed, from which each group's seed is derived. */
   readonly seed: number;
@@ -61,7 +62,10 @@ export interface GroupOptions<R> {
   readonly replica: ReplicaId;
   /** The group's initial voters. Used only when the replica is created. */
   readonly firstMembers: readonly Member[];
-  /** The group's current generation, 0 by default. Used only when the replica is created (D07). */
+  /**
+   * The generation of the group's latest forced recovery, 0 by default. Used only when the replica
+   * is created (D07).
+   */
   readonly generation?: Generation;
   /**
    * Notifies followers of every commit at once, even under load. Set this if followers act on what
@@ -96,20 +100,22 @@ export type HostedGroup = Pick<
   | 'catchUps'
 >;
 
+/** Runs all Raft groups of this node. */
 export class Host {
   /** Returns the latest generation of a group that this node knows of, or 0 if it knows none. */
   getKnownGeneration: (group: GroupId) => Generation = () => 0;
   /** Returns true if the disk is nearly full. The node sets this once it monitors its disk. */
   isNearDiskReserve: () => boolean = () => false;
+  /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
   private readonly options: HostOptions;
   private readonly groups = new Map<GroupId, HostedGroup>();
   private readonly awake = new Set<HostedGroup>();
-  /** The groups that receive ticks, that is, all that are not asleep. */
+  /** The groups that receive ticks. Idle groups that need no ticks are left out. */
   private readonly ticking = new Set<HostedGroup>();
   private readonly beforePassCallbacks: (() => void)[] = [];
   private passScheduled = false;
-  /** Cancels the tick timer. Undefined before the start and while all groups are asleep. */
+  /** Cancels the tick timer. Undefined before the start and while no group needs ticks. */
   private stopTicker: Cancel | undefined;
   private running = false;
   private failed = false;
@@ -149,8 +155,8 @@ export class Host {
         id: replica,
         busyAfter: options.isUrgent === true ? undefined : raft.busyAfter,
         seed: (seed ^ Math.imul(id + 1, 0x9e3779b1)) >>> 0,
-        // A restart forgets which leader's lease relies on this replica, so do not vote until it
-        // expires (rule D03).
+        // A restarted replica may have acknowledged a leader's lease before the restart, so it must
+        // not vote until that lease has expired (rule D03).
         silentTicks: isNew ? 0 : raft.electionTicks,
       },
       campaignsAtBootstrap: isNew && options.firstMembers[0]?.id === replica,
@@ -219,7 +225,7 @@ export class Host {
     });
   }
 
-  /** Ticks the groups that are not asleep, or all groups if a connection has changed. */
+  /** Ticks the groups that are not idle, or all groups if a connection has changed. */
   private tick(): void {
     const all = this.refreshConnections();
     for (const group of all ? this.groups.values() : this.ticking) {
@@ -322,7 +328,10 @@ export class Host {
     return { state, isNew: false, needsSnapshot: state.restoring };
   }
 
-  /** Completes the log reset after a crash between a snapshot install and that reset (rule D15). */
+  /**
+   * Resets the Raft log to a snapshot, after a crash between installing that snapshot and resetting
+   * the log (rule D15).
+   */
   private finishReset(group: GroupId, reset: SnapshotMeta): Promise<void> {
     return new Promise((resolve) => {
       this.options.log.append({ group, reset }, resolve);
@@ -360,6 +369,9 @@ export class Host {
     return findClockRange(nodes.map((each) => readings.get(each)));
   }
 
+  /**
+   * Schedules the group for processing at the end of this event-loop tick, and resumes its ticks.
+   */
   private wake(driver: HostedGroup): void {
     this.awake.add(driver);
     this.ticking.add(driver);
@@ -411,9 +423,9 @@ export class Host {
   }
 
   /**
-   * Tells a sender of an outdated generation about the current one, on behalf of a replica that is
-   * no longer here (rule D07). The survivor of a forced recovery may have moved since, and the old
-   * members know no other address for it.
+   * Tells a replica that missed a forced recovery about the group's current generation, although
+   * the addressed replica is no longer on this node (rule D07). The recovered replica may have
+   * moved to another node, and the old members know no other address for it.
    */
   private answerOutdated(node: NodeId, { group, message }: Omit<GroupMessage, 'generation'>): void {
     const generation = this.getKnownGeneration(group);

@@ -14,10 +14,13 @@ type Done<R> = (outcome: ProposeOutcome<R>) => void;
 interface Waiter<R> {
   readonly term: Term;
   readonly done: Done<R>;
+  /** Limits the size of the values in the proposal's result. */
   readonly reserveResult: ResultBudget;
 }
 
+/** A result size budget that allows values of any size. */
 const unlimitedBudget: ResultBudget = () => true;
+/** A result size budget that allows no values, for entries whose result nobody waits for. */
 const emptyBudget: ResultBudget = () => false;
 
 export class Proposals<R> {
@@ -51,7 +54,8 @@ export class Proposals<R> {
   }
 
   /**
-   * Returns the size budget for an entry's result, which is empty unless its proposer waits here.
+   * Returns the callback that limits the size of an entry's result. It allows no bytes unless the
+   * entry's proposer is waiting on this node.
    */
   getResultBudget({
     term,
@@ -69,7 +73,8 @@ export class Proposals<R> {
     const waiter = this.waiting.get(index);
     if (waiter === undefined) return;
     this.waiting.delete(index);
-    // If the terms differ, another entry was committed at this index, so the proposal never can be.
+    // If the terms differ, another entry was committed at this index, so the proposal can never be
+    // committed.
     if (waiter.term === term) {
       this.outcomes.applied++;
       waiter.done({ kind: 'applied', index, term, result });
@@ -109,6 +114,7 @@ export class Proposals<R> {
     this.abandonAll('steppedDown');
   }
 
+  /** Completes all pending proposals with an unknown outcome. */
   abandonAll(reason: 'steppedDown' | 'snapshotInstalled' | 'closed'): void {
     const waiters = [...this.waiting.values()];
     this.waiting.clear();

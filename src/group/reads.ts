@@ -11,6 +11,7 @@ import type { ReadOutcome } from './group.js';
 export type ReadDone = (outcome: ReadOutcome) => void;
 
 interface WaitingRead {
+  /** True if the leader lease may serve the read, without a round of heartbeats. */
   readonly lease: boolean;
   readonly done: ReadDone;
   /** The Raft tick from which the read is no longer retried. */
@@ -22,12 +23,14 @@ interface WaitingRead {
   readonly sinceMs: number;
 }
 
+/** Reads that share a confirmed read index, and wait for that index to be applied. */
 interface ConfirmedReads {
   readonly index: LogIndex;
   readonly reads: WaitingRead[];
   readonly isLeaseValid: () => boolean;
 }
 
+/** The lease check for reads that a quorum confirmed, which depend on no lease. */
 const alwaysValid = (): boolean => true;
 
 export interface ReadsOptions {
@@ -38,21 +41,28 @@ export interface ReadsOptions {
   /** The number of ticks for which a read is retried while the group has no leader. */
   readonly retryTicks: number;
   readonly now: () => { readonly tick: number; readonly monotonicMs: number };
-  /** Ages the lease by the time that passed without ticks. Called before every use of the lease. */
+  /**
+   * Counts the time that passed without ticks towards lease expiry. Called before every use of the
+   * lease.
+   */
   readonly accountTime: () => void;
   /** Reports that the state includes every write committed before the monotonic time `sinceMs`. */
   readonly onFresh: (sinceMs: number) => void;
 }
 
+/** Batches the linearizable reads of one replica into ReadIndex requests. */
 export class Reads {
   private queued: WaitingRead[] = [];
+  /** The time at which the first read of the current batch arrived. */
   private queuedAt: ReturnType<ReadsOptions['now']> | undefined;
   private readonly inFlight = new Map<string, WaitingRead[]>();
   /** Reads that have a read index and wait for it to be applied, in order of arrival. */
   private confirmed: ConfirmedReads[] = [];
   private waitingLength = 0;
+  /** The number of ReadIndex request ids generated so far, which makes each id unique. */
   private contextCount = 0;
   private readonly options: ReadsOptions;
+  /** The number of ReadIndex requests that needed confirmation by a quorum. */
   rounds = 0;
   /** The number of reads accepted since the start. */
   acceptedCount = 0;
@@ -160,7 +170,9 @@ export class Reads {
     }
   }
 
-  /** The state machine has applied the log up to the index `applied`. */
+  /**
+   * Completes the reads whose read index is at most `applied`, the state machine's applied index.
+   */
   onApplied(applied: LogIndex): void {
     if (this.confirmed.length === 0) return;
     const ready = this.confirmed.filter((each) => each.index <= applied);
@@ -169,8 +181,8 @@ export class Reads {
     for (const { index, reads, isLeaseValid } of ready) {
       this.options.onFresh(reads[0]?.sinceMs ?? 0);
       const outcome = { kind: 'ready', index, isLeaseValid } as const;
-      // Empty the array: discarded hash tables of `inFlight` reference it until a full garbage
-      // collection.
+      // Empty the array to free the reads early. V8's discarded hash tables of
+      // `inFlightReadsByContext` reference the array until a full garbage collection.
       for (const read of reads.splice(0)) this.finish(read, outcome);
     }
   }

@@ -44,11 +44,12 @@ export class DiskOutdated extends Error {
 const remedy =
   "Remove this node's data directory and add the node as a new one: the other replicas have the data";
 
+/** The result of crash recovery for one replica. */
 export interface Recovery {
   readonly state: RestoredState;
   /**
-   * If set, the log must first be reset to this snapshot, because a crash interrupted its install
-   * before that step.
+   * If set, the Raft log must first be reset to this snapshot, because the node crashed after
+   * installing the snapshot but before resetting the log.
    */
   readonly reset: SnapshotMeta | undefined;
   /** The reason why the replica needs a snapshot, for logging; undefined if it needs none. */

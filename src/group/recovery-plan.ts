@@ -14,6 +14,7 @@ export interface ReplicaListing {
   readonly group: number;
   readonly replica: number;
   readonly node: number;
+  /** Identifies the latest forced recovery that the replica took part in, or is 0. */
   readonly generation: number;
   readonly term: number;
   readonly lastIndex: number;
@@ -33,6 +34,7 @@ export interface ReplicaListing {
   readonly reason: string;
 }
 
+/** Names the surviving replica from which one group will be restarted. */
 export interface PlannedRecovery {
   readonly group: number;
   readonly replica: number;
@@ -45,7 +47,7 @@ export interface PlannedRecovery {
    */
   readonly lastIndex: number;
   readonly lastTerm: number;
-  /** The nodes of the members that appear in no listing. */
+  /** The ids of the nodes that host a member of the group but for which no replica was listed. */
   readonly lost: readonly number[];
 }
 
@@ -67,18 +69,22 @@ export interface PlanOptions {
   readonly force: boolean;
   /** Recovers groups even if an unusable replica has a newer log than the survivor. */
   readonly giveUpUnusable: boolean;
-  /** A generation that is unique to this plan; see `createGeneration`. */
+  /**
+   * The generation that the recovered groups get. It is unique to this plan; see
+   * `createGeneration`.
+   */
   readonly generation: Generation;
 }
 
 const randomBits = 20;
-/** Exclusive bound of the random number that `createGeneration` takes. */
+/** The exclusive upper bound of the random number that `createGeneration` takes. */
 export const randomBound = 2 ** randomBits;
 
 /**
- * Creates a unique generation, so that the members of two independent recoveries never accept each
- * other. A later plan gets a higher generation, by wall-clock seconds. `random`, an integer below
- * `randomBound`, separates plans made in the same second.
+ * Creates a unique generation number, so that the members of two independent recoveries never
+ * accept each other's messages. The number starts with the wall-clock seconds, so a later plan gets
+ * a higher one. `random`, an integer below `generationRandomBound`, separates plans made in the
+ * same second.
  */
 export function createGeneration(wallMs: number, random: number): Generation {
   return Math.floor(wallMs / 1000) * randomBound + random;

@@ -6,6 +6,7 @@ import { groupId, type GroupId, type ReplicaId } from '../../raft/index.js';
 import { prefixUpperBound, replicaPrefix, replicaRange, type Engine } from '../../storage/index.js';
 
 const prefixBytes = replicaPrefix(groupId(0), 0 as ReplicaId).length;
+/** A key that sorts after the keys of all replicas. */
 const keySpaceEnd = Buffer.alloc(prefixBytes + 1, 0xff);
 
 /**

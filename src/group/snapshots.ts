@@ -61,6 +61,7 @@ export class Snapshots<R> {
     await this.installing;
   }
 
+  /** Starts sending a snapshot to the replica `to` in the background. */
   sendTo(to: ReplicaId): void {
     const node = this.driver.replicaNodes.findNode(to);
     if (node === undefined) {
@@ -77,6 +78,7 @@ export class Snapshots<R> {
     );
   }
 
+  /** Installs the offered snapshot in the background, after the Raft core has accepted it. */
   restore(snapshot: SnapshotMeta): void {
     const { incoming } = this;
     this.incoming = undefined;
@@ -147,8 +149,9 @@ async function sendSnapshot<R>(
 }
 
 /**
- * Yields the chunks, with a chance to pause before each (R48). Otherwise a fast receiver would
- * starve the event loop, because neither the engine nor the socket would ever block.
+ * Yields the chunks, and pauses before a chunk if the current time slice is used up (R48).
+ * Otherwise a fast receiver would starve the event loop, because neither the engine nor the socket
+ * would ever block.
  */
 async function* inTimeSlices(
   chunks: AsyncIterable<Uint8Array>,
@@ -174,7 +177,8 @@ async function installSnapshot<R>(
 ): Promise<boolean> {
   const { dependencies, machine, prefix, id } = driver;
   const { engine, logLine, clock, throttle } = dependencies;
-  // A batch in flight belongs to the old state, and must not be written over the new one.
+  // Wait for the apply batch in flight. It belongs to the old state, and must not be written over
+  // the snapshot.
   await driver.applierIdle();
   const begin = engine.batch();
   putRestoringMarker(begin, prefix, snapshot);

@@ -18,7 +18,8 @@ import type { HashAt, ReplicaHash } from './group.js';
 const runningMax = 2;
 const keptMax = 16;
 /**
- * A computation is abandoned if no client polls for it for this long, because its check has ended.
+ * A hash computation is abandoned if no client polls for its result for this long, because the
+ * consistency check that wanted it has ended.
  */
 export const unpolledMsMax = 30_000;
 
@@ -26,7 +27,9 @@ export const unpolledMsMax = 30_000;
 interface RunningHash {
   isAbandoned: boolean;
   hashedBytes: number;
+  /** The monotonic time at which a client last asked for this hash. */
   polledAtMs: number;
+  /** Resolves when the computation has finished or was abandoned. */
   readonly ended: Promise<void>;
 }
 
@@ -47,8 +50,8 @@ export class StateHashes<R> {
    */
   startHash(index: LogIndex): void {
     if (this.closed) return;
-    // Abandon the oldest computations. Clients wait for the newest; a lagging replica also replays
-    // old requests.
+    // Abandon the oldest computations to stay within the limit. Clients wait for the newest hash,
+    // and the older requests may just be replays on a lagging replica.
     for (const old of [...this.running.values()].slice(0, 1 - runningMax)) old.isAbandoned = true;
     const { dependencies, machine, id } = this.context;
     const { keys } = machine;

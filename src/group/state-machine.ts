@@ -11,6 +11,7 @@ import type { Entry } from '../../raft/index.js';
 import type { EngineBatch, KeyRange } from '../../storage/index.js';
 import type { ClockRange } from './clock-range.js';
 
+/** The result of applying one batch of commands. */
 export interface Applied<R> {
   /** One result per entry, in order. */
   readonly results: readonly R[];
@@ -22,9 +23,9 @@ export interface Applied<R> {
 }
 
 /**
- * Reserves `bytes` for a value in part `part` of a command's result, and returns false if the
- * proposer's reply is full. Results may therefore differ between replicas, but the written state
- * must not.
+ * Reserves `bytes` for a value in a command's result, and returns false if the reply to the
+ * proposer would become too large. `part` is the position of the operation within the command.
+ * Results may therefore differ between replicas, but the written state must not.
  */
 export type ResultBudget = (part: number, bytes: number) => boolean;
 
@@ -60,13 +61,15 @@ export interface StateMachine<R> {
   /** The number of user-visible keys as of the last `onWritten`, or 0 if the machine has none. */
   readonly keys: number;
   /**
-   * Called when this replica gains or loses leadership. Only a leader proposes expiry and log time
-   * commands.
+   * Called when this replica gains or loses leadership. Only a leader proposes the commands that
+   * expire keys and advance the group's replicated clock.
    */
   onLeadership(leadership: Leadership): void;
 }
 
+/** Describes a change of this replica's leadership to the state machine. */
 export interface Leadership {
+  /** True if this replica has become leader, and false if it has lost leadership. */
   readonly leading: boolean;
   /** Reads the wall clocks of the group's current voters (rule D70). */
   readonly readClocks: () => ClockRange;

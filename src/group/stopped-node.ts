@@ -23,7 +23,10 @@ import { MiB } from '../bytes.js';
 import { recoverReplica, ReplicaDamaged, type Recovery } from './recover.js';
 import type { PlannedRecovery, ReplicaListing } from './recovery-plan.js';
 
-/** The log needs no entry cache: no entries are read, and at most one per group is written. */
+/**
+ * Options for opening the Raft log offline. No entries are preloaded, because none are read and at
+ * most one per group is written.
+ */
 const logOptions = {
   mustExist: true,
   segmentBytes: 64 * MiB,
@@ -36,6 +39,7 @@ export class RecoveryRejected extends Error {
   override readonly name = 'RecoveryRefused';
 }
 
+/** Whether a forced recovery is carried out by this call, or was already completed earlier. */
 export type RecoveryVerdict = 'recovers' | 'done before';
 
 export class StoppedNode {

@@ -25,7 +25,10 @@ export class WriteBarrier {
     });
   }
 
-  /** True until the barrier ends, so this leader has appended no command since it was opened. */
+  /**
+   * True until the barrier ends. While it is true, this leader has appended no command since the
+   * barrier was opened.
+   */
   get isActive(): boolean {
     return !this.hasEnded;
   }
@@ -42,10 +45,12 @@ export class WriteBarrier {
     return true;
   }
 
+  /** Reports that all entries from before the barrier are applied, which resolves `applied`. */
   markApplied(): void {
     this.settle(true);
   }
 
+  /** Lifts the barrier and proposes the deferred commands in order. */
   end(): void {
     if (this.hasEnded) return;
     this.hasEnded = true;

@@ -19,13 +19,14 @@ import { WriteBarrier } from './write-barrier.js';
 const thresholds = { bulk: 0.5, proposal: 0.7, apply: 0.9 } as const;
 export type WriterKind = keyof typeof thresholds;
 
+/** The write rate that is allowed when the backlog is exactly at a writer's threshold. */
 const initialBytesPerMs = (64 * MiB) / 1000;
 const backlogPerHalving = 0.05;
-/** The maximum delay of one write. It must stay below the 2 s timeout of a migration step. */
+/** The maximum delay of one write. It must stay below the 2 s timeout of a slot migration step. */
 const delayMsMax = 1000;
 /** The backlog is cached for this long, because reading it takes the engine's lock. */
 const sampleEveryMs = 50;
-/** Shorter delays are not worth a timer. */
+/** Delays below this minimum are not worth a timer. */
 const delayMsMin = 2;
 /** The interval at which a delayed writer reports progress through `onStep`. */
 const waitStepMs = 100;
@@ -33,6 +34,7 @@ const waitStepMs = 100;
 export class WriteThrottle {
   private readonly engine: Pick<Engine, 'backlog'>;
   private readonly clock: Pick<Clock, 'monotonicMs' | 'after'>;
+  /** The last sample of the compaction backlog, from 0 (none) to 1 (the engine stalls). */
   private backlog = 0;
   private sampledMs = Number.NEGATIVE_INFINITY;
 
@@ -73,8 +75,8 @@ export class WriteThrottle {
 }
 
 /**
- * Throttles one leader's proposals: later proposals queue in order until the delay of earlier ones
- * has passed (R49).
+ * Throttles one leader's proposals while compaction lags. Each appended command adds a delay, and
+ * later proposals queue in order until that delay has passed (R49).
  */
 export class ProposalThrottle {
   /** Queues the delayed proposals. The driver ends this barrier early when leadership changes. */
@@ -89,8 +91,8 @@ export class ProposalThrottle {
   }
 
   /**
-   * Accounts for an appended command of `bytes`, and opens the barrier once enough delay has
-   * accumulated.
+   * Adds the delay for an appended command of `bytes`. Once the accumulated delay is worth a timer,
+   * a write barrier holds back further proposals for that long.
    */
   charge(bytes: number): void {
     this.owedMs += this.node.throttle.delayMs('proposal', bytes);

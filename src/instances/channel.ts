@@ -18,6 +18,7 @@ export const stopMsMax = 30_000;
 
 export interface SupervisorRequest {
   readonly id: number;
+  /** The version of the topology that the supervisor already has. */
   readonly knownVersion: number;
   /** A metadata command that the instance should execute before it replies. */
   readonly command: object | undefined;

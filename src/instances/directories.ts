@@ -12,8 +12,8 @@ import type { NodeRecord, Topology } from '../meta/topology/topology.js';
 import { instanceDirectory } from './layout.js';
 
 /**
- * The marker file for a drain that the supervisor started. The supervisor cancels only its own
- * drains, never an operator's.
+ * The name of the file that marks an instance as being drained by the supervisor. The marker lets
+ * the supervisor cancel only its own drains, never an operator's.
  */
 const leavingFile = 'leaving';
 /**

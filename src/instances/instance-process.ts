@@ -22,6 +22,7 @@ const stableRunMs = 60_000;
 const requestTimeoutMs = 10_000;
 
 export interface InstanceOptions {
+  /** The number of the instance on its host, starting at 1. */
   readonly instance: number;
   /** Returns the instance's options. Called for every start. */
   readonly config: () => Config;

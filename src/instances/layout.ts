@@ -18,7 +18,9 @@ const portMax = 65_535;
 const wildcardHosts = new Set(['0.0.0.0', '::']);
 
 export interface InstancePort extends Address {
+  /** The number of the instance on its host, starting at 1. */
   readonly instance: number;
+  /** The name of the option that sets this address. */
   readonly option: keyof Config;
   /** False for the default Redis port, because a node starts even if that port is taken. */
   readonly isRequired: boolean;

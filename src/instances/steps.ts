@@ -9,8 +9,10 @@ import type { NodeRecord, Topology } from '../meta/topology/topology.js';
 
 export type Labels = NodeRecord['labels'];
 
+/** The observed state from which the supervisor chooses its next step for one instance. */
 export interface InstanceFacts {
   readonly topology: Topology;
+  /** The number of the instance on its host, starting at 1. */
   readonly instance: number;
   /** The desired number of instances on this host. */
   readonly count: number;

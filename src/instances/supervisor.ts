@@ -26,6 +26,7 @@ export interface SupervisorOptions {
   readonly count: number;
   /** The instances to manage: 1 to `count`, plus any higher ones that still have node data. */
   readonly instances: readonly number[];
+  /** The path of the server's entry script. */
   readonly program: string;
   readonly clock: Clock;
   readonly log: Log;
@@ -81,9 +82,9 @@ export class Supervisor {
   }
 
   /**
-   * Stops the instances that are not receiving a replica from a sibling, and waits for those moves
-   * to finish. Near the end of such a move, this host has two of a shard's four voters, so stopping
-   * both would cost the shard its majority.
+   * Stops the instances that are not receiving a replica from another instance on this host, and
+   * waits for the remaining moves to finish. Near the end of such a move, this host has two of a
+   * shard's four voters, so stopping both instances would cost the shard its majority.
    */
   private async finishReplicaMoves(): Promise<void> {
     const nodes = this.servingInstances.flatMap(({ node }) => node ?? []);

@@ -38,6 +38,7 @@ export {
 } from './commands/schema.js';
 
 export class MetaMachine implements StateMachine<MetaResult> {
+  /** The range of engine keys that holds this state machine's data. */
   readonly range: KeyRange;
   /**
    * The topology as of the last batch written to the engine. Its version is 0 until the cluster is
@@ -46,12 +47,14 @@ export class MetaMachine implements StateMachine<MetaResult> {
   topology: Topology = emptyTopology;
   /** The users, roles and tokens as of the same batch as `topology`. */
   rights: Permissions = emptyPermissions;
+  /** Called when this replica's leadership status changes. */
   onLeading: (leadership: Leadership) => void = () => undefined;
   /**
    * Called whenever a new topology becomes visible: after a batch is written, at startup, and after
    * a snapshot is installed.
    */
   onTopology: (topology: Topology, rights: Permissions) => void = () => undefined;
+  /** The number of client keys, which is always 0 in the metadata group. */
   readonly keys = 0;
   private readonly engine: Engine;
   private readonly prefix: Uint8Array;

@@ -20,8 +20,8 @@ export const weightMax = 1_000_000;
 
 export interface RebalanceOptions {
   /**
-   * Weights by shard id, from 0 to `weightMax`. A weight of 0 empties the shard. The default is the
-   * mean weight of the shard's nodes.
+   * Weights by shard id, from 0 to `shardWeightMax`. A weight of 0 empties the shard. The default
+   * is the mean weight of the shard's nodes.
    */
   readonly weights?: ReadonlyMap<number, number>;
   /**
@@ -146,8 +146,8 @@ function computeShardLoads(
     if (to !== undefined) to.slots += left;
   }
   const ranges = new Map<number, SlotSpan[]>();
-  // A hash slot with a pin in transition cannot migrate. Rebalancing never moves the pins
-  // themselves.
+  // A hash slot cannot migrate while some of its keys are being pinned or unpinned. Rebalancing
+  // never moves the dedicated slots of pinned keys either.
   const pinHashSlots = topology.pins.filter(isPinInTransition).map(hashSlotOfPin);
   const busy = [
     ...open.flatMap(({ slots }) => slots),

@@ -26,8 +26,11 @@ import { PubSubRelay } from '../resp/pubsub/relay.js';
 
 export interface ClientServicesOptions {
   readonly components: NodeComponents;
+  /** Keeps this node's copy of the topology up to date. */
   readonly feed: TopologyFeed;
+  /** Serves the topology to clients that watch it. */
   readonly topologies: TopologyService;
+  /** Sends admin RPCs to the leader of a shard. */
   readonly leaderCalls: LeaderCalls;
 }
 
@@ -36,6 +39,7 @@ export class ClientServices {
   readonly deadlines: Deadlines;
   readonly unaryMethods: UnaryMethods;
   readonly streamMethods: StreamMethods;
+  /** Routes each request to the local or remote shard that owns its key. */
   readonly dispatch: Dispatch;
   /** The pub/sub broker, which relays messages between the Redis clients of all nodes. */
   readonly messages: PubSubBroker;

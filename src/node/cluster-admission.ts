@@ -16,6 +16,7 @@ import type { IssuedIds } from '../../proto/issued-ids.js';
 export interface ClusterAdmissionOptions {
   readonly config: Config;
   readonly identity: Pick<Identity, 'nodeId' | 'directoryId' | 'findDirectoryId'>;
+  /** Submits commands to the leader of the metadata group. */
   readonly metadataCalls: MetadataCalls;
   readonly view: ClusterView;
 }

@@ -47,6 +47,7 @@ export interface NodeComponents {
   readonly infrastructure: NodeInfrastructure;
   readonly metadata: MetadataService;
   readonly shards: LocalShards;
+  /** This node's copy of the topology, used for routing. */
   readonly view: ClusterView;
   readonly topologyCache: TopologyCacheWriter;
   readonly permissions: PermissionCache;
@@ -77,7 +78,8 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
   const view = new ClusterView(own);
   const topologyCache = createTopologyCacheWriter(options, infrastructure);
   const permissions = createPermissionCache(options, infrastructure, view);
-  // Use twice the reserve, so that the host reacts before client writes are rejected.
+  // Use twice the disk reserve as the threshold, so that the Raft host reacts to low disk space
+  // before client writes are rejected.
   host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
   host.getKnownGeneration = (group) => getGroupGeneration(view.topology, group);
   infrastructure.forwarder.cluster = () => clusterIdentityOf(view.topology);

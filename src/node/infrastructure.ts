@@ -51,14 +51,18 @@ export interface NodeInfrastructure {
   readonly engine: Engine;
   readonly raftLog: RaftLog;
   readonly transport: PeerTransport;
+  /** Runs all Raft groups of this node. */
   readonly host: Host;
   readonly forwarder: RpcForwarder;
+  /** The client for admin RPCs to other nodes. */
   readonly link: NodeLink;
+  /** The counters and histograms behind `/metrics`. */
   readonly meters: Meters;
   /** The topology known at startup, either saved by an earlier run or received when joining. */
   readonly topology: Topology | undefined;
   readonly platform: Platform;
   readonly tls: NodeTls;
+  /** Limits the number of connections that the node accepts. */
   readonly budget: ConnectionBudget;
 }
 
@@ -110,8 +114,9 @@ async function openStorage(
 }
 
 /**
- * Computes the Raft log's segment limits. The log holds as many old segments as one group's
- * retention needs, and at least two (see `shouldRelocate`).
+ * Computes the size of the Raft log's segment files, and how many old segments it keeps. That
+ * number covers the log that one group retains (`logKeptMib`), and is at least two (see
+ * `shouldRelocate`).
  */
 export function segmentSizes({
   segmentMib,

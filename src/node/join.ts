@@ -20,6 +20,7 @@ export interface JoinResult {
 
 export interface JoinOptions {
   readonly addresses: readonly string[];
+  /** The client for admin RPCs to other nodes. */
   readonly link: NodeLink;
   readonly clock: Clock;
   readonly log: Log;

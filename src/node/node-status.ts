@@ -19,7 +19,10 @@ import { reportedSkewMs } from '../shard/log-time.js';
 import type { NodeComponents } from './components.js';
 import { packageVersion } from '../config/package-version.js';
 
-/** Lists the stats of the migrations that this node drives out of a shard, by migration id. */
+/**
+ * Lists, by migration id, the statistics of the migrations that run on this node and have `shard`
+ * as their source.
+ */
 export type MigrationStatsSource = (
   shard: GroupId,
 ) => Iterable<readonly [id: number, MigrationStats]>;
@@ -50,6 +53,7 @@ export class NodeStatus {
     return undefined;
   }
 
+  /** The number of migrations that this node runs as the leader of their source shard. */
   get migrationsDriven(): number {
     return this.components.shards
       .all()
@@ -62,6 +66,9 @@ export class NodeStatus {
       .reduce((sum, { shard }) => sum + shard.slotsInMigration.size, 0);
   }
 
+  /**
+   * For each local shard, how its log time (the clock used for key expiry) compares with real time.
+   */
   get shardTimes(): readonly ShardTimeSample[] {
     return this.components.shards.all().flatMap(({ shard }) => shard.timeSample ?? []);
   }
@@ -203,8 +210,9 @@ export class NodeStatus {
 }
 
 function toMembershipReport(status: GroupStatusMessage): MembershipReport | undefined {
-  // An uncommitted membership is acceptable only for the metadata group, because the controller's
-  // commands follow that change in the same log.
+  // An uncommitted membership may be reported only for the metadata group. The controller's
+  // commands go into that group's log after the membership change, so they cannot commit without
+  // it.
   if (!status.membershipCommitted && status.groupId !== metadataGroup) return undefined;
   return {
     voters: status.voterReplicas.map(replicaId),

@@ -27,6 +27,7 @@ export interface NodeTlsOptions {
 export class NodeTls {
   /** The TLS settings for the listening ports, or undefined if the node runs without TLS. */
   readonly ports: TlsPorts | undefined;
+  /** Opens a connection to another node, with TLS if it is configured. */
   readonly dial: Dial = dialPlain;
   private readonly options: NodeTlsOptions;
   private readonly credentials: Credentials | undefined;

@@ -258,7 +258,10 @@ export class QuorateNode {
     });
   }
 
-  /** Starts the drivers that move keys into and out of pins, in the shards that this node leads. */
+  /**
+   * Starts the background tasks that move keys into and out of pins (dedicated slots for a key or
+   * prefix), in the shards that this node leads.
+   */
   private createPinDrivers(): PinDrivers {
     const { clock, log, view, shards, onFatal } = this.components;
     return new PinDrivers({

@@ -35,12 +35,16 @@ const allUnreadBytesMax = 256 * MiB;
 /** The limit on the total size of partially received commands, across all clients of a port. */
 const unfinishedBytesMax = 256 * MiB;
 /**
- * Commands up to this size are accepted even when other clients have used up `unfinishedBytesMax`.
+ * Commands up to this size are accepted even when other clients have used up
+ * `partialCommandBytesMax`.
  */
 const exemptBytes = 64 * KiB;
 /** The allowance for a command's name and options, on top of its keys and values. */
 const commandOverheadBytes = 64 * KiB;
-/** The cluster level that introduced the log codes that Redis commands write. */
+/**
+ * The lowest cluster level (feature version) that supports the kinds of Raft log entries that Redis
+ * commands write.
+ */
 const clusterLevelMin = 4;
 /** The connection limit per port, equal to Redis' default `maxclients`. */
 const connectionsMax = 10_000;

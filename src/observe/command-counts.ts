@@ -7,6 +7,7 @@
 export interface CommandStats {
   /** The number of executions, including those that failed. */
   readonly calls: number;
+  /** The total execution time of all calls. */
   readonly seconds: number;
   /** The number of commands that were rejected before execution. */
   readonly rejected: number;

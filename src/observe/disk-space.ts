@@ -34,10 +34,12 @@ const reclaimPauseMs = 20;
 export interface DiskSpaceOptions {
   /** Returns the free bytes on the file system of the data directory. */
   readonly measure: () => Promise<number>;
+  /** The free space below which the disk counts as full. */
   readonly reserveBytes: number;
   readonly clock: Clock;
   /** Returns a counter that grows whenever this node writes to the disk. */
   readonly writtenBytes: () => number;
+  /** Called when the disk becomes full, and when it recovers. */
   readonly onChange: (full: boolean, freeBytes: number) => void;
   /** Frees the disk space of deleted data, calling `pause` between steps. Never rejects. */
   readonly reclaim: (freeBytes: number, pause: () => Promise<void>) => Promise<void>;
@@ -46,6 +48,7 @@ export interface DiskSpaceOptions {
 
 export class DiskSpace {
   freeBytes = Number.POSITIVE_INFINITY;
+  /** Whether the free space has fallen below the reserve and not yet recovered. */
   full = false;
   private readonly options: DiskSpaceOptions;
   private stop: Cancel = () => undefined;

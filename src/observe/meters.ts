@@ -11,6 +11,7 @@ const latencyBuckets = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25
 
 export class Meters {
   readonly commandCounts = new CommandCounts();
+  /** Counts completed gRPC requests. */
   readonly calls = new Counter({
     name: 'quorate_client_requests_total',
     help: 'Completed gRPC requests, by method and status code',
@@ -71,6 +72,7 @@ export class Meters {
     this.clock = clock;
   }
 
+  /** All counters and histograms, for registration with prom-client. */
   get all(): readonly (Counter<string> | FastHistogram)[] {
     const { calls, callSeconds, commands, commandSeconds, syncSeconds, syncBytes, frameBytes } =
       this;

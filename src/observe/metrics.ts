@@ -24,8 +24,11 @@ export interface ShardSample {
 /** Log time measurements, which only the leader of a shard can report. */
 export interface ShardTimeSample {
   readonly shard: number;
-  /** Log time minus the time that the voters' clocks agree on. */
+  /**
+   * How far the shard's log time (the timestamp on its commands) is ahead of the voters' clocks.
+   */
   readonly aheadMs: number;
+  /** The age of the oldest expired record that is still stored. */
   readonly expiryLagMs: number;
 }
 
@@ -52,6 +55,7 @@ export interface MetricsSource {
   readonly raftLog: () => Readonly<Record<string, number>>;
   readonly engine: () => Readonly<Record<string, number>>;
   readonly gauges: Readonly<Record<NodeGauge, () => number>>;
+  /** Returns the number of requests that this node has forwarded to other nodes. */
   readonly forwarded: () => number;
   readonly loopDelay: { read(): LoopDelay };
 }
@@ -63,6 +67,7 @@ interface MetricFamily {
   readonly name: string;
   readonly help: string;
   readonly labels?: readonly string[];
+  /** Reports the current samples by calling `add` once for each. */
   readonly read: (add: AddSample) => void;
 }
 
@@ -178,7 +183,7 @@ export class Metrics {
     this.source = source;
     this.sample = collectSample(source);
     // The default event loop metrics of prom-client would wake an idle node 100 times a second, so
-    // `addLoopDelay` replaces them.
+    // `registerEventLoopMetrics` replaces them.
     collectDefaultMetrics({ register: registry, eventLoopMonitoringPrecision: 60_000 });
     for (const { name } of registry.getMetricsAsArray())
       if (name.startsWith('nodejs_eventloop_lag')) registry.removeSingleMetric(name);

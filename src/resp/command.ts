@@ -22,6 +22,7 @@ export type InfoSection = Readonly<Record<string, string | number>>;
 
 /** The MULTI and WATCH state of a connection. */
 export interface TransactionState {
+  /** Handles MULTI, which starts queueing commands. */
   begin(): Reply;
   discard(): Reply;
   unwatch(): void;
@@ -33,7 +34,9 @@ export interface TransactionState {
 export interface ClientState {
   readonly isDisconnected: boolean;
   readonly id: number;
+  /** The RESP version (2 or 3) that the client selected with HELLO. */
   version: RespVersion;
+  /** The name that the client set with CLIENT SETNAME, or ''. */
   name: string;
   /** True after READONLY, which lets followers serve the client's reads. */
   readsReplicas: boolean;
@@ -54,6 +57,7 @@ export interface ClientState {
 }
 
 export interface CommandContext {
+  /** Reads and writes keys on whichever shard owns them. */
   readonly store: Pick<
     Store,
     'slotOf' | 'limits' | 'read' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
@@ -63,18 +67,19 @@ export interface CommandContext {
   readonly scanCursors: ScanCursors;
   readonly client: ClientState;
   /**
-   * The Redis Cluster view. This field is undefined on the plain port, whose clients do not use
-   * cluster mode.
+   * The cluster as Redis Cluster clients see it. This field is undefined on the plain port, which
+   * serves Redis clients that do not use cluster mode.
    */
   readonly cluster?: ClusterTopology | undefined;
   /** Returns this node's sections of the INFO reply. */
   readonly info: () => Readonly<Record<string, InfoSection>>;
   /** Provides the key count for INFO, which counts the same keys as DBSIZE. */
   readonly keyCount?: KeyCount;
+  /** Returns the wall-clock time in Unix milliseconds. */
   readonly wallMs: () => number;
   /**
-   * Unblocks another client of this port with the given reply. Resolves to whether that client
-   * received this reply.
+   * Implements CLIENT UNBLOCK: ends the blocking command of the client with the given id. Resolves
+   * to true if that client received `reply`.
    */
   readonly unblock?: (client: number, reply: Reply) => Promise<boolean> | boolean;
   /**
@@ -154,8 +159,9 @@ interface CommandDefinition {
   /** The length of argv, including the command's name. A negative arity -n means at least n. */
   readonly arity: number;
   /**
-   * The flags that COMMAND reports. A command without keys that is not `fast` waits for all earlier commands of its
-   * connection and runs alone. A node command that is not `fast` is rejected inside MULTI.
+   * The flags that COMMAND reports. Without the flag `fast`, a command that has no keys waits for
+   * all earlier commands of its connection, and runs alone. Inside MULTI, a `NodeCommand` without
+   * `fast` is rejected.
    */
   readonly flags: readonly ('readonly' | 'write' | 'fast')[];
   /** The argv indexes of the first and last key, and the step between keys. A negative `last` counts from the end. */
@@ -165,9 +171,16 @@ interface CommandDefinition {
   readonly permission: CommandPermission;
   /** The subcommands, in lower case, that need a different permission than the command itself. */
   readonly subcommandPermissions: ReadonlyMap<string, CommandPermission> | undefined;
-  /** The argv index from which an option such as GET or NX raises the permission from `write` to `readWrite`. */
+  /**
+   * The argv index at which the command's options begin. If an option from there on reveals stored
+   * data, as GET or NX does, the command needs the permission `readWrite` instead of `write`.
+   */
   readonly revealingOptionsIndex: number | undefined;
-  /** Returns prefixes that cover every key or channel that a command with the permission `readPrefix` can reveal. */
+  /**
+   * Returns the key or channel prefixes on which the user needs read permission, because the
+   * command can reveal names that start with them. Only commands with the permission `readPrefix`
+   * use this function.
+   */
   readonly findPrefixes: ((args: readonly Buffer[]) => readonly Uint8Array[]) | undefined;
   /** True if the command executes at once inside MULTI, instead of being queued until EXEC. */
   readonly bypassesMulti: boolean;
@@ -179,15 +192,19 @@ interface CommandDefinition {
   readonly publishes: boolean;
 }
 
-/** Executes a node command. Throws CommandError for a mistake of the client, and KvError for a failure of the service. */
+/**
+ * Executes a command on the node that the client is connected to. Throws CommandError for a mistake
+ * of the client, and KvError for a failure of the service.
+ */
 export type NodeHandler = (
   args: readonly Buffer[],
   context: CommandContext,
 ) => Reply | Promise<Reply>;
 
 /**
- * Executes a slot command on the values of its keys. A handler must throw CommandError or WrongType before it changes
- * anything. After a conflict, the handler is called again with the current values.
+ * Executes a command on the values of its keys, which share a slot. A handler that throws
+ * CommandError or WrongTypeError must do so before it changes anything. If a concurrent write
+ * changes one of the keys, the handler is called again with the current values.
  */
 export type SlotHandler = (args: readonly Buffer[], keyspace: Keyspace) => Reply | Promise<Reply>;
 
@@ -207,13 +224,22 @@ export interface SlotCommand extends CommandDefinition {
   readonly needsDiskSpace: boolean;
   /** True if the command only returns the string at its key, so that a plain read can answer it (the fast path of GET). */
   readonly isPointRead: boolean;
-  /** Converts the command to a single log operation (the fast path of SET), or returns undefined if this argv needs the handler. */
+  /**
+   * Converts the command to one write operation of the Raft log, which bypasses the handler (the
+   * fast path of SET). Returns undefined if these arguments need the handler.
+   */
   readonly toWriteOperation: ((argv: Argv) => WriteOperation | undefined) | undefined;
-  /** Lets the plain port split the command by slot, and combines the replies of the parts. */
+  /**
+   * Combines the replies of a multi-key command, such as MGET, that was split by slot. Only
+   * commands with this function are split, and only for clients that do not use cluster mode.
+   */
   readonly mergeReplies: ReplyMerger | undefined;
   /** Rewrites argv before it is forwarded, replacing references that only this node can resolve, such as a script's hash. */
   readonly rewriteForLeader: ((argv: Argv) => Argv) | undefined;
-  /** Marks a blocking command, which waits for an element as long as its handler replies nil. */
+  /**
+   * Describes what a blocking command such as BLPOP waits for. The command stays blocked as long as
+   * its handler replies nil. Other commands leave this field undefined.
+   */
   readonly blocking: BlockingSpec | undefined;
 }
 
@@ -243,6 +269,10 @@ export class CommandError extends Error {
 }
 
 export const noKeys = [0, 0, 0] as const;
+/**
+ * The value of a command's `keys` field (first index, last index, step) if only its first argument
+ * is a key.
+ */
 export const firstKey = [1, 1, 1] as const;
 export const firstTwoKeys = [1, 2, 1] as const;
 export const allKeys = [1, -1, 1] as const;

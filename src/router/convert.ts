@@ -82,8 +82,8 @@ export function parseSession(message: SessionMessage | null | undefined): Sessio
   checkCount('session.first_unacknowledged', firstUnacknowledged);
   checkCount('session.not_after_ms', notAfterMs);
   if (sequence === 0) throw invalid('session.sequence counts from 1, got 0');
-  // `sequence + 1` must be a safe integer too, because it can become the session's lowest retained
-  // sequence.
+  // `sequence + 1` must also be a safe integer, because the server may store it as the lowest
+  // sequence number that the session retains.
   if (sequence >= sequenceMax) throw invalid(`session.sequence must lie below ${sequenceMax}`);
   if (firstUnacknowledged > sequence) {
     throw invalid(

@@ -16,15 +16,17 @@ const resolutionMs = 10;
 export interface DeadlineWaiter {
   /** The deadline on the node's monotonic clock, in ms. */
   readonly deadlineMs: number;
-  /** The waiter's index in the array of `Deadlines`, which alone may use this field. */
+  /**
+   * The waiter's position in the `Deadlines.waiters` array. Only `Deadlines` may use this field.
+   */
   waiterIndex?: number;
   expire(): void;
 }
 
 export class Deadlines {
   /**
-   * An array, not a Set: a Set's discarded hash tables keep finished RPCs alive until a full
-   * garbage collection.
+   * The pending requests. This is an array because V8 can keep the deleted entries of a Set, and so
+   * finished RPCs, alive until a full garbage collection.
    */
   private readonly waiters: DeadlineWaiter[] = [];
   private stop: Cancel | undefined;

@@ -2,8 +2,9 @@
 import { KvError, messageOf } from '../errors.js';
 
 /**
- * Builds the error for an undecodable reply. The outcome is unknown: another server may use the
- * leader's address by now, but the write may also have reached the leader.
+ * Builds the error for an undecodable reply to a forwarded request. The outcome is unknown, because
+ * the reply may come either from an unrelated server at that address or from a leader that applied
+ * the write.
  */
 export function unreadableReplyError(cause: unknown): KvError {
   const why = messageOf(cause);

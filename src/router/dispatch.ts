@@ -65,7 +65,7 @@ export interface ShardAccess {
     call: CallContext,
     done: (error: KvError | undefined, result: ScanPage | undefined) => void,
   ): void;
-  /** Executes a job on the leader. Like `executeReadOnly`, it rejects with KvError. */
+  /** Runs a job, such as a Redis command, on the leader. Both methods reject with KvError. */
   execute<T>(job: Job<T>, call: CallContext): Promise<T>;
   executeReadOnly<T>(job: Job<T>): Promise<T>;
 }
@@ -92,7 +92,7 @@ export interface DispatchOptions {
   readonly forwarder: Pick<RpcForwarder, 'forward'>;
   /** Returns a slot's route. All slots of one shard share the same `shard` object. */
   readonly findRoute: (slot: Slot) => Route;
-  /** Returns a key's slot, taking the pins known to this node into account. */
+  /** Returns a key's dedicated slot if it is known to be pinned, or else its hash slot. */
   readonly findSlot: (key: Uint8Array) => Slot;
   /** Returns the slot in which a scan starts. Throws KV_INVALID for a bad cursor. */
   readonly findScanStart: (page: ScanStart) => Destination;
@@ -112,6 +112,7 @@ export interface DispatchOptions {
 
 export interface OwnerHint {
   readonly shard: number;
+  /** The slot's ownership epoch, which increases when the slot changes owner. */
   readonly epoch: number;
   /** The shard's leader if known, or else a node that has a replica. */
   readonly node: number | undefined;
@@ -123,7 +124,7 @@ type HintFields = Pick<ErrorDetail, 'shardId' | 'slotEpoch' | 'mapVersion' | 'pi
 export interface Destination {
   /** The hash slot of the request's key, or of one of its keys. */
   readonly hashSlot: Slot;
-  /** Returns the key's pin if this node knows one, and otherwise its hash slot. */
+  /** Returns the key's dedicated slot if it is known to be pinned, or else its hash slot. */
   readonly slot: () => Slot;
 }
 
@@ -143,7 +144,7 @@ export interface RequestContext {
   readonly mapVersion: number;
   /** True if the reply must include slot positions for the client's session token. */
   readonly wantPositions: boolean;
-  /** The time after which retries stop; `leaderlessMsMax` by default. */
+  /** The time after which retries stop; `retryTimeoutMsDefault` if omitted. */
   readonly retryTimeoutMs?: number;
 }
 
@@ -161,8 +162,9 @@ export interface WriteRequest extends RoutedRequest {
 export interface ReadRequest extends RoutedRequest {
   readonly keys: readonly Uint8Array[];
   readonly level: Level;
-  /** True if the leader must serve the read and report its log time. */
+  /** True if the leader must serve the read and report the shard's clock (log time). */
   readonly wantLogTime?: boolean;
+  /** True if the reply should omit the value. */
   readonly withoutValue?: boolean;
 }
 
@@ -196,6 +198,7 @@ interface RetryState<Q, T> {
   readonly untilMs: number;
 }
 
+/** Routes each request to the shard that owns its slot, and retries transient errors. */
 export class Dispatch {
   readonly clusterId: string;
   readonly mapVersion: () => number;
@@ -218,7 +221,7 @@ export class Dispatch {
     if (version !== undefined && version > this.mapVersion()) this.options.onMapVersion(version);
   }
 
-  /** Returns a key's slot, taking the pins known to this node into account. */
+  /** Returns a key's dedicated slot if it is known to be pinned, or else its hash slot. */
   findSlot(key: Uint8Array): Slot {
     return this.options.findSlot(key);
   }
@@ -232,9 +235,7 @@ export class Dispatch {
     return this.options.findScanStart(page).slot();
   }
 
-  /**
-   * Records the owner hint in another node's error, for the pin it names or else for `hashSlot`.
-   */
+  /** Records which shard owns a slot, from the routing hint in another node's error. */
   learnOwner(
     hashSlot: Slot,
     { shardId = 0, slotEpoch = 0, mapVersion, pinSlot }: HintFields,
@@ -255,7 +256,7 @@ export class Dispatch {
   addOwnerHint(error: KvError, { hashSlot, slot: findSlot }: Destination): KvError {
     const { fields, code } = error;
     if (!redirectCodes.has(code) || (fields.mapVersion ?? 0) > 0) return error;
-    // In KV_WRONG_SHARD the shard names the pin, if any. For other errors, use the local map.
+    // KV_WRONG_SHARD itself names the key's pinned slot, if any. Otherwise use the local map.
     const fallbackSlot = code === 'KV_WRONG_SHARD' ? hashSlot : findSlot();
     const slot = pinSlotOr(fields.pinSlot, fallbackSlot);
     const owner = this.options.findOwner(slot);
@@ -357,7 +358,7 @@ export class Dispatch {
     else if (!wantLogTime) route.shard.read(keys, level, call, respond);
     else {
       route.shard.read(keys, level, call, (error, result) => {
-        // Log time is 0 on a leader that was only just elected or has been deposed.
+        // A newly elected or deposed leader has no log time (0), so treat it as not the leader.
         if (result?.logTimeMs === 0) respond(notLeaderError(undefined, undefined), undefined);
         else respond(error, result);
       });
@@ -447,7 +448,7 @@ export class Dispatch {
     this.attempt({ request, done, attemptOnce, untilMs }, destination.slot());
   }
 
-  /** Allocates only one closure, since each garbage collection copies a pending request's state. */
+  /** Makes one attempt. It allocates only one closure, to keep garbage collection cheap. */
   private attempt<Q extends RoutedRequest, T>(attempts: RetryState<Q, T>, slot: Slot): void {
     const respond: Done<T> = (error, result) => {
       if (error === undefined) attempts.done(undefined, result);

@@ -31,6 +31,7 @@ export interface ForwardedRequest<T> {
   readonly encodeRequest: () => Uint8Array;
   /** Decodes the reply, and throws if it is malformed. */
   readonly decodeReply: (reply: Uint8Array) => T;
+  /** Set only for a blocking command, such as BLPOP, so that it can be unblocked early. */
   readonly blocking?: BlockingControl | undefined;
 }
 
@@ -97,7 +98,9 @@ function buildForwardedTransaction(
 
 export interface ForwardedRead {
   readonly keys: readonly Uint8Array[];
+  /** The consistency level of the read. */
   readonly level: Level;
+  /** True if the leader must serve the read and report the shard's clock (log time). */
   readonly wantLogTime: boolean;
   readonly withoutValue: boolean;
 }

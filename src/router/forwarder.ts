@@ -27,6 +27,7 @@ export interface ForwardRequest {
    * True if the request originates on this node, so that the receiver may still forward it once.
    */
   readonly asOrigin?: boolean;
+  /** Set only for a blocking command, such as BLPOP, so that it can be unblocked early. */
   readonly blocking?: BlockingControl | undefined;
 }
 
@@ -34,9 +35,15 @@ export interface ForwardRequest {
  * Controls a forwarded blocking command, such as BLPOP, which may wait at the leader for seconds.
  */
 export interface BlockingControl {
-  /** Aborted when the client stops waiting. The RPC still ends with the leader's reply. */
+  /**
+   * Aborted when the client stops waiting. The RPC is not cancelled, and still ends with the
+   * leader's reply.
+   */
   readonly signal: AbortSignal;
-  /** Encodes the request, for the same path, that asks the leader to answer now. */
+  /**
+   * Encodes a second request to the same RPC method, which tells the leader to stop blocking and
+   * reply now.
+   */
   readonly encodeUnblockRequest: () => Uint8Array;
 }
 
@@ -46,7 +53,10 @@ interface BlockingPool {
   calls: number;
 }
 
-/** A node serves 1,024 concurrent RPCs per connection, and `node:http2` queues any further ones. */
+/**
+ * The limit on blocking calls per pool. A node serves 1,024 concurrent RPCs per connection, and
+ * `node:http2` queues any further ones.
+ */
 const poolCallsMax = 1000;
 
 /** Sends RPCs from this node to the client ports of other nodes. */
@@ -95,8 +105,8 @@ export class Forwarder implements RpcForwarder {
     const end = (): void => {
       const { deadlineMs } = request.call;
       const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
-      // Errors are ignored (a 0.2.0 leader rejects this request): the blocked RPC then times out
-      // and reports the outcome.
+      // Ignore errors of the unblock request, which a leader on version 0.2.0 rejects. The blocked
+      // RPC then times out and reports the outcome.
       this.send(
         this.connections,
         { ...request, request: encodeUnblockRequest(), call },

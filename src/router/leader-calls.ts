@@ -40,8 +40,15 @@ export interface AdminGroup {
   transferLeadership(toReplica: number): boolean;
   /** Hashes the state at the current applied index. */
   hash(): Promise<ReplicaHash>;
+  /**
+   * Returns the state hash that was requested at a log index, or says that it is pending or
+   * missing.
+   */
   hashAt(index: number): HashAt;
-  /** Logs a hash request and resolves with its index. Leader only; rejects with KvError. */
+  /**
+   * Appends a log entry that makes every replica hash its state, and resolves with the entry's
+   * index. Only the leader can do this. Rejects with KvError.
+   */
   takeHash(): Promise<number>;
   /** Returns the shard's stats. Leader only; throws KV_INVALID for a group without slots. */
   getShardStats(withSlots: boolean): ShardFiguresReply;
@@ -53,8 +60,11 @@ export interface AdminGroup {
 }
 
 export interface LeaderCallsOptions {
+  /** Returns the Raft groups that have a replica on this node. */
   readonly groups: () => readonly AdminGroup[];
+  /** This node's current knowledge of the topology. */
   readonly view: ClusterView;
+  /** The client for admin RPCs to other nodes. */
   readonly link: NodeLink;
   readonly clock: Clock;
   /** Returns a node's client address, or undefined if it is unknown. */

@@ -22,7 +22,9 @@ export interface MetadataCallsOptions {
    * Returns a node's possible client addresses, or an empty list. Works before a topology exists.
    */
   readonly listAddresses: (node: number) => readonly string[];
+  /** This node's current knowledge of the topology. */
   readonly view: ClusterView;
+  /** The client for admin RPCs to other nodes. */
   readonly link: Pick<NodeLink, 'changeCluster'>;
   readonly clock: Clock;
 }

@@ -21,11 +21,12 @@ import { diskFullError } from './dispatch-errors.js';
 import type { LeaderCalls } from './leader-calls.js';
 
 /**
- * The target's log time when the request arrived, and the maximum allowed difference from the
- * source's (0 means no limit).
+ * The target shard's log time (its replicated clock) when the request arrived, and how far that may
+ * differ from the source's.
  */
 interface TargetTime {
   readonly nowMs: number;
+  /** The largest allowed difference between the two log times, or 0 for no limit. */
   readonly gapMsMax: number;
 }
 
@@ -58,8 +59,8 @@ export async function applyStepsAtTarget(
   const invalidSlot = slots.find((slot) => slot > pinSlotMax);
   if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
   if (isDiskFull && decoded.some(({ kind }) => kind === 'chunk')) throw diskFullError();
-  // Only steps before the handover may be rejected, because afterwards only the target can serve
-  // the slots.
+  // Check the clocks only for steps before the ownership handover. Later steps must not be
+  // rejected, because by then only the target can serve the slots.
   if (decoded.some(({ kind }) => kind === 'importBegin' || kind === 'seal'))
     checkLogTimes(shard, request, time);
   // The steps are logged in order but proposed concurrently. The returned states may already
@@ -69,8 +70,9 @@ export async function applyStepsAtTarget(
 }
 
 /**
- * Rejects a migration if the two log times differ too much. Keys on the side with the earlier time
- * would lose the difference from their TTLs (rule D73).
+ * Rejects a migration if the log times (replicated clocks) of the source and target shards differ
+ * too much. Keys on the shard with the earlier time would expire early by that difference (rule
+ * D73).
  */
 function checkLogTimes(
   shard: Pick<Shard, 'hasExpiring'>,

@@ -31,10 +31,11 @@ export type WriteOutcome =
 export interface WriteResults {
   /** One outcome per write, in request order. */
   readonly results: readonly WriteOutcome[];
+  /** The shard's replicated clock when the writes were applied. */
   readonly logTimeMs: number;
   /**
-   * Returns the position of a key's slot. Call this within the callback; later it may include newer
-   * writes.
+   * Returns the position of a key's slot, for the session token. Call it synchronously in the
+   * write's callback, because a later call may reflect newer writes.
    */
   readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
 }

@@ -82,8 +82,9 @@ export function toRejectionError(
 }
 
 /**
- * Builds the error for a retried write whose result was too large to store. Clients read a `limit`
- * field as "applied", so it is set only if the write succeeded (D62).
+ * Builds the error for a retried write whose original result was too large to store. The `limit`
+ * field is set only if the write succeeded, because clients take its presence to mean that the
+ * write was applied (D62).
  */
 function lostResultError({ succeeded, hasWritten, revision }: ResultSummary): KvError {
   const { code, outcome, message } = rejectionErrors.resultForgotten;
@@ -100,8 +101,8 @@ function lostResultError({ succeeded, hasWritten, revision }: ResultSummary): Kv
 }
 
 /**
- * Builds the error for a transaction that spans a pin and another slot. `key` is the pinned key, or
- * undefined if this node does not know the pin yet.
+ * Builds the error for a transaction that mixes a pinned key, which has its own slot, with keys of
+ * another slot. `key` is the pinned key, or undefined if this node does not know the pin yet.
  */
 export function crossPinError(pin: Slot, key: Uint8Array | undefined): KvError {
   const which =

@@ -92,9 +92,11 @@ export function authorizeOperation(
 }
 
 /**
- * Authorizes a Get, and returns whether its reply may describe the key. A client needs the log time
- * before its first write, so a user with only write permission may request that time, and learns
- * nothing else (D63). Throws KvError.
+ * Authorizes a Get, and returns whether the reply may reveal anything about the key. Throws KvError
+ * if access is denied.
+ *
+ * A client needs the shard's log time before its first write, and obtains it with a Get. A user
+ * with only write permission may therefore send such a Get, but learns only the time (D63).
  */
 export function authorizeGet(
   access: UserPermissions,

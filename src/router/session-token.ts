@@ -11,14 +11,16 @@ import { mergePosition, type SlotPosition } from '../shard/slot-position.js';
 
 const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 
+/** For each slot, the position in its history that a client has already seen. */
 export type Positions = ReadonlyMap<Slot, SlotPosition>;
 
 const noPositions: Positions = new Map();
 
 /**
- * Decodes the slot positions in a header's token. With `hashSlot`, keeps only that slot and all
- * pins, because only the serving replica knows a key's pin. Throws KV_INVALID for a malformed
- * token, and KV_TOKEN_MISMATCH for a token of another cluster.
+ * Decodes the slot positions in a header's token. If `hashSlot` is given, keeps only that slot and
+ * all pins (dedicated slots for a key or prefix), because only the serving replica knows whether
+ * the key is pinned. Throws KV_INVALID for a malformed token, and KV_TOKEN_MISMATCH for a token of
+ * another cluster.
  */
 export function decodeToken(
   header: RequestHeader | null | undefined,
@@ -39,7 +41,7 @@ export function decodeToken(
   return found;
 }
 
-/** Returns the positions of one hash slot and of all pins. */
+/** Returns the positions of one hash slot and of all pins (dedicated slots for a key or prefix). */
 export function filterPositions(positions: Positions, slot: Slot): Positions {
   if (positions.size === 0) return noPositions;
   return new Map([...positions].filter(([each]) => each === slot || isPin(each)));

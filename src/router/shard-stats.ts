@@ -23,6 +23,7 @@ export function buildShardStats(
   };
 }
 
+/** Builds the stats of one outgoing migration. */
 function buildExportStats([migrationId, stats]: readonly [number, MigrationStats]): ExportFigures {
   const { bytes: bytesSent, records: recordsSent, freezes, stallReason, ...rest } = stats;
   const sorted = freezes.toSorted((a, b) => a - b);

@@ -36,12 +36,13 @@ const backupKinds = [KeyKind.value, KeyKind.element, KeyKind.garbage] as const;
 const partBytes = MiB;
 const entriesPerPage = 1000;
 
-/**
- * Consecutive records of a slot, encoded by `encodeRecord`. `next` is the cursor of the last one.
- */
+/** Consecutive records of a slot, as one part of a backup. */
 export interface BackupPart {
+  /** The records, each encoded by `encodeRecord`. */
   readonly records: Uint8Array;
+  /** The cursor from which to read the next part. */
   readonly next: Uint8Array;
+  /** True if this is the slot's last part. */
   readonly end: boolean;
 }
 
@@ -58,13 +59,14 @@ export class BackupSnapshot {
   /** The number of the shard's hash slots that are not in `states`. */
   readonly untouched: number;
   private readonly view: EngineSnapshot;
+  /** The prefix of all engine keys of this replica. */
   private readonly prefix: Uint8Array;
   private readonly group: Group<unknown>;
   private readonly barrier: WriteBarrier;
   private readonly clock: BackupSource['clock'];
   private readonly sinceMs: number;
   /**
-   * The duration of the write barrier. It stays at the maximum unless `release` ended the barrier.
+   * How long writes were blocked. Equals the maximum unless `release` ended the barrier earlier.
    */
   heldMs = barrierMsMax;
   private readonly term: Term;

@@ -23,8 +23,8 @@ const intervalMs = 100;
 /** The maximum timer delay. A Node.js timer longer than 2^31 ms would fire at once. */
 const waitMsMax = 3_600_000;
 /**
- * The initial number of records per entry. It doubles after each full entry, so that removal keeps
- * up with many writers.
+ * The initial number of records removed per log entry. It doubles after each full entry, so that
+ * removal keeps up with many writers.
  */
 const batchLengthMin = 500;
 const batchLengthMax = 16_000;
@@ -69,8 +69,9 @@ class ExpiryBatch {
 }
 
 /**
- * Creates a time slice that lasts as long as the previous pause did, up to `sliceMsMax`. With a
- * fixed slice, busy writers would get most of the CPU time and outpace the sweep.
+ * Creates a time slice that lets the sweep run for as long as it last had to wait, up to
+ * `timeSliceMsMax`. With a fixed slice, busy writers would get most of the CPU time and outpace the
+ * sweep.
  */
 function fairTimeSlice(clock: Clock): Pause {
   const pause = timeSlice(clock);
@@ -233,8 +234,8 @@ export class ExpirySweep {
     // The sweep must visit this slot again, because its expired records stay in the expiry index
     // until the log entry that removes them is applied.
     if (first !== undefined) machine.dueTimes.lowerTo(slot, first.dueMs);
-    // Count a slot without expired records as one record, so that thousands of them cannot delay
-    // the entry.
+    // Count a slot without expired records against the batch limit too, so that checking thousands
+    // of such slots cannot delay the batch.
     if (first === undefined || first.dueMs > logTimeMs) batch.lengthLeft--;
     for (const each of found) {
       if (each.dueMs > logTimeMs || batch.isFull || this.isStopped()) return;

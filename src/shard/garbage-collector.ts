@@ -19,6 +19,7 @@ import { toMapKey } from './values/packed.js';
 
 const cursorsMax = 1000;
 
+/** The number of records and key bytes that still fit into the current expiry batch. */
 interface BatchLimits {
   readonly count: number;
   readonly bytes: number;
@@ -65,8 +66,9 @@ export class GarbageCollector {
   }
 
   /**
-   * Returns true if the marker still exists. If it does not, the slot may have migrated away during
-   * the scan, and could return with its elements.
+   * Returns true if the deleted collection's garbage marker still exists. If it is gone, the slot
+   * may have migrated away during the scan, so an empty scan does not prove that the elements were
+   * deleted.
    */
   private async hasGarbageMarker({ key }: DueRecord, slotInstance: SlotInstance): Promise<boolean> {
     const { engine, prefix } = this.source;

@@ -10,13 +10,13 @@
 
 /** The maximum linger time. Timers count whole milliseconds, so a 1 ms timer could fire at once. */
 export const lingerMsMax = 2;
-/** A write that arrives more than this long after the last replies does not linger. */
+/** A batch waits for more writes only within this time after the last replies were sent. */
 const lateMs = 5;
 /** The minimum number of expected writes that justifies a timer. */
 const writesMin = 8;
 /**
- * The maximum number of commands that skip lingering after a wasted wait. The number starts at one
- * and doubles.
+ * After a wait that did not collect the expected writes, some commands are proposed without
+ * waiting. Their number starts at one and doubles up to this limit.
  */
 const backoffMax = 256;
 

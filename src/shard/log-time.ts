@@ -18,8 +18,8 @@ const checkEveryMs = 1000;
 /** Clock differences up to this size are ignored, because the readings include network delay. */
 const toleranceMs = 250;
 /**
- * A forward step expires keys irreversibly, so the clocks must be ahead in this many consecutive
- * checks.
+ * Moving time forward expires keys irreversibly, so the voters' clocks must be ahead in this many
+ * consecutive checks first.
  */
 const checksBeforeStep = 3;
 /** Clock skew above this size is reported to operators. */
@@ -34,7 +34,7 @@ export class LogTime {
   private readonly clock: Clock;
   private readonly log: Log;
   private cancelChecks: Cancel = () => undefined;
-  /** The estimate of the wall clock was `baseMs` at the monotonic time `sinceMs`. */
+  /** The wall clock was estimated as `baseWallMs` at the monotonic time `baseMonotonicMs`. */
   private baseMs = 0;
   private sinceMs = 0;
   private scale = TimeScale.identity;

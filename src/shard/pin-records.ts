@@ -31,6 +31,7 @@ import {
   type ExportSource,
 } from './slot-export.js';
 
+/** One batch of records to move between a hash slot and a pin (a separate slot for hot keys). */
 export type PinTransferPart = Pick<PinTransfer, 'after' | 'next' | 'end' | 'records'>;
 
 interface PinRecord extends Pair {

@@ -87,9 +87,10 @@ export class ReadGate {
   }
 
   /**
-   * Returns true if a pin served here may have been removed: the session saw its hash slot, which
-   * is on another shard, after the pin was created. The keys may have returned to that slot or to a
-   * new pin.
+   * Returns true if this replica may still serve a pin (a separate slot for hot keys) that no
+   * longer exists. That is possible if the pin's hash slot is on another shard, and the session has
+   * seen a state of it that is newer than the pin. The keys may since have moved back to the hash
+   * slot or into a new pin.
    */
   private mayBeUnpinned(level: ReadLevel): boolean {
     if (level.kind !== 'atLeast') return false;
@@ -123,9 +124,10 @@ export class ReadGate {
   }
 
   /**
-   * Returns a slot's position, which covers everything readers can have seen so far. For a pin, it
-   * adds the hash slot's position at the pin's creation, so that the session never reads a state
-   * from before the pin.
+   * Returns the positions to add to the session token after a slot was accessed. They cover
+   * everything that readers can have seen so far. For a pin (a separate slot for hot keys), they
+   * include its hash slot's position at the pin's creation, so that the session never reads an
+   * earlier state.
    */
   getPositions(slot: Slot, logTimeMs: number): readonly SlotPosition[] {
     const { epoch, pins } = this.machine.slotState(slot);

@@ -13,15 +13,15 @@ const version = 1;
 const headerBytes = 4;
 
 export interface ScanPosition {
-  /** The hash slot, never a pin. */
+  /** The hash slot, even for keys that were split off into a slot of their own (a pin). */
   readonly slot: Slot;
   /** The inclusive lower bound of the remaining keys; empty at the start of the slot. */
   readonly from: Uint8Array;
 }
 
 export function encodeCursor({ slot, from }: ScanPosition): Uint8Array {
-  // Encode a key's immediate successor as "after the key", because versions without pins do not
-  // know flag 2.
+  // Encode a key's immediate successor as "after the key" (flag 1), because older versions do not
+  // know "at the key" (flag 2).
   const isAfterKey = from.at(-1) === 0 && from.length > 1;
   const key = isAfterKey ? from.subarray(0, -1) : from;
   const bytes = Buffer.alloc(headerBytes + key.length);
@@ -48,6 +48,7 @@ export function decodeCursor(cursor: Uint8Array): ScanPosition {
 }
 
 export interface ScanStart {
+  /** Only keys that start with these bytes are scanned. */
   readonly prefix?: Uint8Array;
   readonly slot: Slot | undefined;
   readonly cursor: Uint8Array | undefined;

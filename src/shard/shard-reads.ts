@@ -46,8 +46,8 @@ export interface ReadResult {
    */
   readonly keyErrors: ReadonlyMap<number, KvError>;
   /**
-   * Returns the slot positions of the key at `index`, which cover everything in `values`. Call this
-   * within the callback; later it may include newer writes.
+   * Returns the slot positions for the session token, for the key at `index`. They are at least as
+   * new as `values`. Call this within the callback; later the result may include newer writes.
    */
   readonly positionsAt: (index: number) => readonly SlotPosition[];
   /** The shard's current log time, or 0 on a follower. */
@@ -90,7 +90,9 @@ interface KeyLookup {
 /** The dependencies of a shard's reads and scans. */
 export interface ReadSources {
   readonly machine: ShardMachine;
+  /** Delays each read until the replica is fresh enough for its consistency level. */
   readonly gate: ReadGate;
+  /** Counts the operations per slot. */
   readonly load: SlotLoad;
   readonly atEndOfTick: Clock['atEndOfTick'];
   /** Returns the shard's current log time in ms, or 0 on a follower. */
@@ -265,7 +267,7 @@ export function checkOwnershipAfterRead(
   const state = machine.slotState(now);
   if (!isServing(state) || (now === slot && state.epoch !== before.epoch))
     return notServedError(state, now);
-  // A changed `lastPin` reveals that the key may have been pinned and unpinned again during the
+  // If `lastPin` changed, the key may have moved to a slot of its own (a pin) and back during the
   // lookup.
   return now === slot && state.lastPin === before.lastPin ? undefined : keyMovedError();
 }

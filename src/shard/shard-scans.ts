@@ -34,6 +34,7 @@ export const pageMsMax = 100;
 const stepBytesMax = 256 * KiB;
 
 export interface ScanPageRequest {
+  /** Only keys that start with these bytes are returned. */
   readonly prefix: Uint8Array;
   /** The only slot to scan, or undefined to scan all slots in order. */
   readonly slot: Slot | undefined;
@@ -43,6 +44,7 @@ export interface ScanPageRequest {
   readonly cursor: Uint8Array | undefined;
   readonly afterKey: Uint8Array | undefined;
   readonly bytesMax: number;
+  /** The maximum number of keys in the page. */
   readonly lengthMax: number;
   readonly keysOnly: boolean;
   /** True to include the keys that hold collections. */
@@ -65,9 +67,11 @@ export interface ScanPage {
 /** The part of a page that was read from one slot. */
 interface SlotPage {
   readonly kvs: readonly KeyValue[];
+  /** The number of collection keys omitted from the page. */
   readonly leftOut: number;
   readonly bytes: number;
   readonly done: boolean;
+  /** The last key that was read, even if it was omitted or had expired. */
   readonly last: Uint8Array | undefined;
   /** The latest expiry time among the keys hidden as expired, or 0 if there are none. */
   readonly expiredAtMs: number;
@@ -151,7 +155,8 @@ export class ShardScans {
       if (!isServing(state) || this.gate.isSlotBehindToken(slot, request.level)) {
         if (!this.machine.isInitialized) return notBootstrappedError();
         if (slotsVisited === 0) return notServedError(state, slot);
-        // This slot is on another shard, or was recently imported and lags behind the session.
+        // End the page here: this slot is on another shard, or was just imported and is older than
+        // the session token.
         end = { slot: home, from };
         break;
       }
@@ -179,7 +184,8 @@ export class ShardScans {
         break;
       }
       if (continuesAfterSegment(segment, request.prefix)) {
-        // Stop at the pin boundary: a second snapshot could show half of a write that spans it.
+        // End the page here, because the next keys are stored in another slot (a pin or its hash
+        // slot). Reading them from a second snapshot could show half of a write.
         end = { slot: home, from: segment.end ?? from };
         break;
       }
@@ -252,8 +258,8 @@ export class ShardScans {
 }
 
 /**
- * Normalizes a position at or before the prefix to the start of the slot, so that this has only one
- * cursor.
+ * Maps any position at or before the prefix to the start of the slot, so that equivalent positions
+ * have the same cursor.
  */
 function withoutPrefix({ slot, from }: ScanPosition, { prefix }: ScanPageRequest): ScanPosition {
   return { slot, from: Buffer.compare(from, prefix) <= 0 ? new Uint8Array() : from };

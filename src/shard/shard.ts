@@ -97,7 +97,7 @@ export interface ShardOptions {
    * yet.
    */
   readonly initialSlots: () => readonly SlotSpan[] | undefined;
-  /** Returns the cluster level, as far as this node knows. */
+  /** Returns the cluster's feature level (see level.ts), as far as this node knows. */
   readonly level: () => number;
   /** Returns a number in [0, 1), for Redis commands that choose randomly. */
   readonly random?: () => number;
@@ -126,10 +126,7 @@ export class Shard {
   private readonly executor: OptimisticExecutor;
   private readonly readOnlyExecutor: ReadOnlyExecutor;
   private readonly initialSlots: ShardOptions['initialSlots'];
-  /**
-   * Returns the cluster level. Check it before proposing a command that needs a later level
-   * (level.ts).
-   */
+  /** Returns the cluster's feature level (level.ts). Check it before proposing a newer command. */
   readonly level: ShardOptions['level'];
   private isBootstrapping = false;
   private writesWithoutJournal = 0;
@@ -242,19 +239,21 @@ export class Shard {
     return this.group.leaderNode;
   }
 
+  /** The number of stored keys. */
   get keys(): number {
     return this.machine.keys;
   }
 
+  /** The number of hash slots that this shard serves. */
   get slots(): number {
     return this.machine.ownedSlots;
   }
 
   /**
-   * The shard's current log time, or 0 on a follower. Clients derive their writes' `notAfterMs`
-   * from it (rule D21). A follower has no usable substitute: its applied log time stops while the
-   * shard is idle, so writes would expire at once, and its own clock may be ahead, so the leader
-   * would reject them.
+   * The shard's current log time, or 0 on a follower. Clients derive their write deadlines
+   * (`notAfterMs`) from it (rule D21). A follower cannot estimate it: its applied log time stops
+   * while the shard is idle, so writes would expire at once, and its clock may be ahead, so the
+   * leader would reject them.
    */
   get nowMs(): number {
     return this.leading ? this.time.now(this.machine.logTimeMs) : 0;
@@ -331,8 +330,7 @@ export class Shard {
   /** Proposes the writes in one command. Each write gets its own result. */
   write(writes: readonly Write[], call: ShardCall, done: WriteCallback): void {
     if (!this.leading) {
-      // This includes a new leader whose log time is not initialized: the old one could be years
-      // behind.
+      // A new leader also rejects writes until it has set its log time, which may be years behind.
       done(writeError({ kind: 'notApplied', reason: 'notLeader' }), undefined);
       return;
     }
@@ -388,7 +386,10 @@ export class Shard {
     });
   }
 
-  /** Proposes the slot journal once the cluster's level allows it, and again after more writes if that entry is lost. */
+  /**
+   * Proposes enabling the slot journal (slot-journal.ts) once the cluster's feature level allows
+   * it. If that entry is lost, it is proposed again after more writes.
+   */
   private maybeEnableJournal(writes: number): void {
     if (this.machine.hasJournal || this.level() < 4) return;
     this.writesWithoutJournal += writes;
@@ -401,8 +402,7 @@ export class Shard {
 
   /**
    * Returns the rejections if this shard serves none of the writes, so that they need not be
-   * logged. A stale answer is temporary: a slot is served again as soon as its return is applied
-   * here.
+   * logged. If the local slot states are outdated, a retry succeeds once they have caught up.
    */
   private findRoutingRejections(writes: readonly Write[]): readonly WriteResult[] | undefined {
     const results: WriteResult[] = [];
@@ -417,15 +417,16 @@ export class Shard {
   }
 
   /**
-   * Proposes a migration step, and resolves when it is applied. The slot states show its effect; an
-   * outdated step has none. The result's `differing` lists the slots that were not handed over.
-   * Rejects with KvError.
+   * Proposes a migration step, and resolves when it is applied; an outdated step has no effect. The
+   * result's `mismatchedSlots` lists the slots that were not handed over. Rejects with KvError.
    */
   proposeMigrationStep(proposeMigrationStep: MigrationStep): Promise<CommandResult> {
     return this.proposeControl((logTimeMs) => encodeMigrationStep(proposeMigrationStep, logTimeMs));
   }
 
-  /** Proposes a pin step. Resolves and rejects like `proposeMigrationStep`. */
+  /**
+   * Proposes a step that moves keys to or from a pin (pin-step.ts), like `proposeMigrationStep`.
+   */
   proposePinStep(proposeMigrationStep: PinStep): Promise<CommandResult> {
     return this.proposeControl((logTimeMs) => encodePinCommand(proposeMigrationStep, logTimeMs));
   }

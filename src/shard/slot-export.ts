@@ -30,8 +30,10 @@ import { readChangeNumber } from './apply/record-change.js';
 
 export interface ExportSource {
   readonly engine: Engine;
+  /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
   readonly slot: Slot;
+  /** Identifies this shard's current copy of the slot; see `SlotState.instance`. */
   readonly instance: number;
   /** Awaited after each engine read. If it rejects, the export fails. */
   readonly pause?: Pause;
@@ -41,6 +43,7 @@ export interface ExportSource {
 export interface ChunkLimits {
   /** The maximum total size of keys and values. Both limits must be positive. */
   readonly bytesMax: number;
+  /** The maximum number of records. */
   readonly lengthMax: number;
 }
 
@@ -217,8 +220,9 @@ class ChangeCollector {
   add({ change, kind, key }: IndexedChange, stored: Uint8Array | undefined): void {
     if (change > this.currentChange) this.endChange();
     this.currentChange = change;
-    // Skip a record that a later change overwrote; it is sent with that change. So no change grows
-    // beyond its original size, and a frozen slot is still exported completely.
+    // Skip a record that a later change overwrote, because it is sent with that change. This keeps
+    // each change within its original size. Nothing is lost, as all changes up to the freeze are
+    // sent.
     if (stored !== undefined && readChangeNumber(kind, stored) > change) return;
     const name = `${kind}/${Buffer.from(key).toString('latin1')}`;
     this.bytes += key.length + (stored?.length ?? 0);

@@ -28,8 +28,8 @@ export class TimeScale {
   }
 
   /**
-   * Converts a wall-clock expiry to the earliest log time that is not reached before it. 0 (no
-   * expiry) stays 0.
+   * Converts a wall-clock expiry to log time, rounding up so that the key never expires early. 0
+   * (no expiry) stays 0.
    */
   toLogExpiry(wallMs: number): number {
     return wallMs === 0 ? 0 : this.toLogTime(wallMs - 1) + 1;
@@ -55,5 +55,6 @@ export function slew(periodMs: number): number {
 export interface ShardTime {
   readonly wallMs: number;
   readonly logMs: number;
+  /** Converts other instants between wall-clock time and log time. */
   readonly scale: TimeScale;
 }

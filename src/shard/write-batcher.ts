@@ -30,24 +30,27 @@ export type WriteDone = (outcome: WriteOutcome) => void;
  */
 const bytesMax = 64 * 1024;
 /**
- * With N commands in flight, the next may grow to N times `bytesMax`, up to this factor. It would
- * wait for them anyway, and each command has a fixed cost on every replica.
+ * With N commands in flight, the next may grow to N times `commandBytesMax`, up to this factor. It
+ * has to wait for them anyway, and each command has a fixed cost on every replica.
  */
 const growthMax = 4;
 /**
- * A command with this many writes does not grow past `bytesMax`, because applying many writes
- * blocks the event loop, however small they are.
+ * A command with this many writes does not grow past `commandBytesMax`, because applying many
+ * writes blocks the event loop, however small they are.
  */
 const grownCountMax = 1000;
 /**
- * The maximum time that writes wait for a command in flight, so that a distant replica or a slow
- * disk leads to pipelining. Otherwise one command at a time is best: with two in flight, unary puts
- * from 64 clients take 1.16 times the CPU.
+ * The maximum time that writes wait for the previous command to finish. After it they are proposed
+ * anyway, which pipelines commands when a replica is distant or a disk is slow. Otherwise one
+ * command at a time is best: with two in flight, unary puts from 64 clients take 1.16 times the
+ * CPU.
  */
 const batchDelayMsMax = 10;
 
 interface PendingRequest {
+  /** The index of the request's first write within the command. */
   readonly from: number;
+  /** The number of writes in the request. */
   readonly count: number;
   readonly done: WriteDone;
 }
@@ -169,8 +172,8 @@ export class WriteBatcher {
         return;
       }
       const { logTimeMs, results } = outcome.result;
-      // Empty the array: discarded hash tables in `Proposals` reference this closure until a full
-      // garbage collection.
+      // Empty `requests` to free its callbacks early. Discarded hash tables in `Proposals` keep
+      // this closure alive until a full garbage collection.
       for (const { from, count, done } of requests.splice(0))
         done({ kind: 'applied', logTimeMs, results: results.slice(from, from + count) });
     };

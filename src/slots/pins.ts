@@ -32,6 +32,9 @@ export interface Segment {
 
 const noRules: readonly PinRule[] = [];
 
+/**
+ * Returns whether the slot is a dedicated slot for a pinned key or prefix, rather than a hash slot.
+ */
 export function isPin(slot: Slot): boolean {
   return slot >= slotCount;
 }
@@ -100,6 +103,9 @@ export class Pins {
     return this.byHashSlot.get(hashSlot) ?? noRules;
   }
 
+  /**
+   * Returns the slot that stores a key: the pin that covers the key, or else the key's hash slot.
+   */
   findSlot(key: Uint8Array): Slot {
     const hashSlot = slotOf(key);
     if (this.byHashSlot.size === 0) return hashSlot;

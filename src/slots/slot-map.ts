@@ -7,6 +7,7 @@ export interface SlotRange {
   /** The last slot of the range, inclusive. */
   readonly last: number;
   readonly shard: number;
+  /** The ownership epoch, which increases whenever these slots move to another shard. */
   readonly epoch: number;
 }
 
@@ -39,8 +40,8 @@ export function listShardSpans(slots: readonly SlotRange[], shard: number): read
 }
 
 /**
- * Returns the ranges with `parts` replacing the slots that they cover. Each part must lie within
- * one existing range.
+ * Returns a copy of the ranges in which each of `parts` replaces the slots that it covers. Each
+ * part must lie within one existing range.
  */
 export function overlayRanges(
   slots: readonly SlotRange[],

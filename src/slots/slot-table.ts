@@ -9,6 +9,7 @@ const pageBits = 8;
 const pageLength = 1 << pageBits;
 
 export class SlotTable<T> {
+  /** The number of slots that have a value. */
   size = 0;
   private pages: ((T | undefined)[] | undefined)[] = [];
 

@@ -4,7 +4,10 @@
  * `a{x}` and `b{x}` share a slot. Redis Cluster uses the same function.
  */
 
-/** A hash slot (0 to 16383), or a pin (16384 and up; see pins.ts). */
+/**
+ * A hash slot (0 to 16383), or a pin (16384 and up), which is a dedicated slot for one key or
+ * prefix. See pins.ts.
+ */
 export type Slot = number & { readonly __brand: 'Slot' };
 
 export const slotCount = 16384;
@@ -63,8 +66,8 @@ export function toSlotOrPin(value: number): Slot {
 }
 
 /**
- * Returns the `pinSlot` field of an error if it is a valid pin, and `otherwise` if not. Never
- * throws.
+ * Returns `pinSlot`, which comes from a routing error, if it is in the range of slot numbers for
+ * pinned keys. Returns `otherwise` if not. Never throws.
  */
 export function pinSlotOr<T extends Slot | undefined>(
   pinSlot: number | undefined,

@@ -60,7 +60,10 @@ export function findConfirmedLeaders(
 
 /** Evaluates the successive polls of one wait for a healthy cluster. */
 export class HealthCheck {
-  /** The first commit index seen for each group. Under load, followers never reach the latest one. */
+  /**
+   * The first commit index seen for each group, which its followers must reach. Under load, they
+   * would never reach the latest commit index.
+   */
   private readonly targetIndexes = new Map<number, number>();
 
   /** Checks that all slots have confirmed leaders, and that each reachable replica has caught up. */

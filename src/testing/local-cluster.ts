@@ -115,7 +115,10 @@ export class LocalCluster {
     return found;
   }
 
-  /** Raises the cluster level of data that an older release has written. Rejects with KvError. */
+  /**
+   * Raises the cluster level (the version of the stored formats) to the highest that this release
+   * supports. Rejects with KvError.
+   */
   async upgrade(): Promise<void> {
     const { level } = await this.admin.topology();
     if (decodeClusterLevel(level) >= supportedClusterLevel) return;
@@ -145,7 +148,8 @@ export class LocalCluster {
     const args = buildServerArgs(node, this.nodes, { ...flags, ...extraFlags });
     const server = [process.execPath, ...execArguments, this.program, ...args];
     const prefix = network?.commandPrefix(id) ?? [];
-    // Variables such as LD_PRELOAD are meant for the server, so `env` sets them after the prefix.
+    // Variables such as LD_PRELOAD must affect only the server and not a wrapper such as `nsenter`,
+    // so `env` sets them after the wrapper.
     const assignments = Object.entries(variables).map(([name, value]) => `${name}=${value}`);
     const child = this.processes.start(id, {
       argv: prefix.length === 0 ? server : [...prefix, 'env', ...assignments, ...server],
@@ -196,7 +200,10 @@ export class LocalCluster {
     this.processes.allowExit(id, isAllowed);
   }
 
-  /** Stops all nodes and closes the network. Temporary data is removed, so it needs no clean shutdown. */
+  /**
+   * Stops all nodes and closes the network. A temporary cluster is killed with SIGKILL, because its
+   * data is removed anyway.
+   */
   async stop(): Promise<void> {
     await this.processes.stopAll(this.options.isTemporary ? 'SIGKILL' : 'SIGTERM');
     this.admin.close();

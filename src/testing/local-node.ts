@@ -9,9 +9,11 @@ const portStep = 10;
 /** The Redis Cluster port lies this far below the client port, as it does by default (7400 and 7379). */
 const redisPortOffset = 21;
 
+/** String values by name: server flags or environment variables. */
 export type Variables = Readonly<Record<string, string>>;
 
 export interface LocalNode extends NodeAddresses {
+  /** The node's id, counted from 1. */
   readonly node: number;
   readonly directory: string;
   /** The file that receives the node's standard error, which is its log. */

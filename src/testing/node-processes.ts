@@ -12,6 +12,7 @@ export interface NodeCommand {
   readonly env: NodeJS.ProcessEnv;
   /** The file to which the process's standard error is appended. */
   readonly logFile: string;
+  /** If true, the process gets its own process group, so Ctrl-C does not reach it. */
   readonly detached: boolean;
 }
 

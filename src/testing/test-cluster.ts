@@ -231,7 +231,10 @@ function areOnSameSide(sides: readonly (readonly number[])[], a: number, b: numb
   return sides.every((side) => side.includes(a) === side.includes(b));
 }
 
-/** A pin takes precedence over the key's hash slot. */
+/**
+ * Returns the shard that owns a key. If the key is pinned to a dedicated slot, that slot takes
+ * precedence over its hash slot.
+ */
 function findOwnerShard({ slots, pins }: TopologyReply, key: Uint8Array): number | undefined {
   const slot = slotOf(key);
   const pin = pins.find(

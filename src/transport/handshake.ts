@@ -7,27 +7,39 @@ import { createCodec } from '../../proto/definitions.js';
 import type { NodeId } from '../../raft/index.js';
 import { decodeClusterLevel } from '../config/level.js';
 
-/** The version of the peer protocol. In version 3, messages and snapshots carry an 8-byte group generation. */
+/**
+ * The version of the peer protocol. In version 3, messages and snapshots carry the 8-byte
+ * generation that counts a Raft group's forced recoveries.
+ */
 export const peerProtocol = 3;
 
 export interface Hello {
+  /** The sender's version of the peer protocol. */
   protocol: number;
   clusterId: string;
   nodeId: number;
   toNodeId: number;
+  /** The random id of the sender's data directory, by which peers detect a wiped disk. */
   directoryId: Uint8Array;
+  /** What the connection will carry: "raft" or "snapshot". */
   purpose: string;
+  /** The sender's wall-clock time, in Unix milliseconds. */
   clockMs: number;
+  /** The highest cluster level (data format version) that the sender's binary supports. */
   level?: number;
 }
 
 export interface HelloReply {
   accepted: boolean;
+  /** The `RejectionCode`, or an empty string if the connection is accepted. */
   code: string;
   message: string;
   nodeId: number;
+  /** The random id of the replying node's data directory. */
   directoryId: Uint8Array;
+  /** The replying node's wall-clock time, in Unix milliseconds. */
   clockMs: number;
+  /** The highest cluster level (data format version) that the replying node's binary supports. */
   level?: number;
 }
 
@@ -46,7 +58,7 @@ export interface OwnIdentity {
   readonly nodeId: NodeId;
   /** The 16-byte id of this node's data directory. */
   readonly directoryId: Uint8Array;
-  /** The highest cluster level that this binary supports. */
+  /** The highest cluster level (data format version) that this binary supports. */
   readonly level: number;
 }
 

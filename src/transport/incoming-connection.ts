@@ -44,18 +44,27 @@ const queuedChunksMax = 8;
 /** The limit for unsent pongs (a few thousand), which pile up if a peer pings without reading the replies. */
 const unsentPongBytesMax = 64 * 1024;
 const pingBytes = 8;
-/** The maximum number of led shards reported in a pong, so that it fits in a small frame. */
+/**
+ * A pong lists at most this many of the shards that this node leads, so that it stays within
+ * `smallFrameBytesMax`.
+ */
 const ledShardsMax = 10_000;
 
 export interface IncomingOptions extends KnownPeers {
+  /** This node's identity. */
   readonly own: OwnIdentity;
+  /** Returns true if the node is a member of this cluster. */
   readonly isKnown: (node: number) => boolean;
   readonly receiver: TransportReceiver;
   readonly clock: Clock;
   readonly log: Log;
   readonly handshakeMsMax: number;
-  /** The number of `probe` calls without received data after which a connection is closed, per purpose. */
+  /**
+   * A connection is closed after this many liveness checks without received data. Raft and snapshot
+   * connections have separate limits.
+   */
   readonly silentProbesMax: { readonly raft: number; readonly snapshot: number };
+  /** Increments a metrics counter. */
   readonly count: (name: string, by?: number) => void;
   /** Returns true if this node's disk is nearly full. Every pong reports this. */
   readonly isDiskFull: () => boolean;
@@ -63,6 +72,7 @@ export interface IncomingOptions extends KnownPeers {
    * Returns this node's Redis address. Every pong reports it, because the port can open or close at any time.
    */
   readonly redisAddress: () => string;
+  /** Returns the ids of the shards that this node leads. */
   readonly ledShards: () => readonly number[];
   /** Called when the peer has passed the handshake. */
   readonly onAccepted: (connection: IncomingConnection) => void;
@@ -74,8 +84,9 @@ export interface IncomingOptions extends KnownPeers {
 
 export class IncomingConnection {
   private peer: NodeId | undefined;
-  /** The highest cluster level that the peer's binary supports. */
+  /** The highest cluster level (data format version) that the peer's binary supports. */
   private level = 0;
+  /** What the connection carries: "raft" or "snapshot". It is empty before the handshake. */
   private purpose = '';
   private snapshot: ChunkQueue | undefined;
   private isRejected = false;
@@ -117,8 +128,8 @@ export class IncomingConnection {
   }
 
   /**
-   * Returns the remote address if this is a Raft connection from `node` that was active in the last two
-   * probes.
+   * Returns the remote address if this is a Raft connection from `node` that received data within
+   * the last two liveness checks.
    */
   getActiveRaftAddress(node: number): string | undefined {
     const isLive = this.silentProbes <= 1 && !this.socket.destroyed && !this.socket.readableEnded;
@@ -128,9 +139,11 @@ export class IncomingConnection {
   }
 
   /**
-   * Called periodically to close a connection whose peer has silently disappeared, which would otherwise hold
-   * its socket and any snapshot installation indefinitely. It counts calls and not time, because after a
-   * stall of this process the peer's data is still waiting to be read.
+   * Called periodically to close the connection if its peer has silently disappeared. Otherwise the
+   * socket and any snapshot installation would stay open indefinitely.
+   *
+   * Silence is measured in checks instead of elapsed time, because after a pause of this process
+   * the peer's data may still be waiting to be read.
    */
   probe(): void {
     if (this.peer === undefined || this.snapshot?.isSenderWaiting === true) this.silentProbes = 0;

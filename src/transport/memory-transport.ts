@@ -23,6 +23,7 @@ export type LinkFilter = (from: NodeId, to: NodeId, message: GroupMessage) => 'p
 interface Transfer {
   readonly from: NodeId;
   readonly to: NodeId;
+  /** Completes the transfer with the given result. */
   readonly end: (result: TransferResult) => void;
 }
 

@@ -45,6 +45,7 @@ export interface PeerAddress {
 export interface ConnectionLimits {
   /** The maximum unsent bytes of one connection. Further frames are dropped. */
   readonly queueBytesMax: number;
+  /** A connection is closed if its handshake takes longer than this. */
   readonly handshakeMsMax: number;
   readonly pingEveryMs: number;
   /** A connection is closed after this long without a reply. */
@@ -56,15 +57,20 @@ export interface ConnectionLimits {
 }
 
 export interface OutgoingOptions extends KnownPeers {
+  /** This node's identity. */
   readonly own: OwnIdentity;
+  /** The id of the peer to connect to. */
   readonly node: NodeId;
   readonly address: () => PeerAddress;
   readonly dial: Dial;
   readonly clock: Clock;
   readonly limits: ConnectionLimits;
   readonly log: Log;
+  /** Increments a metrics counter. */
   readonly count: (name: string, by?: number) => void;
+  /** Called when the connection is established or lost. */
   readonly onConnection: (connected: boolean) => void;
+  /** A metrics hook, called with the size of each frame sent. */
   readonly onFrame?: ((bytes: number) => void) | undefined;
 }
 
@@ -91,22 +97,31 @@ export function encodeHelloFrame(
 
 export class OutgoingConnection {
   connected = false;
+  /** The round-trip time of the last ping, in microseconds. */
   roundTripUs = 0;
   /** True if the peer's last pong reported that its disk is nearly full. */
   isDiskFull = false;
-  /** The highest cluster level that the peer's binary supports, or undefined while disconnected. */
+  /**
+   * The highest cluster level (data format version) that the peer's binary supports, or undefined
+   * while disconnected.
+   */
   level: number | undefined;
   redisAddress: Address | undefined;
+  /** The ids of the shards that the peer leads, according to its last pong. */
   ledShards: readonly number[] = [];
   private socket: Socket | undefined;
   private parser = new FrameParser(smallFrameBytesMax);
   private readonly frame = new FrameWriter();
   private messages = 0;
   private backoffMs: number;
-  /** The peer's wall clock minus our monotonic clock, so that a step of our wall clock does not affect it. */
+  /**
+   * The peer's wall-clock time minus our monotonic time. Using the monotonic clock makes the offset
+   * immune to jumps of our own wall clock.
+   */
   private clockBaseMs: number | undefined;
   /** The number of pings sent since data last arrived from the peer. */
   private silentProbes = 0;
+  /** The bytes that were queued in the socket, and those already sent, at the previous ping. */
   private atLastProbe = { queued: 0, taken: 0 };
   private cancelReconnect: Cancel = () => undefined;
   private closed = false;
@@ -157,8 +172,9 @@ export class OutgoingConnection {
   }
 
   /**
-   * Called periodically to send a ping, and to close the connection if the peer is unresponsive. It counts
-   * pings and not time, because after a stall of this process the replies are still waiting to be read.
+   * Called periodically to send a ping, and to close the connection if the peer is unresponsive.
+   * Silence is measured in pings instead of elapsed time, because after a pause of this process the
+   * replies may still be waiting to be read.
    */
   probe(): void {
     const { clock, limits } = this.options;
@@ -296,8 +312,9 @@ export class OutgoingConnection {
     while (reader.remaining > 0) ledShards.push(decodeOrReject('pong', () => reader.u32()));
     this.ledShards = ledShards;
     this.roundTripUs = Math.max(0, Math.round(clock.monotonicMs() * 1000 - sentUs));
-    // The peer read its clock between ping and pong. Keep the previous estimate if it fits this interval, so
-    // that a delayed pong does not look like a clock step.
+    // The peer read its clock at some time between our ping and its pong, which gives a range for
+    // the clock offset. Keep the previous estimate if it is in that range, so that a delayed pong
+    // does not look like a clock jump.
     const [leastMs, mostMs] = [peerMs - clock.monotonicMs(), peerMs - sentUs / 1000];
     this.clockBaseMs = Math.min(Math.max(this.clockBaseMs ?? leastMs, leastMs), mostMs);
   }

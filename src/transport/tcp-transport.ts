@@ -45,11 +45,16 @@ const incomingSnapshotsMax = 4;
 const pendingHandshakesMax = 256;
 
 export interface TcpTransportOptions {
+  /** This node's identity. */
   readonly own: OwnIdentity;
+  /** The address on which this node accepts peer connections. */
   readonly listen: PeerAddress;
   /** The addresses of all other nodes. */
   readonly peers: ReadonlyMap<NodeId, PeerAddress>;
-  /** Peer addresses from the command line. Dialling alternates with `peers`, in case all nodes have moved. */
+  /**
+   * The peer addresses from the command line. Connection attempts alternate between these and
+   * `peers`, in case all nodes have changed their addresses.
+   */
   readonly startPeers?: ReadonlyMap<NodeId, PeerAddress>;
   readonly clock: Clock;
   readonly log: Log;
@@ -60,6 +65,7 @@ export interface TcpTransportOptions {
   /** Opens connections to peers. The default is plain TCP. */
   readonly dial?: Dial | undefined;
   readonly tls?: TlsPorts | undefined;
+  /** The node's limit on open connections, shared by all its ports. */
   readonly budget?: ConnectionBudget;
 }
 
@@ -92,7 +98,7 @@ export class TcpTransport implements Transport {
   /** Returns the shards that this node leads. Pongs report them, so that other nodes can redirect clients. */
   ledShards: () => readonly number[] = () => [];
   private addresses: ReadonlyMap<NodeId, PeerAddress>;
-  /** The cluster level, as far as this node knows it. */
+  /** The cluster level (the data format version in use), as far as this node knows it. */
   private level = baseClusterLevel;
   private receiver: TransportReceiver | undefined;
   private stopProbing: Cancel = () => undefined;
@@ -160,8 +166,8 @@ export class TcpTransport implements Transport {
     }
     if (this.flushScheduled) return;
     this.flushScheduled = true;
-    // Flush in a microtask. At the end of the tick, replies to clients would go first and delay the next
-    // command.
+    // Flush in a microtask. If the flush waited for the end of the event-loop tick, replies to
+    // clients would be written first and would delay replication of the next command.
     queueMicrotask(() => {
       this.flushScheduled = false;
       for (const connection of this.outgoing.values()) connection.flush();

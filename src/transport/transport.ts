@@ -18,7 +18,9 @@ import type { Address } from '../config/address.js';
 
 export interface GroupMessage {
   readonly group: GroupId;
-  /** The forced-recovery generation of the sending replica (D07). */
+  /**
+   * The sending replica's generation, which increases with each forced recovery of the group (D07).
+   */
   readonly generation: Generation;
   readonly message: Message;
 }
@@ -26,7 +28,9 @@ export interface GroupMessage {
 /** The metadata that precedes the data of a snapshot. */
 export interface SnapshotHeader {
   readonly group: GroupId;
-  /** The forced-recovery generation of the sending replica (D07). */
+  /**
+   * The sending replica's generation, which increases with each forced recovery of the group (D07).
+   */
   readonly generation: Generation;
   readonly from: ReplicaId;
   readonly to: ReplicaId;
@@ -37,6 +41,7 @@ export interface SnapshotHeader {
 /** A snapshot being received. Iterating over `chunks` throws if the transfer breaks. */
 export interface IncomingSnapshot {
   readonly header: SnapshotHeader;
+  /** The node that sends the snapshot. */
   readonly node: NodeId;
   /** The snapshot data. The sender is slowed to the pace at which the chunks are read. */
   readonly chunks: AsyncIterable<Uint8Array>;
@@ -60,10 +65,14 @@ export interface TransportReceiver {
 export interface PeerState {
   readonly node: NodeId;
   readonly connected: boolean;
+  /** The round-trip time of the last ping, in microseconds. */
   readonly roundTripUs: number;
   /** The peer's current wall-clock time, estimated from the last ping. It is undefined while disconnected. */
   readonly wallMs: number | undefined;
-  /** The highest cluster level that the peer's binary supports. It is undefined while disconnected. */
+  /**
+   * The highest cluster level (data format version) that the peer's binary supports. It is
+   * undefined while disconnected.
+   */
   readonly level: number | undefined;
   /** The peer's address for Redis clients, or undefined if it has none or has not reported it yet. */
   readonly redisAddress: Address | undefined;

@@ -139,8 +139,8 @@ export class GrpcCall {
   }
 
   /**
-   * Writes a long message one chunk at a time, because a ping would overtake any data still queued
-   * in the HTTP/2 session.
+   * Writes a long message one chunk at a time, with a ping after each chunk to confirm its arrival.
+   * If all chunks were queued at once, the pings would overtake them.
    */
   private upload(bytes: Uint8Array): void {
     this.isUploading = true;

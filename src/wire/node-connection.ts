@@ -107,9 +107,9 @@ export class NodeConnection {
   }
 
   /**
-   * Called after each chunk of a long request. The node answers the ping once the chunk has
-   * arrived, which distinguishes a slow link from a dead one. The socket alone cannot, because
-   * network buffers absorb megabytes at once.
+   * Sends a ping after a chunk of a long request. The node answers once the chunk has arrived,
+   * which distinguishes a slow link from a dead one. A completed socket write would prove nothing,
+   * because network buffers absorb megabytes at once.
    */
   confirmUpload(): void {
     if (this.session.destroyed) return;
@@ -148,8 +148,8 @@ export class NodeConnection {
   }
 
   /**
-   * Schedules the next liveness check. It counts checks and not elapsed time, because after a pause
-   * of this process, received data may still be unread.
+   * Schedules the next liveness check. Silence is measured in checks instead of elapsed time,
+   * because after a pause of this process, received data may still be unread.
    */
   private scheduleLivenessCheck(): void {
     this.cancelLivenessCheck = this.startTimer(livenessIntervalMs, () => {

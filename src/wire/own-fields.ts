@@ -27,8 +27,9 @@ function findFiller(type: protobuf.Type): Filler {
 }
 
 /**
- * Generates the filler as code, as protobufjs does for its decoders, because a loop over field
- * names is too slow for every get and put. No message type contains itself, so the recursion ends.
+ * Generates the code of a function that fills in the defaults of one message type, as protobufjs
+ * does for its decoders. A loop over field names would be too slow for every get and put. No
+ * message type contains itself, so the recursion ends.
  */
 function compileFiller(type: protobuf.Type): Filler {
   const code = protobuf.util.codegen(['m'], `fill${type.name}`);

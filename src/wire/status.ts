@@ -97,7 +97,10 @@ export function toGrpcStatus(code: ErrorCode): number {
   return Object.hasOwn(grpcStatusByCode, code) ? grpcStatusByCode[code] : GrpcStatus.UNKNOWN;
 }
 
-/** Clients may limit trailers to 8 KiB, and the trailers contain the message three times. */
+/**
+ * The size limit of an error message. Clients may limit trailers to 8 KiB, and the trailers contain
+ * the message three times.
+ */
 const messageBytesMax = 1024;
 
 /**
@@ -190,8 +193,8 @@ export function detailToError(detail: ErrorDetail): KvError {
     size: detail.size ?? 0,
     shardId: detail.shardId ?? 0,
     slotEpoch: detail.slotEpoch ?? 0,
-    // Without `pinSlot`, the error would appear to refer to the key's hash slot, which has a
-    // different owner.
+    // Keep `pinSlot`, the dedicated slot of a pinned key. Without it the error would appear to
+    // refer to the key's hash slot, which has a different owner.
     ...(pinSlot > 0 ? { pinSlot } : {}),
     ...(typeof succeeded === 'boolean' ? { succeeded, revision } : {}),
   });

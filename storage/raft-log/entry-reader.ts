@@ -42,6 +42,7 @@ export async function readEntries(
   return entries;
 }
 
+/** A frame to read, and the range of log indexes that are wanted from it. */
 interface SelectedFrame {
   readonly location: FrameLocation;
   readonly from: LogIndex;

@@ -9,7 +9,9 @@ import type { SegmentUsage } from './segment-usage.js';
 
 /** The location of a frame in a segment file. */
 export interface FrameLocation {
-  /** The segment id, or `droppedSegment` until recovery has found the relocated copy. */
+  /**
+   * The segment id, or `deletedSegmentId` until recovery has found the relocated copy of the frame.
+   */
   readonly segment: number;
   readonly offset: number;
   /** The size of header and payload in bytes. */
@@ -19,13 +21,17 @@ export interface FrameLocation {
 /** A placeholder id for a deleted segment. Recovery must find its live entries in a later segment (D10). */
 export const droppedSegment = 0;
 
+/** Maps each run of consecutive log entries to the frame on disk that holds it. */
 export class FrameRuns {
   private readonly usage: SegmentUsage;
   private from = new Float64Array(8);
   private segment = new Uint32Array(8);
   private offset = new Uint32Array(8);
   private bytes = new Uint32Array(8);
-  /** Rows [start, end) are in use, so dropping a prefix moves no data. */
+  /**
+   * The rows from `startRow` up to but excluding `endRow` are in use, so dropping the first rows
+   * moves no data.
+   */
   private start = 0;
   private end = 0;
 
@@ -99,8 +105,8 @@ export class FrameRuns {
   }
 
   /**
-   * Points the entries [from, last] at their new copy in `location`. Partly covered runs keep their other
-   * entries. `logLast` is the last index of the log.
+   * Maps the entries [from, last] to their new copy at `location`. A run that lies only partly in
+   * that range keeps its other entries at the old location. `logLast` is the last index of the log.
    */
   relocate(
     range: { readonly from: LogIndex; readonly last: LogIndex; readonly logLast: LogIndex },
@@ -151,7 +157,8 @@ export class FrameRuns {
   }
 
   /**
-   * Makes space for more rows: moves them to the front if half of the capacity is free there, or doubles it.
+   * Makes space for more rows. If more than half of the capacity is unused at the front, the rows
+   * are moved there; otherwise the capacity is doubled.
    */
   private ensureCapacity(): void {
     const capacity = this.from.length;

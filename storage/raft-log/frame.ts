@@ -20,7 +20,7 @@ export const formatVersion = 3;
 /** The size of the frame header that precedes the payload. */
 export const frameHeaderBytes = 28;
 
-// Offsets in the header. Bytes 10 and 11 are zero.
+// The byte offsets of the fields in the frame header. Bytes 10 and 11 are zero.
 const checksumAt = 0;
 const lengthAt = 4;
 const versionAt = 8;
@@ -39,7 +39,10 @@ export interface Frame {
   readonly offset: number;
   /** The size of header and payload in bytes. */
   readonly length: number;
-  /** Offset of the first frame of the same write; 0 for the write that created the segment. */
+  /**
+   * The offset of the first frame of the same disk write, or 0 for the write that created the
+   * segment.
+   */
   readonly writeStart: number;
   /** The sequence number of the write, counted from 1 across all segments. */
   readonly writeNumber: number;
@@ -48,8 +51,11 @@ export interface Frame {
 
 /** The header values that all frames of one write share. */
 export interface WriteIdentity {
+  /** The checksum seed, which is derived from the segment id. */
   readonly seed: number;
+  /** The segment offset at which the write starts. */
   readonly writeStart: number;
+  /** The sequence number of the write, counted from 1 across all segments. */
   readonly writeNumber: number;
 }
 
@@ -119,8 +125,9 @@ export function readFrame(
 }
 
 /**
- * Searches after a bad frame at `offset` for a valid frame of a later write, and returns its offset. It tries
- * every byte position, because the length of the bad frame is unknown.
+ * Searches after the invalid frame at `offset` for a valid frame of a later disk write, and returns
+ * that frame's offset. Every byte position is tried, because the length of the invalid frame is
+ * unknown.
  */
 export function findLaterWrite(
   bytes: Buffer,

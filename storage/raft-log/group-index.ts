@@ -14,12 +14,15 @@ import type { SegmentUsage } from './segment-usage.js';
 export class GroupIndex {
   readonly group: GroupId;
   readonly replica: ReplicaId;
+  /** The locations on disk of the group's entries. */
   readonly runs: FrameRuns;
+  /** Identifies the group's latest forced recovery, or is 0 if there was none. */
   generation: Generation;
   hardState: HardState;
   /** The first index in the log, or `lastIndex + 1` if the log is empty. */
   firstIndex: LogIndex;
   lastIndex: LogIndex;
+  /** The durably applied index that the last compaction or reset relied on. */
   appliedDurable: LogIndex;
   /** The terms of the log. The first run starts at firstIndex - 1. */
   private termRuns: TermRun[];
@@ -37,7 +40,8 @@ export class GroupIndex {
     this.termRuns = [...state.termRuns];
     this.memberships = [...state.memberships];
     this.runs = new FrameRuns(usage);
-    // Entries listed in the oldest checkpoint were in deleted segments, so recovery must find their copies.
+    // The entries that the oldest segment's checkpoint lists were in segments that are now deleted.
+    // Give them a placeholder location until recovery finds their relocated copies.
     if (this.firstIndex <= this.lastIndex) {
       this.runs.push(this.firstIndex, { segment: droppedSegment, offset: 0, length: 0 });
     }

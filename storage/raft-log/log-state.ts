@@ -11,6 +11,7 @@ import type { CheckpointRecord, GroupCreatedRecord, LogRecord } from './record.j
 import { SegmentUsage } from './segment-usage.js';
 
 export class LogState {
+  /** Counts the bytes of each segment that are still needed. */
   readonly usage = new SegmentUsage();
   private readonly groups = new Map<GroupId, GroupIndex>();
   private readonly removedReplicas = new Map<GroupId, ReplicaId>();
@@ -29,6 +30,7 @@ export class LogState {
     return this.removedReplicas.get(group) ?? noReplica;
   }
 
+  /** Returns the state of all groups as the record that starts a new segment. */
   checkpoint(): CheckpointRecord {
     const removed = [...this.removedReplicas].map(([group, floor]) => ({ group, floor }));
     removed.sort((a, b) => a.group - b.group);

@@ -5,14 +5,17 @@ import { RaftLog } from './raft-log.js';
 
 export interface RaftLogMeasurement {
   readonly entriesPerSync: number;
+  /** The payload size of each entry. */
   readonly entryBytes: number;
+  /** The number of Raft groups over which each batch was spread. */
   readonly groups: number;
   readonly entriesPerSecond: number;
   /** The median time from append to durability of one batch, in milliseconds. */
   readonly p50Ms: number;
   readonly p99Ms: number;
-  /** CPU time of this process per entry, microseconds. */
+  /** The CPU time of this process per entry, in microseconds. */
   readonly cpuMicrosPerEntry: number;
+  /** The number of disk syncs during the measurement. */
   readonly syncs: number;
 }
 

@@ -40,7 +40,10 @@ export class RaftLog {
   private readonly segments: SegmentSet;
   private readonly state: LogState;
   private readonly writer: LogWriter;
-  /** The state of each group including writes in flight. `state` reflects only durable writes. */
+  /**
+   * The validator of each group, which tracks the group's log including writes in flight. In
+   * contrast, `state` reflects only durable writes.
+   */
   private readonly validators = new Map<GroupId, WriteValidator>();
   /** The highest removed replica id of each group, including removals that are not durable yet. */
   private readonly removedReplicas = new Map<GroupId, ReplicaId>();
@@ -167,9 +170,9 @@ export class RaftLog {
   }
 
   /**
-   * Reads entries up to `bytesMax` of payload, but at least one; returns none if they were compacted. It
-   * first waits for the group's writes in flight, so that it never returns replaced entries. On corruption,
-   * it rejects and fails the log.
+   * Reads entries up to `bytesMax` of payload, but at least one; returns none if they were
+   * compacted. The read first waits for the group's writes in flight, so that it never returns
+   * replaced entries. On corruption, the promise rejects and the whole log stops accepting writes.
    */
   async read(range: {
     readonly group: GroupId;
@@ -192,8 +195,8 @@ export class RaftLog {
   }
 
   /**
-   * Drops the entries below `firstIndex`, which must be at most `appliedDurable` + 1. This becomes durable
-   * asynchronously; a restart before that finds the entries again.
+   * Drops the entries below `firstIndex`, which must be at most `appliedDurable` + 1. The
+   * compaction becomes durable asynchronously, so the entries may reappear after a crash.
    */
   compact(compaction: {
     readonly group: GroupId;
@@ -297,7 +300,10 @@ export class RaftLog {
   }
 }
 
-/** The largest allowed segment size. The rest of the 32-bit offset range is for the write that crosses it. */
+/**
+ * The largest allowed segment size. It is half of the 32-bit offset range, because a segment's last
+ * write may extend beyond this size.
+ */
 export const segmentBytesMax = 2 ** 31;
 
 function assertOptions(options: RaftLogOptions): void {

@@ -28,11 +28,14 @@ export const RecordKind = {
 export interface GroupCheckpoint {
   readonly group: GroupId;
   readonly replica: ReplicaId;
+  /** Identifies the group's latest forced recovery, or is 0 if there was none. */
   readonly generation: Generation;
   readonly hardState: HardState;
   readonly firstIndex: LogIndex;
   readonly lastIndex: LogIndex;
+  /** The durably applied index that the last compaction or reset relied on. */
   readonly appliedDurable: LogIndex;
+  /** The run-length encoded terms of the log. */
   readonly termRuns: readonly TermRun[];
   readonly memberships: readonly MembershipAt[];
 }
@@ -40,6 +43,7 @@ export interface GroupCheckpoint {
 /** The highest replica id of a group that was removed on this node. */
 export interface RemovedReplica {
   readonly group: GroupId;
+  /** The highest removed replica id. A new replica of the group must have a higher id. */
   readonly floor: ReplicaId;
 }
 
@@ -47,6 +51,7 @@ export interface RemovedReplica {
 export interface CheckpointRecord {
   readonly kind: 'checkpoint';
   readonly groups: readonly GroupCheckpoint[];
+  /** The highest removed replica id of each group that had a replica removed. */
   readonly removed: readonly RemovedReplica[];
 }
 
@@ -57,6 +62,7 @@ export interface AppendRecord {
   readonly replica: ReplicaId;
   /** The new, higher generation after a forced recovery (D07). */
   readonly generation: Generation | undefined;
+  /** An installed snapshot after which the group's log restarts empty. */
   readonly reset: SnapshotMeta | undefined;
   readonly entries: readonly Entry[];
   readonly hardState: HardState | undefined;
@@ -96,7 +102,8 @@ export interface RelocationRecord {
 }
 
 /**
- * Written on a clean shutdown. As a later write, it proves to recovery that all earlier writes were complete.
+ * The record that is written on a clean shutdown. Its presence proves to recovery that all earlier
+ * writes were complete and not torn.
  */
 export interface ClosedRecord {
   readonly kind: 'closed';

@@ -50,6 +50,7 @@ interface LastWrite {
   readonly bytes: Buffer;
 }
 
+/** Replays and verifies the segment files when the log is opened. */
 class Recovery {
   private readonly disk: Disk;
   private readonly directory: string;

@@ -17,26 +17,33 @@ import type { Segment } from './segment.js';
 import type { SegmentSet } from './segment-set.js';
 import type { LogWriter } from './writer.js';
 
-/** The amount relocated in one write. Appends may have to wait for it, for about 2 ms. */
+/**
+ * The maximum bytes that one write relocates. Appends may have to wait about 2 ms for such a write.
+ */
 const chunkBytesMax = 1_048_576;
 
-/** A live frame of the segment being emptied. */
+/** A frame of the segment being emptied that still holds needed entries. */
 interface LiveFrame {
   readonly group: GroupId;
   readonly replica: ReplicaId;
+  /** The first log index that is still read from this frame. */
   readonly from: LogIndex;
   readonly location: FrameLocation;
 }
 
 type ReadFrame = LiveFrame & { readonly entries: readonly Entry[] };
 
-/** Above this many segments, freeing disk space takes priority over write amplification. */
+/**
+ * Above this many segments, relocation starts earlier, because freeing disk space takes priority
+ * over write amplification.
+ */
 const manySegments = 16;
 
 /**
- * Returns true if the oldest segment should be relocated: too many segments are retained, and most of their
- * bytes are dead. The second condition prevents endless copying. At most one byte is copied per three freed,
- * or per one freed when there are many segments.
+ * Returns true if the live entries of the oldest segment should be copied to the end of the log:
+ * too many segments are retained, and most of their bytes are no longer needed. The second
+ * condition prevents endless copying. At most one byte is copied per three bytes freed, or per one
+ * byte freed when there are many segments.
  */
 export function shouldRelocate(
   segments: SegmentSet,

@@ -97,7 +97,8 @@ export async function createSegment(
   const path = join(target.directory, segmentName(id));
   const file = await target.disk.create(path);
   await file.writeDurably(sink.written(), 0);
-  // Without this a power cut could lose the whole file, and every entry acknowledged in it.
+  // Sync the directory. Otherwise a power failure could lose the whole file, and every entry
+  // acknowledged in it.
   await target.disk.syncDirectory(target.directory);
   return { id, path, file, size: sink.length, readers: 0, closing: false };
 }

@@ -14,7 +14,10 @@ import type {
 export interface RaftLogOptions {
   /** The directory of the segment files. It is created if missing, but its parent must exist. */
   readonly directory: string;
-  /** Set if the node has run before. A missing log then counts as corruption, because it held votes. */
+  /**
+   * Set if the node has run before. A missing log then counts as corruption, because the node would
+   * have forgotten its votes.
+   */
   readonly mustExist?: boolean;
   /** A segment is sealed once it has grown past this size. */
   readonly segmentBytes: number;
@@ -26,7 +29,10 @@ export interface RaftLogOptions {
   readonly heldSegmentsMax: number;
   /** Called once, on the first failed write or sync. The node must then stop. */
   readonly onFailure: (error: Error) => void;
-  /** A metrics hook, called with the size of each write. Its result is called when that write is durable. */
+  /**
+   * A metrics hook, called with the size of each write. The function that it returns is called when
+   * that write is durable.
+   */
   readonly onWrite?: (bytes: number) => () => void;
 }
 
@@ -34,17 +40,18 @@ export interface RaftLogOptions {
 export interface RecoveredGroup {
   readonly group: GroupId;
   readonly replica: ReplicaId;
+  /** Identifies the group's latest forced recovery, or is 0 if there was none. */
   readonly generation: Generation;
   /** The stored hard state. Its commit index is only a hint, and is capped at `lastIndex`. */
   readonly hardState: HardState;
   readonly firstIndex: LogIndex;
   /** The last index in the log, or `firstIndex - 1` if it is empty. */
   readonly lastIndex: LogIndex;
-  /** Terms of [firstIndex - 1, lastIndex]; the first run begins at firstIndex - 1. */
+  /** The run-length encoded terms of the indexes from `firstIndex - 1` to `lastIndex`. */
   readonly termRuns: readonly TermRun[];
   /** The memberships in ascending index order, starting with the one in effect at firstIndex - 1. */
   readonly memberships: readonly MembershipAt[];
-  /** A suffix of the log; its payloads are at most `tailBytesMax` bytes. */
+  /** The last entries of the log, whose payloads total at most `tailBytesMax` bytes. */
   readonly tail: readonly Entry[];
   /**
    * The durably applied index that the last compaction or reset relied on. A state machine below this index
@@ -71,11 +78,12 @@ export interface RaftLogStatistics {
   readonly bytes: number;
   /** The size of the frames that hold entries which are still needed. */
   readonly liveBytes: number;
+  /** The number of segment files. */
   readonly segments: number;
-  /** Synced writes since the log was opened. */
+  /** The number of synced writes since the log was opened. */
   readonly syncs: number;
-  /** Bytes written since the log was opened, relocated ones included. */
+  /** The bytes written since the log was opened, including entries copied from old segments. */
   readonly writtenBytes: number;
-  /** Size of the last synced write, bytes. */
+  /** The size of the last synced write in bytes. */
   readonly lastWriteBytes: number;
 }

@@ -1,6 +1,6 @@
 /**
- * Validates writes to the Raft log against all earlier writes of the group, durable or not. A bug in the
- * caller therefore stops the node before it reaches the file.
+ * Validates writes to the Raft log against all earlier writes of the group, durable or not. A bug
+ * in the caller therefore stops the node before an invalid write reaches the file.
  */
 import assert from 'node:assert/strict';
 import { noReplica } from '../../raft/index.js';
@@ -10,7 +10,8 @@ import type { AppendRecord, GroupCheckpoint } from './record.js';
 import type { LogWrite } from './types.js';
 
 /**
- * The maximum entry bytes per frame, except for one larger entry. Reading an entry verifies its whole frame.
+ * The maximum total size of the entries in one frame; a larger entry gets a frame of its own.
+ * Frames stay small because reading one entry verifies the checksum of its whole frame.
  */
 const frameBytesMax = 1_048_576;
 

@@ -35,6 +35,7 @@ export interface PendingWrite {
 export interface DeferredWrite {
   readonly records: () => readonly LogRecord[];
   readonly onDurable: () => void;
+  /** Called if the log fails before this write is durable. */
   readonly onLost: (error: Error) => void;
 }
 
@@ -43,28 +44,36 @@ export interface WriterOptions {
   readonly state: LogState;
   /** The sequence number of the last write on disk. */
   readonly writeNumber: number;
+  /** A new segment is started once the active one has grown past this size. */
   readonly segmentBytes: number;
+  /** The maximum number of zero bytes to preallocate after a small write. */
   readonly aheadBytesMax: number;
   /** Schedules the write loop to start after the current synchronous code. */
   readonly schedule: (run: () => void) => void;
   /** Called after each batch has become durable. */
   readonly onBatchDurable: () => void;
+  /** A metrics hook, called with each write's size. It returns a callback for the write's end. */
   readonly onWrite?: ((bytes: number) => () => void) | undefined;
   /** Called on the first failure. Nothing is written or acknowledged afterwards. */
   readonly onFailure: (cause: unknown) => Error;
 }
 
 export class LogWriter {
+  /** The number of synced writes since the log was opened. */
   syncs = 0;
   writtenBytes = 0;
   lastWriteBytes = 0;
 
   private readonly options: WriterOptions;
+  /** The reusable buffer into which each batch is encoded. */
   private readonly sink = new ByteSink(65_536);
   private queue: PendingWrite[] = [];
   private priorityWrite: DeferredWrite | undefined;
   private writeNumber: number;
-  /** The end of the preallocated zeros in the active segment. None are left once the frames reach it. */
+  /**
+   * The offset at which the preallocated zeros in the active segment end. The preallocated space is
+   * used up once the frames reach this offset.
+   */
   private zerosEnd = 0;
   private loop: Promise<void> | undefined;
   private failure: Error | undefined;
@@ -220,9 +229,10 @@ export class LogWriter {
   }
 
   /**
-   * Preallocates zeros after a small write that extends the file. The following syncs then change neither the
-   * file size nor its block map, and take half as long. Recovery truncates zeros like a torn write, which it
-   * allows only in the last segment, so they never extend beyond `segmentBytes`.
+   * Preallocates zeros after a small write that extends the file. The following syncs then change
+   * neither the file size nor its block map, and take half as long. The zeros never extend beyond
+   * `segmentBytes`, because recovery treats them as a torn write, which it tolerates only in the
+   * last segment.
    */
   private preallocateZeros(end: number): void {
     const { aheadBytesMax, segmentBytes } = this.options;

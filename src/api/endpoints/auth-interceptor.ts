@@ -99,8 +99,9 @@ export class AuthInterceptor {
   }
 
   /**
-   * Marks the connection as authenticated in the connection budget. If the clients' share of the
-   * budget is used up, the connection is still served but can be evicted.
+   * Marks the connection as authenticated, which protects it from eviction when the node has too
+   * many connections. If clients have used up their share of the connection limit, the connection
+   * is still served but stays evictable.
    */
   private admit(): void {
     this.hasLoggedIn = true;
@@ -111,8 +112,8 @@ export class AuthInterceptor {
   }
 
   /**
-   * Closes the connection if its client stops reading. Unsent error replies use memory that no
-   * budget accounts for.
+   * Closes the connection if its client stops reading, because the unsent error replies would use
+   * memory without limit.
    */
   private watchCongestion(): Cancel {
     let wasCongested = false;
@@ -140,8 +141,8 @@ export class AuthInterceptor {
   }
 
   /**
-   * Returns true if an admitted call has no valid credentials although the cluster requires them.
-   * Only health and reflection calls are admitted that way.
+   * Returns true if a call was allowed without valid credentials although the cluster requires
+   * them. This applies only to health and reflection calls.
    */
   isAnonymous({ path, authorization }: IncomingCall): boolean {
     const { caller, terms } = this;

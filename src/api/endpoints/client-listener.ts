@@ -1,6 +1,7 @@
 /**
  * The gRPC listener built on `node:http2` (`--http2 node`), and the helpers that it shares with the
- * lean listener. Unary KV calls take a fast path, and all other calls are relayed to grpc-js.
+ * default listener in lean-listener.ts. Unary KV calls take a fast path, and all other calls are
+ * relayed to grpc-js.
  */
 import {
   constants,
@@ -46,14 +47,16 @@ export interface ClientListenerOptions {
   readonly host: string;
   /** The port to listen on. 0 selects any free port. */
   readonly port: number;
+  /** The limits and services that all RPCs share. */
   readonly terms: RpcEnvironment;
   /** The methods served on the unary fast path. With an empty map, all calls go through grpc-js. */
   readonly unaryMethods: UnaryMethods;
   /**
-   * The Pipeline handler, if the lean listener should serve that RPC itself instead of relaying it
-   * to grpc-js.
+   * The Pipeline handler, if `LeanListener` should serve that RPC itself instead of relaying it to
+   * grpc-js.
    */
   readonly pipeline?: StreamMethods['pipeline'] | undefined;
+  /** The proxy to grpc-js, for the calls that the listener does not serve itself. */
   readonly grpcEndpoint: GrpcEndpoint;
   /**
    * A metrics hook, called when a call starts. The returned function is called with the name of the
@@ -62,12 +65,14 @@ export interface ClientListenerOptions {
   readonly onCall: (path: string) => (code: string) => void;
   /** The TLS settings. Without them the port accepts only plaintext. */
   readonly tls?: TlsPorts | undefined;
+  /** The node's limit on open connections, shared by all its ports. */
   readonly budget?: ConnectionBudget;
 }
 
 /** A listening gRPC client port. */
 export interface ListeningPort {
   readonly port: number;
+  /** The number of open client connections. */
   readonly connections: number;
   readonly requestBudget: RequestBudget;
   /**
@@ -237,6 +242,7 @@ function toClosableConnection(session: Http2Session): ClosableConnection {
   };
 }
 
+/** The HTTP/2 frames that tell a plaintext client that this port requires TLS. */
 const tlsRequiredFrames = Buffer.concat([
   settingsFrame([]),
   goawayFrame(0, ErrorCode.INADEQUATE_SECURITY, tlsRequiredMessage),

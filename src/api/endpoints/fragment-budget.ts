@@ -1,7 +1,7 @@
 /**
- * Bounds the memory overhead of tiny request fragments on one connection. Larger fragments are not
- * counted here: the limits on request size and concurrent calls bound them, and a client that
- * interleaves its requests may legitimately use those limits in full.
+ * Bounds the memory overhead of tiny request fragments (DATA frames) on one connection. Larger
+ * fragments are not counted, because the limits on request size and concurrent calls already bound
+ * them. A client that interleaves its requests may legitimately reach those limits.
  */
 
 /**
@@ -12,6 +12,7 @@ const fragmentOverheadBytes = 256;
 
 export class FragmentBudget {
   readonly bytesMax: number;
+  /** The total cost of the fragments that are currently retained. */
   bytes = 0;
 
   constructor(bytesMax: number) {

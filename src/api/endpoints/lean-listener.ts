@@ -61,16 +61,20 @@ const socketBufferBytes = 256 * 1024;
 const fragmentBytesMax = 64 * 1024 * 1024;
 
 interface ConnectionContext {
+  /** Limits the memory that tiny DATA frames use on this connection. */
   readonly fragments: FragmentBudget;
+  /** Delays calls while the client has too many unread replies. */
   readonly flow: ReplyFlow;
   readonly interceptor: AuthInterceptor;
 }
 
 interface RelayOptions extends Pick<UnaryStreamOptions, 'fragments' | 'recordStatus'> {
+  /** The identity of the caller. */
   readonly origin: CallOrigin;
   readonly limits: RelayedRequestOptions;
 }
 
+/** The default gRPC listener, which uses the project's own lightweight HTTP/2 server. */
 export class LeanListener implements ListeningPort {
   readonly requestBudget: RequestBudget;
   /** The server that owns the listening socket: the TCP server itself, or its TLS front end. */
@@ -78,6 +82,7 @@ export class LeanListener implements ListeningPort {
   private readonly open = new Set<ServerConnection>();
   private readonly options: ClientListenerOptions;
   private readonly limits: Http2Limits;
+  /** The allocator for outgoing frames, shared by all connections. */
   private readonly slab = new Slab();
 
   private constructor(options: ClientListenerOptions) {
@@ -277,10 +282,13 @@ function discardRequest(stream: ServerStream, onEnd = (): void => undefined): St
 
 interface UnaryStreamOptions {
   readonly stream: ServerStream;
+  /** Delays calls while the client has too many unread replies. */
   readonly flow: ReplyFlow;
   readonly budget: RequestBudget;
   readonly method: UnaryMethod;
+  /** Limits the memory that tiny DATA frames use on this connection. */
   readonly fragments: FragmentBudget;
+  /** Reports the name of the call's final gRPC status to the metrics. */
   readonly recordStatus: (code: string) => void;
 }
 

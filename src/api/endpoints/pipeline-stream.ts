@@ -1,5 +1,5 @@
 /**
- * Serves one Pipeline RPC directly on the lean listener's HTTP/2 stream. Errors produce the same
+ * Serves one Pipeline RPC directly on an HTTP/2 stream of `LeanListener`. Errors produce the same
  * gRPC statuses as with grpc-js.
  */
 import { status as statusCodes } from '@grpc/grpc-js';
@@ -33,8 +33,8 @@ const responseHeaders = [
 ] as const;
 
 /**
- * `send` applies backpressure once this many replies are queued, as grpc-js does, and they also
- * exceed `queuedBytesMax`.
+ * `send` applies backpressure when at least this many replies are queued (the same number as in
+ * grpc-js) and their total size exceeds `queuedBytesMax`.
  */
 const queuedRepliesMax = 16;
 const queuedBytesMax = 32 * KiB;
@@ -46,8 +46,10 @@ const batchesPerTick = 256;
 
 export interface PipelineStreamOptions {
   readonly stream: ServerStream;
+  /** The limits and services that all RPCs share. */
   readonly terms: RpcEnvironment;
   readonly budget: RequestBudget;
+  /** Returns the caller's current permissions, or undefined if the caller is unrestricted. */
   readonly access: () => UserPermissions | undefined;
   /** Called once when the call ends, with the name of its gRPC status. */
   readonly recordStatus: (code: string) => void;
@@ -143,6 +145,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
     }
   }
 
+  /** Returns bytes to the flow-control window until at most `bytes` remain withheld. */
   private releaseWindowDownTo(bytes: number): void {
     if (this.heldBytes <= bytes) return;
     this.options.stream.consumed(this.heldBytes - bytes);

@@ -16,7 +16,8 @@ const runningMax = 256;
 /** The concurrency limit for a new connection, whose reply sizes are not known yet. */
 const initialRunningMax = 32;
 /**
- * Calls with small replies keep starting until the unread bytes reach this multiple of the limit.
+ * Calls with small replies may start until the unread bytes reach this multiple of
+ * `unreadBytesMax`.
  */
 const smallReplyFactor = 4;
 /** The weight of the latest reply in the exponential moving average of reply sizes. */
@@ -79,6 +80,7 @@ export class ReplyBudget {
 
 /** A call whose start is delayed until the connection has capacity for its reply. */
 export interface ThrottledCall {
+  /** True if the call returns values, so that its reply may be large. */
   readonly mayBeLarge: boolean;
   run(): void;
 }
@@ -92,6 +94,7 @@ export interface ClientConnection {
 }
 
 export class ReplyFlow {
+  /** The limits and services that all RPCs share. */
   readonly terms: RpcEnvironment;
   /**
    * True if the connection carries requests forwarded by another node. Such a connection is never

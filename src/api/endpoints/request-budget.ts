@@ -11,8 +11,8 @@ import { KvError } from '../../errors.js';
 import type { RpcEnvironment } from '../../router/unary.js';
 
 /**
- * The limit on concurrent unauthenticated calls. It leaves about half of the health watchers for
- * authenticated callers.
+ * The limit on concurrent unauthenticated calls. It is about half the limit on health Watch
+ * streams, so that the rest remain available to authenticated callers.
  */
 export const anonymousCallsMax = 512;
 /**
@@ -23,12 +23,14 @@ export const stalledAfterMs = 1000;
 /** Requests up to this size are not counted, because the call object itself uses more memory. */
 export const uncountedBytesMax = KiB;
 /**
- * How long a deferred rejection waits for the end of its request. The next constant limits how many
- * may wait at once.
+ * The maximum time for which an error reply is held back while the rest of the rejected request
+ * arrives.
  */
 export const rejectionDelayMsMax = 1000;
+/** The maximum number of error replies that may be held back at once. */
 const deferredRejectionsMax = 1024;
 
+/** A call that the request budget can abort to free memory. */
 export interface Evictable {
   /** Fails the call and frees its memory. The budget has already released the call's share. */
   evict(error: KvError): void;
@@ -130,7 +132,7 @@ function overloadedError(message: string): KvError {
 
 /**
  * Converts an eviction error to outcome `unknown`, because earlier batches of the evicted Pipeline
- * may still be applied.
+ * stream may still be applied.
  */
 export function asPipelineError({ message }: KvError): KvError {
   return new KvError(message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });

@@ -111,6 +111,7 @@ export interface CallHead {
   readonly encoding: string | undefined;
   /** True if the request has the header that marks it as forwarded by another node. */
   readonly forwarded: boolean;
+  /** The caller's permissions, or undefined if the caller is unrestricted. */
   readonly access: UserPermissions | undefined;
   /**
    * Authorizes the caller again, because the body may arrive long after the headers. Throws KvError
@@ -126,12 +127,14 @@ const pathsWithValues: ReadonlySet<string> = new Set(
 
 export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Evictable {
   deadlineMs = 0;
+  /** The call's position in the `Deadlines.waiters` array. */
   waiterIndex = 0;
   forwarded = false;
   access: UserPermissions | undefined;
   private reauthorize: CallHead['reauthorize'];
   ended = false;
   mayHaveApplied = false;
+  /** True if the call returns values, so that its reply may be large. */
   mayBeLarge = false;
   /** The complete request message, once it has been received. */
   private request: Uint8Array | undefined;
@@ -147,7 +150,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   private readonly method: UnaryMethod;
   private readonly responder: UnaryResponder;
 
-  /** `flow` is the reply flow control of the call's connection. */
+  /** The `flow` parameter applies backpressure to the replies on the call's connection. */
   constructor(
     flow: ReplyFlow,
     budget: RequestBudget,
@@ -237,7 +240,10 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
     this.flow.begin(this);
   }
 
-  /** Invokes the handler. ReplyFlow calls this once the connection has capacity for the reply. */
+  /**
+   * Invokes the handler. `ReplyFlowControl` calls this once the connection has capacity for the
+   * reply.
+   */
   run(): void {
     if (this.request === undefined) return;
     this.method(this.request, this, (error, reply) => {
@@ -281,8 +287,8 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   }
 
   /**
-   * Ends the call and releases its resources. Returns false if it had already ended. `estimateReplyBytes`
-   * is the size of its reply, if any.
+   * Ends the call and releases its resources. Returns false if the call had already ended.
+   * `replyBytes` is the size of its reply, if any.
    */
   private markEnded(replyBytes?: number): boolean {
     if (this.ended) return false;

@@ -39,7 +39,7 @@ export class Slab {
   private used = 0;
   private from = 0;
   private full: Buffer[] = [];
-  /** The number of bytes allocated since the last `take`. */
+  /** The number of bytes allocated since the last `takeBatch`. */
   bytes = 0;
 
   /**
@@ -95,7 +95,8 @@ export class FrameSender {
 
   constructor(options: FrameSenderOptions) {
     this.options = options;
-    // Flush through the connection, which may be waiting for the socket to drain before it closes.
+    // Flush via the connection's callback, because a closing connection may be waiting for this
+    // drain event.
     options.socket.on('drain', options.flushSoon);
   }
 

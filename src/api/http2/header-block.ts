@@ -6,7 +6,9 @@ import type { Http2Limits } from './limits.js';
 export interface PendingHeaderBlock {
   readonly streamId: number;
   readonly endStream: boolean;
+  /** The payloads of the frames received so far. */
   readonly parts: Buffer[];
+  /** The total size of `parts`. */
   bytes: number;
 }
 

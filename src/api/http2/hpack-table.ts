@@ -66,7 +66,7 @@ export function fieldBytes(field: HeaderField): number {
 
 /** The HPACK dynamic table, a size-limited FIFO of header fields that is indexed newest first. */
 export class DynamicTable {
-  /** The entries, oldest first. Those before index `first` have been evicted. */
+  /** The entries, oldest first. Those before `oldestIndex` have been evicted. */
   private entries: HeaderField[] = [];
   private first = 0;
   private usedBytes = 0;

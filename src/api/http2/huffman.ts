@@ -21,13 +21,13 @@ const none = -1;
 
 interface Tables {
   /**
-   * The next state, indexed by `state * 16 + nibble`. It is `none` if the input contains EOS, which
-   * is an error.
+   * The next state, indexed by `state * 16 + nibble`. It is `noEntry` if the input contains the
+   * end-of-string symbol, which is an error.
    */
   readonly next: Int16Array;
   /**
-   * The byte completed by this nibble, or `none`. A nibble completes at most one byte, because the
-   * shortest code has five bits.
+   * The byte completed by this nibble, or `noEntry`. A nibble completes at most one byte, because
+   * the shortest code has five bits.
    */
   readonly emits: Int16Array;
   /**

@@ -57,7 +57,7 @@ export const defaultHttp2Limits: Http2Limits = {
   headerBlockBytesMax: 128 * 1024,
   continuationsMax: 16,
   controlFramesMax: 1000,
-  // These are close to nghttp2's limits. A client may cancel all its streams at once, but not
+  // These rates are close to nghttp2's limits. A client may cancel all its streams at once, but not
   // repeatedly.
   resets: { burst: 1024, perSecond: 33 },
   idleFrames: { burst: 1000, perSecond: 100 },

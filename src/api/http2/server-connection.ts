@@ -122,8 +122,8 @@ export class ServerConnection implements StreamOwner {
         if (!stream.remoteEnded) this.rememberReset(stream.id);
         this.close(stream);
         stream.consumer?.onSent?.();
-        // Release the consumer now, because old hash tables of the `streams` map keep the stream
-        // alive until a full garbage collection.
+        // Drop the consumer now: V8 may keep a deleted Map entry, and so this stream, alive until a
+        // full garbage collection.
         stream.consumer = undefined;
       },
       onOverflow: (what) => {
@@ -184,7 +184,7 @@ export class ServerConnection implements StreamOwner {
     return this.sender.flushedBytes;
   }
 
-  // The following methods implement StreamPort.
+  // The following methods implement StreamOwner.
 
   sendSoon(stream: ServerStream): void {
     this.sender.add(stream);
@@ -364,7 +364,7 @@ export class ServerConnection implements StreamOwner {
       stream.expectedBytes = head.contentLength;
       this.streams.set(streamId, stream);
       const consumer = onStream(stream, head);
-      // The callback may have queued one control frame too many, which closes the connection.
+      // `onStream` may have overflowed the control frame queue, which closes the connection.
       if (this.ended) consumer.onAborted(ErrorCode.CANCEL);
       // The callback may have reset the stream synchronously.
       if (stream.closed) return;
@@ -479,8 +479,8 @@ export class ServerConnection implements StreamOwner {
     }
     if (this.sawSettings) this.countIdleFrame();
     this.sawSettings = true;
-    // Only the window size matters: this server uses no dynamic table, and never exceeds the
-    // smallest allowed frame size limit.
+    // Only the window size matters. Responses never use the HPACK dynamic table, and their frames
+    // are small enough for every peer.
     const streamWindow = readSettings(payload).initialWindowSize ?? this.peerStreamWindow;
     const change = streamWindow - this.peerStreamWindow;
     this.peerStreamWindow = streamWindow;

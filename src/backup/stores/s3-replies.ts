@@ -1,4 +1,7 @@
-/** Parses S3 replies: pages of an object listing, and errors, to which it adds remedies. */
+/**
+ * Parses S3 replies, both object listings and errors, and adds troubleshooting hints to error
+ * messages.
+ */
 import { messageOf } from '../../errors.js';
 
 export interface S3Reply {
@@ -81,7 +84,8 @@ export function createServiceFailure(reply: S3Reply): S3Failure {
   const { status, headers } = reply;
   const [xml, code] = [reply.body.toString(), parseErrorCode(reply)];
   const region = headers.get('x-amz-bucket-region') ?? readText(xml, 'Region');
-  // The region alone does not prove a wrong region, because S3 includes it in other replies too.
+  // A region in the reply does not prove that the configured region is wrong, because S3 includes
+  // it in other replies too.
   const isWrongRegion = (status >= 300 && status < 400) || code === 'AuthorizationHeaderMalformed';
   const remedy = isWrongRegion
     ? `set AWS_REGION to ${region ?? 'the region of the bucket'}`

@@ -16,8 +16,8 @@ import type { BackupStore } from './store.js';
 /** How long a request is retried after its first failure. */
 const retryMsMax = 5 * 60_000;
 /**
- * A shorter retry limit, used before the service has ever replied, and for cleanup after a request
- * has been abandoned.
+ * A shorter retry period. It applies until the service has replied once, and to the cleanup after
+ * another request has run out of retries.
  */
 const shortRetryMsMax = 10_000;
 const [firstBackoffMs, backoffMsMax] = [100, 15_000];

@@ -1,5 +1,5 @@
 /**
- * Implements the ClusterCalls interface for `quorate backup create`, with a real client and real
+ * Implements the ClusterAccess interface for `quorate backup create`, with a real client and real
  * timers.
  */
 import { setTimeout as sleep } from 'node:timers/promises';

@@ -10,8 +10,11 @@ import { barOptions, openRepository, summarizeBackup } from './repository-comman
 import { writeBackup, type WrittenBackup } from '../../backup/write-backup.js';
 
 export interface CreateFlags extends ClientFlags {
+  /** The name of the base backup for an incremental backup, or 'latest'. */
   readonly since?: string;
+  /** The limit on bytes read per second, such as '20MiB'. */
   readonly rate?: string;
+  /** If true, each shard is snapshotted independently, not at one common point in time. */
   readonly perShard?: boolean;
   readonly metricsFile?: string;
 }
@@ -54,9 +57,9 @@ export async function runCreate(path: string, flags: CreateFlags): Promise<void>
 }
 
 /**
- * Turns SIGINT and SIGTERM into an abort, so that the backup deletes its marker and closes its
- * snapshots. The process then terminates with that signal, as its parent expects. A second signal
- * terminates it immediately.
+ * Turns SIGINT and SIGTERM into an abort, so that the backup deletes its in-progress marker file
+ * and closes its snapshots. The process then terminates with that signal, as its parent expects. A
+ * second signal terminates it immediately.
  */
 async function withAbortOnSignal<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
   const controller = new AbortController();

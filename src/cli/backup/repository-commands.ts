@@ -30,8 +30,8 @@ export async function openRepository(path: string): Promise<BackupRepository> {
     const { S3Store } = await import('../../backup/stores/s3-store.js');
     return new BackupRepository(new S3Store(path, process.env));
   }
-  // An unset shell variable gives an empty path, and tools that normalize paths turn s3:// into
-  // s3:/.
+  // Reject two likely mistakes: an empty path from an unset shell variable, and a URL, including
+  // s3:// that a tool has normalized to s3:/.
   if (path === '' || /^([a-z][a-z0-9+.-]*:\/\/|s3:)/i.test(path))
     throw new UsageError(
       `'${path}' is neither a directory nor s3://BUCKET/PATH: for an S3-compatible service, use s3:// ` +
@@ -77,12 +77,17 @@ export async function runList(path: string, { output }: OutputFlag): Promise<voi
 }
 
 interface BackupSummary {
+  /** The backup's name. */
   readonly backup: string;
+  /** The backup's timestamp in ISO 8601 format. */
   readonly taken: string;
   readonly clusterId: string;
+  /** True if all shards were snapshotted at the same point in time. */
   readonly isConsistent: boolean;
   readonly keys: number;
+  /** The uncompressed size of the keys and values. */
   readonly bytes: number;
+  /** The size of the backup's compressed data files. */
   readonly fileBytes: number;
 }
 

@@ -24,8 +24,8 @@ import { barOptions, openRepository, summarizeBackup } from './repository-comman
 import { createCluster, restoreBackup } from '../../backup/restore.js';
 
 /**
- * The timeout for all nodes to enforce permissions. A change normally reaches each node within 2 s,
- * and a failed node is marked as down.
+ * How long to wait until all nodes enforce permissions. Normally each node learns of the change
+ * within 2 s, or has failed and is soon marked as down.
  */
 const enforcementTimeoutMs = 60_000;
 const pollIntervalMs = 100;

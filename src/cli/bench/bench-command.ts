@@ -29,16 +29,21 @@ interface BenchFlags extends ClientFlags {
   readonly workload: string;
   readonly records?: string;
   readonly operations?: string;
+  /** How long the run phase lasts, such as '5m'. */
   readonly time?: string;
   readonly clients: string;
   readonly valueBytes: string;
+  /** The key distribution: zipfian, uniform or latest. */
   readonly keys?: string;
+  /** The read consistency level. */
   readonly level: string;
   readonly maxStaleness?: string;
+  /** The number of operations to start per second. */
   readonly rate?: string;
   readonly batching: boolean;
   readonly prefix: string;
   readonly phases: string;
+  /** If true, the benchmark's records are deleted at the end. */
   readonly clean?: boolean;
 }
 

@@ -30,6 +30,7 @@ export interface BenchOptions {
   readonly records: number | undefined;
   readonly valueBytes: number;
   readonly reads: ReadOptions;
+  /** The prefix of all benchmark keys. */
   readonly prefix: string;
   readonly phases: ReadonlySet<Phase>;
   readonly driverOptions: Omit<DriverOptions, 'stop'>;
@@ -125,8 +126,8 @@ class Bench {
   }
 
   private async load(count: number, loaded: LoadedState): Promise<PhaseStats> {
-    // The marker is written before the first record, so that after an interruption the next run
-    // recognizes the records as its own.
+    // The marker key, which claims the prefix for the benchmark, is written first. After an
+    // interruption, the next run can then tell that the records are benchmark data.
     await this.records.writeMarker(loaded);
     const loading = new InsertGenerator(this.createTarget(this.options.valueBytes));
     const { driverOptions } = this.options;

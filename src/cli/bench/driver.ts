@@ -45,6 +45,7 @@ export interface FailureCount {
 }
 
 export interface DriverStats {
+  /** The statistics for each kind of operation. */
   readonly kinds: ReadonlyMap<OperationKind, OperationStats>;
   /** The failures, grouped by error code. */
   readonly failures: ReadonlyMap<string, FailureCount>;
@@ -58,6 +59,7 @@ export interface DriverStats {
    * ended.
    */
   readonly notStarted: number;
+  /** The duration of the phase. */
   readonly seconds: number;
   readonly interrupted: boolean;
 }
@@ -71,8 +73,10 @@ function newHistogram(): Histogram {
 }
 
 export class LoadDriver {
+  /** The statistics for each kind of operation. */
   readonly kinds = new Map<OperationKind, OperationStats>();
   readonly failures = new Map<string, FailureCount>();
+  /** The delays between the scheduled and actual starts of operations, in microseconds. */
   readonly lateUs = newHistogram();
   /** The number of finished operations, including failed ones. */
   finishedCount = 0;

@@ -20,6 +20,7 @@ const markerSchema = z.object({
 export type LoadedState = Omit<z.infer<typeof markerSchema>, 'benchmark'>;
 
 export class BenchRecords {
+  /** The prefix of all benchmark keys. */
   readonly prefix: Uint8Array;
   private readonly client: QuorateClient;
   private readonly prefixText: string;
@@ -36,8 +37,8 @@ export class BenchRecords {
     Buffer.from(`${this.prefixText}user${String(record).padStart(digits, '0')}`, 'utf8');
 
   /**
-   * Returns what the marker says is loaded, or undefined if the prefix is empty. Throws if the
-   * prefix holds other data.
+   * Reads from the benchmark's marker key how many records are loaded. Returns undefined if no key
+   * has the prefix, and throws if the prefix holds other data.
    */
   async readMarker(): Promise<LoadedState | undefined> {
     const { kv } = await this.client.get({ key: this.marker });

@@ -14,7 +14,7 @@ const head = ['operation', 'count', '/s', 'p50 ms', 'p95 ms', 'p99 ms', 'p99.9 m
 const formatMs = (us: number): string => (us / 1000).toFixed(us < 100_000 ? 2 : 0);
 
 function computePercentiles(histogram: Histogram): readonly number[] {
-  // An empty histogram would report its bounds.
+  // An empty histogram has no meaningful percentiles.
   if (histogram.totalCount === 0) return [];
   const max = histogram.maxValue;
   // A percentile is the upper bound of its histogram bucket, so it is capped at the observed

@@ -14,6 +14,7 @@ export type Distribution = 'zipfian' | 'uniform' | 'latest';
 export interface Workload {
   /** The percentage of each kind of operation. The percentages add up to 100. */
   readonly shares: readonly (readonly [OperationKind, number])[];
+  /** The distribution from which the accessed keys are drawn. */
   readonly keys: Distribution;
 }
 
@@ -77,6 +78,7 @@ export interface BenchTarget {
 }
 
 export interface ReadOptions {
+  /** The read consistency level, a ReadLevel value. */
   readonly level: number;
   readonly maxStalenessMs: number;
 }

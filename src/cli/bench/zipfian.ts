@@ -15,7 +15,9 @@ export const theta = 0.99;
  * are comparable.
  */
 const scrambledItems = 1e10;
-/** The number of terms that `zeta` adds exactly. It approximates the rest to within 1e-14. */
+/**
+ * The number of terms that `computeZeta` adds exactly. It approximates the rest to within 1e-14.
+ */
 const exactTerms = 1000;
 
 /**
@@ -38,6 +40,7 @@ export class Zipfian {
   private readonly random: () => number;
   private items = 0;
   private zetaItems = 0;
+  /** The constant η of Gray's algorithm, precomputed for the current number of items. */
   private eta = 0;
 
   /** `random` must return numbers in [0, 1). */

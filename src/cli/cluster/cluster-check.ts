@@ -18,8 +18,8 @@ import { ExitCode, formatBytes, formatCount, printJson } from '../output.js';
 import { paint } from '../terminal.js';
 
 /**
- * The number of groups that are hashed concurrently. Each costs every replica a full pass over its
- * data.
+ * The number of groups that are hashed concurrently. Hashing makes every replica of a group read
+ * all its data.
  */
 const concurrentGroupsMax = 4;
 const pollMs = 50;
@@ -50,7 +50,7 @@ interface GroupResult {
 }
 
 export interface CheckFlags extends ClientFlags {
-  /** The duration for which a replica may make no progress. */
+  /** The value of `--within`: how long to wait for a replica that makes no progress. */
   readonly within: string;
 }
 
@@ -77,8 +77,7 @@ export async function runClusterCheck(
 }
 
 /**
- * Runs the check and shows its progress, but only on a terminal, because it would clutter a pipe or
- * a log.
+ * Runs the check. Progress is shown only on a terminal, because it would clutter a pipe or a log.
  */
 async function withProgress(check: ReplicaCheck): Promise<readonly GroupResult[]> {
   if (!process.stderr.isTTY) return check.checkAllGroups();
@@ -93,8 +92,8 @@ async function withProgress(check: ReplicaCheck): Promise<readonly GroupResult[]
 }
 
 /**
- * Lists running replica replacements as problems, because the replica that is being replaced still
- * counts for its node.
+ * Reports each running replica replacement as a problem, because the old replica still counts as a
+ * member until the replacement ends.
  */
 function listRunningReplacements({ topology }: Overview): readonly string[] {
   return topology.operations
@@ -122,7 +121,8 @@ export class ReplicaCheck {
   private hashedBytes = 0;
 
   /**
-   * `withinMs` limits only the time during which a replica neither applies entries nor hashes data.
+   * `withinMs` limits only the time during which a replica neither applies entries nor hashes
+   * data.
    */
   constructor(
     client: ReplicaCheck['client'],

@@ -33,6 +33,7 @@ interface InitFlags extends ClientFlags {
 }
 
 interface ChangeFlags extends ClientFlags {
+  /** The cluster map version that the change requires, or '0' for any. */
   readonly ifVersion: string;
 }
 

@@ -30,11 +30,9 @@ export interface GroupOverview {
   readonly id: number;
   /** The display name, such as 'shard 3' or 'metadata'. */
   readonly name: string;
-  /**
-   * The nodes that the topology assigns a replica to. `replication` is the desired number of
-   * replicas.
-   */
+  /** The nodes that should hold a replica according to the topology. */
   readonly nodes: readonly number[];
+  /** The desired number of replicas. */
   readonly replication: number;
   /** The leader's node and status, or undefined if no node claims leadership. */
   readonly leader: { readonly node: number; readonly status: GroupStatusMessage } | undefined;

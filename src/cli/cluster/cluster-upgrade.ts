@@ -1,6 +1,6 @@
 /**
- * Implements `quorate cluster upgrade`, which raises the cluster level once every node runs a
- * version that supports it.
+ * Implements `quorate cluster upgrade`, which raises the cluster level (the feature version that
+ * all nodes use) once every node's software supports the new level.
  */
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
@@ -16,14 +16,15 @@ export interface UpgradeFlags extends ClientFlags {
 interface NodeReadiness {
   readonly node: number;
   readonly version: string | null;
+  /** The highest feature level that the node supports, or null if it did not reply. */
   readonly level: number | null;
   /** The reason why this node blocks the upgrade, or '' if it does not. */
   readonly problem: string;
 }
 
 /**
- * Raises the cluster level. Rejects with Unhealthy if nodes block the upgrade. The metadata leader
- * repeats this check.
+ * Raises the cluster's feature level. Rejects with Unhealthy if a node is unreachable or too old.
+ * The leader of the metadata group checks the nodes again.
  */
 export async function runUpgrade(client: QuorateClient, flags: UpgradeFlags): Promise<void> {
   const { topology, nodes } = await readOverview(client);

@@ -12,8 +12,9 @@ import type { IssuedIds } from '../../../proto/issued-ids.js';
 const pollMs = 500;
 
 /**
- * Submits a metadata command, prints the result, and returns the ids that it issued. A non-zero
- * `ifVersion` makes the command conditional on that map version.
+ * Submits a command to the metadata group, prints the result, and returns the ids of whatever it
+ * created, such as shards or migrations. With a non-zero `ifVersion`, the command applies only if
+ * the cluster map has that version.
  */
 export async function submitChange(
   client: QuorateClient,
@@ -28,8 +29,8 @@ export async function submitChange(
     return ids;
   }
   const given = Object.entries(ids).map(([name, id]) => `, ${name} ${formatIds(id)}`);
-  // An unchanged map with an operation id means that this is a retry of a command whose first reply
-  // was lost.
+  // If nothing changed but an operation id is returned, an earlier attempt of this command started
+  // the operation, and its reply was lost.
   const unchangedText = ids.operation === undefined ? 'nothing to change' : 'ok, started before';
   console.log(`${changed ? 'ok' : unchangedText}, map version ${version}${given.join('')}`);
   return ids;

@@ -34,8 +34,8 @@ interface PartItem {
 const scanCommands = { hash: 'HSCAN', set: 'SSCAN', zset: 'ZSCAN' } as const;
 const lineEnd = '\r\n';
 /**
- * The largest collection that is dumped as one line. Each element takes at least one byte, so one
- * RESTORE can write it.
+ * The size of the largest collection that is dumped as one line. Each element takes at least one
+ * byte, so such a collection has few enough elements for a single RESTORE command.
  */
 const singleLineBytesMax = 5000;
 

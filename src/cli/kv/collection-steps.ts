@@ -34,11 +34,14 @@ export function estimateNextPageLength(page: readonly Buffer[]): number {
   return Math.min(pageLengthMax, Math.max(1, Math.floor(pageBytes / average)));
 }
 
-/** The maximum number of bytes in one step, unless a single pair of arguments is larger. */
+/**
+ * The maximum number of bytes that one command appends to a collection, unless a single pair of
+ * arguments is larger.
+ */
 export const stepBytesMax = 2 ** 20;
 /**
- * The maximum number of arguments in one step. It is even, because hashes and sorted sets take
- * pairs.
+ * The maximum number of arguments that one command appends to a collection. It is even, because
+ * hashes and sorted sets take pairs.
  */
 export const stepArgsMax = 4000;
 
@@ -62,8 +65,8 @@ export function sumByteLengths(strings: readonly Buffer[]): number {
 
 /**
  * Returns the deterministic name of a key's temporary copy. RENAME needs both keys in the same
- * slot, so the name starts with the key, which keeps it in the same prefix pin, and ends with a
- * hash tag that maps to the key's hash slot.
+ * slot. The name therefore ends with a hash tag that maps to the key's hash slot. It also starts
+ * with the key, in case a prefix of the key is pinned to a slot of its own.
  */
 export function deriveTemporaryKey(key: Uint8Array): Buffer {
   const slot = slotOf(key);
@@ -77,8 +80,8 @@ export function deriveTemporaryKey(key: Uint8Array): Buffer {
 
 /**
  * Builds the commands that append elements, as LRANGE or a scan returned them, to the temporary
- * key. `offset` counts the strings appended so far. If it is not 0, the first reply must be 1;
- * otherwise the temporary key has expired.
+ * key. `offset` counts the strings appended so far. If `offset` is not 0, the first command is
+ * EXISTS, and a reply of 0 means that the temporary key has expired.
  */
 export function buildAppendCommands(
   temporaryKey: Buffer,

@@ -3,7 +3,10 @@ import type { QuorateClient, SessionToken } from '../../client/index.js';
 import { detailToError } from '../../wire/status.js';
 
 export interface DeletePrefixOptions {
-  /** A session token that is advanced past every deletion. */
+  /**
+   * A session token that is updated by every deletion, so that later reads with it see the
+   * deletions.
+   */
   readonly token?: SessionToken;
   /** Called after each batch with the number of keys deleted so far, also if a part of the batch failed. */
   readonly onProgress: (deleted: number) => void;

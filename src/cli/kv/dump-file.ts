@@ -17,7 +17,8 @@ export class DumpFile {
 
   constructor(path: string) {
     const stats = statSync(path, { throwIfNoEntry: false });
-    // A descriptor's path leads to a regular file when it is redirected, and the shell keeps that file open.
+    // Paths such as /dev/stdout count as streams even when they are redirected to a regular file.
+    // The shell keeps that file open, so it must not be replaced.
     const isStream = stats?.isFile() === false || /^\/(dev\/(std|fd\/)|proc\/\w+\/fd\/)/.test(path);
     this.isResumable = !isStream;
     // Renaming onto a symbolic link would replace the link, and not its target.
@@ -41,7 +42,8 @@ export class DumpFile {
       return await open(this.partialPath, flags, mode);
     } catch (error) {
       const isReadOnly = readOnlyCodes.has((error as NodeJS.ErrnoException).code ?? '');
-      // An existing FILE.partial would take precedence over FILE in a later `--resume`.
+      // Do not fall back to writing FILE in place if FILE.partial exists, because a later
+      // `--resume` would continue FILE.partial instead.
       if (!isReadOnly || mode === undefined || existsSync(this.partialPath)) throw error;
       this.partialPath = this.path;
       return open(this.path, flags);

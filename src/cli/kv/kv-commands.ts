@@ -29,6 +29,7 @@ const intMax = Number.MAX_SAFE_INTEGER;
 
 interface TokenFlags extends ClientFlags {
   readonly sessionToken?: string;
+  /** An alias of `sessionToken`. */
   readonly token?: string;
 }
 
@@ -41,22 +42,27 @@ interface PutFlags extends TokenFlags {
   readonly ttl?: string;
   readonly ifAbsent?: boolean;
   readonly ifRevision?: string;
+  /** If true, the key's previous value is printed. */
   readonly previous?: boolean;
   readonly file?: string;
 }
 
 interface DeleteFlags extends TokenFlags {
+  /** If set, all keys with this prefix are deleted. */
   readonly prefix?: string;
   readonly ifRevision?: string;
+  /** If true, the deleted value is printed. */
   readonly previous?: boolean;
 }
 
 interface ReadFlags extends TokenFlags {
+  /** The read consistency level, such as 'linearizable' or 'stale'. */
   readonly level?: string;
   readonly maxStaleness?: string;
 }
 
 interface GetFlags extends ReadFlags {
+  /** If true, only the value's bytes are printed, without a newline. */
   readonly raw?: boolean;
 }
 
@@ -183,6 +189,7 @@ function parseOptionalRevision(text: string | undefined): number | null {
 }
 
 interface WriteResult {
+  /** False if the write's condition, such as --if-revision, was not met. */
   readonly applied: boolean;
   readonly revision: number;
   readonly previous?: KeyValueMessage | null | undefined;
@@ -242,7 +249,7 @@ function runDeleteKey(key: string, flags: DeleteFlags): Promise<void> {
 }
 
 async function runDeletePrefix(prefix: string, flags: DeleteFlags): Promise<void> {
-  // An unset shell variable expands to an empty prefix.
+  // An empty prefix is probably a mistake, such as an unset shell variable.
   if (prefix === '') throw new UsageError('--prefix must not be empty: it would delete every key');
   if (flags.ifRevision !== undefined || flags.previous === true)
     throw new UsageError('--if-revision and --previous apply to a single key, not to --prefix');

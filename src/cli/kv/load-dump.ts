@@ -42,8 +42,8 @@ const batchesInFlight = 4;
 const newline = 0x0a;
 const tailBytes = 64 * 1024;
 /**
- * These paths select standard output, which is not reopened: that would fail for a socket or
- * another user's pipe, and would truncate a redirected file.
+ * File names that mean standard output. They are not opened as files, because that would fail for a
+ * socket or another user's pipe, and would truncate a redirected file.
  */
 const stdoutNames = new Set(['-', '/dev/stdout', '/dev/fd/1', '/proc/self/fd/1']);
 
@@ -349,11 +349,13 @@ async function readItems(
 }
 
 interface LoadFlags extends ClientFlags {
+  /** The key after whose line the load starts. */
   readonly after?: string;
 }
 
 interface DumpFlags extends ClientFlags {
   readonly prefix: string;
+  /** The key after which the dump starts. */
   readonly after?: string;
   readonly resume?: boolean;
 }

@@ -60,7 +60,8 @@ export async function runDemo(options: DemoOptions): Promise<void> {
       console.log('\nstopping');
     }
   } finally {
-    // After Ctrl-C, the unfinished steps fail when the cluster stops. That error is of no interest.
+    // After Ctrl-C, the unfinished demo steps fail when the cluster stops. That error is expected,
+    // so it is ignored.
     steps.catch(() => undefined);
     client.close();
     await cluster.stop();

@@ -31,9 +31,12 @@ const diskReserveBytes = 256 * 2 ** 20;
 interface DevFlags {
   readonly nodes: string;
   readonly shards: string;
+  /** The directory for the nodes' data. */
   readonly data: string;
   readonly port: string;
+  /** If true, TLS and access control are enabled. */
   readonly secure?: boolean;
+  /** If true, fault injection requests are read from standard input. */
   readonly faults?: boolean;
 }
 
@@ -75,7 +78,7 @@ async function runDev(flags: DevFlags): Promise<void> {
     flags: { 'redis-flush': 'true', ...(certificates && { tls: certificates.node }) },
     ...(network && { network }),
   }).catch((error: unknown) => {
-    // Ctrl-C also reaches the nodes, so their exit is not the cause.
+    // Ctrl-C also stops the node processes, so report the interruption instead of their exit.
     if (isInterrupted) throw new Error('interrupted before the cluster was ready');
     const { bavail, bsize } = statfsSync(directory);
     const hint = formatConnectionHint(error, { directory, freeBytes: bavail * bsize });
@@ -97,14 +100,18 @@ async function runDev(flags: DevFlags): Promise<void> {
   }
 }
 
-/** Upgrades old data, enables access control on a secure cluster, and prints how to connect. */
+/**
+ * Raises the cluster's feature level if its data is from an older version, enables access control
+ * with --secure, and prints how to connect.
+ */
 async function finishSetup(
   cluster: LocalCluster,
   certificates: LocalCertificates | undefined,
   print: (line: string) => void,
 ): Promise<void> {
   await cluster.upgrade().catch((error: unknown) => {
-    // The upgrade fails if a manually added node is down. The cluster still works at its old level.
+    // The upgrade fails if a manually added node is down. The cluster still works at its old
+    // feature level.
     print(`the cluster was not upgraded: ${messageOf(error)}`);
   });
   const token = certificates && (await enableAccessControl(cluster, certificates));
@@ -117,7 +124,10 @@ async function finishSetup(
   print('serving until Ctrl-C');
 }
 
-/** One address can serve only one node, so the variables of `quorate server` apply to node 1. */
+/**
+ * Reads the Redis listen addresses from the environment variables of `quorate server`. They apply
+ * only to node 1, because nodes cannot share an address.
+ */
 function readRedisAddresses(
   environment: NodeJS.ProcessEnv,
 ): NonNullable<LocalClusterOptions['firstRedis']> {

@@ -1,8 +1,8 @@
 /**
- * The protocol of `quorate dev --faults`, which offers `quorate/testing` to other languages. Each line
- * of input is a JSON request. Requests run one at a time, and each gets exactly one JSON line in reply:
- *
- *     {"id":7,"verb":"leaderOf","key":"a"}   ->   {"id":7,"ok":true,"node":2}
+ * The protocol of `quorate dev --faults`, which lets tests in other languages inject the faults of
+ * `quorate/testing`. Each line of input is a JSON request. Requests run one at a time, and each
+ * gets exactly one JSON line in reply. For example, {"id":7,"verb":"leaderOf","key":"a"} is
+ * answered with {"id":7,"ok":true,"node":2}.
  */
 import type { Readable } from 'node:stream';
 import { z } from 'zod';
@@ -33,7 +33,10 @@ const requestSchema = z.discriminatedUnion('verb', [
 
 type FaultRequest = z.infer<typeof requestSchema>;
 
-/** Announces the cluster, then answers requests until the input ends or the verb `close` arrives. */
+/**
+ * Prints a `ready` event with the cluster's addresses, then answers requests until the input ends
+ * or a `close` request arrives.
+ */
 export async function serveFaultRequests(
   cluster: TestCluster,
   input: Readable,
@@ -67,7 +70,7 @@ function parseLine(line: string): unknown {
   }
 }
 
-/** Returns the fields to add to the reply. */
+/** Executes a request on the test cluster, and returns the fields to add to the reply. */
 async function executeRequest(cluster: TestCluster, request: FaultRequest): Promise<object> {
   switch (request.verb) {
     case 'leaderOf':

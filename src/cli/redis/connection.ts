@@ -13,6 +13,7 @@ export interface ServerOptions extends Address {
   readonly username?: string;
   readonly password?: string;
   readonly database: number;
+  /** True if the connection uses TLS. */
   readonly isEncrypted: boolean;
   /** The trusted CAs and the client certificate. If absent, the system's CAs are trusted. */
   readonly tls?: ConnectionOptions;

@@ -6,6 +6,7 @@ import type { RedisConnection, Reply } from './connection.js';
 
 export type ValueType = 'string' | 'list' | 'hash' | 'set' | 'zset';
 
+/** The server-specific way to list keys and to read their types and expiry times. */
 export interface Dialect {
   /** Yields the server's keys page by page. A key may appear twice. */
   readonly keys: (
@@ -84,6 +85,7 @@ const olderRedis: Dialect = {
 interface LedisType {
   /** The type's name in the XSCAN command. */
   readonly name: string;
+  /** The command that checks whether a key of this type exists. */
   readonly exists: string;
   /** The command that returns the remaining time to live in seconds. */
   readonly ttl: string;

@@ -36,6 +36,7 @@ export interface ImportRequest extends ImportOptions {
 interface ImportResult {
   /** The result of the first copy pass. It is undefined with `--verify-only`. */
   readonly firstPass: PassStats | undefined;
+  /** The result of the final pass, which compares both servers. */
   readonly lastPass: PassStats;
 }
 
@@ -72,8 +73,8 @@ export async function runImport(request: ImportRequest): Promise<void> {
 }
 
 /**
- * Rejects `--delete` if the source has other databases. Quorate has only one, so its extra keys may
- * come from importing another.
+ * Rejects `--delete` if the source has keys in other Redis databases. Quorate has only one
+ * database, so the keys to delete may have been imported from those.
  */
 function checkDeletion({ databases }: SkippedData, { deletes, isPartial }: ImportRequest): void {
   if (!deletes || isPartial === true || databases.length === 0) return;
@@ -85,7 +86,8 @@ function checkDeletion({ databases }: SkippedData, { deletes, isPartial }: Impor
 }
 
 /**
- * Throws Unhealthy unless the import is complete, so that applications can switch over to Quorate.
+ * Throws Unhealthy unless the import is complete. Success tells the user that applications can
+ * switch over to Quorate.
  */
 function checkComplete(
   { problems }: PassStats,

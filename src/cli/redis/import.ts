@@ -30,9 +30,12 @@ export class KeySample {
 
 const examplesMax = 10;
 
+/** The results of one pass over all keys of an import. */
 export class PassStats {
+  /** The number of keys that already had the same value on both servers. */
   equal = 0;
   copied = 0;
+  /** The keys that are still missing in the target, or have another value there. */
   readonly different = new KeySample();
   /** The keys that exist only in the target. */
   readonly extra = new KeySample();
@@ -45,6 +48,7 @@ export class PassStats {
     group.add(key, message === kind ? '' : message);
   }
 
+  /** The number of keys that differ or could not be copied. */
   get problems(): number {
     return [this.different, ...this.rejected.values()].reduce((sum, { count }) => sum + count, 0);
   }
@@ -142,8 +146,8 @@ export class RedisImport {
   }
 
   /**
-   * Returns true if the value expires about now, in which case it may already be gone on only one
-   * side.
+   * Returns true if the value expires about now. It may then have expired on one server but not yet
+   * on the other.
    */
   private isAboutToExpire({ expiresAtMs }: RedisValue): boolean {
     return expiresAtMs !== 0 && expiresAtMs <= Date.now() + this.source.toleranceMs;

@@ -15,11 +15,15 @@ import { UsageError } from '../output.js';
 import type { ServerOptions } from './connection.js';
 
 interface ImportFlags extends ClientFlags {
+  /** The Redis address of the Quorate node to import into. */
   readonly to?: string;
+  /** A glob pattern that selects the keys to import. */
   readonly match?: string;
   readonly replace?: boolean;
+  /** If true, keys that exist only in Quorate are deleted. */
   readonly delete?: boolean;
   readonly verifyOnly?: boolean;
+  /** If true, the user accepts that other databases and Redis functions are not imported. */
   readonly partial?: boolean;
   readonly concurrency: string;
 }

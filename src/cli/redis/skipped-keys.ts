@@ -4,6 +4,7 @@ import { formatCount } from '../output.js';
 export interface SkippedData {
   /** The non-empty databases other than the imported one. */
   readonly databases: readonly { readonly database: number; readonly keys: number }[];
+  /** The number of Redis functions on the source. */
   readonly functions: number;
   /**
    * True if the source is a replica whose link to its primary was down, so that it may lack the

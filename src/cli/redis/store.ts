@@ -24,7 +24,7 @@ export interface RedisValue {
   /**
    * The value's content as latin1 strings, in the argument order of the command that writes it.
    * Sets, hashes and sorted sets are sorted by member, so equal values have equal arrays. It is
-   * undefined if the value is too large for one step and must be read in pages.
+   * undefined if the value is too large for one command and must be read in pages.
    */
   readonly strings: readonly string[] | undefined;
   /** The expiry in Unix milliseconds, or 0 if the key never expires. */
@@ -37,7 +37,9 @@ export interface RedisValue {
 export type Pages = AsyncIterable<readonly Buffer[]>;
 
 interface TypeCommands {
+  /** The command that returns a value's length, such as LLEN. */
   readonly length: string;
+  /** The command that reads a part of a value, such as LRANGE. */
   readonly read: string;
 }
 
@@ -63,6 +65,7 @@ const typeCommands: Readonly<Record<ValueType, TypeCommands>> = {
 const stringBytesMax = 4 * 2 ** 20;
 
 export class RedisStore {
+  /** The possible error of the expiry times that this server reports. */
   readonly toleranceMs: number;
   private readonly connection: RedisConnection;
   private readonly dialect: Dialect;

@@ -25,6 +25,7 @@ import { formatSlotRanges } from './slot-list.js';
 
 export interface RebalanceFlags extends ClientFlags {
   readonly weights?: string;
+  /** The percentage by which a shard may differ from its share of the slots. */
   readonly threshold: string;
   readonly dryRun?: boolean;
   readonly wait?: boolean;

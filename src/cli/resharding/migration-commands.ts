@@ -36,12 +36,15 @@ import { paint } from '../terminal.js';
 
 interface StartFlags extends ClientFlags {
   readonly slots: string;
+  /** The id of the target shard. */
   readonly to: string;
+  /** The id of the source shard. */
   readonly from?: string;
   readonly wait?: boolean;
 }
 
 interface ListFlags extends ClientFlags {
+  /** If true, older finished migrations are listed too. */
   readonly all?: boolean;
 }
 
@@ -252,8 +255,8 @@ function showMigration(migration: MigrationInfo, live: ExportFigures | undefined
 }
 
 /**
- * Formats the live statistics of a migration. The source shard's leader has collected them since it
- * became leader.
+ * Formats the live statistics of a migration as table rows. The statistics cover only the time
+ * since the source shard's current leader was elected.
  */
 function formatLiveRows(
   migration: MigrationInfo,

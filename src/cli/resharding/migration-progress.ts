@@ -32,11 +32,13 @@ export function isUnfinished({ state }: MigrationInfo): boolean {
 }
 
 export interface MigrationProgress {
-  /** The total number of slots. `moved` counts those that have been handed over. */
+  /** The total number of slots to migrate. */
   readonly slots: number;
+  /** The number of slots that have been handed over to the target shard. */
   readonly moved: number;
-  /** The number of keys in the moved slots. `bytes` is their size. */
+  /** The number of keys in the moved slots. */
   readonly keys: number;
+  /** The size of the data in the moved slots. */
   readonly bytes: number;
 }
 
@@ -147,7 +149,8 @@ class BarDisplay {
     this.bar ??= startProgressBar(progress.slots, barOptions, { rest: '' });
     this.bar.setTotal(progress.slots);
     this.bar.update(progress.moved, {
-      // The bar bypasses the patched console, so control characters are escaped here.
+      // The progress bar does not print through `console`, which escapes control characters, so
+      // they are escaped here.
       rest: escapeControls(formatDetails(migrations, progress, live)),
     });
   }

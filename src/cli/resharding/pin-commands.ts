@@ -90,8 +90,8 @@ function isPinnedTo(pin: PinInfo | undefined, shard: number): boolean {
 }
 
 /**
- * Polls until the pin satisfies `isDone`. Rejects with Unhealthy (exit code 3) if nothing in
- * progress can lead to that state.
+ * Polls until the pin in `slot` satisfies `isDone`. Rejects with Unhealthy (exit code 3) if the pin
+ * is stuck, for example because its migration has failed.
  */
 async function waitForPin(
   client: QuorateClient,
@@ -117,7 +117,8 @@ function describeStalledPin(
   if (pin === undefined) return 'the pin no longer exists: it was unpinned meanwhile';
   const { slot, state, shardId, hashSlot } = pin;
   const home = slots.find(({ first, last }) => hashSlot >= first && hashSlot <= last);
-  // The pin's shard is still moving keys into or out of the pin, so there is no problem yet.
+  // The shard is still moving keys between the hash slot and the pin's slot, so the pin is not
+  // stuck.
   if (state === 'pinning' || (state === 'unpinning' && shardId === home?.shardId)) return undefined;
   const pinMigrations = migrations.filter((each) => includesSlot(each, slot));
   if (pinMigrations.some(isUnfinished)) return undefined;
@@ -135,13 +136,15 @@ function includesSlot({ slots }: MigrationInfo, slot: number): boolean {
 }
 
 /**
- * A pin as the CLI displays it. `keys` and `bytes` come from its shard's leader, and are null if
- * that leader did not report them.
+ * A pin (a separate slot for a hot key or prefix) as the CLI displays it. `keys` and `bytes` come
+ * from its shard's leader, and are null if that leader did not report them.
  */
 export interface PinReport {
   readonly slot: number;
   readonly key: string;
+  /** True if `key` is a prefix, and all keys that start with it are pinned. */
   readonly prefix: boolean;
+  /** The slot that the keys would be in without the pin. */
   readonly hashSlot: number;
   readonly shard: number;
   readonly epoch: number;
@@ -207,7 +210,10 @@ export function printPins(pins: readonly PinReport[]): void {
   );
 }
 
-/** Returns the pin that a key belongs to, if any. */
+/**
+ * Returns the pin that covers a key, either exactly or by prefix, or undefined if the key is in its
+ * ordinary hash slot.
+ */
 export function findPin({ pins }: TopologyReply, key: Uint8Array): PinInfo | undefined {
   return pins.find(({ key: pinned, prefix }) => {
     const part = prefix ? key.subarray(0, pinned.byteLength) : key;

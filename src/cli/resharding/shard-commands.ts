@@ -29,6 +29,7 @@ interface NodeFlags extends ClientFlags {
 }
 
 interface TransferFlags extends ClientFlags {
+  /** The id of the node that should become the leader. */
   readonly to?: string;
 }
 

@@ -67,6 +67,7 @@ type Order = (typeof orders)[number];
 
 interface HotFlags extends ClientFlags {
   readonly limit: string;
+  /** The sort order: operations, bytes or keys. */
   readonly by: string;
 }
 

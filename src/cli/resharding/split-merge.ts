@@ -12,12 +12,14 @@ import {
 } from '../options.js';
 
 interface SplitFlags extends ClientFlags {
+  /** The number of shards after the split. */
   readonly into: string;
   readonly replicas?: string;
   readonly wait?: boolean;
 }
 
 interface MergeFlags extends ClientFlags {
+  /** The comma-separated ids of the shards that receive the slots. */
   readonly into: string;
   readonly wait?: boolean;
 }

@@ -14,9 +14,13 @@ import { printJson, printTable, formatTextOrBase64, Unhealthy, UsageError } from
 import { dayMs, parseDurationMs } from '../duration.js';
 
 interface RoleFlags extends ClientFlags {
+  /** The key prefixes that the role may read. */
   readonly read?: readonly string[];
+  /** The key prefixes that the role may write. */
   readonly write?: readonly string[];
+  /** If true, the role may back up all data. */
   readonly backup?: boolean;
+  /** If true, the role may administer the cluster. */
   readonly operate?: boolean;
 }
 
@@ -25,6 +29,7 @@ interface UserFlags extends ClientFlags {
 }
 
 interface TokenFlags extends ClientFlags {
+  /** The token's lifetime, as a number of days or a duration such as '12h'. */
   readonly days: string;
 }
 

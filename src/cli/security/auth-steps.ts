@@ -12,7 +12,7 @@ import { isSecondaryInstance } from '../../config/instance-label.js';
 import { dayMs } from '../duration.js';
 
 const firstTokenDays = 365;
-/** The lowest cluster level that can store permissions. */
+/** The lowest cluster feature level that supports permissions. */
 const permissionsLevelMin = 4;
 
 export interface CreatedToken {
@@ -24,9 +24,9 @@ export interface CreatedToken {
 
 export interface BootstrapOptions {
   /**
-   * Tokens with disabled permissions mean that an operator has disabled them, or that an earlier attempt was killed right
-   * after creating its token. By default the cluster is left alone. A restore sets this option, because it is about to
-   * expose existing data.
+   * If true, permissions are enabled even if tokens exist already. By default such a cluster is
+   * left alone, because an operator may have disabled permissions on purpose. The tokens may also
+   * be left over from a killed attempt, so a restore sets this option before it exposes any data.
    */
   readonly evenWithTokens?: boolean;
 }
@@ -56,8 +56,8 @@ export async function findNodesWithoutTls(
   client: Pick<QuorateClient, 'topology' | 'status'>,
 ): Promise<readonly number[]> {
   const { nodes } = await client.topology();
-  // Instance 1 represents its host. Right after `cluster init`, the other instances have joined but
-  // may not be listening yet.
+  // If a host runs several server instances, only the first is asked. Right after `cluster init`,
+  // the others have joined but may not be listening yet.
   const present = nodes.filter(
     ({ state, labels }) => state !== 'removed' && !isSecondaryInstance(labels),
   );

@@ -22,11 +22,13 @@ import { shellQuote } from '../../config/shell-quote.js';
 import { dayMs, parseDurationMs } from '../duration.js';
 
 interface IssueFlags {
+  /** The certificate's validity, as a number of days or a duration such as '36h'. */
   readonly days: string;
   readonly force?: boolean;
 }
 
 interface SignedFlags extends IssueFlags {
+  /** The directory of the CA that signs the certificate. */
   readonly ca: string;
 }
 

@@ -1,8 +1,7 @@
 /**
  * Automatic batching: operations that start in the same event-loop tick are sent together.
- * Operations for the same node and shard share a queue, called a lane. Batches are taken from a
- * lane whenever its sender has capacity. For example, 100 concurrent puts to two shards become two
- * batches.
+ * Operations for the same node and shard share a queue. Batches are taken from a queue whenever its
+ * sender has capacity. For example, 100 concurrent puts to two shards become two batches.
  *
  * There are limits on the number and size of pending operations, on the length and size of a batch,
  * and on the batches in flight per stream.
@@ -19,11 +18,14 @@ import { SlotWindows } from './slot-windows.js';
 import { detailToError } from '../../wire/status.js';
 import { unwrapResult } from '../../wire/operations.js';
 
-/** The server's default limit is 10,000 operations, but smaller batches pipeline better. */
+/**
+ * The maximum number of operations in a batch. The server accepts 10,000 by default, but smaller
+ * batches pipeline better.
+ */
 const batchLengthMax = 1000;
 /**
- * The server's default request limit is 4 MiB. An operation that is larger than a batch is sent
- * alone.
+ * The maximum size of a batch, well below the server's default request limit of 4 MiB. A larger
+ * operation is sent alone.
  */
 const batchBytesMax = 1024 * 1024;
 /**
@@ -44,8 +46,10 @@ const valueGrowth = 8;
 const pendingMax = 200_000;
 const pendingBytesMax = 256 * 1024 * 1024;
 
+/** The operations that wait to be sent to one node for one shard. */
 interface Lane {
   readonly endpoint: string;
+  /** If true, a non-leader replies with the leader's address instead of forwarding. */
   readonly redirect: boolean;
   readonly sender: Sender;
   /** The maximum number of operations in one batch. */
@@ -60,6 +64,7 @@ export interface BatcherOptions {
   readonly batchSender: Sender;
   /** Sends the operations that must not share a batch. */
   readonly unarySender: Sender;
+  /** Called with the reply to each batch, before its operations are resolved. */
   readonly onReply: (reply: BatchReply) => void;
 }
 
@@ -70,7 +75,10 @@ export class Batcher {
   /** Operations that were submitted, or became due for a retry, in this event-loop tick. */
   private unrouted: Operation[] = [];
   private readonly lanes = new Map<string, Lane>();
-  /** The size of the largest recent value, decayed with each reply. */
+  /**
+   * The size of the largest recently received value. It shrinks by 5 % with each reply, so that old
+   * values stop counting.
+   */
   private recentValueBytes = replyBytesMax / valuesMin / valueGrowth;
   private readonly windows = new SlotWindows((operation) => {
     this.enqueue(operation);
@@ -155,7 +163,7 @@ export class Batcher {
   }
 
   /**
-   * Sends batches from the lanes in round-robin order, until the lanes are empty or their senders
+   * Sends batches from the queues in round-robin order, until the queues are empty or their senders
    * are full.
    */
   private sendReadyBatches(): void {
@@ -196,8 +204,8 @@ export class Batcher {
   }
 
   /**
-   * Removes the next batch from a lane. Operations that settled while queued are dropped, so the
-   * batch may be empty.
+   * Removes the next batch from a queue. Operations that timed out or were cancelled while queued
+   * are dropped, so the batch may be empty.
    */
   private dequeueBatch(lane: Lane): Operation[] {
     const valuesMax = Math.max(valuesMin, replyBytesMax / (this.recentValueBytes * valueGrowth));

@@ -39,8 +39,8 @@ export class Operation {
   /** The key by which the operation is routed. Without a key, any node may receive it. */
   readonly key: Uint8Array | undefined;
   /**
-   * The hash slot of the key, ignoring pins. The client limits its unacknowledged writes per hash
-   * slot.
+   * The hash slot of the key, even if the key is pinned to a dedicated slot. The client limits its
+   * unacknowledged writes per hash slot.
    */
   readonly hashSlot: Slot | undefined;
   /** The slot that the last error named for this key. The next attempt is routed by it. */
@@ -61,6 +61,7 @@ export class Operation {
    * a whole.
    */
   sendAlone = false;
+  /** True once the operation has been resolved or rejected. */
   settled = false;
   /** Set by the batcher, which releases the operation's resources in this callback. */
   onSettled: () => void = () => undefined;

@@ -26,6 +26,7 @@ const idleMs = 5000;
 export type BatchDone = (error: KvError | undefined, reply: BatchReply | undefined) => void;
 
 interface InFlightBatch {
+  /** The size of the encoded request. */
   readonly bytes: number;
   readonly cancelTimeout: () => void;
   readonly done: BatchDone;
@@ -41,6 +42,7 @@ export class Pipeline {
   private readonly connections: Connections;
   private stream: Stream | undefined;
   private readonly inFlight = new Map<number, InFlightBatch>();
+  /** The total request size of the batches in flight. */
   private bytes = 0;
   private nextId = 1;
   private idleTimer: NodeJS.Timeout | undefined;

@@ -1,10 +1,11 @@
 /**
  * A sliding window per slot that limits how far writes may run ahead of the oldest unanswered one.
  *
- * A slot remembers a client's last 1,024 writes. An older write can no longer be retried safely, so
- * its outcome would stay unknown (D21). The window keeps the newest sent write fewer than 500
- * positions ahead of the oldest unanswered one. Fewer than 1,000 writes can therefore be applied
- * after any unanswered write, and the slot still recognizes its retry.
+ * To deduplicate retries, the server remembers a client's last 1,024 writes in each slot. An older
+ * write can no longer be retried safely, so its outcome would stay unknown (D21). The window keeps
+ * the newest sent write fewer than 500 positions ahead of the oldest unanswered one. Fewer than
+ * 1,000 writes can therefore be applied after any unanswered write, and the server still recognizes
+ * its retry.
  */
 import type { Slot } from '../../slots/slot.js';
 import type { Operation } from './operation.js';
@@ -26,7 +27,7 @@ export class SlotWindows {
   private readonly windows = new Map<Slot, Window>();
   private readonly admit: (operation: Operation) => void;
 
-  /** `admit` is called when a write enters the window and may be sent. */
+  /** `onWriteAdmitted` is called when a write enters the window and may be sent. */
   constructor(admit: (operation: Operation) => void) {
     this.admit = admit;
   }

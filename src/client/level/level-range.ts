@@ -1,5 +1,5 @@
 /**
- * Reads a key range of one `QuorateLevel` space page by page. The server only scans forward from a
+ * Reads a key range of a `QuorateLevel` store page by page. The server only scans forward from a
  * key, so this module implements bounds and reverse iteration on the client.
  */
 import type { KeyValueMessage, ScanRequest } from '../../../proto/messages.js';
@@ -142,6 +142,7 @@ export class AscendingEntries implements EntrySource {
  */
 export class DescendingEntries implements EntrySource {
   private readonly ascending: AscendingEntries;
+  /** The maximum number of entries to buffer, counted from the end of the range. */
   private readonly keep: number;
   private readonly bytesMax: number;
   private readonly createOverflowError: () => Error;

@@ -30,8 +30,8 @@ import { detailToError } from '../../wire/status.js';
 
 const spaceBytesMax = 256;
 /**
- * With values at the default limit of 1 MiB, this many reads stay below the 64 MiB limit of a
- * reply.
+ * The number of keys that `_getMany` reads in one batch. Even with values at the default limit of 1
+ * MiB, the reply stays below its limit of 64 MiB.
  */
 const readsPerCall = 48;
 /** The default limit on the bytes that a reverse iterator buffers. */
@@ -147,8 +147,8 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
     try {
       await this.location.client.txn({ then });
     } catch (error) {
-      // This error means that an earlier attempt succeeded and its results were too large to store.
-      // A batch does not need them.
+      // This error means that an earlier attempt succeeded, but that the server did not keep its
+      // large reply for retries. `_batch` returns nothing, so it can ignore the error.
       const isDone =
         error instanceof KvError &&
         error.code === 'KV_SESSION_FORGOTTEN' &&

@@ -72,7 +72,9 @@ export class Routes {
   private readonly nodes = new Map<number, NodeInfo>();
   private readonly shards = new Map<number, ShardInfo>();
   private ranges = new SlotRanges([]);
+  /** The keys and prefixes that are pinned to dedicated slots. */
   private pins = new Pins([]);
+  /** The owning shard of each pin (a dedicated slot for one key or prefix). */
   private pinOwners: ReadonlyMap<Slot, PinInfo> = new Map();
   /** The client addresses of the current cluster members, by node id. */
   private addresses: ReadonlyMap<number, string> = new Map();
@@ -127,14 +129,18 @@ export class Routes {
     return (this.ownerHints.get(slot) ?? this.findOwner(slot))?.shardId;
   }
 
-  /** Returns the pin that contains a key according to the slot map, or else the key's hash slot. */
+  /**
+   * Returns the key's dedicated slot if the slot map says that the key is pinned, or else its hash
+   * slot.
+   */
   findSlot(key: Uint8Array): Slot {
     return this.pins.findSlot(key);
   }
 
   /**
    * Returns the slot that an error names for a key, or undefined if it names none. This corrects
-   * the route when the slot map lacks a new pin or still has a removed one.
+   * the route when the key was pinned to a dedicated slot, or unpinned, after the client received
+   * its slot map.
    */
   findSlotHint(key: Uint8Array, { code, fields }: KvError): Slot | undefined {
     if ((fields.shardId ?? 0) === 0) return undefined;
@@ -148,7 +154,8 @@ export class Routes {
   onFailure(routedSlot: Slot | undefined, endpoint: string, error: KvError): void {
     const { code, fields } = error;
     const { pinSlot = 0, shardId = 0 } = fields;
-    // A hint about a pin does not apply to its hash slot, and vice versa.
+    // The error may describe another slot than the one used for routing, if the key was pinned to a
+    // dedicated slot or unpinned. Its routing hint then applies only to that other slot.
     const isAboutOtherSlot =
       routedSlot !== undefined && shardId > 0 && pinSlot !== (isPin(routedSlot) ? routedSlot : 0);
     const slot = isAboutOtherSlot ? pinSlotOr(pinSlot, undefined) : routedSlot;
@@ -179,8 +186,8 @@ export class Routes {
     if (version <= this.mapVersion) return;
     if (this.topology === undefined) this.leaders.clear();
     else if (this.topology.clusterId !== clusterId || !this.isSameCluster(topology)) return;
-    // The pins come first because a malformed pin throws, and a topology must not be applied in
-    // part.
+    // The pinned keys are applied first, because a malformed one throws, and a topology must not be
+    // applied in part.
     this.applyPins(topology.pins);
     this.ranges = new SlotRanges(slots);
     this.nodes.clear();
@@ -261,6 +268,7 @@ export class Routes {
     return identity === '' || this.clusterIdentity === '' || identity === this.clusterIdentity;
   }
 
+  /** Replaces the table of keys and prefixes that are pinned to dedicated slots. */
   private applyPins(pins: readonly PinInfo[]): void {
     this.pins = new Pins(
       pins.map(({ slot, key, prefix }) => ({ slot: toSlotOrPin(slot), key, isPrefix: prefix })),

@@ -14,13 +14,13 @@ import type { Routes } from './routes.js';
 const retryDelayMsMin = 100;
 const retryDelayMsMax = 10_000;
 /**
- * When a reply reveals a newer topology version, the watch has this long to deliver it before it is
- * moved to that node.
+ * When a node's reply reveals a newer topology version, the watch stream has this long to deliver
+ * that version. Otherwise the client switches the stream to that node.
  */
 const graceMs = 200;
 /**
- * The minimum interval between such moves of the watch. It doubles after each move that brings no
- * newer topology.
+ * The minimum interval between two switches of the watch stream to another node. It doubles after
+ * each switch that brings no newer topology.
  */
 const moveIntervalMsMin = 1000;
 const moveIntervalMsMax = 60_000;
@@ -67,9 +67,9 @@ export class TopologyCache {
   }
 
   /**
-   * Moves the watch to an endpoint that reports a newer slot map, unless the current watch delivers
-   * that version soon. Backoff limits the moves to one a minute if the reported version does not
-   * exist.
+   * Switches the watch stream to an endpoint that reports a newer slot map, unless the current
+   * stream delivers that version soon. If the reported version never arrives, backoff limits the
+   * switches to one a minute.
    */
   private onNewerMapVersion(endpoint: string, version: number): void {
     if (this.closed || this.moving || performance.now() < this.nextMoveMs) return;
@@ -110,8 +110,8 @@ export class TopologyCache {
     const { routes } = this;
     const before = routes.mapVersion;
     if (topology) routes.applyTopology(topology);
-    // A change that does not apply throws and ends the watch. With the digest reset, the next watch
-    // fetches the whole topology.
+    // If a change does not fit the known topology, `applyChange` throws, which ends the watch. The
+    // digest is reset beforehand, so that the next watch then fetches the whole topology.
     if (changes.length > 0) this.digest = 0;
     for (const change of changes) routes.applyChange(change);
     if (routes.mapVersion > before) {

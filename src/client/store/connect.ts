@@ -56,9 +56,15 @@ function isTlsFiles(value: unknown): boolean {
   return names.includes('ca') && names.every((name) => ['ca', 'cert', 'key'].includes(name));
 }
 
-/** The root store, with string values and no namespace. It owns the connections that its views share. */
+/**
+ * The root store, with string values and no namespace. It owns the connections, which the stores
+ * from `namespace()`, `json()` and `bytes()` share.
+ */
 export class KvConnection extends KvStore<string> {
-  /** The low-level client on the same connections, for binary keys, `else` branches and administration. */
+  /**
+   * The low-level client on the same connections, for binary keys, transactions with an `else`
+   * branch, and administration.
+   */
   readonly client: QuorateClient;
 
   constructor(client: QuorateClient, sessionToken: SessionToken | undefined) {
@@ -79,7 +85,10 @@ export class KvConnection extends KvStore<string> {
     return executeAsBytes(this.client, command, args);
   }
 
-  /** Closes the connections. Operations in flight and later ones, also those of views, reject with KV_CANCELLED. */
+  /**
+   * Closes the connections. Operations in flight and later ones reject with KV_CANCELLED, also on
+   * stores derived from this one.
+   */
   close(): void {
     this.client.close();
   }

@@ -69,6 +69,7 @@ export interface Rule {
   readonly accepts: (value: unknown) => boolean;
 }
 
+/** Holds a validation rule for every property of an options type. */
 export type OptionRules<Options> = { readonly [Name in keyof Options]-?: Rule };
 
 export const stringRule: Rule = {

@@ -72,7 +72,8 @@ export function parseCommand(commandName: string, args: readonly RedisArgument[]
   });
   checkArity(name, argv.length);
   const key = argv[firstKeyIndexes.find(([pattern]) => pattern.test(name))?.[1] ?? 1];
-  // A node treats PUBLISH over gRPC as relayed by a peer, and would deliver it only to its own subscribers.
+  // PUBLISH is rejected: over gRPC, a node would assume that another node had relayed it, and would
+  // deliver it only to its own subscribers.
   if (key !== undefined && !/^s?publish$/.test(name)) return { name, key, argv };
   throw invalid(
     `'${commandName}' has no key here: redis() executes only commands on keys, ` +

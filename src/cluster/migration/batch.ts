@@ -16,7 +16,10 @@ export const slotsPerEndStepMax = 512;
 
 export interface BatchSelection {
   readonly batch: readonly Slot[];
-  /** The first slot found whose export ended without a handover. This migration cannot move it. */
+  /**
+   * The first slot whose export was aborted before its ownership moved to the target. This
+   * migration can no longer move that slot.
+   */
   readonly leftAtSource: Slot | undefined;
 }
 

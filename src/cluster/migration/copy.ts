@@ -52,7 +52,9 @@ export class MigrationCopy {
     this.lowestLag = Number.POSITIVE_INFINITY;
   }
 
-  /** Resets the round counters. Called when frozen slots are thawed and accept writes again. */
+  /**
+   * Resets the catch-up round counters. Called when the slots are unfrozen and accept writes again.
+   */
   resetRounds(): void {
     this.rounds = 0;
     this.roundBytes = 0;

@@ -33,8 +33,10 @@ import { MigrationTarget, retryableError } from './target.js';
 import { ClientBackoff, Throttle } from './throttle.js';
 
 export interface MigrationDriverOptions {
+  /** The id of the migration. */
   readonly id: number;
   readonly shard: SourceShard;
+  /** Proposes migration steps to the target shard's Raft log. */
   readonly stepAtTarget: StepAtTarget;
   readonly clock: Clock;
   readonly log: Log;
@@ -55,8 +57,8 @@ export class MigrationDriver {
   private readonly copy: MigrationCopy;
   private readonly freezes: FreezeTimer;
   /**
-   * The leadership period in which the driver has confirmed that the whole log is applied, or 0 if
-   * it must confirm that again.
+   * The value of `shard.leadership` (which identifies one period as leader) when the driver last
+   * confirmed that the whole log is applied. It is 0 if the driver must confirm that again.
    */
   private caughtUpLeadership = 0;
   private lastProgressMs: number;
@@ -105,7 +107,10 @@ export class MigrationDriver {
     this.wake();
   }
 
-  /** Interrupts the driver's current sleep, so that it notices a changed spec immediately. */
+  /**
+   * Interrupts the driver's current sleep, so that it immediately notices a change of the
+   * migration's desired state.
+   */
   wakeUp(): void {
     this.wake();
   }
@@ -208,8 +213,6 @@ export class MigrationDriver {
     }
   }
 
-  // ---- choosing the next step
-
   /**
    * Executes the next step of the migration. Returns true if it made progress and the next step can
    * follow immediately.
@@ -266,8 +269,6 @@ export class MigrationDriver {
     this.recordProgress();
     return true;
   }
-
-  // ---- copy
 
   private async copyBatch(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     if (!this.target.hasReportsFor(slots))
@@ -331,8 +332,8 @@ export class MigrationDriver {
   }
 
   /**
-   * Sleeps as long as the rate limit requires. A change of the spec takes effect immediately, and
-   * the time spent here does not count as a stall.
+   * Sleeps as long as the rate limit requires. A new rate, a pause or a cancellation takes effect
+   * immediately. The time spent here does not count as a stall.
    */
   private async waitForThrottle(bytes: number): Promise<void> {
     const { clock } = this.options;
@@ -347,8 +348,6 @@ export class MigrationDriver {
     this.lastProgressMs += waitedMs;
     this.clientBackoff.addIdleTime(waitedMs);
   }
-
-  // ---- freeze and handover
 
   private async freeze(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     // Start the timer before proposing, because the freeze may take effect even if the reply is
@@ -377,7 +376,8 @@ export class MigrationDriver {
       await this.sendChunk(spec, parts, slots, { after: [seal] });
       const wrong = this.target.findPermanentRejection(slots);
       if (wrong === undefined) return true;
-      // Thaw before reporting the failure, so that clients do not wait for a slow metadata group.
+      // Unfreeze the slots before reporting the failure, so that clients do not wait for a slow
+      // metadata group.
       await this.thawIfOverdue(0);
       if (spec.canFail) await this.fail(wrong);
       return false;
@@ -394,8 +394,8 @@ export class MigrationDriver {
   }
 
   /**
-   * Returns true if the target has all changes of the slot, and was sealed for the current freeze
-   * and not an earlier one.
+   * Returns true if the target has all changes of the slot and has marked its copy as complete
+   * (sealed) during the current freeze, not an earlier one.
    */
   private isSealedAtTarget(slot: Slot): boolean {
     const report = this.target.getSlotState(slot);
@@ -415,8 +415,8 @@ export class MigrationDriver {
   }
 
   /**
-   * Thaws the frozen slots if the freeze has lasted longer than `freezeMsMax`. The source serves
-   * them again, and copying continues (D32). Returns true if slots were thawed.
+   * Unfreezes the slots if they have been frozen for longer than `freezeMsMax`. The source serves
+   * them again, and copying continues (D32). Returns true if slots were unfrozen.
    */
   private async thawIfOverdue(freezeMsMax: number): Promise<boolean> {
     const { shard, id, log } = this.options;
@@ -434,8 +434,6 @@ export class MigrationDriver {
     this.copy.resetRounds();
     return true;
   }
-
-  // ---- after the handover
 
   /**
    * Completes a handover. Only the target can serve the slots now, so activation is retried until
@@ -492,8 +490,6 @@ export class MigrationDriver {
       await this.sleep(untilMs - clock.monotonicMs());
   }
 
-  // ---- cancellation and failure
-
   /**
    * Aborts the migration. The export ends first, because the source's log decides ownership; only
    * then does the target delete its partial copy (R73).
@@ -543,8 +539,6 @@ export class MigrationDriver {
     );
   }
 
-  // ---- steps
-
   private buildStep(kind: SlotStepKind, slots: readonly SlotStepArgs[]): MigrationStep {
     return { kind, id: this.options.id, peer: this.sourceId, slots };
   }
@@ -563,7 +557,7 @@ export class MigrationDriver {
     slots: readonly Slot[],
   ): Promise<void> {
     // While slots are frozen, wait no longer than the rest of the freeze limit. After the handover
-    // they cannot be thawed, so that limit no longer applies.
+    // they cannot be unfrozen, so that limit no longer applies.
     const isFrozen = this.freezes.isRunning && this.slotsIn(SlotOwnership.frozen).length > 0;
     const leftMs = isFrozen ? freezeMsMax - this.freezes.elapsedMs : targetTimeoutMs;
     const timeoutMs = Math.min(targetTimeoutMs, Math.max(1, leftMs));

@@ -22,6 +22,7 @@ export interface MigrationDriversOptions {
   readonly topology: () => Topology;
   /** Returns the shards that have a replica on this node. */
   readonly shards: () => Iterable<SourceShard>;
+  /** Proposes migration steps to the target shard's Raft log. */
   readonly stepAtTarget: StepAtTarget;
   readonly proposeMetaCommand: (command: MetaCommand) => Promise<void>;
   readonly onFatal: (error: Error) => void;
@@ -66,7 +67,9 @@ export class MigrationDrivers {
     }
   }
 
-  /** Lists the stats of the migrations that this node drives out of the given shard. */
+  /**
+   * Lists the statistics of the migrations that run on this node and have `shard` as their source.
+   */
   *listStats(shard: GroupId): Generator<readonly [id: number, MigrationStats]> {
     for (const [id, driver] of this.drivers)
       if (driver.sourceId === shard) yield [id, driver.stats];

@@ -56,8 +56,8 @@ export class FreezeTimer {
   }
 
   /**
-   * The duration of the last freeze until it has been reported to the metadata group. It is 0 if
-   * another driver began that freeze.
+   * The duration of the last freeze, which still has to be reported to the metadata group. It is 0
+   * once reported, or if another driver began that freeze.
    */
   get unreportedMs(): number {
     return this.lastFreezeMs;

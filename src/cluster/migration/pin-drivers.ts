@@ -1,8 +1,8 @@
 /**
- * Moves keys from a hash slot into a pin and back, on the leader of the shard that owns both. The
- * topology supplies the desired state and the shard's slot states supply the progress, so a new
- * leader can resume at any step. All steps stay within one shard; moving a pin to another shard is
- * an ordinary migration.
+ * Moves keys from a hash slot into a pin (a dedicated slot for one key or prefix) and back, on the
+ * leader of the shard that owns both. The topology supplies the desired state and the shard's slot
+ * states supply the progress, so a new leader can resume at any step. All steps stay within one
+ * shard; moving a pin to another shard is an ordinary migration.
  */
 import { KvError } from '../../errors.js';
 import type { MetaCommand } from '../../meta/commands/schema.js';
@@ -57,15 +57,16 @@ export class PinDrivers {
   }
 
   /**
-   * Starts work on each pin in transition whose shard this node leads. Called periodically and
-   * after each topology change.
+   * Starts moving the keys of each pin that is being created or removed, if this node leads the
+   * pin's shard. Called periodically and after each topology change.
    */
   reconcile(): void {
     if (this.closed) return;
     const topology = this.options.topology();
     for (const pin of topology.pins) {
       if (!isPinInTransition(pin) || this.activePins.has(pin.slot)) continue;
-      // Skip a pin that has yet to migrate back to the shard of its hash slot.
+      // A pin's keys can return to their hash slot only within one shard, so skip a pin that must
+      // first migrate back to that shard.
       if (findSlotOwner(topology, hashSlotOfPin(pin)) !== pin.shard) continue;
       for (const shard of this.options.shards())
         if (shard.id === pin.shard && shard.isLeader) this.start(pin, shard);
@@ -129,8 +130,8 @@ export class PinDrivers {
     const hashSlotState = shard.slotState(hashSlot);
     const isBack =
       isServing(hashSlotState) && hashSlotState.pins.every((each) => each.slot !== slot);
-    // Check `lastPin` too: a hash slot that has never seen this pin also does not list it, but has
-    // not received its keys.
+    // An unlisted pin may also be one that the hash slot has never seen, whose keys have not come
+    // back. `lastPin`, the newest pin that the hash slot has seen, rules that out.
     if (isBack && hashSlotState.lastPin >= slot)
       await this.options.proposeMetaCommand({ kind: 'pinGone', slot });
   }
@@ -146,8 +147,8 @@ export class PinDrivers {
       const isFinished = ownership !== wanted || migration === undefined || migration.copied;
       if (isFinished || !shard.isLeader || this.closed) return;
       // The slot may change, or another leader may move keys, before this step is applied. That is
-      // safe: the step applies only at the expected cursor and instance, and it names only keys,
-      // whose records are read at apply time.
+      // safe, because the step applies only if the slot's `cursor` and `instance` still match. The
+      // step also carries only keys, and their values are read when it is applied.
       const part = await shard.readPinTransferPart(
         from,
         toPinRule(pin),

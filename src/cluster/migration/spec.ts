@@ -60,7 +60,9 @@ export interface MigrationSpec {
    * serves the slot.
    */
   readonly getMapEpoch: (slot: Slot) => number;
+  /** The longest time for which the source may stop serving slots during their handover. */
   readonly freezeMsMax: number;
+  /** The migration fails after this long without progress. */
   readonly giveUpMs: number;
   /** The migration fails if more than this many changes accumulate while it is paused. */
   readonly pausedChangesMax: number;

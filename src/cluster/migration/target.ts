@@ -22,6 +22,7 @@ export interface MigrationTargetOptions {
   readonly id: number;
   readonly clock: Clock;
   readonly shard: Pick<SourceShard, 'nowMs' | 'slotState'>;
+  /** Proposes migration steps to the target shard's Raft log. */
   readonly stepAtTarget: StepAtTarget;
 }
 

@@ -4,7 +4,10 @@
  */
 import type { Clock } from '../../observe/clock.js';
 
-/** Waits up to this length are skipped, because they cost more than they are worth. */
+/**
+ * The throttle skips waits of up to this length, because such a short sleep is not worth its
+ * overhead.
+ */
 const waitMsMin = 20;
 /** The most idle time that the throttle credits towards a later burst. */
 const idleCreditMsMax = 100;

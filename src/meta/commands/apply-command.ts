@@ -66,8 +66,10 @@ type MigrationCommand = Extract<
   }
 >;
 
+/** The metadata state after a command, together with the command's result. */
 export interface CommandApplication {
   readonly topology: Topology;
+  /** The cluster's users, roles and tokens. */
   readonly rights: Permissions;
   readonly result: MetaResult;
 }
@@ -93,8 +95,8 @@ export function applyCommand(
         result: { kind: 'done', changed: false, version, issued: effect.issued },
       };
     case 'changed': {
-      // Increment the version of the effect, not the old one: a forced recovery has already skipped
-      // versions.
+      // Increment the version of the resulting topology and not that of the old one, because a
+      // forced recovery makes the version jump ahead.
       const next = effect.topology.version + 1;
       const changedTopology = { ...startQueuedMigrations(effect.topology), version: next };
       const changesPermissions = effect.rights !== undefined;

@@ -26,14 +26,19 @@ export type CommandEffect =
   | { readonly kind: 'unchanged'; readonly issued: IssuedIds }
   | Rejection;
 
+/**
+ * Builds the effect of a command that changed the topology. `issued` has the ids that it allocated.
+ */
 export function changed(topology: Topology, issued: IssuedIds = {}): CommandEffect {
   return { kind: 'changed', topology, issued };
 }
 
+/** Builds the effect of a command that succeeded without changing anything. */
 export function unchanged(issued: IssuedIds = {}): CommandEffect {
   return { kind: 'unchanged', issued };
 }
 
+/** Builds the effect of a command that is invalid and changes nothing. */
 export function rejected(reason: RejectionReason, message: string): Rejection {
   return { kind: 'refused', reason, message };
 }

@@ -134,6 +134,7 @@ export function applySplitShard(
 interface MergeOrSplit {
   readonly kind: Extract<OperationRecord['kind'], 'mergeShard' | 'splitShard'>;
   readonly shard: GroupId;
+  /** A description of the operation for operators. */
   readonly what: string;
   readonly nowMs: number;
 }

@@ -195,8 +195,8 @@ export function rejectPinInTransition(pin: PinRecord): Rejection {
 }
 
 /**
- * Rejects a migration that would separate a pin from its hash slot while keys are moving between
- * the two.
+ * Rejects a migration that would separate a pin (a dedicated slot for one key or prefix) from its
+ * hash slot while keys are moving between the two.
  */
 function checkNoPinInTransition(
   topology: Topology,

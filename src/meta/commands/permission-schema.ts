@@ -19,7 +19,10 @@ export const tokenFields = {
   expiresAtMs: z.number().int().nonnegative(),
 };
 
-/** The commands that change permissions. All of them require command version 4. */
+/**
+ * The schemas of the commands that change permissions. All of these commands require command format
+ * version 4.
+ */
 export const permissionCommands = [
   z.strictObject({ kind: z.literal('enableRights'), enabled: z.boolean() }),
   z.strictObject({ kind: z.literal('setRole'), ...roleFields }),

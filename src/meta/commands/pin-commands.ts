@@ -1,6 +1,7 @@
 /**
- * Applies the pin commands that operators and shards send. topology/pins.ts describes the states of
- * a pin.
+ * Applies the commands that create and remove pins. A pin is a dedicated slot for one key or
+ * prefix, which can move to another shard on its own. topology/pins.ts describes the states of a
+ * pin.
  */
 import { slotCount, pinSlotMax, type Slot } from '../../slots/slot.js';
 import type { CommandOf, Rejection } from './schema.js';
@@ -70,8 +71,8 @@ export function applyPinKeys(topology: Topology, command: CommandOf<'pinKeys'>):
     {
       ...topology,
       pins: [...topology.pins, record],
-      // A new pin consumes a migration id, which becomes the instance number in the engine keys of
-      // its data (D25).
+      // A new pin uses up a migration id, because the storage keys of a slot's data include the id
+      // of the migration that created that copy (D25).
       next: { ...next, pin: slot + 1, migration: next.migration + 1 },
     },
     { pin: slot },
@@ -146,8 +147,8 @@ function checkNoOverlappingPin(
 }
 
 /**
- * Rejects a pin or unpin while the hash slot is migrating, or while another of its pins is in
- * transition.
+ * Rejects pinning or unpinning while the hash slot is migrating, or while another of its keys or
+ * prefixes is being pinned or unpinned.
  */
 function checkSlotIdle(topology: Topology, slot: Slot): Rejection | undefined {
   const migration = openMigrations(topology).find(({ slots }) =>

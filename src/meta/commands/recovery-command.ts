@@ -43,8 +43,8 @@ import {
  */
 const recoveryIdGap = 1_000_000;
 /**
- * The corresponding gap for pin ids. Their range is small, so the gap is only the maximum number of
- * pins.
+ * How far pin ids jump ahead after a forced recovery of the metadata group. Their range is small,
+ * so the gap is only the maximum number of pins.
  */
 const recoveryPinIdGap = pinsMax;
 
@@ -124,8 +124,9 @@ function recoverMetadata(
     version: Math.max(topology.version + recoveryIdGap, generation),
     metadata,
     generation,
-    // The lost nodes may have recorded membership changes that the survivor lacks. Lowering each
-    // shard's generation makes its leader report the members again.
+    // The lost nodes may have recorded membership changes that the survivor lacks. Lower each
+    // shard's recorded generation (its recovery counter), because a leader that sees an outdated
+    // generation reports its members again.
     shards: topology.shards.map((each) => withGeneration(each, (each.generation ?? 0) - 1)),
     next: {
       node: node + gap,

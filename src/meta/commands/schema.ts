@@ -18,9 +18,9 @@ import { messageOf } from '../../errors.js';
  * Each command is encoded with the lowest version that has its current meaning, so older binaries
  * keep working until a new feature is used.
  *
- * - Version 2 added migrations, their settings, and the members of a recovered group.
- * - Version 3 added pins, and skips pin ids after a recovery of the metadata group.
- * - From version 4 on, a version requires the cluster level with the same number.
+ * Version 2 added migrations, their settings, and the members of a recovered group. Version 3 added
+ * pins, and skips pin ids after a recovery of the metadata group. From version 4 on, a version
+ * requires the cluster level with the same number.
  */
 export const commandVersion = 4;
 
@@ -220,7 +220,9 @@ const splitShard = z.strictObject({
   nowMs,
 });
 
-/** Pins a key or prefix, given in base64, to a shard. */
+/**
+ * Pins a key or prefix, given in base64: its keys get a dedicated slot, which is placed on `shard`.
+ */
 const pinKeys = z.strictObject({
   kind: z.literal('pinKeys'),
   key: text,
@@ -235,12 +237,13 @@ const unpinKeys = z.strictObject({
   nowMs,
 });
 /**
- * Sent by the shard that owns the pin's hash slot, once all matching keys have moved into the pin.
+ * Reports that all matching keys have moved from their hash slot into a new pin (a dedicated slot).
+ * The shard that owns the hash slot sends this command.
  */
 const pinFilled = z.strictObject({ kind: z.literal('pinFilled'), slot: number, nowMs });
 /**
- * Sent by the shard that owns the pin's hash slot, once an unpin has moved all keys back to that
- * slot.
+ * Reports that unpinning has moved all keys of a pin (a dedicated slot) back to their hash slot.
+ * The shard that owns the hash slot sends this command.
  */
 const pinGone = z.strictObject({ kind: z.literal('pinGone'), slot: number });
 /** Sent by a node that was restarted with different addresses than the topology has for it. */

@@ -15,8 +15,8 @@ interface LeaderLoad {
 }
 
 /**
- * A sequence of leadership transfers. In each, node `to` takes over `shard`, and gives up the shard
- * of the next transfer.
+ * A sequence of leadership transfers. In each step, node `to` becomes the leader of `shard`. In the
+ * next step, that node passes another of its shards on.
  */
 type TransferChain = readonly { readonly shard: number; readonly to: LeaderLoad }[];
 

@@ -29,6 +29,7 @@ type TopologyHeader = Omit<Topology, ListName>;
 type TopologyEdits = { readonly [Name in ListName]: readonly ListEdit<Topology[Name][number]>[] };
 
 export interface TopologyPatch {
+  /** The fields of the new topology that are sent in full and not as edits. */
   readonly head: TopologyHeader;
   readonly edits: TopologyEdits;
   /** The digest of the topology that results from applying the patch. */

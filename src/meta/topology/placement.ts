@@ -14,6 +14,7 @@ import { getNodeHost, listPossibleMembers, type NodeRecord, type Topology } from
 interface Load {
   readonly weight: number;
   replicas: number;
+  /** The number of shards whose preferred leader is on this node or host. */
   leaders: number;
 }
 

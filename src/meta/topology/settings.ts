@@ -6,6 +6,7 @@
 interface Setting {
   readonly min: number;
   readonly max: number;
+  /** The default value. */
   readonly first: number;
   /** The command version that introduced the setting (D16). It defaults to 1. */
   readonly since?: number;

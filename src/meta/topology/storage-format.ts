@@ -80,8 +80,8 @@ const nodeSchema = z.strictObject({
 });
 /**
  * A shard is stored as the tuple [id, replication, replicas, founders, initial slots, generation].
- * Replicas and founders are flat [replica, node, ...] arrays. Founders is 0 if it equals replicas,
- * and generation 0 is omitted.
+ * Replicas and founders (the initial voters) are flat [replica, node, ...] arrays. The founders are
+ * stored as 0 if they equal the replicas, and a generation of 0 is omitted.
  */
 const foundersSchema = z.union([z.literal(0), ints]);
 const shardSchema = z.tuple([group, int, ints, foundersSchema, ints, z.number().int().optional()]);

@@ -73,13 +73,14 @@ export interface ShardRecord {
    */
   readonly birthSlots: readonly SlotSpan[];
   /**
-   * The generation of the Raft group, absent until its first forced recovery (D07). If the group
-   * itself has a higher generation, `replicas` may be stale, and the group's leader reports the
-   * actual members.
+   * The generation of the Raft group, which increases with each forced recovery (D07) and is absent
+   * before the first. If the group itself has a higher generation, `replicas` may be stale, and the
+   * group's leader reports the actual members.
    */
   readonly generation?: Generation;
 }
 
+/** The move of a shard's replica from one node to another. */
 export interface Replacement {
   readonly shard: GroupId;
   /** The old replica. It remains a member of the Raft group until the replacement is done. */
@@ -117,7 +118,9 @@ export interface OperationRecord {
   readonly shard?: GroupId;
   readonly migrations?: readonly number[];
   readonly state: 'running' | 'done' | 'failed' | 'cancelled';
+  /** The latest status message for operators. */
   readonly progress: string;
+  /** The start time in Unix milliseconds. */
   readonly sinceMs: number;
 }
 
@@ -132,8 +135,8 @@ export type MigrationState =
  */
 export interface MigrationRecord {
   /**
-   * The migration id, which increases and is never reused. The target uses it as the instance
-   * number in the engine keys of the imported slots (D25).
+   * The migration id, which increases and is never reused. The target puts it into the storage keys
+   * of the imported slots, to keep them apart from older copies (D25).
    */
   readonly id: number;
   readonly source: GroupId;
@@ -153,16 +156,17 @@ export interface MigrationRecord {
   readonly bytesPerSecond: number;
   /** Explains why the migration was paused or cancelled, or why it failed. */
   readonly reason: string;
-  /**
-   * The number of slots handed over so far. The next fields give their keys and bytes, and the
-   * longest freeze.
-   */
+  /** The number of slots whose ownership has moved to the target so far. */
   readonly moved: number;
+  /** The number of keys in the slots moved so far. */
   readonly keys: number;
+  /** The data size of the slots moved so far. */
   readonly bytes: number;
+  /** The longest time for which slots were unavailable during a handover. */
   readonly freezeMsMax: number;
-  /** The start time in Unix milliseconds. `endedMs` is 0 while the migration is open. */
+  /** The start time in Unix milliseconds. */
   readonly sinceMs: number;
+  /** The end time in Unix milliseconds, or 0 while the migration is open. */
   readonly endedMs: number;
 }
 
@@ -177,14 +181,21 @@ export interface PinRecord {
   readonly isPrefix: boolean;
   readonly state: 'pinning' | 'pinned' | 'unpinning';
   /**
-   * The shard that owns the pin. Until the pin is filled, this is the owner of its hash slot and
-   * `epoch` is 0.
+   * The shard that owns the pin. Until the keys have moved into the pin, this is the owner of their
+   * hash slot.
    */
   readonly shard: number;
+  /**
+   * The ownership epoch, which increases with each migration. It is 0 until the keys are in the
+   * pin.
+   */
   readonly epoch: number;
   /** The shard that the operator pinned the keys to. */
   readonly target: number;
-  /** The first instance number of the pin's data, allocated from the sequence of migration ids. */
+  /**
+   * An id from the sequence of migration ids. It is part of the storage keys of the pin's data,
+   * until the pin first migrates.
+   */
   readonly migration: number;
   /** The time of the last `state` change in Unix milliseconds. */
   readonly sinceMs: number;

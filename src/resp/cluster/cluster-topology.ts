@@ -24,6 +24,7 @@ export interface ClusterTopologyOptions {
   readonly clock: Pick<Clock, 'monotonicMs' | 'after'>;
   /** This node's id, and the address at which Redis clients reach this node. */
   readonly own: { readonly node: number; readonly redisAddress: Address };
+  /** This node's view of the cluster's shards and of the slots that they own. */
   readonly view: Pick<ClusterView, 'topology' | 'findOwningShard'>;
   readonly peers: () => readonly Peer[];
   /** Returns the shard's leader, as far as this node knows. */
@@ -35,6 +36,7 @@ export interface ClusterTopologyOptions {
   readonly findDirectoryId: (node: number) => Uint8Array | undefined;
 }
 
+/** A node as Redis Cluster clients see it: its address, its id and the slots that it serves. */
 export interface Master extends Address {
   readonly node: number;
   readonly slots: readonly SlotSpan[];
@@ -64,8 +66,8 @@ export class ClusterTopology {
     const leader = findLeader(shard);
     if (leader === this.ownNodeId) return 'here';
     const peer = peers().find(({ node, connected }) => node === leader && connected);
-    // A node without a replica may have a stale view of the leader. Such a node forwards the
-    // command, and thereby learns the new leader.
+    // A node without a replica of the shard may have a stale view of its leader. Such a node
+    // accepts the command and forwards it, and thereby learns the new leader.
     if (peer === undefined) return this.hasLocalReplica(slot) ? undefined : 'here';
     return peer.redisAddress ?? 'here';
   }

@@ -41,8 +41,9 @@ export function findRedirect(
   if (keys.some((key) => slotOf(key) !== hashSlot)) return crossSlotError;
   const isReplicaRead = caller.readsReplicas && command.flags.includes('readonly');
   const findRoute = (): Route => {
-    // The slot is looked up on every attempt, because pins can change during the wait. A command
-    // goes to a pin only if that pin holds all of its keys.
+    // The slot is looked up on every attempt, because a pin (a dedicated slot for one key or
+    // prefix) can be created or removed during the wait. A command is routed to a pin only if that
+    // pin holds all of its keys.
     const firstKeySlot = store.slotOf(first);
     const slot = keys.every((key) => key === first || store.slotOf(key) === firstKeySlot)
       ? firstKeySlot
@@ -75,15 +76,16 @@ async function waitForLeader(
 }
 
 /**
- * Finds the route for keys of `hashSlot` that are stored in `slot`, which is either the hash slot
- * itself or one of its pins.
+ * Finds the route for keys that hash to `hashSlot` and are stored in `slot`. The two differ if the
+ * keys are pinned, which gives them a dedicated slot.
  */
 function routeToSlot(cluster: ClusterTopology, hashSlot: Slot, slot: Slot): Route {
   const server = cluster.findServer(slot);
   if (server === 'here') return 'here';
   const master = isPin(slot) ? cluster.findServer(hashSlot) : server;
   if (server === undefined || master === undefined) return 'nowhere';
-  // ASK redirects only this command, so the client keeps its route to the rest of the hash slot.
+  // If this node leads the hash slot but not the pinned key, it replies ASK. Unlike MOVED, ASK
+  // redirects only one command, so the client keeps its route for the hash slot's other keys.
   const [errorCode, { host, port }] = master === 'here' ? ['ASK', server] : ['MOVED', master];
   return error(`${errorCode} ${hashSlot} ${host}:${port}`);
 }

@@ -188,7 +188,10 @@ function readwrite(_: readonly Buffer[], context: CommandContext): Reply {
   return ok;
 }
 
-/** ASKING has no effect, because the node that owns a pinned key serves that key in any case. */
+/**
+ * Handles ASKING, which a client sends after an ASK redirect. The command has no effect, because
+ * the redirect's target serves the key with or without ASKING.
+ */
 function asking(_: readonly Buffer[], context: CommandContext): Reply {
   requireCluster(context);
   return ok;

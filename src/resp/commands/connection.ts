@@ -170,7 +170,7 @@ export const connectionCommands: readonly NodeCommand[] = [
   define.node('hello', -1, hello, { permission: 'open', forbiddenInScripts: true }),
   define.node('client', -2, clientCommand, {
     permission: 'user',
-    // CLIENT UNBLOCK interrupts another client's command.
+    // CLIENT UNBLOCK needs the operator permission, because it interrupts another client's command.
     subcommandPermissions: new Map([['unblock', 'operate']]),
     forbiddenInScripts: true,
   }),

@@ -38,7 +38,8 @@ function parseListEnd(arg: Buffer | undefined): ListEnd {
 }
 
 /**
- * Pushes elements as if one by one, so the last argument ends up outermost. Returns the new length.
+ * Pushes the elements one after another, so the last one ends up at the given end of the list.
+ * Returns the list's new length.
  */
 async function pushElements(
   list: ListValue,
@@ -50,7 +51,10 @@ async function pushElements(
   return list.size;
 }
 
-/** Pops up to `count` elements, and returns them outermost first. */
+/**
+ * Pops up to `count` elements from one end of the list, and returns them in the order in which they
+ * were popped.
+ */
 async function popElements(
   list: ListValue,
   end: ListEnd,
@@ -149,6 +153,7 @@ async function moveElement(
 
 interface PopRequest {
   readonly keys: readonly Buffer[];
+  /** The end of the list from which elements are popped. */
   readonly end: ListEnd;
   readonly count: number;
 }
@@ -187,9 +192,14 @@ async function executeMultiPop(request: PopRequest, keyspace: Keyspace): Promise
 }
 
 interface PositionOptions {
+  /**
+   * The RANK option: the number of the first match to return. A negative rank searches from the
+   * tail.
+   */
   rank: number;
   /** The COUNT option. Without it, LPOS replies with a single index instead of an array. */
   count: number | undefined;
+  /** The MAXLEN option: the most elements to compare. */
   lengthMax: number;
 }
 

@@ -165,7 +165,8 @@ export function createScriptingCommands(
     define.read('script', -2, scriptCommand, {
       keys: noKeys,
       permission: 'user',
-      // SCRIPT FLUSH removes the scripts of all users.
+      // SCRIPT FLUSH needs write permission on all keys, because it removes the cached scripts of
+      // all users.
       subcommandPermissions: new Map([['flush', 'writeAll']]),
       forbiddenInScripts: true,
     }),

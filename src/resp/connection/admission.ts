@@ -13,8 +13,8 @@ import type { Login } from './login.js';
 const argumentsMax = 10;
 const commandBytesMax = 16 * KiB;
 /**
- * Limiting the commands before AUTH bounds the replies that an anonymous client can leave unread,
- * and the tokens that it can guess.
+ * The most commands that a client may send before it authenticates. This limit bounds both its
+ * unread replies and its attempts to guess a token.
  */
 const commandsMax = 256;
 

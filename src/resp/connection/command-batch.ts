@@ -82,12 +82,12 @@ async function executeBatch(
   context: CommandContext,
 ): Promise<boolean> {
   const { store, client: caller } = context;
-  // If any command writes, that command decides the redirect, so that the whole batch goes to the
-  // leader.
+  // The redirect check uses a write command if the batch has one, because the whole batch must then
+  // go to the leader.
   const routingEntry = entries.find(({ command }) => command.flags.includes('write')) ?? entries[0];
   if (routingEntry === undefined || entries.length === 1) return false;
-  // Pinned keys are served separately from the rest of their hash slot, so a batch may span several
-  // slots after all.
+  // A pinned key is stored in a dedicated slot, so keys with the same hash slot may still be in
+  // different slots. Such a batch cannot execute as one job.
   const keys = entries.flatMap(({ command, argv }) => extractKeys(command, argv));
   if (new Set(keys.map((key) => store.slotOf(key))).size > 1) return false;
   const redirectReply = await findRedirect(routingEntry.command, routingEntry.argv, context);

@@ -51,15 +51,15 @@ export interface ConnectionLimits extends ReaderLimits {
 }
 
 /**
- * The reply queue holds this many entries for each key that may be in flight, because finished
- * replies wait for earlier ones.
+ * The capacity of the reply queue, as a multiple of `keysInFlightMax`. The queue needs the extra
+ * room because finished replies wait in it for earlier ones.
  */
 const queuedRepliesPerKey = 8;
 /** A client that sends more than this many bytes while it is blocked is disconnected. */
 const blockedInputBytesMax = 1024 * 1024;
 /**
- * A subscriber may always have this many unread bytes, however many clients share the output limit,
- * because another node can relay this much at once.
+ * The lowest limit on a subscriber's unread bytes, however many clients share the port's output
+ * limit. Another node can relay this many bytes of pub/sub messages at once.
  */
 const subscriberBufferBytesMin = 2 * 1024 * 1024;
 /**
@@ -74,8 +74,8 @@ const stallTimeoutMs = 30_000;
 const lingerMs = 100;
 const anonymousChunkBytes = 2048;
 /**
- * These "commands" reveal an HTTP request. They close the connection, so that a web page cannot
- * write through a port that trusts its network.
+ * An HTTP request parses as commands with these names. Such a command closes the connection, so
+ * that a web page cannot make a browser send writes to a port that needs no password.
  */
 const httpRequestMarkers: ReadonlySet<string> = new Set(['post', 'host:']);
 
@@ -435,8 +435,8 @@ export class RespConnection implements ClientState {
       this.keysInFlight -= weight;
       if (isBlocked) this.markUnblocked(answer);
       this.order.end(inFlight, this.closeBatch);
-      // Queued commands start right now, so that they join the batch that was waiting for this
-      // reply.
+      // Queued commands start synchronously, so that they can still join the batch of pipelined
+      // commands that was waiting for this reply.
       if (this.commandQueue.length > 0) this.startQueuedCommands();
       this.scheduleFlush();
     };
@@ -457,7 +457,8 @@ export class RespConnection implements ClientState {
   private markUnblocked(reply: Reply): void {
     this.blocked?.onReply?.(reply);
     this.blocked = undefined;
-    // As in Redis, the rest of the pipeline is dropped when its client went away while it was blocked.
+    // As in Redis, if the client disconnected while it was blocked, its remaining pipelined
+    // commands are dropped.
     if (reply === noReply) this.isClosing = true;
   }
 
@@ -480,8 +481,8 @@ export class RespConnection implements ClientState {
         this.openBatch(slot, before).add(command, argv);
       if (reply !== undefined) return reply;
     }
-    // The open batches of these slots are closed, so that later commands cannot overtake this one
-    // by joining them.
+    // The pending batches of these slots stop accepting commands. Otherwise a later command could
+    // join a batch and overtake this command.
     slots.forEach(this.closeBatch);
     return Promise.all(earlier).then(() =>
       this.socket.destroyed

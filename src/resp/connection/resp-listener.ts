@@ -16,6 +16,7 @@ export interface RespListenerOptions {
   readonly limits: ConnectionLimits;
   /** The most authenticated connections that the port accepts. */
   readonly connectionsMax?: number;
+  /** The limit on open connections that all ports of this node share. */
   readonly budget?: ConnectionBudget;
   /**
    * The approximate limit on the unread replies of all clients together. Each client gets an equal

@@ -1,7 +1,7 @@
 /**
  * Orders the commands of one connection that share a hash slot: each command waits for the previous
- * command on each of its slots. The order ignores pins, because a pin can be created or removed
- * while a command waits (rule D69).
+ * command on each of its slots. The order ignores pins (dedicated slots for single keys or
+ * prefixes), because a pin can be created or removed while a command waits (rule D69).
  */
 import type { Slot } from '../../slots/slot.js';
 
@@ -17,7 +17,11 @@ export const publishSlot = -1 as Slot;
  */
 export interface InFlightCommand {
   readonly slots: readonly Slot[];
+  /**
+   * Resolves when the command has its reply. Undefined until another command waits for this one.
+   */
   answered: Promise<void> | undefined;
+  /** Resolves the promise `answered`. */
   resolve: (() => void) | undefined;
 }
 
@@ -60,8 +64,9 @@ export class SlotOrder {
   }
 
   /**
-   * Marks a command as answered. Calls `onFree` for each slot that is now idle, unless no other
-   * command overlapped with this one.
+   * Marks a command as answered. Calls `onFree` for each of its slots that has no later command in
+   * flight. The calls are skipped if this command was the connection's only one for its whole
+   * duration.
    */
   end(command: InFlightCommand, onFree: (slot: Slot) => void): void {
     if (this.soleCommand === command) this.soleCommand = undefined;

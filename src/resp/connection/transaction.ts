@@ -36,8 +36,8 @@ interface Watch {
   /** The encoded revisions of the watched keys, or undefined while the WATCH is in flight. */
   reply: Buffer | undefined;
   /**
-   * The slot's position at the time of the WATCH. The position is '' if all keys existed, or if a
-   * node of release 0.2.0 answered.
+   * The position in the slot's change history at the time of the WATCH. The value is '' if all
+   * watched keys existed, or if a node of release 0.2.0 answered.
    */
   position: string;
 }
@@ -111,12 +111,18 @@ export class Transaction implements TransactionState {
     return error(message);
   }
 
-  /** Returns whether the command must go through `enter`, because MULTI is open or the command may change the transaction. */
+  /**
+   * Returns whether the command must go through `handleCommand`, because MULTI is open or the
+   * command may change the transaction.
+   */
   intercepts(command: Command): boolean {
     return this.queued !== undefined || command.bypassesMulti;
   }
 
-  /** Queues the command if MULTI is open. Turns WATCH and EXEC into node commands that carry this transaction's state. */
+  /**
+   * Queues the command if MULTI is open. For WATCH and EXEC, returns a replacement command whose
+   * handler has access to this transaction's state.
+   */
   handleCommand(command: Command, argv: Argv, context: CommandContext): TransactionDecision {
     const { name } = command;
     if (this.queued !== undefined && !command.bypassesMulti)
@@ -226,8 +232,8 @@ const execAbortReply = (message: string): Reply =>
   error(`EXECABORT Transaction discarded because of: ${message.replace('ERR ', '')}`);
 
 /**
- * Executes WATCH, and returns the keys' revisions (or an error reply) together with the slot's
- * position. Never rejects.
+ * Executes WATCH. Returns the keys' revisions (or an error reply), and the current position in the
+ * slot's change history. Never rejects.
  */
 async function readWatchedRevisions(
   { command, argv }: QueuedCommand,

@@ -15,8 +15,8 @@ import { executeSlotJob } from './slot-job.js';
 const pollTimeoutMs = 5000;
 
 /**
- * Parses the timeout argument. An invalid timeout gives 0, so that the leader reports the error in
- * the same order of checks as Redis.
+ * Parses the timeout argument, and returns 0 if it is invalid. The command's handler on the leader
+ * then reports the error, so that arguments are validated in the same order as in Redis.
  */
 function parseTimeoutOrZero(arg: Buffer | undefined): number {
   try {

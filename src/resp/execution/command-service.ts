@@ -1,6 +1,6 @@
 /**
- * Serves the RPC through which other nodes forward Redis commands to this node as their slot's
- * leader, and relay pub/sub messages to this node's subscribers.
+ * Serves the node-to-node RPC for Redis commands. Other nodes use this RPC to forward commands for
+ * the slots that this node leads, and to relay pub/sub messages to this node's subscribers.
  */
 import type { UserPermissions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
@@ -19,6 +19,7 @@ import { encodeReply } from '../protocol/reply.js';
 import { decodeSlotJob, waitIdBytes, buildJobRequest } from './slot-job.js';
 
 export interface CommandMethodOptions {
+  /** The request router, which executes a request on the local replica or forwards it. */
   readonly dispatch: Dispatch;
   readonly limits: ApiLimits;
   readonly broker: PubSubBroker;

@@ -33,7 +33,10 @@ import { executeBlockingCommand } from './blocking.js';
 
 type ResultCallback = (result: Reply | Error) => void;
 
-/** Errors of the log's increment operation after which the handler may still succeed, because it counts with 64 bits. */
+/**
+ * If the fast path of INCR fails with one of these errors, the command is retried with its handler,
+ * which supports the full 64-bit range.
+ */
 const counterErrorCodes: ReadonlySet<string> = new Set(['KV_NOT_INTEGER', 'KV_OUT_OF_RANGE']);
 
 /** Executes or redirects a command. Calls `done` exactly once and never synchronously. Failures become error replies. */
@@ -77,7 +80,8 @@ function executeCommand(
       forwardResult(Promise.resolve(command.execute(argv.slice(1), context)), done);
     else if (command.blocking !== undefined)
       forwardResult(executeBlockingCommand(command.blocking, argv, context), done);
-    // Redis Cluster clients split multi-key commands themselves.
+    // Only commands of non-cluster clients are split by slot, because Redis Cluster clients split
+    // multi-key commands themselves.
     else if (command.mergeReplies !== undefined && context.cluster === undefined)
       forwardResult(executeAcrossSlots(command, argv, context, command.mergeReplies), done);
     else executeInSlot(command, argv, context, done);
@@ -130,7 +134,8 @@ function executeWriteOperation(
   context.store.write(operation, (result) => {
     if (!(result instanceof KvError))
       done(result.kind === 'increment' ? integer(result.value) : ok);
-    // The command's handler supports Redis' 64-bit counters, and produces Redis' error messages.
+    // The increment failed on the fast path, so the command's handler takes over. The handler
+    // supports 64-bit counters, and produces Redis' error messages.
     else if (result.outcome === 'notApplied' && counterErrorCodes.has(result.code))
       forwardResult(executeOnLeader(argv, context), done);
     else done(result);

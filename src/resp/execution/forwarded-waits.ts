@@ -9,8 +9,8 @@ import type { CallContext } from '../../router/unary.js';
 import { toMapKey } from '../../shard/values/packed.js';
 
 /**
- * Limits the remembered requests to end an unknown wait. Such a wait has either finished, or will
- * arrive later on another connection.
+ * The most ids that are remembered from requests to end an unknown wait. A wait is unknown if its
+ * command has already finished, or has not arrived yet because it uses another connection.
  */
 const unmatchedIdsMax = 10_000;
 

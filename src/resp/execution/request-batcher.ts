@@ -17,6 +17,7 @@ export interface RequestBatcherOptions<Q, A> {
    * request of the batch.
    */
   readonly sendBatch: (requests: readonly Q[]) => Promise<readonly (A | KvError)[]>;
+  /** Schedules `run` for the end of the current event-loop tick. */
   readonly atEndOfTick: (run: () => void) => void;
 }
 

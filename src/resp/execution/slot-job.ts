@@ -1,9 +1,10 @@
 /**
- * Turns Redis commands on one slot into a job for the optimistic executor on that slot's leader.
+ * Turns Redis commands on one slot into a job, which the slot's leader executes atomically with
+ * optimistic concurrency control.
  *
- * A job is atomic, and holds a single command, a batch of pipelined commands, or a transaction. The
- * job calls the commands' handlers if this node is the leader. Otherwise the job is encoded and
- * forwarded to the leader.
+ * A job holds a single command, a batch of pipelined commands, or a transaction. The job calls the
+ * commands' handlers if this node is the leader. Otherwise the job is encoded and forwarded to the
+ * leader.
  */
 import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
@@ -46,11 +47,15 @@ export interface SlotJob {
    */
   readonly expected?: readonly Uint8Array[];
   /**
-   * For each entry of `expected`, the slot position that its WATCH recorded, or ''. A missing key
-   * must not have existed since that position.
+   * For each entry of `expected`, the position in the slot's change history that its WATCH
+   * recorded, or ''. The job stops if a watched key is missing now but has existed since that
+   * position.
    */
   readonly watchedAt?: readonly string[];
-  /** Set by WATCH. If a key is missing, the job appends the slot's position as an extra reply. */
+  /**
+   * True for WATCH. If a key is missing, the job then appends an extra reply with the current
+   * position in the slot's change history.
+   */
   readonly wantPosition?: boolean;
   readonly version: RespVersion;
   /** The wait parameters, if the job consists of one blocking command. */
@@ -117,7 +122,7 @@ function buildPositionReply(keys: readonly Buffer[], keyspace: Keyspace): readon
 
 /**
  * Returns whether a watched key that is missing now has existed at some time since the given
- * position.
+ * position in the slot's change history.
  */
 function wasCreatedAndDeleted(
   { command, argv }: JobCommand,
@@ -187,8 +192,8 @@ async function executeAll(
 const wireElementBytes = 8;
 
 /**
- * Returns the size limit of one command's reply. The limit allows each key's value about once, but
- * not one value repeated ten thousand times.
+ * Returns the size limit of one command's reply. The limit grows with the number of keys, so that
+ * the reply can hold each key's value about once, but not one value repeated thousands of times.
  */
 function getReplyBytesMax(keys: number): number {
   return (6 + 2 * keys) * MiB;

@@ -19,19 +19,24 @@ import type { Reply } from '../protocol/reply.js';
 import { RequestBatcher } from './request-batcher.js';
 
 export interface StoreOptions {
+  /** The request router, which executes a request on the local replica or forwards it. */
   readonly dispatch: Dispatch;
   readonly limits: ApiLimits;
   readonly clock: Clock;
+  /** The shared timer that expires requests at their deadlines. */
   readonly deadlines: Deadlines;
   /** Calls `run` after all input of the current event-loop tick has been read. */
   readonly atEndOfTick: (run: () => void) => void;
 }
 
 export interface KeyPageRequest {
+  /** Only keys that start with these bytes are returned. */
   readonly prefix: Uint8Array;
+  /** The only slot to scan, or undefined to scan all slots. */
   readonly slot: Slot | undefined;
   /** The cursor that the previous page returned, or undefined to start at the beginning. */
   readonly cursor: Uint8Array | undefined;
+  /** The most keys in the page. */
   readonly lengthMax: number;
 }
 
@@ -82,6 +87,9 @@ export class Store {
     return this.options.clock.monotonicMs();
   }
 
+  /**
+   * Returns the slot that stores a key: its hash slot, or a dedicated slot if the key is pinned.
+   */
   slotOf(key: Uint8Array): Slot {
     return this.options.dispatch.findSlot(key);
   }
@@ -244,8 +252,10 @@ function buildRoutingOptions(
 }
 
 class PendingCall implements CallContext, DeadlineWaiter {
+  /** Always false, because the request comes from a Redis client and not from another node. */
   readonly forwarded = false;
   mayHaveApplied = false;
+  /** True once the request has finished or its deadline has passed. */
   ended = false;
   replyBudget?: ReplyBudget;
   readonly deadlineMs: number;

@@ -21,6 +21,7 @@ export interface ReaderLimits {
 
 /** Counts and limits the bytes of incomplete commands that all clients of a port have buffered. */
 export interface InputBudget {
+  /** The number of bytes that are buffered now. */
   bytes: number;
   readonly bytesMax: number;
   /** Commands up to this size are accepted even if other clients have used up the budget. */
@@ -68,7 +69,7 @@ const emptyBuffer: Buffer = Buffer.alloc(0);
 export class CommandReader {
   private readonly limits: ReaderLimits;
   private bytes: Buffer = emptyBuffer;
-  /** The offset of the first unparsed byte in `bytes`. */
+  /** The offset of the first unparsed byte in `buffer`. */
   private offset = 0;
   private argv: Buffer[] = [];
   /** The number of arguments of the current command that have not arrived yet. */
@@ -107,8 +108,8 @@ export class CommandReader {
       found.push({ kind: 'broken', reason: cause.message });
     }
     this.chargeBufferedInput();
-    // The budget is checked again, because many clients may have declared large arguments while it
-    // had capacity, and be sending them now.
+    // The shared input budget is checked again while an argument arrives. Many clients may have
+    // declared large arguments while the budget still had room, and may all be sending them now.
     if (this.length !== undefined && this.rejectIfOverBudget(0)) {
       this.bytesToSkip = this.length + 2;
       this.length = undefined;

@@ -95,8 +95,8 @@ export function getErrorCode(reply: Reply): string {
 const elementOverheadBytes = 64;
 
 /**
- * Estimates the size of a reply. The default overhead per element gives its size in memory, and a
- * smaller one its size on the wire.
+ * Estimates the size of a reply in bytes. With the default `overheadBytes` per element, the result
+ * is the size in memory. Callers pass a smaller overhead to estimate the size on the wire.
  */
 export function estimateReplyBytes(reply: Reply, overheadBytes = elementOverheadBytes): number {
   const sumSizes = (items: readonly Reply[]): number =>

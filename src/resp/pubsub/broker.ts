@@ -27,8 +27,10 @@ export interface Subscriber {
   pushMessage(bytes: Buffer): void;
 }
 
+/** A channel or pattern that has subscribers on this node. */
 interface Topic {
   readonly name: Buffer;
+  /** The compiled pattern, or undefined if the topic is a channel. */
   readonly glob: Glob | undefined;
   readonly subscribers: Set<Subscriber>;
 }
@@ -71,6 +73,7 @@ export class PubSubBroker {
     return this.deliver(message);
   }
 
+  /** Delivers a message to the subscribers on this node only. Returns the number of deliveries. */
   deliver({ channel, payload, isSharded }: Message): number {
     const messageType = isSharded ? 'smessage' : 'message';
     const channelTopic = this.topics[isSharded ? 'shard' : 'channel'].get(toMapKey(channel));

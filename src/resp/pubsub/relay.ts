@@ -23,6 +23,7 @@ const rpcBytesMax = MiB;
 const rpcTimeoutMs = 5000;
 
 export interface PubSubRelayOptions {
+  /** Sends RPCs to other nodes. */
   readonly calls: RpcForwarder;
   readonly clock: Clock;
   /** Returns the gRPC client addresses of the other nodes. */
@@ -31,7 +32,9 @@ export interface PubSubRelayOptions {
 
 interface PeerQueue {
   messages: Message[];
+  /** The estimated total size of the queued messages. */
   bytes: number;
+  /** True while an RPC to the peer is scheduled or in flight. */
   isBusy: boolean;
 }
 

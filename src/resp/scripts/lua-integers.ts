@@ -1,7 +1,8 @@
 /**
- * Makes Lua's standard library convert numbers to C integers as it does in Redis. In WebAssembly a `long` has 32 bits,
- * too few for a time in milliseconds. Each function that takes or returns a C integer is wrapped here: the wrapper
- * converts the numbers that do not fit, and leaves all else to the original. math.random is in lua-library.ts.
+ * Makes Lua's standard library convert numbers to C integers as it does in Redis. In WebAssembly a
+ * `long` has 32 bits, too few for a time in milliseconds. This file therefore wraps each function
+ * that takes or returns a C integer. The wrapper converts the numbers that do not fit, and then
+ * calls the original function. math.random is in lua-library.ts.
  */
 import type { CFunction, LuaMachine } from './lua-machine.js';
 import { LuaError, toInt, toLong } from './lua-values.js';
@@ -70,8 +71,8 @@ export function widenIntegers(machine: LuaMachine): void {
     const base = convertAt(state, 2) ?? 10;
     const count = original(state);
     if (base === 10 || machine.readNumber(state, -1) === undefined) return count;
-    // Lua's own `tonumber` has validated the digits, and has converted a numeric first argument to
-    // a string.
+    // Lua's own `tonumber` has already validated the digits, and has converted a numeric first
+    // argument to a string. The string is parsed again here with 64 bits.
     return machine.push(state, [parseUnsignedLong(machine.string(state, 1), base)]);
   });
   machine.wrap('string.format', (state, original) => wrapStringFormat(machine, state, original));

@@ -29,6 +29,7 @@ export const defaultJsonSettings = {
   sparseSafe: 10,
   encodeDepthMax: 1000,
   decodeDepthMax: 1000,
+  /** The number of significant digits with which numbers are encoded. */
   digits: 14,
   /** This setting has no effect, because the encoder keeps no buffer. */
   keepsBuffer: true,

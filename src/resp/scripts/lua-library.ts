@@ -1,8 +1,8 @@
 /**
  * The library functions that Redis adds to Lua and that need no keys: `bit`, `cjson`, SHA-1 and
  * random numbers. These functions run in the Lua thread and never yield, so a script can call them
- * anywhere. A new function needs an entry in `library`, and a new library also needs its name in
- * the prelude.
+ * anywhere. A new function needs an entry in `libraryFunctions`. A new library must also be listed
+ * in lua-prelude.ts.
  */
 import { createHash } from 'node:crypto';
 import { decodeJson, defaultJsonSettings, encodeJson, type JsonSettings } from './lua-json.js';
@@ -68,7 +68,10 @@ function seedRandom(args: LuaArguments, state: LibraryState): readonly LuaValue[
 
 const doubleView = new DataView(new ArrayBuffer(8));
 
-/** Converts like Lua BitOp: adding 2^52 + 2^51 rounds to the nearest even integer, and leaves it in the low bits. */
+/**
+ * Converts an argument to a 32-bit integer as Lua BitOp does. Adding 2^52 + 2^51 rounds the number
+ * (half to even), and leaves the integer in the low 32 bits of the double.
+ */
 function readBitsArg(args: LuaArguments, position: number): number {
   doubleView.setFloat64(0, args.number(position) + (2 ** 52 + 2 ** 51));
   return doubleView.getInt32(4);

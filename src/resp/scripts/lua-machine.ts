@@ -1,9 +1,12 @@
 /**
- * Lua 5.1.5 in WebAssembly, with functions that are written in JavaScript. The build exports only a small part of Lua's C
- * API: it cannot push a number or a C function, nor traverse a table. This file does those things in the memory of the
- * interpreter, and is the only one that knows the layout of Lua's structures (lobject.h and lstate.h, 32-bit pointers).
+ * Hosts Lua 5.1.5, compiled to WebAssembly, and lets Lua call functions that are written in
+ * JavaScript. The build exports only a small part of Lua's C API: it cannot push a number or a C
+ * function, nor traverse a table. This file implements those operations by accessing the
+ * interpreter's memory directly. No other file knows the layout of Lua's structures (lobject.h and
+ * lstate.h, 32-bit pointers).
  *
- * Lua raises an error by a JavaScript exception that unwinds to its `pcall`. Code that calls into Lua must let it pass.
+ * Lua raises an error by throwing a JavaScript exception, which unwinds to the enclosing `pcall`.
+ * Code that calls into Lua must not swallow that exception.
  */
 import { createRequire } from 'node:module';
 import {
@@ -23,6 +26,7 @@ interface LuaModule {
   readonly HEAPU8: Uint8Array;
   readonly HEAPU32: Uint32Array;
   readonly HEAPF64: Float64Array;
+  /** The raw exports of the WebAssembly instance, under minified names. */
   readonly asm: Readonly<Record<string, unknown>>;
   _luaL_newstate(): number;
   _luaL_loadbuffer(state: number, code: number, bytes: number, name: number): number;
@@ -65,7 +69,10 @@ declare const WebAssembly: {
   readonly Instance: new (module: object, imports: object) => { exports: { f: CFunction } };
 };
 
-/** A function table takes no JavaScript function. This module turns one into a WebAssembly function by exporting it. */
+/**
+ * A minimal WebAssembly module that imports a JavaScript function and exports it again. A
+ * WebAssembly function table rejects plain JavaScript functions, but accepts the exported one.
+ */
 const adapter = new WebAssembly.Module(
   Uint8Array.from(
     [
@@ -178,7 +185,8 @@ export class LuaMachine {
   define(path: string, body: CFunction): void {
     const [library = '', name] = path.split('.');
     const table = name === undefined ? '' : `${library} = ${library} or {}`;
-    // Each call of gmatch creates a C closure, whose function can then be replaced.
+    // The build cannot create a C function, so this code gets a new C closure from `string.gmatch`.
+    // `wrap` then replaces the closure's implementation.
     this.evaluateAndRetain(`${table} ${path} = string.gmatch('', '')`);
     this.module._lua_settop(this.mainState, -2);
     this.wrap(path, body);
@@ -246,7 +254,10 @@ export class LuaMachine {
     this.module._lua_replace(state, index);
   }
 
-  /** Pushes up to 16 values, since Lua guarantees a C function 20 free slots. Returns their number. */
+  /**
+   * Pushes values onto the Lua stack, and returns their number. Callers may pass at most 16 values,
+   * because Lua guarantees a C function only 20 free stack slots.
+   */
   push(state: number, values: readonly LuaValue[]): number {
     const { module } = this;
     // Nested tables are filled iteratively, so that nesting needs no stack space. Each table is
@@ -383,7 +394,10 @@ export class LuaMachine {
     return table;
   }
 
-  /** Returns the address of a stack slot. As in Lua's API, 1 is the first and -1 the last. */
+  /**
+   * Returns the address of a Lua stack slot. As in Lua's C API, index 1 is the bottom of the stack
+   * and -1 is the top.
+   */
   private slot(state: number, index: number): number {
     const { top, base } = layout.state;
     if (index < 0) return this.word(state + top) + index * layout.value.size;

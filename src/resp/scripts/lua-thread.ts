@@ -42,6 +42,10 @@ export interface LuaHostCall {
   readonly values: readonly LuaValue[];
 }
 
+/**
+ * The Lua thread's response to a request: the script finished, called into the node, or was
+ * stopped.
+ */
 export type LuaAnswer =
   LuaResult | LuaHostCall | { readonly kind: 'stopped'; readonly reason: string };
 
@@ -73,8 +77,9 @@ class Interpreter {
         return machine.push(stack, compute(args, this.currentState()));
       });
     }
-    // Lua fetches the request through these functions, because Lua can catch an out-of-memory error
-    // only inside a protected call.
+    // The prelude fetches each request by calling these functions, instead of receiving it as
+    // arguments. Pushing the values may run out of memory, and Lua can catch that error only inside
+    // a protected call.
     machine.define('nextRequest', (stack) =>
       machine.push(stack, [this.request.kind, this.request.run]),
     );

@@ -96,12 +96,17 @@ export class LuaArguments {
     this.values = values;
   }
 
+  /** Returns the argument at a position as a number. Throws LuaError if it is not numeric. */
   number(position: number): number {
     const number = toNumber(this.values[position - 1]);
     if (number === undefined) throw this.wrongType(position, 'number');
     return number;
   }
 
+  /**
+   * Returns the argument at a position as a string. Throws LuaError unless it is a string or a
+   * number.
+   */
   string(position: number): string {
     const value = this.values[position - 1];
     if (typeof value === 'number') return formatNumber(value);

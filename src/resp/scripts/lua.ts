@@ -1,7 +1,7 @@
 /**
  * Runs Lua scripts in a worker thread. The number of Lua instructions is limited, but a single
- * pattern match may never finish. On the main thread, such a script would cost the node its
- * leaderships, and then do the same to the next leader when the client retries.
+ * pattern match may never finish. On the main thread, such a script would block Raft heartbeats, so
+ * the node would lose its leaderships. The client's retry would then block the next leader too.
  *
  * A runaway script can be stopped only by terminating the thread, which also aborts the other
  * scripts in flight. Each of those is replayed in a new thread: it restarts from the beginning and
@@ -23,8 +23,8 @@ import type {
 import { isTable, type LuaValue } from './lua-values.js';
 
 /**
- * The time limit of a script, which delays all other jobs on its slot. Time spent queued behind
- * other scripts does not count.
+ * The time limit of one script. A limit is needed because a running script delays all other jobs on
+ * its slot. Time spent queued behind other scripts does not count.
  */
 const scriptMsMax = 5000;
 /** A script is not replayed if its recorded calls and replies exceed this size. */

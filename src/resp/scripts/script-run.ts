@@ -10,12 +10,14 @@ import { runLua } from './lua.js';
 import { replyToLua, luaToReply } from './script-replies.js';
 
 export interface ScriptExecution {
+  /** The script's Lua source, without its shebang line. */
   readonly code: string;
   /** The script's SHA-1 hash, which identifies the script in error messages. */
   readonly hash: string;
   readonly keys: readonly Buffer[];
   readonly args: readonly Buffer[];
   readonly isReadOnly: boolean;
+  /** Holds the values of the declared keys, and buffers the script's writes. */
   readonly keyspace: Keyspace;
   /** Looks up a command that the script calls, by its lower-case name. */
   readonly findCommand: (name: string) => Command | undefined;

@@ -83,7 +83,8 @@ function editIfNotStarted(
 // ---- steps on the source shard
 
 function exportBegin(target: StepTarget): undefined {
-  // The target receives the slot's pins only once, so they must not change during the export.
+  // Do not export while keys move to or from a pin (a slot split off this one). The target receives
+  // the list of pins only once, so that list must not change.
   if (hasPinInTransfer(target.state, target.state.slot(target.slot))) return;
   const slot = editIfNotStarted(target, SlotOwnership.owned);
   if (slot === undefined) return;
@@ -111,8 +112,9 @@ function thaw(target: StepTarget): undefined {
  */
 function handover(target: StepTarget, args: SlotStepArgs): 'differs' | undefined {
   const found = editIfInMigration(target, SlotOwnership.frozen);
-  // Ignore a report from before the target was ready, or from another freeze. Even with no write
-  // between two freezes, the older log time would make expired keys visible again.
+  // Ignore the step unless its change number and log time match the current freeze. Even with no
+  // write between two freezes, the earlier freeze's log time would make expired keys visible again
+  // on the target.
   const { logTimeMs } = found?.migration ?? {};
   if (found?.slot.change !== args.change || logTimeMs !== args.logTimeMs) return undefined;
   const { slot, migration } = found;
@@ -122,7 +124,7 @@ function handover(target: StepTarget, args: SlotStepArgs): 'differs' | undefined
     resumeOwnership(target, slot);
     return 'differs';
   }
-  // Requests are waiting, so data and change index are deleted later, once the target serves.
+  // Requests are waiting for this slot, so its data is deleted later, once the target serves it.
   slot.ownership = SlotOwnership.handedOver;
   slot.epoch++;
   return undefined;
@@ -179,8 +181,9 @@ function importPart(target: StepTarget, { progress, records }: ChunkPart): void 
     if (migration.copied || Buffer.compare(migration.cursor, progress.after) !== 0) return;
     slot.migration = { ...migration, cursor: progress.next, copied: progress.end };
   } else {
-    // Accept only a contiguous range with new changes. The source makes no change after a handover,
-    // so a late chunk cannot reset a `ready` slot that was handed over.
+    // Accept a chunk only if it leaves no gap and has new changes. The source makes no changes
+    // after the handover, so a delayed chunk cannot then move the slot from `ready` back to
+    // `importing`.
     const { after, through } = progress;
     if (after > migration.through || through <= migration.through) return;
     slot.migration = { ...migration, through };
@@ -223,7 +226,8 @@ function unscheduleExpiry(
 }
 
 /**
- * Marks the copy as complete. Repeated for each new freeze; an earlier freeze's seal is ignored.
+ * Marks the target's copy as complete. The step is sent again each time the source freezes the
+ * slot, and one that belongs to an earlier freeze is ignored.
  */
 function seal(target: StepTarget, { change, logTimeMs }: SlotStepArgs): undefined {
   const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);

@@ -45,11 +45,15 @@ export function applyPinStep(state: WorkingState, step: PinStep): void {
   }
 }
 
-/** Returns whether keys are moving between this hash slot and a pin, which blocks its export. */
+/**
+ * Returns whether keys are moving between this hash slot and one of its pins (slots split off from
+ * it). The hash slot cannot migrate meanwhile.
+ */
 export function hasPinInTransfer(state: WorkingState, { pins }: SlotState): boolean {
   return pins.some(({ slot }) => isInPinTransfer(state.slot(slot)));
 }
 
+/** Creates an empty pin (a separate slot for a hot key or prefix) and starts filling it. */
 function beginPin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>): void {
   const { pin: slot, id, key, isPrefix } = step;
   const home = slotOf(key);
@@ -72,6 +76,7 @@ function beginPin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>):
   });
 }
 
+/** Makes a pin serve its keys, once all their records have moved into it. */
 function activatePin(state: WorkingState, { pin, id }: Extract<PinStep, { kind: 'pinned' }>): void {
   const { ownership, migration, expiring } = state.slot(pin);
   if (ownership !== SlotOwnership.filling || migration?.copied !== true) return;
@@ -83,6 +88,7 @@ function activatePin(state: WorkingState, { pin, id }: Extract<PinStep, { kind: 
   if (expiring) state.dueTimes.lowerTo(pin, 0);
 }
 
+/** Stops serving a pin, so that its records can move back to the hash slot `home`. */
 function beginUnpin(state: WorkingState, pin: Slot, home: Slot): void {
   const now = state.slot(pin);
   const hashSlotState = state.slot(home);
@@ -94,6 +100,7 @@ function beginUnpin(state: WorkingState, pin: Slot, home: Slot): void {
   edited.migration = createTransferState(now.lastEndedMigration);
 }
 
+/** Removes an emptied pin, so that the hash slot `home` serves its keys again. */
 function finishUnpin(state: WorkingState, pin: Slot, home: Slot): void {
   const { ownership, migration, change } = state.slot(pin);
   if (ownership !== SlotOwnership.draining || migration?.copied !== true) return;
@@ -134,6 +141,7 @@ function transferRecords(state: WorkingState, step: PinTransfer): void {
 
 interface PinSlots {
   readonly pin: Slot;
+  /** The hash slot from which the pin was split off. */
   readonly home: Slot;
 }
 
@@ -156,8 +164,8 @@ function moveRecord(
 function copySession(state: WorkingState, clientId: Uint8Array, { pin, home }: PinSlots): void {
   const stored = state.get(home, KeyKind.session, clientId);
   if (stored === undefined) return;
-  // Use a change number of the pin. The hash slot's counter has advanced since the pin was created,
-  // so its number could make a later record in the pin look older than this one.
+  // Take the change number from the pin's counter. The hash slot's counter may be higher by now,
+  // and its number would make later records in the pin look older than this one.
   const record = { ...decodeSessionRecord(stored), change: state.nextChange(pin) };
   state.put(pin, KeyKind.session, clientId, encodeSessionRecord(record));
   state.scheduleExpiry(pin, buildSessionExpiry(clientId, record.lastNotAfterMs));

@@ -56,7 +56,8 @@ import {
 
 /**
  * A generator that yields each key or element mutation before using it, so that the caller can load
- * its record (for a key, also the session record). Earlier records may be evicted at each yield.
+ * the records needed for it. For a key, these include the session record. Earlier records may be
+ * evicted at each yield.
  */
 export type Steps<T> = Generator<Uint8Array | ElementMutation, T, void>;
 
@@ -100,7 +101,8 @@ export class CommandApplier {
       }
       case 'expire':
         for (const [n, due] of command.due.entries()) {
-          // Yield so that a long command cannot block the event loop. Record 0 is always loaded.
+          // Yield between records, so that a long command cannot block the event loop. The first
+          // record is already loaded.
           if (n > 0) yield due.key;
           this.expire(due);
         }
@@ -172,7 +174,8 @@ export class CommandApplier {
       return (
         reconstructResult(write.operation, verdict.result) ?? summarizeLostResult(verdict.result)
       );
-    // Reject only after the session check: the write may have been applied before keys were pinned.
+    // Reject only after the session check: this may be the retry of a write that was applied before
+    // its keys were split across slots.
     if (routingRejection !== undefined) return routingRejection;
     const slotWrite = new SlotWrite(this.values, slot);
     const result = yield* slotWrite.applyWrite(operation, reserveBytes);
@@ -197,7 +200,8 @@ export class CommandApplier {
     );
     if (routingRejection !== undefined) {
       const { refusal } = routingRejection;
-      // A cross-slot rejection means that some keys were pinned after the leader executed the job.
+      // A cross-slot rejection means that some keys moved to their own slot (a pin) after the
+      // leader executed the job, so treat it as a conflict.
       return refusal === 'wrongShard' || refusal === 'moving' ? refusal : 'changed';
     }
     for (const { key, revision } of read) {
@@ -229,7 +233,10 @@ export class CommandApplier {
     else this.state.put(slot, KeyKind.element, key, encodeElement({ ...mutation, change }));
   }
 
-  /** An expiry change also gets a new revision, because migrations order records by it (D20). */
+  /**
+   * Applies a mutation to a key. Even a change of only the expiry gets a new revision, because a
+   * migration orders a record's versions by revision (D20).
+   */
   private applyKeyMutation(
     slot: Slot,
     mutation: Exclude<Mutation, ElementMutation>,
@@ -284,15 +291,17 @@ export class CommandApplier {
   ): void {
     if (this.state.get(slot, KeyKind.garbage, key.subarray(0, collectionIdBytes)) === undefined)
       return;
-    // An unused change number would stall a migration, whose target waits for that change's record.
+    // Allocate no change number if there is nothing to remove. A migration's target expects a
+    // record for every change number, and would stall.
     if (this.state.get(slot, kind, key) === undefined) return;
     this.state.nextChange(slot);
     this.state.remove(slot, kind, key);
   }
 
   /**
-   * Returns whether `key` is a large collection that is moving between this slot and a pin. Its
-   * elements may be split across both slots, so its expiry waits until the move is complete.
+   * Returns whether `key` is a large collection that is moving between this slot and a pin (a slot
+   * split off for hot keys). Its elements may be in both slots, so its expiry waits until the move
+   * is complete.
    */
   private isInPinTransfer(slot: Slot, key: Uint8Array): boolean {
     return (
@@ -378,7 +387,10 @@ class SlotWrite {
     return { kind: 'transaction', succeeded, results, revision: this.revision };
   }
 
-  /** Dry-runs the operations. Only increments can be rejected; those on one key accumulate. */
+  /**
+   * Checks whether any operation would be rejected, without writing. Only increments can be
+   * rejected, and several increments of one key add up.
+   */
   private *findRejection(operations: readonly Operation[]): Steps<RejectionReason | undefined> {
     const pendingValues = new Map<string, CounterValue | undefined>();
     const counters = new Set(
@@ -401,7 +413,7 @@ class SlotWrite {
           operation.kind === 'put' ? { bytes: operation.value } : undefined,
         );
       } else if (counters.has(toMapKey(operation.key))) {
-        // A conditional write to an incremented key makes the counter unpredictable here.
+        // This check cannot predict a counter that is also written conditionally, so reject.
         return 'notInteger';
       }
     }

@@ -64,6 +64,7 @@ export const dueKinds = { key: 1, session: 2, garbage: 3, element: 5 } as const;
 /** A record that is due for removal. `apply` checks again that the record has really expired. */
 export interface DueRecord {
   readonly slot: number;
+  /** The log time at which the record expires. */
   readonly dueMs: number;
   /** Elements have no entry in the expiry index; they are found through their garbage marker. */
   readonly kind: keyof typeof dueKinds;
@@ -73,7 +74,10 @@ export interface DueRecord {
   readonly key: Uint8Array;
 }
 
-/** A write with its encoded operation, whose fingerprint tells a retry from a different write. */
+/**
+ * A write together with its encoded operation. A hash of those bytes distinguishes a retry from a
+ * different write.
+ */
 export interface DecodedWrite extends Write {
   /** The encoded operation, or empty if the write has no session. */
   readonly operationBytes: Uint8Array;
@@ -86,7 +90,7 @@ export type Command =
       readonly writes: readonly DecodedWrite[];
     }
   | { readonly kind: 'expire'; readonly logTimeMs: number; readonly due: readonly DueRecord[] }
-  /** Only advances log time. Supported but not proposed yet, as every command carries log time. */
+  /** Only advances log time, the shard's replicated clock. */
   | { readonly kind: 'time'; readonly logTimeMs: number }
   /**
    * Bootstraps the shard with its initial slots, at epoch 1. Only the first one counts (rule D30).
@@ -96,13 +100,15 @@ export type Command =
   | { readonly kind: 'hash'; readonly logTimeMs: number }
   | { readonly kind: 'step'; readonly logTimeMs: number; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly logTimeMs: number; readonly step: PinStep }
-  /** Carries optimistic commits. Requires cluster level 4. */
+  /**
+   * Carries the read and write sets of executed Redis commands. Requires cluster feature level 4.
+   */
   | {
       readonly kind: 'runs';
       readonly logTimeMs: number;
       readonly commits: readonly OptimisticCommit[];
     }
-  /** Enables the slot journal for later commands. Requires cluster level 4. */
+  /** Enables batched storage of slot states (slot-journal.ts). Requires cluster feature level 4. */
   | { readonly kind: 'journal'; readonly logTimeMs: number };
 
 /** Thrown for an unknown command version or kind: the binary is too old and must stop (D16). */

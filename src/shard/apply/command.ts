@@ -54,8 +54,11 @@ export interface Session {
   /** The client's 16-byte id. */
   readonly clientId: Uint8Array;
   readonly sequence: number;
+  /** The lowest sequence number whose reply the client has not received yet. */
   readonly firstUnacknowledged: number;
-  /** The write's deadline in log time (Unix ms). If 0, the leader fills in its maximum. */
+  /**
+   * The write's deadline in log time (Unix ms). If 0, the leader sets the latest allowed deadline.
+   */
   readonly notAfterMs: number;
 }
 
@@ -99,6 +102,7 @@ export type OperationResult =
  */
 export interface OmittedResult {
   readonly kind: 'leftOut';
+  /** The kind of operation whose value was omitted. */
   readonly of: ValueOrigin;
 }
 
@@ -133,7 +137,8 @@ export type WriteResult =
       readonly kind: 'refused';
       readonly refusal: RejectionReason;
       /**
-       * The pin that holds a key of the write. May accompany wrongShard, moving and tooManySlots.
+       * The pin (a separate slot for hot keys) that holds a key of the write. May be set with
+       * wrongShard, moving and tooManySlots.
        */
       readonly pin?: Slot;
       /** The part of the original result that is still known. Set with resultForgotten. */
@@ -158,6 +163,9 @@ export interface CommandResult {
   readonly results: readonly WriteResult[];
   /** The outcome of each optimistic commit in the command. */
   readonly commitResults?: readonly CommitResult[];
-  /** Slots whose copy failed verification at handover. They stay here, and the migration fails. */
+  /**
+   * Slots whose copy on the target did not match at handover. They stay on this shard, and their
+   * migration fails.
+   */
   readonly mismatchedSlots?: readonly Slot[];
 }

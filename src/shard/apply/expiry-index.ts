@@ -1,8 +1,8 @@
 /**
  * The expiry index: a secondary index of each slot's records, ordered by due time. For example, a
  * put with a 5 s TTL at log time 1000 adds an entry at 6000. The index is stored inside the slot's
- * key range. `DueTimes` keeps a lower bound per slot in memory, so the leader need not scan all
- * slots.
+ * key range. `NextExpiryTimes` keeps a lower bound per slot in memory, so the leader need not scan
+ * all slots.
  *
  *   index key = slot instance, KeyKind.expiry, due u64, kind u8, revision u64, key
  */
@@ -57,6 +57,7 @@ export function buildKeyExpiry(
   return expiresAtMs === 0 ? undefined : { dueMs: expiresAtMs, kind: 'key', revision, key };
 }
 
+/** Builds the expiry index entry of a session, due just after the deadline of its last write. */
 export function buildSessionExpiry(
   clientId: Uint8Array,
   lastNotAfterMs: number,
@@ -64,6 +65,7 @@ export function buildSessionExpiry(
   return { dueMs: lastNotAfterMs + 1, kind: 'session', revision: 0, key: clientId };
 }
 
+/** Builds the expiry index entry that triggers the removal of a deleted collection's elements. */
 export function buildGarbageExpiry(
   collectionId: Uint8Array,
   { dueMs }: GarbageMarker,

@@ -55,7 +55,8 @@ async function runRemainingSteps(
 }
 
 /**
- * Applies a command in parts, loading records on demand. The result equals that of `applyLoaded`.
+ * Applies a command in parts, loading records on demand. The result equals that of
+ * `applyPrefetchedCommand`.
  */
 export async function applyInParts(
   sources: ApplySources,

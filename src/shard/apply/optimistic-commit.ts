@@ -32,6 +32,7 @@ export type Mutation =
   | { readonly kind: 'remove'; readonly key: Uint8Array }
   | ElementMutation;
 
+/** Writes (`put`) or deletes (`take`) one element record of a collection. */
 export type ElementMutation =
   | {
       readonly kind: 'put';
@@ -45,9 +46,9 @@ export interface OptimisticCommit {
   /** The keys that the job read, with their revisions. Revision 0 means that the key was absent. */
   readonly readSet: readonly { readonly key: Uint8Array; readonly revision: number }[];
   /**
-   * The mutations to apply. Every user key is also in the read set and appears once, unless it is
-   * stored and then removed. A non-empty write set must change a record, because a migration waits
-   * for the records of each change number.
+   * The mutations to apply. Every user key is also in the read set. A key appears only once, unless
+   * it is stored and then removed. A non-empty write set must change at least one record, because a
+   * migration expects a record for every change number.
    */
   readonly writeSet: readonly Mutation[];
 }

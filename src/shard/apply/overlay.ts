@@ -44,7 +44,9 @@ type MutableRecord = { -readonly [K in keyof CachedRecord]: CachedRecord[K] } & 
 
 export interface OverlayOptions {
   readonly engine: Engine;
+  /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
+  /** Yields to the event loop. */
   readonly nextTick: () => Promise<void>;
   /** `evictClean` evicts nothing until this many bytes have been read. */
   readonly keptBytesMax: number;

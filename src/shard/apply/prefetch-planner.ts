@@ -26,7 +26,10 @@ const keyKindByDueKind = {
 export class PrefetchPlanner {
   /** The slot states before the batch. */
   private readonly states: SlotStates;
-  /** The instances that the batch may create, by slot. Undefined without migration or pin steps. */
+  /**
+   * The instance numbers of the slot copies that the batch may create on this shard. Undefined if
+   * the batch has no migration or pin steps.
+   */
   private readonly instances: Map<Slot, number[]> | undefined;
   private readonly newPins: NewPin[] = [];
   private names: RecordId[] = [];
@@ -93,7 +96,8 @@ export class PrefetchPlanner {
     const elements = effects.filter(({ kind }) => kind === 'put' || kind === 'take');
     if (elements.length === 0) return;
     const first = read[0]?.key ?? noKey;
-    // Use the exact slot when possible: thousands of elements times thousands of pins is too many.
+    // Use the key's exact slot when possible. Loading every element from every candidate slot could
+    // mean thousands of elements times thousands of slots.
     const arePinsFixed = this.instances === undefined;
     for (const slot of arePinsFixed
       ? [findSlotOfKey(this.states, first)]
@@ -110,7 +114,8 @@ export class PrefetchPlanner {
   }
 
   /**
-   * Lists the slots that may hold a key at apply time: its hash slot and present or incoming pins.
+   * Lists the slots that may hold a key at apply time: its hash slot, and the pins (slots split off
+   * from it) that exist or that this batch adds.
    */
   private listCandidateSlots(key: Uint8Array): readonly Slot[] {
     const home = slotOf(key);
@@ -123,6 +128,7 @@ export class PrefetchPlanner {
   }
 }
 
+/** A pin (a separate slot for a hot key or prefix) that the batch may add to this shard. */
 interface NewPin {
   readonly slot: Slot;
   readonly key: Uint8Array;

@@ -26,7 +26,7 @@ export class RecentRemovals {
   private older = new Generation();
   private readonly evictedMaxBySlot = new Map<Slot, number>();
 
-  /** Removals before `states` were loaded are unknown, so each slot starts at its change number. */
+  /** Earlier removals are unknown, so each slot's current change number is their upper bound. */
   constructor(states: Iterable<readonly [Slot, SlotState]> = []) {
     for (const [slot, { change }] of states) this.evictedMaxBySlot.set(slot, change);
   }
@@ -58,7 +58,8 @@ export class RecentRemovals {
 }
 
 /**
- * The map key includes the slot, because revisions are per slot and pinning changes a key's slot.
+ * Builds a cache key. It includes the slot, because revisions are counted per slot and a key can
+ * move to another slot.
  */
 function toSlotMapKey(slot: Slot, key: Uint8Array): string {
   return `${slot} ${toMapKey(key)}`;

@@ -21,8 +21,8 @@ export function readChangeNumber(kind: RecordKind, stored: Uint8Array): number {
 }
 
 /**
- * Returns whether a binary below cluster level 4 would fail on this record or delete it as
- * orphaned.
+ * Returns whether the record needs cluster feature level 4, because an older binary would fail on
+ * it or delete it as orphaned.
  */
 export function needsLevel4(kind: RecordKind, stored: Uint8Array): boolean {
   if (kind === KeyKind.value) return decodeValue(stored).type !== undefined;

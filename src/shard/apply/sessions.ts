@@ -23,6 +23,7 @@ export const resultBytesMax = 4096;
 /** The maximum number of acknowledged entries that one write drops. */
 const trimMax = 256;
 
+/** The CRC-32 and length of an encoded operation, which tell a retry from a different write. */
 export interface Fingerprint {
   readonly hash: number;
   readonly length: number;
@@ -32,6 +33,7 @@ export function computeFingerprint(operationBytes: Uint8Array): Fingerprint {
   return { hash: crc32(operationBytes), length: operationBytes.length };
 }
 
+/** Whether a write is new, is a retry with a stored result, or must be rejected. */
 export type SessionVerdict =
   | { readonly kind: 'new' }
   | { readonly kind: 'repeated'; readonly result: WriteResult }
@@ -78,7 +80,10 @@ export function rememberResult(
   return enforceEntryLimit({ change, floor, lastNotAfterMs, entries });
 }
 
-/** Drops the oldest entries and raises the floor past them, so that their retries are rejected. */
+/**
+ * Drops the oldest entries beyond the limit, and raises `floor` (the lowest accepted sequence
+ * number) so that their retries are rejected.
+ */
 function enforceEntryLimit(record: SessionRecord): SessionRecord {
   const excess = Math.max(0, record.entries.length - entriesMax);
   if (excess === 0 && record.floor <= Number.MAX_SAFE_INTEGER) return record;
@@ -94,7 +99,8 @@ function enforceEntryLimit(record: SessionRecord): SessionRecord {
 }
 
 /**
- * Merges a client's records from two slots. The result rejects every retry that either rejected.
+ * Merges a client's session records from two slots. A retry that either record would reject is also
+ * rejected by the merged one.
  */
 export function mergeSessions(
   a: SessionRecord,
@@ -129,7 +135,10 @@ export function reconstructResult(
   return isResultComplete(operation, result) ? result : undefined;
 }
 
-/** Answers a retry that `reconstructResult` cannot, reporting whether the conditions held (D62). */
+/**
+ * Builds the reply to a retry whose original result was too large to store. It still reports
+ * whether the write's conditions held (D62).
+ */
 export function summarizeLostResult(result: WriteResult): WriteResult {
   const refusal = { kind: 'refused', refusal: 'resultForgotten' } as const;
   if (result.kind === 'transaction') {
@@ -146,7 +155,8 @@ export function summarizeLostResult(result: WriteResult): WriteResult {
 }
 
 /**
- * A large transaction is stored without per-operation results; those of plain puts are derivable.
+ * Rebuilds a transaction's result. A large one is stored without its per-operation results, which
+ * can be rebuilt only if all operations are unconditional puts.
  */
 function reconstructTransaction(
   operation: Transaction,

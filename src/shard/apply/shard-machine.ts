@@ -66,21 +66,27 @@ const emptySummary: ShardSummary = {
   hasLevel4Records: false,
   hasJournal: false,
 };
-/** Version 2 marks a shard with level 4 records, and version 3 one that also has a slot journal. */
+/**
+ * The format versions of the shard summary. Version 2 means that the shard has records of cluster
+ * feature level 4, such as collections. Version 3 means that it also has a slot journal.
+ */
 const summaryVersions = [1, 2, 3] as const;
 const bootstrapVersion = 1;
 const bootstrapKeyName = 'founding';
 
 export class ShardMachine implements StateMachine<CommandResult> {
+  /** The engine key range that holds this replica's state. */
   readonly range: KeyRange;
+  /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
   readonly engine: Engine;
   readonly atEndOfTick: Clock['atEndOfTick'];
   readonly dueTimes = new DueTimes();
+  /** The revisions of recently removed keys, which WATCH needs to detect changes. */
   removals = new RecentRemovals();
   /**
-   * Uncopied slot states for the request fast path. Writes update the counters of a state in place;
-   * any other change replaces the state object.
+   * Gives the request fast path access to the slot states without copying them. A write updates the
+   * counters of a state in place; any other change replaces the state object.
    */
   readonly live: SlotStates & SlotFinder = {
     slotState: (slot) => this.slots.get(slot) ?? getInitialState(this.initialSlots, slot),
@@ -108,7 +114,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   private readonly slots = new SlotTable<SlotState>();
   /** The slots that are neither owned nor absent, because they are moving to or from this shard. */
   private readonly migratingSlots = new Set<Slot>();
-  /** The pins that are or were on this shard, by hash slot. */
+  /** The pins (separate slots for hot keys) that are or were on this shard, by hash slot. */
   private readonly pins = new Map<Slot, readonly Slot[]>();
   /** The state of the batch that has been applied but is not yet in the engine. */
   private working: WorkingState | undefined;
@@ -134,6 +140,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return this.summary.hasJournal;
   }
 
+  /** The number of stored keys. */
   get keys(): number {
     return this.summary.keys;
   }
@@ -147,18 +154,19 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return this.pins.get(home) ?? noPins;
   }
 
-  /** Returns the pin that covers the key, or else the key's hash slot. */
+  /** Returns the key's slot: its pin if it was split off into one, or else its hash slot. */
   findSlot(key: Uint8Array): Slot {
     return findSlotOfKey(this.live, key);
   }
 
+  /** Returns the key range around `from` that is stored in one slot; see slot-lookup.ts. */
   findSegment(home: Slot, from: Uint8Array): Segment {
     return findSegment(this.live, home, from);
   }
 
   /**
-   * Returns the slot's change number including the batch in flight, whose data the engine may show
-   * before `onWritten` runs.
+   * Returns the slot's latest change number. This includes the batch being written, because readers
+   * may see its data in the engine before `onWritten` runs.
    */
   newestChange(slot: Slot): number {
     return (this.working?.changed.get(slot) ?? this.live.slotState(slot)).change;

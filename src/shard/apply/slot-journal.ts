@@ -29,7 +29,10 @@ import {
 import { SlotTable } from '../../slots/slot-table.js';
 
 const version = 1;
-/** States are permanent (D30), so they are stored outside the slot ranges, which may be cleared. */
+/**
+ * Slot states are never deleted (D30), so their keys lie outside the slots' data ranges, which may
+ * be cleared.
+ */
 const [slotKeyPrefix, journalKeyPrefix] = ['slot/', 'journal/'];
 
 // The next four limits determine the stored bytes, so changing one needs a new command (D16).
@@ -37,7 +40,10 @@ const [slotKeyPrefix, journalKeyPrefix] = ['slot/', 'journal/'];
  * A command with fewer slots bypasses the journal, unless one of them is already in the journal.
  */
 const slotsMin = 4;
-/** The journal's capacity per slot in it. With uniform writes, 1 state in 17 is written back. */
+/**
+ * The journal holds at most this many states per distinct slot. With uniform writes, compaction
+ * then has to write back only 1 state in 17.
+ */
 const statesPerSlot = 3;
 const recordsMax = 4096;
 const bytesMax = 4 * MiB;
@@ -46,8 +52,10 @@ const bytesMax = 4 * MiB;
 const typicalStateBytes = 62;
 
 interface JournalRecord {
+  /** The record's sequence number in the journal. */
   readonly number: number;
   readonly slots: readonly Slot[];
+  /** The encoded size of the record. */
   readonly bytes: number;
 }
 

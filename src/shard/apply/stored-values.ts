@@ -56,7 +56,8 @@ export class StoredValues {
   }
 
   /**
-   * Stores a value. `liveCollections` survive the write (as in RENAME), so their elements are kept.
+   * Stores a value. The elements of the old value are kept if its id is in `liveCollections`, the
+   * collections that still exist after the write (as with RENAME).
    */
   storeValue(
     slot: Slot,

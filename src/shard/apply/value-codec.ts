@@ -29,6 +29,7 @@ export interface StoredValue {
   /** True if each element has its own record. `bytes` then starts with the collection id. */
   readonly isExpanded?: boolean | undefined;
   readonly revision: number;
+  /** The position of this write among those of its transaction, which share one revision. */
   readonly ordinal: number;
   readonly expiresAtMs: number;
   readonly bytes: Uint8Array;

@@ -44,7 +44,8 @@ export interface ShardSummary {
   /** The number of stored keys, including expired keys that are not yet removed. */
   readonly keys: number;
   /**
-   * If true, binaries below level 4 must reject the shard: they would delete records as orphaned.
+   * Whether the shard has records of cluster feature level 4, such as collections. Older binaries
+   * must then reject the shard, because they would delete those records as orphaned.
    */
   readonly hasLevel4Records: boolean;
   /** Whether the slot journal is enabled (see slot-journal.ts). */
@@ -52,7 +53,9 @@ export interface ShardSummary {
 }
 
 export interface WorkingStateOptions {
+  /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
+  /** The batch's write-back cache of records. */
   readonly overlay: Overlay;
   /** Receives index entries directly, bypassing the overlay, because `apply` never reads them. */
   readonly batch: EngineBatch;
@@ -76,8 +79,10 @@ interface RecentLookup extends SlotInstance {
 const noBytes = Buffer.alloc(0);
 
 export class WorkingState {
+  /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
   logTimeMs: number;
+  /** The number of keys stored in the shard. */
   keys: number;
   hasLevel4Records: boolean;
   hasJournal: boolean;
@@ -88,7 +93,7 @@ export class WorkingState {
   /** The slots that the current command has edited. */
   private edited = new Set<Slot>();
   readonly dueTimes = new DueTimes();
-  /** The slot instances whose data this batch dropped. */
+  /** The local copies of slots whose data this batch dropped. */
   private readonly droppedInstances: (SlotInstance & { readonly slot: Slot })[] = [];
   /** The index ranges that this batch made obsolete. */
   private readonly obsoleteRanges: KeyRange[] = [];
@@ -120,6 +125,7 @@ export class WorkingState {
 
   // ---- slot states
 
+  /** Returns the slot's state, including the changes of this batch. */
   slot(slot: Slot): SlotState {
     if (this.last?.slot === slot) return this.last.state;
     return (
@@ -133,6 +139,7 @@ export class WorkingState {
     return this.slot(slot);
   }
 
+  /** Lists the pins (separate slots for hot keys) that were split off the hash slot `home`. */
   listPins(home: Slot): readonly Slot[] {
     const known = this.getPinsBefore(home);
     if (this.newPins.length === 0) return known;
@@ -143,7 +150,7 @@ export class WorkingState {
     return [...known, ...fresh];
   }
 
-  /** Returns the pin that covers the key, or else the key's hash slot. */
+  /** Returns the key's slot: its pin if it was split off into one, or else its hash slot. */
   findSlot(key: Uint8Array): Slot {
     return findSlotOfKey(this, key);
   }
@@ -178,7 +185,10 @@ export class WorkingState {
     return ++this.edit(slot).change;
   }
 
-  /** Drops the slot's data. That instance is never read again, and its number is never reused. */
+  /**
+   * Drops this shard's copy of the slot's data. If the slot returns, it gets a new instance number,
+   * so the old records are never read again.
+   */
   dropData(slot: Slot): void {
     const state = this.edit(slot);
     const { bytes, expiring, migration, change } = state;
@@ -203,9 +213,9 @@ export class WorkingState {
   /**
    * Lists the key ranges to clear after this batch is written and before the next one (D26).
    *
-   * Dropped instances are never written again (D25), and absent slots hold no live data, so
-   * adjacent absent slots are merged into one range. Each range blocks the event loop for 0.1 ms,
-   * and hundreds of slots can leave at once.
+   * Clearing a range blocks the event loop for 0.1 ms, and hundreds of slots can leave at once, so
+   * adjacent absent slots are merged into one range. That is safe because they hold no live data,
+   * and a dropped copy of a slot is never written again (D25).
    */
   listRangesToClear(): readonly KeyRange[] {
     const ranges = [...this.obsoleteRanges];

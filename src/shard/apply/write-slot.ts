@@ -67,6 +67,7 @@ function rejectCrossSlot(
   return { slot, rejection: pin === undefined ? refusal : { ...refusal, pin } };
 }
 
+/** Builds the result of a rejected write. */
 export function refused(refusal: RejectionReason): RejectedWrite {
   return { kind: 'refused', refusal };
 }

@@ -16,8 +16,8 @@ export interface BlockingOptions<T> {
   readonly type: CollectionType;
   readonly timeoutMs: number;
   /**
-   * The time that the client was already blocked before this job, which preserves its place in the
-   * queue.
+   * How long the client had already waited before this attempt. It determines the job's place in
+   * the queue.
    */
   readonly waitedMs: number;
   /**

@@ -28,6 +28,7 @@ interface SnapshotEntry {
   readonly key: Uint8Array;
   /** Undefined if the key is missing or has expired. */
   readonly stored: StoredValue | undefined;
+  /** The value that is still stored although it has expired, if there is one. */
   readonly expired?: StoredValue | undefined;
 }
 
@@ -111,7 +112,7 @@ export class KeySnapshot {
     this.source?.view.close();
   }
 
-  /** Creates a fresh, mutable `Keyspace` over the snapshot's values. */
+  /** Creates a fresh, mutable `TransactionKeyspace` over the snapshot's values. */
   createKeyspace(random: () => number): Keyspace {
     const reader = this.source && new ElementReader(this.source);
     const { wallMs, scale } = this.now;
@@ -129,8 +130,8 @@ export class KeySnapshot {
   }
 
   /**
-   * Builds the read set and write set of the executed jobs, for the given cluster level. Throws
-   * KvError if the write set is too large.
+   * Builds the read set and write set of the executed jobs, in a format that the cluster's feature
+   * `level` allows. Throws KvError if the write set is too large.
    */
   buildCommit(createKeyspace: Keyspace, level: number): OptimisticCommit {
     const touched = this.values.filter(({ key }) => createKeyspace.hasTouched(key));
@@ -150,6 +151,7 @@ export class KeySnapshot {
   }
 }
 
+/** Converts a mutation's expiry from wall-clock time to the shard's log time. */
 function withLogExpiry(mutation: Mutation, scale: TimeScale): Mutation {
   if (mutation.kind !== 'store' && mutation.kind !== 'expiry') return mutation;
   const expiresAtMs = scale.toLogExpiry(mutation.expiresAtMs);

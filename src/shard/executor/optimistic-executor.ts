@@ -23,6 +23,7 @@ import type { Keyspace } from '../values/keyspace.js';
 import { getValueType } from '../values/value.js';
 import { waitCancelledError, BlockedJobs, type BlockingOptions } from './blocked-jobs.js';
 
+/** One or more Redis commands that execute atomically. */
 export interface Job<T> {
   /** All keys that the job may read or write. They must lie in one slot. */
   readonly keys: readonly Uint8Array[];
@@ -43,7 +44,9 @@ export interface Job<T> {
 
 /** The state of the request that submitted a job. */
 export interface JobCall {
+  /** True once the request was cancelled or has timed out. */
   readonly ended?: boolean;
+  /** True while the job's writes may take effect, so that a timeout has an unknown outcome. */
   mayHaveApplied: boolean;
 }
 
@@ -51,6 +54,7 @@ interface QueuedJob extends Job<unknown> {
   readonly startedAtMs: number;
   /** The executor's `routingVersion` when the job was submitted. */
   readonly routingVersion: number;
+  /** The state of the request that submitted the job. */
   readonly call: JobCall;
   readonly resolve: (result: unknown) => void;
   readonly reject: (error: Error) => void;
@@ -95,7 +99,8 @@ interface ExecutedBatch extends BatchState {
   /** Closes the snapshot that the batch read from. */
   readonly close: () => void;
   /**
-   * Returns true if a change of leader or slot may have let other writes overtake an exclusive job.
+   * Returns true if the leader or the keys' slot has changed, so that the slot lock may not have
+   * kept other writes out.
    */
   readonly isOutdated: () => boolean;
 }
@@ -106,7 +111,10 @@ export interface OptimisticExecutorOptions {
   readonly commit: (run: OptimisticCommit) => Promise<CommitOutcome>;
   readonly now: () => ShardTime;
   readonly random: () => number;
-  /** Returns the cluster level, which is the newest data format that may be written. */
+  /**
+   * Returns the cluster's feature level, which determines the newest data format that may be
+   * written.
+   */
   readonly level: () => number;
   /** Resolves when all writes that any leader has accepted so far are applied or lost. Rejects with KvError. */
   readonly drainWrites: () => Promise<void>;
@@ -175,12 +183,13 @@ export class OptimisticExecutor {
     this.blockedJobs.rejectWhere(notLeaderError);
   }
 
-  /** Rejects the blocked jobs whose keys this shard no longer serves after a migration or a pin. */
+  /** Rejects the blocked jobs whose keys have moved, so that this shard no longer serves them. */
   onSlotsMoved(): void {
     this.routingVersion++;
     this.blockedJobs.rejectWhere(({ keys }) => {
       const error = findRoutingError(this.options.machine, keys);
-      // Keep waiting during a handover: the slot takes no writes meanwhile, and may stay here.
+      // Keep the job blocked while its slot is changing owner. The slot takes no writes meanwhile,
+      // and the migration may still be aborted.
       return error?.code === 'KV_MOVING' ? undefined : error;
     });
   }
@@ -233,8 +242,8 @@ export class OptimisticExecutor {
   ): Promise<readonly QueuedJob[]> {
     const served = jobs.filter((job) => this.admitJob(job));
     const inSlot = served.filter((job) => this.findSlot(job) === slot);
-    // Requeue jobs whose keys were pinned or unpinned meanwhile: a slot runs only one batch at a
-    // time.
+    // Move jobs whose keys have changed slot to that slot's queue, because each slot must run only
+    // one batch at a time.
     for (const job of served) if (!inSlot.includes(job)) this.enqueue(job);
     if (inSlot.length === 0) return [];
     let executed: ExecutedBatch | undefined;

@@ -95,8 +95,8 @@ export class ReadOnlyExecutor {
 }
 
 /**
- * Returns a follower's time, that of its last applied entry. It shows which keys have expired, but
- * does not advance while the shard is idle.
+ * Returns the timestamp of the last applied entry, which a follower uses as the current time. It is
+ * enough to decide which keys have expired, but does not advance while the shard is idle.
  */
 function getAppliedTime({ logTimeMs }: ShardMachine): ShardTime {
   return { wallMs: logTimeMs, logMs: logTimeMs, scale: TimeScale.identity };

@@ -13,8 +13,8 @@ export function openHistory(
   slot: Slot,
   { epoch, lastPin, change }: SlotState,
 ): SlotHistory {
-  // A migration or a pin counts as a change, because removals at the key's other location are
-  // unknown here.
+  // Report a change whenever the key may have moved to another shard or slot, because removals
+  // there are unknown to this replica.
   const describeLocation = (): string => `${slot}:${epoch}:${lastPin}`;
   return {
     position: () => `${describeLocation()}@${change}`,

@@ -1,5 +1,6 @@
 /**
- * Converts the changes that jobs made to a `Keyspace` into the write set of an optimistic commit.
+ * Converts the changes that jobs made to a `TransactionKeyspace` into the write set of an
+ * optimistic commit.
  */
 import { MiB } from '../../bytes.js';
 import type { Mutation, ElementMutation } from '../apply/optimistic-commit.js';
@@ -13,8 +14,8 @@ import {
 } from '../values/collection-value.js';
 
 /**
- * A collection within these limits is packed into one record, which is fast to read and delete.
- * Once expanded, it is never packed again.
+ * A collection within these limits is stored as one record, which is fast to read and delete. A
+ * larger one gets one record per element, and is not converted back when it shrinks.
  */
 const [packedLengthMax, packedBytesMax] = [128, 2048];
 /** The size limit of a write set. A single large value may exceed it. */

@@ -27,7 +27,9 @@ export function parseRecordKind(code: number): RecordKind {
 }
 
 export interface IndexedChange {
+  /** The id of the migration that exports the slot. */
   readonly migration: number;
+  /** The number of the slot change that modified the record. */
   readonly change: number;
   readonly kind: RecordKind;
   /** The user key, client id, element key or collection id, depending on `kind`. */

@@ -23,14 +23,18 @@ import { decodePins, encodePins, type SlotPin } from './slot-state.js';
 export interface SlotStepArgs {
   readonly slot: Slot;
   readonly epoch: number;
+  /** The slot's change number, a counter that grows with each write. */
   readonly change: number;
+  /** The number of keys in the target's copy, which the handover verifies. */
   readonly keys: number;
   readonly checksum: number;
   readonly logTimeMs: number;
   /**
-   * The pins of an imported hash slot, copied from the source. They are fixed during the export.
+   * The pins (separate slots for hot keys) of an imported hash slot, copied from the source. They
+   * cannot change during the export.
    */
   readonly pins?: readonly SlotPin[];
+  /** The slot number of the latest pin that was split off the imported hash slot. */
   readonly lastPin?: number;
 }
 

@@ -17,11 +17,15 @@ import type { Slot } from '../../slots/slot.js';
 import { getChangeRange } from './change-index.js';
 import { SlotOwnership, type SlotState } from './slot-state.js';
 
-/** The highest slot number of a pin. The state machine's own keys sort after it. */
+/**
+ * The highest slot number in use, including pins (extra slots for hot keys). The state machine's
+ * own keys sort after it.
+ */
 const lastSlot = 0xfffd;
 
 export interface ReplicaStorage {
   readonly engine: Engine;
+  /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
 }
 

@@ -38,18 +38,22 @@ export type PinStep =
   | { readonly kind: 'unpinned'; readonly pin: Slot; readonly hashSlot: Slot }
   | PinTransfer;
 
-/** Moves the next batch of records into a filling pin, or out of a draining pin. */
+/**
+ * Moves the next batch of records from a hash slot into its pin (a separate slot for hot keys), or
+ * back.
+ */
 export interface PinTransfer {
   readonly kind: 'carry';
   readonly pin: Slot;
   readonly hashSlot: Slot;
   /** True if the records move from the pin back to the hash slot. */
   readonly isUnpinning: boolean;
-  /** The instance number of the pin's data. */
+  /** The pin's instance number, which is part of the engine keys of its records. */
   readonly instance: number;
   /** The cursor where the previous step ended (empty at the start). This step ends at `next`. */
   readonly after: Uint8Array;
   readonly next: Uint8Array;
+  /** True if this step moves the last records. */
   readonly end: boolean;
   readonly records: readonly TransferredRecord[];
 }

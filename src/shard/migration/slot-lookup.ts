@@ -15,7 +15,7 @@ import { findNewOwner, isServing, SlotOwnership, type SlotState } from './slot-s
 
 export interface SlotStates {
   slotState(slot: Slot): SlotState;
-  /** Lists the pins of a hash slot that are or were on this shard. */
+  /** Lists the pins (separate slots for hot keys) of a hash slot that are or were on this shard. */
   listPins(hashSlot: Slot): readonly Slot[];
 }
 
@@ -29,7 +29,10 @@ export function findSlotOfKey(states: SlotStates, key: Uint8Array): Slot {
     : (rules.find((rule) => pinCoversKey(rule, key))?.slot ?? hashSlot);
 }
 
-/** Returns the segment of a hash slot that covers the key `from`, whether or not the key exists. */
+/**
+ * Returns the segment that contains the key `from`, whether or not the key exists. A segment is a
+ * contiguous key range of a hash slot that lies entirely in one pin or in none.
+ */
 export function findSegment(states: SlotStates, hashSlot: Slot, from: Uint8Array): Segment {
   return findPinSegment(hashSlot, listPinRules(states, hashSlot), from);
 }

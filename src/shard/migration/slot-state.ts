@@ -59,12 +59,15 @@ export interface SlotMigration {
   readonly cursor: Uint8Array;
 }
 
-/** Describes a pin. It is stored in the state of both the hash slot and the pin itself. */
+/**
+ * Describes a pin: a key or prefix that was split off its hash slot into a slot of its own. It is
+ * stored in the state of both slots.
+ */
 export interface SlotPin extends PinRule {
   /**
-   * `epoch` and `change` are the hash slot's position when the pin was created. A session that has
-   * seen the pin has also seen this position, which a replica without the pin has not reached
-   * (D24).
+   * `epoch` and `change` are those of the hash slot when the pin was created. A client that has
+   * used the pin demands at least these values, so it never reads from a replica that does not know
+   * the pin yet (D24).
    */
   readonly epoch: number;
   readonly change: number;
@@ -72,8 +75,12 @@ export interface SlotPin extends PinRule {
 
 export interface SlotState {
   readonly ownership: SlotOwnership;
+  /** The ownership epoch, which increases each time the slot moves to another shard. */
   readonly epoch: number;
-  /** The id of the migration that brought the slot here, initially 0. Part of its engine keys. */
+  /**
+   * Distinguishes successive copies of the slot on this shard, as part of its engine keys. It is
+   * the id of the migration that brought the slot here, or 0 for an initial slot.
+   */
   readonly instance: number;
   /** The number of the last change to the slot's data. It never decreases (rule D20). */
   readonly change: number;
@@ -92,11 +99,13 @@ export interface SlotState {
   /** The migration in progress or, for a slot that has left, the migration that moved it. */
   readonly migration: SlotMigration | undefined;
   /**
-   * For a hash slot, the pins split off from it. For a pin, its own entry, even after it has left.
+   * For a hash slot, the pins (separate slots for hot keys) split off from it. For a pin, only its
+   * own description, which stays after the pin has left this shard.
    */
   readonly pins: readonly SlotPin[];
   /**
-   * The latest pin created in this hash slot, or 0. Earlier pins can no longer be created (D30).
+   * The slot number of the latest pin split off this hash slot, or 0. A delayed step that would
+   * create an earlier pin is ignored (D30).
    */
   readonly lastPin: number;
 }

@@ -50,6 +50,7 @@ export interface ElementChange {
 /** The content of the value record of an expanded collection (one record per element). */
 export interface CollectionMetadata {
   readonly elements: StoredElements;
+  /** The number of elements. */
   readonly size: number;
   readonly byteLength: number;
   /** The sequence number of a list's first element, or 0 for other types. */

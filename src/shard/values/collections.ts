@@ -38,7 +38,7 @@ export function decodeCollection<T extends CollectionType>(type: T, bytes: Uint8
   return classes[type].decode(bytes) as Values[T];
 }
 
-/** Opens an expanded collection from the metadata that `encodeMetadata` produced. */
+/** Opens an expanded collection (one record per element) from its encoded metadata. */
 export function openCollection(
   type: CollectionType,
   bytes: Uint8Array,
@@ -99,7 +99,10 @@ export function readElementCount(metadata: Uint8Array): number {
   return Number(new DataView(buffer, byteOffset, byteLength).getBigUint64(collectionIdBytes));
 }
 
-/** Encodes collection metadata. The cluster `level` decides whether score bounds are included. */
+/**
+ * Encodes collection metadata. Score bounds are included only if the cluster's feature `level`
+ * supports them.
+ */
 export function encodeMetadata(
   collectionId: Uint8Array,
   collection: CollectionValue,

@@ -56,13 +56,13 @@ interface KeyState {
 }
 
 /**
- * Limits the values that one job has stored and not replaced, as short commands can build large
- * ones.
+ * Limits the total size of the values that one job has stored and not yet overwritten. A short
+ * command can build a large value.
  */
 const storedBytesMax = 128 * MiB;
 /**
- * Limits all values that a job stores, even replaced ones: each costs a copy, and a reply may
- * retain it.
+ * Limits the total size of all values that one job stores, including those it overwrites. Each one
+ * costs a copy, and a reply may keep it in memory.
  */
 const copiedBytesMax = 512 * MiB;
 /** Once this many bytes were stored in a keyspace, no further job may share it. */
@@ -91,9 +91,12 @@ export interface ReadBudget {
   readonly isExhausted: boolean;
 }
 
-/** A replica's knowledge of the values removed from a slot, which WATCH uses to detect changes. */
+/** Tells WATCH whether values were removed from a slot since an earlier point. */
 export interface SlotHistory {
-  /** Returns the slot's position from before its values were read. It is valid on every replica. */
+  /**
+   * Returns a token for the slot's version before its values were read. It is valid on every
+   * replica.
+   */
   position(): string;
   /**
    * Returns whether the key may have had a value since `position`; true when in doubt.
@@ -104,7 +107,9 @@ export interface SlotHistory {
 }
 
 export class Keyspace {
-  /** Whether the job has read the time or an expiry, for which only the leader is authoritative. */
+  /**
+   * Whether the job has read the current time or an expiry. Only the leader can answer such a job.
+   */
   hasUsedTime = false;
   private readonly timeMs: number;
   readonly random: () => number;
@@ -219,7 +224,7 @@ export class Keyspace {
     return computeChange(touchKey) === undefined ? (touchKey.before?.revision ?? 0) : -1;
   }
 
-  /** The slot's position, to be passed to `hadValueSince` later. */
+  /** A token for the slot's current version, to be passed to `hadValueSince` later. */
   get position(): string | undefined {
     return this.history?.position();
   }

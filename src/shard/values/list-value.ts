@@ -13,7 +13,10 @@ import {
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import type { ElementId, StoredElements } from './stored-elements.js';
 
-/** Leaves room to grow in both directions within exact integers. Zero bytes would lengthen keys. */
+/**
+ * The first sequence number of a new list. It lies in the middle of the safe integers, so the list
+ * can grow at both ends. It has no zero bytes, because those would lengthen the encoded keys.
+ */
 const initialSequence = 0x10_80_80_80_80_80_80;
 const idBytes = 7;
 const pageLength = 500;
@@ -28,8 +31,10 @@ const emptyRange: SequenceRange = { from: initialSequence, to: initialSequence }
 
 export class ListValue implements CollectionValue {
   readonly type = 'list';
+  /** A counter that increases with every modification. */
   changes = 0;
   byteLength = 0;
+  /** The element records in the engine, or undefined if all elements are in memory. */
   stored: StoredElements | undefined;
   /** The sequence numbers that had records when the job began. */
   private storedRange = emptyRange;
@@ -83,6 +88,7 @@ export class ListValue implements CollectionValue {
     return this.head.length + this.keptRange.to - this.keptRange.from + this.tail.length;
   }
 
+  /** The sequence number of the first element. */
   get first(): number {
     return this.keptRange.from - this.head.length;
   }
@@ -177,7 +183,10 @@ export class ListValue implements CollectionValue {
     insertAll(tail, 0, missing);
   }
 
-  /** Makes [from, to) the whole list, in memory. The old records become garbage with their id. */
+  /**
+   * Replaces the list with an in-memory copy of the indexes [from, to). The old element records are
+   * garbage-collected later.
+   */
   private async detachRange(from: number, to: number): Promise<void> {
     this.tail = Array.from(await this.slice(from, to));
     this.head = [];

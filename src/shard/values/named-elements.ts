@@ -14,6 +14,7 @@ import { mixHash } from './mix-hash.js';
 import type { ElementId, ElementRange, StoredElement, StoredElements } from './stored-elements.js';
 import type { ElementChange, CollectionMetadata } from './collection-value.js';
 
+/** A hash field with its value, a set member, or a sorted set member with its score. */
 export interface NamedElement {
   readonly name: Buffer;
   readonly content: Buffer;
@@ -34,10 +35,13 @@ const pageLength = 500;
 const sampleLength = 16;
 
 export abstract class NamedElements {
+  /** Always 0, because only lists have a first sequence number. */
   readonly first = 0;
+  /** A counter that increases with every modification. */
   changes = 0;
   size = 0;
   byteLength = 0;
+  /** The element records in the engine, or undefined if all elements are in memory. */
   readonly stored: StoredElements | undefined;
   /** The elements in memory, by name. An undefined value marks a removed element. */
   private readonly cached = new Map<string, NamedElement | undefined>();

@@ -7,7 +7,10 @@ export interface ScoredMember {
   readonly score: number;
 }
 
-/** A position immediately before or after one member or, without `member`, all with that score. */
+/**
+ * A position immediately before or after one member. Without `member`, it lies before or after all
+ * members with that score.
+ */
 export interface RangeBound {
   readonly score: number;
   readonly member?: Buffer;
@@ -20,6 +23,7 @@ export interface ScoreRange {
   readonly to?: RangeBound | undefined;
 }
 
+/** A range of a sorted set with its direction, offset and limit, as in ZRANGE. */
 export interface Selection extends ScoreRange {
   /** Whether to select in descending order. */
   readonly isReversed?: boolean;

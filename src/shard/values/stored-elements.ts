@@ -26,6 +26,7 @@ const entriesPerTick = 2000;
 /** The engine snapshot and slot instance from which elements are read. */
 export interface ElementSource {
   readonly view: EngineSnapshot;
+  /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
   readonly slotInstance: SlotInstance;
   /** Schedules `run` after other pending work, to yield to the event loop. */
@@ -50,7 +51,8 @@ export class ElementReader {
   }
 
   /**
-   * Whether all jobs together exceeded one job's limit. Their results stay in memory until logged.
+   * Whether the jobs of the batch have together read more than one job may. This matters because
+   * their results stay in memory until the batch is logged.
    */
   get isExhausted(): boolean {
     return this.bytesBefore + this.bytes > bytesMax;
@@ -96,6 +98,7 @@ export interface ElementRange {
   /** The exclusive upper bound, or undefined to read through the last element. */
   readonly to?: ElementId | undefined;
   readonly reverse?: boolean;
+  /** The maximum number of elements to read. */
   readonly lengthMax: number;
 }
 

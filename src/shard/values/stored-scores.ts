@@ -23,6 +23,7 @@ import type { ElementId, StoredElements } from './stored-elements.js';
 
 /** The members that the job has set or removed. */
 export interface ChangedScores {
+  /** Returns whether the job has set or removed this member. */
   readonly has: (member: Buffer) => boolean;
   /** Returns the changed members in a range that still exist, in the requested order. */
   readonly select: (range: Selection) => readonly ScoredMember[];
@@ -47,8 +48,8 @@ export class StoredScores {
   private readonly elements: StoredElements;
   private readonly changed: ChangedScores;
   /**
-   * The job has changed all stored members outside this range. Scans skip them, so that repeated
-   * pops from one end do not reread the members already removed.
+   * The id range that can still contain stored members that the job has not changed. Scans stay
+   * inside it, so that repeated pops from one end do not reread the members already removed.
    */
   private readonly unchangedRange: { from: ElementId; to: ElementId };
   private readonly scoreBounds: ScoreBounds | undefined;

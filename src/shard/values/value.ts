@@ -8,6 +8,7 @@ import type { ListValue } from './list-value.js';
 import type { SetValue } from './set-value.js';
 import type { SortedSetValue } from './sorted-set-value.js';
 
+/** Maps each Redis type name to its in-memory representation. */
 export interface Values {
   readonly string: Buffer;
   readonly hash: HashValue;

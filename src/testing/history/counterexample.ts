@@ -33,8 +33,8 @@ export function shrinkHistory(
   // Each step only removes information. So a shrunk history fails only if the original does, and
   // binary search can find the shortest failing window.
   let left: readonly Operation[] = operations.filter(({ status }) => status !== 'fail');
-  // Try without failed compare-and-swaps first, because each of them makes every write in the
-  // history relevant.
+  // First try to drop the failed compare-and-swaps. Any write could explain such a failure, so they
+  // keep the counterexample large.
   const withoutMisses = left.filter(({ op, output }) => op !== 'cas' || output !== false);
   if (fails(withoutMisses)) left = withoutMisses;
   const ends = left.filter(isOk).map(({ returnNs }) => returnNs);

@@ -7,6 +7,7 @@ import type { Operation, Verdict } from './history.js';
 /** A verdict shows only the first anomalies, because one bug usually causes many. */
 const findingsMax = 5;
 
+/** Collects the anomalies and undecided cases that one history checker finds. */
 export class Findings {
   readonly lines: string[] = [];
   private count = 0;

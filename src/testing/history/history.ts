@@ -41,6 +41,7 @@ export interface Operation {
   readonly op: OperationName;
   readonly key: string;
   readonly value?: unknown;
+  /** The value that a compare-and-swap expects to find. */
   readonly expected?: unknown;
   readonly output?: unknown;
   /** The time of the call, in nanoseconds since recording began. */
@@ -56,15 +57,21 @@ export interface Operation {
 
 /** Records one fault, from its injection until it has healed. */
 export interface FaultSpan {
+  /** The name of the fault's source, such as `partition` or `kill`. */
   readonly nemesis: string;
+  /** Describes the fault, such as "pause (SIGSTOP)". */
   readonly what: string;
+  /** Names the affected nodes, links or groups. */
   readonly target: string;
+  /** The time of the injection, in nanoseconds since recording began. */
   readonly fromNs: number;
+  /** The time at which the fault had healed, on the same clock. */
   readonly toNs: number;
   readonly hadEffect: boolean;
 }
 
 export interface Verdict {
+  /** The name of the check that gave this verdict. */
   readonly checker: string;
   /**
    * The value `unknown` means that the search reached its time or memory limit. That is not a pass.
@@ -72,6 +79,7 @@ export interface Verdict {
   readonly valid: true | false | 'unknown';
   /** The number of operations that were checked. */
   readonly checked: number;
+  /** The duration of the check, in milliseconds. */
   readonly ms: number;
   /**
    * The lines of a counterexample, or the reason why the search gave up. The list is empty for a

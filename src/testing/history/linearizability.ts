@@ -99,7 +99,10 @@ function resolveUnknownOutcomes(
     origins.set(value, { operation, isOnly: !origins.has(value) });
   }
   const seenBy = new Map<string, number>();
-  /** A compare-and-swap with an unknown outcome may depend on one of these values. */
+  /**
+   * The values that compare-and-swaps with an unknown outcome expected. The writes of these values
+   * must be kept.
+   */
   const wanted = new Set(
     operations.filter(({ status }) => status === 'info').map((one) => JSON.stringify(one.expected)),
   );
@@ -133,6 +136,7 @@ function isReadOnlyOperation({ op, output, status }: Operation): boolean {
 
 /** One step on the search path: the linearized operation and the model state before it. */
 interface SearchStep {
+  /** The index of the linearized operation. */
   readonly n: number;
   readonly before: State;
   /** True for a read-only operation, for which backtracking need not try an alternative. */
@@ -151,7 +155,9 @@ class LinearizationSearch {
   private readonly operations: readonly Operation[];
   private readonly model: Model;
   private readonly limits: { readonly statesMax: number; readonly msMax: number };
+  /** The forward links of the event list: the next position for each position. */
   private readonly next: Int32Array;
+  /** The backward links of the event list. */
   private readonly previous: Int32Array;
   /**
    * The event at each list position: n + 1 for the call of operation n, -(n + 1) for its return,
@@ -165,8 +171,8 @@ class LinearizationSearch {
   /** Assigns the same number to operations that have the same effect and result. */
   private readonly kinds: Int32Array;
   /**
-   * For each optional operation, the index of the previous equivalent one, or -1. The earlier one
-   * can always replace the later one, so the search tries them only in order.
+   * For each operation with an unknown outcome, the index of the previous equivalent one, or -1.
+   * The earlier one can always replace the later one, so the search tries them only in order.
    */
   private readonly twin: Int32Array;
   /** A bit set in which bit n is 1 if operation n has been linearized. */
@@ -269,8 +275,8 @@ class LinearizationSearch {
   }
 
   /**
-   * Linearizes the first candidate after `after` that fits, trying successful operations before
-   * optional ones.
+   * Linearizes the first candidate after `after` that fits. Successful operations are tried before
+   * those with an unknown outcome.
    */
   private takeOneAfter(after: number): boolean {
     let at = this.next[after >= 0 && this.isOwed(after) ? (this.callAt[after] ?? 0) : 0] ?? 0;
@@ -304,8 +310,8 @@ class LinearizationSearch {
     if (this.makesLastIdle(operation, after)) return false;
     if (isOwed && this.hasUrgentTwin(n)) return false;
     this.flip(n);
-    // The pruning after an optional operation depends on the previous model state, so the memo key
-    // includes that state.
+    // After an operation with an unknown outcome, `isLastStepRedundant` prunes by the previous
+    // model state, so the memo key must include that state.
     const origin = isOwed ? '' : `<${before}`;
     const place = `${String.fromCharCode(...this.taken)}${after}${origin}`;
     if (this.visited.has(place)) {
@@ -324,9 +330,9 @@ class LinearizationSearch {
   }
 
   /**
-   * Returns whether the last step was an optional operation that `operation` does not need. Such a
-   * path is pruned, because omitting the optional operation, or placing it after a read, explains
-   * the same results.
+   * Returns whether the last step linearized an operation with an unknown outcome that `operation`
+   * does not need. Such a path is pruned, because omitting that step, or placing it after a read,
+   * explains the same results.
    */
   private makesLastIdle(operation: Operation, after: State): boolean {
     const last = this.path.at(-1);
@@ -378,8 +384,8 @@ class LinearizationSearch {
   }
 
   /**
-   * Reinserts an event. Calls must come in the reverse order of `unlink`, so that both neighbours
-   * are in the list again.
+   * Reinserts an event. Calls must come in the reverse order of `unlinkEvent`, so that both
+   * neighbours are in the list again.
    */
   private relink(at: number): void {
     const previous = this.previous[at] ?? 0;

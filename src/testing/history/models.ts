@@ -36,7 +36,10 @@ const serializeValue = (value: unknown): string => JSON.stringify(value ?? null)
 /** Returns whether the operation has a result, which the model must then reproduce. */
 const hasResult = ({ status }: Operation): boolean => status === 'ok';
 
-/** This one state represents all values on which no result depends. */
+/**
+ * The register state that stands for every value that no operation reads or expects. Merging these
+ * values shrinks the search.
+ */
 const unobservedState = '#';
 
 /**

@@ -17,6 +17,7 @@ export interface Invocation {
   readonly op: OperationName;
   readonly key: string;
   readonly value?: unknown;
+  /** The value that a compare-and-swap expects to find. */
   readonly expected?: unknown;
 }
 

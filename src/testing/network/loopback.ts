@@ -27,8 +27,11 @@ interface PendingRequest {
 
 export class LoopbackNetwork implements Network {
   readonly kind = 'loopback';
+  /** The reason why this machine cannot cut links, or undefined if it can. */
   readonly cannotCut: string | undefined;
+  /** The reason why this machine cannot limit bandwidth, or undefined if it can. */
   readonly cannotSlow: string | undefined;
+  /** The reason why this network can never simulate packet loss. */
   readonly cannotLose = 'a proxy cannot drop packets: that needs namespaces (root, or unshare -Ur)';
   /** The worker must not inherit Node.js options: `--input-type`, for example, would make it fail. */
   private readonly worker = new Worker(workerPath, { execArgv: [] });
@@ -58,6 +61,7 @@ export class LoopbackNetwork implements Network {
     };
   }
 
+  /** Returns no wrapper command, because nodes on loopback run directly. */
   commandPrefix(): readonly string[] {
     return [];
   }
@@ -83,6 +87,7 @@ export class LoopbackNetwork implements Network {
     await this.request({ kind: 'throttle', nodes, kilobitsPerSecond });
   }
 
+  /** Counts the stream chunks that faults have delayed so far. */
   countAffected(): Promise<number> {
     return this.request({ kind: 'count' });
   }

@@ -21,7 +21,9 @@ export type ProxyRequest =
     }
   | { readonly kind: 'count' };
 
-/** Stands in a link for a process that is not a node. Faults never affect such a connection. */
+/**
+ * The node id that stands for a process outside the cluster. Faults never affect its connections.
+ */
 const client = 0;
 
 const nodesByPid = new Map<number, number>();

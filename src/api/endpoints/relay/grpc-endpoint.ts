@@ -41,6 +41,7 @@ const sessionStreamsMax = 2 ** 29;
 
 /** Describes the caller of a relayed call. */
 export interface CallOrigin {
+  /** The caller's TLS identity, encoded for `identityHeader`. */
   readonly identity: string;
   /** True if the caller is a user with restricted permissions, as opposed to another node. */
   readonly isUser: boolean;
@@ -64,6 +65,7 @@ export interface GrpcEndpointOptions extends Pick<GrpcServer, 'server' | 'public
    * writable.
    */
   readonly dataDirectory?: string;
+  /** The number of streams after which a loopback session is replaced. */
   readonly streamsMax?: number;
 }
 

@@ -1,7 +1,10 @@
 /**
- * Builds the in-process grpc-js servers to which the listeners relay calls. They serve streams,
- * admin calls, health and reflection. They also serve the unary KV calls, for configurations that
- * turn the fast path off, and so that one contract test suite can run against both paths.
+ * Builds the in-process grpc-js servers to which the listeners relay calls. These servers handle
+ * streams, admin calls, health and reflection.
+ *
+ * They also implement the unary KV calls, which the listeners normally serve on their own fast
+ * path. This lets a configuration turn the fast path off, and lets one contract test suite cover
+ * both paths.
  */
 import {
   Metadata,
@@ -145,6 +148,9 @@ function withRawUnaryMethods(definition: ServiceDefinition): ServiceDefinition {
   return Object.fromEntries(raw);
 }
 
+/**
+ * Changes the Pipeline method's codecs so that batch ids above 2^53 are echoed without rounding.
+ */
 function withExactIds(method: MethodDefinition<object, object>): MethodDefinition<object, object> {
   return {
     ...method,

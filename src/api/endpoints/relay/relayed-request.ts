@@ -27,8 +27,10 @@ const overheadBytes = 128;
 export const publicRequestTimeoutMs = 10_000;
 
 export interface RelayedRequestOptions {
+  /** The limits and services that all RPCs share. */
   readonly terms: RpcEnvironment;
   readonly budget: RequestBudget;
+  /** The gRPC method path. */
   readonly path: string;
   /** True if the cluster requires authentication and the caller has not authenticated. */
   readonly isAnonymous: boolean;
@@ -45,14 +47,15 @@ export class RelayedRequest implements Evictable {
   private readonly reject: (error: KvError) => void;
   private isClosed = false;
   private bytes = 0;
-  /**
-   * The bytes of the current message received so far, including its prefix. `announced` is the
-   * length given in that prefix.
-   */
+  /** The bytes of the current message received so far, including its length prefix. */
   private messageBytes = 0;
+  /** The length of the current message, as given in its prefix. */
   private announced = 0;
 
-  /** `reject` must end the call. It is called at most once, and never from the constructor. */
+  /**
+   * The `reject` callback must end the gRPC call. It is invoked at most once, and never from this
+   * constructor.
+   */
   constructor(options: RelayedRequestOptions, reject: (error: KvError) => void) {
     this.options = options;
     this.reject = reject;
@@ -70,8 +73,8 @@ export class RelayedRequest implements Evictable {
     const messages = this.countMessages(chunk);
     this.bytes += chunk.length;
     if (!this.isPublic) {
-      // Charge a Pipeline only for its incomplete message. For other calls, grpc-js holds the whole
-      // request until it ends.
+      // A Pipeline stream counts against the memory budget only with its incomplete message. Other
+      // calls count in full, because grpc-js buffers the whole request until it ends.
       this.options.budget.hold(this, this.isPipeline ? this.messageBytes : this.bytes);
       return !this.isClosed;
     }

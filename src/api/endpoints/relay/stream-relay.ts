@@ -1,6 +1,6 @@
 /**
- * Proxies one stream of the lean listener to grpc-js in both directions. It relays the bodies with
- * backpressure, and passes on end of stream, trailers and cancellation.
+ * Proxies one HTTP/2 stream of `LeanListener` to grpc-js in both directions. It relays the bodies
+ * with backpressure, and passes on end of stream, trailers and cancellation.
  */
 import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
 import { encodeHeaderBlock } from '../../http2/hpack-encoder.js';

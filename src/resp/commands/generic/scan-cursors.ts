@@ -1,11 +1,11 @@
 /**
- * Maps scan positions to the numeric cursors of SCAN.
+ * Maps scan positions (a slot and a key in it) to the numeric cursors of SCAN.
  *
- * Clients expect a number, which is too small to hold a key. A cursor therefore combines the hash
- * slot with a hash of the position in that slot and of the slots that the scan covers. The node
- * remembers the positions of its most recent cursors. For any other cursor, it searches the slot
- * for a key with that hash. If no key matches, the scan restarts that slot and covers all later
- * slots. SCAN may then return a key twice, but never skips one.
+ * Clients expect a number, which is too small to hold a key. A cursor therefore has two parts: the
+ * hash slot, and a hash of the key and of the slots that the scan covers. The node remembers the
+ * positions of its most recent cursors. For any other cursor, the node searches the slot for a key
+ * with that hash. If no key matches, the scan restarts that slot and covers all later slots. SCAN
+ * may then return a key twice, but never skips one.
  */
 import { createHash } from 'node:crypto';
 import { encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';

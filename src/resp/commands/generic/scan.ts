@@ -16,7 +16,7 @@ const define = createCommandBuilder('generic');
 const countMax = 10_000;
 /** KEYS returns all matches in one reply, so their number is limited. */
 const keysMax = 100_000;
-/** RANDOMKEY picks one of this many consecutive keys. */
+/** RANDOMKEY reads this many consecutive keys, and picks one of them at random. */
 const randomKeyCandidates = 32;
 const emptyBytes = new Uint8Array();
 
@@ -82,8 +82,8 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
 }
 
 /**
- * Picks one of the keys that follow a random slot. If no key follows that slot, picks one of the
- * first keys.
+ * Handles RANDOMKEY: scans a few keys, starting at a random slot, and picks one. If that scan finds
+ * no key, starts again at slot 0.
  */
 async function randomkey(_: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const randomStart = encodeCursor({ slot: toSlot(randomInt(slotCount)), from: new Uint8Array() });
@@ -100,7 +100,8 @@ function findScanPrefixes([, ...options]: readonly Buffer[]): readonly Uint8Arra
   try {
     return [parseScanOptions(options, true).glob.prefix];
   } catch (cause) {
-    // SCAN will reply with the same error, so it reveals no keys.
+    // With invalid options, SCAN fails with this same error and reveals no keys, so no prefix needs
+    // a permission check.
     if (cause instanceof CommandError) return [];
     throw cause;
   }

@@ -54,6 +54,7 @@ function splitOptions(args: readonly Buffer[]): readonly Option[] {
 
 interface SortOptions {
   readonly isDescending: boolean;
+  /** True for the ALPHA option, which compares elements as text instead of as numbers. */
   readonly isAlpha: boolean;
   /** True if sorting is skipped, as for `BY nosort`. */
   readonly skipsSorting: boolean;
@@ -62,6 +63,7 @@ interface SortOptions {
   readonly count: number;
   /** The number of times that each element appears in the reply: once per `GET #` option. */
   readonly copies: number;
+  /** The destination key of the STORE option. */
   readonly store: Buffer | undefined;
 }
 

@@ -42,6 +42,7 @@ const pageLength = 500;
 
 interface GeoMatch extends ScoredMember {
   readonly point: GeoPoint;
+  /** The distance from the center of the search, in the unit that the client chose. */
   readonly distance: number;
 }
 
@@ -173,8 +174,10 @@ function matchReply(
 }
 
 interface SearchVariant {
+  /** The command's name, for error messages. */
   readonly name: string;
   readonly storeMode: StoreMode;
+  /** The destination key of GEOSEARCHSTORE. */
   readonly target?: Buffer;
 }
 

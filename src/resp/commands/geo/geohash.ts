@@ -32,7 +32,8 @@ export function encodeGeohash(
 
 export function interleaveCell(x: number, y: number): number {
   let score = 0;
-  // The maximum coordinate falls into an extra cell, so the loop covers one more bit.
+  // The maximum coordinate maps to the cell index 2^26, so the loop covers one bit more than
+  // `bitsPerAxis`.
   for (let bit = 0; bit <= bitsPerAxis; bit++)
     score += (getBit(y, bit) + 2 * getBit(x, bit)) * 4 ** bit;
   return score;

@@ -77,8 +77,8 @@ function toCellRanges([min, max]: Range, axisRange: Range): readonly Range[] {
   const first = toCellIndex(Math.max(min, axisRange[0]), axisRange) - 1;
   const last = toCellIndex(Math.min(max, axisRange[1]), axisRange) + 1;
   const inside: Range = [Math.max(first, 0), Math.min(last, cellsPerAxis - 1)];
-  // Scores beyond the grid decode to its edge, so a range that touches the edge includes them.
-  // GEOADD produces such scores only for points exactly on the edge.
+  // Cell indexes beyond the grid decode to the grid's edge, so a range that touches the edge must
+  // include those cells. GEOADD produces such indexes only for points exactly on the edge.
   return last < cellsPerAxis ? [inside] : [inside, [cellsPerAxis, 2 * cellsPerAxis - 1]];
 }
 

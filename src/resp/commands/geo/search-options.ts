@@ -18,13 +18,16 @@ export interface GeoSearch {
   shape: Shape | undefined;
   /** The unit of the distances in the reply, in meters. */
   unitM: number;
+  /** The COUNT option, which limits the number of matches. */
   count: number | undefined;
   /** True for the ANY option, which returns the first matches found instead of the nearest ones. */
   isAny: boolean;
   order: 'ASC' | 'DESC' | undefined;
+  /** The options that add details to each match: WITHCOORD, WITHDIST and WITHHASH. */
   readonly replyOptions: Set<string>;
   /** The key in which the result is stored. */
   target: Buffer | undefined;
+  /** True for STOREDIST, which stores each match's distance as its score instead of its geohash. */
   storesDistance: boolean;
 }
 

@@ -52,7 +52,7 @@ export class HyperLogLog {
     return Buffer.concat([header, sparse ?? encodeDense(this.registers)]);
   }
 
-  /** Returns whether the estimate may have changed. */
+  /** Adds an element to the sketch. Returns whether the estimated cardinality may have changed. */
   add(element: Buffer): boolean {
     const hash = murmur64(element);
     const index = Number(hash % BigInt(registerCount));

@@ -17,8 +17,8 @@ export function info(args: readonly Buffer[], context: CommandContext): Reply | 
   const isWanted = (section: string): boolean =>
     isAll || wanted.includes(section) || (isDefault && section !== optionalSection);
   const reply = (keys?: number): Reply => {
-    // As in Redis, an empty database has no line. `expires` is always 0, because shards do not
-    // count their keys with a TTL.
+    // As in Redis, the `db0` line is omitted if there are no keys. `expires` is always 0, because
+    // shards do not count their keys that have a TTL.
     const Keyspace: InfoSection = keys ? { db0: `keys=${keys},expires=0,avg_ttl=0` } : {};
     const sections = Object.entries({ ...collectSections(context), Keyspace });
     const shown = sections.filter(([name]) => isWanted(name.toLowerCase()));

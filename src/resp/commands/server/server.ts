@@ -103,7 +103,10 @@ function time(_: readonly Buffer[], { wallMs }: CommandContext): Reply {
   return array([bulk(String(Math.floor(now / 1000))), bulk(String(microseconds))]);
 }
 
-/** Inside a script, TIME returns the time against which the script's keys expire. */
+/**
+ * Handles TIME inside a script. The reply is the fixed time that the script's commands also use to
+ * decide whether a key has expired.
+ */
 const timeInScript: SlotHandler = (_, { nowMs }) =>
   array([Math.floor(nowMs / 1000), (nowMs % 1000) * 1000].map(String).map(bulk));
 

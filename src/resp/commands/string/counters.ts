@@ -37,13 +37,17 @@ function incrbyfloat([key = emptyBuffer, increment]: readonly Buffer[], keyspace
   return bulk(value);
 }
 
-/** Creates the fast path of INCR and INCRBY (sign 1), or of DECR and DECRBY (sign -1). */
+/**
+ * Creates a function that converts a command to the Raft log's increment operation, which bypasses
+ * the command's handler. `sign` is 1 for INCR and INCRBY, and -1 for DECR and DECRBY.
+ */
 function createIncrementConverter(sign: 1 | -1): SlotCommand['toWriteOperation'] {
   return (argv) => {
     const key = argv[1];
     const amount = argv[2];
     const delta = sign * Number(amount === undefined ? 1 : parseLong(amount.toString('latin1')));
-    // The handler deals with amounts beyond 2^53, which a number would round, and with amounts that are not integers.
+    // Returning undefined leaves the command to its handler. The handler is needed for an amount
+    // that is not an integer, or is beyond 2^53 and would be rounded.
     if (key === undefined || !Number.isSafeInteger(delta)) return undefined;
     return { kind: 'increment', key, delta, ttlMs: 0 };
   };

@@ -50,7 +50,9 @@ function findMatches(firstString: Buffer, secondString: Buffer): readonly Match[
 }
 
 interface LcsOptions {
+  /** The flags that the client gave: IDX, LEN or WITHMATCHLEN. */
   readonly names: ReadonlySet<string>;
+  /** The MINMATCHLEN option: shorter matches are left out of the IDX reply. */
   readonly lengthMin: number;
 }
 

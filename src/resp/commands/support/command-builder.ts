@@ -20,15 +20,27 @@ type DefineCommand<C extends Command> = (
 ) => C;
 
 export interface CommandBuilder {
-  /** Defines a read-only slot command. By default, its first argument is its only key. */
+  /**
+   * Defines a read-only command that executes on the leader of its keys' slot. By default, its
+   * first argument is its only key.
+   */
   readonly read: DefineCommand<SlotCommand>;
-  /** Defines a slot command that writes. By default, the command needs disk space and the permission `readWrite`. */
+  /**
+   * Defines a command that writes, and executes on the leader of its keys' slot. By default, the
+   * command needs disk space and the permission `readWrite`.
+   */
   readonly write: DefineCommand<SlotCommand>;
-  /** Defines a node command. By default, the command is `fast`, has no keys, and needs the permission `operate`. */
+  /**
+   * Defines a command that executes on the node that the client is connected to. By default, the
+   * command has the flag `fast`, has no keys, and needs the permission `operate`.
+   */
   readonly node: DefineCommand<NodeCommand>;
 }
 
-/** A default value for arguments that the arity check guarantees, which the type checker cannot know. */
+/**
+ * The default value when handlers destructure their arguments. The arity check guarantees that
+ * required arguments are present, but the type checker cannot know that.
+ */
 export const emptyBuffer: Buffer = Buffer.alloc(0);
 
 /** Returns the functions that define the commands of one Redis group. */

@@ -1,9 +1,9 @@
 /**
  * Iterates over keys page by page, for SCAN, KEYS, RANDOMKEY and FLUSHALL.
  *
- * On the plain port a scan covers all shards. In cluster mode it covers only this node's slots,
- * because cluster clients scan every master. A scan finishes the slots that it started with, even
- * if another node leads them by then (rule D68).
+ * For a client that does not use cluster mode, a scan covers all shards. In cluster mode it covers
+ * only this node's slots, because cluster clients scan every master. A scan finishes the slots that
+ * it started with, even if another node leads them by then (rule D68).
  */
 import { decodeCursor, encodeCursor } from '../../../shard/scan-cursor.js';
 import type { ScanPage } from '../../../shard/shard.js';
@@ -13,6 +13,7 @@ import type { CommandContext } from '../../command.js';
 
 export interface KeyScan {
   readonly slots: readonly SlotSpan[];
+  /** Only keys that start with these bytes are returned. */
   readonly prefix?: Uint8Array;
   /** The position at which the scan resumes. Without a cursor, the scan starts at the first key. */
   readonly cursor?: Uint8Array | undefined;

@@ -9,7 +9,9 @@ const patternBytesMax = 4096;
 const matchAllGlob = new Glob(Buffer.from('*'));
 
 export interface ScanOptions {
+  /** The compiled MATCH pattern. */
   readonly glob: Glob;
+  /** The COUNT option: the approximate number of elements per page. */
   readonly count: number;
   /** The TYPE filter in lower case, or undefined to match all types. */
   readonly type: string | undefined;

@@ -3,8 +3,9 @@ import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { CommandError } from '../../command.js';
 
 /**
- * The upper bound of the configurable value size. A node checks its own limit only after a command
- * has built the value, so this earlier check keeps a command from exhausting memory.
+ * The largest value size limit that a node can be configured with. The node checks its configured
+ * limit only after a command has built the value. Commands check this bound earlier, so that
+ * building the value cannot exhaust memory.
  */
 export const stringBytesMax = 64 * 1024 * 1024;
 

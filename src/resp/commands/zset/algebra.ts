@@ -178,6 +178,7 @@ function parseOptions(
 interface Operation {
   readonly name: string;
   readonly combine: Combine;
+  /** The names of the options that the command accepts, such as WEIGHTS. */
   readonly options: readonly string[];
 }
 

@@ -149,6 +149,7 @@ function createPopHandler(end: SortedSetEnd): SlotHandler {
 
 interface PopRequest {
   readonly keys: readonly Buffer[];
+  /** Selects whether the lowest or the highest scores are popped. */
   readonly end: SortedSetEnd;
   readonly count: number;
 }

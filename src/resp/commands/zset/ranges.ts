@@ -136,8 +136,8 @@ function parseRange(
 }
 
 /**
- * Resolves a lexicographical range when scores may differ. As in Redis, members stay in score
- * order, but only their bytes are compared with the bounds.
+ * Resolves a lexicographical range in a sorted set whose members may have different scores. As in
+ * Redis, the members stay in score order, but only their names are compared with the bounds.
  */
 function resolveLexRange(all: readonly ScoredMember[], from: LexBound, to: LexBound): ScoreRange {
   const first = all.findIndex((member) => !isBefore(member, from(member.score)));
