@@ -12,22 +12,22 @@ const MiB = 1024 * 1024;
  * that the storage engine compresses it to half its size.
  */
 export const ballastValueBytes = 32 * 1024;
-const writerCount = 16;
-const attemptsMax = 5;
+const concurrentWriterCount = 16;
+const writeAttemptsMax = 5;
 
 /** Writes bulk data that makes a shard large. */
 export class Ballast {
   /** Counts the acknowledged bytes and the failed writes of `overwrite`. */
   readonly steady = { bytes: 0, failures: 0 };
   private readonly client: QuorateClient;
-  private readonly prefix: string;
-  private readonly keys: number;
+  private readonly keyPrefix: string;
+  private readonly keyCount: number;
 
   /** All keys start with `keyPrefix`. A hash tag in the prefix keeps them in one shard. */
   constructor(client: QuorateClient, prefix: string, mib: number) {
     this.client = client;
-    this.prefix = prefix;
-    this.keys = Math.ceil((mib * MiB) / ballastValueBytes);
+    this.keyPrefix = prefix;
+    this.keyCount = Math.ceil((mib * MiB) / ballastValueBytes);
   }
 
   /**
@@ -37,12 +37,12 @@ export class Ballast {
   async fill(): Promise<void> {
     let next = 0;
     const write = async (): Promise<void> => {
-      for (let n = next++; n < this.keys; n = next++)
-        for (let attempt = 1; !(await this.put(n)); attempt++)
-          if (attempt === attemptsMax)
+      for (let n = next++; n < this.keyCount; n = next++)
+        for (let attempt = 1; !(await this.tryPutKey(n)); attempt++)
+          if (attempt === writeAttemptsMax)
             throw new Error(`ballast: write ${n} failed ${attempt} times`);
     };
-    await Promise.all(Array.from({ length: writerCount }, write));
+    await Promise.all(Array.from({ length: concurrentWriterCount }, write));
   }
 
   /** Overwrites the keys at a steady rate until `signal` aborts. The size of the data stays the same. */
@@ -53,18 +53,18 @@ export class Ballast {
     const write = async (): Promise<void> => {
       for (let n = next++; !signal.aborted; n = next++) {
         await sleep(Math.max(0, startMs + n * everyMs - performance.now()));
-        if (await this.put(n % this.keys)) this.steady.bytes += ballastValueBytes;
+        if (await this.tryPutKey(n % this.keyCount)) this.steady.bytes += ballastValueBytes;
         else this.steady.failures++;
       }
     };
-    await Promise.all(Array.from({ length: writerCount }, write));
+    await Promise.all(Array.from({ length: concurrentWriterCount }, write));
   }
 
-  private async put(n: number): Promise<boolean> {
+  private async tryPutKey(n: number): Promise<boolean> {
     const value = randomFillSync(Buffer.alloc(ballastValueBytes), 0, ballastValueBytes / 2);
     try {
       await this.client.put(
-        { key: Buffer.from(`${this.prefix}${n}`), value },
+        { key: Buffer.from(`${this.keyPrefix}${n}`), value },
         { timeoutMs: 10_000 },
       );
       return true;

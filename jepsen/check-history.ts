@@ -6,11 +6,11 @@ import { checkLinearizability } from '../src/testing/history/linearizability.js'
 import { listModel, counterModel, registerModel } from '../src/testing/history/models.js';
 import { checkQueue } from './checkers/queue.js';
 import type { Operation, Verdict } from '../src/testing/history/history.js';
-import { bankAccounts, bankTotal } from './workloads/bank.js';
+import { accountsPerBank, totalBalancePerBank } from './workloads/bank.js';
 
-type Checker = (operations: readonly Operation[]) => Verdict;
+type HistoryChecker = (operations: readonly Operation[]) => Verdict;
 
-const checkersByWorkload: Readonly<Record<string, readonly Checker[]>> = {
+const checkersByWorkload: Readonly<Record<string, readonly HistoryChecker[]>> = {
   append: [checkAppend, (all) => checkLinearizability(all, listModel)],
   'redis-list': [checkAppend, (all) => checkLinearizability(all, listModel)],
   'redis-counter': [checkCounter, (all) => checkLinearizability(all, counterModel)],
@@ -18,7 +18,7 @@ const checkersByWorkload: Readonly<Record<string, readonly Checker[]>> = {
   set: [checkSet],
   register: [(all) => checkLinearizability(all, registerModel)],
   counter: [checkCounter, (all) => checkLinearizability(all, counterModel)],
-  bank: [(all) => checkBank(all, { total: bankTotal, accounts: bankAccounts })],
+  bank: [(all) => checkBank(all, { total: totalBalancePerBank, accounts: accountsPerBank })],
   scan: [(all) => checkLinearizability(convertScansToReads(all), registerModel)],
 };
 

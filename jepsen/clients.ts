@@ -59,14 +59,14 @@ export class Clients {
    * the test.
    */
   async run(signal: AbortSignal): Promise<void> {
-    await Promise.all(this.actors.map((actor) => this.loop(actor, signal)));
+    await Promise.all(this.actors.map((actor) => this.runActorLoop(actor, signal)));
   }
 
   close(): void {
     for (const client of this.connections) client.close();
   }
 
-  private async loop(actor: Actor, signal: AbortSignal): Promise<void> {
+  private async runActorLoop(actor: Actor, signal: AbortSignal): Promise<void> {
     const { clients, rate, workload } = this.options;
     const meanMs = (1000 * clients) / rate;
     while (!signal.aborted) {

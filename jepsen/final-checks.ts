@@ -15,7 +15,7 @@ import { encodeUtf8, type Actor, type Workload } from './workloads/workload.js';
 const livenessTimeoutMs = 60_000;
 const migrationTimeoutMs = 90_000;
 const readConcurrency = 16;
-const keysTriedMax = 20_000;
+const keySearchAttemptsMax = 20_000;
 
 /** Appends the problems that it finds, and resolves with the number of items that it checked. */
 type FinalCheck = (problems: string[]) => Promise<number>;
@@ -37,10 +37,12 @@ export async function runFinalChecks(options: {
     await runFinalCheck('operators', (problems) => undoOperatorCommands(cluster, problems)),
     await runFinalCheck('migrations', (problems) => checkMigrationsFinish(cluster, problems)),
     await runFinalCheck('final reads', (problems) => runFinalReads(workload, actors, problems)),
-    await runFinalCheck('replicas', (problems) => checkReplicas(cluster, program, problems)),
+    await runFinalCheck('replicas', (problems) =>
+      checkReplicasAreEqual(cluster, program, problems),
+    ),
     await runFinalCheck('processes', (problems) => {
       problems.push(...violations);
-      return checkProcesses(cluster, problems);
+      return checkNoUnexpectedExits(cluster, problems);
     }),
   ];
 }
@@ -83,7 +85,7 @@ async function checkLiveness(cluster: LocalCluster, problems: string[]): Promise
 function findKeyPerShard({ slots }: TopologyReply): ReadonlyMap<number, string> {
   const wanted = new Set(slots.map(({ shardId }) => shardId));
   const found = new Map<number, string>();
-  for (let n = 0; n < keysTriedMax && found.size < wanted.size; n++) {
+  for (let n = 0; n < keySearchAttemptsMax && found.size < wanted.size; n++) {
     const slot = slotOf(encodeUtf8(`alive-${n}`));
     const owner = slots.find(({ first, last }) => slot >= first && slot <= last)?.shardId;
     if (owner !== undefined && !found.has(owner)) found.set(owner, `alive-${n}`);
@@ -145,7 +147,7 @@ async function runFinalReads(
 /**
  * Runs `quorate cluster check`, which compares the hashes of all replicas at the same log index.
  */
-async function checkReplicas(
+async function checkReplicasAreEqual(
   cluster: LocalCluster,
   program: string,
   problems: string[],
@@ -161,7 +163,7 @@ async function checkReplicas(
   return (check.groups ?? []).reduce((sum, group) => sum + group.replicas.length, 0);
 }
 
-function checkProcesses(cluster: LocalCluster, problems: string[]): Promise<number> {
+function checkNoUnexpectedExits(cluster: LocalCluster, problems: string[]): Promise<number> {
   for (const { node, signal, exitCode } of cluster.unexpectedExits)
     problems.push(
       `node ${node} stopped unexpectedly with ${signal ?? `exit code ${exitCode}`}: see its log`,

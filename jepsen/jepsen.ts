@@ -14,7 +14,7 @@ import { workloads } from './workloads/all.js';
 
 const exitCode = { passed: 0, anomaly: 1, usage: 2, undecided: 3, rejected: 4, broken: 5 } as const;
 
-interface Flags {
+interface CommandLineFlags {
   readonly nodes: number;
   /** The number of seconds during which faults are injected. */
   readonly time: number;
@@ -79,7 +79,7 @@ const createChoiceParser =
     throw new InvalidArgumentError(`must be one of ${known.join(', ')}.`);
   };
 
-function parseNames(text: string): readonly string[] {
+function parseNemesisNames(text: string): readonly string[] {
   if (text === 'none') return [];
   if (text === 'all') return [...nemeses.keys()];
   const known = createChoiceParser([...nemeses.keys()]);
@@ -107,7 +107,7 @@ function createCommand(): Command {
     .option(
       '--nemesis <list>',
       `none, all, or some of ${[...nemeses.keys()].join(',')}`,
-      parseNames,
+      parseNemesisNames,
       ['partition', 'kill'],
     )
     .option(
@@ -151,7 +151,7 @@ function createCommand(): Command {
     );
 }
 
-function buildPlan(given: Flags): RunPlan {
+function buildPlan(given: CommandLineFlags): RunPlan {
   const flags = given.smoke === true ? { ...given, ...smoke } : given;
   const { nodes, time, workload, nemesis, seed, timeout, gap, leases = false, report } = flags;
   const { effectsWanted = {} } = flags;
@@ -243,9 +243,9 @@ function formatRepeatCommand(plan: RunPlan): string {
 
 async function main(): Promise<number> {
   const command = createCommand().exitOverride();
-  let flags: Flags;
+  let flags: CommandLineFlags;
   try {
-    flags = command.parse().opts<Flags>();
+    flags = command.parse().opts<CommandLineFlags>();
   } catch (error) {
     return error instanceof Error && 'exitCode' in error && error.exitCode === 0
       ? exitCode.passed

@@ -6,10 +6,10 @@
 import { describeMissingPrograms, runCommand } from './shell.js';
 import type { Link, Network, NodeAddresses } from '../src/testing/network/network.js';
 
-const bridge = 'quorate0';
-const table = 'bridge quorate';
-const subnet = '10.77.0';
-const gateway = 254;
+const bridgeName = 'quorate0';
+const nftTableName = 'bridge quorate';
+const subnetPrefix = '10.77.0';
+const bridgeHostOctet = 254;
 
 const formatVethName = (node: number): string => `quorate-v${node}`;
 const formatNamespaceName = (node: number): string => `quorate-n${node}`;
@@ -43,9 +43,9 @@ export class NamespaceNetwork implements Network {
     const absent = describeMissingPrograms(['ip', 'iproute2']);
     if (absent !== undefined) throw new Error(absent);
     const bridgeUp = [
-      `link add ${bridge} type bridge`,
-      `addr add ${subnet}.${gateway}/24 dev ${bridge}`,
-      `link set ${bridge} up`,
+      `link add ${bridgeName} type bridge`,
+      `addr add ${subnetPrefix}.${bridgeHostOctet}/24 dev ${bridgeName}`,
+      `link set ${bridgeName} up`,
       'link set lo up',
     ];
     await runCommand('ip', ['-batch', '-'], { input: bridgeUp.join('\n') });
@@ -57,7 +57,7 @@ export class NamespaceNetwork implements Network {
   }
 
   attachNode(node: number): Promise<NodeAddresses> {
-    const address = (port: number): string => `${subnet}.${node}:${port}`;
+    const address = (port: number): string => `${subnetPrefix}.${node}:${port}`;
     return Promise.resolve({
       clientAddress: address(7400),
       peerAddress: address(7401),
@@ -86,9 +86,9 @@ export class NamespaceNetwork implements Network {
 
   async dropPackets(links: readonly Link[], percent: number): Promise<void> {
     const drop = `numgen random mod 100 < ${percent} counter name touched drop`;
-    const rule = links.length > 0 ? `add rule ${table} lossy ${drop}` : '';
+    const rule = links.length > 0 ? `add rule ${nftTableName} lossy ${drop}` : '';
     await applyNftScript(
-      `flush chain ${table} lossy\n${rule}\n${buildReplaceSetScript('bad', links)}`,
+      `flush chain ${nftTableName} lossy\n${rule}\n${buildReplaceSetScript('bad', links)}`,
     );
   }
 
@@ -96,10 +96,10 @@ export class NamespaceNetwork implements Network {
     for (const node of this.nodes) {
       if (this.slow.delete(node)) {
         this.held += await countDelayedPackets(node);
-        await runTc(node, ['del', 'dev', 'eth0', 'root']);
+        await runTcQdisc(node, ['del', 'dev', 'eth0', 'root']);
       }
       if (!nodes.includes(node)) continue;
-      await runTc(node, ['add', ...buildRateLimitArgs(kilobitsPerSecond)]);
+      await runTcQdisc(node, ['add', ...buildRateLimitArgs(kilobitsPerSecond)]);
       this.slow.add(node);
     }
   }
@@ -113,7 +113,7 @@ export class NamespaceNetwork implements Network {
       '-j',
       'list',
       'counter',
-      ...table.split(' '),
+      ...nftTableName.split(' '),
       'touched',
     ]);
     return waiting + Number(/"packets": ?(\d+)/.exec(listed)?.[1] ?? 0);
@@ -129,10 +129,14 @@ async function connectNodeToBridge(node: number): Promise<void> {
   await runCommand('ip', ['netns', 'add', inside]);
   const outer = [
     `link add ${formatVethName(node)} type veth peer name eth0 netns ${inside}`,
-    `link set ${formatVethName(node)} master ${bridge} up`,
+    `link set ${formatVethName(node)} master ${bridgeName} up`,
   ];
   await runCommand('ip', ['-batch', '-'], { input: outer.join('\n') });
-  const inner = [`addr add ${subnet}.${node}/24 dev eth0`, 'link set eth0 up', 'link set lo up'];
+  const inner = [
+    `addr add ${subnetPrefix}.${node}/24 dev eth0`,
+    'link set eth0 up',
+    'link set lo up',
+  ];
   await runCommand('ip', ['-n', inside, '-batch', '-'], { input: inner.join('\n') });
 }
 
@@ -145,7 +149,7 @@ async function createPacketFilter(): Promise<string | undefined> {
   if (absent !== undefined) return absent;
   try {
     await applyNftScript(`
-      table ${table} {
+      table ${nftTableName} {
         counter touched { }
         set cut { type ifname . ifname; }
         set bad { type ifname . ifname; }
@@ -168,8 +172,8 @@ async function probeRateLimiting(nodes: readonly number[]): Promise<string | und
   const [first] = nodes;
   if (absent !== undefined || first === undefined) return absent;
   try {
-    await runTc(first, ['add', ...buildRateLimitArgs(1000)]);
-    await runTc(first, ['del', 'dev', 'eth0', 'root']);
+    await runTcQdisc(first, ['add', ...buildRateLimitArgs(1000)]);
+    await runTcQdisc(first, ['del', 'dev', 'eth0', 'root']);
     return undefined;
   } catch (error) {
     return `the kernel has no token bucket filter (${formatFirstErrorLine(error)})`;
@@ -187,11 +191,11 @@ function buildRateLimitArgs(kilobitsPerSecond: number): readonly string[] {
 
 /** Counts the packets that the node's current rate limit has delayed. */
 async function countDelayedPackets(node: number): Promise<number> {
-  const shown = await runTc(node, ['show', 'dev', 'eth0'], ['-s']);
+  const shown = await runTcQdisc(node, ['show', 'dev', 'eth0'], ['-s']);
   return Number(/overlimits (\d+)/.exec(shown)?.[1] ?? 0);
 }
 
-function runTc(
+function runTcQdisc(
   node: number,
   args: readonly string[],
   flags: readonly string[] = [],
@@ -203,8 +207,9 @@ function buildReplaceSetScript(name: string, links: readonly Link[]): string {
   const elements = links.map(
     ({ from, to }) => `"${formatVethName(from)}" . "${formatVethName(to)}"`,
   );
-  const add = elements.length > 0 ? `add element ${table} ${name} { ${elements.join(', ')} }` : '';
-  return `flush set ${table} ${name}\n${add}\n`;
+  const add =
+    elements.length > 0 ? `add element ${nftTableName} ${name} { ${elements.join(', ')} }` : '';
+  return `flush set ${nftTableName} ${name}\n${add}\n`;
 }
 
 /** Applies an nftables script as one transaction. */

@@ -36,8 +36,8 @@ export class Random {
   }
 
   /** Returns true with the given probability, from 0 to 1. */
-  chance(share: number): boolean {
-    return this.next() < share;
+  chance(probability: number): boolean {
+    return this.next() < probability;
   }
 
   pick<T>(choices: readonly T[]): T {

@@ -27,14 +27,14 @@ export class FaultScheduler {
   /** The faults that have healed so far, each with its start and end time. */
   readonly spans: FaultSpan[] = [];
   private readonly options: ScheduleOptions;
-  private readonly gate = new Gate();
-  private isLate = false;
-  private readonly stopping = new AbortController();
+  private readonly faultLock = new FaultLock();
+  private isPastDuration = false;
+  private readonly stopController = new AbortController();
 
   constructor(options: ScheduleOptions) {
     this.options = options;
     // Every nemesis adds a listener to this signal.
-    setMaxListeners(options.nemeses.length + 1, this.stopping.signal);
+    setMaxListeners(options.nemeses.length + 1, this.stopController.signal);
   }
 
   /**
@@ -45,8 +45,8 @@ export class FaultScheduler {
   async run(): Promise<void> {
     const { durationMs } = this.options;
     const over = (): void => {
-      if (this.isComplete()) this.stop();
-      else this.isLate = true;
+      if (this.hasEnoughEffectiveFaults()) this.stop();
+      else this.isPastDuration = true;
     };
     const timer = setTimeout(over, durationMs);
     const lastTimer = setTimeout(() => {
@@ -54,7 +54,9 @@ export class FaultScheduler {
     }, 2 * durationMs);
     try {
       const { nemeses, random } = this.options;
-      const each = nemeses.map((nemesis) => this.play(nemesis, random.split(nemesis.name)));
+      const each = nemeses.map((nemesis) =>
+        this.runNemesisLoop(nemesis, random.split(nemesis.name)),
+      );
       const ended = await Promise.allSettled(each);
       const failed = ended.find((result) => result.status === 'rejected');
       if (failed !== undefined) throw failed.reason;
@@ -64,7 +66,7 @@ export class FaultScheduler {
     }
   }
 
-  private isComplete(): boolean {
+  private hasEnoughEffectiveFaults(): boolean {
     const { nemeses, effectsWanted } = this.options;
     const names = nemeses.map(({ name }) => name);
     return findIneffectiveNemeses(names, this.spans, effectsWanted).length === 0;
@@ -72,11 +74,11 @@ export class FaultScheduler {
 
   /** Heals the active faults and injects no more. */
   stop(): void {
-    this.stopping.abort();
+    this.stopController.abort();
   }
 
-  private async play(nemesis: Nemesis, random: Random): Promise<void> {
-    const { signal } = this.stopping;
+  private async runNemesisLoop(nemesis: Nemesis, random: Random): Promise<void> {
+    const { signal } = this.stopController;
     const { gapFactor } = this.options;
     const [gapMsMin, gapMsMax] = nemesis.gapMs;
     // The first fault comes early, so that even a short run gets some.
@@ -86,9 +88,9 @@ export class FaultScheduler {
         await sleepUnlessAborted(gapMs * gapFactor, signal);
         gapMs = random.integer(gapMsMin, gapMsMax);
         const holdMs = random.integer(...nemesis.holdMs);
-        const leave = await this.gate.enter(nemesis.isAlone === true);
+        const leave = await this.faultLock.acquire(nemesis.isAlone === true);
         try {
-          if (!signal.aborted) await this.once(nemesis, random, holdMs);
+          if (!signal.aborted) await this.injectAndHealFault(nemesis, random, holdMs);
         } finally {
           leave();
         }
@@ -99,21 +101,25 @@ export class FaultScheduler {
     }
   }
 
-  private async once(nemesis: Nemesis, random: Random, holdMs: number): Promise<void> {
+  private async injectAndHealFault(
+    nemesis: Nemesis,
+    random: Random,
+    holdMs: number,
+  ): Promise<void> {
     const { field, nowNs, say } = this.options;
     const fromNs = nowNs();
     const fault: Fault | undefined = await nemesis.inject(field, random);
     if (fault === undefined) return;
     const name = `${nemesis.name}: ${fault.what} ${fault.target}`;
     say(`+ ${name}`);
-    await sleepUnlessAborted(holdMs, this.stopping.signal);
+    await sleepUnlessAborted(holdMs, this.stopController.signal);
     await fault.heal();
     const hadEffect = await fault.verifyEffect();
     const toNs = nowNs();
     say(`- ${name}, ${Math.round((toNs - fromNs) / 1e6)} ms${hadEffect ? '' : ', WITHOUT EFFECT'}`);
     const { what, target } = fault;
     this.spans.push({ nemesis: nemesis.name, what, target, fromNs, toNs, hadEffect });
-    if (this.isLate && this.isComplete()) this.stop();
+    if (this.isPastDuration && this.hasEnoughEffectiveFaults()) this.stop();
   }
 }
 
@@ -121,26 +127,28 @@ export class FaultScheduler {
  * A readers-writer lock: ordinary faults share it, and a fault that must run alone holds it
  * exclusively. A waiting exclusive fault goes before all faults that arrive later.
  */
-class Gate {
-  private inside = 0;
+class FaultLock {
+  private sharedHolderCount = 0;
   /** Resolves when the most recently queued exclusive fault releases the lock. */
   private alone: Promise<void> = Promise.resolve();
-  private readonly emptied: (() => void)[] = [];
+  private readonly exclusiveWaiters: (() => void)[] = [];
 
-  async enter(alone: boolean): Promise<() => void> {
+  async acquire(alone: boolean): Promise<() => void> {
     if (!alone) {
       await this.alone;
-      this.inside++;
+      this.sharedHolderCount++;
       return () => {
-        this.inside--;
-        if (this.inside === 0) for (const wake of this.emptied.splice(0)) wake();
+        this.sharedHolderCount--;
+        if (this.sharedHolderCount === 0)
+          for (const wake of this.exclusiveWaiters.splice(0)) wake();
       };
     }
     const before = this.alone;
     let leave = (): void => undefined;
     this.alone = new Promise((resolve) => (leave = resolve));
     await before;
-    while (this.inside > 0) await new Promise<void>((resolve) => this.emptied.push(resolve));
+    while (this.sharedHolderCount > 0)
+      await new Promise<void>((resolve) => this.exclusiveWaiters.push(resolve));
     return leave;
   }
 }

@@ -9,12 +9,12 @@ import { compileNativeHelper, resolveNativePath } from './native.js';
 import { detectSandbox } from './sandbox.js';
 import { describeMissingPrograms, runCommand } from './shell.js';
 
-const volumeMib = 512;
+const volumeSizeMib = 512;
 /**
  * The power-cut helper writes this file without syncing it, just before it shuts the file system
  * down.
  */
-const unsyncedMarker = 'not-synced';
+const unsyncedMarkerFileName = 'not-synced';
 
 export class Volumes {
   private readonly folder: string;
@@ -38,54 +38,64 @@ export class Volumes {
     if (problem !== undefined) return problem;
     const volumes = new Volumes(folder);
     try {
-      for (const node of nodes) await volumes.make(node);
+      for (const node of nodes) await volumes.createVolume(node);
       const [first] = nodes;
       if (first === undefined) return 'there are no nodes';
-      await volumes.cut(first);
-      return (await volumes.restore(first)) ? volumes : 'a power cut loses nothing here';
+      await volumes.cutPower(first);
+      return (await volumes.restorePower(first)) ? volumes : 'a power cut loses nothing here';
     } catch (error) {
       return `ext4 in a file cannot be used here (${String(error).split('\n')[0] ?? ''})`;
     }
   }
 
   directoryOf(node: number): string {
-    return join(this.mountPoint(node), 'data');
+    return join(this.resolveMountPoint(node), 'data');
   }
 
   /**
    * Stops all writes from reaching the node's disk. The node must be paused or dead, and must not
    * resume.
    */
-  async cut(node: number): Promise<void> {
-    await runCommand(resolveNativePath(this.folder, 'power-cut'), [this.mountPoint(node)]);
+  async cutPower(node: number): Promise<void> {
+    await runCommand(resolveNativePath(this.folder, 'power-cut'), [this.resolveMountPoint(node)]);
   }
 
   /**
    * Remounts the volume of a dead node, which leaves only synced data. Returns true if the unsynced
    * marker file was lost.
    */
-  async restore(node: number): Promise<boolean> {
-    await runCommand('umount', [this.mountPoint(node)]);
-    await runCommand('mount', ['-o', 'loop', this.image(node), this.mountPoint(node)]);
-    return !existsSync(join(this.mountPoint(node), unsyncedMarker));
+  async restorePower(node: number): Promise<boolean> {
+    await runCommand('umount', [this.resolveMountPoint(node)]);
+    await runCommand('mount', [
+      '-o',
+      'loop',
+      this.resolveImagePath(node),
+      this.resolveMountPoint(node),
+    ]);
+    return !existsSync(join(this.resolveMountPoint(node), unsyncedMarkerFileName));
   }
 
   async close(nodes: readonly number[]): Promise<void> {
-    for (const node of nodes) await runCommand('umount', [this.mountPoint(node)]);
+    for (const node of nodes) await runCommand('umount', [this.resolveMountPoint(node)]);
   }
 
-  private async make(node: number): Promise<void> {
-    await runCommand('truncate', ['-s', `${volumeMib}M`, this.image(node)]);
-    await runCommand('mkfs.ext4', ['-q', '-m', '0', this.image(node)]);
-    mkdirSync(this.mountPoint(node));
-    await runCommand('mount', ['-o', 'loop', this.image(node), this.mountPoint(node)]);
+  private async createVolume(node: number): Promise<void> {
+    await runCommand('truncate', ['-s', `${volumeSizeMib}M`, this.resolveImagePath(node)]);
+    await runCommand('mkfs.ext4', ['-q', '-m', '0', this.resolveImagePath(node)]);
+    mkdirSync(this.resolveMountPoint(node));
+    await runCommand('mount', [
+      '-o',
+      'loop',
+      this.resolveImagePath(node),
+      this.resolveMountPoint(node),
+    ]);
   }
 
-  private image(node: number): string {
+  private resolveImagePath(node: number): string {
     return join(this.folder, `node-${node}.img`);
   }
 
-  private mountPoint(node: number): string {
+  private resolveMountPoint(node: number): string {
     return join(this.folder, `volume-${node}`);
   }
 }

@@ -39,7 +39,7 @@ export const protoFiles = [
   'quorate/v1/errors.proto',
 ] as const;
 
-const noBytes = Buffer.alloc(0);
+const emptyBuffer = Buffer.alloc(0);
 
 function loadProtoFiles(): protobuf.Root {
   const root = new protobuf.Root();
@@ -63,8 +63,8 @@ function setFieldDefaults(namespace: protobuf.NamespaceBase): void {
   for (const nested of namespace.nestedArray) {
     if (nested instanceof protobuf.Type) {
       for (const field of nested.fieldsArray) {
-        const value = field.partOf !== null ? null : noBytes;
-        if (value === noBytes && (field.type !== 'bytes' || field.repeated)) continue;
+        const value = field.partOf !== null ? null : emptyBuffer;
+        if (value === emptyBuffer && (field.type !== 'bytes' || field.repeated)) continue;
         Object.defineProperty(nested.ctor.prototype, field.name, { value, writable: true });
       }
     }
@@ -92,14 +92,14 @@ export function createCodec<T extends object>(name: string): Codec<T> {
  * start with 128 bytes, and copy its content every time it doubles.
  */
 let sharedWriter: protobuf.Writer | undefined;
-const sharedBytesMax = 256 * 1024;
+const sharedWriterBytesMax = 256 * 1024;
 
 function encodeMessage(type: protobuf.Type, message: object): Uint8Array {
   const writer = sharedWriter ?? protobuf.Writer.create();
   // If encoding throws, the writer holds a partial message and must not be reused.
   sharedWriter = undefined;
   const bytes = type.encode(message, writer).finish();
-  if (bytes.length <= sharedBytesMax) sharedWriter = writer.reset();
+  if (bytes.length <= sharedWriterBytesMax) sharedWriter = writer.reset();
   return bytes;
 }
 

@@ -21,7 +21,7 @@ const missedHeartbeatsMax = 3;
  * same data as JSON.
  */
 const eventBytesMax = 16 * 1024 * 1024;
-const prefixBytes = 5;
+const grpcFrameHeaderBytes = 5;
 
 const requestCodec = createCodec<WatchRequest>('quorate.v1.WatchRequest');
 const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
@@ -68,7 +68,7 @@ class WatchStream {
   private readonly options: TopologyWatchOptions;
   private readonly session: ReturnType<typeof connect>;
   private socket: Socket | undefined;
-  private received: Buffer = Buffer.alloc(0);
+  private unparsedBytes: Buffer = Buffer.alloc(0);
   private cancelTimeout: () => void = () => undefined;
   private ended = false;
 
@@ -133,21 +133,21 @@ class WatchStream {
       this.end('the stream was closed');
     });
     const request = requestCodec.encode(this.options.request);
-    const prefix = Buffer.alloc(prefixBytes);
+    const prefix = Buffer.alloc(grpcFrameHeaderBytes);
     prefix.writeUInt32BE(request.byteLength, 1);
     stream.end(Buffer.concat([prefix, request]));
   }
 
   private onData(bytes: Buffer): void {
-    this.received = Buffer.concat([this.received, bytes]);
-    while (!this.ended && this.received.byteLength >= prefixBytes) {
-      const frameEnd = prefixBytes + this.received.readUInt32BE(1);
-      if (this.received[0] !== 0 || frameEnd > eventBytesMax) {
+    this.unparsedBytes = Buffer.concat([this.unparsedBytes, bytes]);
+    while (!this.ended && this.unparsedBytes.byteLength >= grpcFrameHeaderBytes) {
+      const frameEnd = grpcFrameHeaderBytes + this.unparsedBytes.readUInt32BE(1);
+      if (this.unparsedBytes[0] !== 0 || frameEnd > eventBytesMax) {
         this.end('a compressed or too large event');
-      } else if (this.received.byteLength < frameEnd) return;
+      } else if (this.unparsedBytes.byteLength < frameEnd) return;
       else {
-        const message = this.received.subarray(prefixBytes, frameEnd);
-        this.received = this.received.subarray(frameEnd);
+        const message = this.unparsedBytes.subarray(grpcFrameHeaderBytes, frameEnd);
+        this.unparsedBytes = this.unparsedBytes.subarray(frameEnd);
         this.deliverEvent(message);
       }
     }

@@ -14,7 +14,7 @@ export class CommitThrottle {
   /** The number of commits announced or applied in this tick. */
   private commitsThisTick = 0;
   /** True if the previous tick had at least `busyAfter` commits. */
-  private wasBusy = false;
+  private wasLastTickBusy = false;
   /** The remaining ticks during which throttling is suspended. */
   private suspendedTicks = 0;
 
@@ -34,7 +34,7 @@ export class CommitThrottle {
    * continuous log writes cannot starve the state machine.
    */
   get waitsForLogWrite(): boolean {
-    return this.wasBusy && this.suspendedTicks === 0;
+    return this.wasLastTickBusy && this.suspendedTicks === 0;
   }
 
   recordCommit(): void {
@@ -52,8 +52,8 @@ export class CommitThrottle {
   tick(): void {
     const { busyAfter = Infinity } = this.options;
     // A busy group probably stays busy, so allow only one immediate commit in the next tick.
-    this.wasBusy = this.commitsThisTick >= busyAfter;
-    this.commitsThisTick = this.wasBusy ? busyAfter - 1 : 0;
+    this.wasLastTickBusy = this.commitsThisTick >= busyAfter;
+    this.commitsThisTick = this.wasLastTickBusy ? busyAfter - 1 : 0;
     if (this.suspendedTicks > 0) this.suspendedTicks--;
   }
 }

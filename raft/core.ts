@@ -41,7 +41,7 @@ export class RaftCore {
    */
   private readonly noVoteUntilTick: number;
   /** True while the local disk or state machine hangs. The replica then neither leads nor campaigns. */
-  private stalled = false;
+  private isStorageStalled = false;
 
   constructor(replica: Replica) {
     this.replica = replica;
@@ -56,7 +56,7 @@ export class RaftCore {
     const { role, replica } = this;
     replica.ticks++;
     replica.commitThrottle.tick();
-    this.stalled = stalled;
+    this.isStorageStalled = stalled;
     if (role.kind === 'leader') {
       if (stalled || role.tick() === 'stepDown') this.becomeFollower(noReplica);
       return;
@@ -69,7 +69,7 @@ export class RaftCore {
 
   /** Starts a campaign because no leader was heard or the last campaign failed (paper §5.2). */
   private onElectionTimeout(): void {
-    if (!this.replica.canCampaign || this.stalled) {
+    if (!this.replica.canCampaign || this.isStorageStalled) {
       // Forget the unresponsive leader, so that reads are no longer forwarded to it.
       this.becomeFollower(noReplica);
       return;
@@ -164,11 +164,11 @@ export class RaftCore {
     const { replica } = this;
     if (message.to !== replica.id) replica.countDropped('otherReplica');
     else if (!isWellFormed(message)) replica.countDropped('malformed');
-    else if (!this.checkGeneration(message, generation)) return;
-    else if (this.isNonMemberVoteRequestWhileQuiet(message)) replica.countDropped('stranger');
+    else if (!this.handleMessageGeneration(message, generation)) return;
+    else if (this.shouldIgnoreNonMemberVote(message)) replica.countDropped('stranger');
     else {
       this.wakeOnMessage(message);
-      if (this.checkTerm(message)) this.dispatch(message);
+      if (this.handleMessageTerm(message)) this.dispatch(message);
     }
   }
 
@@ -180,7 +180,7 @@ export class RaftCore {
    * A sender of an older generation gets a reply whose only purpose is to carry our generation. A
    * sender of a newer generation gets no reply, so two replicas never answer each other endlessly.
    */
-  private checkGeneration({ from: to }: Message, generation: Generation): boolean {
+  private handleMessageGeneration({ from: to }: Message, generation: Generation): boolean {
     const { replica } = this;
     if (generation < replica.generation) {
       replica.countDropped('lowerGeneration');
@@ -212,7 +212,7 @@ export class RaftCore {
    * depose the quiet leader. A quiet follower can recognise non-members, because any membership
    * change would have woken it.
    */
-  private isNonMemberVoteRequestWhileQuiet({ type, from }: Message): boolean {
+  private shouldIgnoreNonMemberVote({ type, from }: Message): boolean {
     const { role, replica } = this;
     if (type !== 'vote' && type !== 'preVote') return false;
     return role.kind === 'follower' && role.quiet && !isMember(replica.membership, from);
@@ -237,7 +237,7 @@ export class RaftCore {
    * Adopts a higher term, or handles a message of a lower one. Returns true if the message should be
    * dispatched.
    */
-  private checkTerm(message: Message): boolean {
+  private handleMessageTerm(message: Message): boolean {
     const { term } = this.replica;
     if (message.term > term) return this.onHigherTerm(message);
     if (message.term < term) {
@@ -348,7 +348,11 @@ export class RaftCore {
         // Ignore the leadership transfer if our storage is stalled, because we would step down
         // again. Also ignore TimeoutNow from a non-leader: it is stale or forged, and would make
         // voters ignore the leader's lease.
-        if (this.role.kind === 'follower' && message.from === this.replica.leader && !this.stalled)
+        if (
+          this.role.kind === 'follower' &&
+          message.from === this.replica.leader &&
+          !this.isStorageStalled
+        )
           this.campaign('candidate', true);
         break;
       case 'readIndex':

@@ -55,23 +55,23 @@ export class RaftLog {
   /** The last index that was handed to the driver to apply. It is at least `appliedIndex`. */
   applyingIndex: LogIndex;
   /** The index of the first entry that has not yet been handed to the driver to persist. */
-  private nextToPersist: LogIndex;
+  private nextIndexToPersist: LogIndex;
   /**
    * The last index of the persist batch in flight that still matches the log. Truncation lowers
    * this index, because the replacement entries are written by a later batch. So an entry that is
    * truncated and then appended again (the ABA problem) counts as durable only after that later
    * batch.
    */
-  private inFlightTo: LogIndex;
+  private persistingLastIndex: LogIndex;
   private readonly terms: TermRuns;
   /**
    * The in-memory window: the entries from `firstCachedIndex` to `lastIndex`. It always includes
    * all entries that are not yet durable.
    */
-  private window: Entry[];
-  private windowFirst: LogIndex;
-  private windowBytes = 0;
-  private readonly windowBytesMax: number;
+  private cachedEntries: Entry[];
+  private firstCachedIndex: LogIndex;
+  private cachedBytes = 0;
+  private readonly cachedBytesMax: number;
 
   constructor(state: LogState, windowBytesMax: number) {
     this.firstIndex = state.firstIndex;
@@ -80,13 +80,13 @@ export class RaftLog {
     this.commitIndex = state.commitIndex;
     this.appliedIndex = state.appliedIndex;
     this.applyingIndex = state.appliedIndex;
-    this.nextToPersist = state.lastIndex + 1;
-    this.inFlightTo = state.lastIndex;
+    this.nextIndexToPersist = state.lastIndex + 1;
+    this.persistingLastIndex = state.lastIndex;
     this.terms = new TermRuns(state.termRuns);
-    this.window = [...state.tail];
-    this.windowFirst = state.lastIndex + 1 - state.tail.length;
-    for (const entry of state.tail) this.windowBytes += entryBytes(entry);
-    this.windowBytesMax = windowBytesMax;
+    this.cachedEntries = [...state.tail];
+    this.firstCachedIndex = state.lastIndex + 1 - state.tail.length;
+    for (const entry of state.tail) this.cachedBytes += entryBytes(entry);
+    this.cachedBytesMax = windowBytesMax;
     this.assertConsistent();
   }
 
@@ -143,8 +143,8 @@ export class RaftLog {
         () => `entries are contiguous: ${entry.index} after ${this.lastIndex}`,
       );
       this.terms.append(entry.index, entry.term);
-      this.window.push(entry);
-      this.windowBytes += entryBytes(entry);
+      this.cachedEntries.push(entry);
+      this.cachedBytes += entryBytes(entry);
       this.lastIndex = entry.index;
     }
   }
@@ -159,20 +159,23 @@ export class RaftLog {
       () => `truncation at ${index} of an entry committed up to ${this.commitIndex}`,
     );
     this.terms.truncate(index);
-    while (this.window.length > 0 && this.windowFirst + this.window.length > index) {
-      const dropped = this.window.pop();
-      if (dropped !== undefined) this.windowBytes -= entryBytes(dropped);
+    while (
+      this.cachedEntries.length > 0 &&
+      this.firstCachedIndex + this.cachedEntries.length > index
+    ) {
+      const dropped = this.cachedEntries.pop();
+      if (dropped !== undefined) this.cachedBytes -= entryBytes(dropped);
     }
     this.lastIndex = index - 1;
-    this.windowFirst = Math.min(this.windowFirst, index);
+    this.firstCachedIndex = Math.min(this.firstCachedIndex, index);
     this.persistedIndex = Math.min(this.persistedIndex, index - 1);
-    this.nextToPersist = Math.min(this.nextToPersist, index);
-    this.inFlightTo = Math.min(this.inFlightTo, index - 1);
+    this.nextIndexToPersist = Math.min(this.nextIndexToPersist, index);
+    this.persistingLastIndex = Math.min(this.persistingLastIndex, index - 1);
   }
 
   /** True if some entries have not yet been handed out in a persist batch. */
   get hasUnpersisted(): boolean {
-    return this.nextToPersist <= this.lastIndex;
+    return this.nextIndexToPersist <= this.lastIndex;
   }
 
   /**
@@ -181,24 +184,24 @@ export class RaftLog {
    */
   takeUnpersisted(): readonly Entry[] {
     if (!this.hasUnpersisted) return [];
-    const entries = this.window.slice(this.nextToPersist - this.windowFirst);
+    const entries = this.cachedEntries.slice(this.nextIndexToPersist - this.firstCachedIndex);
     assert(
-      entries[0]?.index === this.nextToPersist,
-      () => `entry ${this.nextToPersist} left the window unpersisted`,
+      entries[0]?.index === this.nextIndexToPersist,
+      () => `entry ${this.nextIndexToPersist} left the window unpersisted`,
     );
-    this.nextToPersist = this.lastIndex + 1;
-    this.inFlightTo = this.lastIndex;
+    this.nextIndexToPersist = this.lastIndex + 1;
+    this.persistingLastIndex = this.lastIndex;
     return entries;
   }
 
   /** Marks the batch in flight as durable, except for entries that were truncated in the meantime. */
-  persisted({ index }: EntryId): void {
-    this.persistedIndex = Math.max(this.persistedIndex, Math.min(index, this.inFlightTo));
+  markPersisted({ index }: EntryId): void {
+    this.persistedIndex = Math.max(this.persistedIndex, Math.min(index, this.persistingLastIndex));
     assert(
       this.persistedIndex <= this.lastIndex,
       () => `persisted ${this.persistedIndex} beyond the last index ${this.lastIndex}`,
     );
-    this.evict();
+    this.evictOldEntries();
   }
 
   /**
@@ -229,12 +232,12 @@ export class RaftLog {
       () => `applied ${index} outside [${this.appliedIndex}, ${this.applyingIndex}]`,
     );
     this.appliedIndex = index;
-    this.evict();
+    this.evictOldEntries();
   }
 
   /** The last index that was evicted from memory. Entries up to it must be fetched from disk. */
-  get lastBelowWindow(): LogIndex {
-    return this.windowFirst - 1;
+  get lastEvictedIndex(): LogIndex {
+    return this.firstCachedIndex - 1;
   }
 
   /**
@@ -242,17 +245,17 @@ export class RaftLog {
    * entry can be sent. Returns 'belowWindow' if `from` is no longer in memory and must be fetched from disk.
    */
   entries(from: LogIndex, last: LogIndex, bytesMax: number): readonly Entry[] | 'belowWindow' {
-    if (from < this.windowFirst) return 'belowWindow';
+    if (from < this.firstCachedIndex) return 'belowWindow';
     let bytes = 0;
-    let end = from - this.windowFirst;
-    const stop = Math.min(last, this.lastIndex) - this.windowFirst;
+    let end = from - this.firstCachedIndex;
+    const stop = Math.min(last, this.lastIndex) - this.firstCachedIndex;
     for (; end <= stop; end++) {
-      const entry = this.window[end];
+      const entry = this.cachedEntries[end];
       if (entry === undefined) break;
       bytes += entryBytes(entry);
-      if (bytes > bytesMax && end > from - this.windowFirst) break;
+      if (bytes > bytesMax && end > from - this.firstCachedIndex) break;
     }
-    return this.window.slice(from - this.windowFirst, end);
+    return this.cachedEntries.slice(from - this.firstCachedIndex, end);
   }
 
   /**
@@ -267,7 +270,7 @@ export class RaftLog {
     if (firstIndex <= this.firstIndex) return;
     this.terms.compact(firstIndex - 1);
     this.firstIndex = firstIndex;
-    this.dropBelow(firstIndex);
+    this.evictEntriesBelow(firstIndex);
   }
 
   /**
@@ -280,22 +283,22 @@ export class RaftLog {
       () => `reset to ${index} below the commit index ${this.commitIndex}`,
     );
     this.terms.reset(index, term);
-    this.window = [];
-    this.windowBytes = 0;
-    this.windowFirst = index + 1;
+    this.cachedEntries = [];
+    this.cachedBytes = 0;
+    this.firstCachedIndex = index + 1;
     this.firstIndex = index + 1;
     this.lastIndex = index;
     this.commitIndex = index;
     this.appliedIndex = index;
     this.applyingIndex = index;
     this.persistedIndex = index;
-    this.nextToPersist = index + 1;
+    this.nextIndexToPersist = index + 1;
     // Ignore the persist batch in flight, because its entries belong to the discarded log.
-    this.inFlightTo = index;
+    this.persistingLastIndex = index;
   }
 
   /** Marks all entries up to `index` as applied, after restoring a snapshot whose last entry is in this log. */
-  skipTo(index: LogIndex): void {
+  markAppliedBySnapshot(index: LogIndex): void {
     assert(
       index <= this.lastIndex,
       () => `skip to ${index} beyond the last index ${this.lastIndex}`,
@@ -311,33 +314,38 @@ export class RaftLog {
    * Evicts old entries from memory if they are durable and committed. They need not be applied: a follower
    * that catches up commits much faster than it applies, and its memory must stay bounded.
    */
-  private evict(): void {
-    const evictableIndex = Math.min(this.persistedIndex, this.nextToPersist - 1, this.commitIndex);
-    let first = this.windowFirst;
-    let bytes = this.windowBytes;
-    while (bytes > this.windowBytesMax && first <= evictableIndex) {
-      const entry = this.window[first - this.windowFirst];
+  private evictOldEntries(): void {
+    const evictableIndex = Math.min(
+      this.persistedIndex,
+      this.nextIndexToPersist - 1,
+      this.commitIndex,
+    );
+    let first = this.firstCachedIndex;
+    let bytes = this.cachedBytes;
+    while (bytes > this.cachedBytesMax && first <= evictableIndex) {
+      const entry = this.cachedEntries[first - this.firstCachedIndex];
       if (entry === undefined) break;
       bytes -= entryBytes(entry);
       first++;
     }
     // Evict in bulk, because each removal from the front of the array costs O(length).
-    if (first - this.windowFirst >= 64 || bytes * 2 < this.windowBytes) this.dropBelow(first);
+    if (first - this.firstCachedIndex >= 64 || bytes * 2 < this.cachedBytes)
+      this.evictEntriesBelow(first);
   }
 
   /**
    * Removes the entries below `index` from memory only. They stay on disk, so `firstIndex` does not
    * change.
    */
-  private dropBelow(index: LogIndex): void {
-    const count = Math.min(index - this.windowFirst, this.window.length);
+  private evictEntriesBelow(index: LogIndex): void {
+    const count = Math.min(index - this.firstCachedIndex, this.cachedEntries.length);
     if (count <= 0) {
-      if (this.window.length === 0)
-        this.windowFirst = Math.max(this.windowFirst, this.lastIndex + 1);
+      if (this.cachedEntries.length === 0)
+        this.firstCachedIndex = Math.max(this.firstCachedIndex, this.lastIndex + 1);
       return;
     }
-    for (const entry of this.window.splice(0, count)) this.windowBytes -= entryBytes(entry);
-    this.windowFirst += count;
+    for (const entry of this.cachedEntries.splice(0, count)) this.cachedBytes -= entryBytes(entry);
+    this.firstCachedIndex += count;
   }
 
   /** Asserts that the restored indexes are consistent. Log recovery should have caught any violation. */

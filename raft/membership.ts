@@ -14,12 +14,12 @@ import { assert } from './assert.js';
 import { nodeId, replicaId, type Member, type Membership, type ReplicaId } from './types.js';
 
 /** The format version of an encoded membership. The decoder rejects unknown versions (D16). */
-const version = 1;
+const membershipFormatVersion = 1;
 
-const byId = (a: ReplicaId, b: ReplicaId): number => a - b;
+const compareReplicaIds = (a: ReplicaId, b: ReplicaId): number => a - b;
 
 function sortUniqueIds(ids: Iterable<ReplicaId>): readonly ReplicaId[] {
-  return [...new Set(ids)].sort(byId);
+  return [...new Set(ids)].sort(compareReplicaIds);
 }
 
 /**
@@ -145,7 +145,7 @@ export function encodeMembership(membership: Membership): Uint8Array {
   const count = lists.reduce((sum, list) => sum + list.length, 0) + 2 * members.length;
   const bytes = new Uint8Array(2 + 5 * 2 + 4 * count);
   const view = new DataView(bytes.buffer);
-  view.setUint8(0, version);
+  view.setUint8(0, membershipFormatVersion);
   view.setUint8(1, membership.autoLeave ? 1 : 0);
   let at = 2;
   const writeUint32 = (value: number): void => {
@@ -171,7 +171,8 @@ export function encodeMembership(membership: Membership): Uint8Array {
 /** Decodes a membership. Throws a descriptive RangeError for malformed bytes or an unknown version. */
 export function decodeMembership(bytes: Uint8Array): Membership {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
-  if (view.getUint8(0) !== version) throw new RangeError(`membership version ${view.getUint8(0)}`);
+  if (view.getUint8(0) !== membershipFormatVersion)
+    throw new RangeError(`membership version ${view.getUint8(0)}`);
   const flags = view.getUint8(1);
   if (flags > 1) throw new RangeError(`membership flags ${flags}`);
   let at = 2;

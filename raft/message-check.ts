@@ -14,7 +14,7 @@ import { EntryKind, type Entry, type LogIndex, type Term } from './types.js';
  * The maximum length in characters of a read context, the id of a ReadIndex request. The driver
  * uses about 30. The limit bounds the memory of pending reads.
  */
-const contextLengthMax = 256;
+const readContextLengthMax = 256;
 /** The largest replica id, because ids are stored in 32 bits. */
 const idMax = 0xffff_ffff;
 
@@ -66,10 +66,10 @@ export function isWellFormed(message: Message): boolean {
     case 'timeoutNow':
       return true;
     case 'readIndex':
-      return isValidContext(message.context);
+      return isValidReadContext(message.context);
     case 'readIndexReply':
       return (
-        isValidContext(message.context) &&
+        isValidReadContext(message.context) &&
         isNonNegativeInteger(message.index) &&
         isBoolean(message.refused)
       );
@@ -85,8 +85,10 @@ function isValidVoteRequest({ lastIndex, lastTerm, term, transfer }: VoteRequest
   );
 }
 
-function isValidContext(context: unknown): boolean {
-  return typeof context === 'string' && context.length > 0 && context.length <= contextLengthMax;
+function isValidReadContext(context: unknown): boolean {
+  return (
+    typeof context === 'string' && context.length > 0 && context.length <= readContextLengthMax
+  );
 }
 
 /**

@@ -39,7 +39,7 @@ import {
  * event loop for about 20 us per small put. With batches of 1 MiB or more, the p99.9 event-loop delay under
  * batched puts was 290 to 450 ms, compared with 40 to 50 ms at this size.
  */
-const applyBytesMax = 64 * 1024;
+const applyBatchBytesMax = 64 * 1024;
 
 /**
  * One member of a Raft group. It is not re-entrant, and all calls must come from one driver. After a
@@ -49,15 +49,15 @@ export class RawNode {
   private readonly replica: Replica;
   private readonly core: RaftCore;
   /** True while a persist batch is in flight. Meanwhile the next batch accumulates (group commit). */
-  private persisting = false;
+  private isPersistInFlight = false;
   /** The tick at which the persist batch in flight was handed to the driver. */
-  private persistingSince = 0;
+  private persistStartTick = 0;
   /** The tick at which the state machine last made progress or was given entries. */
-  private applyingSince = 0;
+  private lastApplyProgressTick = 0;
   /** True while entries to apply are being read from disk. Only one such fetch is in flight. */
-  private fetchingToApply = false;
+  private isFetchingEntriesToApply = false;
   /** Entries that were read from disk and are waiting to be handed out for applying. */
-  private fetchedToApply: readonly Entry[] = [];
+  private fetchedEntriesToApply: readonly Entry[] = [];
 
   /**
    * `state` comes from disk, or from `newGroupState` for a new replica. Throws RaftInvariantError for invalid
@@ -119,9 +119,11 @@ export class RawNode {
    */
   private isStalled(): boolean {
     const { ticks, options, log } = this.replica;
-    if (this.persisting && ticks - this.persistingSince >= options.stalledTicksMax) return true;
+    if (this.isPersistInFlight && ticks - this.persistStartTick >= options.stalledTicksMax)
+      return true;
     return (
-      log.applyingIndex > log.appliedIndex && ticks - this.applyingSince >= options.stalledTicksMax
+      log.applyingIndex > log.appliedIndex &&
+      ticks - this.lastApplyProgressTick >= options.stalledTicksMax
     );
   }
 
@@ -290,7 +292,7 @@ export class RawNode {
     if (replica.messages.length > 0 || replica.readStates.length > 0 || replica.fetches.length > 0)
       return true;
     if (replica.snapshotsWanted.length > 0 || replica.restore !== undefined) return true;
-    if (!this.persisting && this.hasPendingPersist()) return true;
+    if (!this.isPersistInFlight && this.hasPendingPersist()) return true;
     if (this.hasEntriesToApply()) return true;
     return role.kind === 'leader' && role.needsFlush;
   }
@@ -314,10 +316,10 @@ export class RawNode {
     const { log, needsSnapshot, restoring } = this.replica;
     if (needsSnapshot || restoring !== undefined || log.applyingIndex > log.appliedIndex)
       return false;
-    if (this.fetchedToApply.length > 0) return true;
-    if (this.fetchingToApply || log.applyingIndex >= log.applicableIndex) return false;
+    if (this.fetchedEntriesToApply.length > 0) return true;
+    if (this.isFetchingEntriesToApply || log.applyingIndex >= log.applicableIndex) return false;
     const { role } = this.core;
-    return role.kind !== 'follower' || !role.defersApply;
+    return role.kind !== 'follower' || !role.shouldDeferApply;
   }
 
   /**
@@ -358,7 +360,7 @@ export class RawNode {
     const { replica } = this;
     // Allow only one batch in flight, because concurrent writes could reach the disk in any order. Messages
     // queued meanwhile wait for the next batch, so that none overtakes the state that it depends on.
-    if (this.persisting) return nothingToPersist;
+    if (this.isPersistInFlight) return emptyPersistBatch;
     const { logReset } = replica;
     const entries = replica.log.takeUnpersisted();
     const hasLogChanges = entries.length > 0 || logReset !== undefined;
@@ -369,10 +371,10 @@ export class RawNode {
     if (!hasLogChanges && hardState === undefined) {
       // The state that these messages depend on is already durable, so send them now.
       for (const message of messagesAfterPersist) replica.messages.push(message);
-      return nothingToPersist;
+      return emptyPersistBatch;
     }
-    this.persisting = true;
-    this.persistingSince = replica.ticks;
+    this.isPersistInFlight = true;
+    this.persistStartTick = replica.ticks;
     return { hardState, entries, logReset, messagesAfterPersist };
   }
 
@@ -384,20 +386,20 @@ export class RawNode {
     const { log } = this.replica;
     if (!this.hasEntriesToApply()) return [];
     const committed =
-      this.fetchedToApply.length > 0 ? this.takeFetched() : this.readEntriesToApply();
+      this.fetchedEntriesToApply.length > 0 ? this.takeFetchedEntries() : this.readEntriesToApply();
     const last = committed[committed.length - 1];
     if (last === undefined) return [];
     log.applyingIndex = last.index;
     if (!this.isLeader) this.replica.commitThrottle.recordCommit();
-    this.applyingSince = this.replica.ticks;
+    this.lastApplyProgressTick = this.replica.ticks;
     return committed;
   }
 
   /** Returns the entries fetched from disk, except those that a snapshot has covered in the meantime. */
-  private takeFetched(): readonly Entry[] {
+  private takeFetchedEntries(): readonly Entry[] {
     const { log } = this.replica;
-    const fetched = this.fetchedToApply;
-    this.fetchedToApply = [];
+    const fetched = this.fetchedEntriesToApply;
+    this.fetchedEntriesToApply = [];
     return fetched.filter(
       (entry) => entry.index > log.applyingIndex && entry.index <= log.applicableIndex,
     );
@@ -407,15 +409,15 @@ export class RawNode {
   private readEntriesToApply(): readonly Entry[] {
     const { log, fetches } = this.replica;
     const from = log.applyingIndex + 1;
-    const entries = log.entries(from, log.applicableIndex, applyBytesMax);
+    const entries = log.entries(from, log.applicableIndex, applyBatchBytesMax);
     if (entries !== 'belowWindow') return entries;
-    this.fetchingToApply = true;
+    this.isFetchingEntriesToApply = true;
     fetches.push({
       purpose: 'apply',
       to: noReplica,
       from,
       last: log.applicableIndex,
-      bytesMax: applyBytesMax,
+      bytesMax: applyBatchBytesMax,
     });
     return [];
   }
@@ -429,9 +431,9 @@ export class RawNode {
    * process.
    */
   persisted(last: EntryId | undefined): void {
-    assert(this.persisting, () => 'persisted() answers a batch that is out');
-    this.persisting = false;
-    if (last !== undefined) this.replica.log.persisted(last);
+    assert(this.isPersistInFlight, () => 'persisted() answers a batch that is out');
+    this.isPersistInFlight = false;
+    if (last !== undefined) this.replica.log.markPersisted(last);
     this.core.onPersisted();
   }
 
@@ -444,12 +446,12 @@ export class RawNode {
     // Ignore a batch that was in flight when a snapshot was installed.
     if (index < log.appliedIndex) return;
     log.appliedTo(index);
-    this.applyingSince = this.replica.ticks;
+    this.lastApplyProgressTick = this.replica.ticks;
   }
 
   /** Reports that the state machine is slow but making progress, which resets the stall timer. */
   reportApplyProgress(): void {
-    this.applyingSince = this.replica.ticks;
+    this.lastApplyProgressTick = this.replica.ticks;
   }
 
   /**
@@ -463,14 +465,14 @@ export class RawNode {
   ): void {
     const { role } = this.core;
     if (fetch.purpose === 'apply') {
-      this.fetchingToApply = false;
+      this.isFetchingEntriesToApply = false;
       // Discard the fetched entries if a snapshot was installed during the fetch.
       if (fetch.from !== this.replica.log.applyingIndex + 1) return;
       // Unapplied entries are never compacted, and an empty result would repeat this fetch endlessly.
       assert(entries.length > 0, () => `entry ${fetch.from} to apply is not in the log on disk`);
-      this.fetchedToApply = entries;
+      this.fetchedEntriesToApply = entries;
     } else if (role.kind === 'leader') {
-      role.replication.onFetched(fetch.to, fetch.from, entries);
+      role.replication.onEntriesFetched(fetch.to, fetch.from, entries);
     }
   }
 
@@ -517,7 +519,7 @@ export class RawNode {
   /** Reports that the node of `replica` is unreachable, so that the leader falls back to probing it. */
   reportUnreachable(replica: ReplicaId): void {
     const { role } = this.core;
-    if (role.kind === 'leader') role.replication.unreachable(replica);
+    if (role.kind === 'leader') role.replication.onPeerUnreachable(replica);
   }
 
   /** Returns the term at `index`, or undefined outside the range from `firstIndex - 1` to `lastIndex`. */
@@ -553,7 +555,7 @@ export class RawNode {
   }
 }
 
-const nothingToPersist = {
+const emptyPersistBatch = {
   hardState: undefined,
   entries: [],
   logReset: undefined,

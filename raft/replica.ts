@@ -237,7 +237,7 @@ export class Replica {
   installSnapshot(snapshot: SnapshotMeta): void {
     const { log } = this;
     if (log.matches(snapshot.index, snapshot.term)) {
-      log.skipTo(snapshot.index);
+      log.markAppliedBySnapshot(snapshot.index);
       return;
     }
     log.reset(snapshot);

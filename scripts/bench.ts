@@ -27,7 +27,7 @@ import { compareWithEtcd } from './bench/race.js';
 import { compareWithRedis } from './bench/race-redis.js';
 import {
   compareWithCommit,
-  compareEndpoints,
+  compareHttp2Implementations,
   compareAuthorization,
   compareTls,
 } from './bench/race-variants.js';
@@ -41,15 +41,15 @@ import type { LoadResult, LoadSpec } from './bench/load-generator.js';
 import { tracePut } from './bench/trace.js';
 
 const execFileAsync = promisify(execFile);
-const shard = 1;
+const benchmarkShardId = 1;
 /**
  * Duration of the CPU measurement of idle Raft groups. At a load of 1 % of a core, a node uses
  * about 0.3 CPU seconds in this time.
  */
-const idleSeconds = 30;
-const awakeSeconds = 10;
+const idleMeasurementSeconds = 30;
+const heartbeatMeasurementSeconds = 10;
 /** Size of the replica that the scale benchmark rebuilds on another node. */
-const rebuiltMib = 128;
+const rebuiltReplicaMib = 128;
 /**
  * Number of consistent cuts (point-in-time views of all shards) that the backup benchmark takes.
  */
@@ -57,7 +57,7 @@ const consistentCutCount = 50;
 /** Data written to measure the copy speed of a migration. */
 const migratedMib = 64;
 
-interface Options {
+interface BenchOptions {
   /** Duration of each measurement round. */
   readonly seconds: number;
   /** Number of rounds per case. The median is reported. */
@@ -77,7 +77,7 @@ interface Options {
 }
 
 /** Benchmarks that start their own cluster or need none. `--only` accepts these names too. */
-const benchmarks: Readonly<Record<string, (options: Options) => Promise<void>>> = {
+const defaultBenchmarks: Readonly<Record<string, (options: BenchOptions) => Promise<void>>> = {
   backups: () => measureBackups(consistentCutCount),
   durability: measureDurability,
   levels: measureReadLevels,
@@ -85,10 +85,10 @@ const benchmarks: Readonly<Record<string, (options: Options) => Promise<void>>> 
   shards: measureShardCounts,
   scale: async ({ groups }) => {
     measureTopologies();
-    await measureScale({ groups, seconds: awakeSeconds, mib: rebuiltMib });
+    await measureScale({ groups, seconds: heartbeatMeasurementSeconds, mib: rebuiltReplicaMib });
   },
   growth: measureGrowth,
-  idle: ({ groups }) => measureIdleGroups({ groups, seconds: idleSeconds }),
+  idle: ({ groups }) => measureIdleGroups({ groups, seconds: idleMeasurementSeconds }),
   simulator: measureSimulator,
 };
 
@@ -96,17 +96,17 @@ const benchmarks: Readonly<Record<string, (options: Options) => Promise<void>>> 
  * All benchmarks that `--only` accepts. The two added here are not part of a default run, because
  * `trace` needs h2load and `catch-up` takes minutes.
  */
-const namedBenchmarks: typeof benchmarks = {
-  ...benchmarks,
+const allBenchmarks: typeof defaultBenchmarks = {
+  ...defaultBenchmarks,
   trace: tracePut,
   'catch-up': measureCatchUp,
 };
 
 /** The comparisons that `--vs` accepts, besides a commit name. */
-const comparisons: Readonly<Record<string, (options: Options) => Promise<void>>> = {
+const comparisons: Readonly<Record<string, (options: BenchOptions) => Promise<void>>> = {
   etcd: compareWithEtcd,
   redis: compareWithRedis,
-  lean: compareEndpoints,
+  lean: compareHttp2Implementations,
   tls: compareTls,
   rights: compareAuthorization,
 };
@@ -116,23 +116,29 @@ interface LoadCase {
   readonly spec: Omit<LoadSpec, 'endpoints' | 'seconds' | 'operationsMax'>;
 }
 
-const keys = 100_000;
-const base = { keys, valueBytes: 256, batch: 1 } as const;
+const loadKeyCount = 100_000;
+const loadDefaults = { keys: loadKeyCount, valueBytes: 256, batch: 1 } as const;
 /** The load cases. "64 x 16" means 64 connections with 16 requests in flight on each. */
-const cases: readonly LoadCase[] = [
-  { name: 'put 1 x 1', spec: { ...base, operation: 'put', connections: 1, streams: 1 } },
-  { name: 'put 64 x 1', spec: { ...base, operation: 'put', connections: 64, streams: 1 } },
-  { name: 'put 64 x 16', spec: { ...base, operation: 'put', connections: 64, streams: 16 } },
+const loadCases: readonly LoadCase[] = [
+  { name: 'put 1 x 1', spec: { ...loadDefaults, operation: 'put', connections: 1, streams: 1 } },
+  { name: 'put 64 x 1', spec: { ...loadDefaults, operation: 'put', connections: 64, streams: 1 } },
+  {
+    name: 'put 64 x 16',
+    spec: { ...loadDefaults, operation: 'put', connections: 64, streams: 16 },
+  },
   {
     name: 'Pipeline put, 128 a batch',
-    spec: { ...base, operation: 'put', connections: 4, streams: 8, batch: 128 },
+    spec: { ...loadDefaults, operation: 'put', connections: 4, streams: 8, batch: 128 },
   },
-  { name: 'get 1 x 1', spec: { ...base, operation: 'get', connections: 1, streams: 1 } },
-  { name: 'get 64 x 1', spec: { ...base, operation: 'get', connections: 64, streams: 1 } },
-  { name: 'get 64 x 16', spec: { ...base, operation: 'get', connections: 64, streams: 16 } },
+  { name: 'get 1 x 1', spec: { ...loadDefaults, operation: 'get', connections: 1, streams: 1 } },
+  { name: 'get 64 x 1', spec: { ...loadDefaults, operation: 'get', connections: 64, streams: 1 } },
+  {
+    name: 'get 64 x 16',
+    spec: { ...loadDefaults, operation: 'get', connections: 64, streams: 16 },
+  },
   {
     name: 'Pipeline get, 128 a batch',
-    spec: { ...base, operation: 'get', connections: 4, streams: 8, batch: 128 },
+    spec: { ...loadDefaults, operation: 'get', connections: 4, streams: 8, batch: 128 },
   },
 ];
 
@@ -152,15 +158,15 @@ async function runRound(cluster: LocalCluster, spec: LoadSpec): Promise<RoundRes
   return { ...result, cpuUsPerOperation: (cpu * 1e6) / Math.max(1, result.operations) };
 }
 
-async function measureLoadCases(cluster: LocalCluster, options: Options): Promise<void> {
-  const chosen = cases.filter(
+async function measureLoadCases(cluster: LocalCluster, options: BenchOptions): Promise<void> {
+  const chosen = loadCases.filter(
     ({ name }) => options.only === undefined || name.includes(options.only),
   );
   const rows: string[][] = [];
   for (const { name, spec } of chosen) {
     const turns: RoundResult[] = [];
     // Connect directly to the leader; forwarding is measured as a separate case.
-    const endpoints = [cluster.node((await cluster.leader(shard)) ?? 1).clientAddress];
+    const endpoints = [cluster.node((await cluster.leader(benchmarkShardId)) ?? 1).clientAddress];
     const load = { ...spec, endpoints, operationsMax: 0 };
     // Load the keys first, because every get in a batch must return a value.
     if (spec.batch > 1)
@@ -202,9 +208,9 @@ async function measureEventLoopDelay(cluster: LocalCluster): Promise<number> {
 }
 
 /** Kills the leader with SIGKILL, and returns the milliseconds without a successful write. */
-async function measureWriteGap(cluster: LocalCluster): Promise<number> {
+async function measureFailoverDowntime(cluster: LocalCluster): Promise<number> {
   const client = new QuorateClient({ endpoints: cluster.endpoints });
-  const leader = (await cluster.leader(shard)) ?? 1;
+  const leader = (await cluster.leader(benchmarkShardId)) ?? 1;
   let last = performance.now();
   let gap = 0;
   let killed: Promise<void> | undefined;
@@ -224,9 +230,9 @@ async function measureWriteGap(cluster: LocalCluster): Promise<number> {
   return gap;
 }
 
-async function measureFailover(cluster: LocalCluster, options: Options): Promise<void> {
+async function measureFailover(cluster: LocalCluster, options: BenchOptions): Promise<void> {
   const gaps: number[] = [];
-  for (let n = 0; n < options.kills; n++) gaps.push(await measureWriteGap(cluster));
+  for (let n = 0; n < options.kills; n++) gaps.push(await measureFailoverDowntime(cluster));
   gaps.sort((a, b) => a - b);
   const at = (share: number): string =>
     (gaps[Math.min(gaps.length - 1, Math.floor(share * gaps.length))] ?? 0).toFixed(0);
@@ -235,10 +241,10 @@ async function measureFailover(cluster: LocalCluster, options: Options): Promise
   );
 }
 
-async function measureRestart(cluster: LocalCluster, options: Options): Promise<void> {
-  const leader = (await cluster.leader(shard)) ?? 1;
+async function measureRestart(cluster: LocalCluster, options: BenchOptions): Promise<void> {
+  const leader = (await cluster.leader(benchmarkShardId)) ?? 1;
   const spec = {
-    ...base,
+    ...loadDefaults,
     operation: 'put',
     connections: 4,
     streams: 8,
@@ -260,7 +266,9 @@ async function measureRestart(cluster: LocalCluster, options: Options): Promise<
   const started = performance.now();
   cluster.startNode(node);
   await cluster.waitFor('restarted node serves', 120_000, async () => {
-    const mine = (await cluster.status(node))?.groups.find((group) => group.groupId === shard);
+    const mine = (await cluster.status(node))?.groups.find(
+      (group) => group.groupId === benchmarkShardId,
+    );
     return mine !== undefined && mine.leaderNode !== 0 && mine.appliedIndex >= mine.commitIndex;
   });
   console.log(
@@ -290,7 +298,7 @@ async function main(): Promise<void> {
     .option('--groups <n>', 'idle groups on each of three nodes', '1000')
     .option(
       '--only <text>',
-      `only load cases whose name contains this, or one of ${Object.keys(namedBenchmarks).join(', ')}`,
+      `only load cases whose name contains this, or one of ${Object.keys(allBenchmarks).join(', ')}`,
     )
     .option(
       '--vs <rival>',
@@ -304,7 +312,7 @@ async function main(): Promise<void> {
     .option('--ledis <path>', 'ledis-server, which takes part in --vs redis')
     .parse();
   const flags = program.opts<Record<string, string>>();
-  const options: Options = {
+  const options: BenchOptions = {
     seconds: Number(flags['seconds']),
     turns: Number(flags['turns']),
     keys: Number(flags['keys']),
@@ -329,17 +337,17 @@ async function main(): Promise<void> {
     if (typeof build === 'string') program.error(`error: --vs: ${build}`);
     return compareWithCommit(rival, build, options);
   }
-  const only = options.only === undefined ? undefined : namedBenchmarks[options.only];
+  const only = options.only === undefined ? undefined : allBenchmarks[options.only];
   if (only !== undefined) return only(options);
-  await measureLoads(options);
+  await runLoadBenchmarks(options);
   if (options.only !== undefined) return;
-  for (const part of Object.values(benchmarks)) await part(options);
+  for (const part of Object.values(defaultBenchmarks)) await part(options);
 }
 
 /**
  * Measures memory, runs the load cases, and then runs the benchmarks that reuse the loaded cluster.
  */
-async function measureLoads(options: Options): Promise<void> {
+async function runLoadBenchmarks(options: BenchOptions): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-bench-'));
   const cluster = await LocalCluster.start({
     nodes: 3,

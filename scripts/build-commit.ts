@@ -11,7 +11,7 @@ export interface CommitBuild {
   readonly client: string;
 }
 
-const compiler = join(projectRoot, 'node_modules/typescript/bin/tsc');
+const tscPath = join(projectRoot, 'node_modules/typescript/bin/tsc');
 
 function runCommand(cwd: string, command: string, ...args: readonly string[]): string {
   return execFileSync(command, args, { cwd, stdio: 'pipe', encoding: 'utf8' }).trim();
@@ -68,7 +68,7 @@ function buildIntoDirectory(commit: string, folder: string): string | undefined 
   const compilerOptions = { noCheck: true, declaration: false };
   const config = JSON.stringify({ extends: './tsconfig.json', compilerOptions, include });
   writeFileSync(join(unfinished, 'product.json'), config);
-  runCommand(unfinished, process.execPath, compiler, '-p', 'product.json');
+  runCommand(unfinished, process.execPath, tscPath, '-p', 'product.json');
   renameSync(unfinished, folder);
   return undefined;
 }

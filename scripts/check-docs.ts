@@ -12,13 +12,13 @@ const codeBlockPattern = /^```.*?^```/gms;
 const linkPattern = /\]\((?!https?:)([^)#]*)#?([^)]*)\)/g;
 const sourceFilePattern = /`([\w./-]+\.ts)`/g;
 
-const files = execFileSync('git', ['ls-files', '-co', '--exclude-standard'], {
+const projectFiles = execFileSync('git', ['ls-files', '-co', '--exclude-standard'], {
   cwd: projectRoot,
   encoding: 'utf8',
 })
   .split('\n')
   .filter((file) => file !== '' && existsSync(join(projectRoot, file)));
-const names = new Set(files.map((file) => basename(file)));
+const projectFileNames = new Set(projectFiles.map((file) => basename(file)));
 
 const readPage = (page: string): string => readFileSync(join(projectRoot, page), 'utf8');
 
@@ -39,7 +39,7 @@ function listAnchors(page: string): readonly string[] {
 
 /** Checks that a named source file exists. A bare file name may be in any directory. */
 function sourceFileExists(name: string, directory: string): boolean {
-  if (!name.includes('/')) return names.has(name);
+  if (!name.includes('/')) return projectFileNames.has(name);
   return [directory, '.'].some((from) => existsSync(join(projectRoot, from, name)));
 }
 
@@ -59,17 +59,17 @@ function checkPage(page: string): readonly string[] {
   return [...links, ...sources];
 }
 
-const pages = files.filter((file) => file.endsWith('.md'));
-const problems = pages.flatMap(checkPage);
-const words = countManualWords(pages, readPage);
-if (words > manualWordsMax)
+const markdownPages = projectFiles.filter((file) => file.endsWith('.md'));
+const problems = markdownPages.flatMap(checkPage);
+const manualWordCount = countManualWords(markdownPages, readPage);
+if (manualWordCount > manualWordsMax)
   problems.push(
-    `the manual has ${words} words (limit ${manualWordsMax}): shorten it, or generate reference material`,
+    `the manual has ${manualWordCount} words (limit ${manualWordsMax}): shorten it, or generate reference material`,
   );
 for (const problem of problems) console.error(problem);
 console.log(
   problems.length === 0
-    ? `docs: ok (${pages.length} pages, ${words} words in the manual)`
+    ? `docs: ok (${markdownPages.length} pages, ${manualWordCount} words in the manual)`
     : `docs: ${problems.length} problems`,
 );
 process.exitCode = problems.length === 0 ? 0 : 1;

@@ -27,7 +27,7 @@ const layers: readonly (readonly string[])[] = [
   ['src/main.ts'],
 ];
 
-interface Rule {
+interface ImportRule {
   /** The directory or file to which the rule applies. */
   readonly from: string;
   /** The paths that it may import, besides its own directory. */
@@ -38,7 +38,7 @@ interface Rule {
  * Rules for code that is more restricted than its layer, or outside the layers. More specific rules
  * come first.
  */
-const rules: readonly Rule[] = [
+const importRules: readonly ImportRule[] = [
   { from: 'raft', may: [] },
   { from: 'proto', may: [] },
   { from: 'storage', may: ['raft'] },
@@ -115,7 +115,7 @@ const restrictedImports = {
 /** Tests and scripts may import anything. */
 const unrestrictedDirectories = ['test', 'scripts'];
 
-const bannedInRaft =
+const bannedInRaftPattern =
   /\b(async|await|Promise|Date|Math\.random|console|process|setTimeout|setInterval)\b/;
 
 /**
@@ -138,22 +138,22 @@ function listImports(file: string, text: string): string[] {
   return found.map((name) => normalize(join(dirname(file), name.replace(/\.js$/, '.ts'))));
 }
 
-const isUnder = (file: string, place: string): boolean =>
+const isWithinPath = (file: string, place: string): boolean =>
   file === place || file.startsWith(`${place}/`);
 
 /** Returns the layer of the longest directory prefix that matches the file, or -1. */
 function findLayer(file: string): number {
-  const holders = layers.map((floor) => floor.filter((place) => isUnder(file, place)));
+  const holders = layers.map((floor) => floor.filter((place) => isWithinPath(file, place)));
   const lengths = holders.map((places) => Math.max(0, ...places.map((place) => place.length)));
   const longest = Math.max(...lengths);
   return longest === 0 ? -1 : lengths.indexOf(longest);
 }
 
-function findViolation(file: string, target: string): string | undefined {
-  if (unrestrictedDirectories.some((place) => isUnder(file, place))) return undefined;
-  const rule = rules.find((candidate) => isUnder(file, candidate.from));
+function findImportViolation(file: string, target: string): string | undefined {
+  if (unrestrictedDirectories.some((place) => isWithinPath(file, place))) return undefined;
+  const rule = importRules.find((candidate) => isWithinPath(file, candidate.from));
   if (rule !== undefined) {
-    if (isUnder(target, rule.from) || rule.may.some((place) => isUnder(target, place)))
+    if (isWithinPath(target, rule.from) || rule.may.some((place) => isWithinPath(target, place)))
       return undefined;
     const may = rule.may.length === 0 ? 'nothing outside its folder' : rule.may.join(', ');
     return `${file} imports ${target}: ${rule.from} may import ${may}`;
@@ -161,15 +161,15 @@ function findViolation(file: string, target: string): string | undefined {
   const [own, other] = [findLayer(file), findLayer(target)];
   if (own < 0) return `${file}: no floor is defined for this folder (scripts/check-layers.ts)`;
   const isClosed =
-    restrictedImports.from.some((place) => isUnder(file, place)) &&
-    restrictedImports.to.some((place) => isUnder(target, place));
+    restrictedImports.from.some((place) => isWithinPath(file, place)) &&
+    restrictedImports.to.some((place) => isWithinPath(target, place));
   const isOwn = own === other && findLayerDirectory(file, own) === findLayerDirectory(target, own);
   if (!isClosed && other >= 0 && (isOwn || other < own)) return undefined;
   return `${file} imports ${target}, which is not below it (scripts/check-layers.ts)`;
 }
 
 function findLayerDirectory(file: string, floor: number): string | undefined {
-  return layers[floor]?.find((place) => isUnder(file, place));
+  return layers[floor]?.find((place) => isWithinPath(file, place));
 }
 
 /** Returns the files of the first import cycle found. Type-only imports count too. */
@@ -206,10 +206,10 @@ function checkLayers(): string[] {
     const targets = listImports(file, text);
     graph.set(file, targets);
     for (const target of targets) {
-      const problem = findViolation(file, target);
+      const problem = findImportViolation(file, target);
       if (problem !== undefined) problems.push(problem);
     }
-    const banned = isUnder(file, 'raft') ? bannedInRaft.exec(text) : null;
+    const banned = isWithinPath(file, 'raft') ? bannedInRaftPattern.exec(text) : null;
     if (banned !== null)
       problems.push(`${file}: '${banned[0]}' is banned in raft/ (no I/O, clock or Promise)`);
   }

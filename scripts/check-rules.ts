@@ -7,14 +7,14 @@ import { existsSync, readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { projectRoot } from './project-root.js';
 
-const page = 'docs/rules.md';
+const rulesPagePath = 'docs/rules.md';
 const ruleCodePattern = /\b[DR]\d{2}\b/g;
-const definitionPattern = /^\| ([DR]\d{2}) \| .+ \| `(.+)` \|$/gm;
+const ruleDefinitionPattern = /^\| ([DR]\d{2}) \| .+ \| `(.+)` \|$/gm;
 const testTitlePattern = /\b(?:it|describe)\(\s*(['"`])((?:\\.|(?!\1)[\s\S])*?)\1/g;
 
 /** Lists hand-written files only, because recorded data may contain such codes by chance. */
-function listCitingFiles(): readonly string[] {
-  const patterns = ['*.ts', '*.md', '*.txt', '*.proto', `:!${page}`, ':!test/data'];
+function listFilesToScan(): readonly string[] {
+  const patterns = ['*.ts', '*.md', '*.txt', '*.proto', `:!${rulesPagePath}`, ':!test/data'];
   const listed = execFileSync('git', ['ls-files', '-co', '--exclude-standard', '--', ...patterns], {
     cwd: projectRoot,
     encoding: 'utf8',
@@ -32,33 +32,36 @@ function findTestedCodes(file: string, text: string): readonly string[] {
 }
 
 const problems: string[] = [];
-const defined = new Set<string>();
-for (const [, rule = '', file = ''] of readFileSync(join(projectRoot, page), 'utf8').matchAll(
-  definitionPattern,
-)) {
-  if (defined.has(rule)) problems.push(`${page}: defines ${rule} twice`);
+const definedRules = new Set<string>();
+for (const [, rule = '', file = ''] of readFileSync(
+  join(projectRoot, rulesPagePath),
+  'utf8',
+).matchAll(ruleDefinitionPattern)) {
+  if (definedRules.has(rule)) problems.push(`${rulesPagePath}: defines ${rule} twice`);
   if (!existsSync(join(projectRoot, file)))
-    problems.push(`${page}: ${rule} names ${file}, which does not exist`);
-  defined.add(rule);
+    problems.push(`${rulesPagePath}: ${rule} names ${file}, which does not exist`);
+  definedRules.add(rule);
 }
 
-const cited = new Set<string>();
-const tested = new Set<string>();
-for (const file of listCitingFiles()) {
+const citedRules = new Set<string>();
+const testedRules = new Set<string>();
+for (const file of listFilesToScan()) {
   const text = readFileSync(join(projectRoot, file), 'utf8');
-  for (const rule of findTestedCodes(file, text)) tested.add(rule);
+  for (const rule of findTestedCodes(file, text)) testedRules.add(rule);
   for (const rule of new Set(findRuleCodes(text))) {
-    cited.add(rule);
-    if (!defined.has(rule)) problems.push(`${file}: cites ${rule}, which ${page} does not define`);
+    citedRules.add(rule);
+    if (!definedRules.has(rule))
+      problems.push(`${file}: cites ${rule}, which ${rulesPagePath} does not define`);
   }
 }
-for (const rule of defined) {
-  if (!cited.has(rule)) problems.push(`${page}: nothing cites ${rule}; delete it`);
-  else if (!tested.has(rule)) problems.push(`${page}: no test has ${rule} in its title`);
+for (const rule of definedRules) {
+  if (!citedRules.has(rule)) problems.push(`${rulesPagePath}: nothing cites ${rule}; delete it`);
+  else if (!testedRules.has(rule))
+    problems.push(`${rulesPagePath}: no test has ${rule} in its title`);
 }
 
 for (const problem of problems) console.error(problem);
 console.log(
-  problems.length === 0 ? `rules: ok (${defined.size})` : `rules: ${problems.length} problems`,
+  problems.length === 0 ? `rules: ok (${definedRules.size})` : `rules: ${problems.length} problems`,
 );
 process.exitCode = problems.length === 0 ? 0 : 1;

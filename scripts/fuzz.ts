@@ -11,12 +11,12 @@ import { Corpus, corpusPath, readInputs, writeInputs } from '../test/api/http2/f
 import { SimRandom } from '../test/sim/random.js';
 import { projectRoot } from './project-root.js';
 
-const reportEveryMs = 60_000;
+const progressIntervalMs = 60_000;
 /**
  * Reading V8's coverage counters costs as much as running ten inputs, so most inputs run in
  * batches.
  */
-const batchLength = 32;
+const inputsPerBatch = 32;
 
 const { values } = parseArgs({
   options: {
@@ -37,15 +37,15 @@ const { mutate } = await import('../test/api/http2/fuzzing/mutate.js');
 await collectCoverage();
 
 const corpus = new Corpus();
-const screened = new Set<string>();
+const featuresSeenInBatches = new Set<string>();
 const random = new SimRandom(seed);
-const output = join(projectRoot, '.build/http2-corpus.txt');
-let current: Buffer = Buffer.alloc(0);
-let executions = 0;
+const corpusOutputPath = join(projectRoot, '.build/http2-corpus.txt');
+let currentInput: Buffer = Buffer.alloc(0);
+let executionCount = 0;
 
 async function executeInput(input: Buffer): Promise<void> {
-  current = input;
-  executions += 1;
+  currentInput = input;
+  executionCount += 1;
   await checkInput(input);
 }
 
@@ -55,40 +55,40 @@ async function measureCoverage(input: Buffer): Promise<void> {
 }
 
 /** Runs a batch, and measures its inputs individually only if the batch found new coverage. */
-async function screenBatch(batch: readonly Buffer[]): Promise<void> {
+async function checkBatchForNewCoverage(batch: readonly Buffer[]): Promise<void> {
   for (const input of batch) await executeInput(input);
-  const before = screened.size;
-  for (const feature of await collectCoverage()) screened.add(withoutCount(feature));
-  if (screened.size > before) for (const input of batch) await measureCoverage(input);
+  const before = featuresSeenInBatches.size;
+  for (const feature of await collectCoverage()) featuresSeenInBatches.add(withoutCount(feature));
+  if (featuresSeenInBatches.size > before) for (const input of batch) await measureCoverage(input);
 }
 
 function printProgress(): void {
   const essence = corpus.essence();
-  writeInputs(output, essence);
+  writeInputs(corpusOutputPath, essence);
   const { user, system } = process.cpuUsage();
   console.log(
     `${Math.round(process.uptime())} s, ${Math.round((user + system) / 1e6)} s of CPU: ` +
-      `${executions} executions, ${corpus.featureCount} features, ${essence.length} inputs kept`,
+      `${executionCount} executions, ${corpus.featureCount} features, ${essence.length} inputs kept`,
   );
 }
 
 // This catches both failed checks and exceptions thrown in a connection's callbacks.
 process.on('uncaughtExceptionMonitor', () => {
-  console.error(`execution ${executions} failed; add this line to ${corpusPath} to repeat it:`);
-  console.error(current.toString('base64'));
+  console.error(`execution ${executionCount} failed; add this line to ${corpusPath} to repeat it:`);
+  console.error(currentInput.toString('base64'));
 });
 
-console.log(`seed ${seed}; the new corpus goes to ${output}`);
+console.log(`seed ${seed}; the new corpus goes to ${corpusOutputPath}`);
 mkdirSync(join(projectRoot, '.build'), { recursive: true });
 for (const input of readInputs(join(projectRoot, corpusPath))) await measureCoverage(input);
-const reports = setInterval(printProgress, reportEveryMs);
-const pickInput = (): Buffer => random.pick(corpus.inputs) ?? current;
+const progressTimer = setInterval(printProgress, progressIntervalMs);
+const pickInput = (): Buffer => random.pick(corpus.inputs) ?? currentInput;
 const generateInput = (): Buffer => mutate(pickInput(), pickInput(), random);
 while (process.uptime() < 60 * minutes) {
-  await screenBatch(Array.from({ length: batchLength }, generateInput));
+  await checkBatchForNewCoverage(Array.from({ length: inputsPerBatch }, generateInput));
   // Measuring single inputs finds shorter inputs and new hit counts, which a batch would hide.
   await measureCoverage(generateInput());
 }
-clearInterval(reports);
+clearInterval(progressTimer);
 printProgress();
 console.log('no input failed');

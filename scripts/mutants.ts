@@ -28,7 +28,7 @@ export interface MutantResult {
   readonly results: readonly CheckResult[];
 }
 
-interface Plan {
+interface MutationRunPlan {
   readonly mutants: readonly Mutant[];
   /** If true, the remaining checks run even after one has caught the mutant. */
   readonly allChecks: boolean;
@@ -38,7 +38,7 @@ interface Plan {
   readonly isWhole: boolean;
 }
 
-function readPlan(): Plan {
+function parseRunPlan(): MutationRunPlan {
   const { values } = parseArgs({
     options: {
       slice: { type: 'string' },
@@ -55,12 +55,12 @@ function readPlan(): Plan {
     return { mutants, allChecks: mutants.length === 1, workers, isWhole: false };
   }
   if (slice === undefined) return { mutants: allMutants, allChecks: true, workers, isWhole: true };
-  const { share, of } = readSlice(slice);
+  const { share, of } = parseSliceOption(slice);
   const mutants = allMutants.filter((_, n) => n % of === share);
   return { mutants, allChecks: false, workers, isWhole: false };
 }
 
-function readSlice(text: string): { readonly share: number; readonly of: number } {
+function parseSliceOption(text: string): { readonly share: number; readonly of: number } {
   const [, which = '', count = ''] = /^(rota|\d+)\/(\d+)$/.exec(text) ?? [];
   const of = Number(count);
   const share = which === 'rota' ? countCommits() % of : Number(which) - 1;
@@ -81,22 +81,22 @@ function countCommits(): number {
 async function runMutant(
   mutant: Mutant,
   place: MutantWorkspace,
-  plan: Plan,
+  plan: MutationRunPlan,
 ): Promise<MutantResult> {
   if (mutant.equivalent !== undefined) return { mutant, results: [] };
-  const results = await place.with(mutant, async () => {
+  const results = await place.runWithMutant(mutant, async () => {
     const done: CheckResult[] = [];
     for (const check of mutant.checks) {
       done.push(await runCheck(check, place.folder));
-      if (!plan.allChecks && done.some(isDetection)) break;
+      if (!plan.allChecks && done.some(didCheckCatchMutant)) break;
     }
     return done;
   });
   return { mutant, results };
 }
 
-const isDetection = ({ caughtBy }: CheckResult): boolean => caughtBy !== undefined;
-const isCaught = ({ results }: MutantResult): boolean => results.some(isDetection);
+const didCheckCatchMutant = ({ caughtBy }: CheckResult): boolean => caughtBy !== undefined;
+const isCaught = ({ results }: MutantResult): boolean => results.some(didCheckCatchMutant);
 
 /** Processes a shared queue with parallel workers, each with its own `MutantWorkspace`. */
 async function mapInWorkers<T, R>(
@@ -147,14 +147,14 @@ function printResult({ mutant, results }: MutantResult): void {
   const { section, name, equivalent } = mutant;
   const head = `${section.padEnd(8)} ${name}`;
   if (equivalent !== undefined) console.log(`equal    ${head}`);
-  else if (results.some(isDetection)) console.log(`caught   ${head}`);
+  else if (results.some(didCheckCatchMutant)) console.log(`caught   ${head}`);
   else console.log(`SURVIVED ${head}`);
   for (const { caughtBy, ms } of results)
     console.log(`           ${(ms / 1000).toFixed(1)} s  ${caughtBy ?? '-'}`);
 }
 
 async function main(): Promise<void> {
-  const plan = readPlan();
+  const plan = parseRunPlan();
   const count = Math.min(plan.workers, plan.mutants.length);
   const places = Array.from({ length: count }, (_, n) => new MutantWorkspace(n));
   try {
@@ -171,14 +171,14 @@ async function main(): Promise<void> {
           : [`${describeCheck(check)} fails by itself: ${caughtBy}`];
       })
     ).flat();
-    reportConclusion(plan, results, wrong);
+    reportSummary(plan, results, wrong);
   } finally {
     for (const place of places) place.remove();
   }
 }
 
-function reportConclusion(
-  plan: Plan,
+function reportSummary(
+  plan: MutationRunPlan,
   results: readonly MutantResult[],
   wrong: readonly string[],
 ): void {

@@ -8,14 +8,14 @@ import { delimiter, dirname, join } from 'node:path';
 import { projectRoot } from './project-root.js';
 import { runProgram, type ProcessResult } from './run-program.js';
 
-const versions = ['22.24.0', '24.24.0'];
+const nodeVersions = ['22.24.0', '24.24.0'];
 /** Directories under dist/test whose tests depend on Node.js APIs. */
 const testDirectories = ['api', 'cli', 'config', 'observe', 'transport', 'wire'];
 /**
  * Repeats the flags of .mocharc.json, which cannot be used because it selects all tests. --exit is
  * needed because a failing test may leave a server running.
  */
-const mocha = [
+const mochaArguments = [
   '--enable-source-maps',
   '--unhandled-rejections=strict',
   'node_modules/mocha/bin/mocha.js',
@@ -27,7 +27,7 @@ const mocha = [
   'dot',
 ];
 /** Number of output lines shown for a failure. */
-const tailLines = 60;
+const failureOutputLines = 60;
 
 interface TestCounts {
   readonly passed: number;
@@ -67,9 +67,9 @@ async function runTestsOnVersion(
   demo: ProcessResult,
 ): Promise<TestCounts> {
   const specs = testDirectories.map((folder) => `dist/test/${folder}/**/*.test.js`);
-  const tests = await runProgram([node, ...mocha, ...specs], buildEnvironment(node));
+  const tests = await runProgram([node, ...mochaArguments, ...specs], buildEnvironment(node));
   for (const { code, output } of [demo, tests])
-    if (code !== 0) console.log(output.trimEnd().split('\n').slice(-tailLines).join('\n'));
+    if (code !== 0) console.log(output.trimEnd().split('\n').slice(-failureOutputLines).join('\n'));
   const counted = (what: string): number =>
     Number(new RegExp(`^ *(\\d+) ${what}`, 'm').exec(tests.output)?.[1] ?? 0);
   const demoFailed = demo.code === 0 ? 0 : 1;
@@ -85,8 +85,8 @@ function buildEnvironment(node: string): Readonly<Record<string, string>> {
   return { PATH: [dirname(node), process.env['PATH']].join(delimiter) };
 }
 
-const running: Promise<TestCounts>[] = [];
-for (const version of versions) {
+const pendingTestRuns: Promise<TestCounts>[] = [];
+for (const version of nodeVersions) {
   try {
     const node = await installNode(version);
     // Demos run sequentially because they use the same ports. Each version's tests overlap with the
@@ -95,15 +95,16 @@ for (const version of versions) {
       [node, 'dist/src/cli/quorate.js', 'demo'],
       buildEnvironment(node),
     );
-    running.push(runTestsOnVersion(version, node, demo));
+    pendingTestRuns.push(runTestsOnVersion(version, node, demo));
   } catch (error) {
     console.log(`skipped Node ${version}: ${error instanceof Error ? error.message : ''}`);
     // In CI, a skipped version counts as a failure.
-    if (process.env['CI'] !== undefined) running.push(Promise.resolve({ passed: 0, failed: 1 }));
+    if (process.env['CI'] !== undefined)
+      pendingTestRuns.push(Promise.resolve({ passed: 0, failed: 1 }));
   }
 }
-const counts = await Promise.all(running);
+const countsPerVersion = await Promise.all(pendingTestRuns);
 const sumCounts = (of: keyof TestCounts): number =>
-  counts.reduce((total, count) => total + count[of], 0);
+  countsPerVersion.reduce((total, count) => total + count[of], 0);
 console.log(`${sumCounts('passed')} passed, ${sumCounts('failed')} failed`);
 process.exitCode = sumCounts('failed') === 0 ? 0 : 1;

@@ -14,7 +14,7 @@ import { parseArgs } from 'node:util';
 import ts from 'typescript';
 import { projectRoot } from './project-root.js';
 
-interface Manifest {
+interface PackageManifest {
   readonly version: string;
   readonly license: string;
   readonly engines: Readonly<Record<string, string>>;
@@ -70,7 +70,7 @@ function traceImports(): ImportGraph {
 }
 
 function generateManifest(packages: ReadonlySet<string>): string {
-  const source = JSON.parse(readProjectFile('package.json')) as Manifest;
+  const source = JSON.parse(readProjectFile('package.json')) as PackageManifest;
   const dependencies = [...packages].sort().map((name) => {
     const version = source.dependencies[name];
     if (version === undefined)

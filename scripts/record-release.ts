@@ -31,7 +31,7 @@ const year2100Ms = Date.UTC(2100, 0, 1);
 const dayMs = 24 * 3_600_000;
 
 /** Performs every kind of write, on keys that begin with `prefix`. */
-async function writeAll(client: QuorateClient, prefix: string): Promise<void> {
+async function performEveryWriteKind(client: QuorateClient, prefix: string): Promise<void> {
   const put = (name: string, value: string | Uint8Array, ttlMs = 0): Promise<unknown> =>
     client.put({ key: bytesOf(`${prefix}${name}`), value: Buffer.from(value), ttlMs });
   for (let n = 0; n < 150; n++) await put(`text-${n}`, `value ${n} of ${prefix}`);
@@ -93,7 +93,7 @@ async function recordRelease(checkout: string, directory: string): Promise<Recor
     return execFileSync(process.execPath, command, { encoding: 'utf8' });
   };
   try {
-    await writeAll(client, 'first-');
+    await performEveryWriteKind(client, 'first-');
     await withRedis(cluster, (redis) => writeRedisValues(redis, 'first-'));
     quorate('migration', 'start', '--slots', '0-99,5000-5999', '--to', '2', '--wait');
     quorate('shard', 'split', '1', '--wait');
@@ -113,7 +113,7 @@ async function recordRelease(checkout: string, directory: string): Promise<Recor
     await cluster.terminate(1);
     cluster.startNode(1);
     await cluster.waitUntilReady(30_000);
-    await writeAll(client, 'second-');
+    await performEveryWriteKind(client, 'second-');
     await withRedis(cluster, (redis) => writeRedisValues(redis, 'second-'));
     await leaveMigrationPaused(cluster, client);
     const session = await writeInSession(endpoint);

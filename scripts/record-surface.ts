@@ -12,10 +12,10 @@ import { projectRoot } from './project-root.js';
 const [checkout, name] = process.argv.slice(2);
 if (checkout === undefined || name === undefined)
   throw new Error('usage: node dist/scripts/record-surface.js CHECKOUT NAME');
-const found: string[] = [];
+const collectedApiLines: string[] = [];
 for (const linesOf of Object.values(surfaceParts))
-  found.push(...(await linesOf(resolve(checkout))));
-const lines = [...new Set(found)].sort();
-const file = join(projectRoot, recordsFolder, `${name}.surface.txt`);
-writeFileSync(file, `${lines.join('\n')}\n`);
-console.log(`wrote ${lines.length} lines to ${file}`);
+  collectedApiLines.push(...(await linesOf(resolve(checkout))));
+const sortedApiLines = [...new Set(collectedApiLines)].sort();
+const outputPath = join(projectRoot, recordsFolder, `${name}.surface.txt`);
+writeFileSync(outputPath, `${sortedApiLines.join('\n')}\n`);
+console.log(`wrote ${sortedApiLines.length} lines to ${outputPath}`);

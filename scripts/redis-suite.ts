@@ -12,13 +12,13 @@ import { printTable } from '../src/cli/output.js';
 import { parseAddress, type Address } from '../src/config/address.js';
 import { readSkips, skipFile } from './redis-suite/skips.js';
 import { ensureRedisSource } from './redis-suite/source.js';
-import { runUnit, type Unit, type UnitRun } from './redis-suite/unit.js';
+import { runUnit, type SuiteUnit, type SuiteUnitResult } from './redis-suite/unit.js';
 
 /**
  * The files ("units") of Redis' test suite to run. `protocol` must run first, because `list` leaves
  * configuration limits behind that would make `protocol` fail.
  */
-const units: readonly Unit[] = [
+const suiteUnits: readonly SuiteUnit[] = [
   { name: 'protocol', checks: 19 },
   // The unit has one more test, which runs only on servers that use jemalloc.
   { name: 'type/string', checks: 71 },
@@ -60,7 +60,7 @@ const units: readonly Unit[] = [
 /**
  * Raises the size limits, because the suite sends a 4 MB value and a command with 20,000 arguments.
  */
-const flags = {
+const serverFlags = {
   'log-level': 'warn',
   'redis-flush': 'true',
   'value-bytes-max': String(4 * 2 ** 20),
@@ -68,9 +68,9 @@ const flags = {
   'batch-length-max': '30000',
 };
 
-interface Options {
+interface SuiteOptions {
   /** The units (test files) to run. By default, all run. */
-  readonly only?: readonly Unit[];
+  readonly only?: readonly SuiteUnit[];
   /** If set, runs only the tests in the skip list, and reports those that pass. */
   readonly listed?: true;
   readonly verbose?: true;
@@ -78,13 +78,13 @@ interface Options {
   readonly against?: Address;
 }
 
-const formatShortName = ({ name }: Unit): string => name.replace('type/', '');
+const formatShortName = ({ name }: SuiteUnit): string => name.replace('type/', '');
 
-function parseUnits(text: string): readonly Unit[] {
+function parseUnits(text: string): readonly SuiteUnit[] {
   return text.split(',').map((name) => {
-    const unit = units.find((each) => formatShortName(each) === name);
+    const unit = suiteUnits.find((each) => formatShortName(each) === name);
     if (unit !== undefined) return unit;
-    throw new InvalidArgumentError(`must be some of ${units.map(formatShortName).join(',')}.`);
+    throw new InvalidArgumentError(`must be some of ${suiteUnits.map(formatShortName).join(',')}.`);
   });
 }
 
@@ -107,7 +107,7 @@ async function withCluster(use: (address: Address) => Promise<void>): Promise<vo
       basePort: 0,
       redis: true,
       directory,
-      flags,
+      flags: serverFlags,
     });
     try {
       await use(parseAddressOption(cluster.node(1).redisAddress ?? ''));
@@ -121,7 +121,10 @@ async function withCluster(use: (address: Address) => Promise<void>): Promise<vo
 }
 
 /** Summarizes the number of skipped tests per reason. */
-function summarizeSkipReasons({ skipped }: UnitRun, skips: ReadonlyMap<string, string>): string {
+function summarizeSkipReasons(
+  { skipped }: SuiteUnitResult,
+  skips: ReadonlyMap<string, string>,
+): string {
   const counts = new Map<string, number>();
   for (const name of skipped) {
     const reason = skips.get(name) ?? 'not chosen';
@@ -130,7 +133,7 @@ function summarizeSkipReasons({ skipped }: UnitRun, skips: ReadonlyMap<string, s
   return [...counts].map(([reason, count]) => `${count}: ${reason}`).join('\n');
 }
 
-function printReport(runs: readonly UnitRun[], skips: ReadonlyMap<string, string>): void {
+function printReport(runs: readonly SuiteUnitResult[], skips: ReadonlyMap<string, string>): void {
   printTable(
     ['unit', 'passed', 'failed', 'skipped'],
     runs.map((run) => [
@@ -147,7 +150,10 @@ function printReport(runs: readonly UnitRun[], skips: ReadonlyMap<string, string
 }
 
 /** Reports on the tests in the skip list. A test that passes should be removed from the list. */
-function reportSkipListTests(runs: readonly UnitRun[], skips: ReadonlyMap<string, string>): void {
+function reportSkipListTests(
+  runs: readonly SuiteUnitResult[],
+  skips: ReadonlyMap<string, string>,
+): void {
   const passed = new Set(runs.flatMap((run) => run.passed));
   for (const name of passed) console.log(`passes: ${name}`);
   console.log(`${passed.size} of ${skips.size} checks in ${skipFile} pass: remove them there`);
@@ -155,18 +161,18 @@ function reportSkipListTests(runs: readonly UnitRun[], skips: ReadonlyMap<string
 }
 
 const {
-  only = units,
+  only = suiteUnits,
   listed,
   verbose,
   against,
 } = new Command('redis-suite')
   .description("Runs Redis' own tests against a new Quorate cluster.")
-  .option('--only <units>', units.map(formatShortName).join(','), parseUnits)
+  .option('--only <units>', suiteUnits.map(formatShortName).join(','), parseUnits)
   .option('--listed', 'run only the checks that are skipped otherwise, and name those that pass')
   .option('--against <host:port>', 'another server; all its data is deleted', parseAddressOption)
   .option('--verbose', 'print what the tests print')
   .parse()
-  .opts<Options>();
+  .opts<SuiteOptions>();
 
 async function runUnits(source: string, { host, port }: Address): Promise<void> {
   const skips = readSkips();
@@ -174,7 +180,7 @@ async function runUnits(source: string, { host, port }: Address): Promise<void> 
     listed === true
       ? [...skips.keys()].flatMap((name) => ['--only', name])
       : ['--skipfile', skipFile];
-  const runs: UnitRun[] = [];
+  const runs: SuiteUnitResult[] = [];
   for (const unit of only) {
     const isVerbose = verbose === true;
     const run = await runUnit(unit, { source, host, port, choice, isVerbose });

@@ -32,7 +32,7 @@ interface SimArguments {
   readonly twice: boolean;
 }
 
-const progressEveryMs = 5000;
+const progressIntervalMs = 5000;
 
 const usage = `usage: npm run sim -- [--kind ${simKinds.map(({ name }) => name).join('|')}] [--seeds N] [--seed-from S] [--minutes M]
                      [--seconds S] [--workers 1] [--failures 1] [--trace] [--hashes] [--twice]`;
@@ -80,14 +80,14 @@ function parseInteger(name: string, text: string, min: number): number {
 }
 
 /** Collects simulation results and prints progress. */
-class Report {
+class SimulationReport {
   readonly coverage: Coverage<string>;
   readonly failures: SimResult[] = [];
-  private done = 0;
+  private finishedSeedCount = 0;
   /** With `--twice`, the first result of each seed whose second run is still pending. */
-  private readonly single = new Map<number, SimResult>();
-  private readonly began = performance.now();
-  private shownAt = this.began;
+  private readonly firstResultsBySeed = new Map<number, SimResult>();
+  private readonly startedAtMs = performance.now();
+  private lastProgressAtMs = this.startedAtMs;
   private readonly args: SimArguments;
 
   constructor(args: SimArguments) {
@@ -95,44 +95,44 @@ class Report {
     this.coverage = new Coverage(args.kind.covered);
   }
 
-  add(told: SimResult): void {
-    const result = this.args.twice ? this.compared(told) : told;
+  addResult(told: SimResult): void {
+    const result = this.args.twice ? this.compareWithFirstRun(told) : told;
     if (result === undefined) return;
-    this.done++;
+    this.finishedSeedCount++;
     this.coverage.add(result.coverage);
     if (result.failure !== undefined) this.failures.push(result);
     if (this.args.hashes) console.log(`seed ${result.seed} ${result.hash}`);
     const now = performance.now();
-    if (now - this.shownAt < progressEveryMs) return;
-    this.shownAt = now;
+    if (now - this.lastProgressAtMs < progressIntervalMs) return;
+    this.lastProgressAtMs = now;
     const of = this.args.minutes > 0 ? '' : ` of ${this.args.seeds}`;
-    console.log(`${this.done}${of} seeds, ${this.seedsPerMinute} a minute`);
+    console.log(`${this.finishedSeedCount}${of} seeds, ${this.seedsPerMinute} a minute`);
   }
 
   /** Compares the two runs of a seed. Returns undefined until both results have arrived. */
-  private compared(result: SimResult): SimResult | undefined {
-    const other = this.single.get(result.seed);
-    this.single.set(result.seed, result);
+  private compareWithFirstRun(result: SimResult): SimResult | undefined {
+    const other = this.firstResultsBySeed.get(result.seed);
+    this.firstResultsBySeed.set(result.seed, result);
     if (other === undefined) return undefined;
-    this.single.delete(result.seed);
+    this.firstResultsBySeed.delete(result.seed);
     if (other.hash === result.hash) return result;
     const failure = `took different courses in two processes: ${other.hash}, ${result.hash}`;
     return { ...result, failure };
   }
 
   /** True once no further seed should start. */
-  get isOver(): boolean {
+  get shouldStop(): boolean {
     const { failuresMax, minutes } = this.args;
-    const isLate = minutes > 0 && performance.now() - this.began > minutes * 60_000;
+    const isLate = minutes > 0 && performance.now() - this.startedAtMs > minutes * 60_000;
     return this.failures.length >= failuresMax || isLate;
   }
 
   get seedsPerMinute(): number {
-    return Math.round((this.done * 60_000) / (performance.now() - this.began));
+    return Math.round((this.finishedSeedCount * 60_000) / (performance.now() - this.startedAtMs));
   }
 
   /** Prints the summary, and returns true if the run passed. */
-  async conclude(): Promise<boolean> {
+  async printSummary(): Promise<boolean> {
     const { kind, seconds } = this.args;
     for (const what of kind.covered) {
       console.log(`${String(this.coverage.counts[what]).padStart(10)}  ${what}`);
@@ -141,18 +141,18 @@ class Report {
       console.log(`\n${(await failureReport(kind, failure, seconds)).join('\n')}\n`);
     }
     const never = this.coverage.missing.filter((what) => !kind.rare.includes(what));
-    const missing = this.done >= kind.coverageSeedsMin ? never : [];
+    const missing = this.finishedSeedCount >= kind.coverageSeedsMin ? never : [];
     for (const what of missing) console.log(`never happened: ${what}`);
     const failed = this.failures.length;
     console.log(
-      `${this.done} seeds of ${seconds} virtual seconds, ${this.seedsPerMinute} a minute: ` +
-        `${this.done - failed} passed, ${failed} failed`,
+      `${this.finishedSeedCount} seeds of ${seconds} virtual seconds, ${this.seedsPerMinute} a minute: ` +
+        `${this.finishedSeedCount - failed} passed, ${failed} failed`,
     );
     return failed === 0 && missing.length === 0;
   }
 }
 
-async function runTraced({ kind, seedFrom: seed, seconds }: SimArguments): Promise<boolean> {
+async function runSeedWithTrace({ kind, seedFrom: seed, seconds }: SimArguments): Promise<boolean> {
   const print = (line: string): void => {
     console.log(line);
   };
@@ -162,17 +162,17 @@ async function runTraced({ kind, seedFrom: seed, seconds }: SimArguments): Promi
   return result.failure === undefined;
 }
 
-async function runInProcess(args: SimArguments, report: Report): Promise<void> {
+async function runInProcess(args: SimArguments, report: SimulationReport): Promise<void> {
   const { kind, seconds } = args;
-  for (let seed = args.seedFrom; seed < args.seedFrom + args.seeds && !report.isOver; seed++)
-    report.add(await kind.run({ seed, seconds, traceLines: 0 }));
+  for (let seed = args.seedFrom; seed < args.seedFrom + args.seeds && !report.shouldStop; seed++)
+    report.addResult(await kind.run({ seed, seconds, traceLines: 0 }));
 }
 
 /**
  * Runs the seeds in worker processes. The seeds are divided round-robin among the workers, except
  * that with `--twice` each worker runs all seeds.
  */
-async function runInWorkers(args: SimArguments, report: Report): Promise<void> {
+async function runInWorkers(args: SimArguments, report: SimulationReport): Promise<void> {
   const workers = Array.from({ length: args.workers }, (_, share) =>
     fork(import.meta.filename, process.argv.slice(2), {
       execArgv: process.execArgv,
@@ -183,8 +183,8 @@ async function runInWorkers(args: SimArguments, report: Report): Promise<void> {
     (worker) =>
       new Promise<void>((resolve, reject) => {
         worker.on('message', (result: SimResult) => {
-          report.add(result);
-          if (report.isOver) for (const one of workers) one.kill();
+          report.addResult(result);
+          if (report.shouldStop) for (const one of workers) one.kill();
         });
         worker.on('exit', (code, signal) => {
           if (code === 0 || signal !== null) resolve();
@@ -212,13 +212,13 @@ async function main(): Promise<void> {
     return;
   }
   if (args.trace) {
-    process.exitCode = (await runTraced(args)) ? 0 : 1;
+    process.exitCode = (await runSeedWithTrace(args)) ? 0 : 1;
     return;
   }
-  const report = new Report(args);
+  const report = new SimulationReport(args);
   if (args.workers > 1) await runInWorkers(args, report);
   else await runInProcess(args, report);
-  process.exitCode = (await report.conclude()) ? 0 : 1;
+  process.exitCode = (await report.printSummary()) ? 0 : 1;
 }
 
 main().catch((error: unknown) => {

@@ -13,12 +13,12 @@ import { Command, InvalidArgumentError, Option } from 'commander';
 import { LocalCluster } from '../src/testing/local-cluster.js';
 import { printTable } from '../src/cli/output.js';
 import { QuorateClient } from '../src/client/index.js';
-import { evaluateMetrics, sampleClients, sampleNode, type Sample } from './soak/figures.js';
+import { evaluateMetrics, sampleClients, sampleNode, type MetricSample } from './soak/figures.js';
 import {
-  buildCensusArguments,
-  findGrownClasses,
-  captureCensus,
-  type Census,
+  buildHeapSnapshotFlags,
+  findLeakingClasses,
+  captureHeapCensus,
+  type HeapCensus,
   type ClassGrowth,
 } from './soak/heap-census.js';
 import type { LoadReport, ControlMessage, WorkerOptions } from './soak/load-worker.js';
@@ -27,57 +27,57 @@ import type { LoadReport, ControlMessage, WorkerOptions } from './soak/load-work
  * Server flags that keep log files and caches small, so that they stop growing long before the last
  * third of the run, in which growth counts as a leak.
  */
-const flags = {
+const serverFlags = {
   'log-level': 'warn',
   'segment-mib': '1',
   'log-kept-mib': '2',
   'engine-memory-mib': '32',
   'disk-reserve-mib': '64',
 };
-const clients = 'clients';
+const clientProcessName = 'clients';
 /**
  * Number of times per run that the load deletes its accumulated `grown/` keys. This is twice per
  * window of the trend analysis in soak/trend.ts.
  */
-const cycles = 24;
-const migrations = 6;
-const movedSlots = 256;
+const keyCleanupsPerRun = 24;
+const migrationsPerRun = 6;
+const slotsPerMigration = 256;
 /**
  * Fraction of the run after which live heap objects are first counted. By then, caches and sessions
  * have filled up.
  */
-const firstCensus = 0.45;
-const migrationMsMax = 120_000;
-const pausedMsMax = 60_000;
+const firstHeapSnapshotRunFraction = 0.45;
+const migrationTimeoutMs = 120_000;
+const pauseTimeoutMs = 60_000;
 /**
  * Minimum number of writes between the two heap object counts for their comparison to be
  * meaningful.
  */
-const writesMin = 1000;
+const writesBetweenSnapshotsMin = 1000;
 
 class SoakTest {
   private readonly cluster: LocalCluster;
-  private readonly worker: ChildProcess;
+  private readonly loadWorker: ChildProcess;
   private readonly client: QuorateClient;
-  private readonly folder: string;
-  private readonly samples = new Map<string, Sample[]>();
+  private readonly heapSnapshotDirectory: string;
+  private readonly samplesByProcess = new Map<string, MetricSample[]>();
   private readonly problems: string[] = [];
-  private last: LoadReport | undefined;
+  private latestLoadReport: LoadReport | undefined;
   private isPaused = false;
 
   constructor(cluster: LocalCluster, folder: string, runMs: number) {
     this.cluster = cluster;
-    this.folder = folder;
+    this.heapSnapshotDirectory = folder;
     const { endpoints } = cluster;
     this.client = new QuorateClient({ endpoints, timeoutMs: 20_000 });
-    const options: WorkerOptions = { endpoints, cycleMs: runMs / cycles };
+    const options: WorkerOptions = { endpoints, cycleMs: runMs / keyCleanupsPerRun };
     const program = join(import.meta.dirname, `soak/load-worker${extname(import.meta.filename)}`);
-    this.worker = fork(program, [JSON.stringify(options)], {
-      execArgv: [...process.execArgv, ...buildCensusArguments(folder)],
+    this.loadWorker = fork(program, [JSON.stringify(options)], {
+      execArgv: [...process.execArgv, ...buildHeapSnapshotFlags(folder)],
     });
-    this.worker.on('message', (report: LoadReport) => {
-      this.last = report;
-      if (!this.isPaused) this.keep(clients, sampleClients(report));
+    this.loadWorker.on('message', (report: LoadReport) => {
+      this.latestLoadReport = report;
+      if (!this.isPaused) this.recordSample(clientProcessName, sampleClients(report));
     });
   }
 
@@ -86,89 +86,96 @@ class SoakTest {
    * count towards `runMs`.
    */
   async run(runMs: number): Promise<readonly string[]> {
-    await this.watch(firstCensus * runMs, runMs / migrations);
+    await this.sampleAndMigrate(firstHeapSnapshotRunFraction * runMs, runMs / migrationsPerRun);
     const before = await this.countObjects();
-    await this.watch((1 - firstCensus) * runMs, runMs / migrations);
+    await this.sampleAndMigrate(
+      (1 - firstHeapSnapshotRunFraction) * runMs,
+      runMs / migrationsPerRun,
+    );
     const after = await this.countObjects();
-    this.tell('stop');
-    await once(this.worker, 'exit');
-    this.judge(before, after);
+    this.sendToLoadWorker('stop');
+    await once(this.loadWorker, 'exit');
+    this.reportLeaksAndFailures(before, after);
     return this.problems;
   }
 
   close(): void {
-    this.worker.kill('SIGKILL');
+    this.loadWorker.kill('SIGKILL');
     this.client.close();
   }
 
-  private async watch(ms: number, migrateEveryMs: number): Promise<void> {
+  private async sampleAndMigrate(ms: number, migrateEveryMs: number): Promise<void> {
     const startedMs = performance.now();
     let migrated = 0;
     let moving = Promise.resolve();
     for (let nowMs = startedMs; nowMs < startedMs + ms; nowMs = performance.now()) {
       if (nowMs - startedMs > (migrated + 0.5) * migrateEveryMs) {
         migrated++;
-        moving = moving.then(() => this.migrate());
+        moving = moving.then(() => this.migrateSlots());
         // The promise is awaited below; this only prevents an unhandled rejection.
         moving.catch(() => undefined);
       }
       await sleep(1000);
       this.cluster.assertRunning();
-      for (const node of this.cluster.nodes) this.keep(`node ${node.node}`, await sampleNode(node));
+      for (const node of this.cluster.nodes)
+        this.recordSample(`node ${node.node}`, await sampleNode(node));
     }
     await moving;
   }
 
-  private keep(name: string, sample: Sample): void {
-    const known = this.samples.get(name);
-    if (known === undefined) this.samples.set(name, [sample]);
+  private recordSample(name: string, sample: MetricSample): void {
+    const known = this.samplesByProcess.get(name);
+    if (known === undefined) this.samplesByProcess.set(name, [sample]);
     else known.push(sample);
   }
 
-  private tell(order: ControlMessage): void {
-    this.worker.send(order);
+  private sendToLoadWorker(order: ControlMessage): void {
+    this.loadWorker.send(order);
   }
 
   /**
    * Pauses the load and counts the heap objects of every process. With no request in flight, only
    * retained objects are counted.
    */
-  private async countObjects(): Promise<{ writes: number; heaps: ReadonlyMap<string, Census> }> {
+  private async countObjects(): Promise<{
+    writes: number;
+    heaps: ReadonlyMap<string, HeapCensus>;
+  }> {
     this.isPaused = true;
-    this.tell('pause');
-    const deadline = performance.now() + pausedMsMax;
-    while (this.last?.isPaused !== true) {
+    this.sendToLoadWorker('pause');
+    const deadline = performance.now() + pauseTimeoutMs;
+    while (this.latestLoadReport?.isPaused !== true) {
       if (performance.now() > deadline) throw new Error('the clients did not stop in time');
       await sleep(100);
     }
-    const heaps = new Map<string, Census>();
+    const heaps = new Map<string, HeapCensus>();
     const pids = this.cluster.nodes.map(
       ({ node }) => [`node ${node}`, this.cluster.pid(node)] as const,
     );
-    for (const [name, pid = 0] of [...pids, [clients, this.worker.pid] as const])
-      heaps.set(name, await captureCensus(pid, this.folder));
-    await this.cluster.waitUntilReady(pausedMsMax);
-    this.tell('resume');
+    for (const [name, pid = 0] of [...pids, [clientProcessName, this.loadWorker.pid] as const])
+      heaps.set(name, await captureHeapCensus(pid, this.heapSnapshotDirectory));
+    await this.cluster.waitUntilReady(pauseTimeoutMs);
+    this.sendToLoadWorker('resume');
     this.isPaused = false;
-    return { writes: this.last.writes, heaps };
+    return { writes: this.latestLoadReport.writes, heaps };
   }
 
   /**
    * Migrates a range of slots back or forth between shards 1 and 2, and waits for the migration to
    * end.
    */
-  private async migrate(): Promise<void> {
+  private async migrateSlots(): Promise<void> {
     const { slots, migrations: earlier } = await this.client.topology();
     const source = slots.find(({ first }) => first === 0)?.shardId ?? 1;
     const target = source === 1 ? 2 : 1;
-    const moves = [{ source, target, slots: [{ first: 0, last: movedSlots - 1 }] }];
+    const moves = [{ source, target, slots: [{ first: 0, last: slotsPerMigration - 1 }] }];
     // An error does not prove that the migration failed to start: if the first reply is lost, the
     // retry is rejected. So the loop below looks for the migration in the topology.
     const refusal = await this.client.changeCluster({ kind: 'startMigrations', moves }).then(
       () => '',
       (error: unknown) => String(error),
     );
-    const deadline = performance.now() + migrationMsMax;
+    const deadline = performance.now() + migrationTimeoutMs;
     while (performance.now() < deadline) {
       await sleep(500);
       const { migrations: known } = await this.client.topology();
@@ -179,14 +186,18 @@ class SoakTest {
       if (begun.state !== 'done') this.problems.push(`a migration ${begun.state}: ${begun.reason}`);
       return;
     }
-    this.problems.push(`a migration has not ended within ${migrationMsMax / 1000} s ${refusal}`);
+    this.problems.push(
+      `a migration has not ended within ${migrationTimeoutMs / 1000} s ${refusal}`,
+    );
   }
 
-  private judge(
+  private reportLeaksAndFailures(
     before: Awaited<ReturnType<SoakTest['countObjects']>>,
     after: Awaited<ReturnType<SoakTest['countObjects']>>,
   ): void {
-    const verdicts = [...this.samples].flatMap(([name, samples]) => evaluateMetrics(name, samples));
+    const verdicts = [...this.samplesByProcess].flatMap(([name, samples]) =>
+      evaluateMetrics(name, samples),
+    );
     printTable(
       ['process', 'figure', 'floor before', 'floor at the end', 'highest', ''],
       verdicts.map(({ row }) => row),
@@ -194,13 +205,13 @@ class SoakTest {
     for (const { row, rises } of verdicts)
       if (rises) this.problems.push(`${row[0]}: ${row[1]} rises`);
     const writes = after.writes - before.writes;
-    if (writes < writesMin)
+    if (writes < writesBetweenSnapshotsMin)
       this.problems.push(`${writes} writes are too few for a result: run it for longer`);
     else
       for (const [name, census] of after.heaps)
-        for (const grown of findGrownClasses(before.heaps.get(name) ?? new Map(), census, writes))
+        for (const grown of findLeakingClasses(before.heaps.get(name) ?? new Map(), census, writes))
           this.problems.push(`${name}: ${describeClassGrowth(grown, writes)}`);
-    const { operations = 0, failures = 0, firstFailure = '' } = this.last ?? {};
+    const { operations = 0, failures = 0, firstFailure = '' } = this.latestLoadReport ?? {};
     console.log(
       `${operations} operations, ${failures} failed; ${writes} writes between two counts`,
     );
@@ -228,8 +239,8 @@ async function runSoak(
     directory: folder,
     basePort: 0,
     startMsMax: 180_000,
-    flags: { ...flags, http2: endpoint },
-    execArguments: [...process.execArgv, ...buildCensusArguments(heaps)],
+    flags: { ...serverFlags, http2: endpoint },
+    execArguments: [...process.execArgv, ...buildHeapSnapshotFlags(heaps)],
   });
   const soak = new SoakTest(cluster, heaps, runMs);
   try {

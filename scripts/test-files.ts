@@ -9,7 +9,7 @@ export type FileTier = 'quick' | 'full' | 'integration' | 'compat';
  * Names of test files, without `test/` and `.test.ts`; a name that ends with a slash is a directory. The first match
  * decides. The files of a tier start in this order, so the slowest come first.
  */
-const assignments: readonly (readonly [FileTier, readonly string[]])[] = [
+const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
   ['quick', ['processes/cluster/smoke', 'release/codes']],
   [
     'compat',
@@ -82,13 +82,15 @@ const assignments: readonly (readonly [FileTier, readonly string[]])[] = [
   ],
 ];
 
-const patterns = assignments.flatMap(([tier, names]) => names.map((name) => ({ tier, name })));
+const tierPatterns = tierAssignments.flatMap(([tier, names]) =>
+  names.map((name) => ({ tier, name })),
+);
 
 const matchesPattern = (pattern: string, file: string): boolean =>
   pattern.endsWith('/') ? file.startsWith(pattern) : file === pattern;
 
 const findPatternIndex = (file: string): number =>
-  patterns.findIndex(({ name }) => matchesPattern(name, file));
+  tierPatterns.findIndex(({ name }) => matchesPattern(name, file));
 
 /**
  * Lists all test files in start order. It reads the source directory, because `dist/` keeps the
@@ -103,13 +105,15 @@ export function listTestFiles(): readonly string[] {
     );
 }
 
-export function listTier(tier: FileTier): readonly string[] {
-  return listTestFiles().filter((file) => patterns[findPatternIndex(file)]?.tier === tier);
+export function listFilesInTier(tier: FileTier): readonly string[] {
+  return listTestFiles().filter((file) => tierPatterns[findPatternIndex(file)]?.tier === tier);
 }
 
 /** Reports each file that has no tier, and each pattern that matches no file. */
 export function findTierProblems(files: readonly string[]): readonly string[] {
-  const unused = patterns.filter(({ name }) => !files.some((file) => matchesPattern(name, file)));
+  const unused = tierPatterns.filter(
+    ({ name }) => !files.some((file) => matchesPattern(name, file)),
+  );
   return [
     ...files.filter((file) => findPatternIndex(file) < 0).map((file) => `${file} has no tier`),
     ...unused.map(({ name }) => `${name} matches no test file`),

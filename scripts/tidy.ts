@@ -11,9 +11,10 @@ import { findWordingProblems } from './wording.js';
 
 const fileLinesMax = 600;
 const functionLinesMax = 70;
-const commentShareMin: readonly (readonly [string, number])[] = [['raft/', 0.2]];
-const bannedNames = /(^|-)(util|utils|helper|helpers|manager|common|misc|data|info)(-|\.|$)/;
-const bannedText: readonly (readonly [RegExp, string])[] = [
+const commentRatioMinByDirectory: readonly (readonly [string, number])[] = [['raft/', 0.2]];
+const bannedFileNamePattern =
+  /(^|-)(util|utils|helper|helpers|manager|common|misc|data|info)(-|\.|$)/;
+const bannedCodePatterns: readonly (readonly [RegExp, string])[] = [
   [/\bas any\b|:\s*any\s*[;,)=\]|>[]/, 'any'],
   [/@ts-ignore|@ts-expect-error|(es|ox)lint-disable/, 'a silenced check'],
   [/\b(TODO|FIXME|XXX)\b/, 'TODO without an issue'],
@@ -62,13 +63,14 @@ function checkFile(
   const problems = [...findLongFunctions(file, source), ...findWordingProblems(file, source)];
   if (lines > fileLinesMax)
     problems.push(`${file}: ${lines} lines (limit ${fileLinesMax}): split it by concept`);
-  if (bannedNames.test(basename(file))) problems.push(`${file}: say what it is, not that it helps`);
+  if (bannedFileNamePattern.test(basename(file)))
+    problems.push(`${file}: say what it is, not that it helps`);
   if (file !== 'scripts/tidy.ts') {
-    for (const [pattern, what] of bannedText) {
+    for (const [pattern, what] of bannedCodePatterns) {
       if (pattern.test(text)) problems.push(`${file}: ${what}`);
     }
   }
-  for (const [folder] of commentShareMin) {
+  for (const [folder] of commentRatioMinByDirectory) {
     if (!file.startsWith(folder)) continue;
     const share = shares.get(folder) ?? { lines: 0, comments: 0 };
     shares.set(folder, {
@@ -79,10 +81,10 @@ function checkFile(
   return problems;
 }
 
-const shares = new Map<string, { lines: number; comments: number }>();
-const problems = listTrackedFiles().flatMap((file) => checkFile(file, shares));
-for (const [folder, min] of commentShareMin) {
-  const { lines, comments } = shares.get(folder) ?? { lines: 1, comments: 0 };
+const lineCountsByDirectory = new Map<string, { lines: number; comments: number }>();
+const problems = listTrackedFiles().flatMap((file) => checkFile(file, lineCountsByDirectory));
+for (const [folder, min] of commentRatioMinByDirectory) {
+  const { lines, comments } = lineCountsByDirectory.get(folder) ?? { lines: 1, comments: 0 };
   if (comments / lines < min) {
     problems.push(
       `${folder}: ${Math.round((100 * comments) / lines)} % comments (at least ${100 * min} %)`,

@@ -2,10 +2,10 @@
  * Defines the parts of each test tier, and which of them may run in parallel. test/README.md
  * describes the tiers.
  */
-import { toCompiledPath, filterBySource, listTier } from './test-files.js';
+import { toCompiledPath, filterBySource, listFilesInTier } from './test-files.js';
 
 /** One command of a test tier, such as a mocha run or a static check. */
-export interface Part {
+export interface TierPart {
   readonly name: string;
   readonly command: readonly [string, ...string[]];
   readonly environment?: Readonly<Record<string, string>>;
@@ -15,9 +15,9 @@ export interface Part {
  * One step of a test tier, as a list of rows. The rows run in parallel, and the parts (commands)
  * within a row run sequentially.
  */
-export type Stage = readonly (readonly Part[])[];
+export type TierStage = readonly (readonly TierPart[])[];
 
-const defineScriptPart = (name: string, file: string, ...args: readonly string[]): Part => ({
+const defineScriptPart = (name: string, file: string, ...args: readonly string[]): TierPart => ({
   name,
   command: ['node', `dist/${file}.js`, ...args],
 });
@@ -26,7 +26,7 @@ const defineScriptPart = (name: string, file: string, ...args: readonly string[]
  * Defines a static check that runs at low CPU priority. Unlike the tests that run alongside it, it
  * has no timeout to miss.
  */
-const defineStaticCheck = (name: string): Part => ({
+const defineStaticCheck = (name: string): TierPart => ({
   name,
   command: ['nice', '-n', '10', 'npm', 'run', '--silent', name],
 });
@@ -36,7 +36,7 @@ function defineMochaPart(
   name: string,
   files: readonly string[],
   ...flags: readonly string[]
-): Part {
+): TierPart {
   const parallel = ['--parallel', '--jobs', '2', '--require', './dist/test/support/file-times.js'];
   return {
     name,
@@ -54,22 +54,26 @@ function defineMochaPart(
  * Mocha flags that select the tests with "redis-server" in their title. These tests start a real
  * Redis, so they belong to the `compat` tier regardless of their file.
  */
-const withRedisServer = ['--fgrep', 'redis-server'];
-const withoutRedisServer = [...withRedisServer, '--invert'];
+const onlyRedisServerTestsFlags = ['--fgrep', 'redis-server'];
+const skipRedisServerTestsFlags = [...onlyRedisServerTestsFlags, '--invert'];
 
-const quickFiles = listTier('quick');
-const reducedFiles = filterBySource(quickFiles, /\/support\/cases\.js/);
-const commandFiles = filterBySource(quickFiles, /\/(expect-replies|random-commands)\.js/).filter(
-  (file) => file.startsWith('resp/'),
+const quickTierFiles = listFilesInTier('quick');
+const filesWithReducedCases = filterBySource(quickTierFiles, /\/support\/cases\.js/);
+const redisCommandTestFiles = filterBySource(
+  quickTierFiles,
+  /\/(expect-replies|random-commands)\.js/,
+).filter((file) => file.startsWith('resp/'));
+const filesUsingRedisServer = filterBySource(
+  [...quickTierFiles, ...listFilesInTier('full')],
+  /redis-server/,
 );
-const comparedFiles = filterBySource([...quickFiles, ...listTier('full')], /redis-server/);
 
 export const tiers = {
   quick: [
     [
       [
         {
-          ...defineMochaPart('tests', quickFiles, ...withoutRedisServer),
+          ...defineMochaPart('tests', quickTierFiles, ...skipRedisServerTestsFlags),
           environment: { TEST_CASES: 'tenth' },
         },
       ],
@@ -79,15 +83,21 @@ export const tiers = {
   full: [
     [
       [defineStaticCheck('check')],
-      [defineMochaPart('all-cases', [...listTier('full'), ...reducedFiles], ...withoutRedisServer)],
+      [
+        defineMochaPart(
+          'all-cases',
+          [...listFilesInTier('full'), ...filesWithReducedCases],
+          ...skipRedisServerTestsFlags,
+        ),
+      ],
     ],
   ],
-  integration: [[[defineMochaPart('integration', listTier('integration'))]]],
+  integration: [[[defineMochaPart('integration', listFilesInTier('integration'))]]],
   compat: [
-    [[defineMochaPart('compat', listTier('compat'))]],
+    [[defineMochaPart('compat', listFilesInTier('compat'))]],
     [
       [
-        defineMochaPart('redis-server', comparedFiles, ...withRedisServer),
+        defineMochaPart('redis-server', filesUsingRedisServer, ...onlyRedisServerTestsFlags),
         {
           name: 'redis-follower',
           command: [
@@ -95,7 +105,7 @@ export const tiers = {
             'node_modules/mocha/bin/mocha.js',
             '--require',
             './dist/test/resp/support/through-follower.js',
-            ...commandFiles.map(toCompiledPath),
+            ...redisCommandTestFiles.map(toCompiledPath),
           ],
         },
       ],
@@ -118,9 +128,9 @@ export const tiers = {
     // having caught its mutant.
     [[defineScriptPart('mutants', 'scripts/mutants', '--slice', 'rota/8')]],
   ],
-} satisfies Readonly<Record<string, readonly Stage[]>>;
+} satisfies Readonly<Record<string, readonly TierStage[]>>;
 
-const defineSimulation = (name: string, flags: string): Part => ({
+const defineSimulation = (name: string, flags: string): TierPart => ({
   name,
   command: ['nice', '-n', '19', 'node', 'dist/scripts/sim.js', ...flags.split(' ')],
 });
@@ -130,7 +140,7 @@ const defineSimulation = (name: string, flags: string): Part => ({
  * run as many seeds as the idle CPU time allows; docs/reliability.md has the commands for longer
  * runs.
  */
-export const simulations: readonly Part[] = [
+export const simulations: readonly TierPart[] = [
   defineSimulation('simulation', '--seeds 2000 --workers 2'),
   defineSimulation('nodes', '--kind node --seed-from 101 --seeds 160 --workers 2'),
   defineSimulation('determinism', '--kind node --seed-from 1 --seeds 20 --twice'),

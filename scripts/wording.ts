@@ -2,9 +2,12 @@
 import ts from 'typescript';
 
 const leadingOfPattern = /(?:\/\/[ \t]*|\/\*[\s*]*)Of\b/g;
-const bannedWords =
+const bannedWordPattern =
   /\b(?:nobody|whoever|just now|goes on|stands still|for ever|patience|farewell|estimated counts?)\b/i;
-const bannedInComment = new RegExp(`(?:\\/\\/|\\/\\*|^\\s*\\*).*(${bannedWords.source})`, 'i');
+const bannedWordInCommentPattern = new RegExp(
+  `(?:\\/\\/|\\/\\*|^\\s*\\*).*(${bannedWordPattern.source})`,
+  'i',
+);
 
 /**
  * Returns the file, line and word of each problem. Test files are checked only for the "Of" rule.
@@ -18,7 +21,7 @@ export function findWordingProblems(file: string, source: ts.SourceFile): readon
   );
   const visit = (node: ts.Node): void => {
     const text = ts.isStringLiteralLike(node) || ts.isTemplateLiteralToken(node) ? node.text : '';
-    const word = bannedWords.exec(text)?.[0];
+    const word = bannedWordPattern.exec(text)?.[0];
     if (word !== undefined) {
       const position = source.text.indexOf(word, node.getStart(source));
       problems.push(`${at(position)}: a message has '${word}': name the actor or the state`);
@@ -28,7 +31,7 @@ export function findWordingProblems(file: string, source: ts.SourceFile): readon
   if (!file.startsWith('test/')) {
     visit(source);
     for (const [line, text] of source.text.split('\n').entries()) {
-      const word = bannedInComment.exec(text)?.[1];
+      const word = bannedWordInCommentPattern.exec(text)?.[1];
       if (word !== undefined)
         problems.push(`${file}:${line + 1}: a comment has '${word}': name the actor or the state`);
     }

@@ -10,7 +10,7 @@ export const MiB = 1024 * KiB;
  * The initial buffer is small enough to come from Node's buffer pool, and most encodings are only a
  * few dozen bytes long.
  */
-const initialBytes = 128;
+const initialBufferBytes = 128;
 const emptyBuffer = Buffer.alloc(0);
 
 /**
@@ -28,7 +28,9 @@ export function asBuffer(bytes: Uint8Array): Buffer {
  * copied, because it would keep the whole buffer alive.
  */
 export function copyIfShared(bytes: Uint8Array): Uint8Array {
-  return bytes.buffer.byteLength <= 2 * bytes.length + initialBytes ? bytes : copyBytes(bytes);
+  return bytes.buffer.byteLength <= 2 * bytes.length + initialBufferBytes
+    ? bytes
+    : copyBytes(bytes);
 }
 
 /**
@@ -67,7 +69,7 @@ export class ByteWriter {
   private readonly expectedBytes: number;
 
   /** Creates a writer whose first buffer has `expectedBytes` bytes. */
-  constructor(expectedBytes = initialBytes) {
+  constructor(expectedBytes = initialBufferBytes) {
     this.expectedBytes = expectedBytes;
   }
 
@@ -180,13 +182,13 @@ export class ByteReader {
    * The backing memory of `bytes`. Caching it halves the cost of a view, because `subarray` would
    * look it up every time.
    */
-  private readonly memory: ArrayBufferLike;
-  private readonly offset: number;
+  private readonly arrayBuffer: ArrayBufferLike;
+  private readonly arrayBufferOffset: number;
 
   constructor(bytes: Uint8Array) {
     this.bytes = asBuffer(bytes);
-    this.memory = bytes.buffer;
-    this.offset = bytes.byteOffset;
+    this.arrayBuffer = bytes.buffer;
+    this.arrayBufferOffset = bytes.byteOffset;
   }
 
   get remaining(): number {
@@ -251,7 +253,7 @@ export class ByteReader {
 
   /** Returns the bytes read since `position`. The result aliases the input. */
   bytesSince(position: number): Buffer {
-    return Buffer.from(this.memory, this.offset + position, this.cursor - position);
+    return Buffer.from(this.arrayBuffer, this.arrayBufferOffset + position, this.cursor - position);
   }
 
   /** Reads `length` bytes. The result aliases the input. */

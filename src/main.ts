@@ -10,7 +10,7 @@ import {
   loadConfig,
   optionNames,
   findUnknownVariables,
-  readVariable,
+  readEnvironmentVariable,
   type Config,
 } from './config/config.js';
 import { CertificateError } from './auth/credentials.js';
@@ -38,7 +38,7 @@ function parseArguments(args: readonly string[]): { config: Config; print: boole
     .option(
       '--config <file>',
       'TOML file with options (QUORATE_CONFIG)',
-      readVariable(process.env, 'QUORATE_CONFIG'),
+      readEnvironmentVariable(process.env, 'QUORATE_CONFIG'),
     )
     .option('--print-config', 'print the options in force as JSON, and exit')
     .showHelpAfterError('(--help lists the options)')

@@ -2,11 +2,11 @@
 import { randomInt } from 'node:crypto';
 
 /** The seed is random per process, so that clients cannot craft colliding keys. */
-const seed = randomInt(2 ** 31);
+const hashSeed = randomInt(2 ** 31);
 
 /** Returns a 30-bit hash of `key`, which V8 stores as a small integer without allocation. */
 export function hashKey(key: Uint8Array): number {
-  let hash = seed;
+  let hash = hashSeed;
   for (let at = 0; at < key.length; at++) {
     hash = Math.imul(hash ^ (key[at] ?? 0), 0x9e3779b1);
     hash ^= hash >>> 15;

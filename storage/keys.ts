@@ -42,15 +42,15 @@ export type KeyKind = (typeof KeyKind)[keyof typeof KeyKind];
  */
 const stateMachineSlot = 0xfffe;
 const replicaMarkerSlot = 0xffff;
-const prefixBytes = 8;
-const keyHeaderBytes = prefixBytes + 2 + 8 + 1;
-const escape = 0x00;
-const escapedZero = 0xff;
-const terminator = 0x01;
+const replicaPrefixBytes = 8;
+const keyHeaderBytes = replicaPrefixBytes + 2 + 8 + 1;
+const escapeByte = 0x00;
+const escapedZeroByte = 0xff;
+const terminatorByte = 0x01;
 
 /** Returns the 8-byte prefix that all engine keys of a replica share. */
 export function replicaPrefix(group: GroupId, replica: ReplicaId): Uint8Array {
-  const prefix = Buffer.allocUnsafe(prefixBytes);
+  const prefix = Buffer.allocUnsafe(replicaPrefixBytes);
   prefix.writeUInt32BE(group, 0);
   prefix.writeUInt32BE(replica, 4);
   return prefix;
@@ -83,10 +83,10 @@ export function replicaMarkerKey(prefix: Uint8Array, name: string): Uint8Array {
 }
 
 function reservedSlotKey(prefix: Uint8Array, reservedSlot: number, name: string): Uint8Array {
-  const key = Buffer.allocUnsafe(prefixBytes + 2 + name.length);
+  const key = Buffer.allocUnsafe(replicaPrefixBytes + 2 + name.length);
   key.set(prefix);
-  key.writeUInt16BE(reservedSlot, prefixBytes);
-  key.write(name, prefixBytes + 2, 'latin1');
+  key.writeUInt16BE(reservedSlot, replicaPrefixBytes);
+  key.write(name, replicaPrefixBytes + 2, 'latin1');
   return key;
 }
 
@@ -109,8 +109,8 @@ export function slotKey(
   const key = allocateScratch(keyHeaderBytes + escaped + 2 + (subkey?.length ?? 0));
   writeKeyHeader(key, prefix, slotInstance, kind);
   let at = writeEscaped(key, keyHeaderBytes, userKey);
-  key[at++] = escape;
-  key[at++] = terminator;
+  key[at++] = escapeByte;
+  key[at++] = terminatorByte;
   if (subkey !== undefined) key.set(subkey, at);
   return key;
 }
@@ -120,9 +120,9 @@ export function slotKey(
  * behind.
  */
 export function slotRange(prefix: Uint8Array, slot: number): KeyRange {
-  const start = Buffer.allocUnsafe(prefixBytes + 2);
+  const start = Buffer.allocUnsafe(replicaPrefixBytes + 2);
   start.set(prefix);
-  start.writeUInt16BE(slot, prefixBytes);
+  start.writeUInt16BE(slot, replicaPrefixBytes);
   return { start, end: prefixUpperBound(start) };
 }
 
@@ -175,11 +175,14 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
   const key = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
   if (key.length < keyHeaderBytes + 2)
     throw new RangeError(`engine key of ${key.length} bytes is too short`);
-  const slot = key.readUInt16BE(prefixBytes);
-  const instance = joinUint64(key.readUInt32BE(prefixBytes + 2), key.readUInt32BE(prefixBytes + 6));
-  const end = key.indexOf(escape, keyHeaderBytes);
+  const slot = key.readUInt16BE(replicaPrefixBytes);
+  const instance = joinUint64(
+    key.readUInt32BE(replicaPrefixBytes + 2),
+    key.readUInt32BE(replicaPrefixBytes + 6),
+  );
+  const end = key.indexOf(escapeByte, keyHeaderBytes);
   // Fast path: most user keys contain no zero byte and need no unescaping.
-  if (end >= 0 && key[end + 1] === terminator)
+  if (end >= 0 && key[end + 1] === terminatorByte)
     return {
       slot,
       instance,
@@ -191,12 +194,12 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
   let length = 0;
   for (let at = keyHeaderBytes; at < key.length; at++) {
     const byte = key[at] ?? 0;
-    if (byte !== escape) {
+    if (byte !== escapeByte) {
       userKey[length++] = byte;
       continue;
     }
     const next = key[++at];
-    if (next === terminator) {
+    if (next === terminatorByte) {
       const kind = key[keyHeaderBytes - 1] ?? 0;
       return {
         slot,
@@ -206,7 +209,7 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
         subkey: key.subarray(at + 1),
       };
     }
-    if (next !== escapedZero) break;
+    if (next !== escapedZeroByte) break;
     userKey[length++] = 0;
   }
   throw new RangeError('engine key has no terminated user key');
@@ -222,7 +225,7 @@ export function extractKeySuffix(
   { byteLength }: Uint8Array,
 ): Uint8Array | undefined {
   const end = key.length - 2;
-  return key.indexOf(escape, byteLength) === end ? key.subarray(byteLength, end) : undefined;
+  return key.indexOf(escapeByte, byteLength) === end ? key.subarray(byteLength, end) : undefined;
 }
 
 function writeKeyHeader(
@@ -232,15 +235,15 @@ function writeKeyHeader(
   kind: KeyKind,
 ): void {
   key.set(prefix);
-  key.writeUInt16BE(slot, prefixBytes);
-  key.writeUInt32BE(Math.floor(instance / 2 ** 32), prefixBytes + 2);
-  key.writeUInt32BE(instance >>> 0, prefixBytes + 6);
+  key.writeUInt16BE(slot, replicaPrefixBytes);
+  key.writeUInt32BE(Math.floor(instance / 2 ** 32), replicaPrefixBytes + 2);
+  key.writeUInt32BE(instance >>> 0, replicaPrefixBytes + 6);
   key[keyHeaderBytes - 1] = kind;
 }
 
 function escapedLength(userKey: Uint8Array): number {
   let length = userKey.length;
-  for (let n = 0; n < userKey.length; n++) if (userKey[n] === escape) length++;
+  for (let n = 0; n < userKey.length; n++) if (userKey[n] === escapeByte) length++;
   return length;
 }
 
@@ -249,7 +252,7 @@ function writeEscaped(key: Buffer, from: number, userKey: Uint8Array): number {
   for (let n = 0; n < userKey.length; n++) {
     const byte = userKey[n] ?? 0;
     key[at++] = byte;
-    if (byte === escape) key[at++] = escapedZero;
+    if (byte === escapeByte) key[at++] = escapedZeroByte;
   }
   return at;
 }

@@ -20,7 +20,7 @@ import { OperationList, type EngineOperation } from './operation-list.js';
 const keyToString = (key: Uint8Array): string =>
   Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
 
-const addedSlack = 1024;
+const extraUnsortedKeysMax = 1024;
 
 /**
  * A map that sorts its keys lazily, on the next range read. Inserting each new key in order would cost O(n).
@@ -29,22 +29,22 @@ const addedSlack = 1024;
 class SortedMap {
   readonly values: Map<string, Pair>;
   /** The sorted keys. The list may include keys that have since been deleted. */
-  private keys: string[] = [];
+  private sortedKeys: string[] = [];
   /**
    * The keys added since the last sort. The list holds at most about twice as many keys as the map.
    */
-  private added: string[] = [];
+  private unsortedKeys: string[] = [];
 
   constructor(values: Iterable<[string, Pair]> = []) {
     this.values = new Map(values);
-    this.added = [...this.values.keys()];
+    this.unsortedKeys = [...this.values.keys()];
   }
 
   set(text: string, pair: Pair): void {
-    if (!this.values.has(text)) this.added.push(text);
+    if (!this.values.has(text)) this.unsortedKeys.push(text);
     this.values.set(text, pair);
     // Sort now, so that keys which are repeatedly added and deleted do not accumulate.
-    if (this.added.length > 2 * this.values.size + addedSlack) this.sortKeys();
+    if (this.unsortedKeys.length > 2 * this.values.size + extraUnsortedKeysMax) this.sortKeys();
   }
 
   delete(text: string): void {
@@ -55,11 +55,15 @@ class SortedMap {
     { start, end, reverse = false }: KeyRange & Partial<SnapshotPageOptions>,
     max = Infinity,
   ): Pair[] {
-    if (this.added.length > 0 || this.keys.length > 2 * this.values.size) this.sortKeys();
+    if (this.unsortedKeys.length > 0 || this.sortedKeys.length > 2 * this.values.size)
+      this.sortKeys();
     const pairs: Pair[] = [];
-    const [first, last] = [this.find(keyToString(start)), this.find(keyToString(end))];
+    const [first, last] = [
+      this.findLowerBound(keyToString(start)),
+      this.findLowerBound(keyToString(end)),
+    ];
     for (let n = 0; n < last - first && pairs.length < max; n++) {
-      const pair = this.values.get(this.keys[reverse ? last - 1 - n : first + n] ?? '');
+      const pair = this.values.get(this.sortedKeys[reverse ? last - 1 - n : first + n] ?? '');
       if (pair !== undefined) pairs.push(pair);
     }
     return pairs;
@@ -67,8 +71,8 @@ class SortedMap {
 
   /** Merges the added keys into the sorted list and drops deleted keys. */
   private sortKeys(): void {
-    const { keys, values } = this;
-    const added = this.added.sort(compareStrings);
+    const { sortedKeys: keys, values } = this;
+    const added = this.unsortedKeys.sort(compareStrings);
     const merged: string[] = [];
     const addIfLive = (text: string): void => {
       if (merged[merged.length - 1] !== text && values.has(text)) merged.push(text);
@@ -80,17 +84,17 @@ class SortedMap {
       addIfLive(key);
     }
     for (; next < added.length; next++) addIfLive(added[next] ?? '');
-    this.keys = merged;
-    this.added = [];
+    this.sortedKeys = merged;
+    this.unsortedKeys = [];
   }
 
   /** Returns the position of the first key that is not below `text`, by binary search. */
-  private find(text: string): number {
+  private findLowerBound(text: string): number {
     let low = 0;
-    let high = this.keys.length;
+    let high = this.sortedKeys.length;
     while (low < high) {
       const middle = (low + high) >> 1;
-      if ((this.keys[middle] ?? '') < text) low = middle + 1;
+      if ((this.sortedKeys[middle] ?? '') < text) low = middle + 1;
       else high = middle;
     }
     return low;
@@ -100,29 +104,30 @@ class SortedMap {
 /** Compares strings by code unit, which is byte order for latin1. */
 const compareStrings = (a: string, b: string): number => (a < b ? -1 : Number(a > b));
 
-type Change = { readonly operations: readonly EngineOperation[] } | { readonly clear: KeyRange };
+type EngineChange =
+  { readonly operations: readonly EngineOperation[] } | { readonly clear: KeyRange };
 
 export class MemoryEngine implements Engine {
-  private live = new SortedMap();
+  private currentState = new SortedMap();
   /**
    * The state that survives a power failure. `unsyncedChanges` holds the changes made since the
    * last sync.
    */
-  private durable = new SortedMap();
-  private unsynced: Change[] = [];
+  private durableState = new SortedMap();
+  private unsyncedChanges: EngineChange[] = [];
   private readonly snapshots = new Set<MemorySnapshot>();
   private failure: EngineFailure | undefined;
   private closed = false;
-  private failNext: Error | undefined;
+  private nextWriteError: Error | undefined;
 
   /** Makes the next write fail with `cause`, which breaks the engine. */
   failNextWrite(cause: Error): void {
-    this.failNext = cause;
+    this.nextWriteError = cause;
   }
 
   /** The number of changes that a power failure could lose. */
   get unsyncedLength(): number {
-    return this.unsynced.length;
+    return this.unsyncedChanges.length;
   }
 
   /**
@@ -132,15 +137,18 @@ export class MemoryEngine implements Engine {
   crash(kept = 0): MemoryEngine {
     this.closed = true;
     const after = new MemoryEngine();
-    for (const change of this.unsynced.slice(0, kept)) applyChange(this.durable, change);
-    after.durable = this.durable;
-    after.live = new SortedMap(this.durable.values);
+    for (const change of this.unsyncedChanges.slice(0, kept))
+      applyChange(this.durableState, change);
+    after.durableState = this.durableState;
+    after.currentState = new SortedMap(this.durableState.values);
     return after;
   }
 
   async getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
     this.assertUsable();
-    return Promise.resolve(keys.map((key) => this.live.values.get(keyToString(key))?.value));
+    return Promise.resolve(
+      keys.map((key) => this.currentState.values.get(keyToString(key))?.value),
+    );
   }
 
   async getManyWithinBytes(
@@ -157,14 +165,14 @@ export class MemoryEngine implements Engine {
 
   iterate(options: IterateOptions): EngineIterator {
     this.assertUsable();
-    return new MemoryIterator(this.live.range(options), options, () => {
+    return new MemoryIterator(this.currentState.range(options), options, () => {
       this.assertUsable();
     });
   }
 
   openSnapshot(range: KeyRange): EngineSnapshot {
     this.assertUsable();
-    const view = new MemorySnapshot(this.live, range, {
+    const view = new MemorySnapshot(this.currentState, range, {
       check: () => {
         this.assertUsable();
       },
@@ -191,7 +199,7 @@ export class MemoryEngine implements Engine {
       key: Buffer.from(key),
       value: value && Buffer.from(value),
     }));
-    this.change({ operations });
+    this.applyUnsyncedChange({ operations });
     if (sync) this.sync();
     return Promise.resolve();
   }
@@ -199,7 +207,7 @@ export class MemoryEngine implements Engine {
   async clear(range: KeyRange): Promise<void> {
     this.assertUsable();
     this.throwInjectedFailure();
-    this.change({ clear: range });
+    this.applyUnsyncedChange({ clear: range });
     return Promise.resolve();
   }
 
@@ -213,7 +221,7 @@ export class MemoryEngine implements Engine {
   }
 
   statistics(): Readonly<Record<string, number>> {
-    return { keys: this.live.values.size, unsynced: this.unsynced.length };
+    return { keys: this.currentState.values.size, unsynced: this.unsyncedChanges.length };
   }
 
   async close(): Promise<void> {
@@ -221,22 +229,22 @@ export class MemoryEngine implements Engine {
     return Promise.resolve();
   }
 
-  private change(change: Change): void {
-    for (const view of this.snapshots) view.pin();
+  private applyUnsyncedChange(change: EngineChange): void {
+    for (const view of this.snapshots) view.copyRangeBeforeWrite();
     this.snapshots.clear();
-    applyChange(this.live, change);
-    this.unsynced.push(change);
+    applyChange(this.currentState, change);
+    this.unsyncedChanges.push(change);
   }
 
   private sync(): void {
-    for (const change of this.unsynced) applyChange(this.durable, change);
-    this.unsynced = [];
+    for (const change of this.unsyncedChanges) applyChange(this.durableState, change);
+    this.unsyncedChanges = [];
   }
 
   private throwInjectedFailure(): void {
-    if (this.failNext === undefined) return;
-    this.failure = new EngineFailure(`state engine: write failed: ${this.failNext.message}`, {
-      cause: this.failNext,
+    if (this.nextWriteError === undefined) return;
+    this.failure = new EngineFailure(`state engine: write failed: ${this.nextWriteError.message}`, {
+      cause: this.nextWriteError,
     });
     throw this.failure;
   }
@@ -247,7 +255,7 @@ export class MemoryEngine implements Engine {
   }
 }
 
-function applyChange(map: SortedMap, change: Change): void {
+function applyChange(map: SortedMap, change: EngineChange): void {
   if ('clear' in change) {
     for (const { key } of map.range(change.clear)) map.delete(keyToString(key));
     return;
@@ -258,7 +266,7 @@ function applyChange(map: SortedMap, change: Change): void {
   }
 }
 
-const noValue = new Uint8Array();
+const emptyValue = new Uint8Array();
 
 /** A copy-on-write engine snapshot: it copies its range only if the engine is written before it is closed. */
 class MemorySnapshot implements EngineSnapshot {
@@ -273,7 +281,7 @@ class MemorySnapshot implements EngineSnapshot {
     this.engine = engine;
   }
 
-  pin(): void {
+  copyRangeBeforeWrite(): void {
     this.map = new SortedMap(
       this.map.range(this.range).map((pair) => [keyToString(pair.key), pair]),
     );
@@ -301,31 +309,31 @@ class MemorySnapshot implements EngineSnapshot {
 }
 
 class MemoryIterator implements EngineIterator {
-  private at = 0;
+  private position = 0;
   private closed = false;
   private readonly pairs: readonly Pair[];
   private readonly options: IterateOptions;
-  private readonly check: () => void;
+  private readonly assertEngineUsable: () => void;
 
   constructor(pairs: readonly Pair[], options: IterateOptions, check: () => void) {
     this.pairs = pairs;
     this.options = options;
-    this.check = check;
+    this.assertEngineUsable = check;
   }
 
   async next(): Promise<readonly Pair[]> {
-    this.check();
+    this.assertEngineUsable();
     if (this.closed) throw new EngineClosed('the iterator is closed');
     const { pageBytesMax, pageLengthMax = Infinity, keysOnly = false } = this.options;
     const page: Pair[] = [];
     let bytes = 0;
-    while (this.at < this.pairs.length && page.length < pageLengthMax) {
-      const pair = this.pairs[this.at];
+    while (this.position < this.pairs.length && page.length < pageLengthMax) {
+      const pair = this.pairs[this.position];
       if (pair === undefined) break;
       bytes += pair.key.length + (keysOnly ? 0 : pair.value.length);
       if (page.length > 0 && bytes > pageBytesMax) break;
-      page.push(keysOnly ? { key: pair.key, value: noValue } : pair);
-      this.at++;
+      page.push(keysOnly ? { key: pair.key, value: emptyValue } : pair);
+      this.position++;
     }
     return Promise.resolve(page);
   }

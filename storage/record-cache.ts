@@ -13,9 +13,9 @@ import { allocateScratch } from './scratch.js';
 /** The maximum size of a cached key plus value. Larger records would evict many small ones. */
 export const cachedBytesMax = 4096;
 const [capacityOffset, lengthOffset, headerBytes] = [2, 4, 6];
-const noValue = 0xffff;
+const absentValueLength = 0xffff;
 /** A hash bucket has eight entries of two numbers each: the key's hash and the record's position. */
-const bucketLength = 16;
+const numbersPerBucket = 16;
 /** The hash table has one bucket for this many bytes of the ring buffer. */
 const ringBytesPerBucket = 1024;
 
@@ -23,9 +23,9 @@ export class RecordCache {
   hits = 0;
   misses = 0;
   private readonly memory: ArrayBuffer;
-  private readonly ring: Uint8Array;
+  private readonly ringBuffer: Uint8Array;
   private readonly dataView: DataView;
-  private readonly entries: Float64Array;
+  private readonly hashTable: Float64Array;
   /** The position of the oldest valid record. Positions count all bytes ever appended; 0 means no record. */
   private oldestPosition = 1;
   private nextPosition = 1;
@@ -34,16 +34,16 @@ export class RecordCache {
   constructor(bytesMax: number) {
     const bytes = 2 ** Math.floor(Math.log2(bytesMax));
     this.memory = new ArrayBuffer(bytes);
-    this.ring = new Uint8Array(this.memory);
+    this.ringBuffer = new Uint8Array(this.memory);
     this.dataView = new DataView(this.memory);
-    this.entries = new Float64Array((bytes / ringBytesPerBucket) * bucketLength);
+    this.hashTable = new Float64Array((bytes / ringBytesPerBucket) * numbersPerBucket);
   }
 
   /**
    * Returns a copy of the cached value, undefined if the key is known to be absent, or null on a cache miss.
    */
   get(key: Uint8Array): Uint8Array | undefined | null {
-    const entry = this.find(key, hashKey(key));
+    const entry = this.findHashTableEntry(key, hashKey(key));
     if (entry === undefined) {
       this.misses++;
       return null;
@@ -51,7 +51,7 @@ export class RecordCache {
     this.hits++;
     const at = this.toRingOffset(this.readPosition(entry));
     const length = this.dataView.getUint16(at + lengthOffset);
-    if (length === noValue) return undefined;
+    if (length === absentValueLength) return undefined;
     const value = allocateScratch(length);
     value.set(new Uint8Array(this.memory, at + headerBytes + key.length, length));
     return value;
@@ -60,13 +60,13 @@ export class RecordCache {
   /** Caches the result of an engine read. */
   add(key: Uint8Array, value: Uint8Array | undefined): void {
     const hash = hashKey(key);
-    if (this.find(key, hash) !== undefined) return;
+    if (this.findHashTableEntry(key, hash) !== undefined) return;
     const first = this.findBucket(hash);
     let entry = first;
-    for (let other = first + 2; other < first + bucketLength; other += 2)
+    for (let other = first + 2; other < first + numbersPerBucket; other += 2)
       if (this.readPosition(other) < this.readPosition(entry)) entry = other;
-    this.entries[entry] = hash;
-    this.entries[entry + 1] = this.append(key, value);
+    this.hashTable[entry] = hash;
+    this.hashTable[entry + 1] = this.append(key, value);
   }
 
   /**
@@ -74,24 +74,28 @@ export class RecordCache {
    * written but never looked up, do not fill the cache.
    */
   update(key: Uint8Array, value: Uint8Array | undefined): void {
-    const entry = this.find(key, hashKey(key));
+    const entry = this.findHashTableEntry(key, hashKey(key));
     if (entry === undefined) return;
     const at = this.toRingOffset(this.readPosition(entry));
     if ((value?.length ?? 0) <= this.dataView.getUint16(at + capacityOffset))
       this.setValue(at, key, value);
-    else this.entries[entry + 1] = this.append(key, value);
+    else this.hashTable[entry + 1] = this.append(key, value);
   }
 
   clear(): void {
     this.oldestPosition = this.nextPosition;
   }
 
-  private find(key: Uint8Array, hash: number): number | undefined {
+  private findHashTableEntry(key: Uint8Array, hash: number): number | undefined {
     const first = this.findBucket(hash);
-    for (let entry = first; entry < first + bucketLength; entry += 2) {
-      if (this.entries[entry] !== hash || this.readPosition(entry) < this.oldestPosition) continue;
+    for (let entry = first; entry < first + numbersPerBucket; entry += 2) {
+      if (this.hashTable[entry] !== hash || this.readPosition(entry) < this.oldestPosition)
+        continue;
       const at = this.toRingOffset(this.readPosition(entry));
-      if (this.dataView.getUint16(at) === key.length && hasKeyAt(this.ring, at + headerBytes, key))
+      if (
+        this.dataView.getUint16(at) === key.length &&
+        hasKeyAt(this.ringBuffer, at + headerBytes, key)
+      )
         return entry;
     }
     return undefined;
@@ -102,29 +106,29 @@ export class RecordCache {
     const capacity = value?.length ?? 0;
     if (key.length + capacity > cachedBytesMax) return 0;
     const bytes = headerBytes + key.length + capacity;
-    const left = this.ring.length - this.toRingOffset(this.nextPosition);
+    const left = this.ringBuffer.length - this.toRingOffset(this.nextPosition);
     const position = bytes <= left ? this.nextPosition : this.nextPosition + left;
     this.nextPosition = position + bytes;
-    this.oldestPosition = Math.max(this.oldestPosition, this.nextPosition - this.ring.length);
+    this.oldestPosition = Math.max(this.oldestPosition, this.nextPosition - this.ringBuffer.length);
     const at = this.toRingOffset(position);
     this.dataView.setUint16(at, key.length);
     this.dataView.setUint16(at + capacityOffset, capacity);
-    this.ring.set(key, at + headerBytes);
+    this.ringBuffer.set(key, at + headerBytes);
     this.setValue(at, key, value);
     return position;
   }
 
   private setValue(at: number, key: Uint8Array, value: Uint8Array | undefined): void {
-    this.dataView.setUint16(at + lengthOffset, value?.length ?? noValue);
-    if (value !== undefined) this.ring.set(value, at + headerBytes + key.length);
+    this.dataView.setUint16(at + lengthOffset, value?.length ?? absentValueLength);
+    if (value !== undefined) this.ringBuffer.set(value, at + headerBytes + key.length);
   }
 
   private findBucket(hash: number): number {
-    return (hash * bucketLength) & (this.entries.length - 1);
+    return (hash * numbersPerBucket) & (this.hashTable.length - 1);
   }
 
   private readPosition(entry: number): number {
-    return this.entries[entry + 1] ?? 0;
+    return this.hashTable[entry + 1] ?? 0;
   }
 
   /**
@@ -132,6 +136,6 @@ export class RecordCache {
    * integer.
    */
   private toRingOffset(position: number): number {
-    return position & (this.ring.length - 1);
+    return position & (this.ringBuffer.length - 1);
   }
 }

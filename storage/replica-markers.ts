@@ -13,11 +13,11 @@ import type { Engine, EngineBatch } from './engine.js';
 import { replicaMarkerKey } from './keys.js';
 import { joinUint64 } from './uint64.js';
 
-const version = 1;
-const appliedName = 'applied';
-const restoringName = 'restoring';
-const installedName = 'installed';
-const appliedBytes = 1 + 8 + 8;
+const markerFormatVersion = 1;
+const appliedMarkerName = 'applied';
+const restoringMarkerName = 'restoring';
+const installedMarkerName = 'installed';
+const appliedMarkerBytes = 1 + 8 + 8;
 
 /** The last applied entry. It is written in the same batch as the effects of that entry (R40). */
 export interface AppliedMarker {
@@ -38,8 +38,10 @@ function readUint64(bytes: Buffer, at: number): number {
 }
 
 function checkVersion(bytes: Buffer, name: string): void {
-  if (bytes[0] !== version)
-    throw new RangeError(`${name} marker has version ${bytes[0]}, this binary supports ${version}`);
+  if (bytes[0] !== markerFormatVersion)
+    throw new RangeError(
+      `${name} marker has version ${bytes[0]}, this binary supports ${markerFormatVersion}`,
+    );
 }
 
 /** Adds the applied marker to a batch. Its layout is version u8, index u64, term u64. */
@@ -48,11 +50,11 @@ export function putAppliedMarker(
   prefix: Uint8Array,
   { index, term }: AppliedMarker,
 ): void {
-  const bytes = Buffer.allocUnsafe(appliedBytes);
-  bytes[0] = version;
+  const bytes = Buffer.allocUnsafe(appliedMarkerBytes);
+  bytes[0] = markerFormatVersion;
   writeUint64(bytes, index, 1);
   writeUint64(bytes, term, 9);
-  batch.put(replicaMarkerKey(prefix, appliedName), bytes);
+  batch.put(replicaMarkerKey(prefix, appliedMarkerName), bytes);
 }
 
 /** Reads the applied marker. Returns index 0 and term 0 if the replica has never applied an entry. */
@@ -60,18 +62,18 @@ export async function readAppliedMarker(
   engine: Engine,
   prefix: Uint8Array,
 ): Promise<AppliedMarker> {
-  const [value] = await engine.getMany([replicaMarkerKey(prefix, appliedName)]);
+  const [value] = await engine.getMany([replicaMarkerKey(prefix, appliedMarkerName)]);
   if (value === undefined) return { index: 0, term: 0 };
   const bytes = Buffer.from(value);
-  checkVersion(bytes, appliedName);
+  checkVersion(bytes, appliedMarkerName);
   return { index: readUint64(bytes, 1), term: readUint64(bytes, 9) };
 }
 
 /** Encodes snapshot metadata as version u8, index u64, term u64, membership index u64, membership bytes. */
 function encodeSnapshotMarker(snapshot: SnapshotMeta): Uint8Array {
   const membership = encodeMembership(snapshot.membership.membership);
-  const bytes = Buffer.allocUnsafe(appliedBytes + 8 + membership.length);
-  bytes[0] = version;
+  const bytes = Buffer.allocUnsafe(appliedMarkerBytes + 8 + membership.length);
+  bytes[0] = markerFormatVersion;
   writeUint64(bytes, snapshot.index, 1);
   writeUint64(bytes, snapshot.term, 9);
   writeUint64(bytes, snapshot.membership.index, 17);
@@ -101,7 +103,7 @@ export function putRestoringMarker(
   prefix: Uint8Array,
   snapshot: SnapshotMeta,
 ): void {
-  batch.put(replicaMarkerKey(prefix, restoringName), encodeSnapshotMarker(snapshot));
+  batch.put(replicaMarkerKey(prefix, restoringMarkerName), encodeSnapshotMarker(snapshot));
 }
 
 /** Returns the snapshot whose installation was started but not finished, if there is one. */
@@ -109,7 +111,7 @@ export function readRestoringMarker(
   engine: Engine,
   prefix: Uint8Array,
 ): Promise<SnapshotMeta | undefined> {
-  return readSnapshotMarker(engine, prefix, restoringName);
+  return readSnapshotMarker(engine, prefix, restoringMarkerName);
 }
 
 /**
@@ -123,8 +125,8 @@ export function putInstalledMarker(
   snapshot: SnapshotMeta,
 ): void {
   putAppliedMarker(batch, prefix, snapshot);
-  batch.delete(replicaMarkerKey(prefix, restoringName));
-  batch.put(replicaMarkerKey(prefix, installedName), encodeSnapshotMarker(snapshot));
+  batch.delete(replicaMarkerKey(prefix, restoringMarkerName));
+  batch.put(replicaMarkerKey(prefix, installedMarkerName), encodeSnapshotMarker(snapshot));
 }
 
 /** Returns the metadata of the last installed snapshot, if there is one. */
@@ -132,5 +134,5 @@ export function readInstalledMarker(
   engine: Engine,
   prefix: Uint8Array,
 ): Promise<SnapshotMeta | undefined> {
-  return readSnapshotMarker(engine, prefix, installedName);
+  return readSnapshotMarker(engine, prefix, installedMarkerName);
 }

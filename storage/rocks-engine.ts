@@ -26,14 +26,14 @@ import { OperationList } from './operation-list.js';
 import { RecordCache } from './record-cache.js';
 
 const noOptions = {};
-const noValue = new Uint8Array();
+const emptyValue = new Uint8Array();
 /** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
 const pageLengthMax = 1000;
 /**
  * RocksDB flushes once this many memtables are full. The value is the binding's
  * `min_write_buffer_number_to_merge`.
  */
-const memtablesPerTable = 2;
+const memtablesPerFlush = 2;
 /** The approximate size limit of one page read from an engine snapshot. */
 const snapshotPageBytes = 1024 * 1024;
 /** A key that no replica uses, because all replica keys start with a longer prefix. */
@@ -41,19 +41,19 @@ const unusedKey = Buffer.of(0xff);
 /** The number of dummy deletes per batch in `reclaimSpace`. One batch takes about 5 ms. */
 const dummyDeletesPerBatch = 2000;
 /** The default number of levels in RocksDB. */
-const levels = 7;
+const lsmLevelCount = 7;
 /**
  * RocksDB sleeps inside a write once one of these properties reaches its limit: `level0_slowdown_writes_trigger`,
  * `soft_pending_compaction_bytes_limit`, and one less than the binding's `max_write_buffer_number`.
  */
-const stallLimits = [
+const writeStallLimits = [
   ['rocksdb.num-files-at-level0', 20],
   ['rocksdb.estimate-pending-compaction-bytes', 64 * 2 ** 30],
   ['rocksdb.num-immutable-mem-table', 5],
 ] as const;
 
 /** A native batch keeps its memory, so it is not reused after a write larger than this. */
-const reusedBytesMax = 1024 * 1024;
+const reusableBatchBytesMax = 1024 * 1024;
 
 /** The result of a key lookup: the value, undefined if the key is absent, or null if it was not read. */
 type LookupResult = Uint8Array | undefined | null;
@@ -82,7 +82,7 @@ export class RocksEngine implements Engine {
   private nativeBatch: RocksBatch | undefined;
   private failure: EngineFailure | undefined;
   /** True if data was deleted since the last call of `reclaimSpace`. */
-  private hasDeleted = false;
+  private hasUnreclaimedDeletes = false;
   private closed = false;
 
   private constructor(db: RocksLevel, { directory, recordCacheBytes }: RocksEngineOptions) {
@@ -125,7 +125,7 @@ export class RocksEngine implements Engine {
 
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
     return this.runAsPromise('read', () =>
-      this.readMissing(
+      this.readUncachedKeys(
         keys,
         keys.map((key) => this.readCache(key)),
       ),
@@ -175,13 +175,13 @@ export class RocksEngine implements Engine {
    * Reads the keys whose value is still null, in several calls if the values exceed the binding's 2 GiB
    * limit.
    */
-  private readMissing(
+  private readUncachedKeys(
     keys: readonly Uint8Array[],
     values: readonly LookupResult[],
   ): readonly (Uint8Array | undefined)[] {
     const left = keys.filter((_, n) => values[n] === null);
     const rest =
-      left.length === 0 ? [] : this.readMissing(left, this.readFromDatabase(left, noOptions));
+      left.length === 0 ? [] : this.readUncachedKeys(left, this.readFromDatabase(left, noOptions));
     let next = 0;
     return values.map((value) => (value === null ? rest[next++] : value));
   }
@@ -269,12 +269,12 @@ export class RocksEngine implements Engine {
         this.cache?.update(key, value);
         if (value === undefined) {
           nativeBatch._del(key, noOptions);
-          this.hasDeleted ||= key !== unusedKey;
+          this.hasUnreclaimedDeletes ||= key !== unusedKey;
         } else nativeBatch._put(key, value, noOptions);
       }
       nativeBatch._writeSync(options);
       nativeBatch._clear();
-      if (batch.bytes > reusedBytesMax) this.nativeBatch = undefined;
+      if (batch.bytes > reusableBatchBytesMax) this.nativeBatch = undefined;
     });
   }
 
@@ -288,7 +288,7 @@ export class RocksEngine implements Engine {
     } catch (error) {
       throw this.fail('clear', error);
     }
-    this.hasDeleted = true;
+    this.hasUnreclaimedDeletes = true;
   }
 
   /**
@@ -298,13 +298,13 @@ export class RocksEngine implements Engine {
    * bytes of memory. With default settings, the whole call takes one CPU second.
    */
   async reclaimSpace(pause: () => Promise<void>): Promise<void> {
-    if (!this.hasDeleted) return;
-    this.hasDeleted = false;
+    if (!this.hasUnreclaimedDeletes) return;
+    this.hasUnreclaimedDeletes = false;
     for (let before = 0; ; await pause()) {
       this.assertUsable();
       const full = Number(this.db.getProperty('rocksdb.num-immutable-mem-table'));
       // Wait for a flush that is already running, because it may not include the newest deletes.
-      if (full >= memtablesPerTable) continue;
+      if (full >= memtablesPerFlush) continue;
       if (full < before) return;
       before = full;
       const dummyBatch = this.batch();
@@ -316,7 +316,7 @@ export class RocksEngine implements Engine {
   backlog(): number {
     if (this.closed) return 0;
     return Math.max(
-      ...stallLimits.map(([name, limit]) => Number(this.db.getProperty(name)) / limit),
+      ...writeStallLimits.map(([name, limit]) => Number(this.db.getProperty(name)) / limit),
     );
   }
 
@@ -337,7 +337,7 @@ export class RocksEngine implements Engine {
       'actual-delayed-write-rate',
       'background-errors',
       'is-write-stopped',
-      ...Array.from({ length: levels }, (_, db) => `num-files-at-level${db}`),
+      ...Array.from({ length: lsmLevelCount }, (_, db) => `num-files-at-level${db}`),
     ];
     return {
       ...Object.fromEntries(
@@ -406,7 +406,7 @@ export class RocksEngine implements Engine {
 
   private fail(operation: string, cause: unknown): EngineFailure {
     const text = describeError(cause);
-    const remedy = isOutOfFiles(text)
+    const remedy = isTooManyOpenFilesError(text)
       ? fileLimitRemedy
       : 'if the files are damaged, remove the data directory and add the node as a new one: the other replicas have the data';
     this.failure ??= new EngineFailure(
@@ -422,7 +422,7 @@ export class RocksEngine implements Engine {
   }
 }
 
-const isOutOfFiles = (text: string): boolean => text.includes('Too many open files');
+const isTooManyOpenFilesError = (text: string): boolean => text.includes('Too many open files');
 
 /**
  * The remedy for "too many open files". RocksDB keeps every SST file open, and creates fewer,
@@ -451,7 +451,7 @@ function createOpenError(directory: string, error: unknown): Error {
   let remedy = '';
   if (/no space left|quota exceeded/i.test(text))
     remedy = '. The disk (or quota) is full: free space there, then start the node again';
-  else if (isOutOfFiles(text)) remedy = `: ${fileLimitRemedy}`;
+  else if (isTooManyOpenFilesError(text)) remedy = `: ${fileLimitRemedy}`;
   return new EngineFailure(`state engine in ${directory} cannot be opened: ${text}${remedy}`, {
     cause: error,
   });
@@ -461,7 +461,7 @@ function rowsToPairs(rows: readonly (Uint8Array | undefined)[]): readonly Pair[]
   const pairs: Pair[] = [];
   for (let n = 0; n + 1 < rows.length; n += 2) {
     const key = rows[n];
-    if (key !== undefined) pairs.push({ key, value: rows[n + 1] ?? noValue });
+    if (key !== undefined) pairs.push({ key, value: rows[n + 1] ?? emptyValue });
   }
   return pairs;
 }

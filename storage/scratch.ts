@@ -6,8 +6,8 @@
 const blockBytes = 128 * 1024;
 const pooledBytesMax = 8 * 1024;
 
-let block = new ArrayBuffer(blockBytes);
-let used = 0;
+let currentBlock = new ArrayBuffer(blockBytes);
+let usedBlockBytes = 0;
 
 /**
  * Allocates uninitialised bytes from a shared block. The bytes are never reused, but they keep the
@@ -15,10 +15,10 @@ let used = 0;
  */
 export function allocateScratch(length: number): Buffer {
   if (length > pooledBytesMax) return Buffer.allocUnsafe(length);
-  if (used + length > blockBytes) {
-    block = Buffer.allocUnsafeSlow(blockBytes).buffer;
-    used = 0;
+  if (usedBlockBytes + length > blockBytes) {
+    currentBlock = Buffer.allocUnsafeSlow(blockBytes).buffer;
+    usedBlockBytes = 0;
   }
-  used += length;
-  return Buffer.from(block, used - length, length);
+  usedBlockBytes += length;
+  return Buffer.from(currentBlock, usedBlockBytes - length, length);
 }

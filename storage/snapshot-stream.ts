@@ -11,12 +11,12 @@ import { crc32 } from 'node:zlib';
 import type { Engine, EngineIterator, KeyRange, Pair } from './engine.js';
 import { joinUint64 } from './uint64.js';
 
-const version = 1;
+const chunkFormatVersion = 1;
 const chunkKind = { pairs: 0, end: 1 } as const;
-const headerBytes = 6;
+const chunkHeaderBytes = 6;
 const crcBytes = 4;
 const pageBytesMax = 256 * 1024;
-const prefixBytes = 8;
+const replicaPrefixBytes = 8;
 /** An import writes to the engine in batches of about this size. */
 const importBatchBytes = 1024 * 1024;
 
@@ -43,16 +43,16 @@ async function* encodeChunks(iterator: EngineIterator): AsyncGenerator<Uint8Arra
   try {
     for (let page = await iterator.next(); page.length > 0; page = await iterator.next()) {
       pairs += page.length;
-      yield encodePairs(sequence++, page);
+      yield encodePairsChunk(sequence++, page);
     }
-    yield encodeEnd(sequence, pairs);
+    yield encodeEndChunk(sequence, pairs);
   } finally {
     await iterator.close();
   }
 }
 
-function finishChunk(chunk: Buffer, kind: number, sequence: number): Uint8Array {
-  chunk[0] = version;
+function writeChunkHeaderAndChecksum(chunk: Buffer, kind: number, sequence: number): Uint8Array {
+  chunk[0] = chunkFormatVersion;
   chunk[1] = kind;
   chunk.writeUInt32BE(sequence, 2);
   const end = chunk.length - crcBytes;
@@ -60,27 +60,27 @@ function finishChunk(chunk: Buffer, kind: number, sequence: number): Uint8Array 
   return chunk;
 }
 
-function encodePairs(sequence: number, pairs: readonly Pair[]): Uint8Array {
-  let bytes = headerBytes + crcBytes;
-  for (const { key, value } of pairs) bytes += 8 + key.length - prefixBytes + value.length;
+function encodePairsChunk(sequence: number, pairs: readonly Pair[]): Uint8Array {
+  let bytes = chunkHeaderBytes + crcBytes;
+  for (const { key, value } of pairs) bytes += 8 + key.length - replicaPrefixBytes + value.length;
   const chunk = Buffer.allocUnsafe(bytes);
-  let at = headerBytes;
+  let at = chunkHeaderBytes;
   for (const { key, value } of pairs) {
-    at = chunk.writeUInt32BE(key.length - prefixBytes, at);
-    chunk.set(key.subarray(prefixBytes), at);
-    at += key.length - prefixBytes;
+    at = chunk.writeUInt32BE(key.length - replicaPrefixBytes, at);
+    chunk.set(key.subarray(replicaPrefixBytes), at);
+    at += key.length - replicaPrefixBytes;
     at = chunk.writeUInt32BE(value.length, at);
     chunk.set(value, at);
     at += value.length;
   }
-  return finishChunk(chunk, chunkKind.pairs, sequence);
+  return writeChunkHeaderAndChecksum(chunk, chunkKind.pairs, sequence);
 }
 
-function encodeEnd(sequence: number, pairs: number): Uint8Array {
-  const chunk = Buffer.allocUnsafe(headerBytes + 8 + crcBytes);
-  chunk.writeUInt32BE(Math.floor(pairs / 2 ** 32), headerBytes);
-  chunk.writeUInt32BE(pairs >>> 0, headerBytes + 4);
-  return finishChunk(chunk, chunkKind.end, sequence);
+function encodeEndChunk(sequence: number, pairs: number): Uint8Array {
+  const chunk = Buffer.allocUnsafe(chunkHeaderBytes + 8 + crcBytes);
+  chunk.writeUInt32BE(Math.floor(pairs / 2 ** 32), chunkHeaderBytes);
+  chunk.writeUInt32BE(pairs >>> 0, chunkHeaderBytes + 4);
+  return writeChunkHeaderAndChecksum(chunk, chunkKind.end, sequence);
 }
 
 /** A decoded chunk. The `end` chunk carries the number of pairs in the whole stream. */
@@ -91,12 +91,12 @@ type Chunk =
 function decodeChunk(bytes: Uint8Array, sequence: number): Chunk {
   const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
   const end = chunk.length - crcBytes;
-  if (end < headerBytes || crc32(chunk.subarray(0, end)) !== chunk.readUInt32BE(end)) {
+  if (end < chunkHeaderBytes || crc32(chunk.subarray(0, end)) !== chunk.readUInt32BE(end)) {
     throw new SnapshotDamaged(`snapshot chunk ${sequence}: checksum does not match`);
   }
-  if (chunk[0] !== version)
+  if (chunk[0] !== chunkFormatVersion)
     throw new SnapshotDamaged(
-      `snapshot chunk version ${chunk[0]}, this binary supports ${version}`,
+      `snapshot chunk version ${chunk[0]}, this binary supports ${chunkFormatVersion}`,
     );
   if (chunk.readUInt32BE(2) !== sequence) {
     throw new SnapshotDamaged(`snapshot chunk ${chunk.readUInt32BE(2)} where ${sequence} was due`);
@@ -104,10 +104,13 @@ function decodeChunk(bytes: Uint8Array, sequence: number): Chunk {
   if (chunk[1] === chunkKind.end) {
     return {
       kind: 'end',
-      count: joinUint64(chunk.readUInt32BE(headerBytes), chunk.readUInt32BE(headerBytes + 4)),
+      count: joinUint64(
+        chunk.readUInt32BE(chunkHeaderBytes),
+        chunk.readUInt32BE(chunkHeaderBytes + 4),
+      ),
     };
   }
-  return { kind: 'pairs', pairs: decodePairs(chunk.subarray(headerBytes, end), sequence) };
+  return { kind: 'pairs', pairs: decodePairs(chunk.subarray(chunkHeaderBytes, end), sequence) };
 }
 
 function decodePairs(body: Buffer, sequence: number): readonly Pair[] {
@@ -179,9 +182,9 @@ export async function hashReplica(
     for (let page = await iterator.next(); page.length > 0; page = await iterator.next()) {
       pairs += page.length;
       for (const { key, value } of page) {
-        lengths.writeUInt32BE(key.length - prefixBytes, 0);
+        lengths.writeUInt32BE(key.length - replicaPrefixBytes, 0);
         lengths.writeUInt32BE(value.length, 4);
-        hash.update(lengths).update(key.subarray(prefixBytes)).update(value);
+        hash.update(lengths).update(key.subarray(replicaPrefixBytes)).update(value);
         bytes += key.length + value.length;
       }
       await betweenPages(bytes);

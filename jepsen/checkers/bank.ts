@@ -39,9 +39,10 @@ function checkBalanceRead(
   const below = balances.find(([, balance]) => balance < 0);
   const where = `${describeOperation(look)} at ${(look.callNs / 1e6).toFixed(1)} ms`;
   if (balances.length !== accounts)
-    findings.found([`${balances.length} accounts instead of ${accounts}: ${where}`]);
-  else if (sum !== total) findings.found([`the sum is ${sum} instead of ${total}: ${where}`]);
-  else if (below !== undefined) findings.found([`account ${below[0]} is below zero: ${where}`]);
+    findings.addAnomaly([`${balances.length} accounts instead of ${accounts}: ${where}`]);
+  else if (sum !== total) findings.addAnomaly([`the sum is ${sum} instead of ${total}: ${where}`]);
+  else if (below !== undefined)
+    findings.addAnomaly([`account ${below[0]} is below zero: ${where}`]);
 }
 
 function parseBalances({ output, key }: Operation): readonly (readonly [string, number])[] {

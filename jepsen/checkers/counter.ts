@@ -34,10 +34,10 @@ function checkOneCounter(operations: readonly Operation[], findings: Findings): 
     const value = toNumber(one.output);
     // If this operation is an addition, the counter value that it returned includes its own amount.
     const own = one.op === 'add' ? toNumber(one.value) : 0;
-    const least = mustRise.before(one.callNs) + canFall.upTo(one.returnNs) + Math.max(0, own);
-    const most = canRise.upTo(one.returnNs) + mustFall.before(one.callNs) + Math.min(0, own);
+    const least = mustRise.sumBefore(one.callNs) + canFall.sumUpTo(one.returnNs) + Math.max(0, own);
+    const most = canRise.sumUpTo(one.returnNs) + mustFall.sumBefore(one.callNs) + Math.min(0, own);
     if (value >= least && value <= most) continue;
-    findings.found([
+    findings.addAnomaly([
       `${value} is not within ${least}..${most}: ${describeOperation(one)}, key ${one.key}, ` +
         `at ${(one.callNs / 1e6).toFixed(1)} ms`,
     ]);
@@ -46,8 +46,8 @@ function checkOneCounter(operations: readonly Operation[], findings: Findings): 
 
 /** Computes prefix sums of the operations' amounts, ordered by time. */
 class PrefixSums {
-  private readonly times: readonly number[];
-  private readonly sums: readonly number[];
+  private readonly sortedTimesNs: readonly number[];
+  private readonly cumulativeSums: readonly number[];
 
   constructor(
     operations: readonly Operation[],
@@ -56,28 +56,28 @@ class PrefixSums {
   ) {
     const inOrder = [...operations].sort((a, b) => timeOf(a) - timeOf(b));
     let sum = 0;
-    this.times = inOrder.map(timeOf);
-    this.sums = inOrder.map((one) => (sum += amountOf(one)));
+    this.sortedTimesNs = inOrder.map(timeOf);
+    this.cumulativeSums = inOrder.map((one) => (sum += amountOf(one)));
   }
 
-  before(ns: number): number {
-    return this.sums[this.countWhile((time) => time < ns) - 1] ?? 0;
+  sumBefore(ns: number): number {
+    return this.cumulativeSums[this.countWhile((time) => time < ns) - 1] ?? 0;
   }
 
-  upTo(ns: number): number {
-    return this.sums[this.countWhile((time) => time <= ns) - 1] ?? 0;
+  sumUpTo(ns: number): number {
+    return this.cumulativeSums[this.countWhile((time) => time <= ns) - 1] ?? 0;
   }
 
   /**
    * Counts by binary search. `predicate` must be true for a prefix of the sorted times and false
    * for the rest.
    */
-  private countWhile(holds: (time: number) => boolean): number {
+  private countWhile(predicate: (time: number) => boolean): number {
     let low = 0;
-    let high = this.times.length;
+    let high = this.sortedTimesNs.length;
     while (low < high) {
       const middle = (low + high) >> 1;
-      if (holds(this.times[middle] ?? Infinity)) low = middle + 1;
+      if (predicate(this.sortedTimesNs[middle] ?? Infinity)) low = middle + 1;
       else high = middle;
     }
     return low;

@@ -14,7 +14,7 @@ import { extractElements } from '../../src/testing/history/models.js';
 const serializeElement = (element: unknown): string => JSON.stringify(element);
 
 /** A successful read, with its elements as JSON strings in the order returned. */
-interface Read {
+interface ElementsRead {
   readonly operation: Operation;
   readonly names: readonly string[];
   readonly present: ReadonlySet<string>;
@@ -40,13 +40,13 @@ export function checkAppend(operations: readonly Operation[]): Verdict {
   return buildVerdict('append', operations, (findings) => {
     for (const ofKey of groupByKey(operations).values()) {
       const reads = checkElements(ofKey, 'append', findings);
-      checkPrefixes(reads, findings);
+      checkReadsShareOneOrder(reads, findings);
       checkRealTimeOrder(ofKey, reads, findings);
     }
   });
 }
 
-function collectReads(operations: readonly Operation[]): readonly Read[] {
+function collectReads(operations: readonly Operation[]): readonly ElementsRead[] {
   return operations
     .filter(({ op, status }) => op === 'read' && status === 'ok')
     .sort((a, b) => a.callNs - b.callNs)
@@ -60,11 +60,11 @@ function checkElements(
   operations: readonly Operation[],
   op: 'add' | 'append',
   findings: Findings,
-): readonly Read[] {
+): readonly ElementsRead[] {
   const reads = collectReads(operations);
   const puts = operations.filter((one) => one.op === op);
   const byName = new Map(puts.map((put) => [serializeElement(put.value), put]));
-  for (const read of reads) checkOrigins(read, byName, findings);
+  for (const read of reads) checkElementsWereInserted(read, byName, findings);
   const acknowledged = puts.filter(({ status }) => status === 'ok');
   // Maps each element to the earliest operation that proves its presence: its acknowledged
   // insertion, or a read.
@@ -75,7 +75,7 @@ function checkElements(
       if (known === undefined || operation.returnNs < known.returnNs) sureFrom.set(name, operation);
     }
   }
-  checkPresence(reads, sureFrom, findings);
+  checkNoElementIsLost(reads, sureFrom, findings);
   return reads;
 }
 
@@ -83,32 +83,32 @@ function checkElements(
  * Checks that a read has no duplicates, and that each element's insertion had started and did not
  * fail.
  */
-function checkOrigins(
-  { operation, names, present }: Read,
+function checkElementsWereInserted(
+  { operation, names, present }: ElementsRead,
   byName: ReadonlyMap<string, Operation>,
   findings: Findings,
 ): void {
   if (present.size < names.length) {
     const twice = names.find((name, n) => names.indexOf(name) !== n);
-    findings.found([`${twice} occurs twice: ${describeOperation(operation)}`]);
+    findings.addAnomaly([`${twice} occurs twice: ${describeOperation(operation)}`]);
   }
   for (const name of present) {
     const put = byName.get(name);
     if (put === undefined)
-      findings.found([`no client added ${name}: ${describeOperationWithTime(operation)}`]);
+      findings.addAnomaly([`no client added ${name}: ${describeOperationWithTime(operation)}`]);
     else if (put.status === 'fail')
-      findings.found([
+      findings.addAnomaly([
         `${name} occurs although adding it failed: ${describeOperationWithTime(operation)}`,
       ]);
     else if (put.callNs > operation.returnNs)
-      findings.found([
+      findings.addAnomaly([
         `${name} was read before it was added: ${describeOperationWithTime(operation)}`,
       ]);
   }
 }
 
-function checkPresence(
-  reads: readonly Read[],
+function checkNoElementIsLost(
+  reads: readonly ElementsRead[],
   sureFrom: ReadonlyMap<string, Operation>,
   findings: Findings,
 ): void {
@@ -117,7 +117,7 @@ function checkPresence(
     for (const [name, proof] of sure) {
       if (proof.returnNs >= operation.callNs) break;
       if (present.has(name)) continue;
-      findings.found([
+      findings.addAnomaly([
         `${name} is missing: ${describeOperationWithTime(operation)}`,
         `  an earlier read has it: ${describeOperationWithTime(proof)}`,
       ]);
@@ -125,14 +125,14 @@ function checkPresence(
   }
 }
 
-function checkPrefixes(reads: readonly Read[], findings: Findings): void {
+function checkReadsShareOneOrder(reads: readonly ElementsRead[], findings: Findings): void {
   const [first] = reads;
   if (first === undefined) return;
   const longest = reads.reduce((a, b) => (b.names.length > a.names.length ? b : a), first);
   for (const { operation, names } of reads) {
     const at = names.findIndex((name, n) => name !== longest.names[n]);
     if (at < 0) continue;
-    findings.found([
+    findings.addAnomaly([
       `two orders: place ${at} holds ${names[at]} and ${longest.names[at]}`,
       `  ${describeOperationWithTime(operation)}`,
       `  ${describeOperationWithTime(longest.operation)}`,
@@ -145,7 +145,7 @@ function checkPrefixes(reads: readonly Read[], findings: Findings): void {
  */
 function checkRealTimeOrder(
   operations: readonly Operation[],
-  reads: readonly Read[],
+  reads: readonly ElementsRead[],
   findings: Findings,
 ): void {
   const longest = reads.reduce<readonly string[]>(
@@ -162,7 +162,7 @@ function checkRealTimeOrder(
     const append = appends.get(name);
     if (append === undefined) continue;
     if (append.status === 'ok' && latest !== undefined && append.returnNs < latest.callNs)
-      findings.found([
+      findings.addAnomaly([
         `behind ${serializeElement(latest.value)}, which was begun later: ${describeOperationWithTime(append)}`,
       ]);
     if (latest === undefined || append.callNs > latest.callNs) latest = append;

@@ -16,13 +16,16 @@ export function checkQueue(operations: readonly Operation[]): Verdict {
       const pop = ofKey.find(({ op }) => op === 'pop');
       const read = ofKey.findLast(({ op, status }) => op === 'read' && status === 'ok');
       if (read === undefined) {
-        findings.undecided(`${key} was not read at the end`);
+        findings.addUndecided(`${key} was not read at the end`);
         continue;
       }
       const popped = pop?.status === 'ok' && pop.output !== null ? [pop.output] : [];
       const jobs = [...popped, ...extractElements(read)];
       const report = (what: string): void => {
-        findings.found([`${key}: ${what}`, ...ofKey.map((one) => `  ${describeOperation(one)}`)]);
+        findings.addAnomaly([
+          `${key}: ${what}`,
+          ...ofKey.map((one) => `  ${describeOperation(one)}`),
+        ]);
       };
       if (jobs.length > 1) report('the job occurs twice');
       else if (jobs.some((job) => job !== push?.value || push?.status === 'fail'))

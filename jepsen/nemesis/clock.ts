@@ -20,7 +20,7 @@ import type { Random } from '../random.js';
 import { sleep, pollUntil } from '../shell.js';
 import { encodeUtf8 } from '../workloads/workload.js';
 
-const clockOffsets = ['+7200', '-7200', '+45', '-45', '+2', '-2'] as const;
+const clockOffsetsSeconds = ['+7200', '-7200', '+45', '-45', '+2', '-2'] as const;
 /**
  * The clock speeds to inject, all of which leader leases must tolerate. A lease lasts 60 % of an
  * election timeout. With the leader's clock rate at 0.85 and a follower's at 1.2, the lease still
@@ -36,7 +36,7 @@ const clockNemesisBase = {
       findLibfaketime() === undefined ? 'no libfaketime (Debian package faketime)' : undefined,
     ),
   environmentOf: (folder: string, node: number): Readonly<Record<string, string>> => {
-    setClock(folder, node, '+0');
+    writeClockOffset(folder, node, '+0');
     return {
       LD_PRELOAD: findLibfaketime() ?? '',
       FAKETIME_TIMESTAMP_FILE: resolveClockFile(folder, node),
@@ -56,7 +56,7 @@ export const clockStepNemesis: Nemesis = {
 export const clockRateNemesis: Nemesis = {
   ...clockNemesisBase,
   name: 'clock-rate',
-  inject: injectClockSkew,
+  inject: injectClockDrift,
 };
 /**
  * This fault runs exclusively, because another fault could make a second clock wrong, or leave no
@@ -69,7 +69,7 @@ export const clockMinorityNemesis: Nemesis = {
   inject: injectMinorityClockJump,
 };
 
-const aheadSeconds = 7200;
+const clockAheadSeconds = 7200;
 /**
  * The TTL of the test keys. It is longer than the fault lasts, but shorter than the clock jump, so
  * the keys expire only if the shard trusts the wrong clock.
@@ -81,10 +81,10 @@ const ttlMs = 1_800_000;
  * key may expire early.
  */
 async function injectMinorityClockJump(
-  field: NemesisContext,
+  context: NemesisContext,
   random: Random,
 ): Promise<Fault | undefined> {
-  const { cluster, folder } = field;
+  const { cluster, folder } = context;
   const { admin } = cluster;
   const topology = await tryRequest(() => admin.topology());
   const shards = topology?.shards.filter(({ nodes }) => nodes.length >= 3) ?? [];
@@ -92,10 +92,10 @@ async function injectMinorityClockJump(
   const { shardId, nodes } = random.pick(shards);
   const leader = (await cluster.leaders()).get(shardId);
   const followers = nodes.filter((node) => node !== leader && cluster.isRunning(node));
-  const taken = reserveNodes(field, random.shuffled(followers), 2);
+  const taken = reserveNodes(context, random.shuffled(followers), 2);
   const [wrong, down] = taken;
   if (wrong === undefined || down === undefined) {
-    releaseNodes(field, taken);
+    releaseNodes(context, taken);
     return undefined;
   }
   // With 64 keys, every shard is likely to get some.
@@ -105,23 +105,23 @@ async function injectMinorityClockJump(
   );
   const stored = (await Promise.all(puts)).flatMap((reply, n) => (reply ? (keys[n] ?? []) : []));
   await cluster.kill(down);
-  const wasOff = await stepClock(field, wrong, `+${aheadSeconds}`);
+  const wasOff = await stepClock(context, wrong, `+${clockAheadSeconds}`);
   const groups = (await cluster.status(wrong))?.groups;
   const toReplica = groups?.find(({ groupId }) => groupId === shardId)?.replicaId ?? 0;
   const moved = await tryRequest(() =>
     admin.transferLeader({ groupId: shardId, toReplica }, { timeoutMs: 5000 }),
   );
   return {
-    what: `wall clock of the new leader of shard ${shardId} is ${aheadSeconds} s ahead, node ${down} is down:`,
+    what: `wall clock of the new leader of shard ${shardId} is ${clockAheadSeconds} s ahead, node ${down} is down:`,
     target: formatNodeNames([wrong]),
     heal: () => {
-      setClock(folder, wrong, '+0');
+      writeClockOffset(folder, wrong, '+0');
       cluster.startNode(down);
-      releaseNodes(field, taken);
+      releaseNodes(context, taken);
       return Promise.resolve();
     },
     verifyEffect: async () => {
-      const wasRead = await checkKeys(field, stored);
+      const wasRead = await checkKeysHaveNotExpired(context, stored);
       return wasRead && wasOff && moved?.leaderNode === wrong;
     },
   };
@@ -131,7 +131,7 @@ async function injectMinorityClockJump(
  * Records a violation if a key has expired. Returns true if there were keys and all reads
  * succeeded.
  */
-async function checkKeys(
+async function checkKeysHaveNotExpired(
   { cluster, violations }: NemesisContext,
   keys: readonly string[],
 ): Promise<boolean> {
@@ -154,7 +154,7 @@ function stepClock(
   node: number,
   by: string,
 ): Promise<boolean> {
-  setClock(folder, node, by);
+  writeClockOffset(folder, node, by);
   const isOff = async (): Promise<boolean> => {
     const shown = await readWallClock(cluster.node(node).httpAddress);
     return shown !== undefined && Math.abs(shown - Date.now()) > (Math.abs(Number(by)) * 1000) / 2;
@@ -162,18 +162,21 @@ function stepClock(
   return pollUntil(4000, isOff, 200);
 }
 
-async function injectClockStep(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const { folder } = field;
-  const [node] = reserveNodes(field, await listCandidateNodes(field, random), 1);
+async function injectClockStep(
+  context: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
+  const { folder } = context;
+  const [node] = reserveNodes(context, await listCandidateNodes(context, random), 1);
   if (node === undefined) return undefined;
-  const by = random.pick(clockOffsets);
-  const wasOff = await stepClock(field, node, by);
+  const by = random.pick(clockOffsetsSeconds);
+  const wasOff = await stepClock(context, node, by);
   return {
     what: `wall clock steps by ${by} s`,
     target: formatNodeNames([node]),
     heal: () => {
-      setClock(folder, node, '+0');
-      releaseNodes(field, [node]);
+      writeClockOffset(folder, node, '+0');
+      releaseNodes(context, [node]);
       return Promise.resolve();
     },
     verifyEffect: () => Promise.resolve(wasOff),
@@ -183,9 +186,12 @@ async function injectClockStep(field: NemesisContext, random: Random): Promise<F
 /**
  * Restarts a node with a faster or slower clock, because the rate is fixed when a process starts.
  */
-async function injectClockSkew(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const { cluster } = field;
-  const [node] = reserveNodes(field, await listCandidateNodes(field, random), 1);
+async function injectClockDrift(
+  context: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
+  const { cluster } = context;
+  const [node] = reserveNodes(context, await listCandidateNodes(context, random), 1);
   if (node === undefined) return undefined;
   const rate = random.pick(clockRates);
   await cluster.kill(node);
@@ -200,14 +206,14 @@ async function injectClockSkew(field: NemesisContext, random: Random): Promise<F
     },
   );
   await pollUntil(15_000, async () => (await cluster.status(node)) !== undefined, 100);
-  const measured = await measureClockRate(field, node);
+  const measured = await measureClockRate(context, node);
   return {
     what: `time runs at ${rate}`,
     target: formatNodeNames([node]),
     heal: async () => {
       await cluster.kill(node);
       cluster.startNode(node);
-      releaseNodes(field, [node]);
+      releaseNodes(context, [node]);
     },
     verifyEffect: () =>
       Promise.resolve(measured !== undefined && Math.abs(measured - rate) < Math.abs(1 - rate) / 2),
@@ -231,12 +237,12 @@ async function measureClockRate(
 }
 
 async function listCandidateNodes(
-  field: NemesisContext,
+  context: NemesisContext,
   random: Random,
 ): Promise<readonly number[]> {
-  const leader = random.chance(0.6) ? await pickRandomLeader(field, random) : undefined;
-  const wanted = leader === undefined ? random.shuffled(field.nodes) : [leader];
-  return wanted.filter((node) => field.cluster.isRunning(node));
+  const leader = random.chance(0.6) ? await pickRandomLeader(context, random) : undefined;
+  const wanted = leader === undefined ? random.shuffled(context.nodes) : [leader];
+  return wanted.filter((node) => context.cluster.isRunning(node));
 }
 
 /**
@@ -264,7 +270,7 @@ function resolveClockFile(folder: string, node: number): string {
   return join(folder, `clock-${node}`);
 }
 
-function setClock(folder: string, node: number, offset: string): void {
+function writeClockOffset(folder: string, node: number, offset: string): void {
   writeFileSync(resolveClockFile(folder, node), `${offset}\n`);
 }
 

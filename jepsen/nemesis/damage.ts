@@ -33,8 +33,8 @@ type CorruptionKind = (typeof corruptionKinds)[number];
  * The wait after killing a node, in which other nodes replace it as leader. No election then needs
  * the vote of the node, which is about to lose part of its log.
  */
-const settleMs = 3000;
-const startMsMax = 20_000;
+const leaderFailoverWaitMs = 3000;
+const nodeStartTimeoutMs = 20_000;
 
 export const corruptionNemesis: Nemesis = {
   name: 'damage',
@@ -45,30 +45,33 @@ export const corruptionNemesis: Nemesis = {
   inject: injectCorruption,
 };
 
-async function injectCorruption(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const { cluster } = field;
+async function injectCorruption(
+  context: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
+  const { cluster } = context;
   if (!(await pollUntil(20_000, () => cluster.isAvailable(), 250))) return undefined;
   const kind = random.pick(corruptionKinds);
-  const [node] = reserveNodes(field, random.shuffled(field.nodes), 1);
+  const [node] = reserveNodes(context, random.shuffled(context.nodes), 1);
   if (node === undefined) return undefined;
   await cluster.kill(node);
-  await sleep(settleMs);
-  const kept = join(field.folder, `undamaged-${node}`);
+  await sleep(leaderFailoverWaitMs);
+  const kept = join(context.folder, `undamaged-${node}`);
   cpSync(cluster.node(node).directory, kept, { recursive: true });
   const file = corruptFile(cluster.node(node).directory, kind, random);
   cluster.allowExit(node, true);
   cluster.startNode(node);
-  const served = await pollUntil(startMsMax, async () => {
+  const served = await pollUntil(nodeStartTimeoutMs, async () => {
     return !cluster.isRunning(node) || (await cluster.status(node)) !== undefined;
   });
-  if (served && cluster.isRunning(node)) await readAllReplicas(field, node);
+  if (served && cluster.isRunning(node)) await readAllReplicas(context, node);
   return {
     what: `${kind} in ${file ?? 'no file'}`,
     target: `node ${node}, which ${cluster.isRunning(node) ? 'continues' : 'has stopped'}`,
     heal: async () => {
-      await recoverNode(field, { node, kind, kept });
+      await recoverNode(context, { node, kind, kept });
       cluster.allowExit(node, false);
-      releaseNodes(field, [node]);
+      releaseNodes(context, [node]);
     },
     verifyEffect: () => Promise.resolve(file !== undefined),
   };
@@ -80,14 +83,14 @@ async function injectCorruption(field: NemesisContext, random: Random): Promise<
  * the damage minutes later.
  */
 async function recoverNode(
-  field: NemesisContext,
+  context: NemesisContext,
   {
     node,
     kind,
     kept,
   }: { readonly node: number; readonly kind: CorruptionKind; readonly kept: string },
 ): Promise<void> {
-  const { cluster, violations } = field;
+  const { cluster, violations } = context;
   if (cluster.isRunning(node) && kind.startsWith('state')) await cluster.kill(node);
   if (!cluster.isRunning(node)) {
     // Restore only the damaged part. Newer log entries must be kept, and the engine state is
@@ -101,8 +104,8 @@ async function recoverNode(
     cluster.startNode(node);
   }
   rmSync(kept, { recursive: true, force: true });
-  const wanted = await readCommitIndexes(field);
-  const isLevel = await pollUntil(60_000, () => hasApplied(field, node, wanted), 250);
+  const wanted = await readCommitIndexes(context);
+  const isLevel = await pollUntil(60_000, () => hasCaughtUp(context, node, wanted), 250);
   if (!isLevel) violations.push(`node ${node} did not catch up with the others after ${kind}`);
 }
 
@@ -118,7 +121,7 @@ async function readCommitIndexes({
   return new Map(rising.map(({ groupId, commitIndex }) => [groupId, commitIndex]));
 }
 
-async function hasApplied(
+async function hasCaughtUp(
   { cluster }: NemesisContext,
   node: number,
   wanted: ReadonlyMap<number, number>,

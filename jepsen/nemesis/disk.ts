@@ -20,7 +20,7 @@ import type { Random } from '../random.js';
 import { pollUntil } from '../shell.js';
 
 /** A node must exit within this time after its disk has failed. */
-const stopMsMax = 10_000;
+const exitAfterDiskFailureMsMax = 10_000;
 
 /**
  * Matches failed writes that a node may survive, because no acknowledgement depends on these files
@@ -68,13 +68,13 @@ export const diskErrorNemesis: Nemesis = {
   name: 'disk-error',
   holdMs: [0, 2000],
   gapMs: [5000, 12_000],
-  inject: (field, random) => {
+  inject: (context, random) => {
     const onSync = random.chance(0.5);
     const left = random.pick([1, -1]);
     const error = onSync
       ? { ...healthyDiskSettings, syncError: EIO, left }
       : { ...healthyDiskSettings, writeError: EIO, left };
-    return injectDiskFailure(field, random, error, `${onSync ? 'syncs' : 'writes'} fail (EIO)`);
+    return injectDiskFailure(context, random, error, `${onSync ? 'syncs' : 'writes'} fail (EIO)`);
   },
 };
 
@@ -83,9 +83,9 @@ export const diskFullNemesis: Nemesis = {
   name: 'disk-full',
   holdMs: [0, 2000],
   gapMs: [5000, 12_000],
-  inject: (field, random) =>
+  inject: (context, random) =>
     injectDiskFailure(
-      field,
+      context,
       random,
       { ...healthyDiskSettings, writeError: ENOSPC, left: -1 },
       'writes find no space (ENOSPC)',
@@ -100,10 +100,10 @@ export const slowDiskNemesis: Nemesis = {
   inject: injectSlowDisk,
 };
 
-async function injectSlowDisk(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const [node] = reserveNodes(field, await chooseVictims(field, random), 1);
+async function injectSlowDisk(context: NemesisContext, random: Random): Promise<Fault | undefined> {
+  const [node] = reserveNodes(context, await listCandidateNodes(context, random), 1);
   if (node === undefined) return undefined;
-  const { folder } = field;
+  const { folder } = context;
   const before = countAffectedCalls(folder, node);
   const ms = random.pick([20, 100, 400]);
   writeFaultSettings(folder, node, { ...healthyDiskSettings, syncDelayUs: ms * 1000 });
@@ -112,7 +112,7 @@ async function injectSlowDisk(field: NemesisContext, random: Random): Promise<Fa
     target: formatNodeNames([node]),
     heal: () => {
       writeFaultSettings(folder, node, healthyDiskSettings);
-      releaseNodes(field, [node]);
+      releaseNodes(context, [node]);
       return Promise.resolve();
     },
     verifyEffect: () => Promise.resolve(countAffectedCalls(folder, node) > before),
@@ -120,27 +120,27 @@ async function injectSlowDisk(field: NemesisContext, random: Random): Promise<Fa
 }
 
 async function injectDiskFailure(
-  field: NemesisContext,
+  context: NemesisContext,
   random: Random,
-  badness: DiskFaultSettings,
+  settings: DiskFaultSettings,
   what: string,
 ): Promise<Fault | undefined> {
-  const [node] = reserveNodes(field, await chooseVictims(field, random), 1);
+  const [node] = reserveNodes(context, await listCandidateNodes(context, random), 1);
   if (node === undefined) return undefined;
-  const { cluster, folder, violations } = field;
+  const { cluster, folder, violations } = context;
   const before = countAffectedCalls(folder, node);
   const toldBefore = readFailedCalls(folder, node).length;
   const isHit = (): boolean => countAffectedCalls(folder, node) > before;
   const failures = (): readonly string[] => readFailedCalls(folder, node).slice(toldBefore);
   cluster.allowExit(node, true);
-  writeFaultSettings(folder, node, badness);
+  writeFaultSettings(folder, node, settings);
   return {
     what,
     target: formatNodeNames([node]),
     heal: async () => {
       await pollUntil(2000, isHit);
       const mustStop = (): boolean => failures().some((line) => !harmlessFailurePattern.test(line));
-      await pollUntil(mustStop() ? stopMsMax : 0, () => !cluster.isRunning(node));
+      await pollUntil(mustStop() ? exitAfterDiskFailureMsMax : 0, () => !cluster.isRunning(node));
       if (mustStop() && cluster.isRunning(node))
         violations.push(
           `node ${node} continues although its disk failed: ${failures().join('; ')}`,
@@ -149,16 +149,19 @@ async function injectDiskFailure(
       await cluster.kill(node);
       cluster.allowExit(node, false);
       cluster.startNode(node);
-      releaseNodes(field, [node]);
+      releaseNodes(context, [node]);
     },
     verifyEffect: () => Promise.resolve(isHit()),
   };
 }
 
-async function chooseVictims(field: NemesisContext, random: Random): Promise<readonly number[]> {
-  const leader = random.chance(0.5) ? await pickRandomLeader(field, random) : undefined;
-  const wanted = leader === undefined ? random.shuffled(field.nodes) : [leader];
-  return wanted.filter((node) => field.cluster.isRunning(node));
+async function listCandidateNodes(
+  context: NemesisContext,
+  random: Random,
+): Promise<readonly number[]> {
+  const leader = random.chance(0.5) ? await pickRandomLeader(context, random) : undefined;
+  const wanted = leader === undefined ? random.shuffled(context.nodes) : [leader];
+  return wanted.filter((node) => context.cluster.isRunning(node));
 }
 
 function resolveShimLogFile(folder: string, node: number): string {
@@ -182,9 +185,13 @@ function resolveControlFile(folder: string, node: number): string {
  * Writes the disk fault settings to a node's control file. The write is in place, because the node
  * has the file memory-mapped. The file's counter of affected calls is left unchanged.
  */
-export function writeFaultSettings(folder: string, node: number, badness: DiskFaultSettings): void {
+export function writeFaultSettings(
+  folder: string,
+  node: number,
+  settings: DiskFaultSettings,
+): void {
   const path = resolveControlFile(folder, node);
-  const { writeError, syncError, syncDelayUs, left } = badness;
+  const { writeError, syncError, syncDelayUs, left } = settings;
   const fields = new Int32Array([writeError, syncError, syncDelayUs, left]);
   writeFileSync(path, '', { flag: 'a' });
   const file = openSync(path, 'r+');

@@ -10,7 +10,16 @@ import {
 } from './nemesis.js';
 import type { Random } from '../random.js';
 
-const targetKinds = ['leader', 'leader', 'leader', 'any', 'any', 'any', 'majority', 'all'] as const;
+const killTargetKinds = [
+  'leader',
+  'leader',
+  'leader',
+  'any',
+  'any',
+  'any',
+  'majority',
+  'all',
+] as const;
 
 export const killNemesis: Nemesis = {
   name: 'kill',
@@ -20,18 +29,18 @@ export const killNemesis: Nemesis = {
   inject: injectKill,
 };
 
-async function injectKill(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const { cluster } = field;
-  const kind = random.pick(targetKinds);
-  const leader = kind === 'leader' ? await pickRandomLeader(field, random) : undefined;
-  const others = random.shuffled(field.nodes);
+async function injectKill(context: NemesisContext, random: Random): Promise<Fault | undefined> {
+  const { cluster } = context;
+  const kind = random.pick(killTargetKinds);
+  const leader = kind === 'leader' ? await pickRandomLeader(context, random) : undefined;
+  const others = random.shuffled(context.nodes);
   const count = {
     leader: 1,
     any: 1,
     majority: Math.floor(others.length / 2) + 1,
     all: others.length,
   };
-  const victims = reserveNodes(field, leader === undefined ? others : [leader], count[kind]);
+  const victims = reserveNodes(context, leader === undefined ? others : [leader], count[kind]);
   if (victims.length === 0) return undefined;
   const ran = victims.filter((node) => cluster.isRunning(node));
   await Promise.all(victims.map((node) => cluster.kill(node)));
@@ -40,7 +49,7 @@ async function injectKill(field: NemesisContext, random: Random): Promise<Fault 
     target: formatNodeNames(victims),
     heal: () => {
       for (const node of victims) cluster.startNode(node);
-      releaseNodes(field, victims);
+      releaseNodes(context, victims);
       return Promise.resolve();
     },
     verifyEffect: () => Promise.resolve(ran.length > 0),

@@ -16,11 +16,11 @@ import {
   type Nemesis,
 } from './nemesis.js';
 
-const shardMib = 256;
+const shardSizeMib = 256;
 const writtenMibPerSecond = 4;
 const catchUpMsMax = 300_000;
 /** The prefix is a hash tag, so that all keys are in one shard. */
-const prefix = '{large}';
+const ballastKeyPrefix = '{large}';
 
 export const largeSnapshotNemesis: Nemesis = {
   name: 'large-snapshot',
@@ -42,65 +42,69 @@ interface SnapshotParticipants {
 }
 
 async function injectLargeSnapshot(
-  field: NemesisContext,
+  context: NemesisContext,
   random: Random,
 ): Promise<Fault | undefined> {
-  const { cluster } = field;
+  const { cluster } = context;
   const { slots } = await cluster.admin.topology({ timeoutMs: 45_000 });
-  const slot = slotOf(Buffer.from(prefix));
+  const slot = slotOf(Buffer.from(ballastKeyPrefix));
   const shard = slots.find(({ first, last }) => slot >= first && slot <= last)?.shardId ?? 0;
   const leader = (await cluster.leaders()).get(shard);
   if (leader === undefined) return undefined;
-  const voters = (await readReplicaStatus(field, leader, shard))?.voters ?? [];
+  const voters = (await readReplicaStatus(context, leader, shard))?.voters ?? [];
   if (voters.length < 3) return undefined;
   const [follower] = reserveNodes(
-    field,
+    context,
     random.shuffled(voters.filter((node) => node !== leader)),
     1,
   );
   if (follower === undefined) return undefined;
   await cluster.kill(follower);
-  const ballast = new Ballast(cluster.admin, prefix, shardMib);
+  const ballast = new Ballast(cluster.admin, ballastKeyPrefix, shardSizeMib);
   await ballast.fill();
   let snapshots = 0;
   return {
-    what: `away for ${shardMib} MiB of shard ${shard}`,
+    what: `away for ${shardSizeMib} MiB of shard ${shard}`,
     target: formatNodeNames([follower]),
     heal: async () => {
       const done = new AbortController();
-      const returned = restartFollower(field, { shard, leader, follower }).finally(() => {
+      const returned = restartFollowerAndCountSnapshots(context, {
+        shard,
+        leader,
+        follower,
+      }).finally(() => {
         done.abort();
       });
       [snapshots] = await Promise.all([
         returned,
         ballast.overwrite(writtenMibPerSecond, done.signal),
       ]);
-      releaseNodes(field, [follower]);
+      releaseNodes(context, [follower]);
     },
     verifyEffect: () => Promise.resolve(snapshots > 0),
   };
 }
 
 /** Starts the follower, waits until it has caught up, and returns the number of snapshots that it installed. */
-async function restartFollower(
-  field: NemesisContext,
+async function restartFollowerAndCountSnapshots(
+  context: NemesisContext,
   { shard, leader, follower }: SnapshotParticipants,
 ): Promise<number> {
-  const { cluster, violations } = field;
+  const { cluster, violations } = context;
   const installed = (): number =>
     readFileSync(cluster.node(follower).logFile, 'utf8')
       .split('\n')
       .filter((line) => line.includes('snapshot installed') && line.includes(`"group":${shard},`))
       .length;
   const before = installed();
-  const first = await readReplicaStatus(field, leader, shard);
+  const first = await readReplicaStatus(context, leader, shard);
   let [last, silences] = [first, 0];
   cluster.startNode(follower);
   const hasCaughtUp = async (): Promise<boolean> => {
-    const own = await readReplicaStatus(field, follower, shard);
+    const own = await readReplicaStatus(context, follower, shard);
     if (own?.restoring === false && own.appliedIndex >= (last?.commitIndex ?? Infinity))
       return true;
-    const now = await readReplicaStatus(field, leader, shard);
+    const now = await readReplicaStatus(context, leader, shard);
     if (now === undefined) silences++;
     else last = now;
     return false;

@@ -10,13 +10,16 @@ export const membershipNemesis: Nemesis = {
   holdMs: [500, 6000],
   gapMs: [2000, 8000],
   probe: () => Promise.resolve(undefined),
-  inject: (field, random) =>
-    random.chance(0.4) ? injectNodeDrain(field, random) : injectReplicaSwap(field, random),
+  inject: (context, random) =>
+    random.chance(0.4) ? injectNodeDrain(context, random) : injectReplicaSwap(context, random),
 };
 
-async function injectNodeDrain(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const { admin } = field.cluster;
-  const node = random.pick(field.nodes);
+async function injectNodeDrain(
+  context: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
+  const { admin } = context.cluster;
+  const node = random.pick(context.nodes);
   const said = await tryRequest(() => admin.changeCluster({ kind: 'drain', node }, { timeoutMs }));
   return {
     what: 'drain, then undrain',
@@ -32,14 +35,14 @@ async function injectNodeDrain(field: NemesisContext, random: Random): Promise<F
 
 /** Adds a replica to a shard. Healing the fault removes one of the original replicas. */
 async function injectReplicaSwap(
-  field: NemesisContext,
+  context: NemesisContext,
   random: Random,
 ): Promise<Fault | undefined> {
-  const { admin } = field.cluster;
+  const { admin } = context.cluster;
   const topology = await tryRequest(() => admin.topology({ timeoutMs }));
   if (topology === undefined || topology.shards.length === 0) return undefined;
   const { shardId: shard, nodes }: ShardInfo = random.pick(topology.shards);
-  const free = field.nodes.filter((node) => !nodes.includes(node));
+  const free = context.nodes.filter((node) => !nodes.includes(node));
   if (free.length === 0 || nodes.length === 0) return undefined;
   const [added, removed] = [random.pick(free), random.pick(nodes)];
   const change = (kind: string, node: number): Promise<{ changed: boolean } | undefined> =>

@@ -14,7 +14,7 @@ const timeoutMs = 5000;
  */
 const migrationKinds = ['whole', 'whole', 'cancelled', 'paused'] as const;
 /** Up to this many slots on each side of the key's slot migrate with it. */
-const neighboursMax = 30;
+const neighbourSlotsMax = 30;
 
 export const migrationNemesis: Nemesis = {
   name: 'migrate',
@@ -24,10 +24,13 @@ export const migrationNemesis: Nemesis = {
   inject: injectMigration,
 };
 
-async function injectMigration(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const { admin } = field.cluster;
+async function injectMigration(
+  context: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
+  const { admin } = context.cluster;
   const topology = await tryRequest(() => admin.topology({ timeoutMs }));
-  const move = topology && chooseSlotMove(topology, field.keys(), random);
+  const move = topology && chooseSlotMove(topology, context.keys(), random);
   if (move === undefined) return undefined;
   const kind = random.pick(migrationKinds);
   const reply = await tryRequest(() =>
@@ -77,8 +80,8 @@ function chooseSlotMove(
   const source = range?.shardId;
   const targets = shards.map(({ shardId }) => shardId).filter((shard) => shard !== source);
   if (range === undefined || source === undefined || targets.length === 0) return undefined;
-  const first = Math.max(range.first, slot - random.integer(0, neighboursMax));
-  const last = Math.min(range.last, slot + random.integer(0, neighboursMax));
+  const first = Math.max(range.first, slot - random.integer(0, neighbourSlotsMax));
+  const last = Math.min(range.last, slot + random.integer(0, neighbourSlotsMax));
   return { source, target: random.pick(targets), slots: [{ first, last }] };
 }
 

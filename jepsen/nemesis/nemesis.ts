@@ -50,14 +50,14 @@ export interface Nemesis {
    * Returns the reason why this machine cannot inject the fault, or undefined if it can. Called
    * once, before the nodes start.
    */
-  probe(field: Pick<NemesisContext, 'folder'> & NemesisSetupContext): Promise<string | undefined>;
+  probe(context: Pick<NemesisContext, 'folder'> & NemesisSetupContext): Promise<string | undefined>;
   /**
    * Returns the environment variables that each node needs for this nemesis. The LD_PRELOAD values
    * of all nemeses are joined.
    */
   environmentOf?(folder: string, node: number, data: string): Readonly<Record<string, string>>;
   /** Injects one fault. Resolves with undefined if no suitable node is available now. */
-  inject(field: NemesisContext, random: Random): Promise<Fault | undefined>;
+  inject(context: NemesisContext, random: Random): Promise<Fault | undefined>;
 }
 
 /** The resources that exist before the nodes start. */
@@ -68,25 +68,25 @@ export interface NemesisSetupContext {
 
 /** Reserves up to `count` of the candidates that have no active fault, in the given order. */
 export function reserveNodes(
-  field: NemesisContext,
+  context: NemesisContext,
   candidates: readonly number[],
   count: number,
 ): number[] {
-  const free = candidates.filter((node) => !field.taken.has(node)).slice(0, count);
-  for (const node of free) field.taken.add(node);
+  const free = candidates.filter((node) => !context.taken.has(node)).slice(0, count);
+  for (const node of free) context.taken.add(node);
   return free;
 }
 
-export function releaseNodes(field: NemesisContext, nodes: readonly number[]): void {
-  for (const node of nodes) field.taken.delete(node);
+export function releaseNodes(context: NemesisContext, nodes: readonly number[]): void {
+  for (const node of nodes) context.taken.delete(node);
 }
 
 /** Picks the leader of a random Raft group, or returns undefined if no group has one. */
 export async function pickRandomLeader(
-  field: NemesisContext,
+  context: NemesisContext,
   random: Random,
 ): Promise<number | undefined> {
-  const leaders = [...(await field.cluster.leaders()).values()];
+  const leaders = [...(await context.cluster.leaders()).values()];
   return leaders.length === 0 ? undefined : random.pick(leaders);
 }
 
@@ -94,9 +94,9 @@ export async function pickRandomLeader(
  * Sends a request that the cluster may reject or be unable to answer, and returns undefined in that
  * case. Such a failure is not an anomaly, but the fault then has no effect.
  */
-export async function tryRequest<T>(say: () => Promise<T>): Promise<T | undefined> {
+export async function tryRequest<T>(sendRequest: () => Promise<T>): Promise<T | undefined> {
   try {
-    return await say();
+    return await sendRequest();
   } catch (error) {
     if (error instanceof KvError) return undefined;
     throw error;

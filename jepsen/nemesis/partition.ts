@@ -16,13 +16,16 @@ export const partitionNemesis: Nemesis = {
   inject: injectPartition,
 };
 
-async function injectPartition(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const { network } = field;
+async function injectPartition(
+  context: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
+  const { network } = context;
   const drawn = random.pick(partitionKinds);
   // A ring of three nodes would cut no link.
-  const kind = drawn === 'ring' && field.nodes.length < 4 ? 'half' : drawn;
-  const leader = kind === 'leader alone' ? await pickRandomLeader(field, random) : undefined;
-  const order = random.shuffled(field.nodes);
+  const kind = drawn === 'ring' && context.nodes.length < 4 ? 'half' : drawn;
+  const leader = kind === 'leader alone' ? await pickRandomLeader(context, random) : undefined;
+  const order = random.shuffled(context.nodes);
   const first = leader ?? order[0];
   if (first === undefined) return undefined;
   const before = await network.countAffected();

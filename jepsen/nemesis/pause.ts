@@ -20,13 +20,13 @@ export const pauseNemesis: Nemesis = {
   inject: injectPause,
 };
 
-async function injectPause(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const { cluster } = field;
-  const leader = random.chance(0.6) ? await pickRandomLeader(field, random) : undefined;
+async function injectPause(context: NemesisContext, random: Random): Promise<Fault | undefined> {
+  const { cluster } = context;
+  const leader = random.chance(0.6) ? await pickRandomLeader(context, random) : undefined;
   const count = random.chance(0.2) ? 2 : 1;
-  const wanted = leader === undefined ? random.shuffled(field.nodes) : [leader];
+  const wanted = leader === undefined ? random.shuffled(context.nodes) : [leader];
   const victims = reserveNodes(
-    field,
+    context,
     wanted.filter((node) => cluster.isRunning(node)),
     count,
   );
@@ -37,7 +37,7 @@ async function injectPause(field: NemesisContext, random: Random): Promise<Fault
     target: formatNodeNames(victims),
     heal: () => {
       for (const node of victims) cluster.resume(node);
-      releaseNodes(field, victims);
+      releaseNodes(context, victims);
       return Promise.resolve();
     },
     verifyEffect: () => Promise.resolve(stopped),
@@ -50,11 +50,11 @@ export function pauseNodes(
   nodes: readonly number[],
 ): Promise<boolean> {
   for (const node of nodes) cluster.pause(node);
-  return pollUntil(1000, () => nodes.every((node) => isStopped(cluster.pid(node))), 5);
+  return pollUntil(1000, () => nodes.every((node) => isProcessPaused(cluster.pid(node))), 5);
 }
 
 /** Reads the process state from /proc. On other systems than Linux, assumes that SIGSTOP worked. */
-function isStopped(pid: number | undefined): boolean {
+function isProcessPaused(pid: number | undefined): boolean {
   try {
     return / T /.test(readFileSync(`/proc/${pid ?? 0}/stat`, 'utf8').replace(/\(.*\)/, ''));
   } catch {

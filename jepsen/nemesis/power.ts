@@ -12,7 +12,7 @@ import {
 } from './nemesis.js';
 import type { Random } from '../random.js';
 
-const targetKinds = ['leader', 'any', 'majority', 'all'] as const;
+const powerLossTargetKinds = ['leader', 'any', 'majority', 'all'] as const;
 
 export const powerLossNemesis: Nemesis = {
   name: 'power',
@@ -22,19 +22,22 @@ export const powerLossNemesis: Nemesis = {
   inject: injectPowerLoss,
 };
 
-async function injectPowerLoss(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const { cluster, volumes } = field;
+async function injectPowerLoss(
+  context: NemesisContext,
+  random: Random,
+): Promise<Fault | undefined> {
+  const { cluster, volumes } = context;
   if (typeof volumes === 'string') return undefined;
-  const kind = random.pick(targetKinds);
-  const leader = kind === 'leader' ? await pickRandomLeader(field, random) : undefined;
-  const others = random.shuffled(field.nodes);
+  const kind = random.pick(powerLossTargetKinds);
+  const leader = kind === 'leader' ? await pickRandomLeader(context, random) : undefined;
+  const others = random.shuffled(context.nodes);
   const most = Math.floor(others.length / 2) + 1;
   const count = { leader: 1, any: 1, majority: most, all: others.length }[kind];
-  const victims = reserveNodes(field, leader === undefined ? others : [leader], count);
+  const victims = reserveNodes(context, leader === undefined ? others : [leader], count);
   if (victims.length === 0) return undefined;
   // Pause all victims first, so that none keeps running after any of their disks has lost power.
   for (const node of victims) cluster.pause(node);
-  for (const node of victims) await volumes.cut(node);
+  for (const node of victims) await volumes.cutPower(node);
   await Promise.all(victims.map((node) => cluster.kill(node)));
   let lost = 0;
   return {
@@ -42,10 +45,10 @@ async function injectPowerLoss(field: NemesisContext, random: Random): Promise<F
     target: formatNodeNames(victims),
     heal: async () => {
       for (const node of victims) {
-        if (await volumes.restore(node)) lost++;
+        if (await volumes.restorePower(node)) lost++;
         cluster.startNode(node);
       }
-      releaseNodes(field, victims);
+      releaseNodes(context, victims);
     },
     verifyEffect: () => Promise.resolve(lost === victims.length),
   };

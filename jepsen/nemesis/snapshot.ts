@@ -19,8 +19,8 @@ import { pollUntil } from '../shell.js';
  * The number of filler writes. Together they exceed the 1 MiB of Raft log that each shard retains
  * for slow followers, even when they are spread over several shards.
  */
-const ballastCount = 160;
-const ballastBytes = 64 * 1024;
+const fillerWriteCount = 160;
+const fillerValueBytes = 64 * 1024;
 const writeConcurrency = 8;
 
 export const snapshotNemesis: Nemesis = {
@@ -32,21 +32,21 @@ export const snapshotNemesis: Nemesis = {
 };
 
 async function injectSnapshotCatchUp(
-  field: NemesisContext,
+  context: NemesisContext,
   random: Random,
 ): Promise<Fault | undefined> {
-  const { cluster } = field;
-  const [node] = reserveNodes(field, random.shuffled(field.nodes), 1);
+  const { cluster } = context;
+  const [node] = reserveNodes(context, random.shuffled(context.nodes), 1);
   if (node === undefined) return undefined;
   const last = new Map((await cluster.status(node))?.groups.map((g) => [g.groupId, g.lastIndex]));
   await cluster.kill(node);
-  await writeBallast(field);
+  await writeFillerData(context);
   let behind: number[] = [];
   return {
     what: 'away until logs are compacted',
     target: formatNodeNames([node]),
     heal: async () => {
-      behind = await findGroupsNeedingSnapshot(field, last);
+      behind = await findGroupsNeedingSnapshot(context, last);
       cluster.startNode(node);
       const isThere = async (): Promise<boolean> => {
         const groups = (await cluster.status(node))?.groups ?? [];
@@ -57,7 +57,7 @@ async function injectSnapshotCatchUp(
         );
       };
       await pollUntil(15_000, isThere, 250);
-      releaseNodes(field, [node]);
+      releaseNodes(context, [node]);
     },
     verifyEffect: () => Promise.resolve(behind.length > 0),
   };
@@ -65,21 +65,21 @@ async function injectSnapshotCatchUp(
 
 /** Returns the groups whose leader has compacted entries that the stopped node still needs. */
 async function findGroupsNeedingSnapshot(
-  field: NemesisContext,
+  context: NemesisContext,
   last: ReadonlyMap<number, number>,
 ): Promise<number[]> {
-  const statuses = await field.cluster.statuses();
+  const statuses = await context.cluster.statuses();
   const leading = statuses.flatMap(({ groups }) => groups.filter(({ role }) => role === 'leader'));
   return leading
     .filter(({ groupId, firstIndex }) => firstIndex > (last.get(groupId) ?? Infinity) + 1)
     .map(({ groupId }) => groupId);
 }
 
-async function writeBallast({ cluster }: NemesisContext): Promise<void> {
-  const value = randomBytes(ballastBytes);
+async function writeFillerData({ cluster }: NemesisContext): Promise<void> {
+  const value = randomBytes(fillerValueBytes);
   let next = 0;
   const write = async (): Promise<void> => {
-    for (let n = next++; n < ballastCount; n = next++) {
+    for (let n = next++; n < fillerWriteCount; n = next++) {
       const key = Buffer.from(`ballast-${n % 40}`);
       await tryRequest(() => cluster.admin.put({ key, value }, { timeoutMs: 2000 }));
     }

@@ -35,12 +35,12 @@ export const suspendNemesis: Nemesis = {
   inject: injectSuspend,
 };
 
-async function injectSuspend(field: NemesisContext, random: Random): Promise<Fault | undefined> {
-  const { cluster, folder } = field;
-  const leader = random.chance(0.8) ? await pickRandomLeader(field, random) : undefined;
-  const wanted = leader === undefined ? random.shuffled(field.nodes) : [leader];
+async function injectSuspend(context: NemesisContext, random: Random): Promise<Fault | undefined> {
+  const { cluster, folder } = context;
+  const leader = random.chance(0.8) ? await pickRandomLeader(context, random) : undefined;
+  const wanted = leader === undefined ? random.shuffled(context.nodes) : [leader];
   const running = wanted.filter((node) => cluster.isRunning(node));
-  const [node] = reserveNodes(field, running, 1);
+  const [node] = reserveNodes(context, running, 1);
   if (node === undefined) return undefined;
   const isHalted = await pauseNodes(cluster, [node]);
   const haltedAt = performance.now();
@@ -54,7 +54,7 @@ async function injectSuspend(field: NemesisContext, random: Random): Promise<Fau
       if (isHalted) addSuspendedTime(folder, node, performance.now() - haltedAt);
       cluster.resume(node);
       isTold = isHalted && (await pollUntil(2000, () => hasReadSuspendedTime(folder, node), 10));
-      releaseNodes(field, [node]);
+      releaseNodes(context, [node]);
     },
     verifyEffect: () => Promise.resolve(isTold),
   };

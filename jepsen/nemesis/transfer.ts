@@ -11,10 +11,10 @@ export const leaderTransferNemesis: Nemesis = {
 };
 
 async function injectLeaderTransfer(
-  field: NemesisContext,
+  context: NemesisContext,
   random: Random,
 ): Promise<Fault | undefined> {
-  const { cluster } = field;
+  const { cluster } = context;
   const leaders = await cluster.leaders();
   if (leaders.size === 0) return undefined;
   const group = random.pick([...leaders.keys()]);

@@ -7,26 +7,26 @@ export interface PlotInput {
   readonly faults: readonly FaultSpan[];
 }
 
-const width = 1200;
-const left = 70;
-const plotWidth = width - left - 20;
+const svgWidthPx = 1200;
+const leftMarginPx = 70;
+const plotWidthPx = svgWidthPx - leftMarginPx - 20;
 /** The vertical position and height of a panel, in pixels. */
-interface Panel {
+interface PanelLayout {
   readonly top: number;
   readonly height: number;
 }
-const latencyPanelLayout: Panel = { top: 50, height: 260 };
-const throughputPanelLayout: Panel = { top: 350, height: 180 };
-const faultsTop = 555;
-const faultHeight = 16;
-const bucketsMax = 240;
+const latencyPanelLayout: PanelLayout = { top: 50, height: 260 };
+const throughputPanelLayout: PanelLayout = { top: 350, height: 180 };
+const faultRowsTopPx = 555;
+const faultBarHeightPx = 16;
+const timeBucketCount = 240;
 
-const colours: Record<OperationStatus, string> = {
+const coloursByStatus: Record<OperationStatus, string> = {
   ok: '#4c9f70',
   fail: '#e0a030',
   info: '#c0392b',
 };
-const lines = [
+const percentileCurves = [
   { share: 0.5, name: 'p50', colour: '#1f4e79' },
   { share: 0.99, name: 'p99', colour: '#7aa6d6' },
   { share: 1, name: 'max', colour: '#c9b8d8' },
@@ -34,7 +34,7 @@ const lines = [
 const faultColours = ['#d7263d', '#f46036', '#2e294e', '#1b998b', '#6a4c93', '#8a5a00'];
 
 /** Aggregates the operations that returned within one time interval. */
-interface Bucket {
+interface TimeBucket {
   /** Latencies of successful operations in milliseconds, ascending. */
   readonly tookMs: number[];
   readonly counts: Record<OperationStatus, number>;
@@ -47,14 +47,14 @@ export function renderPlotSvg({ title, operations, faults }: PlotInput): string 
     ends.reduce((a, b) => Math.max(a, b), 0),
   );
   const buckets = groupIntoBuckets(operations, endNs);
-  const xOf = (ns: number): number => left + (ns / endNs) * plotWidth;
+  const xOf = (ns: number): number => leftMarginPx + (ns / endNs) * plotWidthPx;
   const nemeses = [...new Set(faults.map(({ nemesis }) => nemesis))];
-  const height = faultsTop + nemeses.length * (faultHeight + 4) + 40;
+  const height = faultRowsTopPx + nemeses.length * (faultBarHeightPx + 4) + 40;
   return [
-    `<svg xmlns="http://www.w3.org/2000/svg" width="${width}" height="${height}" ` +
-      `viewBox="0 0 ${width} ${height}" font-family="sans-serif" font-size="12">`,
+    `<svg xmlns="http://www.w3.org/2000/svg" width="${svgWidthPx}" height="${height}" ` +
+      `viewBox="0 0 ${svgWidthPx} ${height}" font-family="sans-serif" font-size="12">`,
     '<rect width="100%" height="100%" fill="white"/>',
-    drawText(left, 24, title, 'font-size="16"'),
+    drawText(leftMarginPx, 24, title, 'font-size="16"'),
     ...drawFaults(faults, nemeses, xOf),
     ...drawLatencyPanel(buckets),
     ...drawThroughputPanel(buckets, endNs),
@@ -64,12 +64,13 @@ export function renderPlotSvg({ title, operations, faults }: PlotInput): string 
   ].join('\n');
 }
 
-function groupIntoBuckets(operations: readonly Operation[], endNs: number): readonly Bucket[] {
-  const buckets = Array.from({ length: bucketsMax }, (): Bucket => {
+function groupIntoBuckets(operations: readonly Operation[], endNs: number): readonly TimeBucket[] {
+  const buckets = Array.from({ length: timeBucketCount }, (): TimeBucket => {
     return { tookMs: [], counts: { ok: 0, fail: 0, info: 0 } };
   });
   for (const { callNs, returnNs, status } of operations) {
-    const bucket = buckets[Math.min(bucketsMax - 1, Math.floor((returnNs / endNs) * bucketsMax))];
+    const bucket =
+      buckets[Math.min(timeBucketCount - 1, Math.floor((returnNs / endNs) * timeBucketCount))];
     if (bucket === undefined) continue;
     bucket.counts[status]++;
     if (status === 'ok') bucket.tookMs.push((returnNs - callNs) / 1e6);
@@ -78,10 +79,11 @@ function groupIntoBuckets(operations: readonly Operation[], endNs: number): read
   return buckets;
 }
 
-const computeBucketX = (n: number): number => left + ((n + 0.5) / bucketsMax) * plotWidth;
+const computeBucketX = (n: number): number =>
+  leftMarginPx + ((n + 0.5) / timeBucketCount) * plotWidthPx;
 
 /** Draws latency percentiles on a logarithmic scale from 0.1 ms to 100 s. */
-function drawLatencyPanel(buckets: readonly Bucket[]): string[] {
+function drawLatencyPanel(buckets: readonly TimeBucket[]): string[] {
   const decades = 6;
   const yOf = (ms: number): number => {
     const share = (Math.log10(Math.max(0.1, Math.min(1e5, ms))) + 1) / decades;
@@ -89,22 +91,27 @@ function drawLatencyPanel(buckets: readonly Bucket[]): string[] {
   };
   const grid = [0.1, 1, 10, 100, 1000, 10_000, 100_000].flatMap((ms) => [
     drawGridLine(yOf(ms)),
-    drawText(left - 6, yOf(ms) + 4, ms < 1000 ? `${ms} ms` : `${ms / 1000} s`, 'text-anchor="end"'),
+    drawText(
+      leftMarginPx - 6,
+      yOf(ms) + 4,
+      ms < 1000 ? `${ms} ms` : `${ms / 1000} s`,
+      'text-anchor="end"',
+    ),
   ]);
-  const curves = lines.map(({ share, name, colour }, n) => {
+  const curves = percentileCurves.map(({ share, name, colour }, n) => {
     const points = buckets.flatMap(({ tookMs }, at) => {
       const took = tookMs[Math.min(tookMs.length - 1, Math.floor(share * tookMs.length))];
       return took === undefined ? [] : [`${computeBucketX(at).toFixed(1)},${yOf(took).toFixed(1)}`];
     });
-    const label = drawText(width - 130 + n * 40, 24, name, `fill="${colour}"`);
+    const label = drawText(svgWidthPx - 130 + n * 40, 24, name, `fill="${colour}"`);
     return `<polyline fill="none" stroke="${colour}" points="${points.join(' ')}"/>${label}`;
   });
   return [...grid, ...curves];
 }
 
 /** Draws operations per second, stacked by status. */
-function drawThroughputPanel(buckets: readonly Bucket[], endNs: number): string[] {
-  const seconds = endNs / 1e9 / bucketsMax;
+function drawThroughputPanel(buckets: readonly TimeBucket[], endNs: number): string[] {
+  const seconds = endNs / 1e9 / timeBucketCount;
   const rates = buckets.map(({ counts }) => (counts.ok + counts.fail + counts.info) / seconds);
   const most = Math.max(1, ...rates);
   const { top, height } = throughputPanelLayout;
@@ -113,21 +120,21 @@ function drawThroughputPanel(buckets: readonly Bucket[], endNs: number): string[
     return (['ok', 'fail', 'info'] as const).map((status) => {
       const size = (counts[status] / seconds / most) * height;
       below += size;
-      const x = (computeBucketX(n) - plotWidth / bucketsMax / 2).toFixed(1);
+      const x = (computeBucketX(n) - plotWidthPx / timeBucketCount / 2).toFixed(1);
       const y = (top + height - below).toFixed(1);
-      const w = (plotWidth / bucketsMax).toFixed(1);
-      return `<rect x="${x}" y="${y}" width="${w}" height="${size.toFixed(1)}" fill="${colours[status]}"/>`;
+      const w = (plotWidthPx / timeBucketCount).toFixed(1);
+      return `<rect x="${x}" y="${y}" width="${w}" height="${size.toFixed(1)}" fill="${coloursByStatus[status]}"/>`;
     });
   });
   const legend = (['ok', 'fail', 'info'] as const).map((status, n) =>
-    drawText(width - 130 + n * 40, top - 8, status, `fill="${colours[status]}"`),
+    drawText(svgWidthPx - 130 + n * 40, top - 8, status, `fill="${coloursByStatus[status]}"`),
   );
   return [
     ...bars,
     ...legend,
     drawGridLine(top + height),
-    drawText(left - 6, top + 10, `${Math.round(most)}/s`, 'text-anchor="end"'),
-    drawText(left - 6, top + height + 4, '0', 'text-anchor="end"'),
+    drawText(leftMarginPx - 6, top + 10, `${Math.round(most)}/s`, 'text-anchor="end"'),
+    drawText(leftMarginPx - 6, top + height + 4, '0', 'text-anchor="end"'),
   ];
 }
 
@@ -144,17 +151,22 @@ function drawFaults(
     const row = nemeses.indexOf(nemesis);
     const colour = faultColours[row % faultColours.length] ?? 'grey';
     const place = `x="${xOf(fromNs).toFixed(1)}" width="${Math.max(1, xOf(toNs) - xOf(fromNs)).toFixed(1)}"`;
-    const y = faultsTop + row * (faultHeight + 4);
+    const y = faultRowsTopPx + row * (faultBarHeightPx + 4);
     const fill = hadEffect ? `fill="${colour}"` : `fill="none" stroke="${colour}"`;
     const shade = `y="${latencyPanelLayout.top}" height="${throughputPanelLayout.top + throughputPanelLayout.height - latencyPanelLayout.top}"`;
     return (
       `<rect ${place} ${shade} fill="${colour}" opacity="0.12"/>` +
-      `<rect ${place} y="${y}" height="${faultHeight}" ${fill}>` +
+      `<rect ${place} y="${y}" height="${faultBarHeightPx}" ${fill}>` +
       `<title>${escapeXml(`${what} ${target}`)}</title></rect>`
     );
   });
   const names = nemeses.map((name, row) =>
-    drawText(left - 6, faultsTop + row * (faultHeight + 4) + 12, name, 'text-anchor="end"'),
+    drawText(
+      leftMarginPx - 6,
+      faultRowsTopPx + row * (faultBarHeightPx + 4) + 12,
+      name,
+      'text-anchor="end"',
+    ),
   );
   return [...shapes, ...names];
 }
@@ -168,7 +180,7 @@ function drawTimeAxis(endNs: number, xOf: (ns: number) => number, y: number): st
 
 function drawGridLine(y: number): string {
   const at = y.toFixed(1);
-  return `<line x1="${left}" x2="${left + plotWidth}" y1="${at}" y2="${at}" stroke="#ddd"/>`;
+  return `<line x1="${leftMarginPx}" x2="${leftMarginPx + plotWidthPx}" y1="${at}" y2="${at}" stroke="#ddd"/>`;
 }
 
 function drawText(x: number, y: number, content: string, attributes = ''): string {

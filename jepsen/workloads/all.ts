@@ -11,16 +11,22 @@ import { SetWorkload } from './set.js';
 import type { Workload } from './workload.js';
 
 /** Creates a workload that uses `activeKeyCount` keys at the same time. */
-type WorkloadFactory = (random: Random, width: number) => Workload;
+type WorkloadFactory = (random: Random, activeKeyCount: number) => Workload;
 
 export const workloads: ReadonlyMap<string, WorkloadFactory> = new Map<string, WorkloadFactory>([
-  ['append', (random, width) => new AppendWorkload(random, width)],
-  ['set', (random, width) => new SetWorkload(random, width)],
-  ['register', (random, width) => new RegisterWorkload(random, width)],
-  ['counter', (random, width) => new CounterWorkload(random, width)],
-  ['bank', (random, width) => new BankWorkload(random, width)],
-  ['scan', (random, width) => new ScanWorkload(random, width)],
-  ['redis-list', (random, width) => new AppendWorkload(random, width, redisListOperations)],
-  ['redis-counter', (random, width) => new CounterWorkload(random, width, redisCounterOperations)],
+  ['append', (random, activeKeyCount) => new AppendWorkload(random, activeKeyCount)],
+  ['set', (random, activeKeyCount) => new SetWorkload(random, activeKeyCount)],
+  ['register', (random, activeKeyCount) => new RegisterWorkload(random, activeKeyCount)],
+  ['counter', (random, activeKeyCount) => new CounterWorkload(random, activeKeyCount)],
+  ['bank', (random, activeKeyCount) => new BankWorkload(random, activeKeyCount)],
+  ['scan', (random, activeKeyCount) => new ScanWorkload(random, activeKeyCount)],
+  [
+    'redis-list',
+    (random, activeKeyCount) => new AppendWorkload(random, activeKeyCount, redisListOperations),
+  ],
+  [
+    'redis-counter',
+    (random, activeKeyCount) => new CounterWorkload(random, activeKeyCount, redisCounterOperations),
+  ],
   ['redis-queue', () => new QueueWorkload()],
 ]);

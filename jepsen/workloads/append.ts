@@ -6,7 +6,7 @@ import type { Random } from '../random.js';
 import { NotAppliedError } from '../../src/testing/history/recorder.js';
 import { encodeUtf8, KeyPool, decodeUtf8, type Actor, type Workload } from './workload.js';
 
-const conflictsMax = 16;
+const casConflictsMax = 16;
 
 /** Abstracts how a list is written and read, so that the workload also runs with Redis commands. */
 export interface ListOperations {
@@ -16,33 +16,37 @@ export interface ListOperations {
 }
 
 export class AppendWorkload implements Workload {
-  private readonly supply: KeyPool;
-  private readonly calls: ListOperations;
-  private next = 1;
+  private readonly keyPool: KeyPool;
+  private readonly listOperations: ListOperations;
+  private nextElement = 1;
 
-  constructor(random: Random, width: number, calls: ListOperations = valueListOperations) {
-    this.calls = calls;
-    this.supply = new KeyPool(calls.name, random, width);
+  constructor(random: Random, activeKeyCount: number, calls: ListOperations = casListOperations) {
+    this.listOperations = calls;
+    this.keyPool = new KeyPool(calls.name, random, activeKeyCount);
   }
 
   get keys(): readonly string[] {
-    return this.supply.used;
+    return this.keyPool.used;
   }
 
   /** Executes and records one random read or append. */
   async step(actor: Actor): Promise<void> {
-    const key = this.supply.take(actor.random);
+    const key = this.keyPool.pickKey(actor.random);
     if (actor.random.chance(0.4)) {
       await this.readBack(actor, key);
       return;
     }
-    const value = this.next++;
-    await actor.record({ op: 'append', key, value }, () => this.calls.append(actor, key, value));
+    const value = this.nextElement++;
+    await actor.record({ op: 'append', key, value }, () =>
+      this.listOperations.append(actor, key, value),
+    );
   }
 
   /** Reads the list and records the read in the history. Returns false if it failed. */
   async readBack(actor: Actor, key: string): Promise<boolean> {
-    const read = await actor.record({ op: 'read', key }, () => this.calls.read(actor, key));
+    const read = await actor.record({ op: 'read', key }, () =>
+      this.listOperations.read(actor, key),
+    );
     return read !== undefined;
   }
 }
@@ -56,7 +60,7 @@ async function appendElement(
   key: string,
   element: number,
 ): Promise<undefined> {
-  for (let conflicts = 0; conflicts < conflictsMax; conflicts++) {
+  for (let conflicts = 0; conflicts < casConflictsMax; conflicts++) {
     const before = await readValue({ kv, level }, key);
     const list = before === undefined ? [] : decodeList(before.value);
     const put = await kv.put({
@@ -66,7 +70,7 @@ async function appendElement(
     });
     if (put.applied) return undefined;
   }
-  throw new NotAppliedError(`${conflictsMax} other appends came first`);
+  throw new NotAppliedError(`${casConflictsMax} other appends came first`);
 }
 
 async function readValue(
@@ -85,7 +89,7 @@ function decodeList(value: Uint8Array): readonly number[] {
   return decodeUtf8(value).split(',').map(Number);
 }
 
-const valueListOperations: ListOperations = {
+const casListOperations: ListOperations = {
   name: 'append',
   append: appendElement,
   read: async ({ kv, level }, key) => {

@@ -7,9 +7,9 @@ import type { Random } from '../random.js';
 import { NotAppliedError } from '../../src/testing/history/recorder.js';
 import { encodeUtf8, KeyPool, decodeUtf8, type Actor, type Workload } from './workload.js';
 
-export const bankAccounts = 5;
+export const accountsPerBank = 5;
 const initialBalance = 100;
-export const bankTotal = bankAccounts * initialBalance;
+export const totalBalancePerBank = accountsPerBank * initialBalance;
 
 interface Balance {
   readonly name: string;
@@ -18,29 +18,29 @@ interface Balance {
 }
 
 export class BankWorkload implements Workload {
-  private readonly supply: KeyPool;
+  private readonly keyPool: KeyPool;
   /**
    * The banks whose accounts have been created. None of their accounts may be missing afterwards.
    */
-  private readonly opened = new Set<string>();
+  private readonly initializedBanks = new Set<string>();
 
-  constructor(random: Random, width: number) {
-    this.supply = new KeyPool('bank', random, width);
+  constructor(random: Random, activeKeyCount: number) {
+    this.keyPool = new KeyPool('bank', random, activeKeyCount);
   }
 
   get keys(): readonly string[] {
-    return this.supply.used;
+    return this.keyPool.used;
   }
 
   /** Executes and records one random read or transfer. */
   async step(actor: Actor): Promise<void> {
-    const key = this.supply.take(actor.random);
+    const key = this.keyPool.pickKey(actor.random);
     if (actor.random.chance(0.35)) {
       await this.readBack(actor, key);
       return;
     }
     const [from = 0, to = 0] = actor.random.shuffled(
-      Array.from({ length: bankAccounts }, (_, n) => n),
+      Array.from({ length: accountsPerBank }, (_, n) => n),
     );
     const amount = actor.random.integer(1, 20);
     const value = { from, to, amount };
@@ -50,7 +50,7 @@ export class BankWorkload implements Workload {
   /** Reads all balances and records the read in the history. Returns false if it failed. */
   async readBack(actor: Actor, key: string): Promise<boolean> {
     const seen = await actor.record({ op: 'scan', key }, async () => {
-      const balances = await this.look(actor, key);
+      const balances = await this.readBalances(actor, key);
       return Object.fromEntries(balances.map(({ name, amount }) => [name, amount]));
     });
     return seen !== undefined;
@@ -61,7 +61,7 @@ export class BankWorkload implements Workload {
     key: string,
     { from, to, amount }: { readonly from: number; readonly to: number; readonly amount: number },
   ): Promise<boolean> {
-    const balances = await this.look(actor, key).catch((error: unknown) => {
+    const balances = await this.readBalances(actor, key).catch((error: unknown) => {
       throw new NotAppliedError(`could not look: ${String(error)}`);
     });
     const giver = balances.find(({ name }) => name === formatAccountKey(key, from));
@@ -80,15 +80,15 @@ export class BankWorkload implements Workload {
   }
 
   /** Reads all accounts of a bank atomically, and creates them first if necessary. */
-  private async look({ kv }: Actor, key: string): Promise<readonly Balance[]> {
-    const names = Array.from({ length: bankAccounts }, (_, n) => formatAccountKey(key, n));
+  private async readBalances({ kv }: Actor, key: string): Promise<readonly Balance[]> {
+    const names = Array.from({ length: accountsPerBank }, (_, n) => formatAccountKey(key, n));
     const gets = names.map((name): OperationMessage => ({ get: { key: encodeUtf8(name) } }));
-    if (!this.opened.has(key)) {
+    if (!this.initializedBanks.has(key)) {
       await kv.txn({
         compare: names.slice(0, 1).map((name) => ({ key: encodeUtf8(name), exists: false })),
         then: names.map((name) => buildPutOperation(name, initialBalance)),
       });
-      this.opened.add(key);
+      this.initializedBanks.add(key);
     }
     const { results = [] } = await kv.txn({ then: gets });
     return results.flatMap(({ get }, n) => {

@@ -14,7 +14,7 @@ export interface CounterOperations {
   read(actor: Actor, key: string): Promise<number | null>;
 }
 
-const incrementCounterOperations: CounterOperations = {
+const grpcCounterOperations: CounterOperations = {
   name: 'counter',
   add: async ({ kv }, key, delta) => (await kv.increment({ key: encodeUtf8(key), delta })).value,
   read: async ({ kv, level }, key) => {
@@ -24,32 +24,36 @@ const incrementCounterOperations: CounterOperations = {
 };
 
 export class CounterWorkload implements Workload {
-  private readonly supply: KeyPool;
-  private readonly calls: CounterOperations;
+  private readonly keyPool: KeyPool;
+  private readonly counterOperations: CounterOperations;
 
-  constructor(random: Random, width: number, calls = incrementCounterOperations) {
-    this.calls = calls;
-    this.supply = new KeyPool(calls.name, random, width);
+  constructor(random: Random, activeKeyCount: number, calls = grpcCounterOperations) {
+    this.counterOperations = calls;
+    this.keyPool = new KeyPool(calls.name, random, activeKeyCount);
   }
 
   get keys(): readonly string[] {
-    return this.supply.used;
+    return this.keyPool.used;
   }
 
   /** Executes and records one random read or increment. */
   async step(actor: Actor): Promise<void> {
-    const key = this.supply.take(actor.random);
+    const key = this.keyPool.pickKey(actor.random);
     if (actor.random.chance(0.3)) {
       await this.readBack(actor, key);
       return;
     }
     const value = actor.random.integer(1, 9);
-    await actor.record({ op: 'add', key, value }, () => this.calls.add(actor, key, value));
+    await actor.record({ op: 'add', key, value }, () =>
+      this.counterOperations.add(actor, key, value),
+    );
   }
 
   /** Reads the counter and records the read in the history. Returns false if it failed. */
   async readBack(actor: Actor, key: string): Promise<boolean> {
-    const read = await actor.record({ op: 'read', key }, () => this.calls.read(actor, key));
+    const read = await actor.record({ op: 'read', key }, () =>
+      this.counterOperations.read(actor, key),
+    );
     return read !== undefined;
   }
 }

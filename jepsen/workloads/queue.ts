@@ -13,7 +13,7 @@ import type { Actor, Workload } from './workload.js';
  * unknown. The reason is that a node drops a silent connection to the leader after 4 s, so the
  * leader may never learn of the disconnect.
  */
-const undisturbedMsMax = 2000;
+const disconnectToPushMsMax = 2000;
 
 /** The participants of one race between a blocked BLPOP and a push. */
 interface QueueRound {
@@ -59,19 +59,19 @@ export class QueueWorkload implements Workload {
  */
 async function pushAfterDisconnect({ actor, key, job, worker, other }: QueueRound): Promise<void> {
   await actor.record({ op: 'pop', key }, async () => {
-    await worker.expect('PING');
+    await worker.sendAndRequireReply('PING');
     worker.socket.write(`BLPOP ${key} 0\r\n`);
     await sleep(actor.random.integer(0, 30));
     worker.socket.destroy();
     const goneAtMs = performance.now();
     // Two round trips suffice: the node reads BLPOP in one event-loop tick, and the disconnect in
     // the next at the latest.
-    await other.expect('PING');
-    await other.expect('PING');
+    await other.sendAndRequireReply('PING');
+    await other.sendAndRequireReply('PING');
     await actor.record({ op: 'append', key, value: job }, async () => {
-      await other.expect(`RPUSH ${key} ${job}`);
+      await other.sendAndRequireReply(`RPUSH ${key} ${job}`);
     });
-    if (performance.now() - goneAtMs > undisturbedMsMax)
+    if (performance.now() - goneAtMs > disconnectToPushMsMax)
       throw createUnknownOutcomeError('the leader may not have heard that the worker has gone');
     return null;
   });
@@ -87,10 +87,10 @@ async function pushDuringUnblock({ actor, key, job, worker, other }: QueueRound)
     );
   };
   const pop = async (): Promise<number | null> => {
-    const id = (await worker.expect('CLIENT ID')).slice(1);
+    const id = (await worker.sendAndRequireReply('CLIENT ID')).slice(1);
     const [reply] = await Promise.all([
-      worker.expect(`BLPOP ${key} 1`),
-      sleep(unblockAtMs).then(() => other.expect(`CLIENT UNBLOCK ${id}`)),
+      worker.sendAndRequireReply(`BLPOP ${key} 1`),
+      sleep(unblockAtMs).then(() => other.sendAndRequireReply(`CLIENT UNBLOCK ${id}`)),
     ]);
     return reply === '*-1' ? null : Number(reply);
   };

@@ -12,22 +12,22 @@ const completeReplyPattern =
 
 export class RedisConnection {
   readonly socket: Socket;
-  private text = '';
-  private problem: Error | undefined;
-  private onChange: () => void = () => undefined;
+  private receivedText = '';
+  private socketError: Error | undefined;
+  private onDataOrClose: () => void = () => undefined;
 
   /** `address` is host:port. */
   constructor(address: string) {
     const [host, port] = address.split(':');
     this.socket = connect({ host, port: Number(port), noDelay: true, timeout: replyTimeoutMs });
     this.socket.on('timeout', () => this.socket.destroy(new Error('the node is silent')));
-    this.socket.on('error', (error) => (this.problem = error));
+    this.socket.on('error', (error) => (this.socketError = error));
     this.socket.on('data', (piece) => {
-      this.text += piece.toString();
-      this.onChange();
+      this.receivedText += piece.toString();
+      this.onDataOrClose();
     });
     this.socket.on('close', () => {
-      this.onChange();
+      this.onDataOrClose();
     });
   }
 
@@ -36,23 +36,23 @@ export class RedisConnection {
    * to undefined if the node closed the connection without a reply. Rejects with KvError for an
    * error reply or a broken connection.
    */
-  async ask(command: string): Promise<string | undefined> {
-    this.text = '';
+  async sendCommand(command: string): Promise<string | undefined> {
+    this.receivedText = '';
     if (this.socket.writable) this.socket.write(`${command}\r\n`);
-    while (!completeReplyPattern.test(this.text) && !this.socket.closed)
-      await new Promise<void>((resolve) => (this.onChange = resolve));
-    const { element, line } = completeReplyPattern.exec(this.text)?.groups ?? {};
+    while (!completeReplyPattern.test(this.receivedText) && !this.socket.closed)
+      await new Promise<void>((resolve) => (this.onDataOrClose = resolve));
+    const { element, line } = completeReplyPattern.exec(this.receivedText)?.groups ?? {};
     const reply = element ?? line;
-    if (reply === undefined && this.problem !== undefined)
-      throw createUnknownOutcomeError(this.problem.message);
+    if (reply === undefined && this.socketError !== undefined)
+      throw createUnknownOutcomeError(this.socketError.message);
     if (reply?.startsWith('-') !== true) return reply;
     if (!/^-(CLUSTERDOWN|TRYAGAIN|OOM)/.test(reply)) throw createUnknownOutcomeError(reply);
     throw new KvError(reply, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
   }
 
   /** Works like `sendCommand`, but rejects if the node closes the connection without a reply. */
-  async expect(command: string): Promise<string> {
-    const reply = await this.ask(command);
+  async sendAndRequireReply(command: string): Promise<string> {
+    const reply = await this.sendCommand(command);
     if (reply === undefined) throw createUnknownOutcomeError('the node has closed the connection');
     return reply;
   }

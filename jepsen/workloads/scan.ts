@@ -6,26 +6,26 @@ import { encodeUtf8, KeyPool, decodeUtf8, type Actor, type Workload } from './wo
 const keysPerScan = 120;
 
 export class ScanWorkload implements Workload {
-  private readonly supply: KeyPool;
-  private next = 1;
+  private readonly keyPool: KeyPool;
+  private nextValue = 1;
 
-  constructor(random: Random, width: number) {
-    this.supply = new KeyPool('scan', random, width);
+  constructor(random: Random, activeKeyCount: number) {
+    this.keyPool = new KeyPool('scan', random, activeKeyCount);
   }
 
   get keys(): readonly string[] {
-    return this.supply.used;
+    return this.keyPool.used;
   }
 
   /** Executes and records one random scan or write. */
   async step(actor: Actor): Promise<void> {
-    const tag = this.supply.take(actor.random);
+    const tag = this.keyPool.pickKey(actor.random);
     if (actor.random.chance(0.2)) {
       await this.readBack(actor, tag);
       return;
     }
     const key = `{${tag}}${actor.random.integer(1, keysPerScan)}`;
-    const value = this.next++;
+    const value = this.nextValue++;
     await actor.record({ op: 'write', key, value }, async () => {
       await actor.kv.put({ key: encodeUtf8(key), value: encodeUtf8(String(value)) });
     });

@@ -6,25 +6,25 @@ import { scanPrefix } from './scanning.js';
 import { encodeUtf8, KeyPool, decodeUtf8, type Actor, type Workload } from './workload.js';
 
 export class SetWorkload implements Workload {
-  private readonly supply: KeyPool;
-  private next = 1;
+  private readonly keyPool: KeyPool;
+  private nextElement = 1;
 
-  constructor(random: Random, width: number) {
-    this.supply = new KeyPool('set', random, width);
+  constructor(random: Random, activeKeyCount: number) {
+    this.keyPool = new KeyPool('set', random, activeKeyCount);
   }
 
   get keys(): readonly string[] {
-    return this.supply.used;
+    return this.keyPool.used;
   }
 
   /** Executes and records one random read or insertion. */
   async step(actor: Actor): Promise<void> {
-    const key = this.supply.take(actor.random);
+    const key = this.keyPool.pickKey(actor.random);
     if (actor.random.chance(0.15)) {
       await this.readBack(actor, key);
       return;
     }
-    const value = this.next++;
+    const value = this.nextElement++;
     await actor.record({ op: 'add', key, value }, async () => {
       await actor.kv.put({ key: encodeUtf8(`{${key}}${value}`), value: encodeUtf8('') });
     });

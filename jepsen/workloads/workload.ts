@@ -45,27 +45,27 @@ export function createActor(options: {
 export class KeyPool {
   /** Every key that the pool has created, oldest first. */
   readonly used: string[] = [];
-  private readonly prefix: string;
+  private readonly keyPrefix: string;
   private readonly random: Random;
-  private readonly current: { key: string; left: number }[] = [];
+  private readonly activeKeys: { key: string; left: number }[] = [];
 
-  constructor(prefix: string, random: Random, width: number) {
-    this.prefix = prefix;
+  constructor(prefix: string, random: Random, activeKeyCount: number) {
+    this.keyPrefix = prefix;
     this.random = random;
-    for (let n = 0; n < width; n++) this.current.push(this.fresh());
+    for (let n = 0; n < activeKeyCount; n++) this.activeKeys.push(this.createKey());
   }
 
   /** Picks the key for the next operation. */
-  take(random: Random): string {
-    const at = random.integer(0, this.current.length - 1);
-    const chosen = this.current[at] ?? this.fresh();
+  pickKey(random: Random): string {
+    const at = random.integer(0, this.activeKeys.length - 1);
+    const chosen = this.activeKeys[at] ?? this.createKey();
     chosen.left--;
-    if (chosen.left <= 0) this.current[at] = this.fresh();
+    if (chosen.left <= 0) this.activeKeys[at] = this.createKey();
     return chosen.key;
   }
 
-  private fresh(): { key: string; left: number } {
-    const key = `${this.prefix}-${this.used.length}`;
+  private createKey(): { key: string; left: number } {
+    const key = `${this.keyPrefix}-${this.used.length}`;
     this.used.push(key);
     return { key, left: this.random.integer(200, 500) };
   }

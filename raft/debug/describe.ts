@@ -20,8 +20,8 @@ import { EntryKind, noReplica } from '../types.js';
 
 /** Longer payloads are truncated in the output, because a value can be a megabyte long. */
 const payloadCharactersMax = 48;
-const printableMin = 0x20;
-const printableMax = 0x7e;
+const printableAsciiMin = 0x20;
+const printableAsciiMax = 0x7e;
 
 /** Formats a log position as `index@term`. */
 export function describeEntryId(index: LogIndex, term: Term): string {
@@ -32,7 +32,7 @@ export function describeEntryId(index: LogIndex, term: Term): string {
 export function describePayload(payload: Uint8Array): string {
   const shown = payload.subarray(0, payloadCharactersMax);
   const rest = payload.length > shown.length ? `+${payload.length - shown.length} bytes` : '';
-  if (shown.every((byte) => byte >= printableMin && byte <= printableMax)) {
+  if (shown.every((byte) => byte >= printableAsciiMin && byte <= printableAsciiMax)) {
     return `"${String.fromCharCode(...shown)}"${rest}`;
   }
   const digits = Array.from(shown, (byte) => byte.toString(16).padStart(2, '0'));
@@ -41,10 +41,10 @@ export function describePayload(payload: Uint8Array): string {
 
 /** Formats an entry, for example `5@2 noop`, `6@2 "x=1"` or `7@2 voters(1 2 3)`. */
 export function describeEntry(entry: Entry): string {
-  return `${describeEntryId(entry.index, entry.term)} ${describeContent(entry)}`;
+  return `${describeEntryId(entry.index, entry.term)} ${describeEntryContent(entry)}`;
 }
 
-function describeContent(entry: Entry): string {
+function describeEntryContent(entry: Entry): string {
   switch (entry.kind) {
     case EntryKind.noop:
       return 'noop';
@@ -112,12 +112,12 @@ export function describeSnapshot(snapshot: SnapshotMeta): string {
 /** Formats a message, for example `1->2 append term=3 prev=6@2 commit=5 [7@3 "x=1"]`. */
 export function describeMessage(message: Message): string {
   const head = `${message.from}->${message.to} ${message.type} term=${message.term}`;
-  const body = describeBody(message);
+  const body = describeMessageBody(message);
   return body === '' ? head : `${head} ${body}`;
 }
 
 /** Formats the type-specific fields of a message. Rarely used flags appear only when set. */
-function describeBody(message: Message): string {
+function describeMessageBody(message: Message): string {
   switch (message.type) {
     case 'vote':
     case 'preVote': {

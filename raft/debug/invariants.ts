@@ -339,7 +339,7 @@ interface KnownEntry {
 }
 
 /** Records that a leader advanced the group's commit index to the entry at (index, term). */
-interface CommitStep {
+interface CommitAdvance {
   readonly index: LogIndex;
   readonly term: Term;
   /** The term of the leader that advanced the commit index. */
@@ -365,13 +365,13 @@ export function holdsForQuorum(membership: Membership, holds: (id: ReplicaId) =>
  */
 export class GroupInvariants {
   /** The leader of each term. */
-  private readonly leaders = new Map<Term, ReplicaId>();
+  private readonly leaderByTerm = new Map<Term, ReplicaId>();
   /** Every entry that was ever appended to any log, grouped by index, with one item per term. */
-  private readonly entries: KnownEntry[][] = [];
+  private readonly entriesByIndex: KnownEntry[][] = [];
   /** Committed entries by index; filled as they are applied for the first time. */
   private readonly committed: Entry[] = [];
   /** All advances of the group's commit index, in ascending order. */
-  private readonly commits: CommitStep[] = [];
+  private readonly commitAdvances: CommitAdvance[] = [];
 
   /**
    * Creates the checker for the generation after a forced recovery (D07). `holds` tells whether the
@@ -389,18 +389,18 @@ export class GroupInvariants {
       if (entry === undefined || !survivor.holds(entry)) break;
       next.committed[index] = entry;
     }
-    next.commits.push({ ...survivor.commit, committedIn: survivor.term });
+    next.commitAdvances.push({ ...survivor.commit, committedIn: survivor.term });
     return next;
   }
 
   /** The highest index that any leader has committed. */
   get commitIndex(): LogIndex {
-    return this.commits.at(-1)?.index ?? 0;
+    return this.commitAdvances.at(-1)?.index ?? 0;
   }
 
   /** Returns the leader of `term`, or undefined if that term had none. */
   findLeader(term: Term): ReplicaId | undefined {
-    return this.leaders.get(term);
+    return this.leaderByTerm.get(term);
   }
 
   /** The entry that was applied at `index`, or undefined if no replica has applied it yet. */
@@ -419,9 +419,9 @@ export class GroupInvariants {
    * match too.
    */
   checkAppended(entry: Entry, previousTerm: Term): void {
-    const known = this.entries[entry.index];
+    const known = this.entriesByIndex[entry.index];
     if (known === undefined) {
-      this.entries[entry.index] = [{ entry, previousTerm }];
+      this.entriesByIndex[entry.index] = [{ entry, previousTerm }];
       return;
     }
     for (const other of known) {
@@ -444,16 +444,16 @@ export class GroupInvariants {
    * committed.
    */
   checkLeader(status: Pick<RaftStatus, 'id' | 'term' | 'firstIndex'>, log: LogTerms): void {
-    const known = this.leaders.get(status.term);
+    const known = this.leaderByTerm.get(status.term);
     if (known === status.id) return;
     if (known !== undefined) {
       failInvariant('election safety', `${known} and ${status.id} both lead term ${status.term}`);
     }
-    this.leaders.set(status.term, status.id);
-    for (let at = this.commits.length - 1; at >= 0; at--) {
-      const step = this.commits[at];
+    this.leaderByTerm.set(status.term, status.id);
+    for (let at = this.commitAdvances.length - 1; at >= 0; at--) {
+      const step = this.commitAdvances[at];
       if (step === undefined || step.committedIn >= status.term) continue;
-      requireEntry(status, log, step);
+      checkLeaderHasCommittedEntry(status, log, step);
       return;
     }
   }
@@ -486,14 +486,17 @@ export class GroupInvariants {
             `without a durable majority`,
         );
       }
-      this.commits.push({ index, term, committedIn: status.term });
+      this.commitAdvances.push({ index, term, committedIn: status.term });
       return;
     }
-    this.requireCommitted(status, { index, term });
+    this.checkCommittedByLeader(status, { index, term });
   }
 
   /** Checks that a leader has committed the same entry that this member considers committed. */
-  private requireCommitted(status: RaftStatus, entryId: { index: LogIndex; term: Term }): void {
+  private checkCommittedByLeader(
+    status: RaftStatus,
+    entryId: { index: LogIndex; term: Term },
+  ): void {
     if (entryId.index > this.commitIndex) {
       failInvariant(
         'commit known to a leader',
@@ -533,10 +536,10 @@ export class GroupInvariants {
 }
 
 /** Checks that a leader has the last entry of a commit. By log matching, it then has all earlier ones too. */
-function requireEntry(
+function checkLeaderHasCommittedEntry(
   status: Pick<RaftStatus, 'id' | 'term' | 'firstIndex'>,
   log: LogTerms,
-  step: CommitStep,
+  step: CommitAdvance,
 ): void {
   // The entry is covered by the leader's snapshot, whose entries were checked when they were applied.
   if (step.index < status.firstIndex - 1) return;

@@ -15,7 +15,7 @@ import type { Entry, LogIndex, ReplicaId } from '../types.js';
  * The most entries and bytes whose applying a follower may defer. A larger backlog is applied at
  * once, because applying it later would delay the next append.
  */
-const deferredApplyMax = { entries: 32, bytes: 6 * 1024, bytesWhileWriting: 64 * 1024 } as const;
+const deferredApplyLimits = { entries: 32, bytes: 6 * 1024, bytesWhileWriting: 64 * 1024 } as const;
 
 /** A local read whose read index has been requested from the leader. */
 interface ForwardedRead {
@@ -260,13 +260,13 @@ export class Follower {
    * (commit-throttle.ts). A quiet (idle) group never defers, because it gets no tick that would end
    * the wait.
    */
-  get defersApply(): boolean {
+  get shouldDeferApply(): boolean {
     const { log, commitThrottle: pace } = this.replica;
     const count = log.applicableIndex - log.applyingIndex;
     const isWriting = log.persistedIndex < log.lastIndex;
     const isDue = pace.allowsImmediateCommit && !(isWriting && pace.waitsForLogWrite);
-    if (isDue || this.quiet || count > deferredApplyMax.entries) return false;
-    const bytesMax = isWriting ? deferredApplyMax.bytesWhileWriting : deferredApplyMax.bytes;
+    if (isDue || this.quiet || count > deferredApplyLimits.entries) return false;
+    const bytesMax = isWriting ? deferredApplyLimits.bytesWhileWriting : deferredApplyLimits.bytes;
     const entries = log.entries(log.applyingIndex + 1, log.applicableIndex, bytesMax);
     if (entries === 'belowWindow' || entries.length < count) return false;
     // `log.entries` returns the first entry even if it exceeds the limit, so check its size.

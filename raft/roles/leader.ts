@@ -34,7 +34,7 @@ import {
 } from '../types.js';
 import { ReadQuorumSelector } from './read-quorum.js';
 
-const noData = new Uint8Array(0);
+const emptyPayload = new Uint8Array(0);
 
 type RejectionReason = Extract<ProposeResult, { kind: 'refused' }>['reason'];
 
@@ -46,9 +46,9 @@ export class Leader {
   transferTo: ReplicaId = noReplica;
   /** The replica that was sent TimeoutNow in this transfer attempt. Each attempt sends it only once. */
   private timeoutNowSentTo: ReplicaId = noReplica;
-  private transferTicks = 0;
-  private heartbeatElapsed = 0;
-  private quorumElapsed = 0;
+  private transferElapsedTicks = 0;
+  private ticksSinceHeartbeat = 0;
+  private ticksSinceQuorumCheck = 0;
   /** The ticks since the last request or message that woke this group. */
   private idleTicks = 0;
   /** True while the idle group is quiet, so that followers expect no heartbeats (D05). */
@@ -64,7 +64,7 @@ export class Leader {
    */
   private readIndexMin: LogIndex;
   /** This leader's uncommitted entries. `uncommittedBytesMax` limits their total size. */
-  private readonly uncommitted: { readonly index: LogIndex; readonly bytes: number }[] = [];
+  private readonly uncommittedEntries: { readonly index: LogIndex; readonly bytes: number }[] = [];
   private uncommittedBytes = 0;
   private readonly replica: Replica;
 
@@ -79,8 +79,8 @@ export class Leader {
     this.readQuorum = new ReadQuorumSelector(replica.options);
     replica.leader = replica.id;
     this.replication = new Replication(replica);
-    this.readIndexMin = this.append(EntryKind.noop, noData);
-    this.beginRound();
+    this.readIndexMin = this.append(EntryKind.noop, emptyPayload);
+    this.sendHeartbeatRound();
   }
 
   // ---- time
@@ -93,16 +93,16 @@ export class Leader {
   tick(): 'stepDown' | undefined {
     const { options } = this.replica;
     if (this.quiet) return undefined;
-    this.heartbeatElapsed++;
-    this.quorumElapsed++;
+    this.ticksSinceHeartbeat++;
+    this.ticksSinceQuorumCheck++;
     this.idleTicks++;
-    if (this.transferTo !== noReplica && ++this.transferTicks >= options.electionTicks) {
+    if (this.transferTo !== noReplica && ++this.transferElapsedTicks >= options.electionTicks) {
       // Abort the transfer after an election timeout and accept proposals again (thesis §3.10). It is safe if
       // the target still wins an election later.
       this.transferTo = noReplica;
     }
-    if (this.quorumElapsed >= options.electionTicks) {
-      this.quorumElapsed = 0;
+    if (this.ticksSinceQuorumCheck >= options.electionTicks) {
+      this.ticksSinceQuorumCheck = 0;
       if (options.checkQuorum && !this.isQuorumActive()) return 'stepDown';
       if (this.canBecomeQuiet) {
         this.becomeQuiet();
@@ -110,8 +110,8 @@ export class Leader {
       }
       for (const peer of this.replication.peers) peer.active = false;
     }
-    if (this.readQuorum.tick() || this.heartbeatElapsed >= options.heartbeatTicks)
-      this.beginRound();
+    if (this.readQuorum.tick() || this.ticksSinceHeartbeat >= options.heartbeatTicks)
+      this.sendHeartbeatRound();
     return undefined;
   }
 
@@ -143,7 +143,7 @@ export class Leader {
   private becomeQuiet(): void {
     this.quiet = true;
     this.lease.expire();
-    this.replication.beginRound({ quiet: true });
+    this.replication.sendHeartbeatRound({ quiet: true });
   }
 
   /**
@@ -154,9 +154,9 @@ export class Leader {
     this.idleTicks = 0;
     if (!this.quiet) return;
     this.quiet = false;
-    this.quorumElapsed = 0;
+    this.ticksSinceQuorumCheck = 0;
     for (const peer of this.replication.peers) peer.active = false;
-    this.beginRound();
+    this.sendHeartbeatRound();
   }
 
   /** Returns true if a quorum was recently active. A joint configuration needs both majorities. */
@@ -176,14 +176,15 @@ export class Leader {
    * current commit index, and any reply to this round is sent after the reads arrived (thesis §6.4,
    * steps 2 and 3). The lease is counted from now and not from the replies (R32).
    */
-  private beginRound(selectedPeers?: readonly Progress[]): void {
+  private sendHeartbeatRound(selectedPeers?: readonly Progress[]): void {
     const { log, now } = this.replica;
-    if (selectedPeers === undefined) this.heartbeatElapsed = 0;
-    const round = this.replication.beginRound({ quiet: false }, selectedPeers);
+    if (selectedPeers === undefined) this.ticksSinceHeartbeat = 0;
+    const round = this.replication.sendHeartbeatRound({ quiet: false }, selectedPeers);
     this.lease.onRoundSent(round, now);
-    if (this.reads.hasQueued && this.canServeReads) this.reads.beginRound(round, log.commitIndex);
+    if (this.reads.hasQueued && this.canServeReads)
+      this.reads.assignQueuedReadsToRound(round, log.commitIndex);
     // A single voter is its own quorum, and no reply will arrive to confirm the round.
-    this.confirmRounds();
+    this.confirmHeartbeatRounds();
   }
 
   // ---- proposals
@@ -214,7 +215,7 @@ export class Leader {
     };
     replica.append([entry]);
     const bytes = entryBytes(entry);
-    this.uncommitted.push({ index: entry.index, bytes });
+    this.uncommittedEntries.push({ index: entry.index, bytes });
     this.uncommittedBytes += bytes;
     // A membership takes effect when it is appended (thesis §4.1), so it already decides the commit of its
     // own entry.
@@ -297,7 +298,7 @@ export class Leader {
    * round. If the learner's lag is small then, it keeps up with the current load and will not delay
    * commits as a voter.
    */
-  private maybePromote(peer: Progress): void {
+  private maybePromoteLearner(peer: Progress): void {
     if (!peer.learner) return;
     const { log, membership, options } = this.replica;
     if (peer.catchUpIndex === 0) peer.catchUpIndex = log.lastIndex;
@@ -314,7 +315,7 @@ export class Leader {
   /** Sends pending heartbeats, appends and TimeoutNow. Called once per `ready()`, which batches them. */
   flush(): void {
     if (this.reads.hasQueued && this.canServeReads)
-      this.beginRound(this.readQuorum.selectPeers(this.replication.round + 1));
+      this.sendHeartbeatRound(this.readQuorum.selectPeers(this.replication.round + 1));
     this.replication.flush();
     this.maybeSendTimeoutNow();
   }
@@ -332,15 +333,15 @@ export class Leader {
     const advancedPeer = this.replication.onAppendReply(message);
     if (advancedPeer === undefined) return;
     this.maybeCommit();
-    this.maybePromote(advancedPeer);
+    this.maybePromoteLearner(advancedPeer);
   }
 
   onHeartbeatReply(message: HeartbeatReply): void {
     const peer = this.replication.onHeartbeatReply(message);
     if (peer === undefined) return;
-    this.confirmRounds();
+    this.confirmHeartbeatRounds();
     // Retry the promotion: the learner may have caught up while another membership change was pending.
-    this.maybePromote(peer);
+    this.maybePromoteLearner(peer);
     this.replication.retransmitIfNeeded(peer, message.round);
   }
 
@@ -361,8 +362,11 @@ export class Leader {
     // entry on a majority could still be overwritten by a later leader (paper §5.4.2, figure 8).
     if (index <= log.commitIndex || log.termAt(index) !== replica.term) return;
     log.commitTo(index);
-    while (this.uncommitted.length > 0 && (this.uncommitted[0]?.index ?? Infinity) <= index) {
-      this.uncommittedBytes -= this.uncommitted.shift()?.bytes ?? 0;
+    while (
+      this.uncommittedEntries.length > 0 &&
+      (this.uncommittedEntries[0]?.index ?? Infinity) <= index
+    ) {
+      this.uncommittedBytes -= this.uncommittedEntries.shift()?.bytes ?? 0;
     }
     assert(
       this.uncommittedBytes >= 0,
@@ -426,7 +430,7 @@ export class Leader {
    * If a newer leader had been elected before a round was sent, one member of that quorum would have rejected
    * the heartbeat. So our commit index was the highest in the group at that time (thesis §6.4).
    */
-  private confirmRounds(): void {
+  private confirmHeartbeatRounds(): void {
     const { id, membership } = this.replica;
     const { replication } = this;
     const confirmed = committedIndex(membership, (voter) =>
@@ -485,7 +489,7 @@ export class Leader {
     this.wake();
     if (this.transferTo === target.id) return true;
     this.transferTo = target.id;
-    this.transferTicks = 0;
+    this.transferElapsedTicks = 0;
     // An earlier TimeoutNow to the same target may have been lost.
     this.timeoutNowSentTo = noReplica;
     return true;

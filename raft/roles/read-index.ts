@@ -36,33 +36,33 @@ interface ReadRound {
  */
 export class ReadIndexQueue {
   /** Reads that are not yet assigned to a round, including those that wait for the term's first commit. */
-  private queued: PendingRead[] = [];
+  private queuedReads: PendingRead[] = [];
   /** Unconfirmed rounds in ascending order. Each has at least one read, so `pendingReadsMax` bounds them. */
   private readonly rounds: ReadRound[] = [];
 
   /** True if no read is pending. */
   get isEmpty(): boolean {
-    return this.queued.length === 0 && this.rounds.length === 0;
+    return this.queuedReads.length === 0 && this.rounds.length === 0;
   }
 
   /** True if some reads are waiting for a new heartbeat round. */
   get hasQueued(): boolean {
-    return this.queued.length > 0;
+    return this.queuedReads.length > 0;
   }
 
   /** The number of pending reads, which `pendingReadsMax` limits. */
   get length(): number {
-    return this.rounds.reduce((sum, round) => sum + round.reads.length, this.queued.length);
+    return this.rounds.reduce((sum, round) => sum + round.reads.length, this.queuedReads.length);
   }
 
   add(read: PendingRead): void {
-    this.queued.push(read);
+    this.queuedReads.push(read);
   }
 
   /** Assigns the queued reads to round `number`. `index` is the commit index before its heartbeats are sent. */
-  beginRound(number: number, index: LogIndex): void {
-    this.rounds.push({ number, index, reads: this.queued });
-    this.queued = [];
+  assignQueuedReadsToRound(number: number, index: LogIndex): void {
+    this.rounds.push({ number, index, reads: this.queuedReads });
+    this.queuedReads = [];
   }
 
   /** Releases the reads of all rounds up to and including `number`, in order of arrival. */
@@ -75,9 +75,9 @@ export class ReadIndexQueue {
 
   /** Removes and returns all pending reads. Called when the leader steps down. */
   removeAll(): readonly PendingRead[] {
-    const all = [...this.rounds.flatMap((round) => round.reads), ...this.queued];
+    const all = [...this.rounds.flatMap((round) => round.reads), ...this.queuedReads];
     this.rounds.length = 0;
-    this.queued = [];
+    this.queuedReads = [];
     return all;
   }
 }

@@ -66,7 +66,7 @@ export class Replication {
    * follower's match index: heartbeats have no consistency check, so a follower could otherwise commit a
    * conflicting entry (R07). `quiet` marks the last heartbeat of an idle group (D05).
    */
-  beginRound({ quiet }: { readonly quiet: boolean }, peers = this.peers): number {
+  sendHeartbeatRound({ quiet }: { readonly quiet: boolean }, peers = this.peers): number {
     this.round++;
     const { id: from, term, log } = this.replica;
     for (const peer of peers) {
@@ -185,13 +185,13 @@ export class Replication {
       to: peer.id,
       from: peer.next,
       // Fetch only entries below the in-memory window, because those in it may not be on disk yet.
-      last: Math.min(last, log.lastBelowWindow),
+      last: Math.min(last, log.lastEvictedIndex),
       bytesMax: options.messageBytesMax,
     });
   }
 
   /** Sends fetched entries to their follower. `entries` is empty if they were compacted during the fetch. */
-  onFetched(to: ReplicaId, from: LogIndex, entries: readonly Entry[]): void {
+  onEntriesFetched(to: ReplicaId, from: LogIndex, entries: readonly Entry[]): void {
     const peer = this.peer(to);
     if (peer === undefined || !peer.fetching) return;
     peer.fetching = false;
@@ -216,12 +216,12 @@ export class Replication {
       return undefined;
     }
     peer.active = true;
-    if (!message.rejected) return this.onAccepted(peer, message.index) ? peer : undefined;
-    this.onRejected(peer, message);
+    if (!message.rejected) return this.onAppendAccepted(peer, message.index) ? peer : undefined;
+    this.onAppendRejected(peer, message);
     return undefined;
   }
 
-  private onAccepted(peer: Progress, index: LogIndex): boolean {
+  private onAppendAccepted(peer: Progress, index: LogIndex): boolean {
     const { log } = this.replica;
     if (index > log.lastIndex) {
       // Drop the reply, because a follower cannot have acknowledged entries that this leader does
@@ -244,7 +244,7 @@ export class Replication {
    * where our term is at most the hint's term. So backtracking takes one round trip per conflicting
    * term.
    */
-  private onRejected(peer: Progress, message: AppendReply): void {
+  private onAppendRejected(peer: Progress, message: AppendReply): void {
     const { log } = this.replica;
     if (message.index === 0) {
       // Index 0 means that the follower's state machine is unusable (see `AppendReply`).
@@ -307,7 +307,7 @@ export class Replication {
    * Switches a follower to probing after its connection broke, because the appends in flight are probably
    * lost.
    */
-  unreachable(id: ReplicaId): void {
+  onPeerUnreachable(id: ReplicaId): void {
     const peer = this.peer(id);
     if (peer?.state !== 'replicate') return;
     peer.becomeProbe(peer.match + 1);

@@ -13,21 +13,21 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import { KiB, MiB } from '../../src/bytes.js';
 import { createClusterAccess } from '../../src/cli/backup/cluster-calls.js';
-import { takeCut } from '../../src/backup/cut.js';
+import { takeClusterSnapshot } from '../../src/backup/cut.js';
 import { BackupRepository } from '../../src/backup/repository.js';
 import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { restoreBackup } from '../../src/backup/restore.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
-import { Load } from './migrations.js';
+import { BackgroundLoad } from './migrations.js';
 import { median } from './median.js';
 
-const settleMs = 3000;
-const baselineMs = 5000;
+const warmUpMs = 3000;
+const baselineMeasurementMs = 5000;
 const cutIntervalMs = 100;
 /** Data written before the backup, in addition to the load's writes. */
-const copiedMib = 32;
+const initialDataMib = 32;
 
 interface CutDelays {
   /** For each cut, the longest time in milliseconds for which any shard paused its writes. */
@@ -39,14 +39,14 @@ interface CutDelays {
 /** Takes `turns` consistent cuts under load, and returns the delays sorted in ascending order. */
 async function measureCutDelays(
   client: QuorateClient,
-  load: Load,
+  load: BackgroundLoad,
   turns: number,
 ): Promise<CutDelays> {
   const [held, slowest]: [number[], number[]] = [[], []];
   for (let turn = 0; turn < turns; turn++) {
     await sleep(cutIntervalMs);
     load.slowestMs = 0;
-    const cut = await takeCut(createClusterAccess(client));
+    const cut = await takeClusterSnapshot(createClusterAccess(client));
     held.push(cut.heldMs);
     // Wait for the requests that were delayed while the cut paused writes.
     await sleep(cutIntervalMs);
@@ -67,7 +67,7 @@ function formatDistribution(sorted: readonly number[]): string {
 
 /** Writes the data for the backup to copy. */
 async function writeInitialData(client: QuorateClient): Promise<void> {
-  for (let n = 0; n < copiedMib; n++)
+  for (let n = 0; n < initialDataMib; n++)
     await client.batch(
       Array.from({ length: KiB }, (_, key) => ({
         put: { key: Buffer.from(`filled-${n}-${key}`), value: randomBytes(KiB) },
@@ -105,14 +105,14 @@ export async function measureBackups(turns: number): Promise<void> {
   const flags = { 'log-level': 'warn' };
   const cluster = await LocalCluster.start({ nodes: 3, shards: 8, directory, basePort: 0, flags });
   const client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
-  const load = new Load(client);
+  const load = new BackgroundLoad(client);
   const folder = new BackupRepository(new DirectoryStore(join(directory, 'backup')));
   try {
-    await sleep(settleMs);
+    await sleep(warmUpMs);
     load.slowestMs = 0;
     let from = load.operations;
-    await sleep(baselineMs);
-    const before = (load.operations - from) / baselineMs;
+    await sleep(baselineMeasurementMs);
+    const before = (load.operations - from) / baselineMeasurementMs;
     const usualMs = load.slowestMs;
     const { held, slowest } = await measureCutDelays(client, load, turns);
     console.log(
@@ -122,7 +122,7 @@ export async function measureBackups(turns: number): Promise<void> {
     await writeInitialData(client);
     const began = performance.now();
     from = load.operations;
-    const cut = await takeCut(createClusterAccess(client));
+    const cut = await takeClusterSnapshot(createClusterAccess(client));
     const { copied } = await writeBackup(folder, cut);
     await cut.close();
     const ms = performance.now() - began;

@@ -8,10 +8,10 @@
 import * as fs from 'node:fs/promises';
 import { realDisk, type Disk, type DiskFile } from '../../storage/index.js';
 
-type BenchDisk = 'memory' | 'no-sync' | 'sync-each';
+type BenchDiskMode = 'memory' | 'no-sync' | 'sync-each';
 
 /** Log bytes per 256-byte put under group commit. A put written alone takes 390. */
-const operationBytes = 295;
+const logBytesPerPut = 295;
 
 class MemoryFile implements DiskFile {
   private bytes = Buffer.alloc(0);
@@ -119,7 +119,7 @@ function wrapWithPiecewiseSync(file: DiskFile): DiskFile {
     size: () => file.size(),
     close: () => file.close(),
     writeDurably: async (bytes, position) => {
-      const pieces = Math.max(1, Math.round(bytes.length / operationBytes));
+      const pieces = Math.max(1, Math.round(bytes.length / logBytesPerPut));
       const length = Math.ceil(bytes.length / pieces);
       for (let at = 0; at < bytes.length; at += length)
         await file.writeDurably(bytes.subarray(at, at + length), position + at);
@@ -130,7 +130,7 @@ function wrapWithPiecewiseSync(file: DiskFile): DiskFile {
 /** A copy of the real disk functions, taken before they are replaced. */
 const originalDisk: Disk = { ...realDisk };
 
-function createBenchDisk(kind: BenchDisk): Disk {
+function createBenchDisk(kind: BenchDiskMode): Disk {
   switch (kind) {
     case 'memory':
       return { ...originalDisk, ...createMemoryDisk() };
@@ -145,8 +145,8 @@ function createBenchDisk(kind: BenchDisk): Disk {
   }
 }
 
-const kind = process.env['BENCH_DISK'];
-if (kind === 'memory' || kind === 'no-sync' || kind === 'sync-each') {
+const diskMode = process.env['BENCH_DISK'];
+if (diskMode === 'memory' || diskMode === 'no-sync' || diskMode === 'sync-each') {
   // The server's Raft log opens its files through `realDisk`.
-  Object.assign(realDisk, createBenchDisk(kind));
+  Object.assign(realDisk, createBenchDisk(diskMode));
 }

@@ -13,12 +13,12 @@ import { LocalCluster, type LocalNode } from '../../src/testing/local-cluster.js
 import { printTable } from '../../src/cli/output.js';
 import { QuorateClient } from '../../src/client/index.js';
 
-const shard = 1;
-const fullMib = 1024;
+const benchmarkShardId = 1;
+const fullScaleDataMib = 1024;
 const writtenMibPerSecond = 4;
-const catchUpMsMax = 900_000;
-const pollMs = 250;
-const probeEveryMs = 20;
+const catchUpTimeoutMs = 900_000;
+const pollIntervalMs = 250;
+const healthProbeIntervalMs = 20;
 
 /**
  * Runs the benchmark and prints the results. Sets exit code 1 unless there was exactly one snapshot
@@ -28,16 +28,16 @@ export async function measureCatchUp({ scale }: { readonly scale: number }): Pro
   const directory = mkdtempSync(join(tmpdir(), 'quorate-catch-up-'));
   const flags = { 'log-level': 'warn' };
   const cluster = await LocalCluster.start({ nodes: 3, directory, basePort: 0, flags });
-  const leader = (await cluster.leader(shard)) ?? 1;
+  const leader = (await cluster.leader(benchmarkShardId)) ?? 1;
   const away = cluster.nodes.findLast(({ node }) => node !== leader)?.node ?? 0;
   const client = new QuorateClient({ endpoints: [cluster.node(leader).clientAddress] });
   try {
-    const mib = Math.ceil(fullMib * scale);
+    const mib = Math.ceil(fullScaleDataMib * scale);
     await cluster.terminate(away);
     const ballast = new Ballast(client, 'key-', mib);
     await ballast.fill();
     process.stderr.write(`${mib} MiB are loaded; node ${away} returns\n`);
-    const { seconds, snapshots, elections, stallMs } = await restartFollower(
+    const { seconds, snapshots, elections, stallMs } = await restartFollowerAndMeasure(
       cluster,
       away,
       ballast,
@@ -62,13 +62,13 @@ export async function measureCatchUp({ scale }: { readonly scale: number }): Pro
   }
 }
 
-async function restartFollower(
+async function restartFollowerAndMeasure(
   cluster: LocalCluster,
   away: number,
   ballast: Ballast,
 ): Promise<Record<'seconds' | 'snapshots' | 'elections' | 'stallMs', number>> {
   const serving = cluster.nodes.filter(({ node }) => node !== away);
-  const before = await readCounters(serving);
+  const before = await readSnapshotAndTermCounts(serving);
   const done = new AbortController();
   const startMs = performance.now();
   cluster.startNode(away);
@@ -81,7 +81,7 @@ async function restartFollower(
     caughtUp,
   ]);
   const seconds = (performance.now() - startMs) / 1000;
-  const after = await readCounters(serving);
+  const after = await readSnapshotAndTermCounts(serving);
   return {
     seconds,
     stallMs: Math.max(...stalls),
@@ -100,11 +100,11 @@ async function waitForCatchUp(
   serving: readonly LocalNode[],
 ): Promise<void> {
   const replicaOn = async (node: number): Promise<GroupStatusMessage | undefined> =>
-    (await cluster.status(node))?.groups.find(({ groupId }) => groupId === shard);
-  await cluster.waitFor(`node ${away} has caught up`, catchUpMsMax, async () => {
+    (await cluster.status(node))?.groups.find(({ groupId }) => groupId === benchmarkShardId);
+  await cluster.waitFor(`node ${away} has caught up`, catchUpTimeoutMs, async () => {
     const others = await Promise.all(serving.map(({ node }) => replicaOn(node)));
     const committed = Math.max(...others.map((other) => other?.commitIndex ?? Infinity));
-    await sleep(pollMs);
+    await sleep(pollIntervalMs);
     const own = await replicaOn(away);
     return own?.restoring === false && own.appliedIndex >= committed;
   });
@@ -120,7 +120,7 @@ async function measureLongestStall(
     const sinceMs = performance.now();
     await (await fetch(`http://${httpAddress}/healthz`)).text();
     longestMs = Math.max(longestMs, performance.now() - sinceMs);
-    await sleep(probeEveryMs);
+    await sleep(healthProbeIntervalMs);
   }
   return longestMs;
 }
@@ -129,7 +129,7 @@ async function measureLongestStall(
  * Returns the number of snapshots sent for the shard, and the sum of the Raft terms of the shard
  * and the metadata group. A higher sum indicates an election.
  */
-async function readCounters(
+async function readSnapshotAndTermCounts(
   nodes: readonly LocalNode[],
 ): Promise<{ readonly snapshots: number; readonly terms: number }> {
   const pages = await Promise.all(
@@ -142,7 +142,7 @@ async function readCounters(
       ),
     );
   return {
-    snapshots: read('snapshots_sent_total', shard).reduce((sum, count) => sum + count),
-    terms: Math.max(...read('term', 0)) + Math.max(...read('term', shard)),
+    snapshots: read('snapshots_sent_total', benchmarkShardId).reduce((sum, count) => sum + count),
+    terms: Math.max(...read('term', 0)) + Math.max(...read('term', benchmarkShardId)),
   };
 }

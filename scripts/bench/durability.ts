@@ -27,7 +27,7 @@ const durabilityModes = [
 ] as const;
 type DurabilityMode = (typeof durabilityModes)[number];
 
-const loads = [
+const concurrencyLevels = [
   { name: '1 x 1', connections: 1, streams: 1 },
   { name: '64 x 1', connections: 64, streams: 1 },
   { name: '64 x 16', connections: 64, streams: 16 },
@@ -40,7 +40,7 @@ interface Measurement {
   readonly p99Ms: number;
 }
 
-const spec = { operation: 'put', batch: 1, keys: 100_000, valueBytes: 256 } as const;
+const putLoadDefaults = { operation: 'put', batch: 1, keys: 100_000, valueBytes: 256 } as const;
 
 async function runRound(
   { disk, flags }: DurabilityMode,
@@ -58,10 +58,17 @@ async function runRound(
   });
   try {
     const figures: Measurement[] = [];
-    for (const { connections, streams } of loads) {
+    for (const { connections, streams } of concurrencyLevels) {
       const leader = (await cluster.leader(1)) ?? 1;
       const endpoints = [cluster.node(leader).clientAddress];
-      const load = { ...spec, endpoints, connections, streams, seconds, operationsMax: 0 };
+      const load = {
+        ...putLoadDefaults,
+        endpoints,
+        connections,
+        streams,
+        seconds,
+        operationsMax: 0,
+      };
       const { operations, seconds: took, p50Us, p99Us } = await generateLoad(load);
       const perSecond = operations / took;
       figures.push({ perSecond, p50Ms: p50Us / 1000, p99Ms: p99Us / 1000 });
@@ -74,7 +81,7 @@ async function runRound(
 }
 
 /** Benchmarks the Raft log without a server: one write and sync for batches of different sizes. */
-async function printRaftLogResults(): Promise<void> {
+async function benchmarkRaftLogAlone(): Promise<void> {
   const rows: string[][] = [];
   for (const entriesPerSync of [1, 16, 128, 1024]) {
     const parent = mkdtempSync(join(tmpdir(), 'quorate-log-'));
@@ -103,7 +110,7 @@ export async function measureDurability({ seconds, turns }: DurabilityOptions): 
       taken[at]?.push(await runRound(kind, seconds));
   const rows = durabilityModes.map(({ name }, at) => [
     name,
-    ...loads.flatMap((_, load) => {
+    ...concurrencyLevels.flatMap((_, load) => {
       const of = (read: (figure: Measurement) => number): number =>
         median(
           (taken[at] ?? []).flatMap((figures) => (figures[load] ? [read(figures[load])] : [])),
@@ -113,8 +120,8 @@ export async function measureDurability({ seconds, turns }: DurabilityOptions): 
     }),
   ]);
   printTable(
-    ['puts of 256 B', ...loads.flatMap(({ name }) => [`${name} /s`, 'p50, p99 ms'])],
+    ['puts of 256 B', ...concurrencyLevels.flatMap(({ name }) => [`${name} /s`, 'p50, p99 ms'])],
     rows,
   );
-  await printRaftLogResults();
+  await benchmarkRaftLogAlone();
 }

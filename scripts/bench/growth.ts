@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KiB } from '../../src/bytes.js';
 import { KvError } from '../../src/errors.js';
-import { dump } from '../../src/cli/kv/load-dump.js';
+import { writeDump } from '../../src/cli/kv/load-dump.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { printTable } from '../../src/cli/output.js';
 import { QuorateClient } from '../../src/client/index.js';
@@ -20,7 +20,7 @@ const sizeFactor = 10;
 /**
  * A row is flagged if the time per unit of work grows by more than this factor at the larger size.
  */
-const growthMax = 1.5;
+const unitCostGrowthMax = 1.5;
 const putConcurrency = 500;
 
 interface BenchContext {
@@ -37,19 +37,19 @@ interface GrowthCase {
   readonly run: (bench: BenchContext, size: number) => Promise<void>;
 }
 
-const cases: readonly GrowthCase[] = [
+const growthCases: readonly GrowthCase[] = [
   {
     name: 'keys written',
     usual: 5000,
-    run: ({ client }, size) => putAll(client, 'written', size),
+    run: ({ client }, size) => writeKeys(client, 'written', size),
   },
   {
     name: 'keys dumped',
     usual: 5000,
-    prepare: ({ client }, size) => putAll(client, `dumped-${size}`, size),
+    prepare: ({ client }, size) => writeKeys(client, `dumped-${size}`, size),
     run: async ({ client }, size) => {
       const prefix = Buffer.from(`dumped-${size}/`);
-      const records = await dump(client, () => Promise.resolve(), { prefix });
+      const records = await writeDump(client, () => Promise.resolve(), { prefix });
       if (records !== size) throw new Error(`${records} of ${size} keys were dumped`);
     },
   },
@@ -96,7 +96,7 @@ const cases: readonly GrowthCase[] = [
   },
 ];
 
-async function putAll(client: QuorateClient, prefix: string, count: number): Promise<void> {
+async function writeKeys(client: QuorateClient, prefix: string, count: number): Promise<void> {
   const value = Buffer.alloc(256, 'v');
   for (let from = 0; from < count; from += putConcurrency)
     await Promise.all(
@@ -160,13 +160,13 @@ async function compareSizes(
     each.name,
     `${each.usual} / ${each.usual * sizeFactor}`,
     `${usual.ms.toFixed(0)} / ${large.ms.toFixed(0)}`,
-    `${growth.toFixed(2)}${growth > growthMax ? ' FASTER THAN ITS WORK' : ''}`,
+    `${growth.toFixed(2)}${growth > unitCostGrowthMax ? ' FASTER THAN ITS WORK' : ''}`,
     `${usual.mib.toFixed(0)} / ${large.mib.toFixed(0)}`,
   ];
 }
 
 /** Measures how quickly requests of ten times the size limit are rejected. */
-async function measureRejections({ client }: BenchContext): Promise<void> {
+async function measureOversizedPutRejection({ client }: BenchContext): Promise<void> {
   const startedMs = performance.now();
   const value = Buffer.alloc(sizeFactor * KiB * KiB);
   const refusal = await client.put({ key: Buffer.from('k'), value }).then(
@@ -188,8 +188,8 @@ export async function measureGrowth({ turns }: { readonly turns: number }): Prom
   const rows: string[][] = [];
   const failed: string[] = [];
   try {
-    await putAll(client, 'warm-up', 20_000);
-    for (const each of cases) {
+    await writeKeys(client, 'warm-up', 20_000);
+    for (const each of growthCases) {
       const row = await compareSizes(bench, each, turns).catch((error: unknown) => {
         failed.push(each.name);
         return [
@@ -201,7 +201,7 @@ export async function measureGrowth({ turns }: { readonly turns: number }): Prom
       rows.push(row.map((cell) => cell.split('\n')[0] ?? ''));
     }
     printTable(['work', 'size', 'ms', 'time for each unit, x', 'MiB of 3 nodes'], rows);
-    await measureRejections(bench);
+    await measureOversizedPutRejection(bench);
     if (failed.length > 0) throw new Error(`ten times the work fails: ${failed.join(', ')}`);
   } finally {
     client.close();

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 
 const execFileAsync = promisify(execFile);
-const runMsMax = 300_000;
+const h2loadTimeoutMs = 300_000;
 
 export interface RpcLoad {
   /** Target addresses as host:port. The h2load processes are assigned to them round-robin. */
@@ -47,13 +47,13 @@ function frameMessage(message: Uint8Array): Buffer {
   return frame;
 }
 
-interface ProcessResult {
+interface H2loadResult {
   readonly seconds: number;
   readonly replyBytes: number;
   readonly latenciesUs: readonly number[];
 }
 
-async function runH2loadProcess(load: RpcLoad, at: number): Promise<ProcessResult> {
+async function runH2loadProcess(load: RpcLoad, at: number): Promise<H2loadResult> {
   const { addresses, hasTls, token, path, bodies, directory, streams } = load;
   const address = addresses[at % addresses.length] ?? '';
   const calls = load.calls / bodies.length;
@@ -80,7 +80,7 @@ async function runH2loadProcess(load: RpcLoad, at: number): Promise<ProcessResul
       `--log-file=${log}`,
       `${hasTls ? 'https' : 'http'}://${address}${path}`,
     ],
-    { timeout: runMsMax, maxBuffer: 1 << 24 },
+    { timeout: h2loadTimeoutMs, maxBuffer: 1 << 24 },
   );
   const succeeded = Number(/(\d+) succeeded/.exec(stdout)?.[1]);
   if (succeeded !== calls)

@@ -25,8 +25,8 @@ export interface IdleOptions {
 /**
  * Time for all idle groups to stop sending heartbeats after their last log entry, with a margin.
  */
-const settleMs = 12_000;
-const startMsMax = 180_000;
+const quiescenceWaitMs = 12_000;
+const clusterStartTimeoutMs = 180_000;
 
 const readCpuSecondsPerNode = (cluster: LocalCluster): readonly number[] =>
   cluster.nodes.map(({ node }) => readCpuSeconds(cluster.pid(node)));
@@ -44,7 +44,7 @@ export async function measureIdleGroups({
     shards: groups,
     directory,
     basePort: 0,
-    startMsMax,
+    startMsMax: clusterStartTimeoutMs,
     flags: { 'log-level': 'warn' },
     ...(execArguments === undefined ? {} : { execArguments }),
   });
@@ -55,7 +55,7 @@ export async function measureIdleGroups({
       `${groups} groups on 3 nodes: start until all serve ${(startMs / 1000).toFixed(1)} s, ` +
         `CPU ${born.map((used) => used.toFixed(1)).join(' + ')} s`,
     );
-    await sleep(settleMs);
+    await sleep(quiescenceWaitMs);
     const before = readCpuSecondsPerNode(cluster);
     await sleep(seconds * 1000);
     const shares = readCpuSecondsPerNode(cluster).map(

@@ -57,16 +57,16 @@ export interface LoadResult {
   readonly p999Us: number;
 }
 
-const putRequest = createCodec<PutRequest>('quorate.v1.PutRequest');
-const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
-const batchRequest = createCodec<BatchRequest>('quorate.v1.BatchRequest');
-const batchReply = createCodec<BatchReply>('quorate.v1.BatchReply');
+const putRequestCodec = createCodec<PutRequest>('quorate.v1.PutRequest');
+const getRequestCodec = createCodec<GetRequest>('quorate.v1.GetRequest');
+const batchRequestCodec = createCodec<BatchRequest>('quorate.v1.BatchRequest');
+const batchReplyCodec = createCodec<BatchReply>('quorate.v1.BatchReply');
 
 /**
  * HTTP/2 flow-control window of each stream and connection. The default of 64 KiB would hold only
  * two replies to batched gets.
  */
-const windowBytes = 8 * 1024 * 1024;
+const flowControlWindowBytes = 8 * 1024 * 1024;
 
 function frameMessage(message: Uint8Array): Buffer {
   const framed = Buffer.allocUnsafe(5 + message.byteLength);
@@ -78,7 +78,7 @@ function frameMessage(message: Uint8Array): Buffer {
 
 const formatKey = (n: number): Buffer => Buffer.from(`key-${String(n).padStart(12, '0')}`);
 
-class Load {
+class LoadRun {
   readonly histogram: Histogram = build({
     lowestDiscernibleValue: 1,
     highestTrackableValue: 60_000_000,
@@ -87,35 +87,38 @@ class Load {
   operations = 0;
   errors = 0;
   firstError = '';
-  private issued = 0;
+  private issuedOperationCount = 0;
   /** Cached encoding of a batch with one operation, used as a template. */
-  private encoded: Buffer | undefined;
+  private batchTemplate: Buffer | undefined;
   private readonly spec: LoadSpec;
-  private readonly value: Buffer;
-  private readonly reads: Omit<GetRequest, 'key'>;
-  private readonly endMs: number;
+  private readonly putValue: Buffer;
+  private readonly getRequestOptions: Omit<GetRequest, 'key'>;
+  private readonly deadlineMs: number;
 
   constructor(spec: LoadSpec) {
     this.spec = spec;
-    this.value = Buffer.alloc(spec.valueBytes, 'v');
+    this.putValue = Buffer.alloc(spec.valueBytes, 'v');
     const { level, token } = spec;
-    this.reads = {
+    this.getRequestOptions = {
       ...(level === undefined ? {} : { level }),
       ...(token === undefined
         ? {}
         : { header: { token: Buffer.from(token, 'base64url'), returnToken: true } }),
     };
-    this.endMs = performance.now() + spec.seconds * 1000;
+    this.deadlineMs = performance.now() + spec.seconds * 1000;
   }
 
-  get over(): boolean {
+  get isFinished(): boolean {
     const { operationsMax } = this.spec;
-    return performance.now() >= this.endMs || (operationsMax > 0 && this.issued >= operationsMax);
+    return (
+      performance.now() >= this.deadlineMs ||
+      (operationsMax > 0 && this.issuedOperationCount >= operationsMax)
+    );
   }
 
   /** Returns the next operation to send. */
-  next(): OperationMessage {
-    return this.operationOn(this.nextNumber());
+  nextOperation(): OperationMessage {
+    return this.buildOperation(this.nextKeyNumber());
   }
 
   /**
@@ -123,38 +126,38 @@ class Load {
    * copies an encoded template and overwrites only the digits of each key.
    */
   nextBatch(id: number): Buffer {
-    const one = (this.encoded ??= Buffer.from(
-      batchRequest.encode({ operations: [this.operationOn(0)] }),
+    const one = (this.batchTemplate ??= Buffer.from(
+      batchRequestCodec.encode({ operations: [this.buildOperation(0)] }),
     ));
     const lastDigitAt = one.indexOf(formatKey(0)) + formatKey(0).length - 1;
     // Concatenated protobuf messages decode as one merged message.
-    const head = batchRequest.encode({ id });
+    const head = batchRequestCodec.encode({ id });
     const bytes = Buffer.allocUnsafe(head.length + this.spec.batch * one.length).fill(
       one,
       head.length,
     );
     bytes.set(head);
     for (let from = head.length; from < bytes.length; from += one.length)
-      for (let n = this.nextNumber(), at = from + lastDigitAt; n > 0; n = Math.floor(n / 10))
+      for (let n = this.nextKeyNumber(), at = from + lastDigitAt; n > 0; n = Math.floor(n / 10))
         bytes[at--] = 0x30 + (n % 10);
     return frameMessage(bytes);
   }
 
-  private nextNumber(): number {
+  private nextKeyNumber(): number {
     const { operation, keys } = this.spec;
-    const n = this.issued++;
+    const n = this.issuedOperationCount++;
     return operation === 'put' ? n % keys : Math.floor(Math.random() * keys);
   }
 
-  private operationOn(n: number): OperationMessage {
+  private buildOperation(n: number): OperationMessage {
     const { operation } = this.spec;
     const key = formatKey(n);
     return operation === 'put'
-      ? { put: { key, value: this.value } }
-      : { get: { key, ...this.reads } };
+      ? { put: { key, value: this.putValue } }
+      : { get: { key, ...this.getRequestOptions } };
   }
 
-  count(startedMs: number, operations: number, error: string | undefined): void {
+  recordResult(startedMs: number, operations: number, error: string | undefined): void {
     if (error === undefined) {
       this.operations += operations;
       this.histogram.recordValue(Math.max(1, Math.round((performance.now() - startedMs) * 1000)));
@@ -165,28 +168,36 @@ class Load {
   }
 }
 
-const unaryHeaders = { ':method': 'POST', 'content-type': 'application/grpc', te: 'trailers' };
+const grpcRequestHeaders = {
+  ':method': 'POST',
+  'content-type': 'application/grpc',
+  te: 'trailers',
+};
 
 /** Sends unary requests one at a time until the load ends. */
-async function runUnaryLoop(session: ClientHttp2Session, load: Load): Promise<void> {
+async function runUnaryLoop(session: ClientHttp2Session, load: LoadRun): Promise<void> {
   await new Promise<void>((resolve) => {
     const send = (): void => {
-      if (load.over || session.destroyed) {
+      if (load.isFinished || session.destroyed) {
         resolve();
         return;
       }
-      const { put, get } = load.next();
+      const { put, get } = load.nextOperation();
       const [path, bytes] = put
-        ? ['/quorate.v1.KV/Put', putRequest.encode(put)]
-        : ['/quorate.v1.KV/Get', getRequest.encode(get ?? { key: new Uint8Array() })];
+        ? ['/quorate.v1.KV/Put', putRequestCodec.encode(put)]
+        : ['/quorate.v1.KV/Get', getRequestCodec.encode(get ?? { key: new Uint8Array() })];
       const started = performance.now();
-      const stream = session.request({ ...unaryHeaders, ':path': path });
+      const stream = session.request({ ...grpcRequestHeaders, ':path': path });
       let status: string | undefined;
       stream.on('response', (headers) => (status = readGrpcStatus(headers) ?? status));
       stream.on('trailers', (trailers) => (status = readGrpcStatus(trailers) ?? status));
       stream.on('error', () => undefined);
       stream.on('close', () => {
-        load.count(started, 1, status === '0' ? undefined : `grpc-status ${status ?? 'missing'}`);
+        load.recordResult(
+          started,
+          1,
+          status === '0' ? undefined : `grpc-status ${status ?? 'missing'}`,
+        );
         send();
       });
       stream.resume();
@@ -204,14 +215,14 @@ function readGrpcStatus(headers: Record<string, unknown>): string | undefined {
 /** Sends batches on one stream of the Pipeline RPC, keeping `spec.streams` batches in flight. */
 async function runPipelineLoop(
   session: ClientHttp2Session,
-  load: Load,
+  load: LoadRun,
   spec: LoadSpec,
 ): Promise<void> {
-  const stream = session.request({ ...unaryHeaders, ':path': '/quorate.v1.KV/Pipeline' });
+  const stream = session.request({ ...grpcRequestHeaders, ':path': '/quorate.v1.KV/Pipeline' });
   const started = new Map<number, number>();
   let id = 0;
   const send = (): void => {
-    if (load.over) {
+    if (load.isFinished) {
       if (started.size === 0 && !stream.writableEnded) stream.end();
       return;
     }
@@ -220,10 +231,10 @@ async function runPipelineLoop(
     stream.write(load.nextBatch(id));
   };
   readFrames(stream, (bytes) => {
-    const reply = batchReply.decode(bytes);
+    const reply = batchReplyCodec.decode(bytes);
     const startedMs = started.get(reply.id ?? 0) ?? performance.now();
     started.delete(reply.id ?? 0);
-    load.count(startedMs, spec.batch, findReplyProblem(reply, spec));
+    load.recordResult(startedMs, spec.batch, findReplyProblem(reply, spec));
     send();
   });
   stream.on('error', () => undefined);
@@ -259,15 +270,15 @@ async function runLoad(spec: LoadSpec): Promise<LoadResult> {
   const sessions = await Promise.all(
     Array.from({ length: spec.connections }, async (_, n) => {
       const session = connect(`http://${spec.endpoints[n % spec.endpoints.length]}`, {
-        settings: { initialWindowSize: windowBytes },
+        settings: { initialWindowSize: flowControlWindowBytes },
       });
       session.on('error', () => undefined);
       await once(session, 'connect');
-      session.setLocalWindowSize(windowBytes);
+      session.setLocalWindowSize(flowControlWindowBytes);
       return session;
     }),
   );
-  const load = new Load(spec);
+  const load = new LoadRun(spec);
   const started = performance.now();
   await Promise.all(
     sessions.flatMap((session) =>
@@ -289,8 +300,8 @@ async function runLoad(spec: LoadSpec): Promise<LoadResult> {
   };
 }
 
-const spec = process.argv[2];
-if (spec !== undefined) {
+const loadSpecJson = process.argv[2];
+if (loadSpecJson !== undefined) {
   // The parent process produced this JSON, so it needs no validation.
-  process.stdout.write(`${JSON.stringify(await runLoad(JSON.parse(spec) as LoadSpec))}\n`);
+  process.stdout.write(`${JSON.stringify(await runLoad(JSON.parse(loadSpecJson) as LoadSpec))}\n`);
 }

@@ -23,37 +23,39 @@ export interface MigrationBenchOptions {
   readonly mib: number;
 }
 
-const writers = 128;
-const keys = 50_000;
+const workerCount = 128;
+const loadKeyCount = 50_000;
 const migratedSlotCount = 4096;
-const settleMs = 3000;
-const baselineMs = 5000;
+const warmUpMs = 3000;
+const baselineMeasurementMs = 5000;
 const migrationTimeoutMs = 300_000;
 
 /** A closed-loop load of half puts and half linearizable gets, on keys in all slots. */
-export class Load {
+export class BackgroundLoad {
   operations = 0;
   /** Latency of the slowest request so far. Callers may reset it to 0. */
   slowestMs = 0;
   readonly failures: string[] = [];
   private readonly client: QuorateClient;
-  private readonly work: Promise<void[]>;
+  private readonly workerLoops: Promise<void[]>;
   private stopped = false;
 
   constructor(client: QuorateClient) {
     this.client = client;
-    this.work = Promise.all(Array.from({ length: writers }, (_, n) => this.run(n)));
+    this.workerLoops = Promise.all(
+      Array.from({ length: workerCount }, (_, n) => this.runWorker(n)),
+    );
   }
 
   async stop(): Promise<void> {
     this.stopped = true;
-    await this.work;
+    await this.workerLoops;
   }
 
-  private async run(worker: number): Promise<void> {
+  private async runWorker(worker: number): Promise<void> {
     const value = Buffer.alloc(256, 'v');
-    for (let n = worker; !this.stopped; n += writers) {
-      const key = Buffer.from(`key-${(n * 7919) % keys}`);
+    for (let n = worker; !this.stopped; n += workerCount) {
+      const key = Buffer.from(`key-${(n * 7919) % loadKeyCount}`);
       const sinceMs = performance.now();
       try {
         if (n % 2 === 0) await this.client.put({ key, value });
@@ -100,7 +102,7 @@ async function runMigration(
     const { migrations } = await client.topology();
     const found = migrations.find(({ migrationId }) => migrationId === id);
     if (found !== undefined && found.endedMs > 0)
-      return { ...waitForMigration(found, started), ...freezes };
+      return { ...summarizeEndedMigration(found, started), ...freezes };
     if (performance.now() - started > migrationTimeoutMs)
       throw new Error('the migration did not end in time');
     const { exports } = await client.shardFigures({ shardId: source });
@@ -112,7 +114,7 @@ async function runMigration(
   }
 }
 
-function waitForMigration(
+function summarizeEndedMigration(
   { state, reason, bytes, freezeMsMax }: MigrationInfo,
   startedMs: number,
 ): Pick<MigrationResult, 'seconds' | 'bytes' | 'freezeMsMax'> {
@@ -120,15 +122,15 @@ function waitForMigration(
   return { seconds: (performance.now() - startedMs) / 1000, bytes, freezeMsMax };
 }
 
-async function measureUnderLoad(client: QuorateClient, turns: number): Promise<void> {
-  const load = new Load(client);
+async function measureMigrationsUnderLoad(client: QuorateClient, turns: number): Promise<void> {
+  const load = new BackgroundLoad(client);
   const rows: (MigrationResult & { readonly before: number; readonly during: number })[] = [];
   try {
     for (let turn = 0; turn < turns; turn++) {
-      await sleep(settleMs);
+      await sleep(warmUpMs);
       let from = load.operations;
-      await sleep(baselineMs);
-      const before = ((load.operations - from) * 1000) / baselineMs;
+      await sleep(baselineMeasurementMs);
+      const before = ((load.operations - from) * 1000) / baselineMeasurementMs;
       from = load.operations;
       // Alternate the direction of the migration.
       const moved =
@@ -140,7 +142,7 @@ async function measureUnderLoad(client: QuorateClient, turns: number): Promise<v
   }
   const of = (read: (row: (typeof rows)[number]) => number): number => median(rows.map(read));
   console.log(
-    `a quarter of the slots moves under load (SDK, ${writers} x 1, half puts, half gets), ` +
+    `a quarter of the slots moves under load (SDK, ${workerCount} x 1, half puts, half gets), ` +
       `medians of ${turns}: ${of((row) => row.before).toFixed(0)} operations/s before, ` +
       `${of((row) => row.during).toFixed(0)} meanwhile ` +
       `(${of((row) => (100 * row.during) / row.before).toFixed(0)} %), ` +
@@ -187,7 +189,7 @@ export async function measureMigrations({ turns, mib }: MigrationBenchOptions): 
   const cluster = await LocalCluster.start({ nodes: 3, shards: 2, directory, basePort: 0, flags });
   const client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
   try {
-    await measureUnderLoad(client, turns);
+    await measureMigrationsUnderLoad(client, turns);
     await measureCopySpeed(client, mib);
   } finally {
     client.close();

@@ -56,7 +56,7 @@ const targetRatios: Readonly<Record<string, readonly number[]>> = {
  * would finish too quickly to measure.
  */
 const targetRunSeconds = 3;
-const tests = [
+const redisBenchmarkTests = [
   ...['set', 'get', 'incr', 'lpush', 'rpop', 'sadd', 'hset', 'zadd', 'mset'].map((name) => ({
     name,
     command: name,
@@ -94,7 +94,7 @@ async function startQuorate(directory: string): Promise<RespServer> {
     port: Number(leader.redisPlainAddress?.split(':').at(-1)),
     cpuSeconds: () =>
       cluster.nodes.reduce((sum, { node }) => sum + readCpuSeconds(cluster.pid(node)), 0),
-    counted: async (command) => {
+    readCommandCount: async (command) => {
       const series = `quorate_redis_commands_total{command="${command}",error=""}`;
       const line = (await metrics()).split('\n').find((each) => each.startsWith(series));
       return Number(line?.split(' ').at(-1) ?? 0);
@@ -161,7 +161,7 @@ export async function compareWithRedis(options: RedisComparisonOptions): Promise
       : [{ name: 'LedisDB', start: (directory: string) => startLedis(ledis, directory) }]),
     { name: 'Quorate', start: startQuorate },
   ];
-  const cases = tests
+  const cases = redisBenchmarkTests
     .filter(({ name }) => only === undefined || name.includes(only))
     .flatMap((test) =>
       pipelineDepths.map((depth, at): RedisCase => ({

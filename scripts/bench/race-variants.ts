@@ -23,7 +23,7 @@ import {
   warmUp,
   withStore,
 } from './race.js';
-import type { ComparisonCase, ComparisonOptions, Result } from './race.js';
+import type { ComparisonCase, ComparisonOptions, RoundMeasurement } from './race.js';
 import {
   startWithNodeHttp2,
   startQuorate,
@@ -37,7 +37,7 @@ interface Variant {
   readonly start: (directory: string) => Promise<ComparedStore>;
 }
 
-const cases: readonly ComparisonCase[] = [
+const variantCases: readonly ComparisonCase[] = [
   ...comparisonCases.filter(({ bodies }) => bodies === 1),
   {
     name: 'get 1000 x 1',
@@ -50,14 +50,14 @@ const cases: readonly ComparisonCase[] = [
   },
 ];
 
-interface Load {
+interface Workload {
   readonly name: string;
   readonly warmUp: (store: ComparedStore, directory: string) => Promise<void>;
-  readonly measure: (store: ComparedStore, directory: string) => Promise<Result>;
+  readonly measure: (store: ComparedStore, directory: string) => Promise<RoundMeasurement>;
 }
 
-function buildLoads(scale: number, withBatches: boolean): readonly Load[] {
-  const calls = cases.map((each): Load => {
+function buildWorkloads(scale: number, withBatches: boolean): readonly Workload[] {
+  const calls = variantCases.map((each): Workload => {
     const one = { ...each, calls: scaleRequestCount(each, scale) };
     return {
       name: one.name,
@@ -65,7 +65,7 @@ function buildLoads(scale: number, withBatches: boolean): readonly Load[] {
       measure: (store, directory) => measureCase(store, one, directory),
     };
   });
-  const batches = (['put', 'get'] as const).map((operation): Load => ({
+  const batches = (['put', 'get'] as const).map((operation): Workload => ({
     name: `Pipeline ${operation}`,
     warmUp: (store) => warmUpBatches(store, operation),
     measure: (store) => measureBatches(store, operation, scale),
@@ -73,7 +73,7 @@ function buildLoads(scale: number, withBatches: boolean): readonly Load[] {
   return withBatches ? [...calls, ...batches] : calls;
 }
 
-export const compareEndpoints = (options: ComparisonOptions): Promise<void> =>
+export const compareHttp2Implementations = (options: ComparisonOptions): Promise<void> =>
   compareVariants(
     { name: 'node', start: startWithNodeHttp2 },
     { name: 'lean', start: startQuorate },
@@ -120,7 +120,7 @@ async function compareVariants(
 ): Promise<void> {
   requirePrograms({ h2load: 'nghttp2-client' });
   const rows: string[][] = [];
-  for (const each of buildLoads(scale, withBatches).filter(
+  for (const each of buildWorkloads(scale, withBatches).filter(
     ({ name }) => only === undefined || name.includes(only),
   )) {
     const row = formatRow(each.name, await runAlternatingRounds(base, other, each, turns));
@@ -141,12 +141,12 @@ async function compareVariants(
   );
 }
 
-type RoundResults = readonly [base: Result, other: Result];
+type RoundResults = readonly [base: RoundMeasurement, other: RoundMeasurement];
 
 function runAlternatingRounds(
   base: Variant,
   other: Variant,
-  load: Load,
+  load: Workload,
   count: number,
 ): Promise<readonly RoundResults[]> {
   return withStore(base.start, (first, firstFolder) =>
@@ -165,7 +165,7 @@ function runAlternatingRounds(
 }
 
 function formatRow(name: string, turns: readonly RoundResults[]): string[] {
-  const both = (of: (result: Result) => number, digits: number): string =>
+  const both = (of: (result: RoundMeasurement) => number, digits: number): string =>
     [turns.map(([base]) => base), turns.map(([, other]) => other)]
       .map((results) => formatNumber(median(results.map(of)), digits))
       .join(', ');

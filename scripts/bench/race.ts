@@ -116,11 +116,11 @@ export const comparisonCases: readonly ComparisonCase[] = [
   },
 ];
 
-const value = Buffer.alloc(256, 'v');
+const putValue = Buffer.alloc(256, 'v');
 /** Fraction of a case's requests in each warm-up burst, which uses separate keys. */
 const warmUpFraction = 1 / 8;
 
-export interface Result {
+export interface RoundMeasurement {
   /** Throughput in operations per second. */
   readonly perSecond: number;
   /** CPU time per operation in microseconds, summed over all nodes. */
@@ -149,18 +149,18 @@ export async function measureCase(
   store: ComparedStore,
   one: ComparisonCase,
   directory: string,
-): Promise<Result> {
+): Promise<RoundMeasurement> {
   const { operation, bodies, calls } = one;
   const isPut = operation === 'put';
   const keys = generateKeys('race', bodies);
   const load = await prepareLoad(keys, store, one, directory);
-  const [appliedBefore, cpuBefore] = [await store.putsApplied(keys), sumCpuSeconds(store)];
+  const [appliedBefore, cpuBefore] = [await store.countAppliedPuts(keys), sumCpuSeconds(store)];
   const { seconds, p50Us, p99Us, replyBytes } = await runRpcLoad({ ...load, calls });
   const cpuUs = ((sumCpuSeconds(store) - cpuBefore) * 1e6) / calls;
-  const applied = (await store.putsApplied(keys)) - appliedBefore;
+  const applied = (await store.countAppliedPuts(keys)) - appliedBefore;
   if (applied !== (isPut ? calls : 0))
     throw new Error(`${store.name}: ${calls} calls answered, ${applied} puts applied`);
-  if (!isPut && replyBytes < calls * value.byteLength)
+  if (!isPut && replyBytes < calls * putValue.byteLength)
     throw new Error(`${store.name}: ${calls} gets brought ${replyBytes} bytes: values are missing`);
   return { perSecond: calls / seconds, cpuUs, p50Us, p99Us };
 }
@@ -177,7 +177,7 @@ async function prepareLoad(
     hasTls: store.hasTls === true,
     token: store.token,
     path: store.putPath,
-    bodies: keys.map((key) => store.putBody(key, value)),
+    bodies: keys.map((key) => store.encodePutRequest(key, putValue)),
     connections,
     streams,
     directory,
@@ -186,7 +186,7 @@ async function prepareLoad(
   // which `countAppliedPuts` would count as a put.
   await runRpcLoad({ ...puts, calls: keys.length, connections: keys.length, streams: 1 });
   if (operation === 'put') return puts;
-  return { ...puts, path: store.getPath, bodies: keys.map((key) => store.getBody(key)) };
+  return { ...puts, path: store.getPath, bodies: keys.map((key) => store.encodeGetRequest(key)) };
 }
 
 export async function warmUp(
@@ -205,7 +205,7 @@ export async function warmUp(
     await runRpcLoad({ ...load, calls });
 }
 
-function runRound(start: StartStore, one: ComparisonCase): Promise<Result> {
+function runRound(start: StartStore, one: ComparisonCase): Promise<RoundMeasurement> {
   return withStore(start, async (store, directory) => {
     await warmUp(store, one, directory);
     return measureCase(store, one, directory);
@@ -234,16 +234,16 @@ export async function withStore<T>(
 
 function formatRow(
   { name, bar }: Pick<ComparisonCase, 'name' | 'bar'>,
-  ours: readonly Result[],
-  theirs: readonly Result[],
+  ours: readonly RoundMeasurement[],
+  theirs: readonly RoundMeasurement[],
 ): string[] {
   const ratios = ours.map(({ perSecond }, n) => perSecond / (theirs[n]?.perSecond ?? Number.NaN));
   const ratio = median(ratios);
-  const rate = (all: readonly Result[]): string =>
+  const rate = (all: readonly RoundMeasurement[]): string =>
     Math.round(median(all.map(({ perSecond }) => perSecond))).toLocaleString('en');
-  const ms = (all: readonly Result[], of: 'p50Us' | 'p99Us'): string =>
+  const ms = (all: readonly RoundMeasurement[], of: 'p50Us' | 'p99Us'): string =>
     formatNumber(median(all.map((each) => each[of])) / 1000, 2);
-  const cpu = (all: readonly Result[]): string =>
+  const cpu = (all: readonly RoundMeasurement[]): string =>
     formatNumber(median(all.map(({ cpuUs }) => cpuUs)), 0);
   return [
     name,
@@ -267,7 +267,7 @@ async function compareBatches(
   best: number,
   scale: number,
 ): Promise<string[]> {
-  const results: Result[] = [];
+  const results: RoundMeasurement[] = [];
   for (let turn = 0; turn < turns; turn++)
     results.push(
       await withStore(startQuorate, async (store) => {
@@ -284,17 +284,17 @@ async function compareBatches(
   );
 }
 
-const batchLoad = {
+const batchLoadDefaults = {
   connections: 4,
   streams: 8,
   batch: 128,
   keys: 100_000,
-  valueBytes: value.byteLength,
+  valueBytes: putValue.byteLength,
 };
 
 /** Warms up the batch path, and creates all keys. */
 export async function warmUpBatches(store: ComparedStore, operation: 'put' | 'get'): Promise<void> {
-  const spec = { ...batchLoad, endpoints: store.addresses.slice(0, 1) };
+  const spec = { ...batchLoadDefaults, endpoints: store.addresses.slice(0, 1) };
   await generateLoad({ ...spec, operation: 'put', seconds: 60, operationsMax: spec.keys });
   await generateLoad({ ...spec, operation, seconds: warmUpSeconds, operationsMax: 0 });
 }
@@ -303,8 +303,8 @@ export async function measureBatches(
   store: ComparedStore,
   operation: 'put' | 'get',
   scale: number,
-): Promise<Result> {
-  const spec = { ...batchLoad, endpoints: store.addresses.slice(0, 1) };
+): Promise<RoundMeasurement> {
+  const spec = { ...batchLoadDefaults, endpoints: store.addresses.slice(0, 1) };
   const before = sumCpuSeconds(store);
   const seconds = batchSeconds * Math.max(0.2, scale);
   const result = await generateLoad({ ...spec, operation, seconds, operationsMax: 0 });
@@ -312,7 +312,7 @@ export async function measureBatches(
   return { ...result, perSecond: result.operations / result.seconds, cpuUs };
 }
 
-const getRate = ({ perSecond }: Result): number => perSecond;
+const getThroughput = ({ perSecond }: RoundMeasurement): number => perSecond;
 
 function printRow(row: string[]): string[] {
   process.stderr.write(`${row.slice(0, 5).join(' | ')}\n`);
@@ -343,12 +343,12 @@ export async function compareWithEtcd({ turns, scale, only }: ComparisonOptions)
     ({ name }) => only === undefined || name.includes(only),
   )) {
     const calls = scaleRequestCount(each, scale);
-    const [theirs, ours]: [Result[], Result[]] = [[], []];
+    const [theirs, ours]: [RoundMeasurement[], RoundMeasurement[]] = [[], []];
     for (let turn = 0; turn < turns; turn++) {
       theirs.push(await runRound(startEtcd, { ...each, calls }));
       ours.push(await runRound(startQuorate, { ...each, calls }));
     }
-    best[each.operation] = Math.max(best[each.operation], median(theirs.map(getRate)));
+    best[each.operation] = Math.max(best[each.operation], median(theirs.map(getThroughput)));
     rows.push(printRow(formatRow(each, ours, theirs)));
   }
   for (const operation of ['put', 'get'] as const)

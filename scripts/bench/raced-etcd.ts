@@ -12,13 +12,13 @@ import { freePorts } from '../../src/testing/ports.js';
 import type { ComparedStore } from './raced-store.js';
 
 const host = '127.0.0.1';
-const startMsMax = 30_000;
-const stopMsMax = 10_000;
-const pollMs = 50;
+const startTimeoutMs = 30_000;
+const stopTimeoutMs = 10_000;
+const pollIntervalMs = 50;
 
 const { Writer } = protobuf;
 
-interface Member {
+interface EtcdMember {
   /** The member's client address, as host:port. */
   readonly client: string;
   /** The member's URL for Raft traffic. */
@@ -48,7 +48,7 @@ async function postJson(
 
 const encodeBase64 = (text: string | Uint8Array): string => Buffer.from(text).toString('base64');
 
-async function startMembers(directory: string): Promise<Member[]> {
+async function startMembers(directory: string): Promise<EtcdMember[]> {
   const ports = await freePorts(6);
   const peers = [3, 4, 5].map((n) => `http://${host}:${ports[n]}`);
   const cluster = peers.map((peer, n) => `n${n}=${peer}`).join(',');
@@ -101,8 +101,10 @@ async function fetchMemberStatus(address: string): Promise<MemberStatus> {
 }
 
 /** Waits until all members know the leader, and returns their addresses with the leader's first. */
-async function listAddressesLeaderFirst(members: readonly Member[]): Promise<readonly string[]> {
-  const deadline = performance.now() + startMsMax;
+async function listAddressesLeaderFirst(
+  members: readonly EtcdMember[],
+): Promise<readonly string[]> {
+  const deadline = performance.now() + startTimeoutMs;
   let last: unknown;
   while (performance.now() < deadline) {
     try {
@@ -114,18 +116,18 @@ async function listAddressesLeaderFirst(members: readonly Member[]): Promise<rea
     } catch (error) {
       last = error;
     }
-    await sleep(pollMs);
+    await sleep(pollIntervalMs);
   }
   throw new Error('etcd has no leader', { cause: last });
 }
 
-async function stopMembers(members: readonly Member[]): Promise<void> {
+async function stopMembers(members: readonly EtcdMember[]): Promise<void> {
   await Promise.all(
     members.map(async ({ process: child }) => {
       if (child.exitCode !== null) return;
       const exited = once(child, 'exit');
       child.kill('SIGTERM');
-      const timer = setTimeout(() => child.kill('SIGKILL'), stopMsMax);
+      const timer = setTimeout(() => child.kill('SIGKILL'), stopTimeoutMs);
       await exited;
       clearTimeout(timer);
     }),
@@ -148,10 +150,10 @@ export async function startEtcd(directory: string): Promise<ComparedStore> {
     addresses,
     putPath: '/etcdserverpb.KV/Put',
     getPath: '/etcdserverpb.KV/Range',
-    putBody: encodeKeyValue,
-    getBody: (key) => encodeKeyValue(key),
+    encodePutRequest: encodeKeyValue,
+    encodeGetRequest: (key) => encodeKeyValue(key),
     // etcd's global revision increases by one with each put to any key.
-    putsApplied: async () => {
+    countAppliedPuts: async () => {
       const { header } = await postJson(leader, '/kv/range', { key: encodeBase64('no such key') });
       return Number((header as { readonly revision?: string }).revision);
     },

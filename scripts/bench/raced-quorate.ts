@@ -2,14 +2,14 @@
 import { join } from 'node:path';
 import { createCodec } from '../../proto/definitions.js';
 import type { GetRequest, PutRequest } from '../../proto/messages.js';
-import { createCa, createNode } from '../../src/auth/issue.js';
+import { createCa, createNodeCertificate } from '../../src/auth/issue.js';
 import { bootstrapPermissions } from '../../src/cli/security/auth-steps.js';
 import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import type { ComparedStore } from './raced-store.js';
 
-const putRequest = createCodec<PutRequest>('quorate.v1.PutRequest');
-const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
+const putRequestCodec = createCodec<PutRequest>('quorate.v1.PutRequest');
+const getRequestCodec = createCodec<GetRequest>('quorate.v1.GetRequest');
 
 /**
  * Starts a cluster that serves clients with the built-in `node:http2` module instead of Quorate's
@@ -26,7 +26,7 @@ export async function startWithTls(
 ): Promise<ComparedStore> {
   const [ca, tls] = [join(directory, 'ca'), join(directory, 'node')];
   await createCa({ directory: ca });
-  await createNode({ ca, directory: tls });
+  await createNodeCertificate({ ca, directory: tls });
   return startQuorate(directory, { ...options, flags: { tls } });
 }
 
@@ -68,11 +68,11 @@ export async function startQuorate(
     addresses: [cluster.node(leader), ...others].map(({ clientAddress }) => clientAddress),
     putPath: '/quorate.v1.KV/Put',
     getPath: '/quorate.v1.KV/Get',
-    putBody: (key, value) => putRequest.encode({ key: Buffer.from(key), value }),
-    getBody: (key) => getRequest.encode({ key: Buffer.from(key) }),
+    encodePutRequest: (key, value) => putRequestCodec.encode({ key: Buffer.from(key), value }),
+    encodeGetRequest: (key) => getRequestCodec.encode({ key: Buffer.from(key) }),
     // Revisions are counted per slot, and each benchmark key is in a different slot. So the sum of
     // the keys' revisions grows by one with each put.
-    putsApplied: async (keys) => {
+    countAppliedPuts: async (keys) => {
       const found = await Promise.all(keys.map((key) => client.get({ key: Buffer.from(key) })));
       return found.reduce((sum, { kv }) => sum + Number(kv?.revision ?? 0), 0);
     },

@@ -13,8 +13,8 @@ import { freePortBlock } from '../../src/testing/ports.js';
 import type { RespServer } from './redis-load.js';
 
 const execFileAsync = promisify(execFile);
-const startMsMax = 10_000;
-const pollMs = 50;
+const startTimeoutMs = 10_000;
+const pollIntervalMs = 50;
 
 /** Starts Debian's redis-server. */
 export async function startRedis(directory: string): Promise<RespServer> {
@@ -74,28 +74,28 @@ class RespServerProcess implements RespServer {
     // This rejects if the executable does not exist.
     await once(child, 'spawn');
     const server = new RespServerProcess(port, child);
-    const deadline = performance.now() + startMsMax;
-    while (!(await server.answers())) {
+    const deadline = performance.now() + startTimeoutMs;
+    while (!(await server.respondsToPing())) {
       if (performance.now() > deadline || child.exitCode !== null) {
         await server.stop();
         throw new Error(`${program} does not answer on port ${port}`);
       }
-      await sleep(pollMs);
+      await sleep(pollIntervalMs);
     }
     return server;
   }
 
-  private async answers(): Promise<boolean> {
-    const { stdout } = await this.ask('ping').catch(() => ({ stdout: '' }));
+  private async respondsToPing(): Promise<boolean> {
+    const { stdout } = await this.runRedisCli('ping').catch(() => ({ stdout: '' }));
     return stdout.trim() === 'PONG';
   }
 
-  private ask(...command: readonly string[]): Promise<{ readonly stdout: string }> {
+  private runRedisCli(...command: readonly string[]): Promise<{ readonly stdout: string }> {
     return execFileAsync('redis-cli', ['-p', String(this.port), ...command]);
   }
 
-  async counted(command: string): Promise<number | undefined> {
-    const { stdout } = await this.ask('info', 'commandstats');
+  async readCommandCount(command: string): Promise<number | undefined> {
+    const { stdout } = await this.runRedisCli('info', 'commandstats');
     if (!stdout.includes('cmdstat_')) return undefined;
     return Number(new RegExp(`cmdstat_${command}:calls=(\\d+)`).exec(stdout)?.[1] ?? 0);
   }

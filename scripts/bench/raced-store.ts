@@ -12,10 +12,10 @@ export interface ComparedStore {
   readonly putPath: string;
   readonly getPath: string;
   /** Encodes the protobuf body of a put request. */
-  putBody(key: string, value: Uint8Array): Uint8Array;
+  encodePutRequest(key: string, value: Uint8Array): Uint8Array;
   /** Encodes the protobuf body of a linearizable get request. */
-  getBody(key: string): Uint8Array;
+  encodeGetRequest(key: string): Uint8Array;
   /** Returns a counter that increases by exactly one for each applied put to one of the keys. */
-  putsApplied(keys: readonly string[]): Promise<number>;
+  countAppliedPuts(keys: readonly string[]): Promise<number>;
   stop(): Promise<void>;
 }

@@ -19,7 +19,7 @@ export interface ReadLevelOptions {
   readonly turns: number;
 }
 
-const levels = [
+const readLevels = [
   { name: 'linearizable', level: ReadLevel.LINEARIZABLE },
   { name: 'lease', level: ReadLevel.LEASE },
   { name: 'at least (with a token)', level: ReadLevel.AT_LEAST },
@@ -35,7 +35,13 @@ interface Measurement {
   readonly cpuUs: number;
 }
 
-const base = { connections: 64, streams: 1, batch: 1, keys: 100_000, valueBytes: 256 } as const;
+const loadDefaults = {
+  connections: 64,
+  streams: 1,
+  batch: 1,
+  keys: 100_000,
+  valueBytes: 256,
+} as const;
 
 /** Writes one key and returns the resulting session token. */
 async function obtainSessionToken(endpoints: readonly string[]): Promise<string> {
@@ -57,7 +63,7 @@ async function runRound(
     cluster.nodes.reduce((sum, { node }) => sum + readCpuSeconds(cluster.pid(node)), 0);
   const before = cpu();
   const token = level === ReadLevel.AT_LEAST ? { token: await obtainSessionToken(endpoints) } : {};
-  const spec = { ...base, ...token, endpoints, level, seconds, operationsMax: 0 };
+  const spec = { ...loadDefaults, ...token, endpoints, level, seconds, operationsMax: 0 };
   const {
     operations,
     seconds: took,
@@ -75,9 +81,9 @@ export async function measureReadLevels({ seconds, turns }: ReadLevelOptions): P
   const cluster = await LocalCluster.start({ nodes: 3, directory, basePort: 0, flags });
   try {
     const leader = cluster.node((await cluster.leader(1)) ?? 1).clientAddress;
-    const filling = { ...base, endpoints: [leader], streams: 16, seconds: 120 } as const;
-    await generateLoad({ ...filling, operation: 'put', operationsMax: base.keys });
-    const cases = levels.flatMap((level) => [
+    const filling = { ...loadDefaults, endpoints: [leader], streams: 16, seconds: 120 } as const;
+    await generateLoad({ ...filling, operation: 'put', operationsMax: loadDefaults.keys });
+    const cases = readLevels.flatMap((level) => [
       { ...level, asked: 'the leader', endpoints: [leader], figures: new Array<Measurement>() },
       {
         ...level,

@@ -6,7 +6,7 @@ import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
 
 const execFileAsync = promisify(execFile);
-const runMsMax = 300_000;
+const benchmarkTimeoutMs = 300_000;
 
 export interface RespServer {
   readonly port: number;
@@ -16,7 +16,7 @@ export interface RespServer {
    * Returns how often the server has executed the command, or undefined if it keeps no such
    * counter.
    */
-  counted(command: string): Promise<number | undefined>;
+  readCommandCount(command: string): Promise<number | undefined>;
   stop(): Promise<void>;
 }
 
@@ -61,7 +61,7 @@ export async function runRedisBenchmark(
   server: RespServer,
   { name, command, calls, names, depth }: RedisTest,
 ): Promise<RedisStats> {
-  const [before, cpuBefore] = [await server.counted(command), server.cpuSeconds()];
+  const [before, cpuBefore] = [await server.readCommandCount(command), server.cpuSeconds()];
   const { stdout } = await execFileAsync(
     'redis-benchmark',
     [
@@ -81,10 +81,11 @@ export async function runRedisBenchmark(
       '-d',
       String(redisValueBytes),
     ],
-    { timeout: runMsMax },
+    { timeout: benchmarkTimeoutMs },
   );
   const cpuUs = ((server.cpuSeconds() - cpuBefore) * 1e6) / calls;
-  const done = before === undefined ? calls : ((await server.counted(command)) ?? 0) - before;
+  const done =
+    before === undefined ? calls : ((await server.readCommandCount(command)) ?? 0) - before;
   if (done < calls) throw new Error(`the server counted ${done} of ${calls} ${command}`);
   // The CSV columns are "test", "rps", "avg" and so on.
   const line = stdout.split('\n').find((each) => each.startsWith(`"${name.toUpperCase()}`));

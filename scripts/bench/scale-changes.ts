@@ -15,7 +15,7 @@ import { overlayRanges } from '../../src/slots/slot-map.js';
 import { slot } from '../../src/slots/slot.js';
 import { median } from './median.js';
 
-export const changeColumns = [
+export const changeCostColumns = [
   'sent as',
   'to a node B',
   'to a client B',
@@ -25,8 +25,8 @@ export const changeColumns = [
 ];
 
 /** Number of measurement rounds for incremental (`change`) and full (`whole`) updates. */
-const rounds = { change: 61, whole: 7 } as const;
-type UpdateFormat = keyof typeof rounds;
+const roundsByFormat = { change: 61, whole: 7 } as const;
+type UpdateFormat = keyof typeof roundsByFormat;
 
 const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
@@ -43,11 +43,15 @@ function applySampleChange(topology: Topology, round: number): Topology {
   };
 }
 
-class Sender {
+class TopologyUpdateEncoder {
   private readonly history = new TopologyHistory();
 
   /** Encodes a topology change as two watch events: one for nodes and one for clients. */
-  send(form: UpdateFormat, before: Topology, after: Topology): readonly [Uint8Array, Uint8Array] {
+  encodeUpdate(
+    form: UpdateFormat,
+    before: Topology,
+    after: Topology,
+  ): readonly [Uint8Array, Uint8Array] {
     this.history.record(before);
     this.history.record(after);
     if (form === 'whole')
@@ -55,7 +59,7 @@ class Sender {
         eventCodec.encode({ topology: buildTopologyReply(after) }),
         eventCodec.encode({ topology: buildRoutingReply(after) }),
       ];
-    const [step] = this.history.since(before.version, digestTopology(before)) ?? [];
+    const [step] = this.history.findDeltasSince(before.version, digestTopology(before)) ?? [];
     if (step === undefined) throw new Error(`no change from version ${before.version} was kept`);
     return [step.forNodes, step.forClients];
   }
@@ -65,7 +69,7 @@ class Sender {
  * Processes a watch event as a node does: updates its topology, records the change for its own
  * watchers, and routes one request with the new slot map.
  */
-function decodeAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Array): void {
+function applyUpdateAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Array): void {
   const { topology, patches = [] } = eventCodec.decode(bytes);
   view.update(
     topology ? parseTopology(topology.document) : patches.reduce(applyPatch, view.topology),
@@ -74,7 +78,7 @@ function decodeAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8A
   view.findOwningShard(slot(0));
 }
 
-function decodeAtClient(routes: Routes, bytes: Uint8Array): void {
+function applyUpdateAtClient(routes: Routes, bytes: Uint8Array): void {
   const { topology, changes = [] } = eventCodec.decode(bytes);
   if (topology) routes.applyTopology(topology);
   for (const change of changes) routes.applyChange(change);
@@ -92,7 +96,7 @@ function readCpuMs(): number {
  */
 export function measureChangeCosts(first: Topology, form: UpdateFormat): readonly string[] {
   const [sender, view, history, routes] = [
-    new Sender(),
+    new TopologyUpdateEncoder(),
     new ClusterView(),
     new TopologyHistory(),
     new Routes(['seed:1']),
@@ -102,15 +106,15 @@ export function measureChangeCosts(first: Topology, form: UpdateFormat): readonl
   const ms: Record<'sender' | 'node' | 'client', number[]> = { sender: [], node: [], client: [] };
   let topology = first;
   let bytes: readonly number[] = [];
-  for (let round = 0; round < rounds[form]; round++) {
+  for (let round = 0; round < roundsByFormat[form]; round++) {
     const before = topology;
     topology = applySampleChange(before, round);
     const started = readCpuMs();
-    const [forNode, forClient] = sender.send(form, before, topology);
+    const [forNode, forClient] = sender.encodeUpdate(form, before, topology);
     const sent = readCpuMs();
-    decodeAtNode(view, history, forNode);
+    applyUpdateAtNode(view, history, forNode);
     const read = readCpuMs();
-    decodeAtClient(routes, forClient);
+    applyUpdateAtClient(routes, forClient);
     ms.client.push(readCpuMs() - read);
     ms.node.push(read - sent);
     ms.sender.push(sent - started);

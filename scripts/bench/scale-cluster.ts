@@ -21,18 +21,18 @@ export interface ScaleOptions {
   readonly mib: number;
 }
 
-const settleMs = 5000;
-const startMsMax = 180_000;
-const buildMsMax = 300_000;
+const warmUpMs = 5000;
+const clusterStartTimeoutMs = 180_000;
+const replicaRebuildTimeoutMs = 300_000;
 
-async function withNodes(
+async function withLocalCluster(
   options: { readonly nodes: number; readonly shards: number; readonly awake: boolean },
   run: (cluster: LocalCluster) => Promise<void>,
 ): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-scale-'));
   const { nodes, shards, awake } = options;
   const flags = { 'log-level': 'warn', ...(awake ? { 'quiet-after-ms': '0' } : {}) };
-  const place = { directory, basePort: 0, startMsMax, replicas: 3 };
+  const place = { directory, basePort: 0, startMsMax: clusterStartTimeoutMs, replicas: 3 };
   const cluster = await LocalCluster.start({ nodes, shards, flags, ...place });
   try {
     await run(cluster);
@@ -62,9 +62,9 @@ const sumCpuSeconds = (cluster: LocalCluster): number =>
  * Measures the heartbeat cost of idle groups with quiescence disabled. Then kills a node, which
  * leads a third of the groups, and measures the failover time.
  */
-async function measureActiveGroups({ groups, seconds }: ScaleOptions): Promise<void> {
-  await withNodes({ nodes: 3, shards: groups, awake: true }, async (cluster) => {
-    await sleep(settleMs);
+async function measureHeartbeatsAndFailover({ groups, seconds }: ScaleOptions): Promise<void> {
+  await withLocalCluster({ nodes: 3, shards: groups, awake: true }, async (cluster) => {
+    await sleep(warmUpMs);
     const [cpu, sent, started] = [
       sumCpuSeconds(cluster),
       await readPeerTraffic(cluster),
@@ -84,7 +84,7 @@ async function measureActiveGroups({ groups, seconds }: ScaleOptions): Promise<v
     const led = (await cluster.status(1))?.groups.filter(({ role }) => role === 'leader').length;
     const killed = performance.now();
     await cluster.kill(1);
-    await cluster.waitUntilReady(startMsMax);
+    await cluster.waitUntilReady(clusterStartTimeoutMs);
     const ms = performance.now() - killed;
     console.log(
       `a node that leads ${led ?? 0} groups is killed: all lead again after ${ms.toFixed(0)} ms`,
@@ -94,7 +94,7 @@ async function measureActiveGroups({ groups, seconds }: ScaleOptions): Promise<v
 
 /** Measures the move of one replica to a fourth node. */
 async function measureReplicaRebuild({ mib }: ScaleOptions): Promise<void> {
-  await withNodes({ nodes: 4, shards: 1, awake: false }, async (cluster) => {
+  await withLocalCluster({ nodes: 4, shards: 1, awake: false }, async (cluster) => {
     const client = new QuorateClient({ endpoints: cluster.endpoints });
     try {
       const leader = (await cluster.leader(1)) ?? 1;
@@ -109,7 +109,7 @@ async function measureReplicaRebuild({ mib }: ScaleOptions): Promise<void> {
       const to = cluster.nodes.find(({ node }) => !nodes.includes(node))?.node ?? 0;
       const started = performance.now();
       await client.changeCluster({ kind: 'replaceReplica', shard: 1, from, to, nowMs: Date.now() });
-      await cluster.waitFor('the replica is built anew', buildMsMax, async () => {
+      await cluster.waitFor('the replica is built anew', replicaRebuildTimeoutMs, async () => {
         const { operations } = await client.topology();
         return operations.every(({ state }) => state === 'done');
       });
@@ -127,6 +127,6 @@ async function measureReplicaRebuild({ mib }: ScaleOptions): Promise<void> {
 
 /** Runs the scale benchmark and prints the results. */
 export async function measureScale(options: ScaleOptions): Promise<void> {
-  await measureActiveGroups(options);
+  await measureHeartbeatsAndFailover(options);
   await measureReplicaRebuild(options);
 }

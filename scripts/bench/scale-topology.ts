@@ -24,15 +24,15 @@ import {
 } from '../../src/meta/topology/topology.js';
 import { slotCount } from '../../src/slots/slot.js';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
-import { changeColumns, measureChangeCosts } from './scale-changes.js';
+import { changeCostColumns, measureChangeCosts } from './scale-changes.js';
 
-const sizes = [
+const clusterSizes = [
   { nodes: 10, shards: 128 },
   { nodes: 100, shards: 1024 },
   { nodes: 500, shards: 4096 },
   { nodes: 500, shards: 16_384 },
 ] as const;
-const replication = 3;
+const replicationFactor = 3;
 const repetitions = 5;
 
 /** Times several runs and returns the fastest, to exclude background load. */
@@ -71,16 +71,21 @@ function buildTopology(nodeCount: number, shardCount: number): Topology {
   const nodes = Array.from({ length: nodeCount }, (_, at) => memberOf(at + 1));
   const metadata = nodes.slice(0, 5).map(({ id }) => ({ replica: id, node: id }));
   const init = { kind: 'init', clusterId: 'scale', nodes: nodes.slice(0, 5), metadata } as const;
-  const born = applyOrThrow(emptyTopology, { ...init, shards: 1, replication, nowMs: 1000 });
+  const born = applyOrThrow(emptyTopology, {
+    ...init,
+    shards: 1,
+    replication: replicationFactor,
+    nowMs: 1000,
+  });
   let next = born.next.replica;
   const shards = Array.from({ length: shardCount }, (_, at): ShardRecord => {
-    const replicas = Array.from({ length: replication }, (__, n) => ({
+    const replicas = Array.from({ length: replicationFactor }, (__, n) => ({
       replica: replicaId(next++),
       // Place replicas on nearby nodes, with a different stride on each pass over the nodes.
       node: nodeId(((at + n * (1 + Math.floor(at / nodeCount))) % nodeCount) + 1),
     }));
     const id = groupId(at + 1);
-    return { id, replicas, replication, founders: replicas, birthSlots: [] };
+    return { id, replicas, replication: replicationFactor, founders: replicas, birthSlots: [] };
   });
   const slots = shards.map(({ id }, at) => ({
     first: Math.floor((at * slotCount) / shardCount),
@@ -161,7 +166,7 @@ function measureTopologyCosts(nodes: number, shards: number, directory: string):
 export function measureTopologies(): void {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-scale-'));
   try {
-    const rows = sizes.map(({ nodes, shards }) => [
+    const rows = clusterSizes.map(({ nodes, shards }) => [
       ...measureTopologyCosts(nodes, shards, directory),
     ]);
     printTable(
@@ -178,8 +183,8 @@ export function measureTopologies(): void {
     );
     console.log();
     printTable(
-      ['nodes x shards', ...changeColumns],
-      sizes.flatMap(({ nodes, shards }) =>
+      ['nodes x shards', ...changeCostColumns],
+      clusterSizes.flatMap(({ nodes, shards }) =>
         (['change', 'whole'] as const).map((form) => [
           `${nodes} x ${shards}`,
           ...measureChangeCosts(buildTopology(nodes, shards), form),

@@ -14,9 +14,15 @@ export interface ShardCountOptions {
   readonly turns: number;
 }
 
-const counts = [1, 16] as const;
-const base = { connections: 64, streams: 16, batch: 1, keys: 100_000, valueBytes: 256 } as const;
-const operations = ['put', 'get'] as const;
+const comparedShardCounts = [1, 16] as const;
+const loadDefaults = {
+  connections: 64,
+  streams: 16,
+  batch: 1,
+  keys: 100_000,
+  valueBytes: 256,
+} as const;
+const measuredOperations = ['put', 'get'] as const;
 
 /** Returns the put rate, and then the get rate on the written keys, in operations per second. */
 async function runRound(shards: number, seconds: number): Promise<readonly number[]> {
@@ -25,8 +31,8 @@ async function runRound(shards: number, seconds: number): Promise<readonly numbe
   const cluster = await LocalCluster.start({ nodes: 3, shards, directory, basePort: 0, flags });
   try {
     const rates: number[] = [];
-    for (const operation of operations) {
-      const spec = { ...base, operation, endpoints: cluster.endpoints, operationsMax: 0 };
+    for (const operation of measuredOperations) {
+      const spec = { ...loadDefaults, operation, endpoints: cluster.endpoints, operationsMax: 0 };
       await generateLoad({ ...spec, seconds: warmUpSeconds });
       const result = await generateLoad({ ...spec, seconds });
       rates.push(result.operations / result.seconds);
@@ -40,15 +46,16 @@ async function runRound(shards: number, seconds: number): Promise<readonly numbe
 
 /** Runs the shard count benchmark and prints the results. */
 export async function measureShardCounts({ seconds, turns }: ShardCountOptions): Promise<void> {
-  const rates = counts.map((): (readonly number[])[] => []);
+  const rates = comparedShardCounts.map((): (readonly number[])[] => []);
   for (let n = 0; n < turns; n++)
-    for (const [at, count] of counts.entries()) rates[at]?.push(await runRound(count, seconds));
-  const rows = operations.map((operation, at) => {
+    for (const [at, count] of comparedShardCounts.entries())
+      rates[at]?.push(await runRound(count, seconds));
+  const rows = measuredOperations.map((operation, at) => {
     const [one = Number.NaN, many = Number.NaN] = rates.map((all) =>
       median(all.map((each) => each[at] ?? Number.NaN)),
     );
     const shown = [one, many].map((rate) => Math.round(rate).toLocaleString('en'));
     return [`${operation} 64 x 16, all nodes`, ...shown, (many / one).toFixed(2)];
   });
-  printTable(['case', ...counts.map((count) => `${count} shards /s`), 'ratio'], rows);
+  printTable(['case', ...comparedShardCounts.map((count) => `${count} shards /s`), 'ratio'], rows);
 }

@@ -10,14 +10,14 @@ import { median } from './median.js';
 import { requirePrograms } from './packages.js';
 import { measureCase, comparisonCases, warmUp } from './race.js';
 import { startQuorate } from './raced-quorate.js';
-import type { Mark } from './trace-marks.js';
+import type { StepTimestamp } from './trace-marks.js';
 
-interface NodeMark extends Mark {
+interface NodeStepTimestamp extends StepTimestamp {
   /** True if the leader recorded the timestamp, false if a follower did. */
   readonly atLeader: boolean;
 }
 
-interface Step extends Omit<NodeMark, 'atUs'> {
+interface PutStep extends Omit<NodeStepTimestamp, 'atUs'> {
   /** The step's description in the printed table. */
   readonly text: string;
   /**
@@ -27,7 +27,7 @@ interface Step extends Omit<NodeMark, 'atUs'> {
   readonly isBeside?: true;
 }
 
-const steps: readonly Step[] = [
+const putSteps: readonly PutStep[] = [
   { step: 'proposed', atLeader: true, text: 'the leader proposes it' },
   { step: 'entry', atLeader: false, text: 'a follower has the entry' },
   { step: 'synced', atLeader: false, text: 'a follower has synced it' },
@@ -39,7 +39,7 @@ const steps: readonly Step[] = [
 ];
 
 /** Runs a load of puts, and returns the step timestamps of all nodes in chronological order. */
-async function recordMarks(directory: string): Promise<readonly NodeMark[]> {
+async function recordStepTimestamps(directory: string): Promise<readonly NodeStepTimestamp[]> {
   const program = join(import.meta.dirname, `trace-marks${extname(import.meta.filename)}`);
   const store = await startQuorate(directory, {
     execArguments: [...process.execArgv, '--import', pathToFileURL(program).href],
@@ -54,7 +54,8 @@ async function recordMarks(directory: string): Promise<readonly NodeMark[]> {
     await store.stop();
   }
   const nodes = store.pids.map(
-    (pid) => JSON.parse(readFileSync(join(directory, `${pid}.json`), 'utf8')) as readonly Mark[],
+    (pid) =>
+      JSON.parse(readFileSync(join(directory, `${pid}.json`), 'utf8')) as readonly StepTimestamp[],
   );
   const proposals = nodes.map((marks) => marks.filter(({ step }) => step === 'proposed').length);
   const leader = proposals.indexOf(Math.max(...proposals));
@@ -67,10 +68,11 @@ async function recordMarks(directory: string): Promise<readonly NodeMark[]> {
  * Returns the microseconds from the first timestamp (the request's arrival) to each step of a put,
  * or undefined if a step is missing.
  */
-function computeStepTimes([request, ...marks]: readonly NodeMark[]): readonly number[] | undefined {
+function computeStepTimes([request, ...marks]: readonly NodeStepTimestamp[]):
+  readonly number[] | undefined {
   const times: number[] = [];
   let from = 0;
-  for (const { step, atLeader, isBeside = false } of steps) {
+  for (const { step, atLeader, isBeside = false } of putSteps) {
     const at = marks.findIndex(
       (mark, n) => (isBeside || n >= from) && mark.step === step && mark.atLeader === atLeader,
     );
@@ -86,7 +88,7 @@ export async function tracePut(): Promise<void> {
   requirePrograms({ h2load: 'nghttp2-client' });
   const directory = mkdtempSync(join(tmpdir(), 'quorate-trace-'));
   try {
-    const marks = await recordMarks(directory);
+    const marks = await recordStepTimestamps(directory);
     const reads = marks.flatMap(({ step, atLeader }, at) =>
       step === 'read' && atLeader ? [at] : [],
     );
@@ -95,7 +97,10 @@ export async function tracePut(): Promise<void> {
       .filter((times) => times !== undefined);
     printTable(
       [`step, median of ${puts.length} puts`, 'us since the leader read the request'],
-      steps.map(({ text }, n) => [text, median(puts.map((times) => times[n] ?? NaN)).toFixed(0)]),
+      putSteps.map(({ text }, n) => [
+        text,
+        median(puts.map((times) => times[n] ?? NaN)).toFixed(0),
+      ]),
     );
   } finally {
     rmSync(directory, { recursive: true, force: true });

@@ -4,8 +4,8 @@
  */
 import { tests, type Mutant } from './mutant.js';
 
-const budget = tests('auth/connection-budget');
-const admission = tests('resp/connection/admission');
+const connectionBudgetTests = tests('auth/connection-budget');
+const redisAdmissionTests = tests('resp/connection/admission');
 
 export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -14,23 +14,23 @@ export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/auth/connection-budget.ts',
     find: 'this.accepted.size > this.connectionsMax || hasTooManyAnonymous',
     replace: 'hasTooManyAnonymous',
-    checks: [budget],
+    checks: [connectionBudgetTests],
   },
   {
     name: 'clients-take-the-reserve',
     breaks: 'Clients use up the connections reserved for other nodes (D76)',
     file: 'src/auth/connection-budget.ts',
-    find: 'this.counts.client >= this.clientsMax',
-    replace: 'this.counts.client >= this.connectionsMax',
-    checks: [budget],
+    find: 'this.connectionCounts.client >= this.clientsMax',
+    replace: 'this.connectionCounts.client >= this.connectionsMax',
+    checks: [connectionBudgetTests],
   },
   {
     name: 'large-command-before-the-login',
     breaks: 'A node buffers megabytes of a command from an unauthenticated Redis client (D77)',
     file: 'src/resp/connection/admission.ts',
-    find: 'bytes > commandBytesMax',
-    replace: 'bytes > 1024 * commandBytesMax',
-    checks: [admission],
+    find: 'bytes > preAuthCommandBytesMax',
+    replace: 'bytes > 1024 * preAuthCommandBytesMax',
+    checks: [redisAdmissionTests],
   },
   {
     name: 'certificate-never-expires',
@@ -38,7 +38,7 @@ export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/auth/access.ts',
     find: 'this.getUserPermissions(user), expiresAtMs }',
     replace: 'this.getUserPermissions(user), expiresAtMs: Infinity }',
-    checks: [admission],
+    checks: [redisAdmissionTests],
   },
   {
     name: 'peer-outlives-its-certificate',

@@ -4,8 +4,8 @@
  */
 import { tests, type Mutant } from './mutant.js';
 
-const pruning = tests('backup/prune');
-const reading = tests('backup/reading');
+const pruneTests = tests('backup/prune');
+const backupReadingTests = tests('backup/reading');
 
 export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -14,7 +14,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/prune.ts',
     find: 'used.has(name) || !isPackName(stripTemporarySuffix(name))',
     replace: 'used.has(name)',
-    checks: [pruning],
+    checks: [pruneTests],
   },
   {
     name: 'prune-trusts-a-pack-name',
@@ -22,7 +22,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/packs.ts',
     find: '?.equals(gzipMagic) === true',
     replace: '?.equals(gzipMagic) !== undefined',
-    checks: [pruning],
+    checks: [pruneTests],
   },
   {
     name: 'prune-trusts-a-shorter-listing',
@@ -30,7 +30,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/prune.ts',
     find: 'kept.find(({ name }) => !listing',
     replace: 'kept.slice(0, 0).find(({ name }) => !listing',
-    checks: [pruning],
+    checks: [pruneTests],
   },
   {
     name: 'prune-ignores-new-manifests',
@@ -38,7 +38,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/prune.ts',
     find: 'readBackups(repository, added)',
     replace: 'readBackups(repository, added.slice(0, 0))',
-    checks: [pruning],
+    checks: [pruneTests],
   },
   {
     name: 'prune-keeps-only-a-broken-backup',
@@ -46,7 +46,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/prune.ts',
     find: 'requirePacks(files, latest.packs);',
     replace: 'requirePacks(files, []);',
-    checks: [pruning],
+    checks: [pruneTests],
   },
   {
     name: 'partial-listing-accepted',
@@ -62,7 +62,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/repository.ts',
     find: 'if (manifest.id === each) return manifest;',
     replace: "if (manifest.id !== '') return manifest;",
-    checks: [pruning],
+    checks: [pruneTests],
   },
   {
     name: 'backup-named-by-the-clock-alone',
@@ -70,7 +70,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/repository.ts',
     find: 'Math.max(nowMs, lastMs + 1)',
     replace: 'nowMs',
-    checks: [pruning],
+    checks: [pruneTests],
   },
   ...(['sum', 'keys', 'bytes'] as const).map((field) => ({
     name: `verify-ignores-${field}`,
@@ -78,7 +78,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/verify.ts',
     find: `content.${field} !== ${field}`,
     replace: `${field} < 0`,
-    checks: [reading],
+    checks: [backupReadingTests],
   })),
   {
     name: 'verify-ignores-pack-hash',
@@ -86,7 +86,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/packs.ts',
     find: 'sha256Hex(bytes) !== sha256',
     replace: "sha256Hex(bytes) === ''",
-    checks: [reading],
+    checks: [backupReadingTests],
   },
   {
     name: 'create-ignores-pack-length',
@@ -94,7 +94,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/packs.ts',
     find: 'files.get(sha256) !== bytes',
     replace: '(files.get(sha256) ?? Infinity) > bytes',
-    checks: [reading],
+    checks: [backupReadingTests],
   },
   {
     name: 'manifest-checksum-ignored',

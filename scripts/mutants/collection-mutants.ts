@@ -3,9 +3,9 @@
  */
 import { tests, type Mutant } from './mutant.js';
 
-const expanded = tests('shard/values/expanded');
-const pinned = tests('shard/migration/pinned-collections');
-const lists = tests('shard/values/list-value');
+const largeCollectionTests = tests('shard/values/expanded');
+const pinnedCollectionTests = tests('shard/migration/pinned-collections');
+const listValueTests = tests('shard/values/list-value');
 
 export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -14,7 +14,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/working-state.ts',
     find: 'if (score !== undefined) this.batch.delete(score);',
     replace: 'void score;',
-    checks: [expanded],
+    checks: [largeCollectionTests],
   },
   {
     name: 'elements-not-copied',
@@ -22,7 +22,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/slot-export.ts',
     find: '  [KeyKind.element, KeyKind.element],\n',
     replace: '',
-    checks: [expanded],
+    checks: [largeCollectionTests],
   },
   {
     name: 'elements-taken-for-litter',
@@ -31,7 +31,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/migration/orphaned-ranges.ts',
     find: 'kindRange(prefix, slotInstance, KeyKind.garbage).end',
     replace: 'kindRange(prefix, slotInstance, KeyKind.score).end',
-    checks: [expanded],
+    checks: [largeCollectionTests],
   },
   {
     name: 'garbage-never-swept',
@@ -39,7 +39,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/stored-values.ts',
     find: 'this.state.scheduleExpiry(slot, buildGarbageExpiry(collectionId, garbage));',
     replace: 'void buildGarbageExpiry;',
-    checks: [expanded],
+    checks: [largeCollectionTests],
   },
   {
     name: 'renamed-collection-is-garbage',
@@ -47,7 +47,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/stored-values.ts',
     find: 'this.markElementsAsGarbage(slot, old, liveCollections);',
     replace: 'this.markElementsAsGarbage(slot, old);',
-    checks: [expanded],
+    checks: [largeCollectionTests],
   },
   {
     name: 'swept-again-takes-a-change',
@@ -55,7 +55,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/command-applier.ts',
     find: 'if (this.state.get(slot, kind, key) === undefined) return;',
     replace: '',
-    checks: [expanded],
+    checks: [largeCollectionTests],
   },
   {
     name: 'elements-stay-behind-a-pin',
@@ -63,7 +63,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/pin-records.ts',
     find: 'yield { ...each, record, owner: key };',
     replace: 'void [each, record];',
-    checks: [pinned],
+    checks: [pinnedCollectionTests],
   },
   {
     name: 'expired-on-the-way-to-a-pin',
@@ -71,7 +71,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/command-applier.ts',
     find: 'if (isKey && this.isInPinTransfer(slot, due.key)) return;',
     replace: '',
-    checks: [pinned],
+    checks: [pinnedCollectionTests],
   },
   {
     name: 'popped-element-stays-in-the-store',
@@ -79,14 +79,14 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/values/list-value.ts',
     find: 'for (let sequence = end; sequence < storedRange.to; sequence++) yield toRemoval(sequence);',
     replace: 'void end;',
-    checks: [lists],
+    checks: [listValueTests],
   },
   {
     name: 'moved-element-has-its-old-value',
     breaks: 'An element that LSET has changed gets its old value back when LINSERT moves it',
     file: 'src/shard/values/list-value.ts',
-    find: 'this.replaced.get(next + at) ?? content',
+    find: 'this.overwrittenElements.get(next + at) ?? content',
     replace: 'content',
-    checks: [lists],
+    checks: [listValueTests],
   },
 ];

@@ -22,8 +22,8 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'anonymous-calls-without-limit',
     breaks: 'Unauthenticated callers can keep unlimited calls open (D75)',
     file: 'src/api/endpoints/request-budget.ts',
-    find: 'if (this.anonymous.size <= anonymousCallsMax) return;',
-    replace: 'if (this.anonymous.size <= this.bytesMax) return;',
+    find: 'if (this.anonymousCalls.size <= anonymousCallsMax) return;',
+    replace: 'if (this.anonymousCalls.size <= this.bytesMax) return;',
     checks: [tests('api/request-budget')],
   },
 ];

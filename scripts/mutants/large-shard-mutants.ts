@@ -52,8 +52,8 @@ export const largeShardMutants: readonly Mutant[] = [
     section: 'storage',
     breaks: 'The record cache trusts a record that the last append has overwritten',
     file: 'storage/record-cache.ts',
-    find: 'this.nextPosition - this.ring.length',
-    replace: 'position - this.ring.length',
+    find: 'this.nextPosition - this.ringBuffer.length',
+    replace: 'position - this.ringBuffer.length',
     checks: [tests('storage/engine/record-cache-ring')],
   },
 ];

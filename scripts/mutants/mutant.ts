@@ -28,7 +28,7 @@ export interface SimCheck {
 export type Check = TestCheck | SimCheck;
 
 /** The section of docs/mutants.md that lists a mutant. `--only` accepts these names too. */
-export type Section = 'raft' | 'storage' | 'service';
+export type MutantSection = 'raft' | 'storage' | 'service';
 
 interface Mutation {
   /** The mutant's name in kebab-case, as used by `--only` and in docs/mutants.md. */
@@ -50,7 +50,7 @@ interface Mutation {
 }
 
 export type Mutant = Mutation & {
-  readonly section: Section;
+  readonly section: MutantSection;
   /** The checks to run against the mutant. The fastest one that catches it comes first. */
   readonly checks: readonly Check[];
   /**
@@ -77,7 +77,7 @@ export function sim(seeds: number, seedFrom = 1): SimCheck {
  * Returns the source file's text with the mutation applied. Throws unless `find` occurs exactly
  * once.
  */
-export function mutated({ name, file, find, replace }: Mutation): string {
+export function readMutatedSource({ name, file, find, replace }: Mutation): string {
   const text = readFileSync(join(projectRoot, file), 'utf8');
   const first = text.indexOf(find);
   if (first < 0) throw new Error(`mutant ${name}: its text is not in ${file} any more`);

@@ -3,22 +3,22 @@
  * the simulator needs to catch it.
  */
 import type { CheckResult } from './run-check.js';
-import type { Mutant, Section } from './mutant.js';
+import type { Mutant, MutantSection } from './mutant.js';
 
-interface Row {
+interface MutantRow {
   readonly mutant: Mutant;
   readonly results: readonly CheckResult[];
 }
 
-const sections: readonly { readonly section: Section; readonly title: string }[] = [
+const sections: readonly { readonly section: MutantSection; readonly title: string }[] = [
   { section: 'raft', title: 'Raft' },
   { section: 'storage', title: 'Storage' },
   { section: 'service', title: 'Groups, shards, migrations, endpoints' },
 ];
 
-export function renderMutantsPage(rows: readonly Row[]): string {
+export function renderMutantsPage(rows: readonly MutantRow[]): string {
   const judged = rows.filter(({ mutant }) => mutant.equivalent === undefined);
-  const caught = judged.filter(({ results }) => results.some(isDetection)).length;
+  const caught = judged.filter(({ results }) => results.some(didCheckCatchMutant)).length;
   const equal = rows.length - judged.length;
   const lines = [
     '# Mutants',
@@ -33,13 +33,13 @@ export function renderMutantsPage(rows: readonly Row[]): string {
   return `${lines.join('\n')}\n`;
 }
 
-const isDetection = ({ caughtBy }: CheckResult): boolean => caughtBy !== undefined;
+const didCheckCatchMutant = ({ caughtBy }: CheckResult): boolean => caughtBy !== undefined;
 
 /**
  * Renders the table of one section. Only the Raft section has a seeds column, because the simulator
  * runs only the Raft core.
  */
-function renderSectionTable(rows: readonly Row[], section: Section): readonly string[] {
+function renderSectionTable(rows: readonly MutantRow[], section: MutantSection): readonly string[] {
   const own = rows.filter(({ mutant }) => mutant.section === section);
   const cells = own.map((row) => {
     const { name, breaks } = row.mutant;
@@ -59,9 +59,9 @@ function renderSectionTable(rows: readonly Row[], section: Section): readonly st
 const renderRow = (cells: readonly string[]): string => `| ${cells.join(' | ')} |`;
 
 /** Formats the test files of the first check that caught the mutant. */
-function formatDetectingTests({ mutant, results }: Row): string {
+function formatDetectingTests({ mutant, results }: MutantRow): string {
   if (mutant.equivalent !== undefined) return `none can: ${mutant.equivalent}`;
-  const check = mutant.checks[results.findIndex(isDetection)];
+  const check = mutant.checks[results.findIndex(didCheckCatchMutant)];
   if (check === undefined) return '**none**';
   return check.kind === 'sim' ? 'simulation' : check.files.map((file) => `\`${file}\``).join(', ');
 }
@@ -70,7 +70,7 @@ function formatDetectingTests({ mutant, results }: Row): string {
  * Formats the number of seeds that the simulator needed to catch the mutant. Returns '-' if it
  * missed the mutant, and '' if no simulation applies.
  */
-function formatSeeds({ mutant, results }: Row): string {
+function formatSeeds({ mutant, results }: MutantRow): string {
   const at = mutant.checks.findIndex(({ kind }) => kind === 'sim');
   const check = mutant.checks[at];
   if (check?.kind !== 'sim' || mutant.equivalent !== undefined) return '';

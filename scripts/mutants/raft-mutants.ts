@@ -4,11 +4,11 @@
  */
 import { sim, tests, type Mutant } from './mutant.js';
 
-const scenarios = tests('raft/scenarios');
-const elections = tests('raft/paper-elections');
-const replication = tests('raft/paper-replication');
-const reads = tests('raft/paper-reads');
-const membership = tests('raft/paper-membership');
+const scenarioTests = tests('raft/scenarios');
+const electionTests = tests('raft/paper-elections');
+const replicationTests = tests('raft/paper-replication');
+const readTests = tests('raft/paper-reads');
+const membershipTests = tests('raft/paper-membership');
 
 export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -27,7 +27,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/core.ts',
     find: 'canVote && !isIgnoring && replica.log.isUpToDate(message.lastIndex, message.lastTerm);',
     replace: 'canVote && !isIgnoring;',
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'vote-compares-length-only',
@@ -35,7 +35,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/log.ts',
     find: 'return lastTerm > this.lastTerm || (lastTerm === this.lastTerm && lastIndex >= this.lastIndex);',
     replace: 'return lastIndex >= this.lastIndex;',
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'vote-twice-in-a-term',
@@ -43,7 +43,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/core.ts',
     find: 'replica.vote === to || (replica.vote === noReplica && replica.leader === noReplica);',
     replace: 'true;',
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'vote-not-persisted',
@@ -52,7 +52,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'this.hardState = { term, vote, commit };\n    return this.hardState;',
     replace:
       'this.hardState = { term, vote, commit };\n    return { term, vote: noReplica, commit };',
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'term-not-persisted',
@@ -61,7 +61,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'this.hardState = { term, vote, commit };\n    return this.hardState;',
     replace:
       'this.hardState = { term, vote, commit };\n    return { term: old.term, vote, commit };',
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'vote-sent-before-its-sync',
@@ -69,7 +69,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/core.ts',
     find: 'replica.sendAfterPersist(createVoteReply(replica, { type, to, term: replica.term, granted }));',
     replace: 'replica.send(createVoteReply(replica, { type, to, term: replica.term, granted }));',
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'votes-asked-before-own-sync',
@@ -77,7 +77,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/core.ts',
     find: "if (kind === 'candidate') replica.sendAfterPersist(request);\n      else replica.send(request);",
     replace: 'replica.send(request);',
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'own-vote-counted-before-its-sync',
@@ -85,7 +85,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/core.ts',
     find: 'replica.sendAfterPersist(\n        createVoteReply(replica, { type, to: replica.id, term, granted: true }),\n      );',
     replace: 'this.onVoteResult(candidate, candidate.recordVote(replica.id, true));',
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'old-vote-answers-counted',
@@ -94,7 +94,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'if (message.term < term) {\n      this.onLowerTerm(message);',
     replace:
       "if (message.term < term) {\n      if (message.type === 'voteReply') return true;\n      this.onLowerTerm(message);",
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'elected-by-a-minority',
@@ -103,7 +103,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'return voteResult(this.replica.membership, (id) => this.votes.get(id));',
     replace:
       "return voteResult(this.replica.membership, (id) => this.votes.get(id)) === 'lost' ? 'lost' : 'won';",
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'quorum-of-half-votes',
@@ -119,7 +119,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/core.ts',
     find: "this.campaign(this.replica.options.preVote ? 'preCandidate' : 'candidate', false);",
     replace: "this.campaign('candidate', false);",
-    checks: [elections, sim(100)],
+    checks: [electionTests, sim(100)],
   },
   {
     name: 'check-quorum-off',
@@ -127,7 +127,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: "if (options.checkQuorum && !this.isQuorumActive()) return 'stepDown';",
     replace: '',
-    checks: [elections, sim(100)],
+    checks: [electionTests, sim(100)],
   },
   {
     name: 'candidates-heard-under-a-leader',
@@ -135,7 +135,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/core.ts',
     find: "return role.kind === 'leader' || replica.ticks - replica.leaderHeardAt < electionTicks;",
     replace: 'return false;',
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
   {
     name: 'restarted-voter-not-silent',
@@ -143,7 +143,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/core.ts',
     find: 'if (replica.ticks < this.noVoteUntilTick) return true;',
     replace: '',
-    checks: [elections, sim(160)],
+    checks: [electionTests, sim(160)],
   },
 
   // ---- appends
@@ -153,7 +153,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/follower.ts',
     find: 'if (!log.matches(message.prevIndex, message.prevTerm)) {',
     replace: 'if (message.prevIndex > log.lastIndex) {',
-    checks: [replication, sim(160)],
+    checks: [replicationTests, sim(160)],
   },
   {
     name: 'no-truncation-of-conflicts',
@@ -161,7 +161,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/follower.ts',
     find: 'if (entry === undefined || log.matches(entry.index, entry.term)) continue;',
     replace: 'if (entry === undefined || entry.index <= log.lastIndex) continue;',
-    checks: [replication, sim(160)],
+    checks: [replicationTests, sim(160)],
   },
   {
     name: 'truncation-on-every-append',
@@ -169,7 +169,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/follower.ts',
     find: 'if (entry === undefined || log.matches(entry.index, entry.term)) continue;',
     replace: 'if (entry === undefined || entry.index <= log.commitIndex) continue;',
-    checks: [replication, sim(160)],
+    checks: [replicationTests, sim(160)],
   },
   {
     name: 'ack-before-sync',
@@ -177,7 +177,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/replica.ts',
     find: "this.sendAfterPersist({\n      type: 'appendReply',",
     replace: "this.send({\n      type: 'appendReply',",
-    checks: [replication, sim(160)],
+    checks: [replicationTests, sim(160)],
   },
   {
     name: 'acknowledges-its-last-index',
@@ -185,7 +185,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/follower.ts',
     find: 'replica.acknowledge(message.from, lastVerifiedIndex);',
     replace: 'replica.acknowledge(message.from, log.lastIndex);',
-    checks: [replication, sim(160)],
+    checks: [replicationTests, sim(160)],
   },
   {
     name: 'match-is-what-was-sent',
@@ -211,7 +211,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'if (index <= log.commitIndex || log.termAt(index) !== replica.term) return;',
     replace: 'if (index <= log.commitIndex) return;',
-    checks: [replication, sim(160)],
+    checks: [replicationTests, sim(160)],
   },
   {
     name: 'own-copy-counted-before-its-sync',
@@ -219,7 +219,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'voter === id ? log.persistedIndex : (replication.peer(voter)?.match ?? 0),',
     replace: 'voter === id ? log.lastIndex : (replication.peer(voter)?.match ?? 0),',
-    checks: [replication, sim(160)],
+    checks: [replicationTests, sim(160)],
   },
   {
     name: 'commit-not-bounded-by-verified',
@@ -227,7 +227,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/follower.ts',
     find: 'Math.min(message.commit, lastVerifiedIndex)',
     replace: 'Math.min(message.commit, log.lastIndex)',
-    checks: [replication, sim(160)],
+    checks: [replicationTests, sim(160)],
   },
   {
     name: 'heartbeat-commit-not-bounded',
@@ -235,7 +235,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/replication.ts',
     find: 'const commit = Math.min(peer.match, log.commitIndex);',
     replace: 'const commit = log.commitIndex;',
-    checks: [scenarios, sim(160)],
+    checks: [scenarioTests, sim(160)],
   },
   {
     name: 'quorum-of-half-commits',
@@ -252,7 +252,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'const incoming = computeMajorityValue(membership.incoming, reached);',
     replace:
       'const incoming = computeMajorityValue([...membership.incoming, ...membership.learners], reached);',
-    checks: [membership, sim(160)],
+    checks: [membershipTests, sim(160)],
   },
   {
     name: 'applied-before-own-sync',
@@ -260,7 +260,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/log.ts',
     find: 'return Math.min(this.commitIndex, this.persistedIndex);',
     replace: 'return this.commitIndex;',
-    checks: [scenarios, sim(160)],
+    checks: [scenarioTests, sim(160)],
   },
 
   // ---- membership
@@ -278,7 +278,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'if (!isJoint(membership) || !membership.autoLeave || membershipAt.index > log.commitIndex)',
     replace: 'if (!isJoint(membership) || !membership.autoLeave)',
-    checks: [membership, sim(160)],
+    checks: [membershipTests, sim(160)],
   },
   {
     name: 'second-change-while-one-is-pending',
@@ -286,7 +286,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'return !isJoint(membership) && membershipAt.index <= log.commitIndex && this.canServeReads;',
     replace: 'return !isJoint(membership) && this.canServeReads;',
-    checks: [membership, sim(160)],
+    checks: [membershipTests, sim(160)],
   },
   {
     name: 'change-before-own-commit',
@@ -294,7 +294,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'return !isJoint(membership) && membershipAt.index <= log.commitIndex && this.canServeReads;',
     replace: 'return !isJoint(membership) && membershipAt.index <= log.commitIndex;',
-    checks: [membership, sim(160)],
+    checks: [membershipTests, sim(160)],
   },
   {
     name: 'removed-member-still-counted',
@@ -311,7 +311,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/replica.ts',
     find: 'this.truncateMemberships(first.index);',
     replace: '',
-    checks: [scenarios, sim(160)],
+    checks: [scenarioTests, sim(160)],
   },
   {
     name: 'transfer-without-catch-up',
@@ -319,7 +319,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'return (this.replication.peer(transferTo)?.match ?? -1) >= this.replica.log.lastIndex;',
     replace: 'return true;',
-    checks: [scenarios],
+    checks: [scenarioTests],
   },
   {
     name: 'members-of-another-generation-heard',
@@ -327,7 +327,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/raw-node.ts',
     find: 'this.core.step(message, generation);',
     replace: 'this.core.step(message, this.generation);',
-    checks: [scenarios, sim(160)],
+    checks: [scenarioTests, sim(160)],
   },
 
   // ---- reads
@@ -335,9 +335,9 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'no-no-op',
     breaks: 'A new leader does not append a no-op entry (R04)',
     file: 'raft/roles/leader.ts',
-    find: 'this.readIndexMin = this.append(EntryKind.noop, noData);',
+    find: 'this.readIndexMin = this.append(EntryKind.noop, emptyPayload);',
     replace: 'this.readIndexMin = replica.log.lastIndex;',
-    checks: [reads, sim(160)],
+    checks: [readTests, sim(160)],
   },
   {
     name: 'reads-before-own-commit',
@@ -345,7 +345,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'return this.replica.log.commitIndex >= this.readIndexMin;',
     replace: 'return true;',
-    checks: [reads, sim(160)],
+    checks: [readTests, sim(160)],
   },
   {
     name: 'read-index-without-quorum',
@@ -354,7 +354,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     find: "this.reads.add({ context, from: replica.id });\n    return { kind: 'pending' };",
     replace:
       "replica.readStates.push({ context, index: replica.log.commitIndex });\n    return { kind: 'pending' };",
-    checks: [reads, sim(320)],
+    checks: [readTests, sim(320)],
   },
   {
     name: 'read-index-with-old-answers',
@@ -362,7 +362,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/replication.ts',
     find: 'peer.round = Math.max(peer.round, message.round);',
     replace: 'peer.round = this.round;',
-    checks: [reads, sim(320)],
+    checks: [readTests, sim(320)],
   },
   {
     name: 'read-takes-the-index-of-its-answer',
@@ -370,7 +370,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'this.answerRead(read, index);\n    });',
     replace: 'this.answerRead(read, this.replica.log.commitIndex);\n    });',
-    checks: [reads],
+    checks: [readTests],
   },
   {
     name: 'lease-longer-than-the-election-timeout',
@@ -396,7 +396,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'this.lease.onRoundSent(round, now);',
     replace:
       'const { replica } = this;\n    this.lease.unconfirmedRounds.push({ round, get tick() { return replica.now; } });',
-    checks: [reads, sim(160)],
+    checks: [readTests, sim(160)],
   },
   {
     name: 'lease-kept-through-a-transfer',
@@ -404,7 +404,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'this.lease.revoke();',
     replace: '',
-    checks: [scenarios, sim(160)],
+    checks: [scenarioTests, sim(160)],
   },
   {
     name: 'lease-of-a-quiet-group',
@@ -412,7 +412,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/leader.ts',
     find: 'this.lease.expire();',
     replace: '',
-    checks: [scenarios, sim(100)],
+    checks: [scenarioTests, sim(100)],
   },
 
   // ---- snapshots
@@ -422,7 +422,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/replica.ts',
     find: 'this.logReset = snapshot;',
     replace: '',
-    checks: [scenarios, sim(160)],
+    checks: [scenarioTests, sim(160)],
   },
   {
     name: 'snapshot-drops-a-log-that-matches',
@@ -430,6 +430,6 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/replica.ts',
     find: 'if (log.matches(snapshot.index, snapshot.term)) {',
     replace: 'if (snapshot.index < log.firstIndex) {',
-    checks: [reads, sim(160)],
+    checks: [readTests, sim(160)],
   },
 ];

@@ -1,10 +1,10 @@
 /** Mutants of Redis blocking commands, WATCH, SCAN, and the order of commands on one connection. */
 import { tests, type Mutant } from './mutant.js';
 
-const unblocking = tests('resp/execution/unblocking');
-const watch = tests('resp/connection/watch');
-const keyPages = tests('resp/commands/key-scan');
-const order = tests('resp/connection/connection', 'D69');
+const unblockingTests = tests('resp/execution/unblocking');
+const watchTests = tests('resp/connection/watch');
+const keyScanTests = tests('resp/commands/key-scan');
+const commandOrderTests = tests('resp/connection/connection', 'D69');
 
 export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -13,7 +13,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/executor/optimistic-executor.ts',
     find: 'else if (job.routingVersion === this.routingVersion) {',
     replace: 'else if (job.routingVersion <= this.routingVersion) {',
-    checks: [unblocking],
+    checks: [unblockingTests],
   },
   {
     name: 'ended-wait-is-planned-again',
@@ -21,7 +21,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/executor/optimistic-executor.ts',
     find: 'if (job.blocking?.signal?.aborted === true) {',
     replace: 'if (job.blocking?.timeoutMs === -1) {',
-    checks: [unblocking],
+    checks: [unblockingTests],
   },
   {
     name: 'pipeline-of-gone-client-runs',
@@ -29,7 +29,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/connection/connection.ts',
     find: 'if (reply === noReply) this.isClosing = true;',
     replace: '',
-    checks: [unblocking],
+    checks: [unblockingTests],
   },
   {
     name: 'leader-not-told-of-gone-client',
@@ -45,7 +45,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/executor/slot-history.ts',
     find: 'Math.max(storedRevision, removals',
     replace: 'Math.max(0 * storedRevision, removals',
-    checks: [watch],
+    checks: [watchTests],
   },
   {
     name: 'watch-trusts-forgotten-removals',
@@ -53,7 +53,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/recent-removals.ts',
     find: '??\n      this.evictedMaxBySlot.get(slot)',
     replace: '',
-    checks: [watch],
+    checks: [watchTests],
   },
   {
     name: 'watch-ignores-pending-writes',
@@ -61,7 +61,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/executor/optimistic-executor.ts',
     find: 'await this.options.drainWrites();',
     replace: '',
-    checks: [watch],
+    checks: [watchTests],
   },
   {
     name: 'scan-follows-leadership',
@@ -69,7 +69,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/commands/generic/scan.ts',
     find: '{ slots, prefix: glob.prefix, cursor, lengthMax }',
     replace: '{ slots: listSlotsToScan(context), prefix: glob.prefix, cursor, lengthMax }',
-    checks: [keyPages],
+    checks: [keyScanTests],
   },
   {
     name: 'partial-flush-not-applied',
@@ -77,7 +77,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/commands/server/server.ts',
     find: 'hasDeleted ||= keys.length > 0;',
     replace: 'hasDeleted = keys.length < 0;',
-    checks: [keyPages],
+    checks: [keyScanTests],
   },
   {
     name: 'ordered-by-pin',
@@ -85,7 +85,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/connection/connection.ts',
     find: 'keys.map((key) => slotOf(key));',
     replace: 'keys.map((key) => this.context.store.slotOf(key));',
-    checks: [order],
+    checks: [commandOrderTests],
   },
   {
     name: 'publish-overtakes-write',
@@ -93,6 +93,6 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/connection/connection.ts',
     find: 'runsAlone || publishes ? undefined : slots',
     replace: 'runsAlone ? undefined : slots',
-    checks: [order],
+    checks: [commandOrderTests],
   },
 ];

@@ -21,8 +21,8 @@ export interface CheckResult {
  * Timeout for one check, because a mutant may cause an infinite loop. A passing check takes far
  * less time.
  */
-const checkMsMax = 180_000;
-const testMsMax = 30_000;
+const checkTimeoutMs = 180_000;
+const testTimeoutMs = 30_000;
 const outputLengthMax = 200_000;
 
 interface ProcessResult {
@@ -78,7 +78,7 @@ async function runTests(check: TestCheck, folder: string): Promise<CheckResult> 
     '--exit',
     '--bail',
     '--timeout',
-    String(testMsMax),
+    String(testTimeoutMs),
     '--reporter',
     'json',
     '--reporter-option',
@@ -113,7 +113,7 @@ function findFirstFailure(path: string): string | undefined {
 }
 
 function describeAbnormalExit(what: string, { code, output, timedOut }: ProcessResult): string {
-  if (timedOut) return `${what}: did not end in ${checkMsMax / 1000} s`;
+  if (timedOut) return `${what}: did not end in ${checkTimeoutMs / 1000} s`;
   const reason = output.split('\n').find((line) => /Error|never happened/.test(line));
   return `${what}: ended with exit code ${code}${reason === undefined ? '' : ` (${reason.trim()})`}`;
 }
@@ -134,7 +134,7 @@ function runNode(args: readonly string[]): Promise<ProcessResult> {
     const timer = setTimeout(() => {
       timedOut = true;
       child.kill('SIGKILL');
-    }, checkMsMax);
+    }, checkTimeoutMs);
     child.on('error', reject);
     child.on('close', (code) => {
       clearTimeout(timer);

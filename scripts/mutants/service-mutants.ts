@@ -1,16 +1,16 @@
 /** Mutants of the layers above Raft: backups, write outcomes, sessions, reads and migrations. */
 import { tests, type Mutant } from './mutant.js';
 
-const outcomes = tests('group/outcomes');
-const groupReads = tests('group/reads');
-const sessions = tests('shard/sessions');
-const steps = tests('shard/migration/migration');
-const content = tests('shard/migration/migration-content', 'R76|R70');
-const copies = tests('shard/migration/migration-content', 'copy of a migrating slot');
-const anyOrder = tests('shard/migration/migration.property');
-const moments = tests('cluster/moments');
-const anyPin = tests('shard/migration/pins.property');
-const migrationReads = tests('shard/migration/migration-reads');
+const writeOutcomeTests = tests('group/outcomes');
+const groupReadTests = tests('group/reads');
+const sessionTests = tests('shard/sessions');
+const migrationStepTests = tests('shard/migration/migration');
+const sessionCopyTests = tests('shard/migration/migration-content', 'R76|R70');
+const slotCopyTests = tests('shard/migration/migration-content', 'copy of a migrating slot');
+const migrationPropertyTests = tests('shard/migration/migration.property');
+const consistentCutTests = tests('cluster/moments');
+const pinPropertyTests = tests('shard/migration/pins.property');
+const migrationReadTests = tests('shard/migration/migration-reads');
 
 export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   // ---- backups
@@ -18,9 +18,9 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'writes-not-held-for-a-backup',
     breaks: 'A shard accepts writes while other shards take their backup snapshots (D50)',
     file: 'src/group/driver.ts',
-    find: 'this.throttle.barrier ?? this.barrier;',
+    find: 'this.throttle.barrier ?? this.writeBarrier;',
     replace: 'this.throttle.barrier;',
-    checks: [moments],
+    checks: [consistentCutTests],
   },
   {
     name: 'backup-without-the-end-of-the-log',
@@ -28,7 +28,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/backup-snapshot.ts',
     find: '(await barrier.applied) && (await confirmLeadership(group))',
     replace: 'await confirmLeadership(group)',
-    checks: [moments],
+    checks: [consistentCutTests],
   },
   {
     name: 'late-release-kept',
@@ -36,7 +36,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/backup-snapshot.ts',
     find: 'if (!barrier.isActive) return false;',
     replace: '',
-    checks: [moments],
+    checks: [consistentCutTests],
   },
   {
     name: 'backup-from-a-deposed-leader',
@@ -44,7 +44,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/backup-snapshot.ts',
     find: 'return (await confirmLeadership(group)) && group.isLeader && group.term === term;',
     replace: 'return (await confirmLeadership(group)) && term > 0;',
-    checks: [moments],
+    checks: [consistentCutTests],
   },
   {
     name: 'lost-moment-used',
@@ -60,8 +60,9 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'A write counts as not applied when its leader steps down (R52, D04)',
     file: 'src/group/proposals.ts',
     find: "for (const { done } of waiters) done({ kind: 'unknown', reason });",
-    replace: "for (const { done } of waiters) done({ kind: 'notApplied', reason: 'overwritten' });",
-    checks: [outcomes],
+    replace:
+      "for (const { done } of waiters) done({ kind: 'notApplied', reason: 'failAsOverwritten' });",
+    checks: [writeOutcomeTests],
   },
   {
     name: 'unknown-outcome-told-as-failure',
@@ -77,7 +78,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/proposals.ts',
     find: 'if (waiter.term === term) {',
     replace: 'if (waiter.term > 0) {',
-    checks: [outcomes],
+    checks: [writeOutcomeTests],
   },
 
   {
@@ -149,7 +150,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'retry-under-a-new-sequence',
     breaks: 'A client reports in-flight sequence numbers as finished (R50)',
     file: 'src/client/session-tracker.ts',
-    find: 'while (!this.unfinished.has(this.lowestUnfinished)) this.lowestUnfinished += 1;',
+    find: 'while (!this.unfinishedSequences.has(this.lowestUnfinished)) this.lowestUnfinished += 1;',
     replace: 'this.lowestUnfinished = sequence;',
     checks: [tests('client/session-tracker')],
   },
@@ -179,7 +180,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/command-applier.ts',
     find: "if (verdict.kind === 'repeated')\n      return (\n        reconstructResult(write.operation, verdict.result) ?? summarizeLostResult(verdict.result)\n      );",
     replace: '',
-    checks: [sessions],
+    checks: [sessionTests],
   },
   {
     name: 'expired-session-applied',
@@ -187,7 +188,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/sessions.ts',
     find: "if (session.notAfterMs < logTimeMs) return { kind: 'refused', refusal: 'sessionExpired' };",
     replace: '',
-    checks: [sessions],
+    checks: [sessionTests],
   },
   {
     name: 'forgotten-session-applied',
@@ -195,7 +196,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/sessions.ts',
     find: "if (record !== undefined && session.sequence < record.floor)\n    return { kind: 'refused', refusal: 'sessionForgotten' };",
     replace: '',
-    checks: [sessions],
+    checks: [sessionTests],
   },
   {
     name: 'session-reused-for-another-write',
@@ -203,7 +204,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/sessions.ts',
     find: "if (entry.hash !== fingerprint.hash || entry.length !== fingerprint.length)\n      return { kind: 'refused', refusal: 'sessionMismatch' };",
     replace: '',
-    checks: [sessions],
+    checks: [sessionTests],
   },
   {
     name: 'log-time-goes-back',
@@ -237,15 +238,15 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/reads.ts',
     find: 'return node.leaseValid(term);',
     replace: 'return true;',
-    checks: [groupReads],
+    checks: [groupReadTests],
   },
   {
     name: 'read-before-it-is-applied',
     breaks: 'A read does not wait for its read index (R13)',
     file: 'src/group/reads.ts',
-    find: 'const ready = this.confirmed.filter((each) => each.index <= applied);',
-    replace: 'const ready = this.confirmed.splice(0);',
-    checks: [groupReads],
+    find: 'const ready = this.confirmedReads.filter((each) => each.index <= applied);',
+    replace: 'const ready = this.confirmedReads.splice(0);',
+    checks: [groupReadTests],
   },
   {
     name: 'read-context-used-twice',
@@ -253,7 +254,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/reads.ts',
     find: '${++this.contextCount}`',
     replace: '${this.contextCount}`',
-    checks: [groupReads],
+    checks: [groupReadTests],
   },
   {
     name: 'slot-not-checked-after-the-read',
@@ -261,7 +262,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/shard-reads.ts',
     find: 'if (!isServing(state) || (now === slot && state.epoch !== before.epoch))\n    return',
     replace: 'if (state.epoch > before.epoch + 1_000_000) return',
-    checks: [migrationReads],
+    checks: [migrationReadTests],
   },
   {
     name: 'slot-taken-for-untouched-after-the-read',
@@ -269,7 +270,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/shard-reads.ts',
     find: 'if (machine.live.slotState(slot) === before && isServing(before)) return undefined;',
     replace: 'if (isServing(before)) return undefined;',
-    checks: [migrationReads],
+    checks: [migrationReadTests],
   },
   {
     name: 'read-during-an-install',
@@ -288,23 +289,23 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'const { slot, rejection: routingRejection } = resolveWriteSlot(write, this.state);',
     replace:
       'const { slot } = resolveWriteSlot(write, this.state); const routingRejection = undefined;',
-    checks: [steps, anyOrder],
+    checks: [migrationStepTests, migrationPropertyTests],
   },
   {
     name: 'pin-without-sessions',
     breaks: 'Session records stay behind when a key is pinned (R76)',
     file: 'src/shard/apply/apply-pin.ts',
-    find: 'else copySession(state, record.key, { pin, home });',
-    replace: 'else void copySession;',
-    checks: [anyPin],
+    find: 'else copySessionToPin(state, record.key, { pin, home });',
+    replace: 'else void copySessionToPin;',
+    checks: [pinPropertyTests],
   },
   {
     name: 'unpin-without-sessions',
     breaks: 'Session records stay behind when a key is unpinned (R76)',
     file: 'src/shard/apply/apply-pin.ts',
-    find: 'else if (isBack) mergeSession(state, record.key, { pin, home });',
-    replace: 'else if (isBack) void mergeSession;',
-    checks: [tests('shard/migration/pins', 'R76'), anyPin],
+    find: 'else if (isBack) mergeSessionIntoHashSlot(state, record.key, { pin, home });',
+    replace: 'else if (isBack) void mergeSessionIntoHashSlot;',
+    checks: [tests('shard/migration/pins', 'R76'), pinPropertyTests],
   },
   {
     name: 'pin-that-begins-twice',
@@ -312,7 +313,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-pin.ts',
     find: ' || slot <= before.lastPin',
     replace: '',
-    checks: [anyPin],
+    checks: [pinPropertyTests],
   },
   {
     name: 'slot-leaves-while-keys-are-between',
@@ -320,7 +321,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (hasPinInTransfer(target.state, target.state.slot(target.slot))) return;',
     replace: '',
-    checks: [anyPin],
+    checks: [pinPropertyTests],
   },
   {
     name: 'no-freeze-at-the-source',
@@ -329,7 +330,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting;',
     replace:
       'return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting || ownership === SlotOwnership.frozen;',
-    checks: [steps, migrationReads, anyOrder],
+    checks: [migrationStepTests, migrationReadTests, migrationPropertyTests],
   },
   {
     name: 'target-serves-before-the-handover',
@@ -338,7 +339,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting;',
     replace:
       'return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting || ownership === SlotOwnership.ready;',
-    checks: [steps, migrationReads, anyOrder],
+    checks: [migrationStepTests, migrationReadTests, migrationPropertyTests],
   },
   {
     name: 'handover-without-the-last-changes',
@@ -346,7 +347,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (found?.migration.copied !== true || found.migration.through !== change) return;',
     replace: 'if (found?.migration.copied !== true) return;',
-    checks: [steps, anyOrder],
+    checks: [migrationStepTests, migrationPropertyTests],
   },
   {
     name: 'handover-of-another-freeze',
@@ -354,7 +355,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (found?.slot.change !== args.change || logTimeMs !== args.logTimeMs) return undefined;',
     replace: 'if (found === undefined) return undefined;',
-    checks: [steps, anyOrder],
+    checks: [migrationStepTests, migrationPropertyTests],
   },
   {
     name: 'contents-not-compared',
@@ -362,7 +363,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (slot.keys !== args.keys || slot.checksum !== args.checksum) {',
     replace: 'if (slot.keys < 0) {',
-    checks: [steps],
+    checks: [migrationStepTests],
   },
   {
     name: 'epoch-not-raised',
@@ -370,7 +371,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'slot.ownership = SlotOwnership.handedOver;\n  slot.epoch++;',
     replace: 'slot.ownership = SlotOwnership.handedOver;',
-    checks: [steps, anyOrder],
+    checks: [migrationStepTests, migrationPropertyTests],
   },
   {
     name: 'sessions-not-copied',
@@ -378,7 +379,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/slot-export.ts',
     find: '[KeyKind.value, KeyKind.session],',
     replace: '[KeyKind.value, KeyKind.value],',
-    checks: [steps, content],
+    checks: [migrationStepTests, sessionCopyTests],
   },
   {
     name: 'session-changes-not-followed',
@@ -387,7 +388,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'if (ownership !== SlotOwnership.exporting || migration === undefined) return;',
     replace:
       'if (ownership !== SlotOwnership.exporting || migration === undefined || kind === KeyKind.session) return;',
-    checks: [content],
+    checks: [sessionCopyTests],
   },
   {
     name: 'older-copy-overwrites-newer',
@@ -395,7 +396,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (change <= known || change <= state.readTombstone(slot, kind, key)) return;',
     replace: 'if (change <= state.readTombstone(slot, kind, key)) return;',
-    checks: [copies, anyOrder],
+    checks: [slotCopyTests, migrationPropertyTests],
   },
   {
     name: 'delete-without-tombstone',
@@ -403,7 +404,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (change > state.readTombstone(slot, kind, key))\n      state.writeTombstone(slot, kind, key, change);',
     replace: '',
-    checks: [copies, anyOrder],
+    checks: [slotCopyTests, migrationPropertyTests],
   },
   {
     name: 'gap-in-the-changes',
@@ -411,7 +412,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (after > migration.through || through <= migration.through) return;',
     replace: 'if (through <= migration.through) return;',
-    checks: [copies, anyOrder],
+    checks: [slotCopyTests, migrationPropertyTests],
   },
   {
     name: 'abort-leaves-the-target-serving',
@@ -419,7 +420,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'slot.ownership = SlotOwnership.absent;\n  slot.lastEndedMigration = target.id;',
     replace: 'slot.ownership = SlotOwnership.owned;\n  slot.lastEndedMigration = target.id;',
-    checks: [steps, anyOrder],
+    checks: [migrationStepTests, migrationPropertyTests],
   },
   {
     name: 'step-in-a-wrong-state',
@@ -427,7 +428,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (!ownerships.includes(ownership) || migration?.id !== id) return undefined;',
     replace: 'if (migration?.id !== id) return undefined;',
-    checks: [steps, anyOrder],
+    checks: [migrationStepTests, migrationPropertyTests],
   },
   {
     name: 'step-of-another-migration',
@@ -435,15 +436,15 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'if (!ownerships.includes(ownership) || migration?.id !== id) return undefined;',
     replace: 'if (!ownerships.includes(ownership) || migration === undefined) return undefined;',
-    checks: [anyOrder],
+    checks: [migrationPropertyTests],
   },
   {
     name: 'ended-migration-begins-again',
     breaks: 'A late command restarts an ended migration (D30)',
     file: 'src/shard/apply/apply-migration.ts',
-    find: 'return now.ownership === ownership && now.lastEndedMigration < id ? state.edit(slot) : undefined;',
-    replace: 'return now.ownership === ownership ? state.edit(slot) : undefined;',
-    checks: [steps, anyOrder],
+    find: 'return now.ownership === ownership && now.lastEndedMigration < id\n    ? state.getMutableSlotState(slot)\n    : undefined;',
+    replace: 'return now.ownership === ownership ? state.getMutableSlotState(slot) : undefined;',
+    checks: [migrationStepTests, migrationPropertyTests],
   },
   {
     name: 'late-time-at-the-target',
@@ -451,7 +452,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/apply-migration.ts',
     find: 'target.state.logTimeMs = Math.max(target.state.logTimeMs, migration.logTimeMs);',
     replace: '',
-    checks: [steps],
+    checks: [migrationStepTests],
   },
 
   // ---- metadata
@@ -559,16 +560,16 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: "A scan hides keys by the leader's clock instead of log time (D22)",
     file: 'src/shard/shard-scans.ts',
     find: 'const { logTimeMs } = this.machine;',
-    replace: 'const logTimeMs = Math.max(this.machine.logTimeMs, this.sources.nowMs());',
+    replace: 'const logTimeMs = Math.max(this.machine.logTimeMs, this.dependencies.nowMs());',
     checks: [tests('shard/scan-expiry')],
   },
   {
     name: 'failed-command-counts-for-ever',
     breaks: 'A failed proposal still counts as in flight and blocks all later writes (R51)',
     file: 'src/shard/write-batcher.ts',
-    find: "      this.inFlight--;\n      this.scheduleProposal();\n      if (outcome.kind !== 'applied') {\n        for (const { done } of requests) done(outcome);\n        return;\n      }\n",
+    find: "      this.commandsInFlight--;\n      this.scheduleProposal();\n      if (outcome.kind !== 'applied') {\n        for (const { done } of requests) done(outcome);\n        return;\n      }\n",
     replace:
-      "      if (outcome.kind !== 'applied') {\n        for (const { done } of requests) done(outcome);\n        return;\n      }\n      this.inFlight--;\n      this.scheduleProposal();\n",
+      "      if (outcome.kind !== 'applied') {\n        for (const { done } of requests) done(outcome);\n        return;\n      }\n      this.commandsInFlight--;\n      this.scheduleProposal();\n",
     checks: [tests('shard/gathered-writes')],
   },
   {
@@ -577,13 +578,13 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/apply/command-applier.ts',
     find: 'reconstructResult(write.operation, verdict.result) ?? summarizeLostResult(verdict.result)',
     replace: 'verdict.result',
-    checks: [sessions],
+    checks: [sessionTests],
   },
   {
     name: 'new-leader-without-a-time',
     breaks: 'Keys that expired while the shard had no leader are visible again (D22)',
     file: 'src/shard/shard.ts',
-    find: 'open?.(encodeTime(this.time.now(machine.logTimeMs)));',
+    find: 'open?.(encodeTimeCommand(this.logTime.now(machine.logTimeMs)));',
     replace: '',
     checks: [tests('shard/expiry', 'without a leader')],
   },

@@ -4,12 +4,12 @@
  */
 import { tests, type Mutant } from './mutant.js';
 
-const failures = tests('storage/raft-log-failure');
-const recovery = tests('storage/raft-log-recovery');
-const model = tests('storage/raft-log-model');
-const segments = tests('storage/raft-log-segments');
-const groupRecovery = tests('group/recovery');
-const install = tests('group/snapshot-install');
+const logFailureTests = tests('storage/raft-log-failure');
+const logRecoveryTests = tests('storage/raft-log-recovery');
+const logModelTests = tests('storage/raft-log-model');
+const logSegmentTests = tests('storage/raft-log-segments');
+const groupRecoveryTests = tests('group/recovery');
+const snapshotInstallTests = tests('group/snapshot-install');
 
 export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -19,7 +19,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'putAppliedMarker(batch, prefix, last);',
     replace:
       'const early = engine.batch();\n    putAppliedMarker(early, prefix, last);\n    await engine.write(early, { sync: false });',
-    checks: [groupRecovery],
+    checks: [groupRecoveryTests],
   },
   {
     name: 'applied-index-behind-the-batch',
@@ -28,15 +28,15 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'putAppliedMarker(batch, prefix, last);\n    // The state cannot have changed: the next batch and snapshot installs wait for this one.\n    await engine.write(batch, { sync: false });',
     replace:
       'await engine.write(batch, { sync: false });\n    const late = engine.batch();\n    putAppliedMarker(late, prefix, last);\n    await engine.write(late, { sync: false });',
-    checks: [groupRecovery],
+    checks: [groupRecoveryTests],
   },
   {
     name: 'checksum-off',
     breaks: 'The log does not compare checksums (R44)',
     file: 'storage/raft-log/frame.ts',
-    find: "if (checksum !== bytes.readUInt32LE(at + checksumAt)) return 'checksum mismatch';",
+    find: "if (checksum !== bytes.readUInt32LE(at + checksumOffset)) return 'checksum mismatch';",
     replace: '',
-    checks: [recovery],
+    checks: [logRecoveryTests],
   },
   {
     name: 'damage-taken-for-a-torn-tail',
@@ -44,7 +44,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/raft-log/recovery.ts',
     find: 'if (laterFrame !== undefined) {',
     replace: 'if (laterFrame !== undefined && laterFrame < 0) {',
-    checks: [recovery],
+    checks: [logRecoveryTests],
   },
   {
     name: 'forgotten-replica-begins-anew',
@@ -53,7 +53,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'await assertNoEngineState({ group: id, replica }, engine, prefix);',
     replace:
       'void assertNoEngineState({ group: id, replica }, engine, prefix).catch(() => undefined);',
-    checks: [groupRecovery],
+    checks: [groupRecoveryTests],
   },
   {
     name: 'older-disk-goes-on',
@@ -61,7 +61,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'raft/roles/follower.ts',
     find: 'replica.lostAcknowledgedIndex = message.commit;',
     replace: '',
-    checks: [groupRecovery],
+    checks: [groupRecoveryTests],
   },
   {
     name: 'topology-copy-not-synced',
@@ -83,9 +83,9 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'missing-log-taken-for-a-new-one',
     breaks: 'A node without its Raft log starts under its old identity (R24)',
     file: 'storage/raft-log/recovery.ts',
-    find: 'if (mustExist && this.opened.length === 0)',
-    replace: 'if (mustExist && this.opened.length < 0)',
-    checks: [recovery],
+    find: 'if (mustExist && this.openSegments.length === 0)',
+    replace: 'if (mustExist && this.openSegments.length < 0)',
+    checks: [logRecoveryTests],
   },
   {
     name: 'damage-in-a-sealed-segment-ignored',
@@ -93,7 +93,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/raft-log/recovery.ts',
     find: 'if (!isLast) throw this.createDamageError(',
     replace: 'if (id < 0) throw this.createDamageError(',
-    checks: [recovery],
+    checks: [logRecoveryTests],
   },
   {
     name: 'torn-tail-refused',
@@ -101,7 +101,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/raft-log/recovery.ts',
     find: 'if (laterFrame !== undefined) {',
     replace: 'if (laterFrame !== undefined || reason !== undefined) {',
-    checks: [recovery],
+    checks: [logRecoveryTests],
   },
   {
     name: 'sync-error-swallowed',
@@ -110,7 +110,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'await active.file.writeDurably(this.sink.written(), writeStart);',
     replace:
       'await active.file.writeDurably(this.sink.written(), writeStart).catch(() => undefined);',
-    checks: [failures],
+    checks: [logFailureTests],
   },
   {
     name: 'completed-before-the-sync',
@@ -118,7 +118,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/raft-log/writer.ts',
     find: 'await active.file.writeDurably(this.sink.written(), writeStart);',
     replace: 'void active.file.writeDurably(Buffer.from(this.sink.written()), writeStart);',
-    checks: [failures],
+    checks: [logFailureTests],
   },
   {
     name: 'engine-goes-on-after-a-failed-write',
@@ -134,7 +134,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/raft-log/segment.ts',
     find: 'await target.disk.syncDirectory(target.directory);',
     replace: '',
-    checks: [segments],
+    checks: [logSegmentTests],
   },
   {
     name: 'dropped-segments-not-synced',
@@ -142,7 +142,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/raft-log/segment-set.ts',
     find: 'await this.disk.remove(oldest.path);\n      await this.disk.syncDirectory(this.directory);',
     replace: 'await this.disk.remove(oldest.path);',
-    checks: [segments],
+    checks: [logSegmentTests],
   },
   {
     name: 'last-write-not-repeated',
@@ -150,7 +150,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/raft-log/recovery.ts',
     find: 'await active.file.writeDurably(this.lastWrite.bytes, this.lastWrite.start);',
     replace: '',
-    checks: [recovery],
+    checks: [logRecoveryTests],
   },
   {
     name: 'torn-tail-not-cut',
@@ -158,7 +158,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/raft-log/recovery.ts',
     find: 'await active.file.truncateDurably(active.size);',
     replace: '',
-    checks: [model],
+    checks: [logModelTests],
   },
   {
     name: 'log-reset-ignored',
@@ -174,7 +174,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'storage/raft-log/log-state.ts',
     find: 'return this.requireGroup(record).relocate(record.entries, location);',
     replace: 'return this.requireGroup(record).append(record.entries, location);',
-    checks: [segments],
+    checks: [logSegmentTests],
   },
   {
     name: 'removed-replica-comes-back',
@@ -190,7 +190,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/applier.ts',
     find: 'await dependencies.engine.write(mark, { sync: true });',
     replace: 'await dependencies.engine.write(mark, { sync: false });',
-    checks: [groupRecovery],
+    checks: [groupRecoveryTests],
   },
   {
     name: 'install-without-its-mark',
@@ -198,7 +198,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/snapshots.ts',
     find: 'await engine.write(begin, { sync: true });',
     replace: '',
-    checks: [install],
+    checks: [snapshotInstallTests],
   },
   {
     name: 'snapshot-acknowledged-before-it-is-durable',
@@ -206,7 +206,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/snapshots.ts',
     find: 'await engine.write(end, { sync: true });',
     replace: 'await engine.write(end, { sync: false });',
-    checks: [install],
+    checks: [snapshotInstallTests],
   },
   {
     name: 'cut-snapshot-taken-for-whole',
@@ -214,7 +214,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/snapshots.ts',
     find: "'snapshot was cut or damaged: another one is needed',\n    );\n    return false;",
     replace: "'snapshot was cut or damaged: another one is needed',\n    );",
-    checks: [install],
+    checks: [snapshotInstallTests],
   },
   {
     name: 'unread-keys-taken-for-absent',
@@ -244,8 +244,8 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'old-values-never-released',
     breaks: 'A transaction holds all old values of its keys in memory',
     file: 'src/shard/apply/overlay.ts',
-    find: 'if (this.readBytes < this.options.keptBytesMax) return;',
-    replace: 'if (this.readBytes >= 0) return;',
+    find: 'if (this.bytesSinceEviction < this.options.keptBytesMax) return;',
+    replace: 'if (this.bytesSinceEviction >= 0) return;',
     checks: [tests('shard/large-values')],
   },
   {
@@ -260,9 +260,9 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'compaction-relies-on-what-is-applied',
     breaks: 'The log is compacted up to the applied index before the state is durable (D13, D14)',
     file: 'src/group/applier.ts',
-    find: 'if (this.appliedBytes - this.checkpointBytes < durableMarkBytes) return;\n    this.checkpointBytes = this.appliedBytes;\n    const mark = dependencies.engine.batch();\n    putAppliedMarker(mark, prefix, last);\n    await dependencies.engine.write(mark, { sync: true });',
+    find: 'if (this.appliedBytes - this.appliedBytesAtCheckpoint < durableMarkBytes) return;\n    this.appliedBytesAtCheckpoint = this.appliedBytes;\n    const mark = dependencies.engine.batch();\n    putAppliedMarker(mark, prefix, last);\n    await dependencies.engine.write(mark, { sync: true });',
     replace:
-      'if (this.appliedBytes - this.checkpointBytes >= durableMarkBytes) {\n      this.checkpointBytes = this.appliedBytes;\n      const mark = dependencies.engine.batch();\n      putAppliedMarker(mark, prefix, last);\n      await dependencies.engine.write(mark, { sync: true });\n    }',
+      'if (this.appliedBytes - this.appliedBytesAtCheckpoint >= durableMarkBytes) {\n      this.appliedBytesAtCheckpoint = this.appliedBytes;\n      const mark = dependencies.engine.batch();\n      putAppliedMarker(mark, prefix, last);\n      await dependencies.engine.write(mark, { sync: true });\n    }',
     checks: [tests('group/compaction-durable')],
   },
 ];

@@ -4,8 +4,8 @@
  */
 import { tests, type Mutant } from './mutant.js';
 
-const logTime = tests('shard/log-time');
-const plannedTime = tests('shard/executor/planned-time');
+const logTimeTests = tests('shard/log-time');
+const executorTimeTests = tests('shard/executor/planned-time');
 
 export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -14,13 +14,13 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/group/clock-range.ts',
     find: '(readings.length >> 1) + 1',
     replace: '(readings.filter(Boolean).length >> 1) + 1',
-    checks: [logTime],
+    checks: [logTimeTests],
   },
   {
     name: 'absent-peer-keeps-its-clock',
     breaks: 'The last clock reading of a peer that is down still counts (D70)',
     file: 'src/transport/outgoing-connection.ts',
-    find: 'this.clockBaseMs = undefined;',
+    find: 'this.peerClockOffsetMs = undefined;',
     replace: '',
     checks: [tests('transport/tcp-transport', 'D70')],
   },
@@ -31,7 +31,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/log-time.ts',
     find: 'this.checkClocks(readClocks());',
     replace: '',
-    checks: [logTime],
+    checks: [logTimeTests],
   },
   {
     name: 'expiry-not-converted',
@@ -39,7 +39,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/executor/key-snapshot.ts',
     find: 'scale.toLogExpiry(mutation.expiresAtMs)',
     replace: 'mutation.expiresAtMs',
-    checks: [plannedTime],
+    checks: [executorTimeTests],
   },
   {
     name: 'follower-tells-the-time',
@@ -47,7 +47,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/executor/read-only-executor.ts',
     find: 'if (time === undefined && keyspace.hasUsedTime) throw needsLeaderError();',
     replace: '',
-    checks: [plannedTime],
+    checks: [executorTimeTests],
   },
   {
     name: 'slot-brings-a-later-time',
@@ -77,8 +77,8 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'new-member-beyond-the-edges',
     breaks: 'A new lowest member of a sorted set is outside the bounds stored in its header',
     file: 'src/shard/values/sorted-set-value.ts',
-    find: '[this.sorted[0], this.sorted.at(-1)]',
-    replace: '[this.sorted.at(-1)]',
+    find: '[this.sortedMembers[0], this.sortedMembers.at(-1)]',
+    replace: '[this.sortedMembers.at(-1)]',
     checks: [tests('shard/values/score-edges')],
   },
 ];

@@ -4,8 +4,8 @@
  */
 import { tests, type Mutant } from './mutant.js';
 
-const identity = tests('auth/identity');
-const ports = tests('auth/ports');
+const identityTests = tests('auth/identity');
+const portAccessTests = tests('auth/ports');
 
 export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -14,7 +14,7 @@ export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/auth/identity.ts',
     find: 'if (!socket.authorized)',
     replace: 'if (socket.destroyed)',
-    checks: [identity],
+    checks: [identityTests],
   },
   {
     name: 'wildcard-is-a-node',
@@ -22,7 +22,7 @@ export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/auth/identity.ts',
     find: 'wildcards: false',
     replace: 'wildcards: true',
-    checks: [identity],
+    checks: [identityTests],
   },
   {
     name: 'user-at-the-peer-port',
@@ -30,7 +30,7 @@ export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/auth/accept.ts',
     find: "identity?.kind !== 'node'",
     replace: "identity === undefined || identity.kind === 'rejected'",
-    checks: [ports],
+    checks: [portAccessTests],
   },
   {
     name: 'plain-although-tls-is-required',
@@ -38,13 +38,13 @@ export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/auth/accept.ts',
     find: "if (mode === 'require') {",
     replace: "if (mode !== 'require') {",
-    checks: [ports],
+    checks: [portAccessTests],
   },
   {
     name: 'certificate-until-the-restart',
     breaks: 'A node presents its old certificate until it is restarted',
     file: 'src/auth/accept.ts',
-    find: 'this.tls.setSecureContext({ ...credentials.pem, ...noResumption });',
+    find: 'this.tlsServer.setSecureContext({ ...credentials.pem, ...noSessionResumptionOptions });',
     replace: '',
     checks: [tests('auth/accept')],
   },

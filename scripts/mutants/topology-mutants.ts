@@ -1,7 +1,7 @@
 /** Mutants of the code that delivers topology changes to nodes and clients. */
 import { tests, type Mutant } from './mutant.js';
 
-const scenarios = tests('api/topology-changes');
+const topologyChangeTests = tests('api/topology-changes');
 
 export const topologyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -10,15 +10,15 @@ export const topologyMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/topology-history.ts',
     find: 'this.deltas[at]?.fromDigest === digest',
     replace: 'at >= 0 && digest !== 0',
-    checks: [scenarios],
+    checks: [topologyChangeTests],
   },
   {
     name: 'changes-to-an-old-watcher',
     breaks: 'A watcher from an older release gets deltas, which it cannot decode',
     file: 'src/api/topology-service.ts',
-    find: 'withChanges ? this.history.since(version, digest) : undefined',
-    replace: 'this.history.since(version, digest)',
-    checks: [scenarios],
+    find: 'withChanges ? this.history.findDeltasSince(version, digest) : undefined',
+    replace: 'this.history.findDeltasSince(version, digest)',
+    checks: [topologyChangeTests],
   },
   {
     name: 'moved-node-keeps-its-address',

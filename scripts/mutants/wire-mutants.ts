@@ -1,18 +1,18 @@
 /** Mutants of gRPC request and reply handling on the client port. */
 import { tests, type Mutant } from './mutant.js';
 
-const replies = tests('api/reply-flow');
-const answers = tests('api/batch-answers');
-const rights = tests('api/rights');
+const replyFlowTests = tests('api/reply-flow');
+const batchReplyTests = tests('api/batch-answers');
+const authorizationTests = tests('api/rights');
 
 export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'replies-without-flow-control',
     breaks: 'A node buffers unlimited replies for a client that does not read them',
     file: 'src/api/endpoints/reply-flow.ts',
-    find: 'return this.unreadBytes + this.running * replyBytes < this.bytesMax;',
-    replace: 'return this.unreadBytes + this.running * replyBytes >= 0;',
-    checks: [replies],
+    find: 'return this.unreadBytes + this.runningLargeCalls * replyBytes < this.bytesMax;',
+    replace: 'return this.unreadBytes + this.runningLargeCalls * replyBytes >= 0;',
+    checks: [replyFlowTests],
   },
   {
     name: 'interleaved-requests-refused',
@@ -36,15 +36,15 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/endpoints/reply-flow.ts',
     find: 'if (this.connection.flushedBytes() > before) this.startReadTimeout();',
     replace: 'if (this.connection.flushedBytes() < before) this.startReadTimeout();',
-    checks: [replies],
+    checks: [replyFlowTests],
   },
   {
     name: 'node-cut-as-a-slow-client',
     breaks: 'One slow client breaks the calls that other clients send through the same node',
     file: 'src/api/endpoints/unary-call.ts',
-    find: 'if (this.forwarded) this.flow.isFromNode = true;',
+    find: 'if (this.forwarded) this.replyFlow.isFromNode = true;',
     replace: '',
-    checks: [replies],
+    checks: [replyFlowTests],
   },
   {
     name: 'forwarded-by-a-user',
@@ -52,7 +52,7 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/endpoints/unary-call.ts',
     find: 'this.forwarded = head.forwarded && head.access === undefined;',
     replace: 'this.forwarded = head.forwarded;',
-    checks: [rights],
+    checks: [authorizationTests],
   },
   {
     name: 'batch-in-order-of-completion',
@@ -60,7 +60,7 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/batch-service.ts',
     find: 'this.results[index] = result;',
     replace: 'this.results.push(result);',
-    checks: [answers],
+    checks: [batchReplyTests],
   },
   {
     name: 'deletes-of-batches-refused-when-full',
@@ -68,6 +68,6 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/router/dispatch.ts',
     find: 'writes.some(({ operation }) => growsData(operation))',
     replace: 'writes.length > 0',
-    checks: [answers],
+    checks: [batchReplyTests],
   },
 ];

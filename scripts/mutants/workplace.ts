@@ -6,7 +6,7 @@ import { cpSync, copyFileSync, mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path';
 import ts from 'typescript';
 import { projectRoot } from '../project-root.js';
-import { mutated, type Mutant } from './mutant.js';
+import { readMutatedSource, type Mutant } from './mutant.js';
 
 const workspacesDirectory = join(projectRoot, '.build/mutants');
 
@@ -20,7 +20,7 @@ const compilerOptions: ts.CompilerOptions = {
 
 /** Compiles the mutated source file to JavaScript. Throws if the mutation causes a syntax error. */
 export function compileMutant(mutant: Mutant): string {
-  const { outputText, diagnostics = [] } = ts.transpileModule(mutated(mutant), {
+  const { outputText, diagnostics = [] } = ts.transpileModule(readMutatedSource(mutant), {
     compilerOptions,
     fileName: mutant.file,
     reportDiagnostics: true,
@@ -48,7 +48,7 @@ export class MutantWorkspace {
   }
 
   /** Installs the mutant, runs `work`, and then restores the original file. */
-  async with<T>(mutant: Mutant, work: () => Promise<T>): Promise<T> {
+  async runWithMutant<T>(mutant: Mutant, work: () => Promise<T>): Promise<T> {
     const script = mutant.file.replace(/\.ts$/, '.js');
     writeFileSync(join(this.folder, 'dist', script), compileMutant(mutant));
     try {

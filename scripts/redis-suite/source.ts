@@ -10,8 +10,8 @@ import { basename, join } from 'node:path';
 import { promisify } from 'node:util';
 import { projectRoot } from '../project-root.js';
 
-const name = 'redis-7.0.15';
-const build = join(projectRoot, '.build');
+const redisReleaseName = 'redis-7.0.15';
+const buildDirectory = join(projectRoot, '.build');
 const execFileAsync = promisify(execFile);
 
 /**
@@ -21,17 +21,17 @@ const execFileAsync = promisify(execFile);
 export async function ensureRedisSource(): Promise<string> {
   // Running an empty script checks that Tcl is installed.
   await execFileAsync('tclsh', ['/dev/null']);
-  const source = join(build, name);
+  const source = join(buildDirectory, redisReleaseName);
   if (existsSync(source)) return source;
-  await mkdir(build, { recursive: true });
-  const folder = await mkdtemp(join(build, 'redis-source-'));
+  await mkdir(buildDirectory, { recursive: true });
+  const folder = await mkdtemp(join(buildDirectory, 'redis-source-'));
   try {
     await downloadSource(folder);
-    const archive = `${name.replace('-', '_')}.orig.tar.gz`;
+    const archive = `${redisReleaseName.replace('-', '_')}.orig.tar.gz`;
     if (!existsSync(join(folder, archive)))
-      throw new Error(`this Debian's source package redis is not ${name}`);
-    await execFileAsync('tar', ['-xzf', archive, `${name}/tests`], { cwd: folder });
-    await rename(join(folder, name), source);
+      throw new Error(`this Debian's source package redis is not ${redisReleaseName}`);
+    await execFileAsync('tar', ['-xzf', archive, `${redisReleaseName}/tests`], { cwd: folder });
+    await rename(join(folder, redisReleaseName), source);
     return source;
   } finally {
     await rm(folder, { recursive: true, force: true });

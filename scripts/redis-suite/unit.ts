@@ -5,7 +5,7 @@ import { readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 
-export interface Unit {
+export interface SuiteUnit {
   readonly name: string;
   /** Number of tests that Redis itself passes with the same options. */
   readonly checks: number;
@@ -16,8 +16,8 @@ export interface Unit {
   readonly edit?: { readonly find: string; readonly replace: string };
 }
 
-export interface UnitRun {
-  readonly unit: Unit;
+export interface SuiteUnitResult {
+  readonly unit: SuiteUnit;
   /** Names of the tests that passed. */
   readonly passed: readonly string[];
   readonly skipped: readonly string[];
@@ -27,7 +27,7 @@ export interface UnitRun {
   readonly problems: readonly string[];
 }
 
-export interface Target {
+export interface SuiteRunOptions {
   /** The directory that contains `tests/`. */
   readonly source: string;
   readonly host: string;
@@ -38,9 +38,9 @@ export interface Target {
 }
 
 /** The unit is aborted if a test produces no output for this long. */
-const silentSecondsMax = 300;
+const inactivityTimeoutSeconds = 300;
 /** Output lines shown per failed test: its name and the expectation, which can take two lines. */
-const problemLines = 3;
+const outputLinesPerFailure = 3;
 
 /**
  * Flags for every run. They exclude tests of Redis' storage and replication, and tests that must
@@ -55,13 +55,13 @@ const commonArgs = [
   '--tags',
   '-needs:debug -needs:pfdebug -needs:repl -slow',
   '--timeout',
-  String(silentSecondsMax),
+  String(inactivityTimeoutSeconds),
 ];
 
-export async function runUnit(unit: Unit, target: Target): Promise<UnitRun> {
+export async function runUnit(unit: SuiteUnit, target: SuiteRunOptions): Promise<SuiteUnitResult> {
   const { source, host, port, choice, isVerbose } = target;
   const server = ['--host', host, '--port', String(port)];
-  const name = await prepareFile(unit, source);
+  const name = await prepareUnitFile(unit, source);
   const child = spawn(
     'tclsh',
     ['tests/test_helper.tcl', ...server, ...commonArgs, ...choice, '--single', `unit/${name}`],
@@ -78,7 +78,7 @@ export async function runUnit(unit: Unit, target: Target): Promise<UnitRun> {
 }
 
 /** Applies the unit's edit, if any, and returns the name of the file to run. */
-async function prepareFile({ name, edit }: Unit, source: string): Promise<string> {
+async function prepareUnitFile({ name, edit }: SuiteUnit, source: string): Promise<string> {
   if (edit === undefined) return name;
   const pathOf = (file: string): string => join(source, 'tests/unit', `${file}.tcl`);
   const text = await readFile(pathOf(name), 'latin1');
@@ -88,7 +88,7 @@ async function prepareFile({ name, edit }: Unit, source: string): Promise<string
 }
 
 /** Parses the suite's output into a result. */
-export function parseUnitOutput(unit: Unit, lines: readonly string[]): UnitRun {
+export function parseUnitOutput(unit: SuiteUnit, lines: readonly string[]): SuiteUnitResult {
   const passed: string[] = [];
   const skipped: string[] = [];
   const problems: string[] = [];
@@ -97,7 +97,9 @@ export function parseUnitOutput(unit: Unit, lines: readonly string[]): UnitRun {
     if (kind === 'ok') passed.push(text.replace(/ \(\d+ ms\)$/, ''));
     else if (kind === 'skip') skipped.push(text);
     else if (kind !== undefined) {
-      const more = lines.slice(at + 1, at + problemLines).filter((each) => !each.startsWith('['));
+      const more = lines
+        .slice(at + 1, at + outputLinesPerFailure)
+        .filter((each) => !each.startsWith('['));
       problems.push([line, ...more].join('\n    '));
     }
   }

@@ -4,11 +4,11 @@ import { withClientFlags } from '../../src/cli/options.js';
 import { loadFullProgram } from '../../src/cli/program.js';
 import { escapeText, formatCode, renderPage, renderTable } from './markdown.js';
 
-const help = new Help();
+const helpFormatter = new Help();
 
 const renderOptionRow = (option: Option): readonly string[] => [
   formatCode(option.flags),
-  escapeText(help.optionDescription(option)),
+  escapeText(helpFormatter.optionDescription(option)),
 ];
 
 /** Returns the text that a command appends to its help with `addHelpText('after', ...)`. */
@@ -30,13 +30,13 @@ function renderCommand(
     escapeText(command.description().replace(/^./, (first) => first.toUpperCase())),
   ];
   if (command.name() === 'server') return [...blocks, 'See [server options](server-options.md).'];
-  if (command.commands.length === 0) blocks.push(formatCode(help.commandUsage(command)));
+  if (command.commands.length === 0) blocks.push(formatCode(helpFormatter.commandUsage(command)));
 
   const argumentRows = command.registeredArguments
     .filter(({ description }) => description !== '')
     .map((argument) => [
       formatCode(argument.name()),
-      escapeText(help.argumentDescription(argument)),
+      escapeText(helpFormatter.argumentDescription(argument)),
     ]);
   const optionRows = command.options.filter(({ hidden }) => !hidden).map(renderOptionRow);
   const ownRows = optionRows.filter((row) => !clientRows.has(row.join()));

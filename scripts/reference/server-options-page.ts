@@ -1,11 +1,11 @@
 /** Generates docs/reference/server-options.md from the configuration schema. */
-import { describeOption, environmentName, optionNames } from '../../src/config/config.js';
+import { describeOption, toEnvironmentVariableName, optionNames } from '../../src/config/config.js';
 import { escapeText, formatCode, renderPage, renderTable } from './markdown.js';
 
 export function renderServerOptionsPage(): string {
   const rows = optionNames.map((name) => [
     formatCode(`--${name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)}`),
-    escapeText(describeOption(name).replace(` [${environmentName(name)}]`, '')),
+    escapeText(describeOption(name).replace(` [${toEnvironmentVariableName(name)}]`, '')),
   ]);
   return renderPage('Server options', [
     'Each option of `quorate server` can be set in three ways. The first one that is present takes precedence:',

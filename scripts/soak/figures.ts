@@ -7,9 +7,9 @@ import { join } from 'node:path';
 import { MiB } from '../../src/bytes.js';
 import type { LocalNode } from '../../src/testing/local-cluster.js';
 import type { LoadReport } from './load-worker.js';
-import { computeTrend, type Tolerance } from './trend.js';
+import { computeTrend, type GrowthTolerance } from './trend.js';
 
-interface MetricSpec extends Tolerance {
+interface MetricSpec extends GrowthTolerance {
   readonly unit: string;
 }
 
@@ -30,10 +30,10 @@ const metricSpecs = {
 } as const satisfies Readonly<Record<string, MetricSpec>>;
 
 type MetricName = keyof typeof metricSpecs;
-export type Sample = Readonly<Partial<Record<MetricName, number>>>;
+export type MetricSample = Readonly<Partial<Record<MetricName, number>>>;
 
 /** Samples a node's metrics from its HTTP port and its data directory. */
-export async function sampleNode({ httpAddress, directory }: LocalNode): Promise<Sample> {
+export async function sampleNode({ httpAddress, directory }: LocalNode): Promise<MetricSample> {
   // Avoid keep-alive, because the node would close the idle connection while sampling is paused.
   const headers = { connection: 'close' };
   const text = await (await fetch(`http://${httpAddress}/metrics`, { headers })).text();
@@ -55,7 +55,7 @@ export async function sampleNode({ httpAddress, directory }: LocalNode): Promise
   };
 }
 
-export function sampleClients(report: LoadReport): Sample {
+export function sampleClients(report: LoadReport): MetricSample {
   const { heapBytes, rssBytes, handles, descriptors, p50Ms, p99Ms } = report;
   return {
     heap: heapBytes / MiB,
@@ -76,7 +76,7 @@ function measureDirectoryBytes(directory: string): number {
     }, 0);
 }
 
-export interface Verdict {
+export interface MetricVerdict {
   /** The metric's row in the result table. */
   readonly row: readonly string[];
   /** True if the metric was still growing at the end of the run, which suggests a leak. */
@@ -84,7 +84,10 @@ export interface Verdict {
 }
 
 /** Returns a verdict for each metric of a process. */
-export function evaluateMetrics(process: string, samples: readonly Sample[]): Verdict[] {
+export function evaluateMetrics(
+  process: string,
+  samples: readonly MetricSample[],
+): MetricVerdict[] {
   return Object.entries(metricSpecs).flatMap(([name, { unit, ...tolerance }]) => {
     const values = samples.flatMap((sample) => sample[name as MetricName] ?? []);
     if (values.length === 0) return [];

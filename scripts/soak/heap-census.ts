@@ -14,8 +14,8 @@ import {
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-const signal = 'SIGUSR2';
-const pollMs = 200;
+const heapSnapshotSignal = 'SIGUSR2';
+const pollIntervalMs = 200;
 /**
  * Timeout for writing a heap snapshot, which blocks the node. A 1 GB heap takes a minute on a busy
  * machine.
@@ -26,8 +26,8 @@ const snapshotTimeoutMs = 120_000;
  * Returns the Node.js flags that make a process write a heap snapshot to the given directory on
  * each signal.
  */
-export function buildCensusArguments(folder: string): readonly string[] {
-  return [`--heapsnapshot-signal=${signal}`, `--diagnostic-dir=${folder}`];
+export function buildHeapSnapshotFlags(folder: string): readonly string[] {
+  return [`--heapsnapshot-signal=${heapSnapshotSignal}`, `--diagnostic-dir=${folder}`];
 }
 
 export interface ClassCount {
@@ -36,20 +36,20 @@ export interface ClassCount {
 }
 
 /** The number and total size of a process's live heap objects, by class name. */
-export type Census = ReadonlyMap<string, ClassCount>;
+export type HeapCensus = ReadonlyMap<string, ClassCount>;
 
 /**
  * Counts the live objects per class in a process started with `buildHeapSnapshotFlags`. Rejects if
  * no heap snapshot appears.
  */
-export async function captureCensus(pid: number, folder: string): Promise<Census> {
-  process.kill(pid, signal);
+export async function captureHeapCensus(pid: number, folder: string): Promise<HeapCensus> {
+  process.kill(pid, heapSnapshotSignal);
   const deadline = performance.now() + snapshotTimeoutMs;
   for (;;) {
-    await sleep(pollMs);
+    await sleep(pollIntervalMs);
     const name = readdirSync(folder).find((each) => each.split('.')[3] === String(pid));
     if (name !== undefined && isSnapshotComplete(join(folder, name))) {
-      const census = countClasses(readFileSync(join(folder, name)));
+      const census = countObjectsByClass(readFileSync(join(folder, name)));
       rmSync(join(folder, name));
       return census;
     }
@@ -88,13 +88,13 @@ interface SnapshotMetadata {
  * numbers.
  */
 const ignoredNodeTypes = new Set(['code', 'hidden', 'synthetic', 'object shape', 'number']);
-const namedNodeTypes = new Set(['object', 'native']);
+const nodeTypesWithClassName = new Set(['object', 'native']);
 
 /**
  * Counts objects per class. Only the needed parts are parsed, because the snapshot may be too large
  * for one string.
  */
-export function countClasses(snapshot: Buffer): Census {
+export function countObjectsByClass(snapshot: Buffer): HeapCensus {
   const [nodesAt, edgesAt, stringsAt] = ['"nodes":[', '"edges":[', '"strings":['].map((part) => {
     const at = snapshot.indexOf(part);
     if (at < 0) throw new Error(`a heap snapshot without ${part}`);
@@ -116,7 +116,9 @@ export function countClasses(snapshot: Buffer): Census {
   const take = (): void => {
     const type = types[node[typeAt ?? 0] ?? 0] ?? '';
     if (ignoredNodeTypes.has(type)) return;
-    const name = namedNodeTypes.has(type) ? (strings[node[nameAt ?? 0] ?? 0] ?? '') : `(${type})`;
+    const name = nodeTypesWithClassName.has(type)
+      ? (strings[node[nameAt ?? 0] ?? 0] ?? '')
+      : `(${type})`;
     const found = classes.get(name) ?? { count: 0, bytes: 0 };
     found.count++;
     found.bytes += node[sizeAt ?? 0] ?? 0;
@@ -157,14 +159,14 @@ export interface ClassGrowth {
  * Growth below this size is tolerated, because the Raft log's cache may still be filling: 4 MiB for
  * each of five groups, plus a margin.
  */
-const grownBytesMin = 24 * 1024 * 1024;
-const bytesPerWriteMin = 24;
+const leakedBytesMin = 24 * 1024 * 1024;
+const leakedBytesPerWriteMin = 24;
 /**
  * Leaked objects per write at which a class is reported. It is far below 1 because many writes
  * share a batch.
  */
-const objectsPerWriteMin = 0.05;
-const objectsMin = 1000;
+const leakedObjectsPerWriteMin = 0.05;
+const leakedObjectsMin = 1000;
 /**
  * Matches generic classes such as Object and Buffer. Growth in their object counts is not evidence
  * of a leak, because cached Raft log entries consist of them.
@@ -175,7 +177,11 @@ const genericClassPattern = /^(Object|Array|Buffer|ArrayBuffer|Uint8Array|\(.*|s
  * Compares two heap censuses, and returns the classes whose bytes or object counts grew enough per
  * write to suggest a leak. The largest growth comes first.
  */
-export function findGrownClasses(before: Census, after: Census, writes: number): ClassGrowth[] {
+export function findLeakingClasses(
+  before: HeapCensus,
+  after: HeapCensus,
+  writes: number,
+): ClassGrowth[] {
   return [...after]
     .map(([name, { count, bytes }]) => {
       const was = before.get(name) ?? { count: 0, bytes: 0 };
@@ -183,9 +189,9 @@ export function findGrownClasses(before: Census, after: Census, writes: number):
     })
     .filter(
       ({ name, count, bytes }) =>
-        bytes > Math.max(grownBytesMin, bytesPerWriteMin * writes) ||
+        bytes > Math.max(leakedBytesMin, leakedBytesPerWriteMin * writes) ||
         (!genericClassPattern.test(name) &&
-          count > Math.max(objectsMin, objectsPerWriteMin * writes)),
+          count > Math.max(leakedObjectsMin, leakedObjectsPerWriteMin * writes)),
     )
     .sort((a, b) => b.bytes - a.bytes);
 }

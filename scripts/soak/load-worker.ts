@@ -33,64 +33,64 @@ export interface LoadReport {
 }
 
 const concurrency = 64;
-const fixedKeys = 10_000;
-const largeKeys = 20;
-const largeBytes = 256 * 1024;
-const timeoutMs = 30_000;
+const overwrittenKeyCount = 10_000;
+const largeValueKeyCount = 20;
+const largeValueBytes = 256 * 1024;
+const requestTimeoutMs = 30_000;
 /** Interval at which a short-lived client connects, sends a request and disconnects. */
 const shortLivedClientIntervalMs = 1000;
 const deleteConcurrency = 500;
 
-const value = Buffer.alloc(256, 'v');
-const largeValue = Buffer.alloc(largeBytes, 'l');
+const smallValue = Buffer.alloc(256, 'v');
+const largeValue = Buffer.alloc(largeValueBytes, 'l');
 
-class Load {
+class SoakLoad {
   private readonly options: WorkerOptions;
   private readonly client: QuorateClient;
-  private readonly work: Promise<void>[];
-  private state: ControlMessage = 'resume';
-  private running = 0;
+  private readonly runningLoops: Promise<void>[];
+  private lastControlMessage: ControlMessage = 'resume';
+  private operationsInFlight = 0;
   private writes = 0;
   private operations = 0;
   private failures = 0;
   private firstFailure = '';
-  private latencies: number[] = [];
+  private latenciesMs: number[] = [];
   /**
    * Number of keys written under `grown/` since they were last deleted, and so the suffix of the
    * next one.
    */
-  private grown = 0;
-  private emptyAtMs = 0;
+  private accumulatedKeyCount = 0;
+  private nextCleanupAtMs = 0;
 
   constructor(options: WorkerOptions) {
     this.options = options;
-    this.client = new QuorateClient({ endpoints: options.endpoints, timeoutMs });
-    this.work = [
+    this.client = new QuorateClient({ endpoints: options.endpoints, timeoutMs: requestTimeoutMs });
+    this.runningLoops = [
       ...Array.from({ length: concurrency }, (_, lane) =>
-        this.loop((n) => this.act(lane + n * concurrency)),
+        this.repeatUntilStopped((n) => this.runMixedOperation(lane + n * concurrency)),
       ),
-      this.loop(() => this.emptyGrown()),
-      this.loop(() => this.visit()),
+      this.repeatUntilStopped(() => this.deleteAccumulatedKeysIfDue()),
+      this.repeatUntilStopped(() => this.runShortLivedClient()),
     ];
   }
 
-  obey(order: ControlMessage): void {
-    this.state = order;
+  handleControlMessage(order: ControlMessage): void {
+    this.lastControlMessage = order;
   }
 
-  async end(): Promise<void> {
-    await Promise.all(this.work);
+  async closeWhenStopped(): Promise<void> {
+    await Promise.all(this.runningLoops);
     this.client.close();
   }
 
-  report(): LoadReport {
-    const sorted = this.latencies.sort((a, b) => a - b);
-    this.latencies = [];
+  takeReport(): LoadReport {
+    const sorted = this.latenciesMs.sort((a, b) => a - b);
+    this.latenciesMs = [];
     const at = (share: number): number => sorted[Math.floor(share * sorted.length)] ?? 0;
     const { heapUsed: heapBytes, rss: rssBytes } = process.memoryUsage();
     const { writes, operations, failures, firstFailure } = this;
     return {
-      isPaused: this.state === 'pause' && this.running === 0,
+      isPaused: this.lastControlMessage === 'pause' && this.operationsInFlight === 0,
       writes,
       operations,
       failures,
@@ -105,72 +105,73 @@ class Load {
   }
 
   /** Runs an operation repeatedly until the load stops. */
-  private async loop(act: (n: number) => Promise<unknown>): Promise<void> {
-    for (let n = 0; this.state !== 'stop'; n++) {
-      if (this.state === 'pause') {
+  private async repeatUntilStopped(act: (n: number) => Promise<unknown>): Promise<void> {
+    for (let n = 0; this.lastControlMessage !== 'stop'; n++) {
+      if (this.lastControlMessage === 'pause') {
         await sleep(50);
         continue;
       }
-      this.running++;
+      this.operationsInFlight++;
       await act(n).catch((error: unknown) => {
         this.failures++;
         this.firstFailure ||= String(error);
       });
-      this.running--;
+      this.operationsInFlight--;
     }
   }
 
-  private async timed(isWrite: boolean, run: () => Promise<unknown>): Promise<void> {
+  private async runAndRecordLatency(isWrite: boolean, run: () => Promise<unknown>): Promise<void> {
     const startedMs = performance.now();
     await run();
-    this.latencies.push(performance.now() - startedMs);
+    this.latenciesMs.push(performance.now() - startedMs);
     this.operations++;
     if (isWrite) this.writes++;
   }
 
-  private act(n: number): Promise<void> {
+  private runMixedOperation(n: number): Promise<void> {
     const { client } = this;
-    const key = Buffer.from(`fixed/${(n * 7919) % fixedKeys}`);
+    const key = Buffer.from(`fixed/${(n * 7919) % overwrittenKeyCount}`);
     const kind = n % 20;
     if (n % 500 === 499) {
-      const large = Buffer.from(`large/${n % largeKeys}`);
-      return this.timed(true, () => client.put({ key: large, value: largeValue }));
+      const large = Buffer.from(`large/${n % largeValueKeyCount}`);
+      return this.runAndRecordLatency(true, () => client.put({ key: large, value: largeValue }));
     }
-    if (n % 200 === 199) return this.timed(false, () => this.scanSome());
+    if (n % 200 === 199) return this.runAndRecordLatency(false, () => this.scanFirstPages());
     if (kind < 8) {
-      const growing = Buffer.from(`grown/${this.grown++}`);
-      return this.timed(true, () => client.put({ key: growing, value }));
+      const growing = Buffer.from(`grown/${this.accumulatedKeyCount++}`);
+      return this.runAndRecordLatency(true, () => client.put({ key: growing, value: smallValue }));
     }
-    if (kind < 12) return this.timed(true, () => client.put({ key, value }));
+    if (kind < 12)
+      return this.runAndRecordLatency(true, () => client.put({ key, value: smallValue }));
     if (kind === 12)
-      return this.timed(true, () =>
-        client.put({ key: Buffer.from(`ttl/${n}`), value, ttlMs: 3000 }),
+      return this.runAndRecordLatency(true, () =>
+        client.put({ key: Buffer.from(`ttl/${n}`), value: smallValue, ttlMs: 3000 }),
       );
-    if (kind === 13) return this.timed(true, () => client.delete({ key }));
+    if (kind === 13) return this.runAndRecordLatency(true, () => client.delete({ key }));
     if (kind === 14) {
       const counter = Buffer.from(`counter/${n % 100}`);
-      return this.timed(true, () => client.increment({ key: counter, delta: 1 }));
+      return this.runAndRecordLatency(true, () => client.increment({ key: counter, delta: 1 }));
     }
-    return this.timed(false, () => client.get({ key }));
+    return this.runAndRecordLatency(false, () => client.get({ key }));
   }
 
   /** Reads the first pages of a scan and then abandons it. */
-  private async scanSome(): Promise<void> {
+  private async scanFirstPages(): Promise<void> {
     let pages = 0;
     const prefix = Buffer.from('fixed/');
     for await (const { kvs } of this.client.scan({ prefix, limit: 100 }))
       if (kvs === undefined || ++pages === 3) return;
   }
 
-  private async emptyGrown(): Promise<void> {
-    if (performance.now() < this.emptyAtMs) {
+  private async deleteAccumulatedKeysIfDue(): Promise<void> {
+    if (performance.now() < this.nextCleanupAtMs) {
       // Sleep in short steps, because the load cannot pause until this call returns.
       await sleep(100);
       return;
     }
-    this.emptyAtMs = performance.now() + this.options.cycleMs;
-    const there = this.grown;
-    this.grown = 0;
+    this.nextCleanupAtMs = performance.now() + this.options.cycleMs;
+    const there = this.accumulatedKeyCount;
+    this.accumulatedKeyCount = 0;
     for (let from = 0; from < there; from += deleteConcurrency) {
       const count = Math.min(deleteConcurrency, there - from);
       await Promise.all(
@@ -182,12 +183,15 @@ class Load {
     }
   }
 
-  private async visit(): Promise<void> {
+  private async runShortLivedClient(): Promise<void> {
     await sleep(shortLivedClientIntervalMs);
-    const visitor = new QuorateClient({ endpoints: this.options.endpoints, timeoutMs });
+    const visitor = new QuorateClient({
+      endpoints: this.options.endpoints,
+      timeoutMs: requestTimeoutMs,
+    });
     try {
       const key = Buffer.from('visitor');
-      await visitor.put({ key, value });
+      await visitor.put({ key, value: smallValue });
       await visitor.get({ key });
     } finally {
       visitor.close();
@@ -195,15 +199,15 @@ class Load {
   }
 }
 
-const load = new Load(JSON.parse(process.argv[2] ?? '') as WorkerOptions);
+const load = new SoakLoad(JSON.parse(process.argv[2] ?? '') as WorkerOptions);
 const sendReport = (): void => {
-  process.send?.(load.report());
+  process.send?.(load.takeReport());
 };
-const timer = setInterval(sendReport, 1000);
+const reportTimer = setInterval(sendReport, 1000);
 process.on('message', (order: ControlMessage) => {
-  load.obey(order);
+  load.handleControlMessage(order);
 });
-await load.end();
-clearInterval(timer);
+await load.closeWhenStopped();
+clearInterval(reportTimer);
 sendReport();
 process.disconnect();

@@ -7,10 +7,10 @@
  * Number of time windows into which a run is divided. Each window is longer than a periodic rise
  * and fall, such as a GC cycle, so its minimum (its floor) is the metric's baseline.
  */
-const windows = 12;
-const lastThird = windows / 3;
+const windowCount = 12;
+const windowsInLastThird = windowCount / 3;
 
-export interface Tolerance {
+export interface GrowthTolerance {
   /** Growth in the last third below this fraction of the baseline is ignored. */
   readonly share: number;
   /** Growth below this absolute amount is ignored too. */
@@ -32,10 +32,12 @@ export interface Trend {
  * x 11 x 12), whatever the noise distribution. A series that converges to a limit also keeps
  * rising, but by shrinking amounts, which the tolerance filters out.
  */
-export function computeTrend(samples: readonly number[], { share, least }: Tolerance): Trend {
-  if (samples.length < 2 * windows)
-    throw new RangeError(`${samples.length} samples are too few to see a trend: ${2 * windows}`);
-  const floors = Array.from({ length: windows }, (_, n) =>
+export function computeTrend(samples: readonly number[], { share, least }: GrowthTolerance): Trend {
+  if (samples.length < 2 * windowCount)
+    throw new RangeError(
+      `${samples.length} samples are too few to see a trend: ${2 * windowCount}`,
+    );
+  const floors = Array.from({ length: windowCount }, (_, n) =>
     Math.min(
       ...samples.slice(
         computeWindowStart(n, samples.length),
@@ -43,11 +45,11 @@ export function computeTrend(samples: readonly number[], { share, least }: Toler
       ),
     ),
   );
-  const earlier = floors.slice(0, -lastThird);
+  const earlier = floors.slice(0, -windowsInLastThird);
   const before = Math.max(...earlier);
   const after = floors.at(-1) ?? before;
   let record = before;
-  const areRecords = floors.slice(-lastThird).every((floor) => {
+  const areRecords = floors.slice(-windowsInLastThird).every((floor) => {
     const isRecord = floor > record;
     record = floor;
     return isRecord;
@@ -56,5 +58,5 @@ export function computeTrend(samples: readonly number[], { share, least }: Toler
 }
 
 function computeWindowStart(window: number, length: number): number {
-  return Math.floor((window * length) / windows);
+  return Math.floor((window * length) / windowCount);
 }

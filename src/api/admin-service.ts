@@ -25,7 +25,7 @@ import type {
   TransferLeaderRequest,
 } from '../../proto/messages.js';
 import { openMigrationsMax as migrationsOpenMax } from '../meta/commands/migration-commands.js';
-import { openMigrations } from '../meta/topology/migrations.js';
+import { listOpenMigrations } from '../meta/topology/migrations.js';
 import { decodePinKey } from '../meta/topology/pins.js';
 import { planRebalance, validateRebalanceOptions } from '../meta/rebalance.js';
 import { describeSettings, getSetting } from '../meta/topology/settings.js';
@@ -112,7 +112,7 @@ function buildRebalanceReply(
   const problem = validateRebalanceOptions(topology, options);
   if (problem !== undefined) throw invalid(problem);
   const { moves, shares } = planRebalance(topology, options);
-  const shown = moves.slice(0, migrationsOpenMax - openMigrations(topology).length);
+  const shown = moves.slice(0, migrationsOpenMax - listOpenMigrations(topology).length);
   return {
     version: topology.version,
     moves: shown.map(({ slots, source, target }) => ({

@@ -25,7 +25,7 @@ import type { AdminMethods } from './endpoints/relay/grpc-server.js';
  * A view is closed after being idle for this long, because its engine snapshot keeps obsolete files
  * on disk.
  */
-const idleMsMax = 3_600_000;
+const viewIdleMsMax = 3_600_000;
 const idleCheckIntervalMs = 10_000;
 /**
  * The maximum number of open views per shard. Opening another closes the least recently used one.
@@ -46,7 +46,7 @@ export interface BackupServiceOptions {
  * resume serving if its migration is aborted. A pin (a dedicated slot for one key or prefix) that
  * is filling or draining holds keys that its hash slot does not have.
  */
-const owningStates: ReadonlySet<SlotOwnership> = new Set([
+const dataOwningStates: ReadonlySet<SlotOwnership> = new Set([
   SlotOwnership.frozen,
   SlotOwnership.filling,
   SlotOwnership.draining,
@@ -66,7 +66,7 @@ export class BackupService {
   /** The open views by id, in least-recently-used order. */
   private readonly views = new Map<string, OpenView>();
   private readonly options: BackupServiceOptions;
-  private readonly stopTimer: Cancel;
+  private readonly stopIdleCheck: Cancel;
   /**
    * The start time is part of every view id, so that an id from an earlier process is never
    * mistaken for a current one.
@@ -77,7 +77,7 @@ export class BackupService {
   constructor(options: BackupServiceOptions) {
     this.options = options;
     this.startedMs = options.clock.wallMs();
-    this.stopTimer = options.clock.every(idleCheckIntervalMs, () => {
+    this.stopIdleCheck = options.clock.every(idleCheckIntervalMs, () => {
       this.closeIdleViews();
     });
   }
@@ -88,9 +88,9 @@ export class BackupService {
    */
   get methods(): AdminMethods {
     return {
-      Open: (request) => this.open(request as OpenViewRequest),
-      Release: (request) => this.release(request as ViewRequest),
-      Read: (request) => this.read(request as ReadViewRequest),
+      Open: (request) => this.openView(request as OpenViewRequest),
+      Release: (request) => this.releaseWriteBarrier(request as ViewRequest),
+      Read: (request) => this.readView(request as ReadViewRequest),
       Close: async (request) => {
         const view = this.views.get((request as ViewRequest).viewId);
         if (view !== undefined) this.closeView(view);
@@ -100,11 +100,11 @@ export class BackupService {
   }
 
   close(): void {
-    this.stopTimer();
+    this.stopIdleCheck();
     for (const view of this.views.values()) this.closeView(view);
   }
 
-  private async open({ shardId }: OpenViewRequest): Promise<OpenViewReply> {
+  private async openView({ shardId }: OpenViewRequest): Promise<OpenViewReply> {
     const { clock, shard: shardOf, isDiskFull } = this.options;
     if (isDiskFull()) throw diskFullError();
     const shard = shardOf(shardId);
@@ -117,7 +117,7 @@ export class BackupService {
     return { viewId: id };
   }
 
-  private async release({ viewId }: ViewRequest): Promise<ReleaseViewReply> {
+  private async releaseWriteBarrier({ viewId }: ViewRequest): Promise<ReleaseViewReply> {
     const { moment } = this.touchView(viewId);
     const kept = await moment.release();
     const { logTimeMs, states, untouched } = moment;
@@ -125,7 +125,7 @@ export class BackupService {
     return { kept, logTimeMs, slots: Array.from(states, toSlotInView), untouched, heldMs };
   }
 
-  private async read({ viewId, slots, after }: ReadViewRequest): Promise<ReadViewReply> {
+  private async readView({ viewId, slots, after }: ReadViewRequest): Promise<ReadViewReply> {
     const { moment } = this.touchView(viewId);
     const pause = timeSlice(this.options.clock);
     const parts: ReadViewReply['parts'] = [];
@@ -155,7 +155,7 @@ export class BackupService {
     const nowMs = this.options.clock.monotonicMs();
     const isDiskFull = this.views.size > 0 && this.options.isDiskFull();
     for (const view of this.views.values())
-      if (isDiskFull || nowMs - view.lastUsedMs > idleMsMax) this.closeView(view);
+      if (isDiskFull || nowMs - view.lastUsedMs > viewIdleMsMax) this.closeView(view);
   }
 
   private closeView({ id, moment }: OpenView): void {
@@ -181,7 +181,7 @@ function toSlotInView([slot, state]: readonly [Slot, SlotState]): SlotInView {
     epoch,
     change,
     sum,
-    owned: isServing(state) || owningStates.has(ownership),
+    owned: isServing(state) || dataOwningStates.has(ownership),
     handedTo: isHandedOver ? (migration?.peer ?? 0) : 0,
     pins: pins.map((pin) => ({ slot: pin.slot, key: pin.key, prefix: pin.isPrefix })),
   };

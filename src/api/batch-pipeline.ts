@@ -37,17 +37,17 @@ export type BatchExecutor = (
 ) => void;
 
 export class BatchPipeline {
-  private readonly terms: RpcEnvironment;
-  private readonly run: BatchExecutor;
+  private readonly environment: RpcEnvironment;
+  private readonly executor: BatchExecutor;
   /** The stream to which replies are sent. */
   private readonly sink: PipelineSink;
   private readonly replyBudget: ReplyBudget;
-  private readonly inFlight = new Set<Promise<void>>();
+  private readonly batchesInFlight = new Set<Promise<void>>();
   private onStreamError: (error: unknown) => void = () => undefined;
 
   constructor(terms: RpcEnvironment, run: BatchExecutor, sink: PipelineSink) {
-    this.terms = terms;
-    this.run = run;
+    this.environment = terms;
+    this.executor = run;
     this.sink = sink;
     this.replyBudget = new ReplyBudget(terms.limits);
   }
@@ -64,7 +64,7 @@ export class BatchPipeline {
   }
 
   private async serveBatches(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
-    const { replyBudget, inFlight } = this;
+    const { replyBudget, batchesInFlight: inFlight } = this;
     for await (const request of requests) {
       const mayBeLarge = request.operations?.some(returnsValue) === true;
       while (
@@ -86,7 +86,7 @@ export class BatchPipeline {
     const { replyBudget, sink } = this;
     replyBudget.begin(mayBeLarge);
     const reply = await this.executeBatch(request);
-    const results = this.fitResults(reply.results ?? [], request);
+    const results = this.fitResultsToReplyLimit(reply.results ?? [], request);
     const bytes = sumValueBytes(results);
     replyBudget.end(mayBeLarge, bytes);
     const { id = 0, exactId } = request;
@@ -95,16 +95,19 @@ export class BatchPipeline {
     replyBudget.releaseBytes(bytes);
   }
 
-  private fitResults(
+  private fitResultsToReplyLimit(
     results: OperationResultMessage[],
     { header }: BatchRequest,
   ): OperationResultMessage[] {
-    const [bytes, bytesMax] = [sumValueBytes(results), getReplyBytesMax(header, this.terms.limits)];
+    const [bytes, bytesMax] = [
+      sumValueBytes(results),
+      getReplyBytesMax(header, this.environment.limits),
+    ];
     return bytes <= bytesMax ? results : fitResultsToLimit(results, { bytes, bytesMax });
   }
 
   private executeBatch(request: BatchRequest): Promise<BatchReply> {
-    const { clock, limits, deadlines } = this.terms;
+    const { clock, limits, deadlines } = this.environment;
     return new Promise((resolve) => {
       const timeoutMs = request.timeoutMs || undefined;
       const deadlineMs = computeDeadline(timeoutMs, clock.monotonicMs(), limits);
@@ -123,7 +126,7 @@ export class BatchPipeline {
         failAll(toKvError(error));
         return;
       }
-      this.run(
+      this.executor(
         request,
         call,
         (reply) => {
@@ -160,11 +163,11 @@ class PipelineCall implements CallContext, DeadlineWaiter {
   /** Called with the deadline error if the batch times out. */
   onExpire: (error: KvError) => void = () => undefined;
   readonly deadlineMs: number;
-  private readonly done: (reply: BatchReply) => void;
+  private readonly onReply: (reply: BatchReply) => void;
 
   constructor(deadlineMs: number, done: (reply: BatchReply) => void) {
     this.deadlineMs = deadlineMs;
-    this.done = done;
+    this.onReply = done;
   }
 
   expire(): void {
@@ -174,6 +177,6 @@ class PipelineCall implements CallContext, DeadlineWaiter {
   answer(reply: BatchReply): void {
     if (this.ended) return;
     this.ended = true;
-    this.done(reply);
+    this.onReply(reply);
   }
 }

@@ -57,7 +57,7 @@ import { readRequestOptions } from './request-header.js';
 
 const { request: requestCodec, reply: replyCodec } = rpc.batch;
 
-interface Read {
+interface ReadOperation {
   readonly key: Uint8Array;
   readonly level: Level;
 }
@@ -89,7 +89,7 @@ export class BatchService {
   }
 
   /** Handles the unary Batch RPC, from encoded request to encoded reply. */
-  readonly unary: UnaryMethod = (bytes, call, done) => {
+  readonly handleUnaryBatch: UnaryMethod = (bytes, call, done) => {
     let request: BatchRequest;
     try {
       request = requestCodec.decode(bytes);
@@ -98,7 +98,7 @@ export class BatchService {
       return;
     }
     const bytesMax = getReplyBytesMax(request.header, this.options.limits);
-    this.run(
+    this.executeBatch(
       request,
       call,
       (reply) => {
@@ -119,14 +119,14 @@ export class BatchService {
    * of order.
    */
   pipeline(requests: AsyncIterable<BatchRequest>, sink: PipelineSink): Promise<void> {
-    return new BatchPipeline(this.options, this.run.bind(this), sink).serve(requests);
+    return new BatchPipeline(this.options, this.executeBatch.bind(this), sink).serve(requests);
   }
 
   /**
    * Validates and executes a batch. Calls exactly one callback: `done` with the reply, or `reject`
    * if the request as a whole is invalid.
    */
-  private run(
+  private executeBatch(
     request: BatchRequest,
     call: CallContext,
     done: (reply: BatchReply) => void,
@@ -153,26 +153,26 @@ export class BatchService {
  */
 class SubBatchCall implements CallContext {
   readonly replyBudget: ReplyBudget;
-  private readonly call: CallContext;
-  private readonly onChange: (change: 1 | -1) => void;
+  private readonly batchCall: CallContext;
+  private readonly onMayHaveAppliedChange: (change: 1 | -1) => void;
   private hasPossibleEffect = false;
 
   constructor(call: CallContext, room: ReplyBudget, onChange: (change: 1 | -1) => void) {
-    this.call = call;
+    this.batchCall = call;
     this.replyBudget = room;
-    this.onChange = onChange;
+    this.onMayHaveAppliedChange = onChange;
   }
 
   get deadlineMs(): number {
-    return this.call.deadlineMs;
+    return this.batchCall.deadlineMs;
   }
 
   get forwarded(): boolean {
-    return this.call.forwarded;
+    return this.batchCall.forwarded;
   }
 
   get ended(): boolean {
-    return this.call.ended;
+    return this.batchCall.ended;
   }
 
   get mayHaveApplied(): boolean {
@@ -182,7 +182,7 @@ class SubBatchCall implements CallContext {
   set mayHaveApplied(hasPossibleEffect: boolean) {
     if (hasPossibleEffect === this.hasPossibleEffect) return;
     this.hasPossibleEffect = hasPossibleEffect;
-    this.onChange(hasPossibleEffect ? 1 : -1);
+    this.onMayHaveAppliedChange(hasPossibleEffect ? 1 : -1);
   }
 }
 
@@ -192,10 +192,10 @@ class SubBatchCall implements CallContext {
  */
 class BatchExecution {
   private readonly results: (OperationResultMessage | undefined)[];
-  private pendingResults: number;
+  private pendingResultCount: number;
   /** The retryable errors so far, from operations that may succeed later or on another node. */
   private readonly retryableErrors: KvError[] = [];
-  private reject: UnaryDone = () => undefined;
+  private rejectBatch: UnaryDone = () => undefined;
   /** The latest log time (a shard's replicated clock) that any sub-batch reported. */
   private logTimeMs = 0;
   /** The number of sub-batches whose writes may have taken effect. */
@@ -204,18 +204,18 @@ class BatchExecution {
    * The byte budget for the values that reads return. Writes have a separate budget, because the
    * previous values that they return cannot be read again.
    */
-  private readonly room: ReplyBudget;
+  private readonly readBudget: ReplyBudget;
   private readonly writeBudget: ReplyBudget;
   /** The slot positions from the session token that the client sent with the batch. */
-  private positions: Positions = new Map();
+  private requestPositions: Positions = new Map();
   /** The slot positions collected so far for the session token in the reply. */
-  private readonly seen = new Map<Slot, SlotPosition>();
+  private readonly replyPositions = new Map<Slot, SlotPosition>();
   private readonly dispatch: Dispatch;
   private readonly limits: ApiLimits;
   private readonly operations: readonly OperationMessage[];
   private readonly request: BatchRequest;
   private readonly call: CallContext;
-  private readonly done: (reply: BatchReply) => void;
+  private readonly onReply: (reply: BatchReply) => void;
 
   constructor(
     dispatch: Dispatch,
@@ -229,34 +229,34 @@ class BatchExecution {
     this.request = request;
     this.operations = request.operations ?? [];
     const bytesMax = getReplyBytesMax(request.header, limits);
-    this.room = { bytesMax, bytes: 0 };
+    this.readBudget = { bytesMax, bytes: 0 };
     this.writeBudget = { bytesMax, bytes: 0 };
     this.call = call;
-    this.done = done;
+    this.onReply = done;
     this.results = new Array<OperationResultMessage | undefined>(this.operations.length);
-    this.pendingResults = this.operations.length;
+    this.pendingResultCount = this.operations.length;
   }
 
   start(reject: UnaryDone): void {
-    this.reject = reject;
+    this.rejectBatch = reject;
     try {
-      this.positions = decodeToken(this.request.header, this.dispatch.clusterId);
+      this.requestPositions = decodeToken(this.request.header, this.dispatch.clusterId);
     } catch (error) {
       reject(toKvError(error), undefined);
       return;
     }
     const writes: RoutedOperation<Write>[] = [];
-    const reads = new Map<string, RoutedOperation<Read>[]>();
+    const reads = new Map<string, RoutedOperation<ReadOperation>[]>();
     for (const [index, message] of this.operations.entries()) {
       try {
         this.classifyOperation(index, message, writes, reads);
       } catch (error) {
-        this.fail(index, toKvError(error));
+        this.failOperation(index, toKvError(error));
       }
     }
-    for (const subBatch of this.splitByShard(writes)) this.write(subBatch);
+    for (const subBatch of this.splitByShard(writes)) this.dispatchWrites(subBatch);
     for (const routed of reads.values()) {
-      for (const subBatch of this.splitByShard(routed)) this.read(subBatch);
+      for (const subBatch of this.splitByShard(routed)) this.dispatchReads(subBatch);
     }
   }
 
@@ -265,7 +265,7 @@ class BatchExecution {
     index: number,
     message: OperationMessage,
     writes: RoutedOperation<Write>[],
-    reads: Map<string, RoutedOperation<Read>[]>,
+    reads: Map<string, RoutedOperation<ReadOperation>[]>,
   ): void {
     const body = requireOperationBody(message);
     if (this.call.access !== undefined) authorizeOperation(this.call.access, body);
@@ -278,7 +278,7 @@ class BatchExecution {
       return;
     }
     checkKey(key, this.limits);
-    const positions = own.size > 0 ? own : filterPositions(this.positions, home);
+    const positions = own.size > 0 ? own : filterPositions(this.requestPositions, home);
     const level = parseReadLevel(body.request, positions);
     const bounded = level.kind === 'stale' || level.kind === 'atLeast';
     const name = bounded ? `${level.kind} ${level.maxStalenessMs}` : level.kind;
@@ -302,17 +302,17 @@ class BatchExecution {
     return [...subBatches.values()];
   }
 
-  private write(subBatch: readonly RoutedOperation<Write>[]): void {
+  private dispatchWrites(subBatch: readonly RoutedOperation<Write>[]): void {
     const [first] = subBatch;
     if (first === undefined) return;
-    const request = Object.assign(this.asked(subBatch, this.writeBudget), {
+    const request = Object.assign(this.buildSubBatchRequest(subBatch, this.writeBudget), {
       writes: subBatch.map(({ operation }) => operation),
     });
     this.dispatch.write(request, (error, result) => {
-      if (error?.code === 'KV_DISK_FULL') this.retryShrinkingWrites(subBatch, error);
+      if (error?.code === 'KV_DISK_FULL') this.retryDeletesOnFullDisk(subBatch, error);
       else if (error !== undefined)
         this.failOrSplit(subBatch, error, (each) => {
-          this.write(each);
+          this.dispatchWrites(each);
         });
       else if (result !== undefined) this.collectWriteResults(subBatch, result);
     });
@@ -322,14 +322,17 @@ class BatchExecution {
    * Handles a full disk by failing only the writes that need space, and retrying the deletes, which
    * free space (R46).
    */
-  private retryShrinkingWrites(subBatch: readonly RoutedOperation<Write>[], error: KvError): void {
+  private retryDeletesOnFullDisk(
+    subBatch: readonly RoutedOperation<Write>[],
+    error: KvError,
+  ): void {
     const grows = ({ operation }: RoutedOperation<Write>): boolean =>
       growsData(operation.operation);
     const refused = subBatch.filter(grows);
     // If no write needs space, a remote node rejected even the deletes, so retrying would not help.
     if (refused.length === 0) this.failSubBatch(subBatch, error);
     else {
-      this.write(subBatch.filter((each) => !grows(each)));
+      this.dispatchWrites(subBatch.filter((each) => !grows(each)));
       this.failSubBatch(refused, error);
     }
   }
@@ -344,7 +347,7 @@ class BatchExecution {
       const { index, key } = routed;
       const result = results[n];
       if (result === undefined || result.kind === 'transaction')
-        this.fail(index, toKvError(new Error('a write of a batch has no result')));
+        this.failOperation(index, toKvError(new Error('a write of a batch has no result')));
       else if (result.kind !== 'failed')
         this.setResult(
           index,
@@ -354,9 +357,9 @@ class BatchExecution {
           ),
         );
       else if (!this.rerouteIfMoved(routed, result.error, misrouted))
-        this.fail(index, result.error);
+        this.failOperation(index, result.error);
     }
-    for (const each of groupBySlot(misrouted)) this.write(each);
+    for (const each of groupBySlot(misrouted)) this.dispatchWrites(each);
   }
 
   /**
@@ -379,37 +382,41 @@ class BatchExecution {
    * Executes a sub-batch of reads that share a consistency level. Their session tokens are merged,
    * so that the replica is up to date enough for every read.
    */
-  private read(subBatch: readonly RoutedOperation<Read>[]): void {
+  private dispatchReads(subBatch: readonly RoutedOperation<ReadOperation>[]): void {
     const [first] = subBatch;
     if (first === undefined) return;
-    const request = Object.assign(this.asked(subBatch, this.room), {
+    const request = Object.assign(this.buildSubBatchRequest(subBatch, this.readBudget), {
       keys: subBatch.map(({ operation }) => operation.key),
       level: mergeReadLevels(subBatch.map(({ operation }) => operation.level)),
     });
     this.dispatch.read(request, (error, result) => {
       // Retry the reads one by one, so that only the read with the mismatched session token fails.
       if (error?.code === 'KV_TOKEN_MISMATCH' && subBatch.length > 1)
-        for (const each of subBatch) this.read([each]);
+        for (const each of subBatch) this.dispatchReads([each]);
       else if (error !== undefined)
         this.failOrSplit(subBatch, error, (each) => {
-          this.read(each);
+          this.dispatchReads(each);
         });
       else if (result !== undefined) this.collectReadResults(subBatch, result);
     });
   }
 
-  private collectReadResults(subBatch: readonly RoutedOperation<Read>[], result: ReadResult): void {
+  private collectReadResults(
+    subBatch: readonly RoutedOperation<ReadOperation>[],
+    result: ReadResult,
+  ): void {
     const { values, positionsAt, logTimeMs, keyErrors: refused } = result;
     this.logTimeMs = Math.max(this.logTimeMs, logTimeMs);
-    const misrouted: RoutedOperation<Read>[] = [];
+    const misrouted: RoutedOperation<ReadOperation>[] = [];
     for (const [n, routed] of subBatch.entries()) {
       const error = refused.get(n);
       if (error === undefined) {
         const header = this.buildResultHeader(routed.index, () => positionsAt(n));
         this.setResult(routed.index, toResultMessage({ kind: 'get', kv: values[n] }, header));
-      } else if (!this.rerouteIfMoved(routed, error, misrouted)) this.fail(routed.index, error);
+      } else if (!this.rerouteIfMoved(routed, error, misrouted))
+        this.failOperation(routed.index, error);
     }
-    for (const each of groupBySlot(misrouted)) this.read(each);
+    for (const each of groupBySlot(misrouted)) this.dispatchReads(each);
   }
 
   /**
@@ -424,13 +431,13 @@ class BatchExecution {
     const ofBatch = this.request.header?.returnToken === true;
     if (!ofBatch && header?.returnToken !== true) return undefined;
     const positions = seen();
-    if (ofBatch) for (const position of positions) mergePosition(this.seen, position);
+    if (ofBatch) for (const position of positions) mergePosition(this.replyPositions, position);
     const token = buildReplyToken(header, this.dispatch.clusterId, () => positions);
     return token.token === undefined ? undefined : token;
   }
 
   /** Builds the request fields that all operations of a sub-batch share. */
-  private asked(
+  private buildSubBatchRequest(
     subBatch: readonly RoutedOperation<unknown>[],
     room: ReplyBudget,
   ): RequestContext & { readonly destination: Destination; readonly spansSlots: boolean } {
@@ -470,7 +477,8 @@ class BatchExecution {
   }
 
   private failSubBatch(subBatch: readonly RoutedOperation<unknown>[], error: KvError): void {
-    for (const routed of subBatch) this.fail(routed.index, this.addRoutingHint(error, routed));
+    for (const routed of subBatch)
+      this.failOperation(routed.index, this.addRoutingHint(error, routed));
   }
 
   private addRoutingHint(error: KvError, { home, slot }: RoutedOperation<unknown>): KvError {
@@ -489,28 +497,30 @@ class BatchExecution {
       this.dispatch.findHintedSlot(routed.home, hint) ?? this.dispatch.findSlot(routed.key);
   }
 
-  private fail(index: number, error: KvError): void {
+  private failOperation(index: number, error: KvError): void {
     if (isTransientError(error)) this.retryableErrors.push(error);
     this.setResult(index, { error: toErrorDetail(error) });
   }
 
   private setResult(index: number, result: OperationResultMessage): void {
     this.results[index] = result;
-    this.pendingResults -= 1;
-    if (this.pendingResults > 0) return;
+    this.pendingResultCount -= 1;
+    if (this.pendingResultCount > 0) return;
     const [error] = this.retryableErrors;
     // If every operation of a forwarded batch failed with a retryable error, fail the whole RPC, so
     // that the forwarding node reroutes or waits (D41).
     if (this.call.forwarded && this.retryableErrors.length === this.operations.length) {
-      this.reject(error, undefined);
+      this.rejectBatch(error, undefined);
       return;
     }
     const header: ReplyHeader = {
       mapVersion: this.dispatch.mapVersion(),
       logTimeMs: this.logTimeMs,
-      ...buildReplyToken(this.request.header, this.dispatch.clusterId, () => this.seen.values()),
+      ...buildReplyToken(this.request.header, this.dispatch.clusterId, () =>
+        this.replyPositions.values(),
+      ),
     };
-    this.done({ header, results: this.results.filter((each) => each !== undefined) });
+    this.onReply({ header, results: this.results.filter((each) => each !== undefined) });
   }
 }
 

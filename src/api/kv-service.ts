@@ -76,7 +76,7 @@ interface WriteCall {
  * The RPC definitions of Put, Delete and Increment. Their replies are the same messages as the
  * results in a batch.
  */
-const writeCalls: Readonly<Record<WriteKind, RpcMethod<WriteBody['request'], object>>> = rpc;
+const writeRpcs: Readonly<Record<WriteKind, RpcMethod<WriteBody['request'], object>>> = rpc;
 
 export class KvService {
   readonly unaryMethods: UnaryMethods;
@@ -88,15 +88,15 @@ export class KvService {
     this.limits = options.limits;
     const guarded = (method: UnaryMethod): UnaryMethod => catchErrors(method.bind(this));
     this.unaryMethods = new Map([
-      [rpc.get.path, guarded(this.get)],
-      [rpc.txn.path, guarded(this.txn)],
+      [rpc.get.path, guarded(this.handleGet)],
+      [rpc.txn.path, guarded(this.handleTxn)],
       ...writeKinds.map(
-        (kind) => [writeCalls[kind].path, guarded(this.createWriteHandler(kind))] as const,
+        (kind) => [writeRpcs[kind].path, guarded(this.createWriteHandler(kind))] as const,
       ),
     ]);
   }
 
-  private get(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+  private handleGet(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
     const request = decodeRequest(rpc.get, bytes);
     checkKey(request.key, this.limits);
     const mayRead = call.access === undefined || authorizeGet(call.access, request);
@@ -124,7 +124,7 @@ export class KvService {
           return;
         }
         const { values, logTimeMs, positionsAt } = result;
-        const header = this.header(request.header, logTimeMs, () => positionsAt(0));
+        const header = this.buildReplyHeader(request.header, logTimeMs, () => positionsAt(0));
         const found = mayRead ? values[0] : undefined;
         const kv =
           found !== undefined && request.withoutValue === true
@@ -137,7 +137,7 @@ export class KvService {
 
   /** Creates the handler of the Put, Delete or Increment RPC. */
   private createWriteHandler(kind: WriteKind): UnaryMethod {
-    const { reply, ...codecs } = writeCalls[kind];
+    const { reply, ...codecs } = writeRpcs[kind];
     const encode: WriteCall['reply'] = (result, header) =>
       reply.encode(toResultMessage(expectKind(result, kind), header)[kind] ?? {});
     return (bytes, call, done) => {
@@ -145,11 +145,15 @@ export class KvService {
       const body = { kind, request } as WriteBody;
       const write = parseWrite(body, this.limits);
       if (call.access !== undefined) authorizeOperation(call.access, body);
-      this.write(call, { header: request.header, write, key: request.key, reply: encode }, done);
+      this.dispatchWrite(
+        call,
+        { header: request.header, write, key: request.key, reply: encode },
+        done,
+      );
     };
   }
 
-  private txn(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+  private handleTxn(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
     const request = decodeRequest(rpc.txn, bytes);
     const operation = parseTransaction(request, this.limits);
     if (call.access !== undefined) authorizeTransaction(call.access, request);
@@ -161,7 +165,7 @@ export class KvService {
       throw toRejectionError('tooManySlots');
     const bytesMax = getReplyBytesMax(request.header, this.limits);
     call.replyBudget = { bytesMax, bytes: 0 };
-    this.write(
+    this.dispatchWrite(
       call,
       {
         header: request.header,
@@ -185,7 +189,7 @@ export class KvService {
     );
   }
 
-  private write(call: CallContext, writeCall: WriteCall, done: UnaryDone): void {
+  private dispatchWrite(call: CallContext, writeCall: WriteCall, done: UnaryDone): void {
     const { header, write, key, reply } = writeCall;
     // A write ignores the positions in a session token, but must still reject a token from another
     // cluster.
@@ -202,13 +206,13 @@ export class KvService {
           done(toKvError(new Error('a command of one write has no result')), undefined);
         else {
           const seen = (): readonly SlotPosition[] => result.getPositions(key);
-          done(undefined, reply(first, this.header(header, result.logTimeMs, seen)));
+          done(undefined, reply(first, this.buildReplyHeader(header, result.logTimeMs, seen)));
         }
       },
     );
   }
 
-  private header(
+  private buildReplyHeader(
     asked: RequestHeader | null | undefined,
     logTimeMs: number,
     seen: () => readonly SlotPosition[],

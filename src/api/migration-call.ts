@@ -10,7 +10,7 @@ import { rpc } from '../wire/rpc.js';
 
 const { request: requests, reply: replies } = rpc.stepMigration;
 
-export function stepMigrationMethod({ StepMigration: step }: AdminMethods): UnaryMethod {
+export function createStepMigrationHandler({ StepMigration: step }: AdminMethods): UnaryMethod {
   return (bytes, call, done) => {
     call.mayHaveApplied = true;
     executeStep(bytes, call.forwarded).then(

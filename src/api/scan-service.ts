@@ -26,7 +26,7 @@ const { request: requestCodec, reply: replyCodec } = rpc.scanPage;
 
 const pageBytesDefault = 256 * 1024;
 const pageBytesMax = 1024 * 1024;
-const pageLengthMax = 10_000;
+const keysPerPageMax = 10_000;
 
 export interface ScanServiceOptions {
   readonly dispatch: Dispatch;
@@ -46,15 +46,20 @@ export class ScanService {
    * Handles the ScanPage RPC, which clients call directly and other nodes use to forward a page
    * read.
    */
-  readonly unaryPage: UnaryMethod = (bytes, call, done) => {
+  readonly handleScanPage: UnaryMethod = (bytes, call, done) => {
     try {
       const request = decodeRequest(bytes);
       checkReadPermission(request, call.access);
-      const lengthMax = Math.min(request.limit || pageLengthMax, pageLengthMax);
-      this.page({ ...this.parseFirstPage(request), lengthMax }, request, call, (error, page) => {
-        if (page === undefined) done(error, undefined);
-        else done(undefined, replyCodec.encode(this.buildReply(page, request)));
-      });
+      const lengthMax = Math.min(request.limit || keysPerPageMax, keysPerPageMax);
+      this.dispatchPageRead(
+        { ...this.parseFirstPage(request), lengthMax },
+        request,
+        call,
+        (error, page) => {
+          if (page === undefined) done(error, undefined);
+          else done(undefined, replyCodec.encode(this.buildReply(page, request)));
+        },
+      );
     } catch (error) {
       done(toKvError(error), undefined);
     }
@@ -86,8 +91,8 @@ export class ScanService {
     let left = request.limit ?? 0;
     while (!sink.ended) {
       checkReadPermission(request, sink.access());
-      const lengthMax = left === 0 ? pageLengthMax : Math.min(left, pageLengthMax);
-      const found = await this.read({ ...page, lengthMax }, request);
+      const lengthMax = left === 0 ? keysPerPageMax : Math.min(left, keysPerPageMax);
+      const found = await this.readPage({ ...page, lengthMax }, request);
       const { kvs, cursor, done } = found;
       const limited = left > 0 && kvs.length >= left;
       left = Math.max(0, left - kvs.length);
@@ -130,12 +135,12 @@ export class ScanService {
     };
   }
 
-  private read(page: ScanPageRequest, request: ScanRequest): Promise<ScanPage> {
+  private readPage(page: ScanPageRequest, request: ScanRequest): Promise<ScanPage> {
     const { clock, limits, deadlines } = this.options;
     return new Promise((resolve, reject) => {
-      const call = new PageCall(clock.monotonicMs() + limits.timeoutMsDefault, reject);
+      const call = new PageCallContext(clock.monotonicMs() + limits.timeoutMsDefault, reject);
       deadlines.add(call);
-      this.page(page, request, call, (error, result) => {
+      this.dispatchPageRead(page, request, call, (error, result) => {
         if (call.ended) return;
         call.ended = true;
         deadlines.remove(call);
@@ -145,7 +150,7 @@ export class ScanService {
     });
   }
 
-  private page(
+  private dispatchPageRead(
     page: ScanPageRequest,
     { header }: ScanRequest,
     call: CallContext,
@@ -175,7 +180,7 @@ function parseSlot(value: number | null | undefined): Slot | undefined {
 }
 
 /** The request context for one page of a streaming scan, with its own deadline. */
-class PageCall implements CallContext, DeadlineWaiter {
+class PageCallContext implements CallContext, DeadlineWaiter {
   readonly forwarded = false;
   mayHaveApplied = false;
   ended = false;

@@ -68,11 +68,11 @@ export interface TopologyFeedOptions {
 
 export class TopologyFeed {
   private readonly options: TopologyFeedOptions;
-  private rotation = 0;
+  private roundRobinCounter = 0;
   /** Cancels the current watch. It is undefined while no node is watched. */
   private stopWatch: Cancel | undefined;
   private watchedSinceMs = 0;
-  private readonly stopTimer: Cancel;
+  private readonly stopWatchCheck: Cancel;
   private isPolling = false;
   private pollDelayMs = pollDelayMsMin;
   private nextPollMs = 0;
@@ -82,7 +82,7 @@ export class TopologyFeed {
    * The last topology that a patch failed to apply to. While it is current, the feed requests the
    * full topology instead of patches.
    */
-  private failedPatchBase: Topology | undefined;
+  private unpatchableTopology: Topology | undefined;
   /**
    * The problems already logged, by source, so that each is logged once. A watch's entry is cleared
    * when it works again.
@@ -91,7 +91,7 @@ export class TopologyFeed {
 
   constructor(options: TopologyFeedOptions) {
     this.options = options;
-    this.stopTimer = options.clock.every(checkIntervalMs, () => {
+    this.stopWatchCheck = options.clock.every(checkIntervalMs, () => {
       this.checkWatch();
     });
   }
@@ -109,7 +109,7 @@ export class TopologyFeed {
 
   close(): void {
     this.closed = true;
-    this.stopTimer();
+    this.stopWatchCheck();
     this.endWatch();
   }
 
@@ -121,7 +121,7 @@ export class TopologyFeed {
       !watched ||
       this.options.clock.monotonicMs() - this.watchedSinceMs > this.watchRotationMs
     )
-      this.watchNext();
+      this.watchNextNode();
   }
 
   private get watchRotationMs(): number {
@@ -133,9 +133,9 @@ export class TopologyFeed {
     this.stopWatch = undefined;
   }
 
-  private watchNext(): void {
+  private watchNextNode(): void {
     const { view, clock, log, watch = watchTopology } = this.options;
-    const endpoint = this.nextSource();
+    const endpoint = this.chooseNextWatchAddress();
     if (endpoint === undefined) return;
     this.endWatch();
     this.watchedSinceMs = clock.monotonicMs();
@@ -177,13 +177,13 @@ export class TopologyFeed {
    * Returns the next address to watch. Only nodes with a metadata replica qualify, because the
    * others could end up watching each other in a cycle.
    */
-  private nextSource(): string | undefined {
+  private chooseNextWatchAddress(): string | undefined {
     const { view, initialAddresses } = this.options;
     const sources =
       view.version === 0
         ? initialAddresses
         : this.toClientAddresses(view.topology.metadata.map(({ node }) => node));
-    return sources[this.rotation++ % Math.max(1, sources.length)];
+    return sources[this.roundRobinCounter++ % Math.max(1, sources.length)];
   }
 
   /**
@@ -191,7 +191,7 @@ export class TopologyFeed {
    * patches.
    */
   private getRequestDigest(known: Topology): number {
-    return known.version === 0 || known === this.failedPatchBase ? 0 : digestTopology(known);
+    return known.version === 0 || known === this.unpatchableTopology ? 0 : digestTopology(known);
   }
 
   /**
@@ -203,7 +203,7 @@ export class TopologyFeed {
     try {
       return patches.reduce(applyPatch, known);
     } catch (error) {
-      this.failedPatchBase = known;
+      this.unpatchableTopology = known;
       throw error;
     }
   }
@@ -215,7 +215,7 @@ export class TopologyFeed {
     if (document.clusterId !== clusterId) return;
     // Also ignore a cluster that has the same name but was initialized separately.
     if (view.version > 0 && document.birth !== view.topology.birth) return;
-    if (view.version > 0 || this.isOwnDirectory(document)) onTopology(document);
+    if (view.version > 0 || this.listsOwnDataDirectory(document)) onTopology(document);
   }
 
   /**
@@ -223,7 +223,7 @@ export class TopologyFeed {
    * was wiped has lost its votes and data, so it must not learn its old replica ids and recreate
    * those replicas (D01, R24).
    */
-  private isOwnDirectory(topology: Topology): boolean {
+  private listsOwnDataDirectory(topology: Topology): boolean {
     const { node, directoryId, log } = this.options;
     const known = findNode(topology, node)?.directoryId;
     if (known === directoryId) return true;
@@ -284,7 +284,8 @@ export class TopologyFeed {
       view.version === 0
         ? initialAddresses
         : this.toClientAddresses([...metadata.map((each) => each.node), ...present]);
-    const first = addresses.length <= nodesPerPollMax ? 0 : this.rotation++ % addresses.length;
+    const first =
+      addresses.length <= nodesPerPollMax ? 0 : this.roundRobinCounter++ % addresses.length;
     return [...addresses.slice(first), ...addresses.slice(0, first)].slice(0, nodesPerPollMax);
   }
 

@@ -41,15 +41,15 @@ export interface TopologyDelta {
 }
 
 export class TopologyHistory {
-  private newest: Topology = emptyTopology;
+  private newestTopology: Topology = emptyTopology;
   /** The consecutive changes, oldest first. The last one leads to `newest`. */
   private deltas: TopologyDelta[] = [];
 
   /** Records the change from the previous topology to this one. */
   record(topology: Topology): void {
-    const before = this.newest;
+    const before = this.newestTopology;
     if (topology === before) return;
-    this.newest = topology;
+    this.newestTopology = topology;
     // Start a new history after the first topology or a forced recovery of the metadata group,
     // because both change every shard.
     if (before.version === 0 || before.generation !== topology.generation) {
@@ -69,7 +69,7 @@ export class TopologyHistory {
    * Returns the changes from an earlier topology to the current one, or undefined if the full
    * topology must be sent.
    */
-  since(version: number, digest: number): readonly TopologyDelta[] | undefined {
+  findDeltasSince(version: number, digest: number): readonly TopologyDelta[] | undefined {
     const at = this.deltas.findLastIndex(({ fromVersion }) => fromVersion === version);
     return this.deltas[at]?.fromDigest === digest ? this.deltas.slice(at) : undefined;
   }

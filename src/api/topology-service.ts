@@ -65,7 +65,7 @@ export class TopologyService {
   private readonly history = new TopologyHistory();
   private readonly leaders = new Map<number, KnownLeader & { readonly change: number }>();
   /** A counter that increases with every observed leader change. */
-  private change = 0;
+  private leaderChangeCount = 0;
   private sinceHeartbeatMs = 0;
   /** Cancels the leader check timer, which runs only while there are watchers. */
   private stopLeaderCheck: Cancel | undefined;
@@ -73,7 +73,10 @@ export class TopologyService {
    * The current topology, encoded once for all watchers. Index 0 is without the JSON document, and
    * index 1 with it.
    */
-  private encoded: { readonly version: number; readonly bytes: (Uint8Array | undefined)[] } = {
+  private encodedTopology: {
+    readonly version: number;
+    readonly bytes: (Uint8Array | undefined)[];
+  } = {
     version: 0,
     bytes: [],
   };
@@ -90,7 +93,7 @@ export class TopologyService {
    */
   onTopology(): void {
     this.history.record(this.options.topology());
-    this.wakeAll();
+    this.wakeAllWatchers();
   }
 
   /**
@@ -98,7 +101,7 @@ export class TopologyService {
    * are no longer available.
    */
   patchesSince(version: number, digest: number): string[] | undefined {
-    return this.history.since(version, digest)?.map(({ patch }) => patch);
+    return this.history.findDeltasSince(version, digest)?.map(({ patch }) => patch);
   }
 
   /**
@@ -149,42 +152,42 @@ export class TopologyService {
   /** Ends all watches, so that the watchers reconnect to another node. */
   close(): void {
     this.closed = true;
-    this.wakeAll();
+    this.wakeAllWatchers();
   }
 
   private checkLeaders(): void {
     this.sinceHeartbeatMs += leaderCheckIntervalMs;
     const due = this.sinceHeartbeatMs >= heartbeatMs;
     if (due) this.sinceHeartbeatMs = 0;
-    if (this.refreshLeaders() || due) this.wakeAll();
+    if (this.refreshLeaders() || due) this.wakeAllWatchers();
     else for (const { sink, wake } of this.watchers) if (sink.ended) wake?.();
   }
 
   /** Updates the known shard leaders, and returns true if any has changed. */
   private refreshLeaders(): boolean {
-    const before = this.change;
+    const before = this.leaderChangeCount;
     for (const leader of this.options.leaders()) {
       const known = this.leaders.get(leader.shard);
       if (known?.node === leader.node && known.term >= leader.term) continue;
-      this.change += 1;
-      this.leaders.set(leader.shard, { ...leader, change: this.change });
+      this.leaderChangeCount += 1;
+      this.leaders.set(leader.shard, { ...leader, change: this.leaderChangeCount });
     }
-    return this.change > before;
+    return this.leaderChangeCount > before;
   }
 
-  private wakeAll(): void {
+  private wakeAllWatchers(): void {
     for (const { wake } of this.watchers) wake?.();
   }
 
   private hasUpdates({ version, change }: Watcher): boolean {
-    return this.options.topology().version > version || this.change > change;
+    return this.options.topology().version > version || this.leaderChangeCount > change;
   }
 
   private buildEvent(watcher: Watcher): Uint8Array {
     const topology = this.options.topology();
     const { version } = topology;
-    const rest = { leaders: this.leadersSince(watcher.change), version, heartbeatMs };
-    watcher.change = this.change;
+    const rest = { leaders: this.listLeadersChangedSince(watcher.change), version, heartbeatMs };
+    watcher.change = this.leaderChangeCount;
     if (version <= watcher.version) return eventCodec.encode(rest);
     const updates = this.encodeUpdates(watcher);
     const digest = digestTopology(topology);
@@ -195,8 +198,8 @@ export class TopologyService {
     return Buffer.concat([...updates, eventCodec.encode({ ...rest, digest })]);
   }
 
-  private leadersSince(known: number): ShardLeader[] {
-    if (known === this.change) return [];
+  private listLeadersChangedSince(known: number): ShardLeader[] {
+    if (known === this.leaderChangeCount) return [];
     return [...this.leaders.values()]
       .filter(({ change }) => change > known)
       .map(({ shard, node, term }) => ({ shardId: shard, nodeId: node, term }));
@@ -208,16 +211,16 @@ export class TopologyService {
     version,
     digest,
   }: Watcher): readonly Uint8Array[] {
-    const steps = withChanges ? this.history.since(version, digest) : undefined;
+    const steps = withChanges ? this.history.findDeltasSince(version, digest) : undefined;
     if (steps === undefined) return [this.encodeTopology(withDocument)];
     return steps.map((step) => (withDocument ? step.forNodes : step.forClients));
   }
 
   private encodeTopology(withDocument: boolean): Uint8Array {
     const topology = this.options.topology();
-    if (this.encoded.version !== topology.version)
-      this.encoded = { version: topology.version, bytes: [] };
-    const { bytes } = this.encoded;
+    if (this.encodedTopology.version !== topology.version)
+      this.encodedTopology = { version: topology.version, bytes: [] };
+    const { bytes } = this.encodedTopology;
     const reply = withDocument ? buildTopologyReply : buildRoutingReply;
     return (bytes[Number(withDocument)] ??= eventCodec.encode({ topology: reply(topology) }));
   }

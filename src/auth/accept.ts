@@ -47,13 +47,13 @@ const handshakesPerTick = 8;
  * The handshake timeout. It covers the first byte only if TLS is required, as plaintext clients may stay
  * idle.
  */
-const handshakeMsMax = 10_000;
+const handshakeTimeoutMs = 10_000;
 /** Rate-limits rejection log lines, so that connections to the peer port cannot fill the disk. */
 const rejectionLinesPerSecond = 10;
 const expiryCheckEveryMs = 1000;
 /** Disables TLS session resumption, which would skip verifying the client's certificate indefinitely (D78). */
-const noResumption = { secureOptions: constants.SSL_OP_NO_TICKET } as const;
-const handshakeByte = 0x16;
+const noSessionResumptionOptions = { secureOptions: constants.SSL_OP_NO_TICKET } as const;
+const tlsHandshakeFirstByte = 0x16;
 
 /** The TLS state that all ports of one node share. */
 export class TlsPorts {
@@ -61,8 +61,8 @@ export class TlsPorts {
   plainConnections = 0;
   readonly options: TlsPortsOptions;
   private readonly queuedHandshakes = new Map<Socket, () => void>();
-  private isScheduled = false;
-  private rejections = { second: 0, count: 0 };
+  private isHandshakeBatchScheduled = false;
+  private rejectionLogWindow = { second: 0, count: 0 };
 
   constructor(options: TlsPortsOptions) {
     this.options = options;
@@ -76,8 +76,8 @@ export class TlsPorts {
   /** Logs why a connection to the peer port was rejected, subject to a rate limit. */
   logRejection(fields: Parameters<Log>[1], message: string): void {
     const second = Math.floor(this.options.clock.monotonicMs() / 1000);
-    if (second !== this.rejections.second) this.rejections = { second, count: 0 };
-    if (++this.rejections.count <= rejectionLinesPerSecond)
+    if (second !== this.rejectionLogWindow.second) this.rejectionLogWindow = { second, count: 0 };
+    if (++this.rejectionLogWindow.count <= rejectionLinesPerSecond)
       this.options.log('warn', fields, message);
   }
 
@@ -86,7 +86,7 @@ export class TlsPorts {
   }
 
   /** Queues a TLS handshake, to be started within the per-tick limit. */
-  enqueue(socket: Socket, handshake: () => void): void {
+  enqueueHandshake(socket: Socket, handshake: () => void): void {
     this.queuedHandshakes.set(socket, handshake);
     // A connection that is closed or evicted leaves the queue, so the node's connection limit also
     // bounds the queue's length.
@@ -95,10 +95,10 @@ export class TlsPorts {
   }
 
   private startQueuedHandshakes(): void {
-    if (this.isScheduled || this.queuedHandshakes.size === 0) return;
-    this.isScheduled = true;
+    if (this.isHandshakeBatchScheduled || this.queuedHandshakes.size === 0) return;
+    this.isHandshakeBatchScheduled = true;
     this.options.clock.atEndOfTick(() => {
-      this.isScheduled = false;
+      this.isHandshakeBatchScheduled = false;
       let left = handshakesPerTick;
       for (const [socket, begin] of this.queuedHandshakes) {
         if (left-- === 0) break;
@@ -114,7 +114,7 @@ class TlsListener extends Server {
   private readonly ports: TlsPorts;
   private readonly protocolServer: Server;
   private readonly portOptions: PortOptions;
-  private readonly tls: TlsServer;
+  private readonly tlsServer: TlsServer;
   /** The connections not yet handed to the protocol server, by remote address and port. */
   private readonly pendingSockets = new Map<string, Socket>();
 
@@ -124,24 +124,24 @@ class TlsListener extends Server {
     this.protocolServer = protocolServer;
     this.portOptions = portOptions;
     const { credentials } = ports.options;
-    this.tls = createServer({
+    this.tlsServer = createServer({
       ...credentials.pem,
-      ...noResumption,
+      ...noSessionResumptionOptions,
       requestCert: portOptions.callers !== 'browsers',
       // Accept clients without a valid certificate, because they may authenticate with a token.
       rejectUnauthorized: false,
-      handshakeTimeout: handshakeMsMax,
+      handshakeTimeout: handshakeTimeoutMs,
       ...(portOptions.protocols && { ALPNProtocols: [...portOptions.protocols] }),
     });
     credentials.onChange.push(() => {
-      this.tls.setSecureContext({ ...credentials.pem, ...noResumption });
+      this.tlsServer.setSecureContext({ ...credentials.pem, ...noSessionResumptionOptions });
     });
-    this.tls.on('tlsClientError', ({ message }, socket) => {
+    this.tlsServer.on('tlsClientError', ({ message }, socket) => {
       ports.options.log('debug', { address: socket.remoteAddress, message }, 'no TLS handshake');
       socket.destroy();
     });
-    this.tls.on('secureConnection', (socket) => {
-      this.onSecure(socket);
+    this.tlsServer.on('secureConnection', (socket) => {
+      this.onTlsConnection(socket);
     });
     // Forward the `listening` event, because an HTTP server starts enforcing its timeouts only
     // after that event.
@@ -163,7 +163,9 @@ class TlsListener extends Server {
     this.pendingSockets.set(key, socket);
     const { mode, clock } = this.ports.options;
     const stop: Cancel =
-      mode === 'require' ? clock.after(handshakeMsMax, () => socket.destroy()) : () => undefined;
+      mode === 'require'
+        ? clock.after(handshakeTimeoutMs, () => socket.destroy())
+        : () => undefined;
     socket.on('error', () => undefined);
     socket.once('close', () => {
       stop();
@@ -179,23 +181,23 @@ class TlsListener extends Server {
       socket.unshift(first);
       // Wait one tick, so that the socket is back in its unread state.
       process.nextTick(() => {
-        if (first[0] === handshakeByte) this.startHandshake(socket);
-        else this.onPlain(socket);
+        if (first[0] === tlsHandshakeFirstByte) this.startHandshake(socket);
+        else this.onPlaintextConnection(socket);
       });
     });
   }
 
   private startHandshake(socket: Socket): void {
     const begin = (): void => {
-      if (!socket.destroyed) this.tls.emit('connection', socket);
+      if (!socket.destroyed) this.tlsServer.emit('connection', socket);
     };
     if (this.portOptions.callers === 'nodes') begin();
-    else this.ports.enqueue(socket, begin);
+    else this.ports.enqueueHandshake(socket, begin);
   }
 
-  private onSecure(socket: TLSSocket): void {
+  private onTlsConnection(socket: TLSSocket): void {
     if (this.portOptions.callers !== 'nodes') {
-      this.handOver(socket);
+      this.passToProtocolServer(socket);
       return;
     }
     const { nodeName } = this.ports.options;
@@ -211,7 +213,7 @@ class TlsListener extends Server {
       return;
     }
     this.closeAtExpiry(socket, identity.expiresAtMs ?? Infinity);
-    this.handOver(socket);
+    this.passToProtocolServer(socket);
   }
 
   /**
@@ -228,21 +230,21 @@ class TlsListener extends Server {
     socket.once('close', stop);
   }
 
-  private onPlain(socket: Socket): void {
+  private onPlaintextConnection(socket: Socket): void {
     const { mode } = this.ports.options;
     if (mode === 'require') {
       if (this.portOptions.callers === 'nodes')
         this.ports.logRejection({ address: socket.remoteAddress }, 'refused a peer without TLS');
       socket.resume().end(this.portOptions.refusal ?? '');
-      socket.setTimeout(handshakeMsMax, () => socket.destroy());
+      socket.setTimeout(handshakeTimeoutMs, () => socket.destroy());
       return;
     }
     this.ports.plainConnections++;
     socket.once('close', () => this.ports.plainConnections--);
-    this.handOver(socket);
+    this.passToProtocolServer(socket);
   }
 
-  private handOver(socket: Socket): void {
+  private passToProtocolServer(socket: Socket): void {
     this.pendingSockets.delete(formatSocketKey(socket));
     this.protocolServer.emit('connection', socket);
   }

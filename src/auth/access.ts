@@ -75,7 +75,7 @@ export class UserPermissions {
   requireKey(permission: 'read' | 'write', key: Uint8Array): void {
     if (this[permission].covers(key)) return;
     const name = key.byteLength === 0 ? 'all keys' : `'${abbreviateKey(key)}'`;
-    throw this.deny(`${permission} ${name}`, `--${permission} PREFIX`);
+    throw this.reportDenial(`${permission} ${name}`, `--${permission} PREFIX`);
   }
 
   has(permission: 'backup' | 'operate'): boolean {
@@ -86,15 +86,15 @@ export class UserPermissions {
     if (this.globalPermissions.has(permission)) return;
     if (permission === 'node') {
       this.onDenied(this.user, 'a call between nodes');
-      throw forbidden('this RPC requires a node certificate');
+      throw forbiddenError('this RPC requires a node certificate');
     }
     const action = permission === 'backup' ? 'make backups' : 'change the cluster';
-    throw this.deny(action, `--${permission}`);
+    throw this.reportDenial(action, `--${permission}`);
   }
 
-  private deny(action: string, option: string): KvError {
+  private reportDenial(action: string, option: string): KvError {
     this.onDenied(this.user, action);
-    return forbidden(
+    return forbiddenError(
       `user '${this.user}' may not ${action}: one of the user's roles needs ${option} ` +
         '(quorate auth role set; it replaces the whole role, so list the other permissions too)',
     );
@@ -137,13 +137,13 @@ interface Authentication {
 class AccessRules {
   private readonly permissions: Permissions | undefined;
   private readonly options: AccessControlOptions;
-  private readonly tokens: ReadonlyMap<string, StoredToken>;
-  private readonly users = new Map<string, UserPermissions>();
+  private readonly tokensById: ReadonlyMap<string, StoredToken>;
+  private readonly permissionsByUser = new Map<string, UserPermissions>();
 
   constructor(permissions: Permissions | undefined, options: AccessControlOptions) {
     this.permissions = permissions;
     this.options = options;
-    this.tokens = new Map(permissions?.tokens.map((token) => [token.id, token]));
+    this.tokensById = new Map(permissions?.tokens.map((token) => [token.id, token]));
   }
 
   /** Authenticates a caller, or throws KvError. A token takes precedence over even a node's certificate. */
@@ -152,13 +152,13 @@ class AccessRules {
     if (identity === undefined) {
       this.assertUpToDate();
       this.options.onDenied('', 'a call without a token or certificate');
-      throw unauthenticated('authentication required: send a token or a client certificate');
+      throw unauthenticatedError('authentication required: send a token or a client certificate');
     }
     if (identity.kind === 'rejected') {
       this.assertUpToDate();
       const problem = `the certificate was refused, because ${identity.reason}`;
       this.options.onDenied('', problem);
-      throw unauthenticated(problem);
+      throw unauthenticatedError(problem);
     }
     const { expiresAtMs = Infinity } = identity;
     const user = identity.kind === 'user' ? identity.name : undefined;
@@ -172,7 +172,7 @@ class AccessRules {
   private authenticateToken(text: string): Authentication {
     const { wallMs, onDenied } = this.options;
     const [, id = ''] = /^qt-([a-z0-9]+)-/.exec(text) ?? [];
-    const token = this.tokens.get(id);
+    const token = this.tokensById.get(id);
     const isValid = token !== undefined && timingSafeEqual(hashToken(text), decodeHash(token.hash));
     if (isValid && (token.expiresAtMs === 0 || token.expiresAtMs > wallMs()))
       return {
@@ -181,25 +181,25 @@ class AccessRules {
       };
     if (!isValid) this.assertUpToDate();
     onDenied('', isValid ? `token ${id} has expired` : 'an unknown token');
-    throw unauthenticated(
+    throw unauthenticatedError(
       `${isValid ? 'the token has expired' : 'the token is unknown, or was revoked'}: make a new one ` +
         '(quorate auth token add USER)',
     );
   }
 
   private getUserPermissions(name: string): UserPermissions {
-    const known = this.users.get(name);
+    const known = this.permissionsByUser.get(name);
     if (known !== undefined) return known;
     const { permissions, options } = this;
     if (permissions?.users.some((user) => user.name === name) !== true) {
       this.assertUpToDate();
       options.onDenied(name, 'an unknown user');
-      throw unauthenticated(
+      throw unauthenticatedError(
         `there is no user '${name}': add it (quorate auth user add ${name} --role ROLE)`,
       );
     }
     const access = new UserPermissions(name, permissions, options.onDenied);
-    this.users.set(name, access);
+    this.permissionsByUser.set(name, access);
     return access;
   }
 
@@ -219,16 +219,16 @@ class AccessRules {
 
 /** The client of one connection or stream. It caches the result of the last authentication. */
 export class Caller {
-  private readonly control: AccessControl;
+  private readonly accessControl: AccessControl;
   /** Reads the identity from the certificate. This costs 50 us, so the result is cached. */
   private readonly identify: () => Identity | undefined;
-  private identity: { readonly is: Identity | undefined } | undefined;
-  private rules: AccessRules | undefined;
-  private token: string | undefined;
+  private cachedIdentity: { readonly is: Identity | undefined } | undefined;
+  private lastRules: AccessRules | undefined;
+  private lastToken: string | undefined;
   private authentication: Authentication = { access: undefined, expiresAtMs: 0 };
 
   constructor(control: AccessControl, identify: () => Identity | undefined) {
-    this.control = control;
+    this.accessControl = control;
     this.identify = identify;
   }
 
@@ -237,14 +237,14 @@ export class Caller {
    * off. `token` may be a whole `authorization` header. Throws KvError if authentication fails.
    */
   access(token?: string): UserPermissions | undefined {
-    const { rules } = this.control;
+    const { rules } = this.accessControl;
     if (rules === undefined) return undefined;
-    const isSame = rules === this.rules && token === this.token;
-    if (!isSame || this.authentication.expiresAtMs <= this.control.options.wallMs()) {
-      this.rules = undefined;
+    const isSame = rules === this.lastRules && token === this.lastToken;
+    if (!isSame || this.authentication.expiresAtMs <= this.accessControl.options.wallMs()) {
+      this.lastRules = undefined;
       this.authentication = rules.authenticate(this.getIdentity(), parseAuthorizationHeader(token));
-      this.rules = rules;
-      this.token = token;
+      this.lastRules = rules;
+      this.lastToken = token;
     }
     return this.authentication.access;
   }
@@ -263,8 +263,8 @@ export class Caller {
   }
 
   getIdentity(): Identity | undefined {
-    this.identity ??= { is: this.identify() };
-    return this.identity.is;
+    this.cachedIdentity ??= { is: this.identify() };
+    return this.cachedIdentity.is;
   }
 }
 
@@ -291,10 +291,10 @@ function abbreviateKey(key: Uint8Array): string {
   return key.byteLength > 64 ? `${text}...` : text;
 }
 
-function forbidden(message: string): KvError {
+function forbiddenError(message: string): KvError {
   return new KvError(message, { code: 'KV_FORBIDDEN', outcome: 'notApplied' });
 }
 
-function unauthenticated(message: string): KvError {
+function unauthenticatedError(message: string): KvError {
   return new KvError(message, { code: 'KV_UNAUTHENTICATED', outcome: 'notApplied' });
 }

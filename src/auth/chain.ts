@@ -1,7 +1,8 @@
 /** Parses PEM bundles and follows a certificate chain up to its root CA. */
 import type { X509Certificate } from 'node:crypto';
 
-const pemBlocks = /-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----[^-]+-----END \1-----/g;
+const pemCertificatePattern =
+  /-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----[^-]+-----END \1-----/g;
 
 /** The earliest expiry in a certificate chain. */
 export interface ChainExpiry {
@@ -13,7 +14,7 @@ export interface ChainExpiry {
 
 /** Splits a PEM bundle into its certificates. */
 export function splitPem(text: string): readonly string[] {
-  return text.match(pemBlocks) ?? [];
+  return text.match(pemCertificatePattern) ?? [];
 }
 
 /**
@@ -36,14 +37,14 @@ export function findFirstToExpire(
   intermediates: readonly X509Certificate[],
   trusted: readonly X509Certificate[],
 ): ChainExpiry {
-  let first: ChainExpiry = { atMs: expiresAtMs(leaf), ca: undefined };
+  let first: ChainExpiry = { atMs: getExpiryMs(leaf), ca: undefined };
   const seen = new Set<X509Certificate>();
   for (let current = leaf; !current.checkIssued(current) && !seen.has(current);) {
     seen.add(current);
     const issuer = findIssuer(current, trusted) ?? findIssuer(current, intermediates);
     if (issuer === undefined) break;
-    if (expiresAtMs(issuer) < first.atMs)
-      first = { atMs: expiresAtMs(issuer), ca: issuer.subject.replaceAll('\n', ', ') };
+    if (getExpiryMs(issuer) < first.atMs)
+      first = { atMs: getExpiryMs(issuer), ca: issuer.subject.replaceAll('\n', ', ') };
     current = issuer;
   }
   return first;
@@ -55,9 +56,9 @@ function findIssuer(
 ): X509Certificate | undefined {
   return candidates
     .filter((each) => certificate.checkIssued(each) && certificate.verify(each.publicKey))
-    .sort((one, other) => expiresAtMs(other) - expiresAtMs(one))[0];
+    .sort((one, other) => getExpiryMs(other) - getExpiryMs(one))[0];
 }
 
-function expiresAtMs({ validTo }: X509Certificate): number {
+function getExpiryMs({ validTo }: X509Certificate): number {
   return Date.parse(validTo);
 }

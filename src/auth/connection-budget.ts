@@ -14,11 +14,11 @@ import type { Server, Socket } from 'node:net';
  * The fraction of the process's file descriptors that accepted connections may use. Storage and
  * outgoing connections need the rest.
  */
-const acceptedShare = 0.5;
+const descriptorShareForConnections = 0.5;
 /** The share of the budget for clients that have logged in. */
 const clientShare = 0.75;
 /** The limit for anonymous connections when logins are required. Each can buffer about 200 KiB. */
-const anonymousMax = 2048;
+const anonymousConnectionsMax = 2048;
 
 type PeerKind = 'client' | 'node';
 
@@ -41,13 +41,13 @@ export class ConnectionBudget {
   /** The accepted connections, keyed by both endpoints, because servers see wrappers such as TLS sockets. */
   private readonly accepted = new Map<string, AcceptedConnection>();
   /** The keys of anonymous connections by remote address, oldest first. */
-  private readonly anonymous = new Map<string, Set<string>>();
-  private readonly counts = { anonymous: 0, client: 0, node: 0 };
+  private readonly anonymousKeysByAddress = new Map<string, Set<string>>();
+  private readonly connectionCounts = { anonymous: 0, client: 0, node: 0 };
   private readonly onEvicted: (address: string) => void;
 
   /** `filesMax` is the file descriptor limit of the process. */
   constructor(filesMax: number, onEvicted: (address: string) => void) {
-    this.connectionsMax = Math.floor(filesMax * acceptedShare);
+    this.connectionsMax = Math.floor(filesMax * descriptorShareForConnections);
     this.clientsMax = Math.floor(this.connectionsMax * clientShare);
     this.onEvicted = onEvicted;
   }
@@ -55,7 +55,7 @@ export class ConnectionBudget {
   /** Counts the connections of a listening server, before its own listeners see them. */
   watch(server: Server): void {
     server.prependListener('connection', (socket: Socket) => {
-      this.add(socket);
+      this.trackConnection(socket);
     });
   }
 
@@ -65,13 +65,13 @@ export class ConnectionBudget {
     const connection = this.accepted.get(key);
     if (connection === undefined || connection.peerKind !== undefined) return true;
     this.removeAnonymous(key, connection);
-    if (peerKind === 'client' && this.counts.client >= this.clientsMax) {
+    if (peerKind === 'client' && this.connectionCounts.client >= this.clientsMax) {
       // Move the connection to the end of the eviction order, because it is active.
       this.addAnonymous(key, connection);
       return false;
     }
     connection.peerKind = peerKind;
-    this.counts[peerKind]++;
+    this.connectionCounts[peerKind]++;
     return true;
   }
 
@@ -79,11 +79,11 @@ export class ConnectionBudget {
   queues(): readonly { queue: string; length: number; limit: number }[] {
     return [
       { queue: 'connections', length: this.accepted.size, limit: this.connectionsMax },
-      { queue: 'client_connections', length: this.counts.client, limit: this.clientsMax },
+      { queue: 'client_connections', length: this.connectionCounts.client, limit: this.clientsMax },
     ];
   }
 
-  private add(socket: Socket): void {
+  private trackConnection(socket: Socket): void {
     const { remoteAddress: address } = socket;
     if (address === undefined) {
       // The other end has reset the connection already.
@@ -92,45 +92,50 @@ export class ConnectionBudget {
     }
     const key = formatConnectionKey(socket);
     // An earlier connection with the same endpoints is dead, although its socket may not have noticed.
-    this.close(key);
+    this.closeConnection(key);
     const connection: AcceptedConnection = { socket, address, peerKind: undefined };
     this.accepted.set(key, connection);
     this.addAnonymous(key, connection);
     socket.once('close', () => {
-      if (this.accepted.get(key) === connection) this.close(key);
+      if (this.accepted.get(key) === connection) this.closeConnection(key);
     });
-    const hasTooManyAnonymous = this.isLoginNeeded && this.counts.anonymous > anonymousMax;
-    if (this.accepted.size > this.connectionsMax || hasTooManyAnonymous) this.evict();
+    const hasTooManyAnonymous =
+      this.isLoginNeeded && this.connectionCounts.anonymous > anonymousConnectionsMax;
+    if (this.accepted.size > this.connectionsMax || hasTooManyAnonymous)
+      this.evictAnonymousConnection();
   }
 
-  private evict(): void {
+  private evictAnonymousConnection(): void {
     let [address, most] = ['', new Set<string>()];
-    for (const [each, keys] of this.anonymous)
+    for (const [each, keys] of this.anonymousKeysByAddress)
       if (keys.size > most.size) [address, most] = [each, keys];
     const [oldest = ''] = most;
-    this.close(oldest);
+    this.closeConnection(oldest);
     this.onEvicted(address);
   }
 
-  private close(key: string): void {
+  private closeConnection(key: string): void {
     const connection = this.accepted.get(key);
     if (connection === undefined) return;
     this.accepted.delete(key);
     if (connection.peerKind === undefined) this.removeAnonymous(key, connection);
-    else this.counts[connection.peerKind]--;
+    else this.connectionCounts[connection.peerKind]--;
     connection.socket.destroy();
   }
 
   private addAnonymous(key: string, { address }: AcceptedConnection): void {
-    this.anonymous.set(address, (this.anonymous.get(address) ?? new Set<string>()).add(key));
-    this.counts.anonymous++;
+    this.anonymousKeysByAddress.set(
+      address,
+      (this.anonymousKeysByAddress.get(address) ?? new Set<string>()).add(key),
+    );
+    this.connectionCounts.anonymous++;
   }
 
   private removeAnonymous(key: string, { address }: AcceptedConnection): void {
-    const keys = this.anonymous.get(address);
+    const keys = this.anonymousKeysByAddress.get(address);
     keys?.delete(key);
-    if (keys?.size === 0) this.anonymous.delete(address);
-    this.counts.anonymous--;
+    if (keys?.size === 0) this.anonymousKeysByAddress.delete(address);
+    this.connectionCounts.anonymous--;
   }
 }
 

@@ -20,8 +20,8 @@ export interface PemFiles {
   readonly key: string;
 }
 
-const files = { ca: 'ca.crt', cert: 'tls.crt', key: 'tls.key' } as const;
-const remedy =
+const pemFileNames = { ca: 'ca.crt', cert: 'tls.crt', key: 'tls.key' } as const;
+const certificateErrorHint =
   'create the directory with `quorate cert node` or `quorate cert user`, or name another one with --tls';
 const reloadEveryMs = 10_000;
 
@@ -68,13 +68,13 @@ export class Credentials {
 
   /** Reloads a client's files if they have changed. If they are invalid, throws and keeps the old ones. */
   refresh(): void {
-    const pem = this.readChanged();
-    if (pem !== undefined) this.install(pem, validateFiles(pem, this));
+    const pem = this.readFilesIfChanged();
+    if (pem !== undefined) this.useCredentials(pem, validateFiles(pem, this));
   }
 
   /** Like `refresh`, but for a node: it also tests the files in a handshake. Returns true if they changed. */
   async reload(): Promise<boolean> {
-    const pem = this.readChanged();
+    const pem = this.readFilesIfChanged();
     if (pem === undefined) return false;
     const expiry = validateFiles(pem, this);
     const problem = await this.findProblem(pem);
@@ -82,21 +82,21 @@ export class Credentials {
     // that peers would reject, and must be able to renew that certificate.
     if (problem !== undefined && problem !== this.problem) throw new CertificateError(problem);
     this.problem = problem;
-    this.install(pem, expiry);
+    this.useCredentials(pem, expiry);
     return true;
   }
 
-  private readChanged(): PemFiles | undefined {
+  private readFilesIfChanged(): PemFiles | undefined {
     const pem = readPem(this.directory);
     return Object.values(pem).join() === Object.values(this.pem).join() ? undefined : pem;
   }
 
   private async findProblem(pem: PemFiles): Promise<string | undefined> {
     const problem = await findHandshakeProblem(pem);
-    return problem && `${join(this.directory, files.cert)} ${problem}`;
+    return problem && `${join(this.directory, pemFileNames.cert)} ${problem}`;
   }
 
-  private install(pem: PemFiles, expiry: ChainExpiry): void {
+  private useCredentials(pem: PemFiles, expiry: ChainExpiry): void {
     this.context = createSecureContext(pem);
     this.pem = pem;
     this.expiry = expiry;
@@ -129,13 +129,16 @@ function readPem(directory: string): PemFiles {
     try {
       return readFileSync(path, 'utf8');
     } catch (cause) {
-      throw new CertificateError(`cannot read ${path} (${messageOf(cause)}): ${remedy}`, { cause });
+      throw new CertificateError(
+        `cannot read ${path} (${messageOf(cause)}): ${certificateErrorHint}`,
+        { cause },
+      );
     }
   };
   return {
-    ca: normalizePem(read(files.ca)),
-    cert: normalizePem(read(files.cert)),
-    key: read(files.key),
+    ca: normalizePem(read(pemFileNames.ca)),
+    cert: normalizePem(read(pemFileNames.cert)),
+    key: read(pemFileNames.key),
   };
 }
 
@@ -145,7 +148,7 @@ function validateFiles(
   { directory, wallMs, nodeName }: Pick<Credentials, 'directory' | 'wallMs' | 'nodeName'>,
 ): ChainExpiry {
   const nowMs = wallMs();
-  const path = (name: keyof typeof files): string => join(directory, files[name]);
+  const path = (name: keyof typeof pemFileNames): string => join(directory, pemFileNames[name]);
   const trusted = parseCertificates(ca, path('ca'));
   const [own, ...chain] = parseCertificates(cert, path('cert'));
   const isPair = parseOrThrow(path('key'), () => own.checkPrivateKey(createPrivateKey(key)));
@@ -164,7 +167,9 @@ function validateFiles(
     );
   const [fromMs, endsMs] = [Date.parse(own.validFrom), Date.parse(own.validTo)];
   if (endsMs <= nowMs)
-    throw new CertificateError(`${path('cert')} expired on ${formatDate(endsMs)}: ${remedy}`);
+    throw new CertificateError(
+      `${path('cert')} expired on ${formatDate(endsMs)}: ${certificateErrorHint}`,
+    );
   if (fromMs > nowMs)
     throw new CertificateError(
       `${path('cert')} is valid from ${new Date(fromMs).toISOString()} on: check this machine's clock`,
@@ -178,7 +183,7 @@ function parseCertificates(text: string, path: string): [X509Certificate, ...X50
     parseOrThrow(path, () => new X509Certificate(block)),
   );
   if (first === undefined)
-    throw new CertificateError(`${path} contains no whole certificate: ${remedy}`);
+    throw new CertificateError(`${path} contains no whole certificate: ${certificateErrorHint}`);
   return [first, ...rest];
 }
 
@@ -186,7 +191,10 @@ function parseOrThrow<T>(path: string, parse: () => T): T {
   try {
     return parse();
   } catch (cause) {
-    throw new CertificateError(`${path} is damaged (${messageOf(cause)}): ${remedy}`, { cause });
+    throw new CertificateError(
+      `${path} is damaged (${messageOf(cause)}): ${certificateErrorHint}`,
+      { cause },
+    );
   }
 }
 

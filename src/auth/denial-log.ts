@@ -3,9 +3,9 @@ import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 
 const linesPerUserMax = 10;
-const windowMs = 1000;
+const rateLimitWindowMs = 1000;
 /** The maximum number of users counted separately. All further users share one counter. */
-const usersMax = 1000;
+const trackedUsersMax = 1000;
 
 export class DenialLog {
   private readonly log: Log;
@@ -21,10 +21,10 @@ export class DenialLog {
   /** Logs a denial. `user` is empty if the caller is not authenticated. */
   add(user: string, reason: string): void {
     if (this.counts.size === 0)
-      this.clock.after(windowMs, () => {
+      this.clock.after(rateLimitWindowMs, () => {
         this.logSummary();
       });
-    const name = this.counts.has(user) || this.counts.size < usersMax ? user : '';
+    const name = this.counts.has(user) || this.counts.size < trackedUsersMax ? user : '';
     const count = (this.counts.get(name) ?? 0) + 1;
     this.counts.set(name, count);
     if (count <= linesPerUserMax) this.log('warn', { user, reason }, 'refused');

@@ -23,7 +23,7 @@ export const userSuffix = '.user.quorate';
 const userNamePattern = /\bDNS:([a-z0-9_-]+)\.user\.quorate\b/gi;
 
 /** Match only subject alternative names, exactly: ignore the subject and allow no wildcards. */
-const exactMatch = { subject: 'never', wildcards: false } as const;
+const exactHostMatchOptions = { subject: 'never', wildcards: false } as const;
 
 /**
  * Returns the identity of the peer, or undefined without TLS or without a certificate. This costs about 50
@@ -72,7 +72,7 @@ export function parseIdentity(
   certificate: X509Certificate,
   nodeName = defaultNodeName,
 ): Principal | undefined {
-  if (certificate.checkHost(nodeName, exactMatch) !== undefined) return { kind: 'node' };
+  if (certificate.checkHost(nodeName, exactHostMatchOptions) !== undefined) return { kind: 'node' };
   const found = (certificate.subjectAltName ?? '').matchAll(userNamePattern);
   const names = new Set([...found].map(([, name = '']) => name.toLowerCase()));
   const [name, other] = names;
@@ -80,6 +80,6 @@ export function parseIdentity(
   const isUser =
     name !== undefined &&
     other === undefined &&
-    certificate.checkHost(`${name}${userSuffix}`, exactMatch) !== undefined;
+    certificate.checkHost(`${name}${userSuffix}`, exactHostMatchOptions) !== undefined;
   return isUser ? { kind: 'user', name } : undefined;
 }

@@ -11,7 +11,7 @@ import { join } from 'node:path';
 import { makeDirectoryDurably, writeFileDurably } from '../config/durable-file.js';
 import { normalizePem } from './chain.js';
 
-const algorithm = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
+const ecdsaAlgorithm = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
 const dayMs = 86_400_000;
 /** Certificates are backdated by this much, so that machines with slightly slow clocks accept them. */
 const backdateMs = 3_600_000;
@@ -46,13 +46,13 @@ export interface UserCertificateOptions extends CertificateOptions {
 
 /** Writes `ca.crt` and `ca.key`. The default validity is ten years, because a new CA must reach every node. */
 export async function createCa({ days = 3650, ...options }: CertificateOptions): Promise<void> {
-  checkAbsent(options, ['ca.crt', 'ca.key']);
-  const keys = await webcrypto.subtle.generateKey(algorithm, true, ['sign', 'verify']);
+  assertFilesAbsent(options, ['ca.crt', 'ca.key']);
+  const keys = await webcrypto.subtle.generateKey(ecdsaAlgorithm, true, ['sign', 'verify']);
   const certificate = await x509.X509CertificateGenerator.createSelfSigned({
     // A random suffix keeps the old and the new CA distinct during a CA rotation.
     name: `CN=Quorate CA ${randomBytes(4).toString('hex')}`,
     keys,
-    signingAlgorithm: algorithm,
+    signingAlgorithm: ecdsaAlgorithm,
     ...computeValidity({ days, ...options }),
     extensions: [
       new x509.BasicConstraintsExtension(true, 0, true),
@@ -60,11 +60,14 @@ export async function createCa({ days = 3650, ...options }: CertificateOptions):
       await x509.SubjectKeyIdentifierExtension.create(keys.publicKey),
     ],
   });
-  writeFiles(options.directory, { 'ca.key': privateKey(keys), 'ca.crt': encodePem(certificate) });
+  writeFiles(options.directory, {
+    'ca.key': encodePrivateKey(keys),
+    'ca.crt': encodePem(certificate),
+  });
 }
 
 /** Issues a node certificate and writes `ca.crt`, `tls.crt` and `tls.key`. */
-export function createNode({
+export function createNodeCertificate({
   tlsName = 'node.quorate',
   hosts = [],
   ...options
@@ -74,7 +77,7 @@ export function createNode({
 }
 
 /** Issues a user certificate and writes `ca.crt`, `tls.crt` and `tls.key`. */
-export function createUser({ name, ...options }: UserCertificateOptions): Promise<void> {
+export function createUserCertificate({ name, ...options }: UserCertificateOptions): Promise<void> {
   const names = [`${name}.user.quorate`];
   return issueCertificate(options, { subject: name, names, purposes: [purpose.clientAuth] });
 }
@@ -90,18 +93,18 @@ async function issueCertificate(
   { ca, days = 365, ...options }: CertificateOptions & { readonly ca: string },
   { subject, names, purposes }: CertificateSubject,
 ): Promise<void> {
-  checkAbsent(options, ['ca.crt', 'tls.crt', 'tls.key']);
+  assertFilesAbsent(options, ['ca.crt', 'tls.crt', 'tls.key']);
   const issuer = await readCa(ca);
   const { notBefore, notAfter } = computeValidity({ days, ...options });
   if (notBefore >= issuer.certificate.notAfter)
     throw new Error(`the CA in ${ca} has expired: make a new one`);
-  const keys = await webcrypto.subtle.generateKey(algorithm, true, ['sign', 'verify']);
+  const keys = await webcrypto.subtle.generateKey(ecdsaAlgorithm, true, ['sign', 'verify']);
   const certificate = await x509.X509CertificateGenerator.create({
     subject: [{ CN: [subject] }],
     issuer: issuer.certificate.subjectName,
     publicKey: keys.publicKey,
     signingKey: issuer.key,
-    signingAlgorithm: algorithm,
+    signingAlgorithm: ecdsaAlgorithm,
     notBefore,
     // A certificate must not outlive its CA.
     notAfter: notAfter < issuer.certificate.notAfter ? notAfter : issuer.certificate.notAfter,
@@ -116,7 +119,7 @@ async function issueCertificate(
     ],
   });
   writeFiles(options.directory, {
-    'tls.key': privateKey(keys),
+    'tls.key': encodePrivateKey(keys),
     'tls.crt': encodePem(certificate),
     'ca.crt': issuer.trusted,
   });
@@ -146,7 +149,7 @@ async function readCa(directory: string): Promise<Ca> {
   const encoded = key.export({ type: 'pkcs8', format: 'der' });
   return {
     certificate: new x509.X509Certificate(certificate.raw),
-    key: await webcrypto.subtle.importKey('pkcs8', encoded, algorithm, false, ['sign']),
+    key: await webcrypto.subtle.importKey('pkcs8', encoded, ecdsaAlgorithm, false, ['sign']),
     trusted,
   };
 }
@@ -161,7 +164,7 @@ function computeValidity({
   return { notBefore: new Date(fromMs), notAfter: new Date(fromMs + days * dayMs) };
 }
 
-function checkAbsent(
+function assertFilesAbsent(
   { directory, force = false }: Pick<CertificateOptions, 'directory' | 'force'>,
   names: readonly string[],
 ): void {
@@ -177,7 +180,7 @@ function writeFiles(directory: string, files: Readonly<Record<string, string>>):
     writeFileDurably(join(directory, name), text, name.endsWith('.key') ? 0o600 : 0o644);
 }
 
-function privateKey({ privateKey: key }: webcrypto.CryptoKeyPair): string {
+function encodePrivateKey({ privateKey: key }: webcrypto.CryptoKeyPair): string {
   return KeyObject.from(key).export({ type: 'pkcs8', format: 'pem' }).toString();
 }
 

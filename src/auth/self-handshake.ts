@@ -16,8 +16,8 @@ export async function findHandshakeProblem(pem: SecureContextOptions): Promise<s
   const [clientEnd, serverEnd] = createPipe();
   try {
     const [client, server] = await Promise.all([
-      connectOver(clientEnd, pem),
-      acceptOver(serverEnd, pem),
+      handshakeAsClient(clientEnd, pem),
+      handshakeAsServer(serverEnd, pem),
     ]);
     return describeRejection(client, 'serverAuth') ?? describeRejection(server, 'clientAuth');
   } catch (error) {
@@ -37,7 +37,7 @@ function describeRejection(verifier: TLSSocket, usage: string): string | undefin
     : `would be refused by other nodes, because ${explainRejection(code)}`;
 }
 
-function connectOver(socket: Duplex, pem: SecureContextOptions): Promise<TLSSocket> {
+function handshakeAsClient(socket: Duplex, pem: SecureContextOptions): Promise<TLSSocket> {
   return new Promise((resolve, reject) => {
     // The caller has already checked the certificate's name.
     const verifyOptions = { rejectUnauthorized: false, checkServerIdentity: () => undefined };
@@ -47,7 +47,7 @@ function connectOver(socket: Duplex, pem: SecureContextOptions): Promise<TLSSock
   });
 }
 
-function acceptOver(socket: Duplex, pem: SecureContextOptions): Promise<TLSSocket> {
+function handshakeAsServer(socket: Duplex, pem: SecureContextOptions): Promise<TLSSocket> {
   return new Promise((resolve, reject) => {
     createServer({ ...pem, requestCert: true, rejectUnauthorized: false }, (accepted) => {
       resolve(accepted.on('error', reject));

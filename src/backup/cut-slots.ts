@@ -18,7 +18,7 @@ export interface ChosenSlot<V> {
 }
 
 /** A shard snapshot that contains a slot, with the slot's state in that snapshot. */
-interface Candidate<V> {
+interface SnapshotCandidate<V> {
   readonly state: SlotInView;
   readonly snapshot: V;
 }
@@ -29,10 +29,10 @@ interface Candidate<V> {
  * wins. If that shard has handed the slot over, its copy is used as long as the new owner's
  * snapshot does not own the slot yet. Returns undefined if some slot is in no snapshot.
  */
-export function chooseSlots<V extends ShardSnapshot>(
+export function chooseSnapshotPerSlot<V extends ShardSnapshot>(
   snapshots: readonly V[],
 ): readonly ChosenSlot<V>[] | undefined {
-  const candidatesBySlot = new Map<number, Candidate<V>[]>();
+  const candidatesBySlot = new Map<number, SnapshotCandidate<V>[]>();
   for (const snapshot of snapshots)
     for (const state of snapshot.slots) {
       const candidates = candidatesBySlot.get(state.slot) ?? [];
@@ -41,7 +41,7 @@ export function chooseSlots<V extends ShardSnapshot>(
     }
   const shards = new Set(snapshots.map(({ shard }) => shard));
   const chosen: ChosenSlot<V>[] = [];
-  const choose = (slot: number, pin?: SlotMetadata['pin']): Candidate<V> | undefined => {
+  const choose = (slot: number, pin?: SlotMetadata['pin']): SnapshotCandidate<V> | undefined => {
     const newest = filterHighestEpoch(candidatesBySlot.get(slot) ?? []);
     const found =
       newest.find(({ state }) => state.owned) ??
@@ -82,7 +82,9 @@ export function countMissingSlots(
   return [...untouched.values()].reduce((left, count) => left - count, slotCount - known);
 }
 
-function filterHighestEpoch<V>(candidates: readonly Candidate<V>[]): readonly Candidate<V>[] {
+function filterHighestEpoch<V>(
+  candidates: readonly SnapshotCandidate<V>[],
+): readonly SnapshotCandidate<V>[] {
   const epoch = Math.max(...candidates.map(({ state }) => state.epoch));
   return candidates.filter(({ state }) => state.epoch === epoch);
 }

@@ -13,7 +13,7 @@ import { KvError, messageOf } from '../errors.js';
 import { rpc } from '../wire/rpc.js';
 import { Unhealthy } from '../command-errors.js';
 import {
-  chooseSlots,
+  chooseSnapshotPerSlot,
   countMissingSlots,
   type ChosenSlot,
   type ShardSnapshot,
@@ -84,17 +84,17 @@ interface OpenSnapshot extends ShardSnapshot {
  * Opens a snapshot of every shard. With `perShard`, the snapshots need not form a consistent cut.
  * After three failed attempts, rejects with an Unhealthy error that names the remedy.
  */
-export async function takeCut(cluster: ClusterAccess, perShard = false): Promise<Cut> {
+export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = false): Promise<Cut> {
   const snapshots: OpenSnapshot[] = [];
   for (let attempt = 1; ; attempt++) {
-    let failure: Error = createCutError('slots have migrated to a new shard', perShard);
+    let failure: Error = createSnapshotError('slots have migrated to a new shard', perShard);
     let foundLeaders = false;
     try {
       const { clusterId, leaders } = await cluster.findLeaders();
       foundLeaders = true;
       const takenMs = cluster.wallMs();
       snapshots.push(...(await openSnapshots(cluster, leaders, perShard)));
-      const slots = chooseSlots(snapshots);
+      const slots = chooseSnapshotPerSlot(snapshots);
       const missing = countMissingSlots(snapshots, slots ?? []);
       if (slots !== undefined && missing <= 0)
         return {
@@ -115,7 +115,7 @@ export async function takeCut(cluster: ClusterAccess, perShard = false): Promise
           ? createUnsupportedError(error)
           : error;
       }
-      failure = foundLeaders ? createCutError(messageOf(error), perShard) : error;
+      failure = foundLeaders ? createSnapshotError(messageOf(error), perShard) : error;
     }
     // With `perShard`, snapshots stay open across attempts. A slot that migrated while the
     // snapshots were being opened is then found in an earlier or a later attempt's snapshot.
@@ -263,7 +263,7 @@ function createUnsupportedError(cause: KvError): Unhealthy {
   );
 }
 
-function createCutError(reason: string, perShard: boolean): Unhealthy {
+function createSnapshotError(reason: string, perShard: boolean): Unhealthy {
   const alternatives = perShard
     ? ''
     : ', run this command closer to the nodes, or use --per-shard, which takes an independent snapshot of each shard';

@@ -8,47 +8,51 @@ import { z } from 'zod';
 import { slotOf } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 
-const format = 1;
+const manifestFormatVersion = 1;
 
-const int = z.number().int().nonnegative();
-const packSchema = z.object({ sha256: z.string().regex(/^[0-9a-f]{64}$/), bytes: int });
+const nonNegativeInt = z.number().int().nonnegative();
+const packSchema = z.object({ sha256: z.string().regex(/^[0-9a-f]{64}$/), bytes: nonNegativeInt });
 /**
  * An extent locates consecutive blocks in a pack file, as [pack index, byte offset, byte length].
  */
-const extentSchema = z.tuple([int, int, int]);
+const extentSchema = z.tuple([nonNegativeInt, nonNegativeInt, nonNegativeInt]);
 const slotSchema = z.object({
-  slot: int,
+  slot: nonNegativeInt,
   /**
    * If this slot is a pin (a separate slot for a hot key or prefix), the key or prefix in base64.
    * Absent for a hash slot.
    */
   pin: z.object({ key: z.string(), isPrefix: z.boolean() }).exactOptional(),
   /** The slot's ownership epoch, which rises whenever the slot moves to another shard. */
-  epoch: int,
+  epoch: nonNegativeInt,
   /** The slot's change number, which every write raises. */
-  change: int,
+  change: nonNegativeInt,
   /**
    * The shard's checksum of the slot. Older backups lack it, and an incremental backup then copies
    * the slot again.
    */
-  shardSum: int.exactOptional(),
-  logTimeMs: int,
-  keys: int,
-  bytes: int,
+  shardSum: nonNegativeInt.exactOptional(),
+  logTimeMs: nonNegativeInt,
+  keys: nonNegativeInt,
+  bytes: nonNegativeInt,
   /** The checksum of the slot's backed-up records. */
-  sum: int,
+  sum: nonNegativeInt,
   /** The locations of the slot's records in the pack files. */
   places: z.array(extentSchema),
 });
 const backupSchema = z.object({
   id: z.string(),
   clusterId: z.string(),
-  takenMs: int,
+  takenMs: nonNegativeInt,
   isConsistent: z.boolean(),
   packs: z.array(packSchema),
   slots: z.array(slotSchema),
 });
-const fileSchema = z.object({ format: int, sha256: z.string(), backup: z.unknown() });
+const manifestFileSchema = z.object({
+  format: nonNegativeInt,
+  sha256: z.string(),
+  backup: z.unknown(),
+});
 
 export type Manifest = z.output<typeof backupSchema>;
 export type ManifestSlot = z.output<typeof slotSchema>;
@@ -58,7 +62,11 @@ export type Pack = z.output<typeof packSchema>;
 export type Extent = z.output<typeof extentSchema>;
 
 export function encodeManifest(manifest: Manifest): string {
-  return JSON.stringify({ format, sha256: hashJson(manifest), backup: manifest });
+  return JSON.stringify({
+    format: manifestFormatVersion,
+    sha256: hashJson(manifest),
+    backup: manifest,
+  });
 }
 
 /**
@@ -66,19 +74,20 @@ export function encodeManifest(manifest: Manifest): string {
  * newer format, and Unhealthy if the manifest is damaged.
  */
 export function decodeManifest(text: string, name: string): Manifest {
-  let file: z.output<typeof fileSchema>;
+  let file: z.output<typeof manifestFileSchema>;
   try {
-    file = fileSchema.parse(JSON.parse(text));
+    file = manifestFileSchema.parse(JSON.parse(text));
   } catch {
-    throw createDamagedError(name);
+    throw createDamagedManifestError(name);
   }
-  if (file.format > format)
+  if (file.format > manifestFormatVersion)
     throw new UsageError(
-      `backup ${name} has format ${file.format}, and this version reads formats up to ${format}: ` +
+      `backup ${name} has format ${file.format}, and this version reads formats up to ${manifestFormatVersion}: ` +
         'use the version that wrote it, or a newer one',
     );
   const backup = backupSchema.safeParse(file.backup);
-  if (hashJson(file.backup) !== file.sha256 || !backup.success) throw createDamagedError(name);
+  if (hashJson(file.backup) !== file.sha256 || !backup.success)
+    throw createDamagedManifestError(name);
   return backup.data;
 }
 
@@ -86,7 +95,7 @@ function hashJson(backup: unknown): string {
   return createHash('sha256').update(JSON.stringify(backup)).digest('hex');
 }
 
-function createDamagedError(name: string): Unhealthy {
+function createDamagedManifestError(name: string): Unhealthy {
   return new Unhealthy(
     `the manifest of backup ${name} is damaged: copy backups/${name}.json from another copy of the backup directory; if there is ` +
       'none, remove this file, and use another backup',

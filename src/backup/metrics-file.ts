@@ -13,7 +13,7 @@ export interface BackupStats {
 }
 
 /** Writes the metrics file atomically, so that the collector never reads a partial file. */
-export async function writeMetrics(path: string, stats: BackupStats): Promise<void> {
+export async function writeMetricsFile(path: string, stats: BackupStats): Promise<void> {
   const { clusterId, taken, keys, bytes } = stats;
   const metrics = [
     ['taken_timestamp_seconds', 'Timestamp of the last verified backup.', Date.parse(taken) / 1000],

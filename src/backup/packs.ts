@@ -29,7 +29,7 @@ export interface PackSizes {
 }
 
 /** The pack size also bounds memory, because a writer buffers a pack until it is full. */
-const defaultSizes: PackSizes = { packBytesMax: 16 * MiB, blockBytes: MiB };
+const defaultPackSizes: PackSizes = { packBytesMax: 16 * MiB, blockBytes: MiB };
 const blockHeaderBytes = 4;
 const saltBytes = 16;
 /**
@@ -44,12 +44,12 @@ const blockBytesMax = 1024 * MiB;
  */
 const syncCompressionBytesMax = 64 * KiB;
 /** The size of a reader's read-ahead window. An extent that is larger is fetched on its own. */
-const windowBytes = 8 * MiB;
+const readAheadBytes = 8 * MiB;
 /**
  * Two byte ranges of one pack file are fetched in a single request if at most this many bytes lie
  * between them, because one request is cheaper than two.
  */
-const gapBytesMax = 256 * KiB;
+const mergedGapBytesMax = 256 * KiB;
 const concurrentReads = 4;
 const gzipMagic = Buffer.of(0x1f, 0x8b, 0x08);
 
@@ -61,12 +61,12 @@ export class PackWriter {
   private readonly packs: Pack[];
   private readonly sizes: PackSizes;
   /** The blocks of the pack that is being filled. */
-  private blocks: Buffer[] = [];
-  private bytes = 0;
+  private bufferedBlocks: Buffer[] = [];
+  private bufferedBytes = 0;
   /** The index in `packs` of the pack that is being filled. */
   private packIndex = -1;
 
-  constructor(store: BackupStore, packs: Pack[], sizes = defaultSizes) {
+  constructor(store: BackupStore, packs: Pack[], sizes = defaultPackSizes) {
     this.store = store;
     this.packs = packs;
     this.sizes = sizes;
@@ -99,23 +99,23 @@ export class PackWriter {
   private async writeBlock(records: Buffer): Promise<Extent> {
     const compressed = await compress(records);
     const size = blockHeaderBytes + compressed.byteLength;
-    if (this.bytes + size > this.sizes.packBytesMax) await this.end();
-    if (this.bytes === 0) {
+    if (this.bufferedBytes + size > this.sizes.packBytesMax) await this.flushPack();
+    if (this.bufferedBytes === 0) {
       this.packIndex = this.packs.push({ sha256: '', bytes: 0 }) - 1;
-      [this.blocks, this.bytes] = [[randomBytes(saltBytes)], saltBytes];
+      [this.bufferedBlocks, this.bufferedBytes] = [[randomBytes(saltBytes)], saltBytes];
     }
     const head = Buffer.alloc(blockHeaderBytes);
     head.writeUInt32BE(compressed.byteLength);
-    this.blocks.push(head, compressed);
-    this.bytes += size;
-    return [this.packIndex, this.bytes - size, size];
+    this.bufferedBlocks.push(head, compressed);
+    this.bufferedBytes += size;
+    return [this.packIndex, this.bufferedBytes - size, size];
   }
 
   /** Writes the buffered pack to the store, unless it is empty. */
-  async end(): Promise<void> {
-    if (this.bytes === 0) return;
-    const pack = Buffer.concat(this.blocks, this.bytes);
-    [this.blocks, this.bytes] = [[], 0];
+  async flushPack(): Promise<void> {
+    if (this.bufferedBytes === 0) return;
+    const pack = Buffer.concat(this.bufferedBlocks, this.bufferedBytes);
+    [this.bufferedBlocks, this.bufferedBytes] = [[], 0];
     const sha256 = sha256Hex(pack);
     this.packs[this.packIndex] = { sha256, bytes: pack.byteLength };
     await this.store.write(`${packDirectory}/${sha256}`, pack);
@@ -162,13 +162,13 @@ export interface ReadPlan {
 export class PackReader {
   private readonly store: BackupStore;
   private readonly packs: readonly Pack[];
-  private readonly plan: readonly Extent[];
-  private window = new Map<Extent, Buffer>();
+  private readonly plannedExtents: readonly Extent[];
+  private prefetchedExtents = new Map<Extent, Buffer>();
 
   constructor(store: BackupStore, { packs, slots }: ReadPlan) {
     this.store = store;
     this.packs = packs;
-    this.plan = slots.flatMap(({ places }) => places);
+    this.plannedExtents = slots.flatMap(({ places }) => places);
   }
 
   /**
@@ -177,8 +177,9 @@ export class PackReader {
    */
   async *read(places: readonly Extent[]): AsyncGenerator<Buffer> {
     for (const extent of places) {
-      if (!this.window.has(extent)) await this.fetch(this.planWindow(extent));
-      const bytes = this.window.get(extent);
+      if (!this.prefetchedExtents.has(extent))
+        await this.prefetchExtents(this.selectExtentsToPrefetch(extent));
+      const bytes = this.prefetchedExtents.get(extent);
       if (bytes === undefined) throw new Error('the requested extent is not in the read plan');
       yield* decompressBlocks(bytes, this.getPackName(extent[0]));
     }
@@ -188,15 +189,15 @@ export class PackReader {
     return this.packs[pack]?.sha256 ?? '';
   }
 
-  private planWindow(first: Extent): readonly Extent[] {
-    const ahead = this.plan.slice(this.plan.indexOf(first));
+  private selectExtentsToPrefetch(first: Extent): readonly Extent[] {
+    const ahead = this.plannedExtents.slice(this.plannedExtents.indexOf(first));
     let bytes = 0;
-    const end = ahead.findIndex(([, , length]) => (bytes += length) > windowBytes);
+    const end = ahead.findIndex(([, , length]) => (bytes += length) > readAheadBytes);
     return end < 0 ? ahead : ahead.slice(0, Math.max(1, end));
   }
 
-  private async fetch(places: readonly Extent[]): Promise<void> {
-    this.window = new Map();
+  private async prefetchExtents(places: readonly Extent[]): Promise<void> {
+    this.prefetchedExtents = new Map();
     await runWorkers(concurrentReads, mergeRanges(places), async (ranges) => {
       for (const { pack, from, end, extents: inside } of ranges) {
         const sha256 = this.getPackName(pack);
@@ -205,7 +206,7 @@ export class PackReader {
         for (const extent of inside) {
           const start = extent[1] - from;
           // The extent is copied, so that the rest of the fetched buffer can be garbage collected.
-          this.window.set(extent, Buffer.from(bytes.subarray(start, start + extent[2])));
+          this.prefetchedExtents.set(extent, Buffer.from(bytes.subarray(start, start + extent[2])));
         }
       }
     });
@@ -225,7 +226,7 @@ function mergeRanges(places: readonly Extent[]): readonly FetchRange[] {
   for (const extent of places.toSorted((a, b) => a[0] - b[0] || a[1] - b[1])) {
     const [pack, from, bytes] = extent;
     const last = ranges.at(-1);
-    if (last?.pack === pack && from - last.end <= gapBytesMax) {
+    if (last?.pack === pack && from - last.end <= mergedGapBytesMax) {
       last.end = from + bytes;
       last.extents.push(extent);
     } else ranges.push({ pack, from, end: from + bytes, extents: [extent] });
@@ -250,7 +251,7 @@ export async function* decompressBlocks(bytes: Buffer, sha256: string): AsyncGen
 }
 
 /** Reads a whole pack, and verifies its content against the SHA-256 in its name. */
-export async function readCheckedPack(store: BackupStore, sha256: string): Promise<Buffer> {
+export async function readAndVerifyPack(store: BackupStore, sha256: string): Promise<Buffer> {
   const bytes = await readPack(store, sha256);
   if (sha256Hex(bytes) !== sha256) throw createDamagedPackError(sha256);
   return bytes;

@@ -18,17 +18,17 @@
 import { Unhealthy } from '../command-errors.js';
 import {
   manifestPath,
-  markerPath,
+  inProgressMarkerPath,
   parseStartTime,
   type BackupRepository,
-  type Listing,
+  type BackupListing,
 } from './repository.js';
 import type { Pack } from './manifest.js';
 import { hasPackHeader, isPackName, packDirectory, requirePacks } from './packs.js';
 import { stripTemporarySuffix } from './stores/store.js';
 
 /** A backup that has not finished after this time is assumed to have been killed. */
-const runningMsMax = 24 * 60 * 60_000;
+const backupDurationMsMax = 24 * 60 * 60_000;
 
 export interface PruneResult {
   /** The names of the deleted backups. */
@@ -70,18 +70,19 @@ export async function pruneBackups(
   const backups = old.map(({ name }) => name);
   for (const name of backups) {
     await store.remove(manifestPath(name));
-    if (first.begun.includes(name)) await store.remove(markerPath(name));
+    if (first.begun.includes(name)) await store.remove(inProgressMarkerPath(name));
   }
 
-  const { begun, manifests } = await listAgain(repository, kept);
-  const recent = begun.filter((name) => Date.now() - parseStartTime(name) < runningMsMax);
+  const { begun, manifests } = await relistBackups(repository, kept);
+  const recent = begun.filter((name) => Date.now() - parseStartTime(name) < backupDurationMsMax);
   // A complete backup may still have its in-progress marker file, if its credentials lacked
   // permission to delete files.
   const running = recent.find((name) => !manifests.includes(name));
   if (running !== undefined) return { backups, packs: 0, running };
-  for (const name of begun) if (!recent.includes(name)) await store.remove(markerPath(name));
+  for (const name of begun)
+    if (!recent.includes(name)) await store.remove(inProgressMarkerPath(name));
 
-  const last = await listAgain(repository, kept);
+  const last = await relistBackups(repository, kept);
   const added = last.manifests.filter((name) => !kept.some((backup) => backup.name === name));
   const shared = collectPackNames(await readBackups(repository, added));
   const removed = unused.filter((name) => !shared.has(name));
@@ -95,7 +96,7 @@ async function readBackups(
 ): Promise<readonly ListedBackup[]> {
   const backups: ListedBackup[] = [];
   for (const name of names) {
-    const { id, packs } = await repository.readListed(name);
+    const { id, packs } = await repository.readListedManifest(name);
     backups.push({ name, isCopy: id !== name, packs });
   }
   return backups;
@@ -131,10 +132,10 @@ async function findUnusedPacks(
  * Lists the backups again. Rejects if a retained backup is missing, because the listing may then
  * lack others as well.
  */
-async function listAgain(
+async function relistBackups(
   repository: BackupRepository,
   kept: readonly ListedBackup[],
-): Promise<Listing> {
+): Promise<BackupListing> {
   const listing = await repository.list();
   const lost = kept.find(({ name }) => !listing.manifests.includes(name));
   if (lost === undefined) return listing;

@@ -25,7 +25,7 @@ const elementNameOffset = collectionIdBytes + 4;
  * A large collection continues on a new dump line once the elements of the current line reach this
  * size.
  */
-const lineBytes = 512 * 1024;
+const dumpLineBytes = 512 * 1024;
 /**
  * `kv load` writes each line in one transaction, which may only have a limited number of
  * operations.
@@ -44,7 +44,7 @@ export async function* readDumpItems(
   const slots = manifest.slots.filter((each) => mayContainPrefix(each, prefix));
   const reader = new PackReader(repository.store, { packs: manifest.packs, slots });
   for (const slot of slots) {
-    const items = new SlotConverter(prefix, slot.logTimeMs);
+    const items = new SlotDumpConverter(prefix, slot.logTimeMs);
     for await (const block of reader.read(slot.places))
       for (const record of decodeRecords(block)) yield* items.convertRecord(record);
     items.finish();
@@ -68,21 +68,21 @@ interface CollectionInfo extends Pick<DumpItem, 'key' | 'expiresAtMs'> {
  * Converts the records of one slot to dump items. All value records come first, followed by the
  * elements of large collections, one collection after another.
  */
-class SlotConverter {
-  private readonly prefix: Uint8Array;
-  private readonly logTimeMs: number;
+class SlotDumpConverter {
+  private readonly keyPrefix: Uint8Array;
+  private readonly backupTimeMs: number;
   /**
    * Large collections that are still incomplete, by collection id, with the number of elements that
    * are missing.
    */
   private readonly incompleteCollections = new Map<
     string,
-    { readonly parts: PartBuilder; left: number }
+    { readonly parts: CollectionPartBuilder; left: number }
   >();
 
   constructor(prefix: Uint8Array, logTimeMs: number) {
-    this.prefix = prefix;
-    this.logTimeMs = logTimeMs;
+    this.keyPrefix = prefix;
+    this.backupTimeMs = logTimeMs;
   }
 
   *convertRecord({ kind, key, stored }: BackupRecord): Generator<DumpItem> {
@@ -104,13 +104,15 @@ class SlotConverter {
 
   private *convertValue(key: Uint8Array, value: StoredValue): Generator<DumpItem> {
     const { type, expiresAtMs, bytes } = value;
-    const matchesPrefix = Buffer.from(key.subarray(0, this.prefix.byteLength)).equals(this.prefix);
-    if (!matchesPrefix || (expiresAtMs > 0 && expiresAtMs <= this.logTimeMs)) return;
+    const matchesPrefix = Buffer.from(key.subarray(0, this.keyPrefix.byteLength)).equals(
+      this.keyPrefix,
+    );
+    if (!matchesPrefix || (expiresAtMs > 0 && expiresAtMs <= this.backupTimeMs)) return;
     if (type === undefined) {
       yield { key, value: bytes, expiresAtMs };
       return;
     }
-    const parts = new PartBuilder({ key: Buffer.from(key), type, expiresAtMs });
+    const parts = new CollectionPartBuilder({ key: Buffer.from(key), type, expiresAtMs });
     const collectionId = getCollectionId(value);
     if (collectionId !== undefined) {
       this.incompleteCollections.set(collectionIdToString(collectionId), {
@@ -144,32 +146,32 @@ class SlotConverter {
 }
 
 /** Accumulates the elements of one collection and splits them into dump lines. */
-class PartBuilder {
+class CollectionPartBuilder {
   readonly collection: CollectionInfo;
-  private number = 0;
-  private strings: Buffer[] = [];
-  private bytes = 0;
-  private elements = 0;
+  private partNumber = 0;
+  private bufferedStrings: Buffer[] = [];
+  private bufferedBytes = 0;
+  private elementCount = 0;
 
   constructor(collection: CollectionInfo) {
     this.collection = collection;
   }
 
   get isFull(): boolean {
-    return this.bytes >= lineBytes || this.elements >= lineElementsMax;
+    return this.bufferedBytes >= dumpLineBytes || this.elementCount >= lineElementsMax;
   }
 
   add(strings: readonly Buffer[]): void {
-    this.elements++;
-    this.strings.push(...strings);
-    for (const { byteLength } of strings) this.bytes += byteLength;
+    this.elementCount++;
+    this.bufferedStrings.push(...strings);
+    for (const { byteLength } of strings) this.bufferedBytes += byteLength;
   }
 
   flush(isLast: boolean): DumpItem {
     const { type } = this.collection;
-    const part = { type, number: ++this.number, isLast };
-    const value = encodeBulkStrings(this.strings);
-    [this.strings, this.bytes, this.elements] = [[], 0, 0];
+    const part = { type, number: ++this.partNumber, isLast };
+    const value = encodeBulkStrings(this.bufferedStrings);
+    [this.bufferedStrings, this.bufferedBytes, this.elementCount] = [[], 0, 0];
     return { ...this.collection, value, part };
   }
 }

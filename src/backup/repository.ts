@@ -16,14 +16,16 @@ import { isPackName, packDirectory } from './packs.js';
 import { stripTemporarySuffix, type BackupStore } from './stores/store.js';
 
 const manifestDirectory = 'backups';
-const [complete, begun] = ['.json', '.begun'];
+const [manifestSuffix, markerSuffix] = ['.json', '.begun'];
 const idPattern = /^(\d{4})(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)-(\d{3})-[0-9a-f]{6}$/;
 
-export const manifestPath = (name: string): string => `${manifestDirectory}/${name}${complete}`;
-export const markerPath = (name: string): string => `${manifestDirectory}/${name}${begun}`;
+export const manifestPath = (name: string): string =>
+  `${manifestDirectory}/${name}${manifestSuffix}`;
+export const inProgressMarkerPath = (name: string): string =>
+  `${manifestDirectory}/${name}${markerSuffix}`;
 
 /** The result of one listing of `backups/`. Both lists are sorted. */
-export interface Listing {
+export interface BackupListing {
   /** The names of all manifests, including copies that an operator has saved under another name. */
   readonly manifests: readonly string[];
   /** The names of the backups that have a `.begun` file, which marks a backup as in progress. */
@@ -39,11 +41,14 @@ export class BackupRepository {
     this.warn = warn;
   }
 
-  async list(): Promise<Listing> {
+  async list(): Promise<BackupListing> {
     const files = [...(await this.store.list(manifestDirectory)).keys()].sort();
     const namesWith = (suffix: string): readonly string[] =>
       files.filter((file) => file.endsWith(suffix)).map((file) => file.slice(0, -suffix.length));
-    return { manifests: namesWith(complete), begun: namesWith(begun).filter(isBackupId) };
+    return {
+      manifests: namesWith(manifestSuffix),
+      begun: namesWith(markerSuffix).filter(isBackupId),
+    };
   }
 
   /** Returns the names of the complete backups, oldest first. */
@@ -57,10 +62,10 @@ export class BackupRepository {
    */
   async read(name = 'latest'): Promise<Manifest> {
     const { manifests } = await this.list();
-    if (name !== 'latest' && manifests.includes(name)) return this.readListed(name);
+    if (name !== 'latest' && manifests.includes(name)) return this.readListedManifest(name);
     if (name === 'latest')
       for (const each of manifests.filter(isBackupId).reverse()) {
-        const manifest = await this.readListed(each);
+        const manifest = await this.readListedManifest(each);
         if (manifest.id === each) return manifest;
       }
     const location = this.store.name;
@@ -74,7 +79,7 @@ export class BackupRepository {
   /**
    * Reads a manifest that `list` has returned. Rejects with Unhealthy if it is missing or damaged.
    */
-  async readListed(name: string): Promise<Manifest> {
+  async readListedManifest(name: string): Promise<Manifest> {
     const text = await this.store.read(manifestPath(name));
     if (text !== undefined) return decodeManifest(text.toString(), name);
     throw new Unhealthy(
@@ -87,7 +92,7 @@ export class BackupRepository {
    * Chooses the name of a new backup, writes its in-progress marker file, and returns the name. The
    * name is the current time, unless that would sort before an existing backup (D61).
    */
-  async begin(): Promise<string> {
+  async beginBackup(): Promise<string> {
     const { manifests, begun: unfinished } = await this.list();
     const last = manifests.filter(isBackupId).at(-1);
     if (last === undefined && unfinished.length === 0) await this.rejectUnrelatedFiles();
@@ -101,7 +106,7 @@ export class BackupRepository {
     const time = new Date(Math.max(nowMs, lastMs + 1)).toISOString();
     const digits = time.replaceAll(/[-:Z]/g, '').replaceAll(/[T.]/g, '-');
     const name = `${digits}-${randomBytes(3).toString('hex')}`;
-    await this.store.write(markerPath(name), new Uint8Array());
+    await this.store.write(inProgressMarkerPath(name), new Uint8Array());
     return name;
   }
 
@@ -137,8 +142,8 @@ export class BackupRepository {
     // The in-progress marker is checked after the manifest is written. Thus either a concurrent
     // `prune` sees the manifest and keeps the data, or this read detects that `prune` has removed
     // the marker.
-    if ((await store.read(markerPath(manifest.id))) !== undefined)
-      return this.removeMarker(manifest.id);
+    if ((await store.read(inProgressMarkerPath(manifest.id))) !== undefined)
+      return this.removeInProgressMarker(manifest.id);
     // If the manifest is gone too, `prune` saw a complete backup and deleted it in favour of newer
     // ones.
     if ((await store.read(path)) === undefined) return;
@@ -153,10 +158,10 @@ export class BackupRepository {
    * Deletes the in-progress marker file of a finished or failed backup. A failed deletion only
    * prints a warning, because the credentials may forbid deletion.
    */
-  async removeMarker(name: string): Promise<void> {
-    await this.store.remove(markerPath(name)).catch((error: unknown) => {
+  async removeInProgressMarker(name: string): Promise<void> {
+    await this.store.remove(inProgressMarkerPath(name)).catch((error: unknown) => {
       this.warn(
-        `warning: ${markerPath(name)} stays until quorate backup prune removes it: ${messageOf(error)}`,
+        `warning: ${inProgressMarkerPath(name)} stays until quorate backup prune removes it: ${messageOf(error)}`,
       );
     });
   }

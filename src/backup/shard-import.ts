@@ -51,17 +51,17 @@ const restoreMigrationId = 1;
  * The source shard id in the migration steps of a restore. The data comes from files, so the id is
  * 0, which no real shard has.
  */
-const peer = 0;
+const sourceShardId = 0;
 /**
  * A restore raises each slot's change number (its write counter) by this amount. The old cluster
  * may have issued more numbers after the backup, and no revision or fencing token may be issued
  * twice.
  */
 const changeNumberGap = 1e9;
-const chunkBytes = 512 * KiB;
-const chunkRecords = 2048;
+const chunkBytesMax = 512 * KiB;
+const chunkRecordsMax = 2048;
 /** The maximum number of small slots that are imported in one batch. */
-const batchSlots = 256;
+const batchSlotsMax = 256;
 
 export class ShardImport {
   private readonly options: ImportOptions;
@@ -79,7 +79,7 @@ export class ShardImport {
     const reader = new PackReader(repository.store, { packs: manifest.packs, slots: hashSlots });
     for (const batch of splitIntoBatches(hashSlots)) {
       const states = await this.executeSteps(batch, [
-        buildStep('importBegin', batch.map(buildStepSlot)),
+        buildMigrationStep('importBegin', batch.map(buildSlotStepArgs)),
       ]);
       const open = batch.flatMap((hashSlot, n) => this.findPendingImport(hashSlot, states[n]));
       if (open.length > 0) await this.importSlots(open, reader);
@@ -117,8 +117,11 @@ export class ShardImport {
       for await (const part of this.readChunkParts(hashSlot, reader)) {
         parts.push(part);
         bytes += countPartBytes([part]);
-        if (bytes < chunkBytes) continue;
-        await this.executeSteps([], [{ kind: 'chunk', id: restoreMigrationId, peer, parts }]);
+        if (bytes < chunkBytesMax) continue;
+        await this.executeSteps(
+          [],
+          [{ kind: 'chunk', id: restoreMigrationId, peer: sourceShardId, parts }],
+        );
         [parts, bytes] = [[], 0];
       }
       const { slot, change } = hashSlot;
@@ -126,13 +129,18 @@ export class ShardImport {
       parts.push({ slot, progress: { kind: 'changes', after: change, through }, records: [] });
     }
     const ends = hashSlots.map((hashSlot) => ({
-      ...buildStepSlot(hashSlot),
+      ...buildSlotStepArgs(hashSlot),
       change: hashSlot.change + changeNumberGap,
     }));
-    const chunk: MigrationStep = { kind: 'chunk', id: restoreMigrationId, peer, parts };
-    const ready = await this.executeSteps(hashSlots, [chunk, buildStep('seal', ends)]);
+    const chunk: MigrationStep = {
+      kind: 'chunk',
+      id: restoreMigrationId,
+      peer: sourceShardId,
+      parts,
+    };
+    const ready = await this.executeSteps(hashSlots, [chunk, buildMigrationStep('seal', ends)]);
     for (const [n, hashSlot] of hashSlots.entries()) this.verifyImportedSlot(hashSlot, ready[n]);
-    const active = await this.executeSteps(hashSlots, [buildStep('activate', ends)]);
+    const active = await this.executeSteps(hashSlots, [buildMigrationStep('activate', ends)]);
     const inactive = hashSlots.find(
       (_, n) => (active[n]?.lastEndedMigration ?? 0) < restoreMigrationId,
     );
@@ -170,7 +178,7 @@ export class ShardImport {
         }
         records.push(record);
         bytes += record.key.byteLength + record.stored.byteLength;
-        if (bytes < chunkBytes && records.length < chunkRecords) continue;
+        if (bytes < chunkBytesMax && records.length < chunkRecordsMax) continue;
         yield buildPart(records, false);
         [records, bytes] = [[], 0];
       }
@@ -224,7 +232,7 @@ interface PendingImport extends HashSlotData {
 function* splitIntoBatches(hashSlots: readonly HashSlotData[]): Generator<readonly HashSlotData[]> {
   let [batch, bytes]: [HashSlotData[], number] = [[], 0];
   for (const hashSlot of hashSlots) {
-    const isFull = batch.length === batchSlots || bytes + hashSlot.totals.bytes > chunkBytes;
+    const isFull = batch.length === batchSlotsMax || bytes + hashSlot.totals.bytes > chunkBytesMax;
     if (batch.length > 0 && isFull) {
       yield batch;
       [batch, bytes] = [[], 0];
@@ -235,12 +243,12 @@ function* splitIntoBatches(hashSlots: readonly HashSlotData[]): Generator<readon
   if (batch.length > 0) yield batch;
 }
 
-function buildStepSlot({ slot, change, logTimeMs }: HashSlotData): SlotStepArgs {
+function buildSlotStepArgs({ slot, change, logTimeMs }: HashSlotData): SlotStepArgs {
   return { ...emptyStepArgs, slot, epoch: 1, change, logTimeMs };
 }
 
-function buildStep(kind: SlotStepKind, slots: readonly SlotStepArgs[]): MigrationStep {
-  return { kind, id: restoreMigrationId, peer, slots };
+function buildMigrationStep(kind: SlotStepKind, slots: readonly SlotStepArgs[]): MigrationStep {
+  return { kind, id: restoreMigrationId, peer: sourceShardId, slots };
 }
 
 /**

@@ -10,7 +10,7 @@ import type { ReadViewReply, SlotPart } from '../../proto/backup-messages.js';
  */
 const prefetchSlotsMax = 64;
 
-export type ReadParts = (slots: readonly number[], after: Uint8Array) => Promise<ReadViewReply>;
+export type ReadSlotParts = (slots: readonly number[], after: Uint8Array) => Promise<ReadViewReply>;
 
 /**
  * Fetches each slot once, even though several backup writers read slots from the snapshot
@@ -18,23 +18,23 @@ export type ReadParts = (slots: readonly number[], after: Uint8Array) => Promise
  */
 export class SnapshotReader {
   /** The slots that have not been fetched yet, in the order in which they will be read. */
-  private readonly unfetched: Set<number>;
-  private readonly read: ReadParts;
+  private readonly unfetchedSlots: Set<number>;
+  private readonly readSlotParts: ReadSlotParts;
   /** The prefetched first part of each slot, by slot number. */
-  private readonly prefetched = new Map<number, SlotPart>();
+  private readonly prefetchedParts = new Map<number, SlotPart>();
   /**
    * The prefetch request in flight. The next request waits for it, because the node may return
    * fewer slots than were requested.
    */
-  private fetching: Promise<void> | undefined;
+  private prefetchInFlight: Promise<void> | undefined;
 
-  constructor(slots: readonly number[], read: ReadParts) {
-    this.unfetched = new Set(slots);
-    this.read = read;
+  constructor(slots: readonly number[], read: ReadSlotParts) {
+    this.unfetchedSlots = new Set(slots);
+    this.readSlotParts = read;
   }
 
   skip(slot: number): void {
-    this.unfetched.delete(slot);
+    this.unfetchedSlots.delete(slot);
   }
 
   async *readChunks(slot: number): AsyncGenerator<Uint8Array, void, void> {
@@ -45,30 +45,30 @@ export class SnapshotReader {
   }
 
   private async readNextPart({ slot, next }: SlotPart): Promise<SlotPart> {
-    const { parts } = await this.read([slot], next);
+    const { parts } = await this.readSlotParts([slot], next);
     return requireFirstPart(parts, slot);
   }
 
   private async readFirstPart(slot: number): Promise<SlotPart> {
     for (;;) {
-      const part = this.prefetched.get(slot);
-      this.prefetched.delete(slot);
+      const part = this.prefetchedParts.get(slot);
+      this.prefetchedParts.delete(slot);
       if (part !== undefined) return part;
-      this.fetching ??= this.fetchFrom(slot).finally(() => {
-        this.fetching = undefined;
+      this.prefetchInFlight ??= this.prefetchFromSlot(slot).finally(() => {
+        this.prefetchInFlight = undefined;
       });
-      await this.fetching;
+      await this.prefetchInFlight;
     }
   }
 
-  private async fetchFrom(slot: number): Promise<void> {
+  private async prefetchFromSlot(slot: number): Promise<void> {
     const requested = [slot];
-    for (const each of this.unfetched)
+    for (const each of this.unfetchedSlots)
       if (each > slot && requested.push(each) === prefetchSlotsMax) break;
-    const { parts } = await this.read(requested, new Uint8Array());
+    const { parts } = await this.readSlotParts(requested, new Uint8Array());
     for (const part of [requireFirstPart(parts, slot), ...parts.slice(1)]) {
-      this.unfetched.delete(part.slot);
-      this.prefetched.set(part.slot, part);
+      this.unfetchedSlots.delete(part.slot);
+      this.prefetchedParts.set(part.slot, part);
     }
   }
 }

@@ -5,7 +5,7 @@
 import { Unhealthy } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
 import { groupBy, type Manifest, type ManifestSlot } from './manifest.js';
-import { decompressBlocks, packDirectory, readCheckedPack, requirePacks } from './packs.js';
+import { decompressBlocks, packDirectory, readAndVerifyPack, requirePacks } from './packs.js';
 import { addTotals, computeTotals, emptyTotals, type RecordTotals } from './records.js';
 
 /**
@@ -37,7 +37,7 @@ export async function verifySlots(
   for (const [index, { sha256 }] of manifest.packs.entries()) {
     const packExtents = byPack.get(index);
     if (packExtents === undefined) continue;
-    const pack = await readCheckedPack(store, sha256);
+    const pack = await readAndVerifyPack(store, sha256);
     for (const { slot, place } of packExtents) {
       const [, from, length] = place;
       for await (const block of decompressBlocks(pack.subarray(from, from + length), sha256))

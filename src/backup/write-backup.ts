@@ -64,7 +64,7 @@ export async function writeBackup(
 ): Promise<WrittenBackup> {
   let id: string | undefined;
   try {
-    id = await repository.begin();
+    id = await repository.beginBackup();
     const run = new BackupWriter(repository, id, cut, options);
     const work = readBaseManifest(repository, cut.clusterId, options.since).then((base) =>
       run.run(base),
@@ -73,7 +73,7 @@ export async function writeBackup(
     await repository.commit(written.manifest);
     return written;
   } catch (error) {
-    if (id !== undefined) await repository.removeMarker(id);
+    if (id !== undefined) await repository.removeInProgressMarker(id);
     if ((error as NodeJS.ErrnoException).code !== 'ENOSPC') throw error;
     const { name } = repository.store;
     throw new Error(
@@ -106,33 +106,40 @@ async function readBaseManifest(
 
 class BackupWriter {
   private readonly repository: BackupRepository;
-  private readonly id: string;
-  private readonly cut: Cut;
+  private readonly backupId: string;
+  private readonly clusterSnapshot: Cut;
   private readonly options: WriteOptions;
   private readonly packs: Pack[] = [];
   private readonly slots: ManifestSlot[] = [];
-  private readonly copied: ManifestSlot[] = [];
+  private readonly copiedSlots: ManifestSlot[] = [];
   private readonly startedMs = performance.now();
-  private bytes = 0;
+  private bytesRead = 0;
 
   constructor(repository: BackupRepository, id: string, cut: Cut, options: WriteOptions) {
     this.repository = repository;
-    this.id = id;
-    this.cut = cut;
+    this.backupId = id;
+    this.clusterSnapshot = cut;
     this.options = options;
   }
 
   async run(base: Manifest | undefined): Promise<WrittenBackup> {
-    const { clusterId, takenMs, isConsistent } = this.cut;
+    const { clusterId, takenMs, isConsistent } = this.clusterSnapshot;
     // Slots are copied in ascending order, because the snapshot reader prefetches in that order.
     const changed = this.reuseUnchangedSlots(base).toSorted(
       (a, b) => a.metadata.slot - b.metadata.slot,
     );
     await runWorkers(writersMax, changed, (sources) => this.copySlots(sources));
     const slots = this.slots.toSorted((a, b) => a.slot - b.slot);
-    const manifest = { id: this.id, clusterId, takenMs, isConsistent, packs: this.packs, slots };
-    await verifySlots(this.repository, manifest, this.copied);
-    return { manifest, copied: this.copied };
+    const manifest = {
+      id: this.backupId,
+      clusterId,
+      takenMs,
+      isConsistent,
+      packs: this.packs,
+      slots,
+    };
+    await verifySlots(this.repository, manifest, this.copiedSlots);
+    return { manifest, copied: this.copiedSlots };
   }
 
   /**
@@ -141,7 +148,7 @@ class BackupWriter {
    */
   private reuseUnchangedSlots(base: Manifest | undefined): readonly SlotSource[] {
     const old = groupBy(base?.slots ?? [], findHashSlot);
-    const groups = groupBy(this.cut.sources, ({ metadata }) =>
+    const groups = groupBy(this.clusterSnapshot.sources, ({ metadata }) =>
       findHashSlot(toManifestEntry(metadata)),
     );
     const indexes = new Map<number, number>();
@@ -174,20 +181,20 @@ class BackupWriter {
       });
       const slot = { ...toManifestEntry(source.metadata), ...content, places: [...places] };
       this.slots.push(slot);
-      this.copied.push(slot);
-      this.options.onProgress?.({ slots: this.slots.length, bytes: this.bytes });
+      this.copiedSlots.push(slot);
+      this.options.onProgress?.({ slots: this.slots.length, bytes: this.bytesRead });
     }
-    await writer.end();
+    await writer.flushPack();
   }
 
   private async *throttle(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
     const { bytesPerSecond, signal } = this.options;
     for await (const chunk of chunks) {
       signal?.throwIfAborted();
-      this.bytes += chunk.byteLength;
+      this.bytesRead += chunk.byteLength;
       yield chunk;
       if (bytesPerSecond === undefined) continue;
-      const dueMs = (1000 * this.bytes) / bytesPerSecond;
+      const dueMs = (1000 * this.bytesRead) / bytesPerSecond;
       await sleep(Math.max(0, this.startedMs + dueMs - performance.now()));
     }
   }

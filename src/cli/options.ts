@@ -25,7 +25,7 @@ export function withClientFlags(command: Command): Command {
     .option(
       '-e, --endpoints <list>',
       'client addresses, separated by commas (or QUORATE_ENDPOINTS)',
-      readVariable('QUORATE_ENDPOINTS') ?? defaultEndpoint,
+      readEnvironmentVariable('QUORATE_ENDPOINTS') ?? defaultEndpoint,
     )
     .option(
       '--timeout <duration>',
@@ -101,9 +101,9 @@ export function parseMaxStalenessMs(text: string | undefined): number {
 export function readCredentials(
   flags: ClientFlags,
 ): Pick<ClientOptions, 'tls' | 'tlsName' | 'token'> {
-  const tls = flags.tls ?? readVariable('QUORATE_TLS');
-  const tlsName = flags.tlsName ?? readVariable('QUORATE_TLS_NAME');
-  const token = flags.authToken ?? readVariable('QUORATE_TOKEN');
+  const tls = flags.tls ?? readEnvironmentVariable('QUORATE_TLS');
+  const tlsName = flags.tlsName ?? readEnvironmentVariable('QUORATE_TLS_NAME');
+  const token = flags.authToken ?? readEnvironmentVariable('QUORATE_TOKEN');
   return {
     ...(tls !== undefined && { tls }),
     ...(tlsName !== undefined && { tlsName }),
@@ -115,7 +115,7 @@ export function readCredentials(
  * Reads an environment variable. A blank value counts as unset, because Docker Compose expands an
  * unset `${TOKEN}` to an empty string.
  */
-function readVariable(name: string): string | undefined {
+function readEnvironmentVariable(name: string): string | undefined {
   return process.env[name]?.trim() || undefined;
 }
 

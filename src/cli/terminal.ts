@@ -19,7 +19,7 @@ const controlCharacters = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066
  */
 const colourMarker = randomInt(100_000, 1_000_000);
 const markedColourCodes = new RegExp(`\\x1b\\[${colourMarker};(?=\\d{1,2}m)`, 'g');
-const controlsExceptColours = new RegExp(
+const controlCharactersExceptColours = new RegExp(
   `(?!${markedColourCodes.source})(?:${controlCharacters.source})`,
   'g',
 );
@@ -72,7 +72,7 @@ export function escapeControls(text: string): string {
 
 /** Escapes control characters, but preserves the colour codes that `paint` has added. */
 export function escapeExceptColours(text: string): string {
-  return text.replaceAll(controlsExceptColours, escapeCharacter);
+  return text.replaceAll(controlCharactersExceptColours, escapeCharacter);
 }
 
 /**
@@ -104,7 +104,7 @@ export function installConsoleEscaping(): void {
 }
 
 /** The progress bars that were started. Each hides the cursor until it is stopped. */
-const bars = new Set<cliProgress.SingleBar>();
+const startedProgressBars = new Set<cliProgress.SingleBar>();
 
 export function startProgressBar(
   total: number,
@@ -116,17 +116,17 @@ export function startProgressBar(
     'cli-progress',
   ) as typeof cliProgress;
   const bar = new SingleBar({ hideCursor: true, ...options }, Presets.shades_classic);
-  if (bars.size === 0) process.once('exit', stopBars);
+  if (startedProgressBars.size === 0) process.once('exit', stopProgressBars);
   // If the command has its own SIGINT handler, that handler exits cleanly, and the `exit` listener
   // stops the bars.
   if (process.listenerCount('SIGINT') === 0) onInterrupt();
-  bars.add(bar);
+  startedProgressBars.add(bar);
   bar.start(total, 0, payload);
   return bar;
 }
 
-function stopBars(): void {
-  for (const bar of bars) if (bar.isActive) bar.stop();
+function stopProgressBars(): void {
+  for (const bar of startedProgressBars) if (bar.isActive) bar.stop();
 }
 
 /**
@@ -140,7 +140,7 @@ export function onInterrupt(report: () => void = () => undefined): () => void {
   };
   const handleSignal = (signal: NodeJS.Signals): void => {
     release();
-    stopBars();
+    stopProgressBars();
     report();
     process.kill(process.pid, signal);
   };

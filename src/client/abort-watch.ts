@@ -2,12 +2,12 @@
  * Shares one listener among all operations that use the same AbortSignal. Node warns of a leak when
  * a signal has more than ten listeners, and takes linear time to remove each one.
  */
-interface Watch {
+interface SharedAbortListener {
   readonly callbacks: Set<() => void>;
   readonly listener: () => void;
 }
 
-const watches = new WeakMap<AbortSignal, Watch>();
+const listenersBySignal = new WeakMap<AbortSignal, SharedAbortListener>();
 
 /**
  * Calls `callback` at most once, when the signal is aborted. `unwatchAbort` cancels the
@@ -15,27 +15,27 @@ const watches = new WeakMap<AbortSignal, Watch>();
  */
 export function watchAbort(signal: AbortSignal | undefined, callback: () => void): void {
   if (signal === undefined) return;
-  let watch = watches.get(signal);
+  let watch = listenersBySignal.get(signal);
   if (watch === undefined) {
     const callbacks = new Set<() => void>();
     const listener = (): void => {
-      watches.delete(signal);
+      listenersBySignal.delete(signal);
       for (const each of callbacks) each();
     };
     watch = { callbacks, listener };
-    watches.set(signal, watch);
+    listenersBySignal.set(signal, watch);
     signal.addEventListener('abort', listener, { once: true });
   }
   watch.callbacks.add(callback);
 }
 
 export function unwatchAbort(signal: AbortSignal | undefined, callback: () => void): void {
-  const watch = signal && watches.get(signal);
+  const watch = signal && listenersBySignal.get(signal);
   if (signal === undefined || watch === undefined) return;
   watch.callbacks.delete(callback);
   if (watch.callbacks.size > 0) return;
   // A signal may live as long as the process, so it must not retain anything from a finished
   // request.
-  watches.delete(signal);
+  listenersBySignal.delete(signal);
   signal.removeEventListener('abort', watch.listener);
 }

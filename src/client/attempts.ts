@@ -14,7 +14,7 @@ const retryDelayMs = 25;
  * nodes that each name the other as leader.
  */
 const redirectsMax = 3;
-const historyLengthMax = 8;
+const recordedAttemptsMax = 8;
 
 const transientCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_NOT_LEADER',
@@ -37,9 +37,9 @@ export function isTransientError({ code, fields }: KvError): boolean {
 
 /** Tracks the failed attempts of one request, and decides whether to retry it. */
 export class Attempts {
-  private readonly history: FailedAttempt[] = [];
-  private count = 0;
-  private redirects = 0;
+  private readonly recentFailures: FailedAttempt[] = [];
+  private failedAttemptCount = 0;
+  private redirectCount = 0;
   private maybeApplied = false;
   /**
    * True as long as every attempt has failed with a TLS error. One such failure is not final,
@@ -62,16 +62,16 @@ export class Attempts {
     return this.maybeApplied ? 'unknown' : 'notApplied';
   }
 
-  get last(): FailedAttempt | undefined {
-    return this.history.at(-1);
+  get lastFailure(): FailedAttempt | undefined {
+    return this.recentFailures.at(-1);
   }
 
   /**
    * Whether a non-leader should redirect the request instead of forwarding it. Redirects stop after
    * a few, because the client may be unable to reach the leader.
    */
-  get redirect(): boolean {
-    return this.redirects < redirectsMax;
+  get wantsRedirect(): boolean {
+    return this.redirectCount < redirectsMax;
   }
 
   /**
@@ -80,16 +80,18 @@ export class Attempts {
    * retry can reveal the outcome of an earlier attempt (D04).
    */
   recordFailure(endpoint: string, error: KvError, deadline: number): number | undefined {
-    this.count += 1;
+    this.failedAttemptCount += 1;
     this.tlsFailed &&= error.fields.tlsFailed === true;
     // The client returns to a node only after trying the others, so the same error from the same
     // node twice is final.
     const isPermanent =
       (error.code === 'KV_WRONG_CLUSTER' || this.tlsFailed) &&
-      this.history.some((each) => each.endpoint === endpoint && each.message === error.message);
+      this.recentFailures.some(
+        (each) => each.endpoint === endpoint && each.message === error.message,
+      );
     this.maybeApplied ||= error.outcome === 'unknown' && !this.isRead;
-    this.history.push({ endpoint, code: error.code, message: error.message });
-    if (this.history.length > historyLengthMax) this.history.shift();
+    this.recentFailures.push({ endpoint, code: error.code, message: error.message });
+    if (this.recentFailures.length > recordedAttemptsMax) this.recentFailures.shift();
     const waitMs = this.waitMs(error);
     return isTransientError(error) && !isPermanent && this.nowMs() + waitMs < deadline
       ? waitMs
@@ -113,18 +115,18 @@ export class Attempts {
     return new KvError(`${error.message}${hint}`, {
       ...error.fields,
       outcome,
-      tlsFailed: this.tlsFailed && this.count > 0,
+      tlsFailed: this.tlsFailed && this.failedAttemptCount > 0,
       ...(this.isRead && { isRead: true }),
-      attempts: [...this.history],
-      attemptCount: this.count,
+      attempts: [...this.recentFailures],
+      attemptCount: this.failedAttemptCount,
       cause: error.fields.cause ?? error,
     });
   }
 
   private waitMs(error: KvError): number {
     if (isRedirect(error)) {
-      this.redirects += 1;
-      if (this.redirects <= redirectsMax) return 0;
+      this.redirectCount += 1;
+      if (this.redirectCount <= redirectsMax) return 0;
     }
     return Math.max(error.fields.retryAfterMs ?? 0, retryDelayMs);
   }

@@ -20,7 +20,7 @@ export class Connections {
   /** Opens a socket to a node, with TLS if it is configured. */
   readonly dial: Dial;
   private readonly connections: NodeConnections;
-  private readonly closing = new AbortController();
+  private readonly closeController = new AbortController();
   private readonly getClusterIdentity: () => string;
   private readonly authHeaders: Readonly<Record<string, string>>;
 
@@ -52,15 +52,15 @@ export class Connections {
    * request.
    */
   get headers(): Readonly<Record<string, string>> {
-    const getClusterIdentity = this.getClusterIdentity();
-    return getClusterIdentity === ''
+    const identity = this.getClusterIdentity();
+    return identity === ''
       ? this.authHeaders
-      : { ...this.authHeaders, 'x-quorate-cluster': getClusterIdentity };
+      : { ...this.authHeaders, 'x-quorate-cluster': identity };
   }
 
   /** A signal that is aborted when the client closes, which cancels everything that is waiting. */
   get closed(): AbortSignal {
-    return this.closing.signal;
+    return this.closeController.signal;
   }
 
   /**
@@ -86,7 +86,7 @@ export class Connections {
   close(): void {
     // Abort first, so that RPCs in flight fail with KV_CANCELLED and not with a less specific
     // connection error.
-    this.closing.abort();
+    this.closeController.abort();
     this.connections.close();
   }
 }
@@ -99,7 +99,7 @@ export function closedError(outcome: Outcome): KvError {
   return new KvError('the client was closed', { code: 'KV_CANCELLED', outcome });
 }
 
-const loopbackEndpoint = /^(?:localhost|127\.[\d.]+|\[?::1\]?):\d+$/;
+const loopbackEndpointPattern = /^(?:localhost|127\.[\d.]+|\[?::1\]?):\d+$/;
 
 /**
  * Throws RangeError if the token is not a valid header value, or would be sent to another machine
@@ -113,7 +113,7 @@ export function checkAuthToken({ token, tls }: AuthOptions, endpoints: readonly 
     );
   if (!/^[\x21-\x7e]+$/.test(token))
     throw new RangeError('token must have neither spaces nor special characters');
-  const remote = endpoints.find((endpoint) => !loopbackEndpoint.test(endpoint));
+  const remote = endpoints.find((endpoint) => !loopbackEndpointPattern.test(endpoint));
   if (tls === undefined && remote !== undefined)
     throw new RangeError(
       `a token is sent to ${remote} only with TLS: name the folder with ca.crt (--tls DIR, or the option tls)`,

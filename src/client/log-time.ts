@@ -26,7 +26,7 @@ type FetchLogTime = (key: Uint8Array, deadline: number) => Promise<unknown>;
 
 const retryDelayMs = 25;
 
-interface Failure {
+interface FetchFailure {
   readonly key: Uint8Array;
   readonly error: KvError;
 }
@@ -35,9 +35,9 @@ export class LogTimeFetcher {
   private readonly sessions: SessionTracker;
   private readonly fetchLogTime: FetchLogTime;
   /** The key of each waiting write, indexed by that write's context. */
-  private readonly keys = new Map<RequestContext, Uint8Array>();
+  private readonly keysOfWaitingWrites = new Map<RequestContext, Uint8Array>();
   private nextKeyIndex = 0;
-  private pendingFetch: Promise<Failure | undefined> | undefined;
+  private pendingFetch: Promise<FetchFailure | undefined> | undefined;
   private lastError: KvError | undefined;
 
   constructor(sessions: SessionTracker, fetchLogTime: FetchLogTime) {
@@ -50,7 +50,7 @@ export class LogTimeFetcher {
    * `notAfterMs`, after which the write must not be applied.
    */
   async waitUntilKnown(key: Uint8Array, context: RequestContext): Promise<void> {
-    this.keys.set(context, key);
+    this.keysOfWaitingWrites.set(context, key);
     try {
       while (!this.sessions.knowsLogTime) {
         if (Date.now() >= context.deadline) throw this.lastError ?? logTimeDeadlineError();
@@ -59,7 +59,7 @@ export class LogTimeFetcher {
         if (failure !== undefined && isFatalFailure(failure, key)) throw failure.error;
       }
     } finally {
-      this.keys.delete(context);
+      this.keysOfWaitingWrites.delete(context);
     }
   }
 
@@ -67,8 +67,8 @@ export class LogTimeFetcher {
    * Makes one attempt to fetch the log time. The waiting keys are tried in round-robin order, so a
    * shard without a leader delays only its own writes.
    */
-  private async fetchWithNextKey(deadline: number): Promise<Failure | undefined> {
-    const keys = [...this.keys.values()];
+  private async fetchWithNextKey(deadline: number): Promise<FetchFailure | undefined> {
+    const keys = [...this.keysOfWaitingWrites.values()];
     const key = keys[this.nextKeyIndex++ % keys.length] ?? new Uint8Array();
     try {
       await this.fetchLogTime(key, Math.min(deadline, Date.now() + attemptMsMax));
@@ -110,7 +110,7 @@ export class LogTimeFetcher {
  * Returns whether a failed fetch must fail the write of `ownKey`. An error caused by a key fails
  * only the write of that key.
  */
-function isFatalFailure({ key, error }: Failure, ownKey: Uint8Array): boolean {
+function isFatalFailure({ key, error }: FetchFailure, ownKey: Uint8Array): boolean {
   const isCausedByKey = ['KV_INVALID', 'KV_TOO_LARGE', 'KV_FORBIDDEN'].includes(error.code);
   return isCausedByKey
     ? key === ownKey

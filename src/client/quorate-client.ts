@@ -54,17 +54,17 @@ import {
   checkBytes,
   checkCommands,
   checkDeadline,
-  checkMessage,
+  checkOperationFields,
   checkOperationOptions,
   checkRequest,
   checkTxn,
   isForAnyReplica,
   findWrittenKey,
-  nextSlice,
+  takeOperationSlice,
   withSession,
   withToken,
 } from './requests.js';
-import { RetriedCalls } from './retried-calls.js';
+import { RetryingRpcCaller } from './retried-calls.js';
 import { Routes } from './routing/routes.js';
 import { scanPages } from './scan.js';
 import { PipelineSender, UnarySender } from './batching/senders.js';
@@ -83,11 +83,12 @@ type Increment = Omit<IncrementRequest, 'header' | 'session' | 'delta'> & { delt
 type Txn = Omit<TxnRequest, 'header' | 'session'>;
 /** A scan request whose prefix may also be a string, which is encoded as UTF-8. */
 type Scan = Omit<ScanRequest, 'prefix'> & { prefix?: Uint8Array | string };
-interface WithHeader {
+interface ReplyWithHeader {
   header?: ReplyHeader | null | undefined;
 }
 
-const writeCalls: { readonly [K in WriteKind]: RpcMethod<RequestOf<K>, ReplyOf<K>> } = rpc;
+const rpcMethodsByWriteKind: { readonly [K in WriteKind]: RpcMethod<RequestOf<K>, ReplyOf<K>> } =
+  rpc;
 
 /**
  * The low-level client; `connect()` offers a simpler API on top. Methods reject with KvError.
@@ -99,12 +100,12 @@ export class QuorateClient {
   private readonly connections: Connections;
   private readonly sessions = new SessionTracker();
   private readonly routes: Routes;
-  private readonly calls: RetriedCalls;
+  private readonly calls: RetryingRpcCaller;
   private readonly batcher: Batcher;
   private readonly logTimeFetcher: LogTimeFetcher;
   private readonly topologyCache: TopologyCache;
   /** The topology version that resulted from this client's most recent cluster change. */
-  private changedVersion = 0;
+  private lastChangedTopologyVersion = 0;
 
   constructor(options: ClientOptions) {
     const { endpoints, timeoutMs = 10_000, batching = true, authToken, ...rest } = { ...options };
@@ -124,10 +125,10 @@ export class QuorateClient {
     const connections = new Connections(() => routes.clusterIdentity, access);
     this.connections = connections;
     this.topologyCache = new TopologyCache(routes, connections);
-    this.calls = new RetriedCalls(connections, routes);
+    this.calls = new RetryingRpcCaller(connections, routes);
     const alone = new UnarySender(connections);
     const together = batching ? new PipelineSender(connections) : alone;
-    const onReply = ({ header }: WithHeader): void => {
+    const onReply = ({ header }: ReplyWithHeader): void => {
       this.recordLogTime(header);
     };
     this.batcher = new Batcher({ routes, batchSender: together, unarySender: alone, onReply });
@@ -216,7 +217,7 @@ export class QuorateClient {
     while (results.length < operations.length) {
       if (context.signal?.aborted === true)
         throw cancelledError(results.length > 0 ? 'unknown' : 'notApplied');
-      const slice = nextSlice(operations, results.length);
+      const slice = takeOperationSlice(operations, results.length);
       results.push(
         ...(await Promise.all(slice.map((each) => this.executeBatchOperation(each, context)))),
       );
@@ -281,7 +282,7 @@ export class QuorateClient {
       ...this.createContext(options),
       atMostOnce: once,
     });
-    this.changedVersion = Math.max(this.changedVersion, reply.version);
+    this.lastChangedTopologyVersion = Math.max(this.lastChangedTopologyVersion, reply.version);
     return reply;
   }
 
@@ -300,7 +301,7 @@ export class QuorateClient {
    * this client.
    */
   async topology(options: OperationOptions = {}): Promise<TopologyReply> {
-    const wanted = this.changedVersion;
+    const wanted = this.lastChangedTopologyVersion;
     return this.calls.call(
       rpc.getTopology,
       {},
@@ -392,7 +393,7 @@ export class QuorateClient {
     this.topologyCache.open();
     checkRequest('get', request);
     const context = this.createContext(options);
-    checkMessage({ get: request });
+    checkOperationFields({ get: request });
     const reply = this.batching
       ? requireReply((await this.submitOperation({ get: request }, context)).get)
       : await this.readUnary(request, context);
@@ -433,14 +434,14 @@ export class QuorateClient {
     options: OperationOptions,
   ): Promise<ReplyOf<K>> {
     checkRequest(kind, request);
-    checkMessage({ [kind]: request });
+    checkOperationFields({ [kind]: request });
     return this.write(request.key, options, async (session, context) => {
       const full = { ...request, session } as unknown as RequestOf<K>;
       return this.batching
         ? requireReply(
             (await this.submitOperation({ [kind]: full }, context))[kind] as ReplyOf<K> | undefined,
           )
-        : this.writeUnary(writeCalls[kind], full, request.key, context);
+        : this.writeUnary(rpcMethodsByWriteKind[kind], full, request.key, context);
     });
   }
 
@@ -459,7 +460,7 @@ export class QuorateClient {
    * Executes a write exactly once. `key` determines the routing; for a transaction, any of its keys
    * will do.
    */
-  private async write<R extends WithHeader>(
+  private async write<R extends ReplyWithHeader>(
     key: Uint8Array,
     options: OperationOptions,
     send: (session: SessionMessage, context: RequestContext) => Promise<R>,
@@ -486,16 +487,16 @@ export class QuorateClient {
     mayRetry = true,
   ): Promise<R> {
     const shard = this.routes.findShard(this.routes.findSlot(key)) ?? 0;
-    const session = this.sessions.begin(shard);
+    const session = this.sessions.beginWrite(shard);
     try {
       return await send(session);
     } catch (reason) {
       const error = asKvError(reason);
       if (error.code === 'KV_SESSION_EXPIRED') this.sessions.clearShardLag(shard);
-      if (!mayRetry || !isTooFarAhead(error)) throw error;
+      if (!mayRetry || !isWriteDeadlineTooFarAhead(error)) throw error;
       this.sessions.markShardLagging(shard, (session.notAfterMs ?? 0) - (error.fields.size ?? 0));
     } finally {
-      this.sessions.end(session);
+      this.sessions.endWrite(session);
     }
     return this.sendWithSession(key, send, false);
   }
@@ -527,7 +528,7 @@ export class QuorateClient {
   ): Promise<OperationResultMessage> {
     return new Promise((resolve, reject) => {
       if (context.signal?.aborted === true) throw cancelledError('notApplied');
-      checkMessage(message);
+      checkOperationFields(message);
       checkDeadline(context.deadline);
       const operation = new Operation({
         ...context,
@@ -556,7 +557,7 @@ export class QuorateClient {
  * Returns whether the shard rejected a write because `notAfterMs` is too far ahead of its log time.
  * Such a write was never applied.
  */
-function isTooFarAhead({ code, outcome, fields }: KvError): boolean {
+function isWriteDeadlineTooFarAhead({ code, outcome, fields }: KvError): boolean {
   return code === 'KV_INVALID' && outcome === 'notApplied' && (fields.limit ?? 0) > 0;
 }
 

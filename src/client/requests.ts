@@ -53,7 +53,7 @@ export function checkTxn({
   then = [],
   else: otherwise = [],
 }: TxnRequest): Uint8Array {
-  if (![compare, then, otherwise].every(Array.isArray)) throw wrongFormError('txn');
+  if (![compare, then, otherwise].every(Array.isArray)) throw usageError('txn');
   const operations = [...then, ...otherwise];
   for (const element of [...compare, ...operations]) checkRequest('txn', element);
   for (const { key, revision, value } of compare) {
@@ -61,7 +61,7 @@ export function checkTxn({
     if (value !== undefined && value !== null) checkBytes('value', value);
     checkInteger('revision', revision);
   }
-  for (const operation of operations) checkMessage(operation);
+  for (const operation of operations) checkOperationFields(operation);
   const key = compare[0]?.key ?? unwrapOperation(operations[0] ?? {})?.request.key;
   if (key !== undefined) return key;
   throw new KvError('a transaction needs at least one compare or operation', {
@@ -77,7 +77,7 @@ export function findWrittenKey(message: OperationMessage): Uint8Array | undefine
   return key instanceof Uint8Array ? key : undefined;
 }
 
-const examples = {
+const usageExamples = {
   get: "get({ key: Buffer.from('name') })",
   put: "put({ key: Buffer.from('name'), value: Buffer.from('text') })",
   delete: "delete({ key: Buffer.from('name') })",
@@ -91,14 +91,14 @@ const examples = {
  * Throws if the caller passed a key in place of a request object, as plain JavaScript allows.
  * Without this check, `scan('prefix')` would return all keys.
  */
-export function checkRequest(method: keyof typeof examples, request: unknown): void {
+export function checkRequest(method: keyof typeof usageExamples, request: unknown): void {
   const isObject = typeof request === 'object' && request !== null;
   if (isObject && !Array.isArray(request) && !(request instanceof Uint8Array)) return;
-  throw wrongFormError(method);
+  throw usageError(method);
 }
 
-function wrongFormError(method: keyof typeof examples): KvError {
-  return invalid(`${method} takes its arguments in this form: ${examples[method]}`);
+function usageError(method: keyof typeof usageExamples): KvError {
+  return invalid(`${method} takes its arguments in this form: ${usageExamples[method]}`);
 }
 
 /** Describes a rejected argument for an error message. Strings are not shown, because they may be secrets. */
@@ -134,7 +134,7 @@ export function checkReadLevel(field: string, value: unknown): void {
 }
 
 export function checkBatch(operations: unknown): void {
-  if (!Array.isArray(operations)) throw invalid(`batch takes an array: ${examples.batch}`);
+  if (!Array.isArray(operations)) throw invalid(`batch takes an array: ${usageExamples.batch}`);
   for (const operation of operations) checkRequest('batch', operation);
 }
 
@@ -179,9 +179,9 @@ export function checkDeadline(deadline: number): void {
   });
 }
 
-type Check = (name: string, value: unknown) => void;
+type FieldValidator = (name: string, value: unknown) => void;
 
-const checksByFieldType: Readonly<Partial<Record<string, Check>>> = {
+const validatorsByFieldType: Readonly<Partial<Record<string, FieldValidator>>> = {
   bytes: checkBytes,
   ReadLevel: checkReadLevel,
   uint64: (name, value) => {
@@ -189,7 +189,7 @@ const checksByFieldType: Readonly<Partial<Record<string, Check>>> = {
   },
   int64: (name, value) => {
     // The only signed field is the `delta` of an increment, which would add 0 if it were left out.
-    if (value === undefined) throw invalid(`${name} is missing: ${examples.increment}`);
+    if (value === undefined) throw invalid(`${name} is missing: ${usageExamples.increment}`);
     checkInteger(name, value, Number.MIN_SAFE_INTEGER);
   },
 };
@@ -198,24 +198,24 @@ const checksByFieldType: Readonly<Partial<Record<string, Check>>> = {
  * For each kind of operation, the fields whose values the encoder could silently change, each with
  * its validator.
  */
-const fieldChecks = new Map(
+const fieldValidatorsByOperation = new Map(
   lookupMessageType('quorate.v1.Operation').fieldsArray.map(({ name, resolvedType }) => {
     const fields = resolvedType instanceof protobuf.Type ? resolvedType.fieldsArray : [];
     return [
       name,
       fields.flatMap((field) => {
-        const check = checksByFieldType[field.type];
+        const check = validatorsByFieldType[field.type];
         return check === undefined ? [] : [{ name: field.name, check }];
       }),
     ] as const;
   }),
 );
 
-export function checkMessage(message: OperationMessage): void {
+export function checkOperationFields(message: OperationMessage): void {
   const body = unwrapOperation(message);
   if (body === undefined) return;
   checkRequest(body.kind, body.request);
-  for (const { name, check } of fieldChecks.get(body.kind) ?? [])
+  for (const { name, check } of fieldValidatorsByOperation.get(body.kind) ?? [])
     check(name, Reflect.get(body.request, name));
 }
 
@@ -223,7 +223,7 @@ export function checkMessage(message: OperationMessage): void {
  * Returns the next operations starting at `from`: as many as the slice limits allow, and at least
  * one.
  */
-export function nextSlice(
+export function takeOperationSlice(
   operations: readonly OperationMessage[],
   from: number,
 ): OperationMessage[] {

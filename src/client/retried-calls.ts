@@ -37,7 +37,7 @@ interface ReplyCheck<Reply> {
   readonly validateReply?: (reply: Reply, endpoint: string) => KvError | undefined;
 }
 
-export class RetriedCalls {
+export class RetryingRpcCaller {
   private readonly connections: Connections;
   private readonly routes: Routes;
 
@@ -69,7 +69,7 @@ export class RetriedCalls {
       const endpoint = anyReplica
         ? routes.pickReplicaEndpoint(slot)
         : routes.pickLeaderEndpoint(slot);
-      const redirect = attempts.redirect && slot !== undefined && !anyReplica;
+      const redirect = attempts.wantsRedirect && slot !== undefined && !anyReplica;
       // The encoder drops the header from request types that have no such field.
       const header = { mapVersion: this.routes.mapVersion, redirect, ...extraHeader };
       try {
@@ -89,7 +89,7 @@ export class RetriedCalls {
         const waitMs = attempts.recordFailure(endpoint, error, deadline);
         routes.onFailure(slot, endpoint, error);
         hint =
-          (key === undefined ? findPinHint(error) : routes.findSlotHint(key, error)) ??
+          (key === undefined ? findPinSlotInError(error) : routes.findSlotHint(key, error)) ??
           options.slot;
         const mustNotRetry = atMostOnce === true && error.outcome === 'unknown';
         if (waitMs === undefined || mustNotRetry) throw attempts.toFinalError(error);
@@ -104,7 +104,7 @@ export class RetriedCalls {
  * Returns the pin (a dedicated slot for one key or prefix) that an error names. A scan gets such an
  * error if the first keys of its page are pinned.
  */
-function findPinHint({ fields: { pinSlot, shardId = 0 } }: KvError): Slot | undefined {
+function findPinSlotInError({ fields: { pinSlot, shardId = 0 } }: KvError): Slot | undefined {
   return shardId > 0 ? pinSlotOr(pinSlot, undefined) : undefined;
 }
 

@@ -9,7 +9,7 @@ import { isPin } from '../slots/pins.js';
 import { toSlotOrPin, slot as slotNumber, slotOf, type Slot } from '../slots/slot.js';
 import type { RequestContext } from './log-time.js';
 import { checkBytes, checkInteger, checkReadLevel, isForAnyReplica } from './requests.js';
-import type { RetriedCalls } from './retried-calls.js';
+import type { RetryingRpcCaller } from './retried-calls.js';
 import { rpc } from '../wire/rpc.js';
 
 /**
@@ -17,7 +17,7 @@ import { rpc } from '../wire/rpc.js';
  * throws a KvError, the pages so far remain valid up to their cursor.
  */
 export async function* scanPages(
-  calls: RetriedCalls,
+  calls: RetryingRpcCaller,
   request: ScanRequest,
   createContext: () => RequestContext,
 ): AsyncGenerator<ScanReply> {
@@ -39,7 +39,7 @@ export async function* scanPages(
  * Fetches one page. `startSlot` is undefined if only the opaque cursor knows where the page starts.
  */
 async function fetchPage(
-  calls: RetriedCalls,
+  calls: RetryingRpcCaller,
   request: ScanRequest,
   startSlot: Slot | undefined,
   context: RequestContext,

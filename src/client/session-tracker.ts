@@ -10,7 +10,7 @@ import type { SessionMessage } from '../../proto/messages.js';
  * A write may be applied up to this long after its first attempt, measured in log time (the shard's
  * replicated clock).
  */
-const lifetimeMs = 50_000;
+const writeLifetimeMs = 50_000;
 
 /** A log time that a server reported, and the local monotonic time at which it arrived. */
 interface LogTimeSample {
@@ -23,14 +23,14 @@ export class SessionTracker {
   private readonly clientId: Uint8Array;
   private readonly nowMs: () => number;
   private nextSequence = 1;
-  private readonly unfinished = new Set<number>();
+  private readonly unfinishedSequences = new Set<number>();
   /**
    * All lower sequence numbers are finished. This is tracked separately, because finding a Set's
    * first element scans past its deleted entries.
    */
   private lowestUnfinished = 1;
   /** The highest log time that any shard has reported. */
-  private latest: LogTimeSample = { logTimeMs: 0, atMs: 0 };
+  private latestLogTime: LogTimeSample = { logTimeMs: 0, atMs: 0 };
   /** The log times of the shards that lag far behind `latestLogTime`, by shard id. */
   private readonly laggingShards = new Map<number, LogTimeSample>();
 
@@ -44,13 +44,13 @@ export class SessionTracker {
    * write's deadline.
    */
   get knowsLogTime(): boolean {
-    return this.latest.logTimeMs > 0;
+    return this.latestLogTime.logTimeMs > 0;
   }
 
   /** Records the log time from a reply header. */
   recordLogTime(logTimeMs: number | undefined): void {
-    if (logTimeMs === undefined || logTimeMs <= this.latest.logTimeMs) return;
-    this.latest = { logTimeMs, atMs: this.nowMs() };
+    if (logTimeMs === undefined || logTimeMs <= this.latestLogTime.logTimeMs) return;
+    this.latestLogTime = { logTimeMs, atMs: this.nowMs() };
   }
 
   /**
@@ -72,22 +72,22 @@ export class SessionTracker {
    * Creates the session record for a new write. Every attempt must send the same record. `shard` is
    * 0 if it is unknown.
    */
-  begin(shard = 0): SessionMessage {
+  beginWrite(shard = 0): SessionMessage {
     const sequence = this.nextSequence++;
-    this.unfinished.add(sequence);
-    while (!this.unfinished.has(this.lowestUnfinished)) this.lowestUnfinished += 1;
-    const { logTimeMs, atMs } = this.laggingShards.get(shard) ?? this.latest;
+    this.unfinishedSequences.add(sequence);
+    while (!this.unfinishedSequences.has(this.lowestUnfinished)) this.lowestUnfinished += 1;
+    const { logTimeMs, atMs } = this.laggingShards.get(shard) ?? this.latestLogTime;
     const serverNow = logTimeMs + (this.nowMs() - atMs);
     return {
       clientId: this.clientId,
       sequence,
       firstUnacknowledged: this.lowestUnfinished,
-      notAfterMs: Math.floor(serverNow + lifetimeMs),
+      notAfterMs: Math.floor(serverNow + writeLifetimeMs),
     };
   }
 
   /** Marks a write as finished, whatever its outcome. The client must not retry it afterwards. */
-  end(session: SessionMessage): void {
-    this.unfinished.delete(session.sequence);
+  endWrite(session: SessionMessage): void {
+    this.unfinishedSequences.delete(session.sequence);
   }
 }

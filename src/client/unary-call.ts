@@ -13,7 +13,7 @@ import { checkDeadline } from './requests.js';
  * A node counts as unreachable if nothing arrives from it for this long beyond an attempt's
  * timeout.
  */
-export const graceMs = 1000;
+export const unreachableGraceMs = 1000;
 
 /**
  * The slowest upload rate that an attempt's timeout allows for. The connection's liveness check
@@ -160,9 +160,12 @@ export function callUnary<Request extends object, Reply extends object>(
     const timer = setTimeout(() => {
       abandon(noReplyError(endpoint));
     }, remainingMs);
-    const cancelSilenceTimeout = connection.onSilence(timeoutMs + graceMs, () => {
-      abandon(noReplyError(endpoint, { unreachable: true }));
-    });
+    const cancelSilenceTimeout = connection.startInactivityTimer(
+      timeoutMs + unreachableGraceMs,
+      () => {
+        abandon(noReplyError(endpoint, { unreachable: true }));
+      },
+    );
     const stop = (): void => {
       clearTimeout(timer);
       cancelSilenceTimeout();

@@ -9,7 +9,7 @@
  */
 import type { GroupId, NodeId } from '../../raft/index.js';
 import { balanceLeaders } from '../meta/topology/leader-balancing.js';
-import { openMigrations } from '../meta/topology/migrations.js';
+import { listOpenMigrations } from '../meta/topology/migrations.js';
 import { getSetting } from '../meta/topology/settings.js';
 import {
   getNodeHost,
@@ -73,7 +73,7 @@ export function isClusterHealthy(topology: Topology): boolean {
     level >= 4 &&
     nodes.every(({ state }) => state === 'removed' || state === 'up') &&
     moves.every(({ replacement }) => replacement !== undefined) &&
-    openMigrations(topology).every(({ state }) => state === 'paused') &&
+    listOpenMigrations(topology).every(({ state }) => state === 'paused') &&
     shards.every(({ replicas, replication }) => replicas.length >= replication)
   );
 }

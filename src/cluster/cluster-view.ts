@@ -31,7 +31,7 @@ export class ClusterView {
   topology: Topology = emptyTopology;
   /** Called after the view has adopted a newer topology. */
   onUpdate: () => void = () => undefined;
-  private map: SlotMap | undefined;
+  private slotMap: SlotMap | undefined;
   private pins = new Pins([]);
   private pinOwners: ReadonlyMap<Slot, SlotOwner> = new Map();
   /**
@@ -40,7 +40,7 @@ export class ClusterView {
    * the map catches up.
    */
   private readonly newerOwners = new Map<Slot, SlotOwner>();
-  private readonly remotes = new Map<GroupId, RemoteReplicas>();
+  private readonly remoteReplicasByShard = new Map<GroupId, RemoteReplicas>();
   private readonly localNode: NodeId | undefined;
 
   /** `localNode` is this node's id, which is excluded when choosing a remote replica. */
@@ -53,7 +53,7 @@ export class ClusterView {
     if (topology.version <= this.topology.version) return;
     const before = this.topology;
     this.topology = topology;
-    this.map = toSlotMap(topology);
+    this.slotMap = toSlotMap(topology);
     if (topology.pins !== before.pins) {
       this.pins = new Pins(topology.pins.map(toPinRule));
       this.pinOwners = new Map(topology.pins.map(({ slot, ...owner }) => [slot, owner]));
@@ -66,7 +66,7 @@ export class ClusterView {
         this.newerOwners.delete(slot);
     }
     for (const shard of listInserted(diffLists(before.shards, topology.shards, ({ id }) => id)))
-      this.remotes.get(shard.id)?.update(shard);
+      this.remoteReplicasByShard.get(shard.id)?.update(shard);
     this.onUpdate();
   }
 
@@ -83,7 +83,7 @@ export class ClusterView {
 
   private findOwnerInMap(slot: Slot): SlotOwner | undefined {
     if (isPin(slot)) return this.pinOwners.get(slot);
-    return this.map && findSlotRange(this.map, slot);
+    return this.slotMap && findSlotRange(this.slotMap, slot);
   }
 
   /**
@@ -99,7 +99,7 @@ export class ClusterView {
    * that key is pinned, and otherwise `hashSlot`. An empty key means the start of the scan.
    */
   findScanSlot(hashSlot: Slot, from: Uint8Array): Slot {
-    return findSegment(hashSlot, this.pins.inHashSlot(hashSlot), from).slot;
+    return findSegment(hashSlot, this.pins.listRulesInHashSlot(hashSlot), from).slot;
   }
 
   /**
@@ -126,11 +126,11 @@ export class ClusterView {
   }
 
   /** Returns the nodes to forward to when this node has no serving replica of the shard. */
-  remote(shard: ShardRecord): RemoteReplicas {
-    let remote = this.remotes.get(shard.id);
+  getRemoteReplicas(shard: ShardRecord): RemoteReplicas {
+    let remote = this.remoteReplicasByShard.get(shard.id);
     if (remote === undefined) {
       remote = new RemoteReplicas(shard, this.localNode);
-      this.remotes.set(shard.id, remote);
+      this.remoteReplicasByShard.set(shard.id, remote);
     }
     return remote;
   }

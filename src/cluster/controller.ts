@@ -55,7 +55,7 @@ export class Controller {
   private readonly options: ControllerOptions;
   private readonly connections = new Map<NodeId, ConnectionState>();
   private readonly loggedWarnings = new Set<string>();
-  private readonly migrations = new MigrationStallDetector();
+  private readonly migrationStallDetector = new MigrationStallDetector();
   /**
    * The monotonic time since which this node has led without a stall. It is undefined while another
    * node leads.
@@ -101,7 +101,10 @@ export class Controller {
       this.handleStall(pauseMs);
     this.leadingSinceMs ??= nowMs;
     this.observeConnections(nowMs);
-    for (const warning of this.migrations.detectStalls(this.options.view.topology, nowMs))
+    for (const warning of this.migrationStallDetector.detectStalls(
+      this.options.view.topology,
+      nowMs,
+    ))
       log('warn', {}, warning);
     if (this.isRoundRunning) return;
     this.isRoundRunning = true;
@@ -130,7 +133,7 @@ export class Controller {
 
   private resetObservations(): void {
     this.leadingSinceMs = undefined;
-    this.migrations.reset();
+    this.migrationStallDetector.reset();
     this.connections.clear();
   }
 

@@ -74,9 +74,9 @@ export function decide(input: DecisionInput): readonly MetaCommand[] {
   for (const operation of plan.topology.operations)
     if (operation.state === 'running') decideReplacement(plan, operation);
   startReplacements(plan, 'lost');
-  startAdditions(plan);
+  startReplicaAdditions(plan);
   startReplacements(plan, 'draining');
-  decideMetadata(plan);
+  decideMetadataMembership(plan);
   for (const operation of plan.topology.operations)
     if (operation.state === 'running' && operation.kind === 'drainNode')
       decideDrain(plan, operation);
@@ -122,7 +122,8 @@ function listShardsNeedingReports(facts: ClusterFacts): readonly GroupId[] {
       // report too.
       return (
         hasUnderReplicatedShard &&
-        (isUnderReplicated(shard) || !shard.replicas.every((each) => isFounder(shard, each)))
+        (isUnderReplicated(shard) ||
+          !shard.replicas.every((each) => isFoundingReplica(shard, each)))
       );
     })
     .map(({ id }) => id);
@@ -277,7 +278,7 @@ function describeReplacementProgress(
  * An upper estimate of the time that a host needs to stop all its instances (server processes),
  * measured from the moment the first one stops.
  */
-const hostStopMs = 10_000;
+const hostShutdownMsMax = 10_000;
 
 type ReplacementReason = 'lost' | 'draining';
 
@@ -327,7 +328,9 @@ function isLeaving({ input }: CommandPlan, node: NodeRecord, reason: Replacement
  */
 function mayHostBeStopping(facts: ClusterFacts, { id, labels }: NodeRecord): boolean {
   const isDisconnected = facts.connections.get(id)?.connected === false;
-  return instanceLabel in labels && isDisconnected && disconnectedForMs(facts, id) < hostStopMs;
+  return (
+    instanceLabel in labels && isDisconnected && disconnectedForMs(facts, id) < hostShutdownMsMax
+  );
 }
 
 function findReplacementCandidate(
@@ -355,7 +358,7 @@ function findReplacementCandidate(
 }
 
 /** Adds replicas to shards that are under-replicated because a node was removed by force. */
-function startAdditions(plan: CommandPlan): void {
+function startReplicaAdditions(plan: CommandPlan): void {
   for (const shard of plan.topology.shards.filter(isUnderReplicated)) {
     const report = plan.input.reports.get(shard.id);
     if (report === undefined || findRunningReplacement(plan.topology, shard.id) !== undefined)
@@ -376,7 +379,7 @@ function chooseReplicaNode(
   const { placementTopology } = plan;
   // Do this cheap check first. Placement counts all replicas, which is slow when repeated for a
   // thousand shards that cannot move.
-  if (!hasFreeHost(placementTopology, shard, leaving)) return undefined;
+  if (!hasHostWithoutReplica(placementTopology, shard, leaving)) return undefined;
   const wanted = findDrainTarget(plan.topology, shard, leaving);
   // If the drain's destination node is briefly unavailable, wait for it instead of choosing another
   // node.
@@ -405,7 +408,7 @@ function findDrainTarget(
 }
 
 /** Returns true if some node is up on a host that has no other replica of the shard. */
-function hasFreeHost(topology: Topology, shard: ShardRecord, leaving?: NodeId): boolean {
+function hasHostWithoutReplica(topology: Topology, shard: ShardRecord, leaving?: NodeId): boolean {
   const taken = new Set<string>();
   for (const { node: id } of listPossibleMembers(topology, shard)) {
     const node = findNode(topology, id);
@@ -440,7 +443,7 @@ function buildMetadataFacts(
  * Changes the metadata group's membership one step at a time. The next step waits until every
  * listed member is a voter, unless the pending members are on nodes that are leaving.
  */
-function decideMetadata(plan: CommandPlan): void {
+function decideMetadataMembership(plan: CommandPlan): void {
   const { input, topology } = plan;
   const report = input.reports.get(metadataGroup);
   if (report === undefined || getRepairsMax(topology) === 0) return;
@@ -492,7 +495,7 @@ function describeDrainProgress(
   const start = `replicas left: ${left.length} (${shards}), moving: ${moving.length}`;
   if (moving.length > 0) return start;
   if (getRepairsMax(plan.topology) === 0) return `${start}; paused by the setting repairsMax`;
-  const isPlaced = left.some((shard) => hasFreeHost(plan.placementTopology, shard, node));
+  const isPlaced = left.some((shard) => hasHostWithoutReplica(plan.placementTopology, shard, node));
   return isPlaced ? start : `${start}; no node on another host is up: add one`;
 }
 
@@ -573,7 +576,7 @@ function isUnderReplicated({ replicas, replication }: ShardRecord): boolean {
   return replicas.length < replication;
 }
 
-function isFounder({ founders }: ShardRecord, { replica }: ReplicaRecord): boolean {
+function isFoundingReplica({ founders }: ShardRecord, { replica }: ReplicaRecord): boolean {
   return founders.some((founder) => founder.replica === replica);
 }
 

@@ -131,7 +131,7 @@ export class LocalShards {
    * The groups whose replicas are being opened. They must not be created a second time if a
    * topology arrives meanwhile.
    */
-  private readonly opening = new Set<GroupId>();
+  private readonly groupsBeingOpened = new Set<GroupId>();
   private topology: Topology | undefined;
   /** A promise chain that serializes the creation and removal of replicas. */
   private reconcileQueue: Promise<void> = Promise.resolve();
@@ -205,8 +205,8 @@ export class LocalShards {
   async recover(recovered: readonly RecoveredGroup[]): Promise<void> {
     // Mark all groups first: opening the metadata replica delivers a topology, which would
     // otherwise create the others a second time.
-    for (const { group } of recovered) this.opening.add(group);
-    for (const { group, replica } of recovered) await this.open(group, replica, []);
+    for (const { group } of recovered) this.groupsBeingOpened.add(group);
+    for (const { group, replica } of recovered) await this.openReplica(group, replica, []);
   }
 
   /**
@@ -216,7 +216,7 @@ export class LocalShards {
   async bootstrapMetadata(replica: ReplicaId, founders: readonly ReplicaRecord[]): Promise<void> {
     const { host } = this.options;
     if (this.replicas.has(metadataGroup) || replica <= host.removedFloor(metadataGroup)) return;
-    await this.open(metadataGroup, replica, founders);
+    await this.openReplica(metadataGroup, replica, founders);
   }
 
   /**
@@ -240,11 +240,11 @@ export class LocalShards {
   private reconcileReplicas(topology: Topology): void {
     this.reconcileQueue = this.reconcileQueue
       .then(async () => {
-        for (const id of this.listReplicasToRemove(topology)) await this.remove(id);
+        for (const id of this.listReplicasToRemove(topology)) await this.removeReplica(id);
         const toCreate = this.listReplicasToCreate(topology);
         for (let at = 0; at < toCreate.length; at += concurrentCreationsMax) {
           const some = toCreate.slice(at, at + concurrentCreationsMax);
-          await Promise.all(some.map((each) => this.create(each)));
+          await Promise.all(some.map((each) => this.createReplica(each)));
         }
       })
       .catch((error: unknown) => {
@@ -265,7 +265,7 @@ export class LocalShards {
     const { node, host } = this.options;
     return listGroupRecords(topology).flatMap((record) => {
       const own = record.replicas.find((each) => each.node === node);
-      const isHere = this.replicas.has(record.id) || this.opening.has(record.id);
+      const isHere = this.replicas.has(record.id) || this.groupsBeingOpened.has(record.id);
       if (own === undefined || this.closed || isHere) return [];
       // Never recreate a removed replica. After a restart, the node may receive a stale topology
       // that still lists it.
@@ -273,7 +273,7 @@ export class LocalShards {
     });
   }
 
-  private async create({
+  private async createReplica({
     record,
     own,
   }: {
@@ -287,7 +287,7 @@ export class LocalShards {
     // After a forced recovery (generation above 0), the initial voters no longer apply, because the
     // group restarted from one surviving replica.
     const isFounder = generation === 0 && founders.some(({ replica }) => replica === own.replica);
-    await this.open(id, own.replica, isFounder ? founders : [], generation);
+    await this.openReplica(id, own.replica, isFounder ? founders : [], generation);
   }
 
   /**
@@ -310,7 +310,7 @@ export class LocalShards {
       .map(([id]) => id);
   }
 
-  private async remove(id: GroupId): Promise<void> {
+  private async removeReplica(id: GroupId): Promise<void> {
     const group = this.replicas.get(id);
     if (group === undefined) return;
     this.replicas.delete(id);
@@ -321,18 +321,18 @@ export class LocalShards {
     await this.options.host.removeGroup(id);
   }
 
-  private async open(
+  private async openReplica(
     id: GroupId,
     replica: ReplicaId,
     founders: readonly ReplicaRecord[],
     generation: Generation = 0,
   ): Promise<void> {
-    this.opening.add(id);
+    this.groupsBeingOpened.add(id);
     const group =
       id === metadataGroup
         ? await this.options.metadata.open(replica, founders, generation)
         : await this.openShard(id, replica, founders, generation);
-    this.opening.delete(id);
+    this.groupsBeingOpened.delete(id);
     this.replicas.set(id, group);
   }
 

@@ -17,7 +17,7 @@ import {
  * latency than they add safety, and an even size tolerates no more failures than the odd size below
  * it.
  */
-const groupSizes = [5, 3];
+const metadataGroupSizes = [5, 3];
 
 /** The cluster state from which the metadata group's next members are chosen. */
 export interface MetadataFacts {
@@ -50,7 +50,7 @@ export function nextMetadataNodes(facts: MetadataFacts): readonly NodeId[] | und
     nextToLeave === undefined ? undefined : findRunningDrain(topology, nextToLeave.id)?.to;
   const others = listCandidatesOnNewHosts(facts, remaining, preferred);
   const [substitute] = others;
-  const size = groupSizes.find((each) => each <= remaining.length + others.length) ?? 0;
+  const size = metadataGroupSizes.find((each) => each <= remaining.length + others.length) ?? 0;
   if (nextToLeave !== undefined && substitute !== undefined)
     return present.map((node) => (node === nextToLeave ? substitute : node).id);
   if (nextToLeave !== undefined)

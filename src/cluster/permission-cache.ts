@@ -15,7 +15,7 @@ import type { Log } from '../observe/log.js';
 const fetchRetryMs = 300;
 /** The number of failed fetches, about 3 seconds' worth, after which a warning is logged. */
 const attemptsBeforeWarning = 10;
-const fileName = 'rights.json';
+const permissionsFileName = 'rights.json';
 
 export interface PermissionCacheOptions {
   readonly clock: Clock;
@@ -139,7 +139,7 @@ export class PermissionCache {
 export function readPermissionsFile(directory: string): Permissions | undefined {
   try {
     // The file needs no validation, because this node wrote it atomically.
-    return JSON.parse(readFileSync(join(directory, fileName), 'utf8')) as Permissions;
+    return JSON.parse(readFileSync(join(directory, permissionsFileName), 'utf8')) as Permissions;
   } catch {
     return undefined;
   }
@@ -147,5 +147,5 @@ export function readPermissionsFile(directory: string): Permissions | undefined 
 
 /** Durably saves the permissions in the data directory. Throws if the directory is not writable. */
 export function writePermissionsFile(directory: string, rights: Permissions): void {
-  writeFileDurably(join(directory, fileName), JSON.stringify(rights), 0o600);
+  writeFileDurably(join(directory, permissionsFileName), JSON.stringify(rights), 0o600);
 }

@@ -10,7 +10,7 @@ import {
   type CommandOf,
   type MetaCommand,
 } from '../meta/commands/schema.js';
-import { openMigrations } from '../meta/topology/migrations.js';
+import { listOpenMigrations } from '../meta/topology/migrations.js';
 import { describePin, findPinByKey } from '../meta/topology/pins.js';
 import type { Topology } from '../meta/topology/topology.js';
 
@@ -102,7 +102,7 @@ function checkAddresses(command: MetaCommand): void {
 function checkUnpin(command: CommandOf<'unpinKeys'>, topology: Topology): void {
   const pin = findPinByKey(topology, command);
   if (pin?.state !== 'pinned') return;
-  const migration = openMigrations(topology).find(({ slots }) =>
+  const migration = listOpenMigrations(topology).find(({ slots }) =>
     slots.some(({ first, last }) => pin.slot >= first && pin.slot <= last),
   );
   if (migration === undefined) return;
@@ -124,7 +124,7 @@ function withInitialLevel(
   const levels = command.nodes.map(({ id }) => {
     const level = getNodeLevel(id);
     if (level !== undefined) return level;
-    throw unavailable(`node ${id} has not connected yet: start it, then try again`);
+    throw unavailableError(`node ${id} has not connected yet: start it, then try again`);
   });
   const level = Math.min(supportedClusterLevel, ...levels);
   const error = checkClusterLevel('a restore', {
@@ -155,11 +155,11 @@ function checkNodeLevels(
   const message = `the cluster cannot have level ${level} yet; ${reasons.join('; ')}`;
   // The error is retryable if the only obstacle is disconnected nodes, because they may connect
   // soon.
-  if (old.length === 0) throw unavailable(message);
+  if (old.length === 0) throw unavailableError(message);
   throw invalid(message);
 }
 
-function unavailable(message: string): KvError {
+function unavailableError(message: string): KvError {
   return new KvError(message, {
     code: 'KV_UNAVAILABLE',
     outcome: 'notApplied',

@@ -59,7 +59,7 @@ export class RecoveryReporter {
 
   private async reportRecovery(
     { id: group, generation }: RecoveredGroup,
-    members: Members,
+    members: RecoveredMembers,
   ): Promise<void> {
     const { log, run } = this.options;
     this.reportsInFlight.add(group);
@@ -86,7 +86,7 @@ export class RecoveryReporter {
   }
 }
 
-type Members = CommandOf<'recoverGroup'>['members'];
+type RecoveredMembers = CommandOf<'recoverGroup'>['members'];
 
 /**
  * Lists all members of the group, or none while a membership change is in progress. The list must
@@ -94,7 +94,7 @@ type Members = CommandOf<'recoverGroup'>['members'];
  * members are dropped from the end, so the leader comes first, then voters from newest to oldest,
  * then learners.
  */
-function listCommittedMembers({ id, membership, commitIndex }: RaftStatus): Members {
+function listCommittedMembers({ id, membership, commitIndex }: RaftStatus): RecoveredMembers {
   const { index, membership: now } = membership;
   if (index > commitIndex || isJoint(now)) return [];
   const rank = (member: number): number =>

@@ -92,7 +92,7 @@ function findSameMergeOrSplit(
   const isSame =
     command.kind === 'mergeShard'
       ? targets.join() === command.into.join()
-      : targets.length === command.into - 1 && haveReplication(topology, targets, command);
+      : targets.length === command.into - 1 && haveRequestedReplication(topology, targets, command);
   return isSame ? { operation: id, migrations } : undefined;
 }
 
@@ -105,7 +105,7 @@ function listTargetShards(
     .map(({ target }) => target);
 }
 
-function haveReplication(
+function haveRequestedReplication(
   topology: Topology,
   targets: readonly number[],
   { shard, replication }: CommandOf<'splitShard'>,

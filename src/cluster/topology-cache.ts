@@ -8,7 +8,7 @@ import { writeFileDurably } from '../config/durable-file.js';
 import { parseTopology, type Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 
-const fileName = 'topology.json';
+const topologyFileName = 'topology.json';
 
 /**
  * The minimum interval between writes. Each write serializes the whole topology, which blocks the
@@ -24,7 +24,7 @@ const writeIntervalMs = 1000;
 export class TopologyCacheWriter {
   private readonly clock: Clock;
   private readonly write: (topology: Topology) => void;
-  private pending: Topology | undefined;
+  private unsavedTopology: Topology | undefined;
   /** Cancels the cooldown timer, which runs for one second after each write. */
   private cancelCooldown: Cancel | undefined;
 
@@ -34,22 +34,22 @@ export class TopologyCacheWriter {
   }
 
   save(topology: Topology): void {
-    this.pending = topology;
+    this.unsavedTopology = topology;
     if (this.cancelCooldown === undefined) this.writePending();
   }
 
   /** Writes any pending topology and stops the timer. */
   close(): void {
     this.cancelCooldown?.();
-    if (this.pending !== undefined) this.write(this.pending);
-    this.pending = undefined;
+    if (this.unsavedTopology !== undefined) this.write(this.unsavedTopology);
+    this.unsavedTopology = undefined;
   }
 
   private writePending(): void {
-    const { pending } = this;
+    const { unsavedTopology: pending } = this;
     this.cancelCooldown = undefined;
     if (pending === undefined) return;
-    this.pending = undefined;
+    this.unsavedTopology = undefined;
     this.write(pending);
     this.cancelCooldown = this.clock.after(writeIntervalMs, () => {
       this.writePending();
@@ -64,7 +64,7 @@ export class TopologyCacheWriter {
 export function readTopologyCache(directory: string): Topology | undefined {
   try {
     // The file needs no validation, because this node wrote it atomically.
-    return parseTopology(readFileSync(join(directory, fileName), 'utf8'));
+    return parseTopology(readFileSync(join(directory, topologyFileName), 'utf8'));
   } catch {
     return undefined;
   }
@@ -76,5 +76,5 @@ export function readTopologyCache(directory: string): Topology | undefined {
  * directory is not writable.
  */
 export function writeTopologyCache(directory: string, topology: Topology): void {
-  writeFileDurably(join(directory, fileName), JSON.stringify(topology));
+  writeFileDurably(join(directory, topologyFileName), JSON.stringify(topology));
 }

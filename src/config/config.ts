@@ -136,7 +136,7 @@ const addressListOption = z.unknown().transform((value, context): readonly strin
 });
 
 /** Parses a comma-separated list of labels, such as "host=a,zone=b". */
-const labels = z.unknown().transform((value, context): readonly string[] => {
+const labelListOption = z.unknown().transform((value, context): readonly string[] => {
   const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [''];
   const bad = parts.find((part) => !/^[a-z][a-z0-9-]{0,31}=[^=,]{1,64}$/.test(part));
   if (bad === undefined) return parts;
@@ -160,7 +160,7 @@ function formatValue(value: unknown): string {
   return value === undefined ? 'nothing' : JSON.stringify(value);
 }
 
-const schema = z
+const configSchema = z
   .strictObject({
     clusterId: patternOption(
       /^[A-Za-z0-9._-]{1,64}$/,
@@ -228,7 +228,7 @@ const schema = z
       .describe(
         'client addresses of a running cluster to join, separated by commas (default: none)',
       ),
-    labels: labels
+    labels: labelListOption
       .default([])
       .describe(
         'node labels as NAME=VALUE,...; a shard has at most one replica per host label (default: none)',
@@ -344,19 +344,19 @@ const schema = z
   });
 
 /** The validated options of a node. */
-export type Config = Readonly<z.output<typeof schema>>;
+export type Config = Readonly<z.output<typeof configSchema>>;
 
 /** The names of all options, in the order in which `--help` lists them. */
 export const optionNames: readonly (keyof Config)[] = Object.freeze(
-  Object.keys(schema.shape),
+  Object.keys(configSchema.shape),
 ) as readonly (keyof Config)[];
 
 /** Describes an option for `--help`: its meaning and unit, its default, and its environment variable. */
 export function describeOption(name: keyof Config): string {
-  const option = schema.shape[name];
+  const option = configSchema.shape[name];
   const value = formatDefault(option.safeParse(undefined).data);
   const fallback = value === '' ? '' : ` (default: ${value})`;
-  return `${option.description ?? ''}${fallback} [${environmentName(name)}]`;
+  return `${option.description ?? ''}${fallback} [${toEnvironmentVariableName(name)}]`;
 }
 
 /**
@@ -396,7 +396,7 @@ export interface ConfigSources {
  * Returns the environment variable of an option, for example QUORATE_DATA_DIRECTORY for
  * "dataDirectory".
  */
-export function environmentName(option: string): string {
+export function toEnvironmentVariableName(option: string): string {
   return `QUORATE_${option.replace(/[A-Z]/g, (letter) => `_${letter}`).toUpperCase()}`;
 }
 
@@ -404,7 +404,7 @@ export function environmentName(option: string): string {
  * Reads an environment variable. A blank value counts as unset, because Compose files expand an
  * unset `${JOIN}` to "".
  */
-export function readVariable(
+export function readEnvironmentVariable(
   environment: ConfigSources['environment'],
   name: string,
 ): string | undefined {
@@ -420,7 +420,7 @@ const nonOptionVariables = ['QUORATE_CONFIG', 'QUORATE_ENDPOINTS', 'QUORATE_TOKE
  * "quorate".
  */
 export function findUnknownVariables(environment: ConfigSources['environment']): readonly string[] {
-  const known = new Set([...optionNames.map(environmentName), ...nonOptionVariables]);
+  const known = new Set([...optionNames.map(toEnvironmentVariableName), ...nonOptionVariables]);
   return Object.keys(environment).filter((name) => name.startsWith('QUORATE_') && !known.has(name));
 }
 
@@ -441,11 +441,11 @@ export function loadConfig(sources: ConfigSources): Config {
     setOption(name, value, sources.file ?? '');
   }
   for (const name of optionNames) {
-    const from = environmentName(name);
-    setOption(name, readVariable(sources.environment, from), from);
+    const from = toEnvironmentVariableName(name);
+    setOption(name, readEnvironmentVariable(sources.environment, from), from);
   }
   for (const [name, value] of Object.entries(sources.flags)) setOption(name, value, `flag ${name}`);
-  const checked = schema.safeParse(merged);
+  const checked = configSchema.safeParse(merged);
   if (checked.success && problems.length === 0) return Object.freeze(checked.data);
   // If the file could not be read, do not report missing options, because the file may define them.
   const wasFileRead = problems.length === 0;

@@ -15,20 +15,20 @@ import { messageOf } from '../errors.js';
 
 export const identityFile = 'identity.json';
 /** This suffix is appended to the name of an identity file that must never be used again. */
-const retiredSuffix = '.given-up';
+const retiredFileSuffix = '.given-up';
 const directoryIdBytes = 16;
 
-const hexId = z.string().regex(new RegExp(`^[0-9a-f]{${2 * directoryIdBytes}}$`));
-const schema = z.strictObject({
+const directoryIdSchema = z.string().regex(new RegExp(`^[0-9a-f]{${2 * directoryIdBytes}}$`));
+const identitySchema = z.strictObject({
   version: z.literal(1),
   clusterId: z.string(),
   nodeId: z.number().int(),
-  directoryId: hexId,
+  directoryId: directoryIdSchema,
   /** Maps each peer's node id to the directory id that it presented on its first connection. */
-  peers: z.record(z.string(), hexId),
+  peers: z.record(z.string(), directoryIdSchema),
 });
 
-type IdentityFields = z.output<typeof schema>;
+type IdentityFields = z.output<typeof identitySchema>;
 
 /**
  * Thrown if the data directory belongs to another node or cluster, cannot be created, or has a
@@ -153,7 +153,7 @@ export class Identity {
    * node has lost data that it had acknowledged (R24).
    */
   retire(): void {
-    renameDurably(this.path, `${this.path}${retiredSuffix}`);
+    renameDurably(this.path, `${this.path}${retiredFileSuffix}`);
   }
 
   /** The random 16-byte id of this data directory. */
@@ -208,7 +208,7 @@ function readOwnIdentity(
 
 function readIdentityFile(path: string): IdentityFields {
   try {
-    return schema.parse(JSON.parse(readFileSync(path, 'utf8')));
+    return identitySchema.parse(JSON.parse(readFileSync(path, 'utf8')));
   } catch (error) {
     const reason = messageOf(error);
     throw new IdentityMismatch(
@@ -229,7 +229,7 @@ function hasRaftLog(directory: string): boolean {
 }
 
 function createMissingIdentityError(path: string): IdentityMismatch {
-  if (existsSync(`${path}${retiredSuffix}`)) {
+  if (existsSync(`${path}${retiredFileSuffix}`)) {
     return new IdentityMismatch(
       `${path} was given up: the disk lacks data that this node has acknowledged. Move the directory away ` +
         'and add the node to the cluster as a new one',

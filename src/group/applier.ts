@@ -37,9 +37,9 @@ export class Applier<R> {
   appliedIndex: LogIndex;
   /** The number of entries applied since the node started. */
   appliedEntries = 0;
-  private running: Promise<void> | undefined;
+  private batchInFlight: Promise<void> | undefined;
   private appliedBytes = 0;
-  private checkpointBytes = 0;
+  private appliedBytesAtCheckpoint = 0;
   /** The applied index that was last synced to disk, or 0 before the first checkpoint. */
   checkpointIndex: LogIndex = 0;
   private readonly checkpoints: Checkpoint[] = [];
@@ -60,20 +60,20 @@ export class Applier<R> {
     if (entries.length === 0) return;
     // The previous batch may still be writing its checkpoint.
     const applyBatch =
-      this.running === undefined
-        ? this.applyAll(entries)
-        : this.running.then(() => this.applyAll(entries));
-    this.running = applyBatch;
+      this.batchInFlight === undefined
+        ? this.applySplitAtHashRequests(entries)
+        : this.batchInFlight.then(() => this.applySplitAtHashRequests(entries));
+    this.batchInFlight = applyBatch;
     this.driver.runInBackground(
       applyBatch.then(() => {
-        if (this.running === applyBatch) this.running = undefined;
+        if (this.batchInFlight === applyBatch) this.batchInFlight = undefined;
       }),
     );
   }
 
   /** Resolves when the current batch has been applied. */
   idle(): Promise<void> {
-    return this.running ?? Promise.resolve();
+    return this.batchInFlight ?? Promise.resolve();
   }
 
   /**
@@ -116,7 +116,7 @@ export class Applier<R> {
    * Applies the entries, and ends a write batch after each entry that requests a state hash, so
    * that the hash covers exactly the state at that index.
    */
-  private async applyAll(entries: readonly Entry[]): Promise<void> {
+  private async applySplitAtHashRequests(entries: readonly Entry[]): Promise<void> {
     let from = 0;
     for (let at = 0; at < entries.length; at++) {
       const entry = entries[at];
@@ -136,8 +136,11 @@ export class Applier<R> {
     if (dependencies.throttle.isThrottling('apply')) await this.waitForCompaction(entries);
     const commands = entries.filter((entry) => entry.kind === EntryKind.command);
     const batch = engine.batch();
-    const { results, clears } = await machine.apply(commands, batch, this.nextTick, (entry) =>
-      this.driver.getResultBudget(entry),
+    const { results, clears } = await machine.apply(
+      commands,
+      batch,
+      this.yieldToEventLoop,
+      (entry) => this.driver.getResultBudget(entry),
     );
     if (results.length !== commands.length) {
       throw new Error(
@@ -159,18 +162,18 @@ export class Applier<R> {
     await this.maybeCheckpoint(last);
   }
 
-  private readonly nextTick = async (): Promise<void> => {
+  private readonly yieldToEventLoop = async (): Promise<void> => {
     const { clock } = this.driver.dependencies;
     await new Promise<void>((resolve) => {
       clock.atEndOfTick(resolve);
     });
-    this.resume();
+    this.checkOpenAndReportProgress();
   };
 
   private waitForCompaction(entries: readonly Entry[]): Promise<void> {
     const bytes = entries.reduce((sum, { data }) => sum + data.length, 0);
     return this.driver.dependencies.throttle.wait('apply', bytes, () => {
-      this.resume();
+      this.checkOpenAndReportProgress();
     });
   }
 
@@ -178,7 +181,7 @@ export class Applier<R> {
    * Throws if the group was closed while a batch was paused, and otherwise tells the Raft core that
    * applying still makes progress.
    */
-  private resume(): void {
+  private checkOpenAndReportProgress(): void {
     // Aborting is safe: the batch is not in the engine yet, and the next start replays it from the
     // log.
     if (this.driver.closed) throw new Error(`group ${this.driver.id}: closed while it applied`);
@@ -209,8 +212,8 @@ export class Applier<R> {
   private async maybeCheckpoint(last: Entry): Promise<void> {
     const { dependencies, prefix } = this.driver;
     const { durableMarkBytes } = dependencies.limits;
-    if (this.appliedBytes - this.checkpointBytes < durableMarkBytes) return;
-    this.checkpointBytes = this.appliedBytes;
+    if (this.appliedBytes - this.appliedBytesAtCheckpoint < durableMarkBytes) return;
+    this.appliedBytesAtCheckpoint = this.appliedBytes;
     const mark = dependencies.engine.batch();
     putAppliedMarker(mark, prefix, last);
     await dependencies.engine.write(mark, { sync: true });

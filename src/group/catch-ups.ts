@@ -16,7 +16,7 @@ import type { Log } from '../observe/log.js';
  * The leader stops retaining the log for a follower that makes no progress for this long. The value
  * is twice the timeout after which the transport aborts a stalled snapshot.
  */
-export const noProgressMsMax = 60_000;
+export const catchUpStallTimeoutMs = 60_000;
 
 /** Whether a follower is receiving its snapshot, replaying the log after it, or was given up on. */
 export type CatchUpPhase =
@@ -32,8 +32,8 @@ export interface CatchUpStatus {
 
 /** Callbacks through which the sender of a snapshot reports its progress. */
 export interface SnapshotProgress {
-  onSent(bytes: number): void;
-  onEnded(verdict: { readonly ok: boolean; readonly reason: string }): void;
+  onBytesSent(bytes: number): void;
+  onTransferEnded(verdict: { readonly ok: boolean; readonly reason: string }): void;
 }
 
 /** The state of one follower that is being rebuilt from a snapshot. */
@@ -46,7 +46,7 @@ interface CatchUp {
   progressMs: number;
 }
 
-interface LeadingGroup {
+interface CatchUpGroupContext {
   readonly id: GroupId;
   readonly node: RawNode;
   readonly dependencies: {
@@ -61,9 +61,9 @@ interface LeadingGroup {
  */
 export class CatchUpTracker {
   private readonly followers = new Map<ReplicaId, CatchUp>();
-  private readonly group: LeadingGroup;
+  private readonly group: CatchUpGroupContext;
 
-  constructor(group: LeadingGroup) {
+  constructor(group: CatchUpGroupContext) {
     this.group = group;
   }
 
@@ -97,12 +97,12 @@ export class CatchUpTracker {
     };
     this.followers.set(to, catchUp);
     return {
-      onSent: (bytes) => {
+      onBytesSent: (bytes) => {
         if (catchUp.phase.kind !== 'snapshot') return;
         catchUp.phase = { kind: 'snapshot', sentBytes: catchUp.phase.sentBytes + bytes };
         catchUp.progressMs = clock.monotonicMs();
       },
-      onEnded: ({ ok, reason }) => {
+      onTransferEnded: ({ ok, reason }) => {
         if (catchUp.phase.kind !== 'snapshot') return;
         catchUp.phase = ok
           ? { kind: 'log', entriesBehind: this.group.node.lastIndex - catchUp.index }
@@ -135,16 +135,16 @@ export class CatchUpTracker {
         if (peer.match > catchUp.index) [catchUp.index, catchUp.progressMs] = [peer.match, nowMs];
         catchUp.phase = { kind: 'log', entriesBehind: lastIndex - catchUp.index };
       }
-      if (catchUp.phase.kind !== 'givenUp') this.giveUpIfDue(catchUp, nowMs);
+      if (catchUp.phase.kind !== 'givenUp') this.abandonIfStalledOrDiskFull(catchUp, nowMs);
     }
   }
 
-  private giveUpIfDue(catchUp: CatchUp, nowMs: number): void {
+  private abandonIfStalledOrDiskFull(catchUp: CatchUp, nowMs: number): void {
     const { id, dependencies } = this.group;
-    const isStuck = nowMs - catchUp.progressMs > noProgressMsMax;
+    const isStuck = nowMs - catchUp.progressMs > catchUpStallTimeoutMs;
     if (!isStuck && !dependencies.isNearDiskReserve()) return;
     const reason = isStuck
-      ? `it made no progress for ${noProgressMsMax / 1000} s: check that node and its network`
+      ? `it made no progress for ${catchUpStallTimeoutMs / 1000} s: check that node and its network`
       : "the leader's disk is nearly full: free space there";
     catchUp.phase = { kind: 'givenUp', reason };
     dependencies.logLine(

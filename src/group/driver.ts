@@ -37,7 +37,7 @@ import { WriteBarrier } from './write-barrier.js';
 import { GroupTicker } from './group-ticker.js';
 import { ReplicaNodes } from './replica-nodes.js';
 import { Proposals, getRejectionReason } from './proposals.js';
-import { Reads, type ReadDone } from './reads.js';
+import { Reads, type ReadCallback } from './reads.js';
 import { DiskOutdated } from './recover.js';
 import { Snapshots } from './snapshots.js';
 import { StateHashes } from './state-hashes.js';
@@ -73,7 +73,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   readonly dependencies: DriverDependencies;
   /** The monotonic time at which this replica last had the leader's commit index applied. */
   caughtUpAtMs = Number.NEGATIVE_INFINITY;
-  private readonly raft: RaftOptions;
+  private readonly raftOptions: RaftOptions;
   private readonly proposals = new Proposals<R>();
   private readonly reads: Reads;
   private readonly applier: Applier<R>;
@@ -84,8 +84,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   /** Tracks the followers that are being rebuilt from a snapshot. */
   readonly catchUps: CatchUpTracker = new CatchUpTracker(this);
   private readonly throttle: ProposalThrottle;
-  private leading = false;
-  private barrier: WriteBarrier | undefined;
+  private wasLeader = false;
+  private writeBarrier: WriteBarrier | undefined;
   closed = false;
   private outdatedBy: Generation = 0;
   private readonly endOfTickCallbacks: (() => void)[] = [];
@@ -101,7 +101,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.replica = options.replica;
     this.prefix = options.prefix;
     this.machine = options.machine;
-    this.raft = options.raft;
+    this.raftOptions = options.raft;
     this.dependencies = dependencies;
     this.node = new RawNode(options.raft, options.state);
     this.ticker = new GroupTicker({ ...options, node: this.node });
@@ -169,7 +169,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     };
     // Queue behind the throttle's barrier first. It holds the older commands, which move on to a
     // backup's write barrier when released, so the order is kept.
-    const pause = this.throttle.barrier ?? this.barrier;
+    const pause = this.throttle.barrier ?? this.writeBarrier;
     if (this.closed) {
       reject('closed');
     } else if (this.pendingCommandCount >= this.dependencies.limits.proposalsMax) {
@@ -186,7 +186,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       if (verdict.kind === 'appended') {
         this.counts.proposals++;
         this.proposals.add(verdict, done, reserveResult);
-        this.throttle.charge(payload.length);
+        this.throttle.recordAppendedBytes(payload.length);
         this.dependencies.wake();
       } else {
         reject(getRejectionReason(verdict));
@@ -195,12 +195,12 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   openWriteBarrier(): WriteBarrier | undefined {
-    if (this.closed || !this.leading || !this.isLeader || this.barrier !== undefined)
+    if (this.closed || !this.wasLeader || !this.isLeader || this.writeBarrier !== undefined)
       return undefined;
-    const hold = new WriteBarrier(this.raft.uncommittedBytesMax, () => {
-      this.barrier = undefined;
+    const hold = new WriteBarrier(this.raftOptions.uncommittedBytesMax, () => {
+      this.writeBarrier = undefined;
     });
-    this.barrier = hold;
+    this.writeBarrier = hold;
     this.applier.whenApplied(this.node.lastIndex, () => {
       hold.markApplied();
     });
@@ -209,7 +209,9 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   private get pendingCommandCount(): number {
     return (
-      this.proposals.length + (this.barrier?.length ?? 0) + (this.throttle.barrier?.length ?? 0)
+      this.proposals.length +
+      (this.writeBarrier?.length ?? 0) +
+      (this.throttle.barrier?.length ?? 0)
     );
   }
 
@@ -224,7 +226,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.dependencies.wake();
   }
 
-  readIndex({ lease }: { readonly lease: boolean }, done: ReadDone): void {
+  readIndex({ lease }: { readonly lease: boolean }, done: ReadCallback): void {
     if (this.closed || this.isRestoring) {
       const reason = this.closed ? 'closed' : 'restoring';
       queueMicrotask(() => {
@@ -253,7 +255,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   transferLeadership(to: ReplicaId): boolean {
-    const accepted = this.barrier === undefined && this.node.transferLeadership(to);
+    const accepted = this.writeBarrier === undefined && this.node.transferLeadership(to);
     this.dependencies.wake();
     return accepted;
   }
@@ -261,7 +263,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   learnGeneration(generation: Generation): void {
     if (generation <= this.node.generation) return;
     this.node.learnGeneration(generation);
-    this.checkGeneration();
+    this.handleOutdatedGeneration();
     this.dependencies.wake();
   }
 
@@ -335,12 +337,12 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   /** Passes a Raft message to the core, and records that the sending replica is on node `from`. */
   step(from: NodeId, { message, generation }: Omit<GroupMessage, 'group'>): void {
     this.ticker.onMessage();
-    this.replicaNodes.learn(message.from, from);
+    this.replicaNodes.recordReplicaNode(message.from, from);
     this.node.step(message, generation);
     const { lostAcknowledgedIndex: forgottenIndex } = this.node;
     if (forgottenIndex > 0)
       this.reportFatal(new DiskOutdated({ group: this.id, replica: this.replica }, forgottenIndex));
-    this.checkGeneration();
+    this.handleOutdatedGeneration();
     this.dependencies.wake();
   }
 
@@ -355,7 +357,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       message: { type: 'snapshot', from, to, term, snapshot },
     });
     this.processReady();
-    this.snapshots.rejectUnwanted();
+    this.snapshots.rejectUnacceptedOffer();
   }
 
   onDisconnected(node: NodeId): void {
@@ -379,7 +381,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       this.runEndOfTickCallbacks();
       this.reads.requestReadIndexes();
       while (this.node.hasReady()) this.handleReady(this.node.ready());
-      this.checkLeadership();
+      this.handleLeadershipChange();
       this.reads.onApplied(this.applier.appliedIndex);
     } catch (error) {
       this.reportFatal(error);
@@ -393,7 +395,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.caughtUpAtMs = Number.NEGATIVE_INFINITY;
     this.runEndOfTickCallbacks();
     this.throttle.barrier?.end();
-    this.barrier?.end();
+    this.writeBarrier?.end();
     this.proposals.abandonAll('closed');
     this.reads.failAll('closed');
     this.applier.abandonWaiters('closed');
@@ -415,7 +417,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.persist(ready);
     this.applier.apply(ready.committed);
     for (const { context, index } of ready.readStates) this.reads.onReadIndex(context, index);
-    for (const fetch of ready.fetches) this.fetch(fetch);
+    for (const fetch of ready.fetches) this.fetchLogEntries(fetch);
     for (const to of ready.snapshotsWanted) this.snapshots.sendTo(to);
     if (ready.restore !== undefined) this.snapshots.restore(ready.restore);
   }
@@ -455,7 +457,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     }
   }
 
-  private fetch(fetch: Fetch): void {
+  private fetchLogEntries(fetch: Fetch): void {
     const { log } = this.dependencies;
     this.runInBackground(
       log
@@ -499,7 +501,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     for (const entry of entries) {
       if (entry.kind === EntryKind.command) {
         const result = results[next++];
-        if (result !== undefined) this.proposals.applied(entry.term, entry.index, result);
+        if (result !== undefined) this.proposals.onCommandApplied(entry.term, entry.index, result);
       } else {
         this.proposals.onNonCommandApplied(entry.term, entry.index);
       }
@@ -515,7 +517,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   /**
    * Stops serving reads and logs a warning once a forced recovery has excluded this replica (D07).
    */
-  private checkGeneration(): void {
+  private handleOutdatedGeneration(): void {
     const { generation, outdatedBy } = this.node;
     if (outdatedBy === this.outdatedBy) return;
     this.outdatedBy = outdatedBy;
@@ -527,15 +529,15 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     );
   }
 
-  private checkLeadership(): void {
+  private handleLeadershipChange(): void {
     const leading = this.node.isLeader;
-    if (leading === this.leading) return;
-    this.leading = leading;
+    if (leading === this.wasLeader) return;
+    this.wasLeader = leading;
     // Release the deferred proposals, so that they can be retried at the next leader.
     this.throttle.barrier?.end();
-    this.barrier?.end();
+    this.writeBarrier?.end();
     if (leading) this.proposals.onElected();
-    else this.proposals.onSteppedDown(this.ticker.ticks + this.raft.electionTicks * 2);
+    else this.proposals.onSteppedDown(this.ticker.ticks + this.raftOptions.electionTicks * 2);
     const { logLine, readClocks } = this.dependencies;
     logLine(
       'info',

@@ -24,22 +24,22 @@ export class GroupTicker {
   /** The number of ticks delivered so far. */
   ticks = 0;
   private readonly node: RawNode;
-  private readonly raft: RaftOptions;
+  private readonly raftOptions: RaftOptions;
   private readonly dependencies: GroupTickerOptions['dependencies'];
-  private accountedMs: number;
+  private ticksCountedUntilMs: number;
   private campaignsAtBootstrap: boolean;
   /**
    * True if all members of the quiescent (idle) group were found to be connected since the last
    * message arrived.
    */
-  private arePeersChecked = false;
+  private arePeersKnownConnected = false;
 
   constructor({ node, raft, campaignsAtBootstrap, dependencies }: GroupTickerOptions) {
     this.node = node;
-    this.raft = raft;
+    this.raftOptions = raft;
     this.campaignsAtBootstrap = campaignsAtBootstrap;
     this.dependencies = dependencies;
-    this.accountedMs = dependencies.clock.monotonicMs();
+    this.ticksCountedUntilMs = dependencies.clock.monotonicMs();
   }
 
   tick(): void {
@@ -55,10 +55,10 @@ export class GroupTicker {
    */
   accountElapsedTime(ticks = 0): void {
     const { clock, tickMs } = this.dependencies;
-    const elapsed = Math.floor((clock.monotonicMs() - this.accountedMs) / tickMs);
+    const elapsed = Math.floor((clock.monotonicMs() - this.ticksCountedUntilMs) / tickMs);
     const missed = Math.max(0, elapsed - ticks);
     if (missed > 0) this.node.reportMissedTicks(missed);
-    this.accountedMs += Math.max(ticks, elapsed) * tickMs;
+    this.ticksCountedUntilMs += Math.max(ticks, elapsed) * tickMs;
   }
 
   /**
@@ -66,7 +66,7 @@ export class GroupTicker {
    * and a connection may break meanwhile.
    */
   onMessage(): void {
-    this.arePeersChecked = false;
+    this.arePeersKnownConnected = false;
   }
 
   /**
@@ -75,14 +75,14 @@ export class GroupTicker {
    */
   checkQuiescence(): void {
     if (this.node.isQuiet) this.wakeIfPeerLost();
-    this.arePeersChecked = this.node.isQuiet;
+    this.arePeersKnownConnected = this.node.isQuiet;
   }
 
   /**
    * True if the group is quiescent and its peers were checked, so that ticks would have no effect.
    */
   get canSleep(): boolean {
-    return this.arePeersChecked && this.node.isQuiet;
+    return this.arePeersKnownConnected && this.node.isQuiet;
   }
 
   /**
@@ -91,7 +91,7 @@ export class GroupTicker {
    * further ahead.
    */
   private campaignAtBootstrap(): void {
-    const { electionTicks, heartbeatTicks } = this.raft;
+    const { electionTicks, heartbeatTicks } = this.raftOptions;
     this.campaignsAtBootstrap =
       this.ticks < electionTicks && this.node.term === 0 && this.node.leader === noReplica;
     if (this.campaignsAtBootstrap && (this.ticks - 1) % heartbeatTicks === 0)

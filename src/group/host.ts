@@ -110,24 +110,24 @@ export class Host {
   readonly throttle: WriteThrottle;
   private readonly options: HostOptions;
   private readonly groups = new Map<GroupId, HostedGroup>();
-  private readonly awake = new Set<HostedGroup>();
+  private readonly groupsWithPendingWork = new Set<HostedGroup>();
   /** The groups that receive ticks. Idle groups that need no ticks are left out. */
-  private readonly ticking = new Set<HostedGroup>();
-  private readonly beforePassCallbacks: (() => void)[] = [];
-  private passScheduled = false;
+  private readonly tickingGroups = new Set<HostedGroup>();
+  private readonly beforeProcessingCallbacks: (() => void)[] = [];
+  private isProcessingScheduled = false;
   /** Cancels the tick timer. Undefined before the start and while no group needs ticks. */
-  private stopTicker: Cancel | undefined;
+  private cancelTickTimer: Cancel | undefined;
   private running = false;
   private failed = false;
   /** Nodes with a live connection, as of the last tick. */
-  private readonly connected = new Set<NodeId>();
-  private readonly readContexts: string;
-  private readonly dropped = { unknownGroup: 0, otherReplica: 0 };
+  private readonly connectedNodes = new Set<NodeId>();
+  private readonly readContextPrefix: string;
+  private readonly droppedMessageCounts = { unknownGroup: 0, otherReplica: 0 };
 
   constructor(options: HostOptions) {
     this.options = options;
     this.throttle = new WriteThrottle(options.engine, options.clock);
-    this.readContexts = options.readContexts ?? randomBytes(8).toString('hex');
+    this.readContextPrefix = options.readContexts ?? randomBytes(8).toString('hex');
   }
 
   /**
@@ -220,7 +220,7 @@ export class Host {
   private startTicking(): void {
     const { clock, tickMs } = this.options;
     if (!this.running) return;
-    this.stopTicker ??= clock.every(tickMs, () => {
+    this.cancelTickTimer ??= clock.every(tickMs, () => {
       this.tick();
     });
   }
@@ -228,23 +228,23 @@ export class Host {
   /** Ticks the groups that are not idle, or all groups if a connection has changed. */
   private tick(): void {
     const all = this.refreshConnections();
-    for (const group of all ? this.groups.values() : this.ticking) {
+    for (const group of all ? this.groups.values() : this.tickingGroups) {
       group.tick();
-      if (group.isAsleep) this.ticking.delete(group);
+      if (group.isAsleep) this.tickingGroups.delete(group);
     }
-    if (this.ticking.size > 0) return;
-    this.stopTicker?.();
-    this.stopTicker = undefined;
+    if (this.tickingGroups.size > 0) return;
+    this.cancelTickTimer?.();
+    this.cancelTickTimer = undefined;
   }
 
   /** Updates the set of connected nodes, and returns true if it changed. */
   private refreshConnections(): boolean {
     let changed = false;
     for (const { node, connected } of this.options.transport.peers()) {
-      if (connected === this.connected.has(node)) continue;
+      if (connected === this.connectedNodes.has(node)) continue;
       changed = true;
-      if (connected) this.connected.add(node);
-      else this.connected.delete(node);
+      if (connected) this.connectedNodes.add(node);
+      else this.connectedNodes.delete(node);
     }
     return changed;
   }
@@ -269,19 +269,19 @@ export class Host {
   }
 
   statistics(): Readonly<Record<string, number>> {
-    return { groups: this.groups.size, ...this.dropped };
+    return { groups: this.groups.size, ...this.droppedMessageCounts };
   }
 
   /** Closes all groups and the transport. The log and the engine stay open. */
   async close(): Promise<void> {
     this.running = false;
-    this.stopTicker?.();
+    this.cancelTickTimer?.();
     for (const group of this.groups.values()) group.close();
     await this.options.transport.close();
     await Promise.all([...this.groups.values()].map((group) => group.idle()));
   }
 
-  /** Transfers the leadership of every group that this node leads, waiting at most `graceMs`. */
+  /** Transfers the leadership of every group that this node leads, waiting at most `unreachableGraceMs`. */
   async transferAllLeaderships(graceMs: number): Promise<void> {
     const { clock } = this.options;
     const deadline = clock.monotonicMs() + graceMs;
@@ -324,7 +324,7 @@ export class Host {
     const { state, reset, reason } = await recoverReplica(recovered, engine, prefix);
     if (reason !== undefined)
       logLine('warn', { group: id, reason }, 'this replica needs a snapshot from its leader');
-    if (reset !== undefined) await this.finishReset(id, reset);
+    if (reset !== undefined) await this.finishLogReset(id, reset);
     return { state, isNew: false, needsSnapshot: state.restoring };
   }
 
@@ -332,7 +332,7 @@ export class Host {
    * Resets the Raft log to a snapshot, after a crash between installing that snapshot and resetting
    * the log (rule D15).
    */
-  private finishReset(group: GroupId, reset: SnapshotMeta): Promise<void> {
+  private finishLogReset(group: GroupId, reset: SnapshotMeta): Promise<void> {
     return new Promise((resolve) => {
       this.options.log.append({ group, reset }, resolve);
     });
@@ -356,8 +356,8 @@ export class Host {
         this.failed = true;
         this.options.onFatal(error);
       },
-      readContextPrefix: this.readContexts,
-      isConnected: (node) => node === this.options.node || this.connected.has(node),
+      readContextPrefix: this.readContextPrefix,
+      isConnected: (node) => node === this.options.node || this.connectedNodes.has(node),
       readClocks: (nodes) => this.readClocks(nodes),
     };
   }
@@ -373,10 +373,10 @@ export class Host {
    * Schedules the group for processing at the end of this event-loop tick, and resumes its ticks.
    */
   private wake(driver: HostedGroup): void {
-    this.awake.add(driver);
-    this.ticking.add(driver);
+    this.groupsWithPendingWork.add(driver);
+    this.tickingGroups.add(driver);
     this.startTicking();
-    this.schedulePass();
+    this.scheduleGroupProcessing();
   }
 
   /**
@@ -384,23 +384,23 @@ export class Host {
    * its requests to them are handled in the same tick.
    */
   beforePass(run: () => void): void {
-    this.beforePassCallbacks.push(run);
-    this.schedulePass();
+    this.beforeProcessingCallbacks.push(run);
+    this.scheduleGroupProcessing();
   }
 
-  private schedulePass(): void {
-    if (this.passScheduled) return;
-    this.passScheduled = true;
+  private scheduleGroupProcessing(): void {
+    if (this.isProcessingScheduled) return;
+    this.isProcessingScheduled = true;
     this.options.clock.atEndOfTick(() => {
-      this.runPass();
+      this.processPendingGroups();
     });
   }
 
-  private runPass(): void {
-    while (this.beforePassCallbacks.length > 0) this.beforePassCallbacks.shift()?.();
-    this.passScheduled = false;
-    const groups = [...this.awake];
-    this.awake.clear();
+  private processPendingGroups(): void {
+    while (this.beforeProcessingCallbacks.length > 0) this.beforeProcessingCallbacks.shift()?.();
+    this.isProcessingScheduled = false;
+    const groups = [...this.groupsWithPendingWork];
+    this.groupsWithPendingWork.clear();
     for (const group of groups) group.processReady();
   }
 
@@ -415,10 +415,10 @@ export class Host {
         driver.step(from, { generation, message });
         continue;
       }
-      if (driver === undefined) this.dropped.unknownGroup++;
-      else this.dropped.otherReplica++;
+      if (driver === undefined) this.droppedMessageCounts.unknownGroup++;
+      else this.droppedMessageCounts.otherReplica++;
       if (generation < this.getKnownGeneration(group))
-        this.answerOutdated(from, { group, message });
+        this.replyToOutdatedSender(from, { group, message });
     }
   }
 
@@ -427,7 +427,10 @@ export class Host {
    * the addressed replica is no longer on this node (rule D07). The recovered replica may have
    * moved to another node, and the old members know no other address for it.
    */
-  private answerOutdated(node: NodeId, { group, message }: Omit<GroupMessage, 'generation'>): void {
+  private replyToOutdatedSender(
+    node: NodeId,
+    { group, message }: Omit<GroupMessage, 'generation'>,
+  ): void {
     const generation = this.getKnownGeneration(group);
     const { from: to, to: from, term } = message;
     const answer = { type: 'heartbeatReply', from, to, term, round: 0 } as const;

@@ -9,11 +9,11 @@ import type { LogIndex, RawNode, Term } from '../../raft/index.js';
 import type { ProposeOutcome } from './group.js';
 import type { ResultBudget } from './state-machine.js';
 
-type Done<R> = (outcome: ProposeOutcome<R>) => void;
+type ProposalCallback<R> = (outcome: ProposeOutcome<R>) => void;
 
-interface Waiter<R> {
+interface PendingProposal<R> {
   readonly term: Term;
-  readonly done: Done<R>;
+  readonly done: ProposalCallback<R>;
   /** Limits the size of the values in the proposal's result. */
   readonly reserveResult: ResultBudget;
 }
@@ -27,30 +27,30 @@ export class Proposals<R> {
   /**
    * Pending proposals in index order, which is the order in which entries are appended and applied.
    */
-  private readonly waiting = new Map<LogIndex, Waiter<R>>();
+  private readonly pendingByIndex = new Map<LogIndex, PendingProposal<R>>();
   /** Counts the outcomes of the proposals appended here since the start. */
   readonly outcomes = { applied: 0, overwritten: 0, unknown: 0 };
   /**
    * The tick at which pending proposals are abandoned after a loss of leadership; undefined while
    * leading.
    */
-  private giveUpTick: number | undefined;
+  private abandonAtTick: number | undefined;
 
   get length(): number {
-    return this.waiting.size;
+    return this.pendingByIndex.size;
   }
 
   add(
     position: { readonly term: Term; readonly index: LogIndex },
-    done: Done<R>,
+    done: ProposalCallback<R>,
     reserveResult = unlimitedBudget,
   ): void {
     // An earlier proposal at this index was truncated here, but another replica may still commit
     // it.
-    const before = this.waiting.get(position.index);
+    const before = this.pendingByIndex.get(position.index);
     if (before !== undefined) this.outcomes.unknown++;
     before?.done({ kind: 'unknown', reason: 'steppedDown' });
-    this.waiting.set(position.index, { term: position.term, done, reserveResult });
+    this.pendingByIndex.set(position.index, { term: position.term, done, reserveResult });
   }
 
   /**
@@ -64,34 +64,34 @@ export class Proposals<R> {
     readonly term: Term;
     readonly index: LogIndex;
   }): ResultBudget {
-    const waiter = this.waiting.get(index);
+    const waiter = this.pendingByIndex.get(index);
     return waiter?.term === term ? waiter.reserveResult : emptyBudget;
   }
 
   /** Completes the proposal at `index`, if any, after a command was applied there. */
-  applied(term: Term, index: LogIndex, result: R): void {
-    const waiter = this.waiting.get(index);
+  onCommandApplied(term: Term, index: LogIndex, result: R): void {
+    const waiter = this.pendingByIndex.get(index);
     if (waiter === undefined) return;
-    this.waiting.delete(index);
+    this.pendingByIndex.delete(index);
     // If the terms differ, another entry was committed at this index, so the proposal can never be
     // committed.
     if (waiter.term === term) {
       this.outcomes.applied++;
       waiter.done({ kind: 'applied', index, term, result });
-    } else this.overwritten(waiter);
+    } else this.failAsOverwritten(waiter);
   }
 
   /**
    * Fails the proposal at `index` if a no-op or a membership entry of another term has replaced it.
    */
   onNonCommandApplied(term: Term, index: LogIndex): void {
-    const waiter = this.waiting.get(index);
+    const waiter = this.pendingByIndex.get(index);
     if (waiter === undefined || waiter.term === term) return;
-    this.waiting.delete(index);
-    this.overwritten(waiter);
+    this.pendingByIndex.delete(index);
+    this.failAsOverwritten(waiter);
   }
 
-  private overwritten({ done }: Waiter<R>): void {
+  private failAsOverwritten({ done }: PendingProposal<R>): void {
     this.outcomes.overwritten++;
     done({ kind: 'notApplied', reason: 'overwritten' });
   }
@@ -101,23 +101,23 @@ export class Proposals<R> {
    * proposals, so their outcome is reported as unknown only at `giveUpTick`.
    */
   onSteppedDown(giveUpTick: number): void {
-    this.giveUpTick ??= giveUpTick;
+    this.abandonAtTick ??= giveUpTick;
   }
 
   onElected(): void {
-    this.giveUpTick = undefined;
+    this.abandonAtTick = undefined;
   }
 
   tick(now: number): void {
-    if (this.giveUpTick === undefined || now < this.giveUpTick) return;
-    this.giveUpTick = undefined;
+    if (this.abandonAtTick === undefined || now < this.abandonAtTick) return;
+    this.abandonAtTick = undefined;
     this.abandonAll('steppedDown');
   }
 
   /** Completes all pending proposals with an unknown outcome. */
   abandonAll(reason: 'steppedDown' | 'snapshotInstalled' | 'closed'): void {
-    const waiters = [...this.waiting.values()];
-    this.waiting.clear();
+    const waiters = [...this.pendingByIndex.values()];
+    this.pendingByIndex.clear();
     this.outcomes.unknown += waiters.length;
     for (const { done } of waiters) done({ kind: 'unknown', reason });
   }

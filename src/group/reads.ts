@@ -8,12 +8,12 @@
 import type { LogIndex, RawNode } from '../../raft/index.js';
 import type { ReadOutcome } from './group.js';
 
-export type ReadDone = (outcome: ReadOutcome) => void;
+export type ReadCallback = (outcome: ReadOutcome) => void;
 
 interface WaitingRead {
   /** True if the leader lease may serve the read, without a round of heartbeats. */
   readonly lease: boolean;
-  readonly done: ReadDone;
+  readonly done: ReadCallback;
   /** The Raft tick from which the read is no longer retried. */
   readonly untilTick: number;
   /**
@@ -52,13 +52,13 @@ export interface ReadsOptions {
 
 /** Batches the linearizable reads of one replica into ReadIndex requests. */
 export class Reads {
-  private queued: WaitingRead[] = [];
+  private queuedReads: WaitingRead[] = [];
   /** The time at which the first read of the current batch arrived. */
   private queuedAt: ReturnType<ReadsOptions['now']> | undefined;
-  private readonly inFlight = new Map<string, WaitingRead[]>();
+  private readonly inFlightReadsByContext = new Map<string, WaitingRead[]>();
   /** Reads that have a read index and wait for it to be applied, in order of arrival. */
-  private confirmed: ConfirmedReads[] = [];
-  private waitingLength = 0;
+  private confirmedReads: ConfirmedReads[] = [];
+  private pendingReadCount = 0;
   /** The number of ReadIndex request ids generated so far, which makes each id unique. */
   private contextCount = 0;
   private readonly options: ReadsOptions;
@@ -72,11 +72,11 @@ export class Reads {
   }
 
   get length(): number {
-    return this.waitingLength;
+    return this.pendingReadCount;
   }
 
-  add(lease: boolean, done: ReadDone): void {
-    if (this.waitingLength >= this.options.queueLengthMax) {
+  add(lease: boolean, done: ReadCallback): void {
+    if (this.pendingReadCount >= this.options.queueLengthMax) {
       queueMicrotask(() => {
         done({ kind: 'notReady', reason: 'overloaded' });
       });
@@ -84,9 +84,9 @@ export class Reads {
     }
     // Read the clock only once per event-loop tick.
     const { tick, monotonicMs } = (this.queuedAt ??= this.options.now());
-    this.waitingLength++;
+    this.pendingReadCount++;
     this.acceptedCount++;
-    this.queued.push({
+    this.queuedReads.push({
       lease,
       done,
       untilTick: tick + this.options.retryTicks,
@@ -95,7 +95,7 @@ export class Reads {
   }
 
   get hasQueued(): boolean {
-    return this.queued.length > 0;
+    return this.queuedReads.length > 0;
   }
 
   /**
@@ -103,9 +103,9 @@ export class Reads {
    */
   requestReadIndexes(): void {
     this.queuedAt = undefined;
-    if (this.queued.length === 0) return;
-    const reads = this.queued;
-    this.queued = [];
+    if (this.queuedReads.length === 0) return;
+    const reads = this.queuedReads;
+    this.queuedReads = [];
     const withLease = reads.filter((read) => read.lease);
     if (withLease.length > 0) this.requestReadIndex(withLease, true);
     if (withLease.length < reads.length)
@@ -123,7 +123,7 @@ export class Reads {
     switch (verdict.kind) {
       case 'pending':
         this.rounds++;
-        this.inFlight.set(context, reads);
+        this.inFlightReadsByContext.set(context, reads);
         break;
       case 'lease': {
         const { index, term } = verdict;
@@ -131,13 +131,13 @@ export class Reads {
           accountTime();
           return node.leaseValid(term);
         };
-        this.confirmed.push({ index, reads, isLeaseValid });
+        this.confirmedReads.push({ index, reads, isLeaseValid });
         break;
       }
       case 'notLeader':
       case 'refused':
         // Retry at each Raft tick, until `untilTick`.
-        this.retry(reads);
+        this.queueForRetry(reads);
         break;
     }
   }
@@ -147,26 +147,26 @@ export class Reads {
    * rejected.
    */
   onReadIndex(context: string, index: LogIndex | undefined): void {
-    const reads = this.inFlight.get(context);
+    const reads = this.inFlightReadsByContext.get(context);
     if (reads === undefined) return;
-    this.inFlight.delete(context);
-    if (index === undefined) this.retry(reads);
-    else this.confirmed.push({ index, reads, isLeaseValid: alwaysValid });
+    this.inFlightReadsByContext.delete(context);
+    if (index === undefined) this.queueForRetry(reads);
+    else this.confirmedReads.push({ index, reads, isLeaseValid: alwaysValid });
   }
 
-  private readonly toRetry: WaitingRead[] = [];
+  private readonly readsToRetry: WaitingRead[] = [];
 
-  private retry(reads: readonly WaitingRead[]): void {
-    for (const read of reads) this.toRetry.push(read);
+  private queueForRetry(reads: readonly WaitingRead[]): void {
+    for (const read of reads) this.readsToRetry.push(read);
   }
 
   /**
    * Queues the rejected reads for a retry under a new context, and fails those that have timed out.
    */
   tick(now: number): void {
-    for (const read of this.toRetry.splice(0)) {
-      if (now < read.untilTick) this.queued.push(read);
-      else this.finish(read, { kind: 'notReady', reason: 'noQuorum' });
+    for (const read of this.readsToRetry.splice(0)) {
+      if (now < read.untilTick) this.queuedReads.push(read);
+      else this.completeRead(read, { kind: 'notReady', reason: 'noQuorum' });
     }
   }
 
@@ -174,33 +174,33 @@ export class Reads {
    * Completes the reads whose read index is at most `applied`, the state machine's applied index.
    */
   onApplied(applied: LogIndex): void {
-    if (this.confirmed.length === 0) return;
-    const ready = this.confirmed.filter((each) => each.index <= applied);
+    if (this.confirmedReads.length === 0) return;
+    const ready = this.confirmedReads.filter((each) => each.index <= applied);
     if (ready.length === 0) return;
-    this.confirmed = this.confirmed.filter((each) => each.index > applied);
+    this.confirmedReads = this.confirmedReads.filter((each) => each.index > applied);
     for (const { index, reads, isLeaseValid } of ready) {
       this.options.onFresh(reads[0]?.sinceMs ?? 0);
       const outcome = { kind: 'ready', index, isLeaseValid } as const;
       // Empty the array to free the reads early. V8's discarded hash tables of
       // `inFlightReadsByContext` reference the array until a full garbage collection.
-      for (const read of reads.splice(0)) this.finish(read, outcome);
+      for (const read of reads.splice(0)) this.completeRead(read, outcome);
     }
   }
 
   failAll(reason: 'closed' | 'restoring'): void {
     const all = [
-      ...this.queued.splice(0),
-      ...this.toRetry.splice(0),
-      ...[...this.inFlight.values()].flat(),
-      ...this.confirmed.flatMap(({ reads }) => reads),
+      ...this.queuedReads.splice(0),
+      ...this.readsToRetry.splice(0),
+      ...[...this.inFlightReadsByContext.values()].flat(),
+      ...this.confirmedReads.flatMap(({ reads }) => reads),
     ];
-    this.inFlight.clear();
-    this.confirmed = [];
-    for (const read of all) this.finish(read, { kind: 'notReady', reason });
+    this.inFlightReadsByContext.clear();
+    this.confirmedReads = [];
+    for (const read of all) this.completeRead(read, { kind: 'notReady', reason });
   }
 
-  private finish(read: WaitingRead, outcome: ReadOutcome): void {
-    this.waitingLength--;
+  private completeRead(read: WaitingRead, outcome: ReadOutcome): void {
+    this.pendingReadCount--;
     read.done(outcome);
   }
 }

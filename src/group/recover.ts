@@ -41,7 +41,7 @@ export class DiskOutdated extends Error {
   }
 }
 
-const remedy =
+const damagedReplicaRemedy =
   "Remove this node's data directory and add the node as a new one: the other replicas have the data";
 
 /** The result of crash recovery for one replica. */
@@ -69,7 +69,7 @@ export async function recoverReplica(
   const restoring = await readRestoringMarker(engine, prefix);
   if (restoring !== undefined) {
     // The engine holds a partial snapshot. Keep the log, and wait for another snapshot (rule D15).
-    return recoverWithoutState(
+    return buildRecoveryNeedingSnapshot(
       recovered,
       `the install of a snapshot at ${restoring.index} was interrupted`,
     );
@@ -78,7 +78,7 @@ export async function recoverReplica(
     const gap =
       `the engine has applied ${applied.index}, the log was compacted up to ${recovered.firstIndex - 1} ` +
       `relying on ${recovered.appliedDurable}`;
-    return recoverWithoutState(recovered, `the engine lost data: ${gap} (rule D13)`);
+    return buildRecoveryNeedingSnapshot(recovered, `the engine lost data: ${gap} (rule D13)`);
   }
   if (termAt(recovered, applied.index) === applied.term) {
     return {
@@ -98,7 +98,7 @@ export async function recoverReplica(
   throw new ReplicaDamaged(
     `group ${recovered.group}, replica ${recovered.replica}: the state engine has applied entry ` +
       `${applied.index} of term ${applied.term}, which the Raft log (${recovered.firstIndex} to ` +
-      `${recovered.lastIndex}) does not have: one of them was lost or replaced. ${remedy}`,
+      `${recovered.lastIndex}) does not have: one of them was lost or replaced. ${damagedReplicaRemedy}`,
   );
 }
 
@@ -115,11 +115,11 @@ export async function assertNoEngineState(
   if (index === 0 && (await readRestoringMarker(engine, prefix)) === undefined) return;
   throw new ReplicaDamaged(
     `group ${group}, replica ${replica}: the state engine has its state as of entry ${index}, the Raft log ` +
-      `does not know it: the end of the log was lost. ${remedy}`,
+      `does not know it: the end of the log was lost. ${damagedReplicaRemedy}`,
   );
 }
 
-function recoverWithoutState(recovered: RecoveredGroup, reason: string): Recovery {
+function buildRecoveryNeedingSnapshot(recovered: RecoveredGroup, reason: string): Recovery {
   return {
     state: toRestoredState(recovered, recovered.firstIndex - 1, true),
     reset: undefined,

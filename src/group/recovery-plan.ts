@@ -76,9 +76,9 @@ export interface PlanOptions {
   readonly generation: Generation;
 }
 
-const randomBits = 20;
+const generationRandomBits = 20;
 /** The exclusive upper bound of the random number that `createGeneration` takes. */
-export const randomBound = 2 ** randomBits;
+export const generationRandomBound = 2 ** generationRandomBits;
 
 /**
  * Creates a unique generation number, so that the members of two independent recoveries never
@@ -87,7 +87,7 @@ export const randomBound = 2 ** randomBits;
  * same second.
  */
 export function createGeneration(wallMs: number, random: number): Generation {
-  return Math.floor(wallMs / 1000) * randomBound + random;
+  return Math.floor(wallMs / 1000) * generationRandomBound + random;
 }
 
 export function planRecovery(

@@ -5,9 +5,9 @@
 import { groupId, type GroupId, type ReplicaId } from '../../raft/index.js';
 import { prefixUpperBound, replicaPrefix, replicaRange, type Engine } from '../../storage/index.js';
 
-const prefixBytes = replicaPrefix(groupId(0), 0 as ReplicaId).length;
+const replicaPrefixBytes = replicaPrefix(groupId(0), 0 as ReplicaId).length;
 /** A key that sorts after the keys of all replicas. */
-const keySpaceEnd = Buffer.alloc(prefixBytes + 1, 0xff);
+const keySpaceEnd = Buffer.alloc(replicaPrefixBytes + 1, 0xff);
 
 /**
  * Clears the key ranges of replicas whose id is at most their group's highest removed id, and
@@ -19,25 +19,28 @@ export async function clearRemovedReplicas(
   getHighestRemoved: (group: GroupId) => ReplicaId,
 ): Promise<number> {
   let cleared = 0;
-  let prefix = await findFirstPrefix(engine, Buffer.alloc(prefixBytes));
+  let prefix = await findNextReplicaPrefix(engine, Buffer.alloc(replicaPrefixBytes));
   while (prefix !== undefined) {
     const highestRemoved = getHighestRemoved(groupId(prefix.readUInt32BE(0)));
     if (prefix.readUInt32BE(4) <= highestRemoved) {
       await engine.clear(replicaRange(prefix));
       cleared++;
     }
-    prefix = await findFirstPrefix(engine, prefixUpperBound(prefix));
+    prefix = await findNextReplicaPrefix(engine, prefixUpperBound(prefix));
   }
   return cleared;
 }
 
 /** Returns true if any replica has written to the engine. */
 export async function hasKeys(engine: Engine): Promise<boolean> {
-  return (await findFirstPrefix(engine, Buffer.alloc(prefixBytes))) !== undefined;
+  return (await findNextReplicaPrefix(engine, Buffer.alloc(replicaPrefixBytes))) !== undefined;
 }
 
 /** Finds the replica prefix of the first key at or after `start`. */
-async function findFirstPrefix(engine: Engine, start: Uint8Array): Promise<Buffer | undefined> {
+async function findNextReplicaPrefix(
+  engine: Engine,
+  start: Uint8Array,
+): Promise<Buffer | undefined> {
   const iterator = engine.iterate({
     start,
     end: keySpaceEnd,
@@ -47,7 +50,7 @@ async function findFirstPrefix(engine: Engine, start: Uint8Array): Promise<Buffe
   });
   try {
     const [pair] = await iterator.next();
-    return pair === undefined ? undefined : Buffer.from(pair.key.subarray(0, prefixBytes));
+    return pair === undefined ? undefined : Buffer.from(pair.key.subarray(0, replicaPrefixBytes));
   } finally {
     await iterator.close();
   }

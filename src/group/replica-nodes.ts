@@ -19,7 +19,7 @@ export class ReplicaNodes {
   }
 
   /** Records that a message from `replica` arrived from `node`. */
-  learn(replica: ReplicaId, node: NodeId): void {
+  recordReplicaNode(replica: ReplicaId, node: NodeId): void {
     if (this.nodeByReplica.get(replica) !== node) this.nodeByReplica.set(replica, node);
   }
 

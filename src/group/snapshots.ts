@@ -26,8 +26,8 @@ export class Snapshots<R> {
   readonly counts = { snapshotsSent: 0, snapshotsInstalled: 0 };
   private readonly driver: GroupContext<R>;
   /** An offered snapshot that the Raft core has not accepted yet. */
-  private incoming: IncomingSnapshot | undefined;
-  private installing: Promise<void> | undefined;
+  private offeredSnapshot: IncomingSnapshot | undefined;
+  private installInFlight: Promise<void> | undefined;
 
   constructor(driver: GroupContext<R>) {
     this.driver = driver;
@@ -38,27 +38,31 @@ export class Snapshots<R> {
    * rejected at once.
    */
   acceptOffer(incoming: IncomingSnapshot): boolean {
-    if (this.driver.closed || this.incoming !== undefined || this.installing !== undefined) {
+    if (
+      this.driver.closed ||
+      this.offeredSnapshot !== undefined ||
+      this.installInFlight !== undefined
+    ) {
       incoming.finish({ ok: false, reason: 'another snapshot is being installed' });
       return false;
     }
-    this.incoming = incoming;
+    this.offeredSnapshot = incoming;
     return true;
   }
 
   /** Rejects the offered snapshot if the Raft core has seen it and did not accept it. */
-  rejectUnwanted(): void {
-    this.incoming?.finish({ ok: false, reason: 'not wanted' });
-    this.incoming = undefined;
+  rejectUnacceptedOffer(): void {
+    this.offeredSnapshot?.finish({ ok: false, reason: 'not wanted' });
+    this.offeredSnapshot = undefined;
   }
 
   close(): void {
-    this.incoming?.finish({ ok: false, reason: 'the node is stopping' });
+    this.offeredSnapshot?.finish({ ok: false, reason: 'the node is stopping' });
   }
 
   /** Resolves when no snapshot is being installed. */
   async idle(): Promise<void> {
-    await this.installing;
+    await this.installInFlight;
   }
 
   /** Starts sending a snapshot to the replica `to` in the background. */
@@ -80,17 +84,17 @@ export class Snapshots<R> {
 
   /** Installs the offered snapshot in the background, after the Raft core has accepted it. */
   restore(snapshot: SnapshotMeta): void {
-    const { incoming } = this;
-    this.incoming = undefined;
+    const { offeredSnapshot: incoming } = this;
+    this.offeredSnapshot = undefined;
     if (incoming?.header.snapshot.index !== snapshot.index) {
       // The snapshot message arrived without its data stream, so there is nothing to install.
       this.driver.node.restored(snapshot, false);
       return;
     }
     this.driver.onInstalling();
-    this.installing = installSnapshot(this.driver, snapshot, incoming)
+    this.installInFlight = installSnapshot(this.driver, snapshot, incoming)
       .then((ok) => {
-        this.installing = undefined;
+        this.installInFlight = undefined;
         if (this.driver.closed) {
           incoming.finish({ ok: false, reason: 'the replica is closed' });
           return;
@@ -132,11 +136,11 @@ async function sendSnapshot<R>(
   const { id: group, replica: from, term: leaderTerm } = driver;
   const header = { group, generation, from, to, term: leaderTerm, snapshot };
   try {
-    const sliced = inTimeSlices(chunks, dependencies.clock, (bytes) => {
-      progress.onSent(bytes);
+    const sliced = streamChunksWithPauses(chunks, dependencies.clock, (bytes) => {
+      progress.onBytesSent(bytes);
     });
     const { ok, reason } = await dependencies.transport.sendSnapshot(node, header, sliced);
-    progress.onEnded({ ok, reason });
+    progress.onTransferEnded({ ok, reason });
     dependencies.logLine(
       ok ? 'info' : 'warn',
       { group: driver.id, to, index, reason },
@@ -153,7 +157,7 @@ async function sendSnapshot<R>(
  * Otherwise a fast receiver would starve the event loop, because neither the engine nor the socket
  * would ever block.
  */
-async function* inTimeSlices(
+async function* streamChunksWithPauses(
   chunks: AsyncIterable<Uint8Array>,
   clock: Clock,
   onChunk: (bytes: number) => Promise<void> | void,
@@ -184,7 +188,9 @@ async function installSnapshot<R>(
   putRestoringMarker(begin, prefix, snapshot);
   await engine.write(begin, { sync: true });
   try {
-    const chunks = inTimeSlices(incoming.chunks, clock, (bytes) => throttle.wait('bulk', bytes));
+    const chunks = streamChunksWithPauses(incoming.chunks, clock, (bytes) =>
+      throttle.wait('bulk', bytes),
+    );
     await importSnapshot(engine, { prefix, range: machine.range }, chunks);
   } catch (error) {
     if (!(error instanceof SnapshotDamaged) && !(error instanceof SnapshotInterrupted)) throw error;

@@ -15,13 +15,13 @@ import type { GroupContext } from './group-context.js';
 import type { HashAt, ReplicaHash } from './group.js';
 
 /** Limits concurrent hash computations, because each keeps an engine snapshot open. */
-const runningMax = 2;
-const keptMax = 16;
+const concurrentHashesMax = 2;
+const storedHashesMax = 16;
 /**
  * A hash computation is abandoned if no client polls for its result for this long, because the
  * consistency check that wanted it has ended.
  */
-export const unpolledMsMax = 30_000;
+export const hashPollTimeoutMs = 30_000;
 
 /** A hash computation in progress. `ended` resolves when it is finished or abandoned. */
 interface RunningHash {
@@ -34,8 +34,8 @@ interface RunningHash {
 }
 
 export class StateHashes<R> {
-  private readonly running = new Map<LogIndex, RunningHash>();
-  private readonly kept = new Map<LogIndex, ReplicaHash>();
+  private readonly runningHashes = new Map<LogIndex, RunningHash>();
+  private readonly completedHashes = new Map<LogIndex, ReplicaHash>();
   private readonly context: GroupContext<R>;
   private closed = false;
 
@@ -52,7 +52,8 @@ export class StateHashes<R> {
     if (this.closed) return;
     // Abandon the oldest computations to stay within the limit. Clients wait for the newest hash,
     // and the older requests may just be replays on a lagging replica.
-    for (const old of [...this.running.values()].slice(0, 1 - runningMax)) old.isAbandoned = true;
+    for (const old of [...this.runningHashes.values()].slice(0, 1 - concurrentHashesMax))
+      old.isAbandoned = true;
     const { dependencies, machine, id } = this.context;
     const { keys } = machine;
     const { clock } = dependencies;
@@ -60,7 +61,7 @@ export class StateHashes<R> {
     const onProgress = async (hashedBytes: number): Promise<void> => {
       running.hashedBytes = hashedBytes;
       await pause();
-      running.isAbandoned ||= clock.monotonicMs() - running.polledAtMs > unpolledMsMax;
+      running.isAbandoned ||= clock.monotonicMs() - running.polledAtMs > hashPollTimeoutMs;
       if (running.isAbandoned) throw new HashAbandoned();
     };
     const ended = hashReplica(dependencies.engine, machine.range, onProgress)
@@ -72,7 +73,7 @@ export class StateHashes<R> {
         if (!(error instanceof HashAbandoned)) throw error;
       })
       .finally(() => {
-        this.running.delete(index);
+        this.runningHashes.delete(index);
       });
     const running: RunningHash = {
       isAbandoned: false,
@@ -80,7 +81,7 @@ export class StateHashes<R> {
       polledAtMs: clock.monotonicMs(),
       ended,
     };
-    this.running.set(index, running);
+    this.runningHashes.set(index, running);
     this.context.runInBackground(ended);
   }
 
@@ -93,10 +94,10 @@ export class StateHashes<R> {
   }
 
   getHashAt(index: LogIndex): HashAt {
-    const hash = this.kept.get(index);
+    const hash = this.completedHashes.get(index);
     if (hash !== undefined) return { kind: 'hash', hash };
     const { appliedIndex, dependencies } = this.context;
-    const running = this.running.get(index);
+    const running = this.runningHashes.get(index);
     if (running?.isAbandoned === false) {
       running.polledAtMs = dependencies.clock.monotonicMs();
       return { kind: 'pending', appliedIndex: index, hashedBytes: running.hashedBytes };
@@ -109,18 +110,19 @@ export class StateHashes<R> {
   /** Abandons all running computations and prevents new ones. */
   close(): void {
     this.closed = true;
-    for (const running of this.running.values()) running.isAbandoned = true;
+    for (const running of this.runningHashes.values()) running.isAbandoned = true;
   }
 
   /** Resolves when all computations have closed their engine snapshots. */
   async idle(): Promise<void> {
-    await Promise.allSettled([...this.running.values()].map(({ ended }) => ended));
+    await Promise.allSettled([...this.runningHashes.values()].map(({ ended }) => ended));
   }
 
   private storeResult(hash: ReplicaHash): void {
-    this.kept.set(hash.appliedIndex, hash);
-    const [oldest] = this.kept.keys();
-    if (this.kept.size > keptMax && oldest !== undefined) this.kept.delete(oldest);
+    this.completedHashes.set(hash.appliedIndex, hash);
+    const [oldest] = this.completedHashes.keys();
+    if (this.completedHashes.size > storedHashesMax && oldest !== undefined)
+      this.completedHashes.delete(oldest);
   }
 }
 

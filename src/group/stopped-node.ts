@@ -47,7 +47,7 @@ export class StoppedNode {
   private readonly log: RaftLog;
   private readonly engine: Engine;
   /** Rejects when a write to the Raft log fails, and never resolves. */
-  private readonly failed: Promise<never>;
+  private readonly logFailure: Promise<never>;
 
   constructor(parts: {
     readonly node: number;
@@ -58,7 +58,7 @@ export class StoppedNode {
     this.node = nodeId(parts.node);
     this.log = parts.log;
     this.engine = parts.engine;
-    this.failed = parts.failed;
+    this.logFailure = parts.failed;
   }
 
   /**
@@ -138,7 +138,7 @@ export class StoppedNode {
     const written = new Promise<void>((resolve) => {
       this.log.append(write, resolve);
     });
-    return Promise.race([written, this.failed]);
+    return Promise.race([written, this.logFailure]);
   }
 
   private restoreReplica(recovered: RecoveredGroup): Promise<Recovery> {

@@ -9,19 +9,19 @@ export class WriteBarrier {
    * Resolves with true once the whole log is applied here, or with false if the barrier ends first.
    */
   readonly applied: Promise<boolean>;
-  private settle: (isApplied: boolean) => void = () => undefined;
-  private readonly deferred: (() => void)[] = [];
-  private bytes = 0;
-  private readonly bytesMax: number;
+  private resolveApplied: (isApplied: boolean) => void = () => undefined;
+  private readonly deferredCommands: (() => void)[] = [];
+  private deferredBytes = 0;
+  private readonly deferredBytesMax: number;
   private readonly onEnd: () => void;
   private hasEnded = false;
 
   /** `bytesMax` limits the total size of the deferred commands. */
   constructor(bytesMax: number, onEnd: () => void) {
-    this.bytesMax = bytesMax;
+    this.deferredBytesMax = bytesMax;
     this.onEnd = onEnd;
     this.applied = new Promise((resolve) => {
-      this.settle = resolve;
+      this.resolveApplied = resolve;
     });
   }
 
@@ -34,28 +34,28 @@ export class WriteBarrier {
   }
 
   get length(): number {
-    return this.deferred.length;
+    return this.deferredCommands.length;
   }
 
   /** Queues `run` until the barrier ends. Returns false if the queue is full. */
   defer(run: () => void, bytes: number): boolean {
-    if (this.bytes > 0 && this.bytes + bytes > this.bytesMax) return false;
-    this.bytes += bytes;
-    this.deferred.push(run);
+    if (this.deferredBytes > 0 && this.deferredBytes + bytes > this.deferredBytesMax) return false;
+    this.deferredBytes += bytes;
+    this.deferredCommands.push(run);
     return true;
   }
 
   /** Reports that all entries from before the barrier are applied, which resolves `applied`. */
   markApplied(): void {
-    this.settle(true);
+    this.resolveApplied(true);
   }
 
   /** Lifts the barrier and proposes the deferred commands in order. */
   end(): void {
     if (this.hasEnded) return;
     this.hasEnded = true;
-    this.settle(false);
+    this.resolveApplied(false);
     this.onEnd();
-    for (const run of this.deferred.splice(0)) run();
+    for (const run of this.deferredCommands.splice(0)) run();
   }
 }

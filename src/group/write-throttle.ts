@@ -16,27 +16,27 @@ import { WriteBarrier } from './write-barrier.js';
 /**
  * The compaction backlog at which each kind of writer is throttled. At 1 the engine itself stalls.
  */
-const thresholds = { bulk: 0.5, proposal: 0.7, apply: 0.9 } as const;
-export type WriterKind = keyof typeof thresholds;
+const backlogThresholds = { bulk: 0.5, proposal: 0.7, apply: 0.9 } as const;
+export type WriterKind = keyof typeof backlogThresholds;
 
 /** The write rate that is allowed when the backlog is exactly at a writer's threshold. */
 const initialBytesPerMs = (64 * MiB) / 1000;
-const backlogPerHalving = 0.05;
+const backlogStepThatHalvesRate = 0.05;
 /** The maximum delay of one write. It must stay below the 2 s timeout of a slot migration step. */
 const delayMsMax = 1000;
 /** The backlog is cached for this long, because reading it takes the engine's lock. */
-const sampleEveryMs = 50;
+const backlogSampleIntervalMs = 50;
 /** Delays below this minimum are not worth a timer. */
 const delayMsMin = 2;
 /** The interval at which a delayed writer reports progress through `onStep`. */
-const waitStepMs = 100;
+const progressIntervalMs = 100;
 
 export class WriteThrottle {
   private readonly engine: Pick<Engine, 'backlog'>;
   private readonly clock: Pick<Clock, 'monotonicMs' | 'after'>;
   /** The last sample of the compaction backlog, from 0 (none) to 1 (the engine stalls). */
   private backlog = 0;
-  private sampledMs = Number.NEGATIVE_INFINITY;
+  private backlogSampledAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(engine: WriteThrottle['engine'], clock: WriteThrottle['clock']) {
     this.engine = engine;
@@ -45,17 +45,17 @@ export class WriteThrottle {
 
   isThrottling(kind: WriterKind): boolean {
     const nowMs = this.clock.monotonicMs();
-    if (nowMs - this.sampledMs >= sampleEveryMs) {
-      this.sampledMs = nowMs;
+    if (nowMs - this.backlogSampledAtMs >= backlogSampleIntervalMs) {
+      this.backlogSampledAtMs = nowMs;
       this.backlog = this.engine.backlog();
     }
-    return this.backlog >= thresholds[kind];
+    return this.backlog >= backlogThresholds[kind];
   }
 
   /** Returns the delay for a write of `bytes`, which is 0 while compaction keeps up. */
   delayMs(kind: WriterKind, bytes: number): number {
     if (!this.isThrottling(kind)) return 0;
-    const halvings = (this.backlog - thresholds[kind]) / backlogPerHalving;
+    const halvings = (this.backlog - backlogThresholds[kind]) / backlogStepThatHalvesRate;
     return Math.min(delayMsMax, (bytes / initialBytesPerMs) * 2 ** halvings);
   }
 
@@ -65,9 +65,13 @@ export class WriteThrottle {
    */
   async wait(kind: WriterKind, bytes: number, onStep?: () => void): Promise<void> {
     let remainingMs = this.delayMs(kind, bytes);
-    for (; remainingMs >= delayMsMin && this.isThrottling(kind); remainingMs -= waitStepMs) {
+    for (
+      ;
+      remainingMs >= delayMsMin && this.isThrottling(kind);
+      remainingMs -= progressIntervalMs
+    ) {
       await new Promise<void>((resolve) => {
-        this.clock.after(Math.min(remainingMs, waitStepMs), resolve);
+        this.clock.after(Math.min(remainingMs, progressIntervalMs), resolve);
       });
       onStep?.();
     }
@@ -81,7 +85,7 @@ export class WriteThrottle {
 export class ProposalThrottle {
   /** Queues the delayed proposals. The driver ends this barrier early when leadership changes. */
   barrier: WriteBarrier | undefined;
-  private owedMs = 0;
+  private accumulatedDelayMs = 0;
   private readonly node: { readonly throttle: WriteThrottle; readonly clock: Pick<Clock, 'after'> };
   private readonly waitingBytesMax: number;
 
@@ -94,17 +98,17 @@ export class ProposalThrottle {
    * Adds the delay for an appended command of `bytes`. Once the accumulated delay is worth a timer,
    * a write barrier holds back further proposals for that long.
    */
-  charge(bytes: number): void {
-    this.owedMs += this.node.throttle.delayMs('proposal', bytes);
-    if (this.owedMs < delayMsMin) return;
+  recordAppendedBytes(bytes: number): void {
+    this.accumulatedDelayMs += this.node.throttle.delayMs('proposal', bytes);
+    if (this.accumulatedDelayMs < delayMsMin) return;
     const barrier = new WriteBarrier(this.waitingBytesMax, () => {
       cancel();
       this.barrier = undefined;
     });
-    const cancel = this.node.clock.after(this.owedMs, () => {
+    const cancel = this.node.clock.after(this.accumulatedDelayMs, () => {
       barrier.end();
     });
     this.barrier = barrier;
-    this.owedMs = 0;
+    this.accumulatedDelayMs = 0;
   }
 }

@@ -14,7 +14,7 @@ import type { QuorateNode } from '../node/node.js';
 export const optionsVariable = 'QUORATE_OPTIONS_OF_INSTANCE';
 export const stopSignals = ['SIGTERM', 'SIGINT', 'SIGHUP'] as const;
 /** How long an instance may take to stop before it is killed. */
-export const stopMsMax = 30_000;
+export const stopTimeoutMs = 30_000;
 
 export interface SupervisorRequest {
   readonly id: number;
@@ -49,7 +49,7 @@ export function readSupervisorOptions(): Config | undefined {
 export function exitWithSupervisor(clock: Clock, log: Log): void {
   const stop = (): void => {
     log('warn', {}, 'the supervisor has ended: this instance stops');
-    clock.after(stopMsMax, () => process.kill(process.pid, 'SIGKILL'));
+    clock.after(stopTimeoutMs, () => process.kill(process.pid, 'SIGKILL'));
     process.kill(process.pid, 'SIGTERM');
   };
   if (process.connected) process.once('disconnect', stop);

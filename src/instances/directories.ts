@@ -15,7 +15,7 @@ import { instanceDirectory } from './layout.js';
  * The name of the file that marks an instance as being drained by the supervisor. The marker lets
  * the supervisor cancel only its own drains, never an operator's.
  */
-const leavingFile = 'leaving';
+const drainMarkerFile = 'leaving';
 /**
  * Matches the files that a node or its supervisor creates in a data directory, including the
  * temporary files of atomic writes.
@@ -74,15 +74,15 @@ export function findInheritedHostLabel(dataDirectory: string): string | undefine
 }
 
 export function isLeaving(directory: string): boolean {
-  return existsSync(join(directory, leavingFile));
+  return existsSync(join(directory, drainMarkerFile));
 }
 
 export function markLeaving(directory: string): void {
-  if (!isLeaving(directory)) writeFileDurably(join(directory, leavingFile), '');
+  if (!isLeaving(directory)) writeFileDurably(join(directory, drainMarkerFile), '');
 }
 
 export function unmarkLeaving(directory: string): void {
-  rmSync(join(directory, leavingFile), { force: true });
+  rmSync(join(directory, drainMarkerFile), { force: true });
 }
 
 /**
@@ -94,7 +94,7 @@ export async function deleteInstanceDirectory(directory: string): Promise<void> 
   const isPlainDirectory =
     lstatSync(directory).isDirectory() &&
     statSync(directory).dev === statSync(dirname(directory)).dev;
-  const last = [identityFile, leavingFile];
+  const last = [identityFile, drainMarkerFile];
   const names = await readdir(directory);
   const first = names.filter((name) => nodeFilePattern.test(name) && !last.includes(name));
   for (const name of [...first, ...last])

@@ -9,7 +9,7 @@ import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import {
   optionsVariable,
-  stopMsMax,
+  stopTimeoutMs,
   stopSignals,
   type SupervisorRequest,
   type InstanceMessage,
@@ -43,7 +43,7 @@ export class InstanceProcess {
     (outcome: Topology | Error | undefined) => void
   >();
   private child: ChildProcess | undefined;
-  private stopped: Promise<boolean> | undefined;
+  private stopResult: Promise<boolean> | undefined;
   private onStarted: ((serves: boolean) => void) | undefined;
   private onStopped: ((isClean: boolean) => void) | undefined;
   private cancelRestart: Cancel | undefined;
@@ -92,19 +92,19 @@ export class InstanceProcess {
     const { child } = this;
     this.node = undefined;
     this.cancelRestart?.();
-    this.stopped ??= new Promise((resolve) => {
+    this.stopResult ??= new Promise((resolve) => {
       if (child === undefined) {
         resolve(!this.hasFailed);
         return;
       }
-      const cancel = this.options.clock.after(stopMsMax, () => child.kill('SIGKILL'));
+      const cancel = this.options.clock.after(stopTimeoutMs, () => child.kill('SIGKILL'));
       this.onStopped = (isClean) => {
         cancel();
         resolve(isClean);
       };
       child.kill('SIGTERM');
     });
-    return this.stopped;
+    return this.stopResult;
   }
 
   private start(): void {
@@ -133,7 +133,7 @@ export class InstanceProcess {
     if (message.kind !== 'serving') {
       const outcome = message.kind === 'answer' ? message.topology : new Error(message.reason);
       this.pendingRequests.get(message.id)?.(outcome);
-    } else if (this.stopped === undefined) {
+    } else if (this.stopResult === undefined) {
       const { node } = message;
       this.node = node;
       this.hasServed = true;
@@ -154,7 +154,7 @@ export class InstanceProcess {
     this.onStarted?.(false);
     // The first start of instance 1 validates the options and data directory for all instances, so
     // its failure stops the service instead of causing a restart.
-    if (this.stopped !== undefined || (instance === 1 && !this.hasServed)) {
+    if (this.stopResult !== undefined || (instance === 1 && !this.hasServed)) {
       if (this.hasFailed) log('error', { instance }, description);
       this.onStopped?.(!this.hasFailed);
       return;

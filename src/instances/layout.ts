@@ -13,7 +13,7 @@ import type { Config } from '../config/config.js';
  * consecutive and the Redis port is 21 lower. These four differ modulo 4, so the ports of different
  * instances never collide.
  */
-const portStep = 4;
+const portOffsetPerInstance = 4;
 const portMax = 65_535;
 const wildcardHosts = new Set(['0.0.0.0', '::']);
 
@@ -33,7 +33,9 @@ export function instanceDirectory(dataDirectory: string, instance: number): stri
 export function instanceConfig(host: Config, instance: number): Config {
   if (instance === 1) return host;
   const shift = (address: Address): Address =>
-    address.port === 0 ? address : { ...address, port: address.port + portStep * (instance - 1) };
+    address.port === 0
+      ? address
+      : { ...address, port: address.port + portOffsetPerInstance * (instance - 1) };
   const { redisAddress, redisAnnounce, redisPlainAddress } = host;
   const known = [host.clientAddress, ...host.initialCluster.map(({ client }) => client)];
   return {
@@ -94,7 +96,7 @@ function checkAnnouncedAddresses(host: Config): string | undefined {
 
 function checkPortConflicts(ports: readonly InstancePort[]): string | undefined {
   const name = ({ option, instance }: InstancePort): string => `${option} of instance ${instance}`;
-  const rule = `each instance adds ${portStep} to every port`;
+  const rule = `each instance adds ${portOffsetPerInstance} to every port`;
   for (const [at, own] of ports.entries()) {
     if (own.port > portMax)
       return `instances: ${name(own)} would have port ${own.port}, as ${rule}: choose a lower port`;

@@ -22,8 +22,8 @@ const autoInstancesMax = 64;
  * The memory budgeted for a busy node in addition to its storage engine. About 300 MiB were
  * measured (docs/benchmarks.md).
  */
-const processMib = 384;
-const quotaFile = '/sys/fs/cgroup/cpu.max';
+const processOverheadMib = 384;
+const cgroupCpuQuotaFile = '/sys/fs/cgroup/cpu.max';
 
 export interface Resources {
   readonly cores: number;
@@ -35,7 +35,9 @@ export interface Resources {
  * the cgroup, because Node 20 ignores it.
  */
 export function detectResources(): Resources {
-  const quota = existsSync(quotaFile) ? parseCpuQuota(readFileSync(quotaFile, 'utf8')) : Infinity;
+  const quota = existsSync(cgroupCpuQuotaFile)
+    ? parseCpuQuota(readFileSync(cgroupCpuQuotaFile, 'utf8'))
+    : Infinity;
   return {
     cores: Math.min(availableParallelism(), quota),
     memoryMib: Math.floor(Math.min(totalmem(), process.constrainedMemory() || Infinity) / MiB),
@@ -59,7 +61,7 @@ export function countFittingInstances(
   { engineMemoryMib }: Config,
   { cores, memoryMib }: Resources,
 ): number {
-  const eachMib = engineMemoryMib + recordCacheMib(engineMemoryMib) + processMib;
+  const eachMib = engineMemoryMib + recordCacheMib(engineMemoryMib) + processOverheadMib;
   return Math.max(1, Math.min(cores, Math.floor(memoryMib / eachMib)));
 }
 

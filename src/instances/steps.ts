@@ -34,13 +34,13 @@ export type InstanceStep =
 
 export function nextInstanceStep(facts: InstanceFacts): InstanceStep {
   const { instance, count, node, firstNode, isLeaving } = facts;
-  if (node === undefined) return joinStep(facts);
+  if (node === undefined) return chooseJoinStep(facts);
   if (node.state === 'removed') {
     if (instance > count || isLeaving) return { kind: 'delete' };
     const reason = `node ${node.id} was removed from the cluster: delete its files to make it a new node`;
     return { kind: instance === 1 ? 'wait' : 'stop', reason };
   }
-  if (instance > count) return leaveStep(facts.topology, node);
+  if (instance > count) return chooseLeaveStep(facts.topology, node);
   if (isLeaving) return { kind: 'undrain', node: node.id };
   const host =
     firstNode.labels['host'] ??
@@ -57,13 +57,13 @@ export function nextInstanceStep(facts: InstanceFacts): InstanceStep {
  * Lets a new instance join only after instance 1 has a `host` label. Otherwise the cluster would
  * count this machine as two hosts.
  */
-function joinStep({ firstNode }: InstanceFacts): InstanceStep {
+function chooseJoinStep({ firstNode }: InstanceFacts): InstanceStep {
   if (firstNode.labels['host'] === undefined || firstNode.state === 'removed')
     return { kind: 'none' };
   return { kind: 'join' };
 }
 
-function leaveStep(topology: Topology, { id, state }: NodeRecord): InstanceStep {
+function chooseLeaveStep(topology: Topology, { id, state }: NodeRecord): InstanceStep {
   if (state !== 'draining') return { kind: 'drain', node: id };
   const drain = findRunningDrain(topology, id);
   if (drain === undefined) return { kind: 'remove', node: id };

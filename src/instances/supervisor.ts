@@ -17,7 +17,7 @@ const reconcileIntervalMs = 500;
 /**
  * The longest time that shutdown waits for replicas that are moving between this host's instances.
  */
-const stopDelayMsMax = 5000;
+const replicaMoveWaitMsMax = 5000;
 const movePollIntervalMs = 50;
 
 export interface SupervisorOptions {
@@ -34,11 +34,11 @@ export interface SupervisorOptions {
 
 export class Supervisor {
   private readonly options: SupervisorOptions;
-  private readonly instances: Set<number>;
+  private readonly instanceNumbers: Set<number>;
   private readonly processes = new Map<number, InstanceProcess>();
   private readonly labels: Labels;
   /** The last warning for each subject, kept so that a persistent problem is logged only once. */
-  private readonly warnings = new Map<string, string>();
+  private readonly lastWarningBySubject = new Map<string, string>();
   private topology = emptyTopology;
   /** The topology record of instance 1, once that instance belongs to a cluster. */
   private firstNode: NodeRecord | undefined;
@@ -49,7 +49,7 @@ export class Supervisor {
     const host = folders.findInheritedHostLabel(dataDirectory);
     const given = labels.map((label) => label.split('=') as [string, string]);
     this.options = options;
-    this.instances = new Set(options.instances);
+    this.instanceNumbers = new Set(options.instances);
     this.labels = { ...Object.fromEntries(given), ...(host === undefined ? {} : { host }) };
   }
 
@@ -59,12 +59,12 @@ export class Supervisor {
    */
   async run(): Promise<void> {
     const { dataDirectory } = this.options.config;
-    if ((await this.start(1)?.started) !== true) return;
+    if ((await this.startInstance(1)?.started) !== true) return;
     for (const instance of folders.listStoredInstances(dataDirectory))
       await this.runLoggingErrors(`instance ${instance}`, () => {
         const directory = instanceDirectory(dataDirectory, instance);
         // An instance that has not joined yet starts later, once instance 1 has its `host` label.
-        if (folders.hasJoined(directory)) this.start(instance);
+        if (folders.hasJoined(directory)) this.startInstance(instance);
       });
     while (!this.isStopping) {
       await this.runLoggingErrors('this host', () => this.reconcile());
@@ -76,7 +76,7 @@ export class Supervisor {
   async stop(): Promise<boolean> {
     this.isStopping = true;
     const moves = this.runLoggingErrors('moving replicas', () => this.finishReplicaMoves());
-    await Promise.race([moves, this.sleep(stopDelayMsMax)]);
+    await Promise.race([moves, this.sleep(replicaMoveWaitMsMax)]);
     const stopped = await Promise.all([...this.processes.values()].map((each) => each.stop()));
     return stopped.every(Boolean);
   }
@@ -109,7 +109,7 @@ export class Supervisor {
     return [...this.processes.values()].filter(({ node }) => node !== undefined);
   }
 
-  private start(instance: number): InstanceProcess | undefined {
+  private startInstance(instance: number): InstanceProcess | undefined {
     if (this.isStopping || this.processes.has(instance)) return undefined;
     const config = (): Config => this.buildConfig(instance);
     const started = new InstanceProcess({ ...this.options, instance, config });
@@ -137,7 +137,7 @@ export class Supervisor {
     const firstNode = folders.findNodeInDirectory(config.dataDirectory, this.topology);
     if (firstNode === undefined) {
       if (count > 1)
-        this.warn(
+        this.warnOnce(
           'this host',
           'new instances start when instance 1 is in a cluster: see quorate cluster init',
         );
@@ -145,7 +145,7 @@ export class Supervisor {
     }
     this.firstNode = firstNode;
     this.warnAboutConfiguration(firstNode);
-    for (const instance of this.instances) {
+    for (const instance of this.instanceNumbers) {
       if (this.isStopping) return;
       await this.runLoggingErrors(`instance ${instance}`, () => {
         const { topology, labels } = this;
@@ -166,12 +166,12 @@ export class Supervisor {
     const { count } = this.options;
     const shards = this.topology.shards.length;
     if (shards < count)
-      this.warn(
+      this.warnOnce(
         'shards',
         `${shards} are too few to use ${count} instances: add some with quorate shard split`,
       );
     if (host !== undefined && host !== (this.labels['host'] ?? host))
-      this.warn(
+      this.warnOnce(
         'labels',
         `the cluster has host=${host}, which stays: change it with quorate node label ${id}`,
       );
@@ -183,7 +183,7 @@ export class Supervisor {
       case 'none':
         return;
       case 'join':
-        this.start(instance);
+        this.startInstance(instance);
         return;
       case 'label':
         return this.syncWithCluster({ kind: 'setLabels', node: step.node, labels: step.labels });
@@ -202,10 +202,10 @@ export class Supervisor {
         return this.deleteInstance(instance, directory);
       case 'stop':
         await this.stopInstance(instance);
-        this.warn(`instance ${instance}`, step.reason);
+        this.warnOnce(`instance ${instance}`, step.reason);
         return;
       case 'wait':
-        this.warn(`instance ${instance}`, step.reason);
+        this.warnOnce(`instance ${instance}`, step.reason);
     }
   }
 
@@ -219,7 +219,7 @@ export class Supervisor {
     await this.stopInstance(instance);
     // Forget the instance first. If the deletion fails halfway, its directory could be mistaken for
     // that of a new instance.
-    if (instance > count) this.instances.delete(instance);
+    if (instance > count) this.instanceNumbers.delete(instance);
     await folders.deleteInstanceDirectory(directory);
     log(
       'info',
@@ -262,13 +262,14 @@ export class Supervisor {
     try {
       await action();
     } catch (error) {
-      this.warn(subject, messageOf(error));
+      this.warnOnce(subject, messageOf(error));
     }
   }
 
-  private warn(subject: string, text: string): void {
-    if (this.warnings.get(subject) !== text) this.options.log('warn', {}, `${subject}: ${text}`);
-    this.warnings.set(subject, text);
+  private warnOnce(subject: string, text: string): void {
+    if (this.lastWarningBySubject.get(subject) !== text)
+      this.options.log('warn', {}, `${subject}: ${text}`);
+    this.lastWarningBySubject.set(subject, text);
   }
 
   private sleep(ms: number): Promise<void> {

@@ -57,14 +57,14 @@ export class MetaMachine implements StateMachine<MetaResult> {
   /** The number of client keys, which is always 0 in the metadata group. */
   readonly keys = 0;
   private readonly engine: Engine;
-  private readonly prefix: Uint8Array;
+  private readonly keyPrefix: Uint8Array;
   /** The topology that becomes visible once the current batch has been written. */
   private pendingTopology: Topology = emptyTopology;
   private pendingPermissions: Permissions = emptyPermissions;
 
   constructor(engine: Engine, prefix: Uint8Array) {
     this.engine = engine;
-    this.prefix = prefix;
+    this.keyPrefix = prefix;
     this.range = stateMachineRange(prefix);
   }
 
@@ -75,7 +75,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
     this.pendingTopology = decodeTopology(
       await this.readRecords(topologyKeysStart, topologyKeysEnd),
     );
-    this.publish();
+    this.publishPendingState();
   }
 
   /** Reads the stored records from `firstKey` up to but excluding `endKey`, in key order. */
@@ -126,7 +126,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
   }
 
   onWritten(): void {
-    this.publish();
+    this.publishPendingState();
   }
 
   isHashRequest(command: Uint8Array): boolean {
@@ -137,7 +137,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
     this.onLeading(leadership);
   }
 
-  private publish(): void {
+  private publishPendingState(): void {
     if (this.topology === this.pendingTopology) return;
     this.topology = this.pendingTopology;
     this.rights = this.pendingPermissions;
@@ -145,6 +145,6 @@ export class MetaMachine implements StateMachine<MetaResult> {
   }
 
   private engineKey(name: string): Uint8Array {
-    return stateMachineKey(this.prefix, name);
+    return stateMachineKey(this.keyPrefix, name);
   }
 }

@@ -12,11 +12,11 @@ import {
   type SlotSpan,
 } from '../slots/slot-spans.js';
 import type { SlotMove } from './commands/migration-commands.js';
-import { openMigrations } from './topology/migrations.js';
+import { listOpenMigrations } from './topology/migrations.js';
 import { hashSlotOfPin, isPinInTransition } from './topology/pins.js';
 import { findNode, type ShardRecord, type Topology } from './topology/topology.js';
 
-export const weightMax = 1_000_000;
+export const shardWeightMax = 1_000_000;
 
 export interface RebalanceOptions {
   /**
@@ -68,8 +68,8 @@ export function validateRebalanceOptions(
   for (const [shard, weight] of weights) {
     if (!topology.shards.some(({ id }) => id === shard))
       return `there is no shard ${shard}: list the shards to see their ids`;
-    if (!(weight >= 0 && weight <= weightMax))
-      return `weight of shard ${shard} must be 0 to ${weightMax}, got ${weight}`;
+    if (!(weight >= 0 && weight <= shardWeightMax))
+      return `weight of shard ${shard} must be 0 to ${shardWeightMax}, got ${weight}`;
   }
   const total = topology.shards.reduce(
     (sum, each) => sum + getShardWeight(topology, each, weights),
@@ -134,7 +134,7 @@ function computeShardLoads(
     const load = byShard.get(shard);
     if (load !== undefined) load.slots += last - first + 1;
   }
-  const open = openMigrations(topology);
+  const open = listOpenMigrations(topology);
   for (const { source, target, slots, state } of open) {
     // A cancelling or failing migration leaves its remaining slots at the source.
     if (state === 'cancelling' || state === 'failing') continue;

@@ -6,7 +6,7 @@ import { Caller } from '../auth/access.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
 import {
   ClientListener,
-  methodName,
+  toMethodLabel,
   type ListeningPort,
 } from '../api/endpoints/client-listener.js';
 import { GrpcEndpoint } from '../api/endpoints/relay/grpc-endpoint.js';
@@ -19,7 +19,7 @@ import { watchersMax } from '../api/endpoints/relay/health.js';
 import { HttpEndpoint } from '../api/endpoints/http-endpoint.js';
 import { LeanListener } from '../api/endpoints/lean-listener.js';
 import { StoppablePipelines } from '../api/endpoints/stoppable-pipelines.js';
-import { stepMigrationMethod } from '../api/migration-call.js';
+import { createStepMigrationHandler } from '../api/migration-call.js';
 import { stepMigrationPath } from '../router/unary.js';
 import type { ClientServices } from './client-services.js';
 import { resolveListenAddress, createMetricsSource } from './infrastructure.js';
@@ -43,25 +43,25 @@ export interface ClientPortOptions {
  */
 const drainTimeoutMs = 2000;
 const pipelineDrainTimeoutMs = 1500;
-const healthIntervalMs = 200;
+const healthUpdateIntervalMs = 200;
 
 export class ClientPort {
   private readonly options: ClientPortOptions;
-  private readonly loopDelay: LoopDelayWindow;
+  private readonly eventLoopDelay: LoopDelayWindow;
   private grpc: GrpcServer | undefined;
   private listener: ListeningPort | undefined;
   private httpEndpoint: HttpEndpoint | undefined;
   private readonly redis: RedisPorts;
   private readonly pipelines: StoppablePipelines;
   private isShuttingDown = false;
-  private stopHealth: Cancel = () => undefined;
+  private stopHealthUpdates: Cancel = () => undefined;
 
   constructor(options: ClientPortOptions) {
     this.options = options;
     this.redis = new RedisPorts(options);
     const { pipeline } = options.services.streamMethods;
     this.pipelines = new StoppablePipelines(pipeline, options.components.clock);
-    this.loopDelay = new LoopDelayWindow(options.components.clock);
+    this.eventLoopDelay = new LoopDelayWindow(options.components.clock);
   }
 
   /**
@@ -99,13 +99,13 @@ export class ClientPort {
       },
       unaryMethods: new Map([
         ...(config.unaryDoor === 'http2' ? unaryMethods : []),
-        [stepMigrationPath, stepMigrationMethod(adminMethods)],
+        [stepMigrationPath, createStepMigrationHandler(adminMethods)],
       ]),
       pipeline: config.unaryDoor === 'http2' ? streamMethods.pipeline : undefined,
       grpcEndpoint,
       tls: infrastructure.tls.ports,
       budget: infrastructure.budget,
-      onCall: (path) => infrastructure.meters.startRpc(methodName(path)),
+      onCall: (path) => infrastructure.meters.startRpc(toMethodLabel(path)),
     });
     this.httpEndpoint = await HttpEndpoint.open({
       address: config.httpAddress,
@@ -120,7 +120,7 @@ export class ClientPort {
     });
     await this.redis.open();
     const { health } = this.grpc;
-    this.stopHealth = clock.every(healthIntervalMs, () => {
+    this.stopHealthUpdates = clock.every(healthUpdateIntervalMs, () => {
       const replicas = components.shards.all().map(({ group }) => group);
       health.update(status.notReadyReason() === undefined, replicas);
     });
@@ -140,7 +140,7 @@ export class ClientPort {
    */
   markNotServing(): void {
     this.isShuttingDown = true;
-    this.stopHealth();
+    this.stopHealthUpdates();
     this.grpc?.health.markNotServing();
   }
 
@@ -150,7 +150,7 @@ export class ClientPort {
     this.grpc?.health.close();
     await Promise.all([this.listener?.close(drainTimeoutMs), this.redis.close()]);
     await this.httpEndpoint?.close();
-    this.loopDelay.close();
+    this.eventLoopDelay.close();
   }
 
   private createMetrics(): Metrics {
@@ -159,7 +159,7 @@ export class ClientPort {
     const { tls } = infrastructure;
     const watching = (): number => this.grpc?.health.watcherCount ?? 0;
     const source = createMetricsSource(infrastructure, {
-      loopDelay: this.loopDelay,
+      loopDelay: this.eventLoopDelay,
       queues: () => {
         const { bytes = 0, bytesMax = 0 } = this.listener?.requestBudget ?? {};
         return [

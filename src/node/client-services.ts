@@ -69,8 +69,8 @@ export class ClientServices {
     this.deadlines = deadlines;
     this.unaryMethods = new Map([
       ...kv.unaryMethods,
-      [rpc.batch.path, batches.unary] as const,
-      [rpc.scanPage.path, scans.unaryPage] as const,
+      [rpc.batch.path, batches.handleUnaryBatch] as const,
+      [rpc.scanPage.path, scans.handleScanPage] as const,
       [rpc.command.path, createCommandMethod({ dispatch, limits, broker: messages })] as const,
     ]);
     this.streamMethods = {
@@ -139,7 +139,7 @@ export class ClientServices {
     if (record === undefined) return { kind: 'none', error: noShardError(view.version) };
     const local = shards.findServingShard(record.id);
     if (local !== undefined) return { kind: 'local', shard: local.shard };
-    return { kind: 'remote', shard: view.remote(record) };
+    return { kind: 'remote', shard: view.getRemoteReplicas(record) };
   }
 
   private findOwnerHint(slot: Slot): OwnerHint | undefined {
@@ -149,7 +149,7 @@ export class ClientServices {
     if (owner === undefined) return undefined;
     const { shard, epoch } = owner;
     const local = record && shards.findServingShard(record.id)?.shard;
-    const node = local ? local.leaderNode : record && view.remote(record).bestNode;
+    const node = local ? local.leaderNode : record && view.getRemoteReplicas(record).bestNode;
     return { shard, epoch, node };
   }
 }

@@ -119,7 +119,7 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
   // The initial nodes are the first voters of the metadata group. A joining node gets a metadata
   // replica only if the topology assigns one.
   if (config.join.length === 0)
-    await shards.bootstrapMetadata(replicaId(own), listFounders(config));
+    await shards.bootstrapMetadata(replicaId(own), listInitialMetadataVoters(config));
   if (infrastructure.topology !== undefined) onTopology(infrastructure.topology);
   return {
     config,
@@ -160,7 +160,9 @@ function createMetadataService(
   });
 }
 
-function listFounders({ initialCluster }: Config): Parameters<LocalShards['bootstrapMetadata']>[1] {
+function listInitialMetadataVoters({
+  initialCluster,
+}: Config): Parameters<LocalShards['bootstrapMetadata']>[1] {
   return initialCluster.map(({ node }) => ({ replica: replicaId(node), node: nodeId(node) }));
 }
 

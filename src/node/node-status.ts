@@ -15,7 +15,7 @@ import type { HostedGroup } from '../group/host.js';
 import { supportedClusterLevel } from '../config/level.js';
 import { metadataGroup, findShard } from '../meta/topology/topology.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
-import { reportedSkewMs } from '../shard/log-time.js';
+import { skewWarningThresholdMs } from '../shard/log-time.js';
 import type { NodeComponents } from './components.js';
 import { packageVersion } from '../config/package-version.js';
 
@@ -85,17 +85,17 @@ export class NodeStatus {
     return ownMs - Math.min(Math.max(ownMs, earliestMs), latestMs);
   }
 
-  private timeWarnings(): string[] {
+  private listClockWarnings(): string[] {
     const { clockOffsetMs: offsetMs } = this;
     const seconds = (ms: number): number => Math.round(Math.abs(ms) / 1000);
     const warnings = this.shardTimes
-      .filter(({ aheadMs }) => aheadMs > reportedSkewMs)
+      .filter(({ aheadMs }) => aheadMs > skewWarningThresholdMs)
       .map(
         ({ shard, aheadMs }) =>
           `the log time of shard ${shard} is ${seconds(aheadMs)} s ahead of the clocks, and runs 5 % slower until ` +
           'they meet: check that the clocks are right',
       );
-    if (Math.abs(offsetMs) <= reportedSkewMs) return warnings;
+    if (Math.abs(offsetMs) <= skewWarningThresholdMs) return warnings;
     const direction = offsetMs > 0 ? 'ahead of' : 'behind';
     return [
       `its clock is ${seconds(offsetMs)} s ${direction} the other nodes: run NTP`,
@@ -120,7 +120,7 @@ export class NodeStatus {
     if (local?.isLeader === true) return toMembershipReport(this.groupStatus(local));
     const record = findShard(view.topology, id);
     if (record === undefined) return undefined;
-    const remote = view.remote(record);
+    const remote = view.getRemoteReplicas(record);
     const node = local?.leaderNode ?? remote.bestNode;
     const address = node === undefined ? undefined : findClientAddress(node);
     if (node === undefined || address === undefined) return undefined;
@@ -172,7 +172,7 @@ export class NodeStatus {
         ...tls.warnings,
         ...(isOpen ? [permissionsOffWarning] : []),
         ...listCatchUpWarnings(infrastructure.host),
-        ...this.timeWarnings(),
+        ...this.listClockWarnings(),
       ],
     };
   }

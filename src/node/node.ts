@@ -30,41 +30,42 @@ import { ReplicaAdmin } from './replica-admin.js';
 const leadershipTransferTimeoutMs = 2000;
 
 /** The listeners through which clients reach a node. */
-export type Port = Pick<ClientPort, 'open' | 'onTopology' | 'markNotServing' | 'close'>;
+export type ClientListeners = Pick<ClientPort, 'open' | 'onTopology' | 'markNotServing' | 'close'>;
 
-type PortFactory = (options: ClientPortOptions) => Port;
+type ClientListenersFactory = (options: ClientPortOptions) => ClientListeners;
 
 export interface NodeOptions extends InfrastructureOptions {
   /** Creates the client listeners. The default uses real sockets; the simulator passes its own. */
-  readonly createPort?: PortFactory;
+  readonly createPort?: ClientListenersFactory;
 }
 
-const createSocketPort: PortFactory = (options) => new ClientPort(options);
+const createSocketPort: ClientListenersFactory = (options) => new ClientPort(options);
 
 export class QuorateNode {
   private readonly components: NodeComponents;
   private readonly status: NodeStatus;
-  private readonly replicas: ReplicaAdmin;
+  private readonly replicaAdmin: ReplicaAdmin;
   private readonly metadataCalls: MetadataCalls;
-  private readonly feed: TopologyFeed;
-  private readonly topologies: TopologyService;
+  private readonly topologyFeed: TopologyFeed;
+  private readonly topologyService: TopologyService;
   private readonly services: ClientServices;
-  private readonly port: Port;
+  private readonly clientPort: ClientListeners;
   private readonly controller: Controller;
   private readonly recoveryReporter: RecoveryReporter;
   private readonly addressAnnouncer: AddressAnnouncer;
   private readonly leaderCalls: LeaderCalls;
-  private readonly migrations: MigrationDrivers;
-  private readonly pins: PinDrivers;
-  private readonly backups: BackupService;
+  private readonly migrationDrivers: MigrationDrivers;
+  private readonly pinDrivers: PinDrivers;
+  private readonly backupService: BackupService;
 
-  private constructor(components: NodeComponents, createPort: PortFactory) {
+  private constructor(components: NodeComponents, createPort: ClientListenersFactory) {
     const { metadata, view, clock, infrastructure, listClientAddresses, findClientAddress } =
       components;
     this.components = components;
-    const listMigrationStats: MigrationStatsSource = (shard) => this.migrations.listStats(shard);
+    const listMigrationStats: MigrationStatsSource = (shard) =>
+      this.migrationDrivers.listStats(shard);
     this.status = new NodeStatus(components, listMigrationStats);
-    this.replicas = new ReplicaAdmin(components, this.status, listMigrationStats);
+    this.replicaAdmin = new ReplicaAdmin(components, this.status, listMigrationStats);
     const { link } = infrastructure;
     this.metadataCalls = new MetadataCalls({
       metadata,
@@ -74,25 +75,30 @@ export class QuorateNode {
       clock,
     });
     this.leaderCalls = new LeaderCalls({
-      groups: () => this.replicas.groups(),
+      groups: () => this.replicaAdmin.groups(),
       view,
       link,
       clock,
       findAddress: findClientAddress,
     });
-    this.migrations = this.createMigrationDrivers();
-    this.pins = this.createPinDrivers();
-    this.backups = new BackupService({
+    this.migrationDrivers = this.createMigrationDrivers();
+    this.pinDrivers = this.createPinDrivers();
+    this.backupService = new BackupService({
       clock,
       shard: (wanted) => components.shards.all().find(({ id }) => id === wanted)?.shard,
       isDiskFull: () => components.disk.full,
     });
-    this.feed = this.createTopologyFeed();
-    this.topologies = this.createTopologyService();
-    const { status, feed, topologies, leaderCalls } = this;
+    this.topologyFeed = this.createTopologyFeed();
+    this.topologyService = this.createTopologyService();
+    const { status, topologyFeed: feed, topologyService: topologies, leaderCalls } = this;
     this.services = new ClientServices({ components, feed, topologies, leaderCalls });
     const { services } = this;
-    this.port = createPort({ components, status, services, adminMethods: this.adminMethods() });
+    this.clientPort = createPort({
+      components,
+      status,
+      services,
+      adminMethods: this.buildAdminMethods(),
+    });
     this.controller = this.createController();
     this.addressAnnouncer = this.createAddressAnnouncer();
     this.recoveryReporter = this.createRecoveryReporter();
@@ -110,7 +116,7 @@ export class QuorateNode {
     );
     node.controller.start();
     await node.components.infrastructure.host.start();
-    await node.port.open();
+    await node.clientPort.open();
     const [clients, peers] = [config.clientAddress, config.peerAddress].map(formatAddress);
     log('info', { clients, peers }, 'serving');
     return node;
@@ -136,22 +142,22 @@ export class QuorateNode {
   async close(): Promise<void> {
     const { infrastructure, shards, disk, config, clock } = this.components;
     const { host, raftLog, engine, forwarder, tls } = infrastructure;
-    this.port.markNotServing();
+    this.clientPort.markNotServing();
     // Keep serving until load balancers have seen the health checks fail.
     if (config.stopDelayMs > 0)
       await new Promise<void>((resolve) => clock.after(config.stopDelayMs, resolve));
-    this.feed.close();
-    this.topologies.close();
+    this.topologyFeed.close();
+    this.topologyService.close();
     this.recoveryReporter.close();
     this.addressAnnouncer.close();
-    this.migrations.close();
-    this.pins.close();
-    this.backups.close();
+    this.migrationDrivers.close();
+    this.pinDrivers.close();
+    this.backupService.close();
     this.controller.close();
     // The client port stays open during the leadership transfer, and forwards requests to the new
     // leaders.
     await host.transferAllLeaderships(leadershipTransferTimeoutMs);
-    await this.port.close();
+    await this.clientPort.close();
     shards.close();
     await host.close();
     this.components.topologyCache.close();
@@ -191,15 +197,15 @@ export class QuorateNode {
       topology: () => view.topology,
       leaders: () => this.status.knownLeaders(),
       onMapVersion: (version) => {
-        this.feed.onMapVersion(version);
+        this.topologyFeed.onMapVersion(version);
       },
       watchersMax: defaultLimits.watchersMax,
     });
     view.onUpdate = () => {
       topologies.onTopology();
-      this.port.onTopology();
-      this.migrations.reconcile();
-      this.pins.reconcile();
+      this.clientPort.onTopology();
+      this.migrationDrivers.reconcile();
+      this.pinDrivers.reconcile();
     };
     return topologies;
   }
@@ -276,23 +282,23 @@ export class QuorateNode {
     });
   }
 
-  private adminMethods(): AdminMethods {
+  private buildAdminMethods(): AdminMethods {
     const { config, view, permissions, infrastructure } = this.components;
     const { status, metadataCalls } = this;
     const { identity } = infrastructure;
     const admission = new ClusterAdmission({ config, identity, metadataCalls, view });
     const methods = createAdminMethods({
-      groups: () => this.replicas.groups(),
+      groups: () => this.replicaAdmin.groups(),
       leaderCalls: this.leaderCalls,
       nodeStatus: () => status.nodeStatus(),
       topology: () => view.topology,
-      patchesSince: (version, digest) => this.topologies.patchesSince(version, digest),
+      patchesSince: (version, digest) => this.topologyService.patchesSince(version, digest),
       rights: () => permissions.current,
       initCluster: (request, forwarded) => admission.init(request, forwarded),
       join: (request, forwarded) => admission.join(request, forwarded),
       changeCluster: ({ command, ifVersion }, forwarded) =>
         metadataCalls.submitJsonCommand(command, forwarded, ifVersion),
     });
-    return { ...methods, ...this.backups.methods };
+    return { ...methods, ...this.backupService.methods };
   }
 }

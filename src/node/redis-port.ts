@@ -29,23 +29,23 @@ import type { Cancel } from '../observe/clock.js';
  * The maximum number of concurrently executing commands per connection. It bounds memory, because
  * each command may read a 1 MiB value.
  */
-const runningMax = 128;
-const unreadBytesMax = 32 * MiB;
-const allUnreadBytesMax = 256 * MiB;
+const commandsInFlightMax = 128;
+const unreadReplyBytesPerClientMax = 32 * MiB;
+const unreadReplyBytesTotalMax = 256 * MiB;
 /** The limit on the total size of partially received commands, across all clients of a port. */
-const unfinishedBytesMax = 256 * MiB;
+const partialCommandBytesMax = 256 * MiB;
 /**
  * Commands up to this size are accepted even when other clients have used up
  * `partialCommandBytesMax`.
  */
-const exemptBytes = 64 * KiB;
+const smallCommandBytesMax = 64 * KiB;
 /** The allowance for a command's name and options, on top of its keys and values. */
 const commandOverheadBytes = 64 * KiB;
 /**
  * The lowest cluster level (feature version) that supports the kinds of Raft log entries that Redis
  * commands write.
  */
-const clusterLevelMin = 4;
+const redisClusterLevelMin = 4;
 /** The connection limit per port, equal to Redis' default `maxclients`. */
 const connectionsMax = 10_000;
 /** The default offset from a node's client port to its HTTP port. */
@@ -64,14 +64,14 @@ export interface RedisPortsOptions {
 
 export class RedisPorts {
   private readonly options: RedisPortsOptions;
-  private readonly context: RespListenerOptions['context'];
-  private plain: RespListener | undefined;
-  private cluster: RespListener | undefined;
+  private readonly commandContext: RespListenerOptions['context'];
+  private plainListener: RespListener | undefined;
+  private clusterListener: RespListener | undefined;
   private readonly startedMs: number;
   private isOpen = false;
-  private stopChecks: Cancel = () => undefined;
+  private stopPermissionChecks: Cancel = () => undefined;
   /** The attempt to open the Redis Cluster port, which is made only once. */
-  private opening: Promise<void> | undefined;
+  private clusterPortOpening: Promise<void> | undefined;
 
   constructor(options: RedisPortsOptions) {
     this.options = options;
@@ -80,7 +80,7 @@ export class RedisPorts {
     const { config, clock } = components;
     const { meters, host } = components.infrastructure;
     this.startedMs = clock.monotonicMs();
-    this.context = {
+    this.commandContext = {
       store: new Store({
         dispatch,
         limits,
@@ -112,37 +112,41 @@ export class RedisPorts {
    */
   async open(): Promise<void> {
     const { redisPlainAddress } = this.options.components.config;
-    if (redisPlainAddress !== undefined) this.plain = await this.listen(redisPlainAddress);
+    if (redisPlainAddress !== undefined) this.plainListener = await this.listen(redisPlainAddress);
     if (this.hasRequiredLevel) {
-      this.opening = this.openClusterPort(true);
-      await this.opening;
+      this.clusterPortOpening = this.openClusterPort(true);
+      await this.clusterPortOpening;
     }
     this.isOpen = true;
-    this.stopChecks = this.options.components.clock.every(permissionCheckIntervalMs, () => {
-      if (!this.options.components.accessControl.isEnabled) return;
-      this.plain?.recheckPermissions();
-      this.cluster?.recheckPermissions();
-    });
+    this.stopPermissionChecks = this.options.components.clock.every(
+      permissionCheckIntervalMs,
+      () => {
+        if (!this.options.components.accessControl.isEnabled) return;
+        this.plainListener?.recheckPermissions();
+        this.clusterListener?.recheckPermissions();
+      },
+    );
   }
 
   /** Opens the Redis Cluster port the first time that the cluster has the required level. */
   openIfLevelReached(): void {
-    if (this.isOpen && this.hasRequiredLevel) this.opening ??= this.openClusterPort(false);
+    if (this.isOpen && this.hasRequiredLevel)
+      this.clusterPortOpening ??= this.openClusterPort(false);
   }
 
   private get hasRequiredLevel(): boolean {
-    return this.options.components.view.topology.level >= clusterLevelMin;
+    return this.options.components.view.topology.level >= redisClusterLevelMin;
   }
 
   get connections(): number {
-    return (this.plain?.connections ?? 0) + (this.cluster?.connections ?? 0);
+    return (this.plainListener?.connections ?? 0) + (this.clusterListener?.connections ?? 0);
   }
 
   async close(): Promise<void> {
     this.isOpen = false;
-    this.stopChecks();
-    await this.opening;
-    await Promise.all([this.plain?.close(), this.cluster?.close()]);
+    this.stopPermissionChecks();
+    await this.clusterPortOpening;
+    await Promise.all([this.plainListener?.close(), this.clusterListener?.close()]);
   }
 
   private buildInfoSections(): Readonly<Record<string, InfoSection>> {
@@ -184,7 +188,7 @@ export class RedisPorts {
         port: address.port,
         ...config.redisAnnounce,
       };
-      this.cluster = await this.listen(resolveListenAddress(config, address), {
+      this.clusterListener = await this.listen(resolveListenAddress(config, address), {
         cluster: this.createClusterTopology(announcedAddress),
         countKeys: () => Promise.resolve(this.countOwnKeys()),
       });
@@ -238,7 +242,7 @@ export class RedisPorts {
     const leader = infrastructure.transport
       .peers()
       .find(({ ledShards }) => ledShards.includes(record.id));
-    return leader?.node ?? view.remote(record).bestNode;
+    return leader?.node ?? view.getRemoteReplicas(record).bestNode;
   }
 
   private listLedShards(): readonly LocalShard[] {
@@ -260,7 +264,7 @@ export class RedisPorts {
     const { limits } = this.options.services;
     const keyCount = new KeyCount(
       this.options.components.clock,
-      context.countKeys ?? this.context.countKeys,
+      context.countKeys ?? this.commandContext.countKeys,
     );
     return RespListener.open({
       address,
@@ -269,12 +273,16 @@ export class RedisPorts {
         argumentBytesMax: limits.valueBytesMax,
         commandBytesMax: limits.requestBytesMax + commandOverheadBytes,
         argumentsMax: limits.batchLengthMax,
-        keysInFlightMax: runningMax,
-        unreadBytesMax,
-        inputBudget: { bytes: 0, bytesMax: unfinishedBytesMax, exemptBytes },
+        keysInFlightMax: commandsInFlightMax,
+        unreadBytesMax: unreadReplyBytesPerClientMax,
+        inputBudget: {
+          bytes: 0,
+          bytesMax: partialCommandBytesMax,
+          exemptBytes: smallCommandBytesMax,
+        },
       },
-      allUnreadBytesMax,
-      context: { ...this.context, ...context, keyCount },
+      allUnreadBytesMax: unreadReplyBytesTotalMax,
+      context: { ...this.commandContext, ...context, keyCount },
       connectionsMax,
       budget: this.options.components.infrastructure.budget,
     });

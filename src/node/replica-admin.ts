@@ -37,16 +37,17 @@ export class ReplicaAdmin {
       isLeader: () => group.isLeader,
       leaderNode: () => group.leaderNode,
       status: () => this.status.groupStatus(group),
-      transferLeadership: (to) => group.transferLeadership(to === 0 ? noTarget : replicaId(to)),
+      transferLeadership: (to) =>
+        group.transferLeadership(to === 0 ? anyTransferTarget : replicaId(to)),
       hash: () => group.hash(),
       hashAt: (index) => group.hashAt(index),
-      takeHash: () => this.takeHash(group.id),
+      takeHash: () => this.proposeStateHash(group.id),
       stepMigration: (request) => this.stepMigration(request),
-      getShardStats: (withSlots) => this.shardFigures(group.id, withSlots),
+      getShardStats: (withSlots) => this.getShardStats(group.id, withSlots),
     }));
   }
 
-  private takeHash(id: GroupId): Promise<number> {
+  private proposeStateHash(id: GroupId): Promise<number> {
     if (id === metadataGroup) return this.components.metadata.proposeHash();
     return new Promise((resolve, reject) => {
       const local = this.components.shards.get(id);
@@ -58,7 +59,7 @@ export class ReplicaAdmin {
     });
   }
 
-  private shardFigures(id: GroupId, withSlots: boolean): ShardFiguresReply {
+  private getShardStats(id: GroupId, withSlots: boolean): ShardFiguresReply {
     const local = this.components.shards.get(id);
     if (local === undefined) throw invalid('only shards have slots: name one, from 1 up');
     return buildShardStats(local.shard.slotStats(), this.listMigrationStats(id), withSlots);
@@ -78,4 +79,4 @@ export class ReplicaAdmin {
   }
 }
 
-const noTarget = 0 as ReturnType<typeof replicaId>;
+const anyTransferTarget = 0 as ReturnType<typeof replicaId>;

@@ -14,7 +14,7 @@ export interface FastHistogramOptions {
   readonly bounds: readonly number[];
 }
 
-interface Series {
+interface HistogramSeries {
   sum: number;
   /** One count per bucket, plus a last one for values above the highest bound. */
   readonly counts: Float64Array;
@@ -22,7 +22,7 @@ interface Series {
 
 export class FastHistogram extends Histogram {
   private readonly options: FastHistogramOptions;
-  private readonly series = new Map<string, Series>();
+  private readonly seriesByLabel = new Map<string, HistogramSeries>();
 
   constructor(options: FastHistogramOptions) {
     const labelNames = options.label === undefined ? [] : [options.label];
@@ -47,7 +47,7 @@ export class FastHistogram extends Histogram {
   > & { readonly type: 'histogram' } {
     const { name, help, label, bounds } = this.options;
     const values: MetricValueWithName<string>[] = [];
-    for (const [each, { sum, counts }] of this.series) {
+    for (const [each, { sum, counts }] of this.seriesByLabel) {
       const labels = label === undefined ? {} : { [label]: each };
       let value = 0;
       for (const [at, count] of counts.entries()) {
@@ -66,11 +66,11 @@ export class FastHistogram extends Histogram {
     return { name, help, type: 'histogram', values };
   }
 
-  private getSeries(label: string): Series {
-    let series = this.series.get(label);
+  private getSeries(label: string): HistogramSeries {
+    let series = this.seriesByLabel.get(label);
     if (series === undefined) {
       series = { sum: 0, counts: new Float64Array(this.options.bounds.length + 1) };
-      this.series.set(label, series);
+      this.seriesByLabel.set(label, series);
     }
     return series;
   }

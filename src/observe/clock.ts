@@ -5,7 +5,7 @@
 
 import { uptime } from 'node:os';
 import { performance } from 'node:perf_hooks';
-import { SteadyTime } from './steady-time.js';
+import { SuspendAwareClock } from './steady-time.js';
 
 /** Cancels a timer. Calling it twice, or after the timer has fired, has no effect. */
 export type Cancel = () => void;
@@ -36,7 +36,7 @@ export interface Clock {
  */
 const steadyTime =
   process.platform === 'linux'
-    ? new SteadyTime({
+    ? new SuspendAwareClock({
         runningMs: () => performance.now(),
         wallMs: () => Date.now(),
         uptimeMs: () => uptime() * 1000,
@@ -71,11 +71,11 @@ export function createStopwatch(clock: Clock): Pick<Clock, 'monotonicMs'> {
   return clock === systemClock ? { monotonicMs: () => performance.now() } : clock;
 }
 
-const settled = Promise.resolve();
+const resolvedPromise = Promise.resolve();
 
 /**
  * Runs `run` as a microtask. Unlike `queueMicrotask`, it does not allocate an async-hooks resource.
  */
 export function runAsMicrotask(run: () => void): void {
-  void settled.then(run);
+  void resolvedPromise.then(run);
 }

@@ -28,9 +28,9 @@ const rejectionCodes: ReadonlySet<string> = new Set(
 );
 
 export class CommandCounts {
-  private readonly counts = new Map<string, CommandCounter>();
+  private readonly countersByCommand = new Map<string, CommandCounter>();
   /** The totals at the last reset, which `stats()` subtracts. */
-  private before: ReadonlyMap<string, CommandStats> = new Map();
+  private statsAtLastReset: ReadonlyMap<string, CommandStats> = new Map();
 
   add(command: string, error: string, seconds: number): void {
     const count = this.getCounter(command);
@@ -45,21 +45,26 @@ export class CommandCounts {
 
   /** Yields the reply counts since the node started. */
   *replies(): Iterable<readonly [command: string, error: string, count: number]> {
-    for (const [command, { replies }] of this.counts)
+    for (const [command, { replies }] of this.countersByCommand)
       for (const [error, count] of replies) yield [command, error, count];
   }
 
   reset(): void {
-    this.before = new Map(
-      [...this.counts].map(([command, count]) => [command, computeStats(count)]),
+    this.statsAtLastReset = new Map(
+      [...this.countersByCommand].map(([command, count]) => [command, computeStats(count)]),
     );
   }
 
   /** Yields the stats since the last reset, omitting commands that were not used. */
   *stats(): Iterable<readonly [command: string, figures: CommandStats]> {
-    for (const [command, count] of this.counts) {
+    for (const [command, count] of this.countersByCommand) {
       const now = computeStats(count);
-      const before = this.before.get(command) ?? { calls: 0, seconds: 0, rejected: 0, failed: 0 };
+      const before = this.statsAtLastReset.get(command) ?? {
+        calls: 0,
+        seconds: 0,
+        rejected: 0,
+        failed: 0,
+      };
       const since = {
         calls: now.calls - before.calls,
         seconds: now.seconds - before.seconds,
@@ -71,10 +76,10 @@ export class CommandCounts {
   }
 
   private getCounter(command: string): CommandCounter {
-    const known = this.counts.get(command);
+    const known = this.countersByCommand.get(command);
     if (known !== undefined) return known;
     const count = { seconds: 0, malformed: 0, replies: new Map<string, number>() };
-    this.counts.set(command, count);
+    this.countersByCommand.set(command, count);
     return count;
   }
 }

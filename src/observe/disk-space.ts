@@ -51,10 +51,10 @@ export class DiskSpace {
   /** Whether the free space has fallen below the reserve and not yet recovered. */
   full = false;
   private readonly options: DiskSpaceOptions;
-  private stop: Cancel = () => undefined;
-  private written = 0;
+  private stopPolling: Cancel = () => undefined;
+  private lastWrittenBytes = 0;
   private isReclaiming = false;
-  private reclaimAtMs = Number.NEGATIVE_INFINITY;
+  private nextReclaimAtMs = Number.NEGATIVE_INFINITY;
   private pollsSkipped = 0;
 
   private constructor(options: DiskSpaceOptions) {
@@ -67,9 +67,9 @@ export class DiskSpace {
    */
   static async open(options: DiskSpaceOptions): Promise<DiskSpace> {
     const space = new DiskSpace(options);
-    await space.measure();
-    space.stop = options.clock.every(pollIntervalMs, () => {
-      if (space.isMeasurementDue()) space.measure().catch(options.onError);
+    await space.refreshFreeSpace();
+    space.stopPolling = options.clock.every(pollIntervalMs, () => {
+      if (space.isMeasurementDue()) space.refreshFreeSpace().catch(options.onError);
     });
     return space;
   }
@@ -79,13 +79,14 @@ export class DiskSpace {
   }
 
   close(): void {
-    this.stop();
+    this.stopPolling();
   }
 
   private isMeasurementDue(): boolean {
     const written = this.options.writtenBytes();
-    if (written === this.written && ++this.pollsSkipped < idlePollsPerMeasurement) return false;
-    this.written = written;
+    if (written === this.lastWrittenBytes && ++this.pollsSkipped < idlePollsPerMeasurement)
+      return false;
+    this.lastWrittenBytes = written;
     this.pollsSkipped = 0;
     return true;
   }
@@ -96,7 +97,7 @@ export class DiskSpace {
    */
   private async reclaim(): Promise<void> {
     const { clock, reclaim } = this.options;
-    if (this.isReclaiming || clock.monotonicMs() < this.reclaimAtMs) return;
+    if (this.isReclaiming || clock.monotonicMs() < this.nextReclaimAtMs) return;
     this.isReclaiming = true;
     await reclaim(
       this.freeBytes,
@@ -106,10 +107,10 @@ export class DiskSpace {
         }),
     );
     this.isReclaiming = false;
-    this.reclaimAtMs = clock.monotonicMs() + reclaimIntervalMs;
+    this.nextReclaimAtMs = clock.monotonicMs() + reclaimIntervalMs;
   }
 
-  private async measure(): Promise<void> {
+  private async refreshFreeSpace(): Promise<void> {
     this.freeBytes = await this.options.measure();
     const { reserveBytes } = this.options;
     const full = this.freeBytes < (this.full ? recoveryFactor * reserveBytes : reserveBytes);

@@ -56,12 +56,12 @@ const intervalsPerMinute = 6;
  */
 export class LoopDelayWindow {
   private readonly meter = new LoopDelayMeter();
-  private readonly stop: Cancel;
+  private readonly stopTimer: Cancel;
   /** The completed intervals of the last minute, oldest first. */
   private intervals: LoopDelay[] = [];
 
   constructor(clock: Pick<Clock, 'every'>) {
-    this.stop = clock.every(intervalMs, () => {
+    this.stopTimer = clock.every(intervalMs, () => {
       this.intervals = [...this.intervals, this.meter.read()].slice(1 - intervalsPerMinute);
       this.meter.reset();
     });
@@ -79,7 +79,7 @@ export class LoopDelayWindow {
   }
 
   close(): void {
-    this.stop();
+    this.stopTimer();
     this.meter.close();
   }
 }

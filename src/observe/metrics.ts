@@ -159,7 +159,7 @@ const proposalOutcomes: readonly (readonly [figure: string, outcome: string])[] 
   ['proposalsUnknown', 'unknown'],
 ];
 
-type Sample = ReturnType<typeof collectSample>;
+type ScrapeSample = ReturnType<typeof collectSample>;
 
 function collectSample({ shards, peers, queues, transport, raftLog, engine }: MetricsSource) {
   return {
@@ -176,7 +176,7 @@ export class Metrics {
   private readonly registry = new Registry();
   private readonly source: MetricsSource;
   /** The values collected for the current scrape. */
-  private sample: Sample;
+  private sample: ScrapeSample;
 
   constructor(source: MetricsSource, meters: Meters) {
     const { registry } = this;
@@ -188,12 +188,12 @@ export class Metrics {
     for (const { name } of registry.getMetricsAsArray())
       if (name.startsWith('nodejs_eventloop_lag')) registry.removeSingleMetric(name);
     for (const meter of meters.all) registry.registerMetric(meter);
-    this.addShards();
-    this.addShardTimes();
-    this.addPeers();
-    this.addDisk();
-    this.addQueues();
-    this.addLoopDelay();
+    this.registerShardMetrics();
+    this.registerLogTimeMetrics();
+    this.registerPeerMetrics();
+    this.registerStorageMetrics();
+    this.registerQueueMetrics();
+    this.registerEventLoopMetrics();
     for (const name of Object.keys(nodeGaugeHelp) as NodeGauge[])
       this.addGauge(name, nodeGaugeHelp[name], source.gauges[name]);
     this.addCounter(
@@ -269,7 +269,7 @@ export class Metrics {
   }
 
   /** Returns a reader of a metric family that calls `read` once for each local shard. */
-  private readEachShard(
+  private createPerShardReader(
     read: (shard: ShardSample, labels: { readonly shard: string }, add: AddSample) => void,
   ): MetricFamily['read'] {
     return (add) => {
@@ -277,7 +277,7 @@ export class Metrics {
     };
   }
 
-  private addShards(): void {
+  private registerShardMetrics(): void {
     const gauge = (
       name: string,
       help: string,
@@ -287,7 +287,7 @@ export class Metrics {
         name: `shard_${name}`,
         help,
         labels: ['shard'],
-        read: this.readEachShard((shard, labels, add) => {
+        read: this.createPerShardReader((shard, labels, add) => {
           const value = read(shard);
           if (value !== undefined) add(labels, value);
         }),
@@ -318,7 +318,7 @@ export class Metrics {
       name: 'shard_role',
       help: 'Always 1; the role label holds the Raft role of this replica',
       labels: ['shard', 'role'],
-      read: this.readEachShard(({ role }, labels, add) => {
+      read: this.createPerShardReader(({ role }, labels, add) => {
         add({ ...labels, role }, 1);
       }),
     });
@@ -327,7 +327,7 @@ export class Metrics {
         name: `shard_${name}`,
         help,
         labels: ['shard'],
-        read: this.readEachShard(({ stats: figures }, labels, add) => {
+        read: this.createPerShardReader(({ stats: figures }, labels, add) => {
           add(labels, figures[stat] ?? 0);
         }),
       });
@@ -335,14 +335,14 @@ export class Metrics {
       name: 'shard_proposals_total',
       help: 'Finished proposals by outcome: applied, refused (never appended), overwritten or unknown',
       labels: ['shard', 'outcome'],
-      read: this.readEachShard(({ stats: figures }, labels, add) => {
+      read: this.createPerShardReader(({ stats: figures }, labels, add) => {
         for (const [stat, outcome] of proposalOutcomes)
           add({ ...labels, outcome }, figures[stat] ?? 0);
       }),
     });
   }
 
-  private addShardTimes(): void {
+  private registerLogTimeMetrics(): void {
     const gauge = (name: string, help: string, stat: 'aheadMs' | 'expiryLagMs'): void => {
       this.addGaugeFamily({
         name: `shard_${name}_seconds`,
@@ -358,7 +358,7 @@ export class Metrics {
     gauge('expiry_lag', 'Age of the oldest expired record that is still stored', 'expiryLagMs');
   }
 
-  private addPeers(): void {
+  private registerPeerMetrics(): void {
     const gauge = (name: string, help: string, read: (peer: PeerSample) => number): void => {
       this.addGaugeFamily({
         name: `peer_${name}`,
@@ -383,7 +383,7 @@ export class Metrics {
       });
   }
 
-  private addDisk(): void {
+  private registerStorageMetrics(): void {
     this.addGauge(
       'raft_log_bytes',
       'Total size of the Raft log segment files',
@@ -441,7 +441,7 @@ export class Metrics {
    * Registers the queue gauges. If each shard or peer has its own queue, the gauge reports the
    * longest one.
    */
-  private addQueues(): void {
+  private registerQueueMetrics(): void {
     const gauge = (name: string, help: string, read: (queue: QueueSample) => number): void => {
       this.addGaugeFamily({
         name,
@@ -460,7 +460,7 @@ export class Metrics {
     gauge('queue_limit', 'Length at which the queue rejects or drops work', ({ limit }) => limit);
   }
 
-  private addLoopDelay(): void {
+  private registerEventLoopMetrics(): void {
     this.addGaugeFamily({
       name: 'event_loop_delay_seconds',
       help: 'Event loop delay, as quantiles of the worst 10-second interval in the last minute',

@@ -29,18 +29,18 @@ const uptimeCheckIntervalMs = 100;
  */
 const toleranceMs = 30;
 
-export class SteadyTime {
+export class SuspendAwareClock {
   private readonly sources: TimeSources;
   private readonly initialUptimeOffsetMs: number;
   private suspendedMs = 0;
-  private checkedAtMs: number;
+  private uptimeCheckedAtMs: number;
   private wallOffsetMs: number;
 
   constructor(sources: TimeSources) {
     this.sources = sources;
     this.initialUptimeOffsetMs = Math.max(...[1, 2, 3].map(() => this.readUptimeOffsetMs()));
-    this.checkedAtMs = sources.runningMs();
-    this.wallOffsetMs = sources.wallMs() - this.checkedAtMs;
+    this.uptimeCheckedAtMs = sources.runningMs();
+    this.wallOffsetMs = sources.wallMs() - this.uptimeCheckedAtMs;
   }
 
   /** Returns monotonic milliseconds, including suspends. */
@@ -49,8 +49,8 @@ export class SteadyTime {
     const now = runningMs();
     const wallOffsetMs = wallMs() - now;
     const jumped = Math.abs(wallOffsetMs - this.wallOffsetMs) > toleranceMs;
-    if (jumped || now - this.checkedAtMs >= uptimeCheckIntervalMs) {
-      this.checkedAtMs = now;
+    if (jumped || now - this.uptimeCheckedAtMs >= uptimeCheckIntervalMs) {
+      this.uptimeCheckedAtMs = now;
       this.wallOffsetMs = wallOffsetMs;
       const suspendedMs = this.readUptimeOffsetMs() - this.initialUptimeOffsetMs;
       if (suspendedMs > this.suspendedMs + toleranceMs) this.suspendedMs = suspendedMs;

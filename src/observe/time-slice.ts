@@ -28,7 +28,7 @@ export type Pause = () => Promise<void>;
 type SliceClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
 
 /** Holds, for each clock with waiting loops, a promise of the next slice's start time. */
-const nextSlices = new WeakMap<SliceClock, Promise<number>>();
+const nextSliceStartByClock = new WeakMap<SliceClock, Promise<number>>();
 
 /**
  * Starts a time slice for one loop. After each pause, the caller must revalidate any state that may
@@ -46,14 +46,14 @@ export function timeSlice(clock: SliceClock): Pause {
  * slice each, 100 shards would block the event loop for 500 ms.
  */
 function waitForNextSlice(clock: SliceClock): Promise<number> {
-  const waiting = nextSlices.get(clock);
+  const waiting = nextSliceStartByClock.get(clock);
   if (waiting !== undefined) return waiting;
   const next = new Promise<void>((resolve) => {
     clock.atEndOfTick(resolve);
   }).then(() => {
-    nextSlices.delete(clock);
+    nextSliceStartByClock.delete(clock);
     return clock.monotonicMs();
   });
-  nextSlices.set(clock, next);
+  nextSliceStartByClock.set(clock, next);
   return next;
 }

@@ -6,7 +6,7 @@
  */
 import type { AccessControl } from '../auth/access.js';
 import type { WriteOperation } from '../shard/apply/command.js';
-import type { Keyspace } from '../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../shard/values/keyspace.js';
 import type { ClusterTopology } from './cluster/cluster-topology.js';
 import type { Reply, RespVersion } from './protocol/reply.js';
 import type { KeyCount } from './commands/server/key-count.js';
@@ -206,7 +206,10 @@ export type NodeHandler = (
  * CommandError or WrongTypeError must do so before it changes anything. If a concurrent write
  * changes one of the keys, the handler is called again with the current values.
  */
-export type SlotHandler = (args: readonly Buffer[], keyspace: Keyspace) => Reply | Promise<Reply>;
+export type SlotHandler = (
+  args: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+) => Reply | Promise<Reply>;
 
 /** A command that executes on the node that the client is connected to, such as PING or SCAN. */
 export interface NodeCommand extends CommandDefinition {

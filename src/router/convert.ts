@@ -63,7 +63,7 @@ function checkValue(value: Uint8Array, limits: ApiLimits): void {
   }
 }
 
-function checkCount(name: string, value: number): void {
+function checkNonNegativeInteger(name: string, value: number): void {
   // A uint64 beyond 2^53 arrives as an inexact number.
   if (!Number.isSafeInteger(value) || value < 0) {
     throw invalid(`${name} must be an integer from 0 to ${sequenceMax}, got ${value}`);
@@ -78,9 +78,9 @@ export function parseSession(message: SessionMessage | null | undefined): Sessio
       `session.client_id must be ${clientIdBytes} random bytes, got ${clientId.length}`,
     );
   }
-  checkCount('session.sequence', sequence);
-  checkCount('session.first_unacknowledged', firstUnacknowledged);
-  checkCount('session.not_after_ms', notAfterMs);
+  checkNonNegativeInteger('session.sequence', sequence);
+  checkNonNegativeInteger('session.first_unacknowledged', firstUnacknowledged);
+  checkNonNegativeInteger('session.not_after_ms', notAfterMs);
   if (sequence === 0) throw invalid('session.sequence counts from 1, got 0');
   // `sequence + 1` must also be a safe integer, because the server may store it as the lowest
   // sequence number that the session retains.
@@ -103,7 +103,7 @@ function parseCondition(
   }
   if (ifAbsent === true) return { kind: 'absent' };
   if (revision === undefined) return { kind: 'none' };
-  checkCount('if_revision', revision);
+  checkNonNegativeInteger('if_revision', revision);
   return { kind: 'revision', revision };
 }
 
@@ -111,7 +111,7 @@ function parsePut(request: PutRequest, limits: ApiLimits): WriteOperation {
   checkKey(request.key, limits);
   checkValue(request.value, limits);
   const ttlMs = request.ttlMs ?? 0;
-  checkCount('ttl_ms', ttlMs);
+  checkNonNegativeInteger('ttl_ms', ttlMs);
   return {
     kind: 'put',
     key: request.key,
@@ -141,7 +141,7 @@ function parseIncrement(request: IncrementRequest, limits: ApiLimits): WriteOper
     });
   }
   const ttlMs = request.ttlMs ?? 0;
-  checkCount('ttl_ms', ttlMs);
+  checkNonNegativeInteger('ttl_ms', ttlMs);
   return { kind: 'increment', key: request.key, delta: request.delta, ttlMs };
 }
 
@@ -180,7 +180,7 @@ function parseCompare(message: CompareMessage, limits: ApiLimits): Compare {
   checkKey(key, limits);
   if (exists !== null && exists !== undefined) return { kind: 'exists', key, exists };
   if (revision !== null && revision !== undefined) {
-    checkCount('compare.revision', revision);
+    checkNonNegativeInteger('compare.revision', revision);
     return { kind: 'revision', key, revision };
   }
   if (value !== null && value !== undefined) return { kind: 'value', key, value };
@@ -245,7 +245,9 @@ export function toOperationMessage(
       return { get: { key: operation.key } };
     case 'put': {
       const { key, value, ttlMs, returnPrevious, condition } = operation;
-      return { put: { session, key, value, ttlMs, returnPrevious, ...conditionFields(condition) } };
+      return {
+        put: { session, key, value, ttlMs, returnPrevious, ...toConditionFields(condition) },
+      };
     }
     case 'delete': {
       const { key, returnPrevious, condition } = operation;
@@ -259,7 +261,7 @@ export function toOperationMessage(
   }
 }
 
-function conditionFields(condition: Condition): { ifAbsent?: true; ifRevision?: number } {
+function toConditionFields(condition: Condition): { ifAbsent?: true; ifRevision?: number } {
   if (condition.kind === 'absent') return { ifAbsent: true };
   return condition.kind === 'revision' ? { ifRevision: condition.revision } : {};
 }

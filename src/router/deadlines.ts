@@ -7,7 +7,7 @@
  */
 import type { Cancel, Clock } from '../observe/clock.js';
 
-const resolutionMs = 10;
+const checkIntervalMs = 10;
 
 /**
  * A pending request with a deadline. `expire` is called at most once, and never after
@@ -29,10 +29,10 @@ export class Deadlines {
    * finished RPCs, alive until a full garbage collection.
    */
   private readonly waiters: DeadlineWaiter[] = [];
-  private stop: Cancel | undefined;
+  private stopTimer: Cancel | undefined;
   private closed = false;
   /** A lower bound on the deadlines of all waiters. */
-  private earliestMs = Number.POSITIVE_INFINITY;
+  private earliestDeadlineMs = Number.POSITIVE_INFINITY;
   private readonly clock: Clock;
 
   constructor(clock: Clock) {
@@ -42,9 +42,9 @@ export class Deadlines {
   /** Starts watching a deadline. The caller must call `remove` when the request finishes. */
   add(waiter: DeadlineWaiter): void {
     if (!this.has(waiter)) waiter.waiterIndex = this.waiters.push(waiter) - 1;
-    this.earliestMs = Math.min(this.earliestMs, waiter.deadlineMs);
+    this.earliestDeadlineMs = Math.min(this.earliestDeadlineMs, waiter.deadlineMs);
     if (this.closed) return;
-    this.stop ??= this.clock.every(resolutionMs, () => {
+    this.stopTimer ??= this.clock.every(checkIntervalMs, () => {
       this.expireDue();
     });
   }
@@ -67,23 +67,23 @@ export class Deadlines {
 
   close(): void {
     this.closed = true;
-    this.stop?.();
+    this.stopTimer?.();
     this.waiters.length = 0;
   }
 
   private expireDue(): void {
     if (this.waiters.length === 0) {
-      this.stop?.();
-      this.stop = undefined;
+      this.stopTimer?.();
+      this.stopTimer = undefined;
       return;
     }
     const now = this.clock.monotonicMs();
-    if (now < this.earliestMs) return;
-    this.earliestMs = Number.POSITIVE_INFINITY;
+    if (now < this.earliestDeadlineMs) return;
+    this.earliestDeadlineMs = Number.POSITIVE_INFINITY;
     const due: DeadlineWaiter[] = [];
     for (const waiter of this.waiters) {
       if (waiter.deadlineMs <= now) due.push(waiter);
-      else this.earliestMs = Math.min(this.earliestMs, waiter.deadlineMs);
+      else this.earliestDeadlineMs = Math.min(this.earliestDeadlineMs, waiter.deadlineMs);
     }
     for (const waiter of due.sort((a, b) => a.deadlineMs - b.deadlineMs)) {
       // Expiring one waiter may have removed another.

@@ -35,9 +35,9 @@ import {
 import { toRejectionError, crossPinError } from './rejections.js';
 
 /** The delay between two attempts of a request. */
-const retryMs = 15;
+const retryDelayMs = 15;
 /** The default time after which retries stop and the client receives the error. */
-const leaderlessMsMax = 5000;
+const retryTimeoutMsDefault = 5000;
 
 export type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
 
@@ -168,7 +168,7 @@ export interface ReadRequest extends RoutedRequest {
   readonly withoutValue?: boolean;
 }
 
-export interface ScanPageDispatch extends RequestContext {
+export interface ScanDispatchRequest extends RequestContext {
   readonly page: ScanPageRequest;
 }
 
@@ -379,7 +379,7 @@ export class Dispatch {
     });
   }
 
-  scan(request: ScanPageDispatch, done: Done<ScanPage>): void {
+  scan(request: ScanDispatchRequest, done: Done<ScanPage>): void {
     let destination: Destination;
     try {
       destination = this.options.findScanStart(request.page);
@@ -443,7 +443,7 @@ export class Dispatch {
     attemptOnce: AttemptFunction<Q, T>,
   ): void {
     this.onMapVersion(request.mapVersion);
-    const { retryTimeoutMs = leaderlessMsMax, call, destination } = request;
+    const { retryTimeoutMs = retryTimeoutMsDefault, call, destination } = request;
     const untilMs = Math.min(call.deadlineMs, this.options.clock.monotonicMs() + retryTimeoutMs);
     this.attempt({ request, done, attemptOnce, untilMs }, destination.slot());
   }
@@ -465,12 +465,12 @@ export class Dispatch {
   ): void {
     const { request, done, untilMs } = attempts;
     const { clock } = this.options;
-    if (!shouldRetry(error, request) || clock.monotonicMs() + retryMs >= untilMs) {
+    if (!shouldRetry(error, request) || clock.monotonicMs() + retryDelayMs >= untilMs) {
       done(isVisibleToCaller(error, request) ? error : noLeaderError(error), undefined);
       return;
     }
     const findHintedSlot = this.findHintedSlot(request.destination.hashSlot, error.fields);
-    clock.after(retryMs, () => {
+    clock.after(retryDelayMs, () => {
       if (!request.call.ended) this.attempt(attempts, findHintedSlot ?? request.destination.slot());
     });
   }

@@ -61,7 +61,7 @@ export function buildForwardedWrites(
     decodeReply: (bytes) => {
       const { header: replyHeader, results = [] } = rpc.batch.reply.decode(bytes);
       return {
-        ...readReplyProgress(replyHeader, context),
+        ...readReplyMetadata(replyHeader, context),
         results: writes.map((write, n) => checkResultKind(write, parseOutcome(results[n]))),
       };
     },
@@ -91,7 +91,7 @@ function buildForwardedTransaction(
         revision,
         results: results.map(parseOutcome),
       };
-      return { ...readReplyProgress(header, context), results: [outcome] };
+      return { ...readReplyMetadata(header, context), results: [outcome] };
     },
   };
 }
@@ -123,7 +123,7 @@ export function buildForwardedRead(
           keys,
           [kv ?? undefined],
           new Map(),
-          readReplyProgress(replyHeader, context),
+          readReplyMetadata(replyHeader, context),
         );
       },
     };
@@ -140,7 +140,7 @@ export function buildForwardedRead(
         refused.set(n, outcome.kind === 'failed' ? outcome.error : missingResultError());
         return undefined;
       });
-      return buildReadResult(keys, values, refused, readReplyProgress(replyHeader, context));
+      return buildReadResult(keys, values, refused, readReplyMetadata(replyHeader, context));
     },
   };
 }
@@ -217,15 +217,15 @@ function toWriteMessage({ operation, session }: Write): OperationMessage {
   throw new TypeError('a transaction is passed on alone');
 }
 
-interface ReplyProgress {
+interface ReplyMetadata {
   readonly logTimeMs: number;
   readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
 }
 
-function readReplyProgress(
+function readReplyMetadata(
   header: ReplyHeader | null | undefined,
   { clusterId, onMapVersion }: ForwardingContext,
-): ReplyProgress {
+): ReplyMetadata {
   onMapVersion(header?.mapVersion);
   const positions: Positions = decodeToken(header, clusterId);
   return {
@@ -238,7 +238,7 @@ function buildReadResult(
   keys: readonly Uint8Array[],
   values: readonly (KeyValue | undefined)[],
   refused: ReadonlyMap<number, KvError>,
-  { logTimeMs, getPositions: seen }: ReplyProgress,
+  { logTimeMs, getPositions: seen }: ReplyMetadata,
 ): ReadResult {
   const positionsAt = (index: number): readonly SlotPosition[] => seen(keys[index] ?? noKey);
   return { values, keyErrors: refused, logTimeMs, positionsAt };

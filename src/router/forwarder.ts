@@ -57,7 +57,7 @@ interface BlockingPool {
  * The limit on blocking calls per pool. A node serves 1,024 concurrent RPCs per connection, and
  * `node:http2` queues any further ones.
  */
-const poolCallsMax = 1000;
+const callsPerPoolMax = 1000;
 
 /** Sends RPCs from this node to the client ports of other nodes. */
 export interface RpcForwarder {
@@ -79,7 +79,7 @@ export interface RpcForwarder {
 export class Forwarder implements RpcForwarder {
   private readonly connections: NodeConnections;
   private readonly blockingPools: BlockingPool[] = [];
-  private readonly newConnections: () => NodeConnections;
+  private readonly createConnectionPool: () => NodeConnections;
   private readonly clock: Clock;
   private closed = false;
   forwarded = 0;
@@ -87,8 +87,9 @@ export class Forwarder implements RpcForwarder {
 
   constructor(clock: Clock, dial?: Dial) {
     this.clock = clock;
-    this.newConnections = () => new NodeConnections((ms, fire) => clock.after(ms, fire), dial);
-    this.connections = this.newConnections();
+    this.createConnectionPool = () =>
+      new NodeConnections((ms, fire) => clock.after(ms, fire), dial);
+    this.connections = this.createConnectionPool();
   }
 
   forward(request: ForwardRequest, done: UnaryDone): void {
@@ -127,9 +128,9 @@ export class Forwarder implements RpcForwarder {
    * client blocks on one command at most.
    */
   private findFreePool(): BlockingPool {
-    const free = this.blockingPools.find(({ calls }) => calls < poolCallsMax);
+    const free = this.blockingPools.find(({ calls }) => calls < callsPerPoolMax);
     if (free !== undefined) return free;
-    const pool = { connections: this.newConnections(), calls: 0 };
+    const pool = { connections: this.createConnectionPool(), calls: 0 };
     this.blockingPools.push(pool);
     return pool;
   }

@@ -21,7 +21,7 @@ import type { HashAt, ReplicaHash } from '../group/group.js';
 import { metadataGroup, findShard } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import type { NodeLink } from './node-link.js';
-import { runAtLeader, retryMs } from './run-at-leader.js';
+import { runAtLeader, retryDelayMs } from './run-at-leader.js';
 
 /** A group with a local replica, as the admin RPCs use it. */
 export interface AdminGroup {
@@ -84,7 +84,7 @@ export class LeaderCalls {
   /** Transfers a group's leadership, and resolves once the new leader is known. */
   transferLeader(request: TransferLeaderRequest, forwarded: boolean): Promise<TransferLeaderReply> {
     return this.runAtGroupLeader(request.groupId, forwarded, {
-      executeLocally: (group) => this.transfer(group, request.toReplica ?? 0),
+      executeLocally: (group) => this.transferAndAwaitNewLeader(group, request.toReplica ?? 0),
       forwardTo: (address) => this.options.link.transferLeader(address, request),
     });
   }
@@ -139,7 +139,10 @@ export class LeaderCalls {
     );
   }
 
-  private async transfer(group: AdminGroup, toReplica: number): Promise<TransferLeaderReply> {
+  private async transferAndAwaitNewLeader(
+    group: AdminGroup,
+    toReplica: number,
+  ): Promise<TransferLeaderReply> {
     const { clock } = this.options;
     const { replicaId, voters, learners } = group.status();
     if (toReplica === replicaId) return { leaderNode: group.leaderNode() ?? 0 };
@@ -163,7 +166,7 @@ export class LeaderCalls {
           `${describeGroup(group.id)}: the new leader did not take over in time: it may lag; try again`,
           { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 1000 },
         );
-      await this.pause();
+      await this.waitRetryDelay();
       leaderNode = group.leaderNode();
     }
     return { leaderNode };
@@ -192,19 +195,22 @@ export class LeaderCalls {
         return group?.isLeader() === true ? executeLocally(group) : undefined;
       },
       forwardTo,
-      addresses: () => this.addresses(id, findLocalGroup()),
+      addresses: () => this.listGroupAddresses(id, findLocalGroup()),
       notLeaderError: () => this.notLeaderError(id, findLocalGroup()),
     });
   }
 
-  private pause(): Promise<void> {
+  private waitRetryDelay(): Promise<void> {
     return new Promise((resolve) => {
-      this.options.clock.after(retryMs, resolve);
+      this.options.clock.after(retryDelayMs, resolve);
     });
   }
 
   /** Returns the client addresses of the group's nodes, with the known leader first. */
-  private addresses(id: number, findLocalGroup: AdminGroup | undefined): readonly string[] {
+  private listGroupAddresses(
+    id: number,
+    findLocalGroup: AdminGroup | undefined,
+  ): readonly string[] {
     const { view, findAddress } = this.options;
     const { topology } = view;
     const shard = findShard(topology, id);

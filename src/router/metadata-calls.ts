@@ -88,13 +88,13 @@ export class MetadataCalls {
       forwarded,
       executeLocally: () => (metadata.isLeader ? executeLocally() : undefined),
       forwardTo: (address) => link.changeCluster(address, request),
-      addresses: () => this.addresses(),
+      addresses: () => this.listMetadataNodeAddresses(),
       notLeaderError: noLeaderError,
     });
   }
 
   /** Returns the client addresses of the metadata group's nodes, with the known leader first. */
-  private addresses(): readonly string[] {
+  private listMetadataNodeAddresses(): readonly string[] {
     const { metadata, view, listAddresses } = this.options;
     const leader = metadata.leaderNode;
     const nodes = view.topology.metadata.map(({ node }) => node);

@@ -24,7 +24,7 @@ import type { LeaderCalls } from './leader-calls.js';
  * The target shard's log time (its replicated clock) when the request arrived, and how far that may
  * differ from the source's.
  */
-interface TargetTime {
+interface TargetLogTime {
   readonly nowMs: number;
   /** The largest allowed difference between the two log times, or 0 for no limit. */
   readonly gapMsMax: number;
@@ -52,7 +52,7 @@ export async function applyStepsAtTarget(
   shard: Pick<Shard, 'proposeMigrationStep' | 'slotState' | 'hasExpiring'>,
   request: StepMigrationRequest,
   isDiskFull: boolean,
-  time: TargetTime,
+  time: TargetLogTime,
 ): Promise<StepMigrationReply> {
   const { steps, slots } = request;
   const decoded = steps.map(parseStep);
@@ -77,7 +77,7 @@ export async function applyStepsAtTarget(
 function checkLogTimes(
   shard: Pick<Shard, 'hasExpiring'>,
   { logTimeMs = 0, hasExpiring = false }: StepMigrationRequest,
-  { nowMs, gapMsMax }: TargetTime,
+  { nowMs, gapMsMax }: TargetLogTime,
 ): void {
   const gapMs = logTimeMs - nowMs;
   if (logTimeMs === 0 || nowMs === 0 || gapMsMax === 0 || Math.abs(gapMs) <= gapMsMax) return;

@@ -58,7 +58,7 @@ export function toWriteOutcome(
   return { ...result, results: result.results.map(toOperationOutcome) };
 }
 
-const originTexts: Readonly<Record<ValueOrigin, string>> = {
+const omittedValueDescriptions: Readonly<Record<ValueOrigin, string>> = {
   read: 'value',
   applied: 'this write was carried out; its previous value',
   notApplied: 'the condition of this write did not hold; the value that is there',
@@ -73,7 +73,7 @@ export function valueOmittedError(
   { size, limit }: { readonly size: number; readonly limit: number },
 ): KvError {
   return new KvError(
-    `${originTexts[of]} left out: the values make ${size} bytes, the limit is ${limit}`,
+    `${omittedValueDescriptions[of]} left out: the values make ${size} bytes, the limit is ${limit}`,
     {
       code: 'KV_TOO_LARGE',
       outcome: of === 'applied' ? 'unknown' : 'notApplied',

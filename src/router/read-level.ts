@@ -6,8 +6,8 @@ import type { Positions } from './session-token.js';
 
 export type { Level };
 
-const linearizable: Level = { kind: 'linearizable' };
-const lease: Level = { kind: 'lease' };
+const linearizableLevel: Level = { kind: 'linearizable' };
+const leaseLevel: Level = { kind: 'lease' };
 const stalenessMsDefault = 5000;
 
 /** The request fields that select the read level. */
@@ -26,9 +26,9 @@ export function parseReadLevel(
 ): Level {
   switch (level ?? ReadLevel.LINEARIZABLE) {
     case ReadLevel.LINEARIZABLE:
-      return linearizable;
+      return linearizableLevel;
     case ReadLevel.LEASE:
-      return lease;
+      return leaseLevel;
     case ReadLevel.STALE:
       return { kind: 'stale', maxStalenessMs: maxStalenessMs || stalenessMsDefault };
     case ReadLevel.AT_LEAST:

@@ -14,7 +14,7 @@ import { requireOperationBody } from './convert.js';
  */
 export type RpcPermission = 'keys' | 'user' | Exclude<Permission, 'read' | 'write'>;
 
-const packagePath = '/quorate.v1.';
+const rpcPathPrefix = '/quorate.v1.';
 
 const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcPermission>>>> = {
   KV: {
@@ -51,7 +51,7 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
 export const rpcPermissions: ReadonlyMap<string, RpcPermission> = new Map(
   Object.entries(permissionsByService).flatMap(([service, methods]) =>
     Object.entries(methods).map(([name, permission]) => [
-      `${packagePath}${service}/${name}`,
+      `${rpcPathPrefix}${service}/${name}`,
       permission,
     ]),
   ),
@@ -65,8 +65,8 @@ export function authorizeRpc(access: UserPermissions, path: string): void {
   const permission = rpcPermissions.get(path);
   if (permission === 'keys' || permission === 'user') return;
   if (permission !== undefined) access.require(permission);
-  else if (path.startsWith(packagePath))
-    throw new KvError(`this node has no call ${path.slice(packagePath.length)}`, {
+  else if (path.startsWith(rpcPathPrefix))
+    throw new KvError(`this node has no call ${path.slice(rpcPathPrefix.length)}`, {
       code: 'KV_UNIMPLEMENTED',
       outcome: 'notApplied',
     });
@@ -107,13 +107,13 @@ export function authorizeGet(
   return false;
 }
 
-interface RevealingFields {
+interface ValueRevealingFields {
   readonly returnPrevious?: boolean;
   readonly ifAbsent?: boolean;
   readonly ifRevision?: number | null | undefined;
 }
 
-function revealsValue({ returnPrevious, ifAbsent, ifRevision }: RevealingFields): boolean {
+function revealsValue({ returnPrevious, ifAbsent, ifRevision }: ValueRevealingFields): boolean {
   return returnPrevious === true || ifAbsent === true || typeof ifRevision === 'number';
 }
 

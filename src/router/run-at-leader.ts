@@ -4,7 +4,7 @@ import type { Clock } from '../observe/clock.js';
 import { toKvError } from '../wire/status.js';
 
 /** The delay between two attempts to reach a leader. */
-export const retryMs = 100;
+export const retryDelayMs = 100;
 const defaultTimeoutMs = 5000;
 
 export interface LeaderRequest<T> {
@@ -43,7 +43,7 @@ export async function runAtLeader<T>(clock: Clock, call: LeaderRequest<T>): Prom
       const problem = toKvError(error);
       if (forwarded || !isRetryable(problem) || clock.monotonicMs() > deadline) throw problem;
       await new Promise<void>((resolve) => {
-        clock.after(retryMs, resolve);
+        clock.after(retryDelayMs, resolve);
       });
     }
   }

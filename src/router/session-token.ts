@@ -9,7 +9,7 @@ import { isPin } from '../slots/pins.js';
 import { toSlotOrPin, pinSlotMax, slotCount, type Slot } from '../slots/slot.js';
 import { mergePosition, type SlotPosition } from '../shard/slot-position.js';
 
-const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
+const tokenCodec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 
 /** For each slot, the position in its history that a client has already seen. */
 export type Positions = ReadonlyMap<Slot, SlotPosition>;
@@ -60,12 +60,12 @@ export function buildReplyToken(
 }
 
 export function encodeToken(positions: Iterable<SlotPosition>, clusterId: string): Uint8Array {
-  return codec.encode({ clusterId, positions: [...positions] });
+  return tokenCodec.encode({ clusterId, positions: [...positions] });
 }
 
 function decodeTokenMessage(token: Uint8Array): SessionTokenMessage {
   try {
-    return codec.decode(token);
+    return tokenCodec.decode(token);
   } catch (error) {
     throw malformedTokenError(messageOf(error));
   }

@@ -58,13 +58,13 @@ export class BackupSnapshot {
   readonly states: ReadonlyMap<Slot, SlotState>;
   /** The number of the shard's hash slots that are not in `states`. */
   readonly untouched: number;
-  private readonly view: EngineSnapshot;
+  private readonly engineSnapshot: EngineSnapshot;
   /** The prefix of all engine keys of this replica. */
   private readonly prefix: Uint8Array;
   private readonly group: Group<unknown>;
   private readonly barrier: WriteBarrier;
   private readonly clock: BackupSource['clock'];
-  private readonly sinceMs: number;
+  private readonly barrierStartMs: number;
   /**
    * How long writes were blocked. Equals the maximum unless `release` ended the barrier earlier.
    */
@@ -80,13 +80,13 @@ export class BackupSnapshot {
     this.group = group;
     this.barrier = barrier;
     this.clock = clock;
-    this.sinceMs = sinceMs;
+    this.barrierStartMs = sinceMs;
     this.term = group.term;
     this.prefix = machine.prefix;
     this.logTimeMs = machine.logTimeMs;
     this.states = machine.knownSlots();
     this.untouched = machine.untouchedSlots;
-    this.view = machine.engine.openSnapshot(machine.range, { fillsCache: false });
+    this.engineSnapshot = machine.engine.openSnapshot(machine.range, { fillsCache: false });
   }
 
   /**
@@ -117,7 +117,7 @@ export class BackupSnapshot {
     const { group, barrier, term } = this;
     if (!barrier.isActive) return false;
     barrier.end();
-    this.heldMs = this.clock.monotonicMs() - this.sinceMs;
+    this.heldMs = this.clock.monotonicMs() - this.barrierStartMs;
     // Check the role and term too: ReadIndex also succeeds on a deposed leader, through the new
     // one.
     return (await confirmLeadership(group)) && group.isLeader && group.term === term;
@@ -128,7 +128,7 @@ export class BackupSnapshot {
    * first record.
    */
   read(slot: Slot, after: Uint8Array): BackupPart {
-    const { view, prefix } = this;
+    const { engineSnapshot: view, prefix } = this;
     const { instance, keys } = this.states.get(slot) ?? absentSlotState;
     const slotInstance = { slot, instance };
     const all = backupKinds.map((kind) => kindRange(prefix, slotInstance, kind));
@@ -157,7 +157,7 @@ export class BackupSnapshot {
 
   close(): void {
     this.barrier.end();
-    this.view.close();
+    this.engineSnapshot.close();
   }
 }
 

@@ -14,14 +14,14 @@ import { timeSlice, type Pause } from '../observe/time-slice.js';
 import type { Slot } from '../slots/slot.js';
 import { encodeExpire, type DueRecord } from './apply/command-codec.js';
 import type { CommandResult } from './apply/command.js';
-import { readFirstDue } from './apply/expiry-index.js';
+import { readEarliestExpiries } from './apply/expiry-index.js';
 import { GarbageCollector } from './garbage-collector.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { isServing } from './migration/slot-state.js';
 
-const intervalMs = 100;
+const sweepIntervalMs = 100;
 /** The maximum timer delay. A Node.js timer longer than 2^31 ms would fire at once. */
-const waitMsMax = 3_600_000;
+const timerDelayMsMax = 3_600_000;
 /**
  * The initial number of records removed per log entry. It doubles after each full entry, so that
  * removal keeps up with many writers.
@@ -33,7 +33,7 @@ const batchLengthMax = 16_000;
  * include set members.
  */
 const batchBytesMax = 512 * 1024;
-const sliceMsMax = 50;
+const timeSliceMsMax = 50;
 
 export interface ExpirySweepOptions {
   readonly group: Pick<Group<CommandResult>, 'isLeader' | 'propose'>;
@@ -73,7 +73,7 @@ class ExpiryBatch {
  * `timeSliceMsMax`. With a fixed slice, busy writers would get most of the CPU time and outpace the
  * sweep.
  */
-function fairTimeSlice(clock: Clock): Pause {
+function createAdaptiveTimeSlice(clock: Clock): Pause {
   const pause = timeSlice(clock);
   let untilMs = 0;
   return async () => {
@@ -81,17 +81,17 @@ function fairTimeSlice(clock: Clock): Pause {
     if (pausedMs < untilMs) return;
     await pause();
     const resumedMs = clock.monotonicMs();
-    untilMs = resumedMs + Math.min(resumedMs - pausedMs, sliceMsMax);
+    untilMs = resumedMs + Math.min(resumedMs - pausedMs, timeSliceMsMax);
   };
 }
 
 export class ExpirySweep {
   private readonly options: ExpirySweepOptions;
-  private cancel: Cancel = () => undefined;
+  private cancelTimer: Cancel = () => undefined;
   /** The monotonic time of the next sweep, in ms. */
-  private nextMs = Number.POSITIVE_INFINITY;
+  private nextSweepAtMs = Number.POSITIVE_INFINITY;
   private leading = false;
-  private busy = false;
+  private isSweeping = false;
   private batchLength = batchLengthMin;
   /**
    * The expiry time of the oldest record that the last sweep found, or Infinity once the sweep has
@@ -107,14 +107,15 @@ export class ExpirySweep {
     this.options = options;
     this.garbageCollector = new GarbageCollector(options.machine);
     options.machine.dueTimes.onEarlierTime = (dueMs) => {
-      if (this.leading) this.scheduleWithin(Math.max(intervalMs, dueMs - options.nowMs()));
+      if (this.leading)
+        this.scheduleSweepWithin(Math.max(sweepIntervalMs, dueMs - options.nowMs()));
     };
   }
 
   /** Starts or stops sweeping. A new leader calls this after it has initialized its log time. */
   setLeading(leading: boolean): void {
     this.leading = leading;
-    this.scheduleWithin(0);
+    this.scheduleSweepWithin(0);
   }
 
   /**
@@ -127,26 +128,26 @@ export class ExpirySweep {
 
   close(): void {
     this.closed = true;
-    this.cancel();
+    this.cancelTimer();
   }
 
-  private scheduleWithin(delayMs: number): void {
+  private scheduleSweepWithin(delayMs: number): void {
     if (!this.leading || this.closed) return;
     const { clock } = this.options;
-    const waitMs = Math.min(delayMs, waitMsMax);
+    const waitMs = Math.min(delayMs, timerDelayMsMax);
     const atMs = clock.monotonicMs() + waitMs;
-    if (atMs >= this.nextMs) return;
-    this.cancel();
-    this.nextMs = atMs;
-    this.cancel = clock.after(waitMs, () => {
+    if (atMs >= this.nextSweepAtMs) return;
+    this.cancelTimer();
+    this.nextSweepAtMs = atMs;
+    this.cancelTimer = clock.after(waitMs, () => {
       this.sweep();
     });
   }
 
   private sweep(): void {
-    this.nextMs = Number.POSITIVE_INFINITY;
+    this.nextSweepAtMs = Number.POSITIVE_INFINITY;
     // A sweep in progress schedules the next one when it finishes.
-    if (!this.leading || this.busy) return;
+    if (!this.leading || this.isSweeping) return;
     const { group, machine, proposeBootstrap: found, nowMs, onFatal } = this.options;
     if (group.isLeader && !machine.isInitialized) found();
     const logTimeMs = nowMs();
@@ -156,14 +157,14 @@ export class ExpirySweep {
       this.scheduleNext();
       return;
     }
-    this.busy = true;
+    this.isSweeping = true;
     this.expireBatch(slots, logTimeMs).then(
       (hasBacklog) => {
-        this.busy = false;
+        this.isSweeping = false;
         this.batchLength = hasBacklog
           ? Math.min(2 * this.batchLength, batchLengthMax)
           : batchLengthMin;
-        if (hasBacklog) this.scheduleWithin(0);
+        if (hasBacklog) this.scheduleSweepWithin(0);
         else this.scheduleNext();
       },
       (error: unknown) => {
@@ -177,21 +178,21 @@ export class ExpirySweep {
     const { earliestMs } = machine.dueTimes;
     // Poll while the shard is uninitialized, or while a loss of leadership has not been reported
     // yet.
-    if (!group.isLeader || !machine.isInitialized) this.scheduleWithin(intervalMs);
+    if (!group.isLeader || !machine.isInitialized) this.scheduleSweepWithin(sweepIntervalMs);
     else if (earliestMs < Number.POSITIVE_INFINITY)
-      this.scheduleWithin(Math.max(intervalMs, earliestMs - nowMs()));
+      this.scheduleSweepWithin(Math.max(sweepIntervalMs, earliestMs - nowMs()));
   }
 
   /** Removes one batch, and resolves with whether the next one should follow at once. */
   private async expireBatch(slots: readonly Slot[], logTimeMs: number): Promise<boolean> {
     const { group, clock } = this.options;
     const batch = new ExpiryBatch(this.batchLength);
-    const pause = fairTimeSlice(clock);
+    const pause = createAdaptiveTimeSlice(clock);
     for (const slot of slots) {
       // Each engine read may yield to the event loop, so leadership may be lost or the node may
       // stop meanwhile.
       if (batch.isFull || this.isStopped()) break;
-      await this.collectDue(slot, batch, { logTimeMs, pause });
+      await this.collectExpiredRecords(slot, batch, { logTimeMs, pause });
       await pause();
     }
     if (this.isStopped()) return false;
@@ -212,7 +213,7 @@ export class ExpirySweep {
   }
 
   /** Adds one slot's expired records to the batch, until the batch is full. */
-  private async collectDue(
+  private async collectExpiredRecords(
     slot: Slot,
     batch: ExpiryBatch,
     { logTimeMs, pause }: { readonly logTimeMs: number; readonly pause: Pause },
@@ -223,7 +224,7 @@ export class ExpirySweep {
     // Skip a slot that is not served here; its next owner sweeps it.
     if (!isServing(state)) return;
     const slotInstance = { slot, instance: state.instance };
-    const found = await readFirstDue(
+    const found = await readEarliestExpiries(
       machine.engine,
       machine.prefix,
       slotInstance,

@@ -17,7 +17,7 @@ import {
 import type { DueRecord } from './apply/command-codec.js';
 import { toMapKey } from './values/packed.js';
 
-const cursorsMax = 1000;
+const resumeKeysMax = 1000;
 
 /** The number of records and key bytes that still fit into the current expiry batch. */
 interface BatchLimits {
@@ -31,7 +31,7 @@ export class GarbageCollector {
    * The last element listed for each collection. Resuming there avoids scanning over the elements
    * already deleted.
    */
-  private readonly last = new Map<string, Uint8Array>();
+  private readonly resumeKeyByCollection = new Map<string, Uint8Array>();
 
   constructor(source: GarbageCollector['source']) {
     this.source = source;
@@ -47,15 +47,16 @@ export class GarbageCollector {
     limits: BatchLimits,
   ): Promise<readonly DueRecord[]> {
     const name = toMapKey(garbage.key);
-    const after = this.last.get(name);
-    this.last.delete(name);
+    const after = this.resumeKeyByCollection.get(name);
+    this.resumeKeyByCollection.delete(name);
     const { elements, isComplete } = await this.readElementKeys(garbage, slotInstance, {
       after,
       ...limits,
     });
     const last = elements.at(-1);
     if (!isComplete && last !== undefined) {
-      if (this.last.size < cursorsMax) this.last.set(name, last.key);
+      if (this.resumeKeyByCollection.size < resumeKeysMax)
+        this.resumeKeyByCollection.set(name, last.key);
       return elements;
     }
     // Earlier batches may not have been applied, so only a scan from the first element proves that

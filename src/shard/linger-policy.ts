@@ -11,9 +11,9 @@
 /** The maximum linger time. Timers count whole milliseconds, so a 1 ms timer could fire at once. */
 export const lingerMsMax = 2;
 /** A batch waits for more writes only within this time after the last replies were sent. */
-const lateMs = 5;
+const lingerWindowMs = 5;
 /** The minimum number of expected writes that justifies a timer. */
-const writesMin = 8;
+const expectedWritesMin = 8;
 /**
  * After a wait that did not collect the expected writes, some commands are proposed without
  * waiting. Their number starts at one and doubles up to this limit.
@@ -22,8 +22,8 @@ const backoffMax = 256;
 
 export class LingerPolicy {
   private expectedWrites = 0;
-  private backoff = 0;
-  private backoffLeft = 0;
+  private backoffCommands = 0;
+  private commandsLeftToSkip = 0;
   private answeredAtMs = 0;
   private readonly nowMs: () => number;
 
@@ -34,23 +34,25 @@ export class LingerPolicy {
   /**
    * Records that a command was answered. `writes` counts its own writes and those queued after it.
    */
-  onAnswered(writes: number): void {
-    this.expectedWrites = this.backoffLeft === 0 && writes >= writesMin ? writes : 0;
-    if (this.backoffLeft > 0) this.backoffLeft--;
+  onCommandAnswered(writes: number): void {
+    this.expectedWrites = this.commandsLeftToSkip === 0 && writes >= expectedWritesMin ? writes : 0;
+    if (this.commandsLeftToSkip > 0) this.commandsLeftToSkip--;
     if (this.expectedWrites > 0) this.answeredAtMs = this.nowMs();
   }
 
   /** Returns true if a batch that has `writes` writes should wait for more. */
   shouldLinger(writes: number): boolean {
-    return writes < this.expectedWrites && this.nowMs() - this.answeredAtMs <= lateMs;
+    return writes < this.expectedWrites && this.nowMs() - this.answeredAtMs <= lingerWindowMs;
   }
 
   /** Records that a batch of `writes` writes was proposed, and adjusts the backoff. */
-  onProposed(writes: number): void {
+  onBatchProposed(writes: number): void {
     if (this.expectedWrites === 0) return;
     const wasWasted = writes < this.expectedWrites;
-    this.backoff = wasWasted ? Math.min(2 * this.backoff + 1, backoffMax) : this.backoff >> 1;
-    this.backoffLeft = wasWasted ? this.backoff : 0;
+    this.backoffCommands = wasWasted
+      ? Math.min(2 * this.backoffCommands + 1, backoffMax)
+      : this.backoffCommands >> 1;
+    this.commandsLeftToSkip = wasWasted ? this.backoffCommands : 0;
     this.expectedWrites = 0;
   }
 }

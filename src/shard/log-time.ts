@@ -11,19 +11,19 @@
 import type { ClockRange } from '../group/clock-range.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
-import { slew, TimeScale, type ShardTime } from './time-scale.js';
+import { toSlewedDurationMs, TimeScale, type ShardTime } from './time-scale.js';
 
 /** The interval at which a leader checks the voters' clocks. */
-const checkEveryMs = 1000;
+const clockCheckIntervalMs = 1000;
 /** Clock differences up to this size are ignored, because the readings include network delay. */
 const toleranceMs = 250;
 /**
  * Moving time forward expires keys irreversibly, so the voters' clocks must be ahead in this many
  * consecutive checks first.
  */
-const checksBeforeStep = 3;
+const checksBeforeClockJump = 3;
 /** Clock skew above this size is reported to operators. */
-export const reportedSkewMs = 2000;
+export const skewWarningThresholdMs = 2000;
 /**
  * An election that advances log time by more than this logs a warning. A smaller step may be
  * ordinary downtime.
@@ -35,14 +35,14 @@ export class LogTime {
   private readonly log: Log;
   private cancelChecks: Cancel = () => undefined;
   /** The wall clock was estimated as `baseWallMs` at the monotonic time `baseMonotonicMs`. */
-  private baseMs = 0;
-  private sinceMs = 0;
+  private baseWallMs = 0;
+  private baseMonotonicMs = 0;
   private scale = TimeScale.identity;
   /** The newest log time that this replica has applied, and the monotonic time at which it did. */
   private appliedMs = 0;
   private appliedAtMs = 0;
   /** The amounts by which the voters' clocks were ahead in the latest consecutive checks. */
-  private leadsMs: number[] = [];
+  private recentClockOffsetsMs: number[] = [];
 
   constructor(clock: Clock, log: Log) {
     this.clock = clock;
@@ -50,7 +50,7 @@ export class LogTime {
   }
 
   /** Called on every replica after it has applied commands, so that a new leader knows how long the shard was idle. */
-  observe(appliedMs: number): void {
+  observeAppliedTime(appliedMs: number): void {
     if (appliedMs === this.appliedMs) return;
     this.appliedMs = appliedMs;
     this.appliedAtMs = this.clock.monotonicMs();
@@ -61,18 +61,18 @@ export class LogTime {
    */
   startLeading(appliedMs: number, readClocks: () => ClockRange): void {
     const { earliestMs, latestMs } = readClocks();
-    this.observe(appliedMs);
+    this.observeAppliedTime(appliedMs);
     const idleMs = appliedMs === 0 ? 0 : Math.floor(this.clock.monotonicMs() - this.appliedAtMs);
     const isUnknown = appliedMs === 0 && !Number.isFinite(earliestMs);
     const expectedMs = isUnknown ? this.clock.wallMs() : appliedMs + idleMs;
     if (appliedMs > 0 && earliestMs - expectedMs > downtimeMsMax)
-      this.reportStep(earliestMs - expectedMs);
+      this.warnOfClockJump(earliestMs - expectedMs);
     this.resetEstimate(
       Math.min(Math.max(expectedMs, earliestMs), latestMs),
-      appliedMs + slew(idleMs),
+      appliedMs + toSlewedDurationMs(idleMs),
     );
     this.stop();
-    this.cancelChecks = this.clock.every(checkEveryMs, () => {
+    this.cancelChecks = this.clock.every(clockCheckIntervalMs, () => {
       this.checkClocks(readClocks());
     });
   }
@@ -84,12 +84,12 @@ export class LogTime {
 
   /** Returns the log time in whole Unix ms, which is never below `appliedMs`. */
   now(appliedMs: number): number {
-    return this.logTimeAt(this.wallMs(), appliedMs);
+    return this.logTimeAt(this.estimateWallMs(), appliedMs);
   }
 
   /** Returns the current log time together with the corresponding wall-clock time. */
   read(appliedMs: number): ShardTime {
-    const wallMs = this.wallMs();
+    const wallMs = this.estimateWallMs();
     const logMs = this.logTimeAt(wallMs, appliedMs);
     return { wallMs, logMs, scale: this.scale };
   }
@@ -97,16 +97,16 @@ export class LogTime {
   private checkClocks({ earliestMs, latestMs }: ClockRange): void {
     const { wallMs, logMs } = this.read(this.appliedMs);
     const leadMs = earliestMs - wallMs;
-    this.leadsMs = leadMs > toleranceMs ? [...this.leadsMs, leadMs] : [];
+    this.recentClockOffsetsMs = leadMs > toleranceMs ? [...this.recentClockOffsetsMs, leadMs] : [];
     if (wallMs - latestMs > toleranceMs) this.resetEstimate(latestMs, logMs);
-    else if (this.leadsMs.length >= checksBeforeStep) {
-      const correctedMs = wallMs + Math.min(...this.leadsMs);
-      if (correctedMs - logMs > reportedSkewMs) this.reportStep(correctedMs - logMs);
+    else if (this.recentClockOffsetsMs.length >= checksBeforeClockJump) {
+      const correctedMs = wallMs + Math.min(...this.recentClockOffsetsMs);
+      if (correctedMs - logMs > skewWarningThresholdMs) this.warnOfClockJump(correctedMs - logMs);
       this.resetEstimate(correctedMs, logMs);
     }
   }
 
-  private reportStep(stepMs: number): void {
+  private warnOfClockJump(stepMs: number): void {
     this.log(
       'warn',
       { stepMs: Math.floor(stepMs) },
@@ -114,8 +114,8 @@ export class LogTime {
     );
   }
 
-  private wallMs(): number {
-    return this.baseMs + Math.floor(this.clock.monotonicMs() - this.sinceMs);
+  private estimateWallMs(): number {
+    return this.baseWallMs + Math.floor(this.clock.monotonicMs() - this.baseMonotonicMs);
   }
 
   private logTimeAt(wallMs: number, appliedMs: number): number {
@@ -128,12 +128,12 @@ export class LogTime {
   }
 
   private resetEstimate(wallMs: number, logMsMin: number): void {
-    this.baseMs = Math.floor(wallMs);
-    this.sinceMs = this.clock.monotonicMs();
-    this.scale = new TimeScale(this.baseMs, logMsMin);
-    this.leadsMs = [];
-    const aheadMs = logMsMin - this.baseMs;
-    if (aheadMs > reportedSkewMs)
+    this.baseWallMs = Math.floor(wallMs);
+    this.baseMonotonicMs = this.clock.monotonicMs();
+    this.scale = new TimeScale(this.baseWallMs, logMsMin);
+    this.recentClockOffsetsMs = [];
+    const aheadMs = logMsMin - this.baseWallMs;
+    if (aheadMs > skewWarningThresholdMs)
       this.log(
         'warn',
         { aheadMs },

@@ -13,7 +13,7 @@ import { slotOf, type Slot } from '../slots/slot.js';
 import { toKeyValue } from './apply/command-applier.js';
 import { isExpired } from './apply/stored-values.js';
 import type { CommandResult, KeyValue } from './apply/command.js';
-import { readError, tokenAheadError } from './shard-errors.js';
+import { readError, sessionTokenAheadError } from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { hasReached, type SlotPosition } from './slot-position.js';
 import { isServing } from './migration/slot-state.js';
@@ -69,7 +69,7 @@ export class ReadGate {
     // reads.
     this.group.readIndex({ lease: level.kind === 'lease' }, (outcome) => {
       if (outcome.kind !== 'ready') done(readError(outcome.reason), undefined);
-      else if (this.isBehindToken(level)) done(tokenAheadError(), undefined);
+      else if (this.isBehindSessionToken(level)) done(sessionTokenAheadError(), undefined);
       else done(undefined, outcome);
     });
   }
@@ -82,7 +82,9 @@ export class ReadGate {
     if (level.kind !== 'stale' && level.kind !== 'atLeast') return false;
     const ageMs = this.clock.monotonicMs() - this.group.caughtUpAtMs;
     return (
-      ageMs <= level.maxStalenessMs && !this.isBehindToken(level) && !this.mayBeUnpinned(level)
+      ageMs <= level.maxStalenessMs &&
+      !this.isBehindSessionToken(level) &&
+      !this.mayBeUnpinned(level)
     );
   }
 
@@ -105,7 +107,7 @@ export class ReadGate {
     });
   }
 
-  private isBehindToken(level: ReadLevel): boolean {
+  private isBehindSessionToken(level: ReadLevel): boolean {
     if (level.kind !== 'atLeast') return false;
     return [...level.positions.keys()].some((slot) => this.isSlotBehindToken(slot, level));
   }
@@ -131,7 +133,7 @@ export class ReadGate {
    */
   getPositions(slot: Slot, logTimeMs: number): readonly SlotPosition[] {
     const { epoch, pins } = this.machine.slotState(slot);
-    const position = { slot, epoch, revision: this.machine.newestChange(slot), logTimeMs };
+    const position = { slot, epoch, revision: this.machine.getNewestChangeNumber(slot), logTimeMs };
     const [own] = isPin(slot) ? pins : [];
     if (own === undefined) return [position];
     const pinStart = { epoch: own.epoch, revision: own.change, logTimeMs: 0 };
@@ -141,7 +143,7 @@ export class ReadGate {
   /**
    * Returns true if a snapshot has replaced the state since `loadCount` was read, or is about to.
    */
-  wasReplacedSince(loadCount: number): boolean {
+  wasStateReplacedSince(loadCount: number): boolean {
     return (
       this.machine.loadCount !== loadCount || this.group.caughtUpAtMs === Number.NEGATIVE_INFINITY
     );

@@ -9,7 +9,7 @@ import { invalid, KvError } from '../errors.js';
 import { keySuccessor } from '../slots/pins.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../slots/slot.js';
 
-const version = 1;
+const formatVersion = 1;
 const headerBytes = 4;
 
 export interface ScanPosition {
@@ -25,7 +25,7 @@ export function encodeCursor({ slot, from }: ScanPosition): Uint8Array {
   const isAfterKey = from.at(-1) === 0 && from.length > 1;
   const key = isAfterKey ? from.subarray(0, -1) : from;
   const bytes = Buffer.alloc(headerBytes + key.length);
-  bytes[0] = version;
+  bytes[0] = formatVersion;
   bytes.writeUInt16BE(slot, 1);
   bytes[3] = from.length === 0 ? 0 : isAfterKey ? 1 : 2;
   bytes.set(key, headerBytes);
@@ -36,7 +36,7 @@ export function encodeCursor({ slot, from }: ScanPosition): Uint8Array {
 export function decodeCursor(cursor: Uint8Array): ScanPosition {
   const bytes = Buffer.from(cursor.buffer, cursor.byteOffset, cursor.length);
   const slot = bytes.length >= headerBytes ? bytes.readUInt16BE(1) : slotCount;
-  if (bytes[0] !== version || slot >= slotCount || (bytes[3] ?? 3) > 2) {
+  if (bytes[0] !== formatVersion || slot >= slotCount || (bytes[3] ?? 3) > 2) {
     throw new KvError('cursor: not a cursor of this version: start the scan again without one', {
       code: 'KV_INVALID',
       outcome: 'notApplied',

@@ -7,7 +7,7 @@ import type { CommandResult, Session } from './apply/command.js';
 import { findNewOwner, isMoving, type SlotState } from './migration/slot-state.js';
 
 /** The maximum time by which a session's `notAfterMs` may be ahead of log time (rule D21). */
-export const sessionMsMax = 60_000;
+export const sessionDeadlineMsMax = 60_000;
 const retryAfterMs = 50;
 /** The retry delay for a migrating slot, which stays frozen for about 50 ms. */
 export const movingRetryMs = 20;
@@ -58,11 +58,11 @@ export function notBootstrappedError(): KvError {
 export function sessionDeadlineError(session: Session, logTimeMs: number): KvError {
   return new KvError(
     `session.not_after_ms lies ${session.notAfterMs - logTimeMs} ms ahead of the server, the limit is ` +
-      `${sessionMsMax}: nothing was applied; use the log time of this shard, and check the clocks of the nodes`,
+      `${sessionDeadlineMsMax}: nothing was applied; use the log time of this shard, and check the clocks of the nodes`,
     {
       code: 'KV_INVALID',
       outcome: 'notApplied',
-      limit: sessionMsMax,
+      limit: sessionDeadlineMsMax,
       size: session.notAfterMs - logTimeMs,
     },
   );
@@ -152,7 +152,7 @@ export function replyFullError(bytes: number, bytesMax: number): KvError {
  * Builds the error for a session token that is still ahead after a ReadIndex round, so that no
  * replica can satisfy it.
  */
-export function tokenAheadError(): KvError {
+export function sessionTokenAheadError(): KvError {
   return new KvError(
     'the session token is newer than the data of this cluster, which was restored or recovered ' +
       'to an earlier state: start with a new token',

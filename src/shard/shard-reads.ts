@@ -54,14 +54,14 @@ export interface ReadResult {
   readonly logTimeMs: number;
 }
 
-export type ReadDone = (error: KvError | undefined, result: ReadResult | undefined) => void;
+export type ReadCallback = (error: KvError | undefined, result: ReadResult | undefined) => void;
 
 interface PendingRead {
   readonly keys: readonly Uint8Array[];
   readonly level: ReadLevel;
   /** Undefined if the read has too few keys to need a size limit. */
   readonly budget: ReplyBudget | undefined;
-  readonly done: ReadDone;
+  readonly done: ReadCallback;
 }
 
 interface ReadyRead extends Omit<PendingRead, 'level'> {
@@ -88,7 +88,7 @@ interface KeyLookup {
 }
 
 /** The dependencies of a shard's reads and scans. */
-export interface ReadSources {
+export interface ReadDependencies {
   readonly machine: ShardMachine;
   /** Delays each read until the replica is fresh enough for its consistency level. */
   readonly gate: ReadGate;
@@ -101,19 +101,19 @@ export interface ReadSources {
 }
 
 export class ShardReads {
-  private readonly sources: ReadSources;
+  private readonly dependencies: ReadDependencies;
   private readonly machine: ShardMachine;
   private readonly gate: ReadGate;
   /** Reads that became ready in this event-loop tick, and will share one engine lookup. */
-  private ready: ReadyRead[] = [];
+  private readyReads: ReadyRead[] = [];
   /**
    * This tick's stale and session reads, which need no ReadIndex round if the local state is fresh
    * enough.
    */
   private readonly pendingLocalReads: PendingRead[] = [];
 
-  constructor(sources: ReadSources) {
-    this.sources = sources;
+  constructor(sources: ReadDependencies) {
+    this.dependencies = sources;
     this.machine = sources.machine;
     this.gate = sources.gate;
   }
@@ -124,7 +124,7 @@ export class ShardReads {
     // time, so collect them until the end of the tick.
     if (level.kind === 'linearizable' || level.kind === 'lease') this.whenReadable(read);
     else if (this.pendingLocalReads.push(read) === 1)
-      this.sources.atEndOfTick(() => void this.admitLocalReads());
+      this.dependencies.atEndOfTick(() => void this.admitLocalReads());
   }
 
   /**
@@ -133,7 +133,7 @@ export class ShardReads {
    */
   private async admitLocalReads(): Promise<void> {
     for (const read of this.pendingLocalReads.splice(0)) this.whenReadable(read);
-    await this.answerReady();
+    await this.answerReadyReads();
   }
 
   private whenReadable({ keys, level, budget, done }: PendingRead): void {
@@ -142,24 +142,24 @@ export class ShardReads {
         done(error, undefined);
         return;
       }
-      this.ready.push({ keys, budget, done, lease });
-      if (this.ready.length === 1) queueMicrotask(() => void this.answerReady());
+      this.readyReads.push({ keys, budget, done, lease });
+      if (this.readyReads.length === 1) queueMicrotask(() => void this.answerReadyReads());
     });
   }
 
-  private async answerReady(): Promise<void> {
-    if (this.ready.length === 0) return;
-    this.sources.load.rotateWindow();
+  private async answerReadyReads(): Promise<void> {
+    if (this.readyReads.length === 0) return;
+    this.dependencies.load.rotateWindow();
     const { loadCount: loads } = this.machine;
-    let reads: readonly ActiveRead[] = this.ready.map((read) => this.startRead(read));
-    this.ready = [];
+    let reads: readonly ActiveRead[] = this.readyReads.map((read) => this.startRead(read));
+    this.readyReads = [];
     try {
       while (reads.length > 0) {
         await this.fetchValues(listPendingLookups(reads));
         // A slot may have migrated during the lookup, so ownership and the lease are checked again
         // (rules D23, R30). A snapshot install may also have left only part of the state.
-        const replaced = this.gate.wasReplacedSince(loads);
-        const logTimeMs = this.sources.nowMs();
+        const replaced = this.gate.wasStateReplacedSince(loads);
+        const logTimeMs = this.dependencies.nowMs();
         const left: ActiveRead[] = [];
         for (const read of reads) {
           if (read.lookups.some(needsFetch)) left.push(read);
@@ -168,10 +168,10 @@ export class ShardReads {
           else this.answerRead(read, logTimeMs);
         }
         reads = left;
-        if (reads.length > 0) await new Promise<void>(this.sources.atEndOfTick);
+        if (reads.length > 0) await new Promise<void>(this.dependencies.atEndOfTick);
       }
     } catch (error) {
-      this.sources.onFatal(error instanceof Error ? error : new Error(String(error)));
+      this.dependencies.onFatal(error instanceof Error ? error : new Error(String(error)));
     }
   }
 
@@ -187,7 +187,7 @@ export class ShardReads {
 
   private createLookup(key: Uint8Array, budget: ReplyBudget | undefined): KeyLookup {
     const slot = this.machine.findSlot(key);
-    this.sources.load.count(slot);
+    this.dependencies.load.count(slot);
     return {
       key,
       slot,

@@ -9,14 +9,14 @@ import { KiB } from '../bytes.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { timeSlice, type Pause } from '../observe/time-slice.js';
-import { keySuccessor, prefixSuccessor, type Segment } from '../slots/pins.js';
+import { keySuccessor, prefixSuccessor, type HashSlotSegment } from '../slots/pins.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import type { KeyValue } from './apply/command.js';
 import { decodeVisibleValue, type ReadLease, type ReadGate, type ReadLevel } from './read-gate.js';
 import { encodeCursor, findScanStart, type ScanPosition } from './scan-cursor.js';
 import { keyMovedError, notBootstrappedError, notServedError, readError } from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
-import type { ReadSources } from './shard-reads.js';
+import type { ReadDependencies } from './shard-reads.js';
 import type { SlotPosition } from './slot-position.js';
 import { isServing } from './migration/slot-state.js';
 
@@ -31,7 +31,7 @@ const slotsPerPageMax = 2048;
  */
 export const pageMsMax = 100;
 /** The maximum number of bytes read from the engine without yielding. */
-const stepBytesMax = 256 * KiB;
+const engineReadBytesMax = 256 * KiB;
 
 export interface ScanPageRequest {
   /** Only keys that start with these bytes are returned. */
@@ -86,10 +86,10 @@ const emptyPage: SlotPage = {
   expiredAtMs: 0,
 };
 
-export type ScanDone = (error: KvError | undefined, page: ScanPage | undefined) => void;
+export type ScanCallback = (error: KvError | undefined, page: ScanPage | undefined) => void;
 
 export class ShardScans {
-  private readonly sources: ReadSources;
+  private readonly dependencies: ReadDependencies;
   private readonly machine: ShardMachine;
   private readonly gate: ReadGate;
   private readonly clock: Clock;
@@ -99,15 +99,15 @@ export class ShardScans {
    */
   private readonly pause: Pause;
 
-  constructor(sources: ReadSources, clock: Clock) {
+  constructor(sources: ReadDependencies, clock: Clock) {
     this.clock = clock;
     this.pause = timeSlice(clock);
-    this.sources = sources;
+    this.dependencies = sources;
     this.machine = sources.machine;
     this.gate = sources.gate;
   }
 
-  scan(request: ScanPageRequest, done: ScanDone): void {
+  scan(request: ScanPageRequest, done: ScanCallback): void {
     let position: ScanPosition;
     try {
       position = findScanStart(request);
@@ -129,7 +129,9 @@ export class ShardScans {
           // The node stopped while the scan was paused.
           if (failure instanceof EngineClosed) done(readError('closed'), undefined);
           else
-            this.sources.onFatal(failure instanceof Error ? failure : new Error(String(failure)));
+            this.dependencies.onFatal(
+              failure instanceof Error ? failure : new Error(String(failure)),
+            );
         },
       );
     });
@@ -196,21 +198,22 @@ export class ShardScans {
       const isLate = state.keys > 0 && this.clock.monotonicMs() >= untilMs;
       if (isFull || isLate || slotsVisited >= slotsPerPageMax) end = { slot: home, from };
     }
-    if (this.gate.wasReplacedSince(loads)) return readError('restoring');
+    if (this.gate.wasStateReplacedSince(loads)) return readError('restoring');
     if (lease?.isLeaseValid() === false) return readError('leaseLost');
     return {
       kvs,
-      cursor: end === undefined ? new Uint8Array() : encodeCursor(withoutPrefix(end, request)),
+      cursor:
+        end === undefined ? new Uint8Array() : encodeCursor(normalizeScanPosition(end, request)),
       done: end === undefined,
       positions,
       leftOut,
-      logTimeMs: this.sources.nowMs(),
+      logTimeMs: this.dependencies.nowMs(),
     };
   }
 
   private async scanSegment(
     { prefix, keysOnly, collections = false }: ScanPageRequest,
-    { slot, end: upperBound }: Segment,
+    { slot, end: upperBound }: HashSlotSegment,
     from: Uint8Array,
     { bytesMax, lengthMax }: { bytesMax: number; lengthMax: number },
   ): Promise<SlotPage> {
@@ -231,7 +234,7 @@ export class ShardScans {
     // Key bytes and expired entries count toward `bytesMax` too, which bounds the work per page.
     const iterator = this.machine.engine.iterate({
       ...range,
-      pageBytesMax: Math.min(stepBytesMax, Math.max(1, bytesMax)),
+      pageBytesMax: Math.min(engineReadBytesMax, Math.max(1, bytesMax)),
       pageLengthMax: lengthMax,
     });
     try {
@@ -261,18 +264,21 @@ export class ShardScans {
  * Maps any position at or before the prefix to the start of the slot, so that equivalent positions
  * have the same cursor.
  */
-function withoutPrefix({ slot, from }: ScanPosition, { prefix }: ScanPageRequest): ScanPosition {
+function normalizeScanPosition(
+  { slot, from }: ScanPosition,
+  { prefix }: ScanPageRequest,
+): ScanPosition {
   return { slot, from: Buffer.compare(from, prefix) <= 0 ? new Uint8Array() : from };
 }
 
-function isSameSegment(a: Segment, b: Segment): boolean {
+function isSameSegment(a: HashSlotSegment, b: HashSlotSegment): boolean {
   if (a.slot !== b.slot || a.end === undefined || b.end === undefined)
     return a.slot === b.slot && a.end === b.end;
   return Buffer.compare(a.end, b.end) === 0;
 }
 
 /** Returns true if keys with the prefix may follow this segment in the same hash slot. */
-function continuesAfterSegment({ end }: Segment, prefix: Uint8Array): boolean {
+function continuesAfterSegment({ end }: HashSlotSegment, prefix: Uint8Array): boolean {
   if (end === undefined) return false;
   const upperBound = prefixSuccessor(prefix);
   return upperBound.length === 0 || Buffer.compare(end, upperBound) < 0;

@@ -18,11 +18,11 @@ import type { SlotSpan } from '../slots/slot-spans.js';
 import { resolveWriteSlot } from './apply/write-slot.js';
 import {
   encodeBootstrap,
-  encodeHash,
-  encodeJournal,
+  encodeHashCommand,
+  encodeEnableJournalCommand,
   encodeMigrationStep,
   encodePinCommand,
-  encodeTime,
+  encodeTimeCommand,
 } from './apply/command-codec.js';
 import type { CommandResult, Write, WriteResult } from './apply/command.js';
 import { ExpirySweep } from './expiry-sweep.js';
@@ -34,14 +34,14 @@ import { BackupSnapshot } from './backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './read-gate.js';
 import {
   notBootstrappedError,
-  sessionMsMax,
+  sessionDeadlineMsMax,
   sessionDeadlineError,
   writeError,
 } from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
-import { ShardReads, type ReadDone } from './shard-reads.js';
+import { ShardReads, type ReadCallback } from './shard-reads.js';
 import type { ReplyBudget } from './reply-budget.js';
-import { ShardScans, type ScanDone, type ScanPageRequest } from './shard-scans.js';
+import { ShardScans, type ScanCallback, type ScanPageRequest } from './shard-scans.js';
 import {
   readChangesPart,
   readScanPart,
@@ -57,7 +57,7 @@ import { CommitBatcher } from './executor/commit-batcher.js';
 import { WriteBatcher } from './write-batcher.js';
 
 export type { ReadLevel } from './read-gate.js';
-export type { ReadDone, ReadResult } from './shard-reads.js';
+export type { ReadCallback, ReadResult } from './shard-reads.js';
 export type { ReplyBudget } from './reply-budget.js';
 export type { ScanPage, ScanPageRequest } from './shard-scans.js';
 export type { Job, JobCall } from './executor/optimistic-executor.js';
@@ -103,7 +103,7 @@ export interface ShardOptions {
   readonly random?: () => number;
 }
 
-const sessionSlackMs = 10_000;
+const sessionDeadlineToleranceMs = 10_000;
 /**
  * A leader enables the slot journal after this many writes. A rarely written shard does not need
  * it.
@@ -114,15 +114,15 @@ export class Shard {
   private readonly group: Group<CommandResult>;
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
-  private readonly time: LogTime;
-  private readonly gate: ReadGate;
-  private readonly load: SlotLoad;
+  private readonly logTime: LogTime;
+  private readonly readGate: ReadGate;
+  private readonly slotLoad: SlotLoad;
   private readonly writeBatcher: WriteBatcher;
   private readonly reads: ShardReads;
   private readonly scans: ShardScans;
   /** All exports share one time slice, because one chunk is read from many slots. */
   private readonly exportPause: Pause;
-  private readonly expiry: ExpirySweep;
+  private readonly expirySweep: ExpirySweep;
   private readonly executor: OptimisticExecutor;
   private readonly readOnlyExecutor: ReadOnlyExecutor;
   private readonly initialSlots: ShardOptions['initialSlots'];
@@ -147,13 +147,13 @@ export class Shard {
     this.group = group;
     this.machine = machine;
     this.clock = clock;
-    this.gate = new ReadGate({ group, machine, clock });
-    this.load = new SlotLoad(clock);
-    this.writeBatcher = new WriteBatcher(group, clock, () => this.time.now(machine.logTimeMs));
+    this.readGate = new ReadGate({ group, machine, clock });
+    this.slotLoad = new SlotLoad(clock);
+    this.writeBatcher = new WriteBatcher(group, clock, () => this.logTime.now(machine.logTimeMs));
     const sources = {
       machine,
-      gate: this.gate,
-      load: this.load,
+      gate: this.readGate,
+      load: this.slotLoad,
       atEndOfTick: clock.atEndOfTick.bind(clock),
       nowMs: () => this.nowMs,
       onFatal,
@@ -164,19 +164,19 @@ export class Shard {
     const shardLog: Log = (severity, fields, message) => {
       log(severity, { group: group.id, ...fields }, message);
     };
-    this.time = new LogTime(clock, shardLog);
-    this.expiry = new ExpirySweep({
+    this.logTime = new LogTime(clock, shardLog);
+    this.expirySweep = new ExpirySweep({
       group,
       machine,
       clock,
       log: shardLog,
       onFatal,
-      nowMs: () => this.time.now(machine.logTimeMs),
+      nowMs: () => this.logTime.now(machine.logTimeMs),
       proposeBootstrap: () => {
         this.proposeBootstrap();
       },
     });
-    const commitBatcher = new CommitBatcher(group, () => this.time.now(machine.logTimeMs));
+    const commitBatcher = new CommitBatcher(group, () => this.logTime.now(machine.logTimeMs));
     this.executor = new OptimisticExecutor({
       machine,
       random,
@@ -184,42 +184,42 @@ export class Shard {
       level,
       commit: (run) => commitBatcher.submit(run),
       drainWrites: () => this.drainWrites(),
-      now: () => this.time.read(machine.logTimeMs),
+      now: () => this.logTime.read(machine.logTimeMs),
     });
     this.readOnlyExecutor = new ReadOnlyExecutor({
       machine,
       random,
-      gate: this.gate,
-      now: () => (this.leading ? this.time.read(machine.logTimeMs) : undefined),
-      commitLogTime: () => this.proposeControl(encodeTime).then(() => undefined),
+      gate: this.readGate,
+      now: () => (this.leading ? this.logTime.read(machine.logTimeMs) : undefined),
+      commitLogTime: () => this.proposeCommand(encodeTimeCommand).then(() => undefined),
     });
     machine.onSlotsMoved = () => {
       this.executor.onSlotsMoved();
     };
     machine.onLogTime = (logTimeMs) => {
-      this.time.observe(logTimeMs);
+      this.logTime.observeAppliedTime(logTimeMs);
     };
-    this.time.observe(machine.logTimeMs);
+    this.logTime.observeAppliedTime(machine.logTimeMs);
     machine.onLeading = (leadership) => {
-      this.onLeading(leadership);
+      this.onLeadershipChange(leadership);
     };
   }
 
-  private onLeading({ leading, readClocks, proposeFirstCommand: open }: Leadership): void {
+  private onLeadershipChange({ leading, readClocks, proposeFirstCommand: open }: Leadership): void {
     const { machine } = this;
     if (leading) {
-      this.time.startLeading(machine.logTimeMs, readClocks);
+      this.logTime.startLeading(machine.logTimeMs, readClocks);
       // Log the time first, so that no read sees keys that expired while there was no leader (D22).
-      open?.(encodeTime(this.time.now(machine.logTimeMs)));
+      open?.(encodeTimeCommand(this.logTime.now(machine.logTimeMs)));
     }
     this.leading = leading;
     if (leading) this.leadershipCount++;
     else {
-      this.time.stop();
+      this.logTime.stop();
       this.writeBatcher.onLeadershipLost();
       this.executor.onLeadershipLost();
     }
-    this.expiry.setLeading(leading);
+    this.expirySweep.setLeading(leading);
   }
 
   get id(): GroupId {
@@ -256,7 +256,7 @@ export class Shard {
    * leader would reject them.
    */
   get nowMs(): number {
-    return this.leading ? this.time.now(this.machine.logTimeMs) : 0;
+    return this.leading ? this.logTime.now(this.machine.logTimeMs) : 0;
   }
 
   /** True if some record of this shard may have an expiry. */
@@ -267,13 +267,13 @@ export class Shard {
   /** The clock skew and expiry lag that are shown to operators, or undefined on a follower. */
   get timeSample(): ShardTimeSample | undefined {
     if (!this.leading) return undefined;
-    const { logMs, wallMs } = this.time.read(this.machine.logTimeMs);
-    return { shard: this.id, aheadMs: logMs - wallMs, expiryLagMs: this.expiry.lagMs };
+    const { logMs, wallMs } = this.logTime.read(this.machine.logTimeMs);
+    return { shard: this.id, aheadMs: logMs - wallMs, expiryLagMs: this.expirySweep.lagMs };
   }
 
   close(): void {
-    this.time.stop();
-    this.expiry.close();
+    this.logTime.stop();
+    this.expirySweep.close();
   }
 
   // ---- Writes
@@ -292,7 +292,7 @@ export class Shard {
     if (!this.machine.isInitialized) throw notBootstrappedError();
     const refusal = checkClusterLevel('this command', { has: this.level(), needs: 4 });
     if (refusal !== undefined) throw refusal;
-    this.countLoad(job);
+    this.recordJobLoad(job);
     this.maybeEnableJournal(1);
     return this.executor.submit(job, call);
   }
@@ -300,7 +300,7 @@ export class Shard {
   /** Executes a read-only job on any replica. Rejects like `execute`. */
   async executeReadOnly<T>(job: Job<T>): Promise<T> {
     if (!this.machine.isInitialized) throw notBootstrappedError();
-    this.countLoad(job);
+    this.recordJobLoad(job);
     return this.readOnlyExecutor.execute(job);
   }
 
@@ -313,7 +313,7 @@ export class Shard {
     if (leading && this.writeBatcher.isIdle && this.caughtUpLeadership === leadershipCount) return;
     this.writeBatcher.flush();
     try {
-      await this.proposeControl(encodeTime);
+      await this.proposeCommand(encodeTimeCommand);
     } catch (error) {
       // Even if this entry's outcome is unknown, the jobs that wait for it have had no effect.
       const isUnknown = toKvError(error).outcome === 'unknown';
@@ -322,9 +322,9 @@ export class Shard {
     this.caughtUpLeadership = leadershipCount;
   }
 
-  private countLoad({ keys }: Job<unknown>): void {
-    this.load.rotateWindow();
-    for (const key of keys) this.load.count(this.machine.findSlot(key));
+  private recordJobLoad({ keys }: Job<unknown>): void {
+    this.slotLoad.rotateWindow();
+    for (const key of keys) this.slotLoad.count(this.machine.findSlot(key));
   }
 
   /** Proposes the writes in one command. Each write gets its own result. */
@@ -340,12 +340,12 @@ export class Shard {
     }
     if (this.executor.hasLockedSlots && this.deferIfLocked(writes, call, done)) return;
     const hasSessions = writes.some(({ session }) => session !== undefined);
-    const stamped = hasSessions ? this.stampSessions(writes) : writes;
+    const stamped = hasSessions ? this.fillSessionDeadlines(writes) : writes;
     if (stamped instanceof KvError) {
       done(stamped, undefined);
       return;
     }
-    if (this.writeBatcher.isEmpty) this.load.rotateWindow();
+    if (this.writeBatcher.isEmpty) this.slotLoad.rotateWindow();
     const rejections = this.findRoutingRejections(writes);
     if (rejections !== undefined) {
       done(undefined, this.toAppliedWrites({ logTimeMs: this.nowMs, results: rejections }));
@@ -368,7 +368,7 @@ export class Shard {
     return {
       logTimeMs,
       results,
-      getPositions: (key) => this.gate.getPositions(this.machine.findSlot(key), logTimeMs),
+      getPositions: (key) => this.readGate.getPositions(this.machine.findSlot(key), logTimeMs),
     };
   }
 
@@ -395,7 +395,7 @@ export class Shard {
     this.writesWithoutJournal += writes;
     if (this.writesWithoutJournal < writesBeforeJournal) return;
     this.writesWithoutJournal = Number.NEGATIVE_INFINITY;
-    this.group.propose(encodeJournal(this.nowMs), () => {
+    this.group.propose(encodeEnableJournalCommand(this.nowMs), () => {
       this.writesWithoutJournal = 0;
     });
   }
@@ -409,7 +409,7 @@ export class Shard {
     let isServed = false;
     for (const write of writes) {
       const { slot, rejection: refused } = resolveWriteSlot(write, this.machine.live);
-      this.load.count(slot);
+      this.slotLoad.count(slot);
       if (refused === undefined || refused.refusal === 'tooManySlots') isServed = true;
       else results.push(refused);
     }
@@ -421,17 +421,17 @@ export class Shard {
    * result's `mismatchedSlots` lists the slots that were not handed over. Rejects with KvError.
    */
   proposeMigrationStep(proposeMigrationStep: MigrationStep): Promise<CommandResult> {
-    return this.proposeControl((logTimeMs) => encodeMigrationStep(proposeMigrationStep, logTimeMs));
+    return this.proposeCommand((logTimeMs) => encodeMigrationStep(proposeMigrationStep, logTimeMs));
   }
 
   /**
    * Proposes a step that moves keys to or from a pin (pin-step.ts), like `proposeMigrationStep`.
    */
   proposePinStep(proposeMigrationStep: PinStep): Promise<CommandResult> {
-    return this.proposeControl((logTimeMs) => encodePinCommand(proposeMigrationStep, logTimeMs));
+    return this.proposeCommand((logTimeMs) => encodePinCommand(proposeMigrationStep, logTimeMs));
   }
 
-  private proposeControl(encode: (logTimeMs: number) => Uint8Array): Promise<CommandResult> {
+  private proposeCommand(encode: (logTimeMs: number) => Uint8Array): Promise<CommandResult> {
     return new Promise((resolve, reject) => {
       if (!this.leading) {
         reject(writeError({ kind: 'notApplied', reason: 'notLeader' }));
@@ -441,7 +441,7 @@ export class Shard {
         reject(notBootstrappedError());
         return;
       }
-      const logTimeMs = this.time.now(this.machine.logTimeMs);
+      const logTimeMs = this.logTime.now(this.machine.logTimeMs);
       this.group.propose(encode(logTimeMs), (outcome) => {
         if (outcome.kind === 'applied') resolve(outcome.result);
         else reject(writeError(outcome));
@@ -457,14 +457,14 @@ export class Shard {
 
   /** Yields each served slot with its state and its operations per second. */
   *slotStats(): Generator<{ slot: Slot; state: SlotState; operationsPerSecond: number }> {
-    this.load.rotateWindow();
+    this.slotLoad.rotateWindow();
     for (const [slot, state] of this.machine.servedSlots())
-      yield { slot, state, operationsPerSecond: this.load.getRate(slot) };
+      yield { slot, state, operationsPerSecond: this.slotLoad.getRate(slot) };
   }
 
   /** The number of reads and writes that this replica has received since it was opened. */
   get operations(): number {
-    return this.load.total;
+    return this.slotLoad.total;
   }
 
   get slotsInMigration(): ReadonlySet<Slot> {
@@ -473,7 +473,7 @@ export class Shard {
 
   /** Reads the next part of a slot's migration scan from the applied state; see `readScanPart`. */
   exportScanPart(slot: Slot, cursor: Uint8Array, room: ChunkLimits): Promise<ChunkPart> {
-    return readScanPart(this.exportSource(slot), cursor, room);
+    return readScanPart(this.createExportSource(slot), cursor, room);
   }
 
   exportChangesPart(
@@ -481,7 +481,7 @@ export class Shard {
     from: { readonly migration: number; readonly after: number },
     room: ChunkLimits,
   ): Promise<ChunkPart | undefined> {
-    return readChangesPart(this.exportSource(slot), from, room);
+    return readChangesPart(this.createExportSource(slot), from, room);
   }
 
   /**
@@ -494,10 +494,10 @@ export class Shard {
     cursor: Uint8Array,
     room: ChunkLimits,
   ): Promise<PinTransferPart> {
-    return readPinTransferPart(this.exportSource(slot), rule, cursor, room);
+    return readPinTransferPart(this.createExportSource(slot), rule, cursor, room);
   }
 
-  private exportSource(slot: Slot): ExportSource {
+  private createExportSource(slot: Slot): ExportSource {
     const { engine, prefix } = this.machine;
     const { leading, leadershipCount } = this;
     const pause = async (): Promise<void> => {
@@ -514,11 +514,11 @@ export class Shard {
    * Fills in the default `notAfterMs` of each session. Returns an error if a given one is too far
    * ahead.
    */
-  private stampSessions(writes: readonly Write[]): readonly Write[] | KvError {
+  private fillSessionDeadlines(writes: readonly Write[]): readonly Write[] | KvError {
     const logTimeMs = this.nowMs;
-    const notAfterMs = logTimeMs + sessionMsMax;
+    const notAfterMs = logTimeMs + sessionDeadlineMsMax;
     for (const { session } of writes)
-      if (session !== undefined && session.notAfterMs > notAfterMs + sessionSlackMs)
+      if (session !== undefined && session.notAfterMs > notAfterMs + sessionDeadlineToleranceMs)
         return sessionDeadlineError(session, logTimeMs);
     return writes.map((write) => {
       const { operation, session } = write;
@@ -535,7 +535,7 @@ export class Shard {
       done(writeError({ kind: 'notApplied', reason: 'notLeader' }), 0);
       return;
     }
-    this.group.propose(encodeHash(this.time.now(this.machine.logTimeMs)), (outcome) => {
+    this.group.propose(encodeHashCommand(this.logTime.now(this.machine.logTimeMs)), (outcome) => {
       if (outcome.kind === 'applied') done(undefined, outcome.index);
       else done(writeError(outcome), 0);
     });
@@ -547,12 +547,12 @@ export class Shard {
     keys: readonly Uint8Array[],
     level: ReadLevel,
     { replyBudget: room }: ShardCall,
-    done: ReadDone,
+    done: ReadCallback,
   ): void {
     this.reads.read({ keys, level, budget: room, done });
   }
 
-  scan(request: ScanPageRequest, _call: ShardCall, done: ScanDone): void {
+  scan(request: ScanPageRequest, _call: ShardCall, done: ScanCallback): void {
     this.scans.scan(request, done);
   }
 
@@ -572,7 +572,7 @@ export class Shard {
     const slots = this.initialSlots();
     if (slots === undefined || this.isBootstrapping) return;
     this.isBootstrapping = true;
-    this.group.propose(encodeBootstrap(slots, this.time.now(this.machine.logTimeMs)), () => {
+    this.group.propose(encodeBootstrap(slots, this.logTime.now(this.machine.logTimeMs)), () => {
       this.isBootstrapping = false;
     });
   }

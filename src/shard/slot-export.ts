@@ -51,7 +51,7 @@ export interface ChunkLimits {
  * The number of changed values fetched per engine lookup. It is small, because values past the
  * limit are discarded.
  */
-const readAhead = 16;
+const valuesPerLookup = 16;
 const indexPageBytes = 256 * 1024;
 
 /**
@@ -171,8 +171,8 @@ export async function readChangesPart(
   try {
     for (let page = await iterator.next(); page.length > 0; page = await iterator.next()) {
       const entries = page.map(({ key }) => decodeChangeKey(key));
-      for (let at = 0; at < entries.length; at += readAhead) {
-        const group = entries.slice(at, at + readAhead);
+      for (let at = 0; at < entries.length; at += valuesPerLookup) {
+        const group = entries.slice(at, at + valuesPerLookup);
         const keys = group.map(({ kind, key }) => slotKey(prefix, { slot, instance }, kind, key));
         const stored = await engine.getManyWithinBytes(keys, bytesMax);
         for (const [n, entry] of group.entries()) {
@@ -203,7 +203,7 @@ export async function readChangesPart(
  */
 class ChangeCollector {
   bytes = 0;
-  private completeThrough = 0;
+  private lastCompleteChange = 0;
   private currentChange = 0;
   private readonly records = new Map<string, MigrationRecord>();
   private readonly currentRecords = new Map<string, MigrationRecord>();
@@ -214,7 +214,7 @@ class ChangeCollector {
   }
 
   get hasCompleteChange(): boolean {
-    return this.completeThrough > 0;
+    return this.lastCompleteChange > 0;
   }
 
   add({ change, kind, key }: IndexedChange, stored: Uint8Array | undefined): void {
@@ -239,11 +239,11 @@ class ChangeCollector {
   endChange(): void {
     for (const [name, record] of this.currentRecords) this.records.set(name, record);
     this.currentRecords.clear();
-    this.completeThrough = this.currentChange;
+    this.lastCompleteChange = this.currentChange;
   }
 
   toChunkPart(slot: Slot, after: number): ChunkPart {
-    const progress = { kind: 'changes', after, through: this.completeThrough } as const;
+    const progress = { kind: 'changes', after, through: this.lastCompleteChange } as const;
     return { slot, progress, records: [...this.records.values()] };
   }
 }

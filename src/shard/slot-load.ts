@@ -11,21 +11,21 @@ const windowMs = 10_000;
 
 export class SlotLoad {
   private readonly clock: Clock;
-  private startedMs: number;
+  private windowStartMs: number;
   /** The number of operations since the node started. */
   total = 0;
-  private current = new SlotTable<number>();
+  private currentCounts = new SlotTable<number>();
   /** The counts of the last complete window. */
-  private previous = new SlotTable<number>();
+  private previousCounts = new SlotTable<number>();
 
   constructor(clock: Clock) {
     this.clock = clock;
-    this.startedMs = clock.monotonicMs();
+    this.windowStartMs = clock.monotonicMs();
   }
 
   count(slot: Slot): void {
     this.total++;
-    this.current.set(slot, (this.current.get(slot) ?? 0) + 1);
+    this.currentCounts.set(slot, (this.currentCounts.get(slot) ?? 0) + 1);
   }
 
   /**
@@ -33,15 +33,15 @@ export class SlotLoad {
    * operations.
    */
   rotateWindow(): void {
-    const elapsedMs = this.clock.monotonicMs() - this.startedMs;
+    const elapsedMs = this.clock.monotonicMs() - this.windowStartMs;
     if (elapsedMs < windowMs) return;
-    this.previous = elapsedMs < 2 * windowMs ? this.current : new SlotTable();
-    this.current = new SlotTable();
-    this.startedMs += Math.floor(elapsedMs / windowMs) * windowMs;
+    this.previousCounts = elapsedMs < 2 * windowMs ? this.currentCounts : new SlotTable();
+    this.currentCounts = new SlotTable();
+    this.windowStartMs += Math.floor(elapsedMs / windowMs) * windowMs;
   }
 
   /** Returns a slot's operations per second in the last complete window. */
   getRate(slot: Slot): number {
-    return ((this.previous.get(slot) ?? 0) * 1000) / windowMs;
+    return ((this.previousCounts.get(slot) ?? 0) * 1000) / windowMs;
   }
 }

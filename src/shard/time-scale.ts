@@ -12,19 +12,19 @@ const slewPeriodMs = 20;
 
 export class TimeScale {
   static readonly identity = new TimeScale(0, 0);
-  private readonly wallMs: number;
-  private readonly logMs: number;
+  private readonly baseWallMs: number;
+  private readonly baseLogMs: number;
 
   /** Takes the wall-clock time and the log time of the same instant, in whole Unix ms. */
   constructor(wallMs: number, logMs: number) {
-    this.wallMs = wallMs;
-    this.logMs = logMs;
+    this.baseWallMs = wallMs;
+    this.baseLogMs = logMs;
   }
 
   /** Returns the log time at a wall-clock time. */
   toLogTime(wallMs: number): number {
-    if (this.logMs <= this.wallMs) return wallMs;
-    return Math.max(wallMs, this.logMs + slew(wallMs - this.wallMs));
+    if (this.baseLogMs <= this.baseWallMs) return wallMs;
+    return Math.max(wallMs, this.baseLogMs + toSlewedDurationMs(wallMs - this.baseWallMs));
   }
 
   /**
@@ -40,14 +40,14 @@ export class TimeScale {
    * exactly.
    */
   toWallExpiry(logMs: number): number {
-    if (logMs === 0 || this.logMs <= this.wallMs) return logMs;
-    const passedMs = logMs - this.logMs;
-    return Math.min(logMs, this.wallMs + passedMs + Math.ceil(passedMs / (slewPeriodMs - 1)));
+    if (logMs === 0 || this.baseLogMs <= this.baseWallMs) return logMs;
+    const passedMs = logMs - this.baseLogMs;
+    return Math.min(logMs, this.baseWallMs + passedMs + Math.ceil(passedMs / (slewPeriodMs - 1)));
   }
 }
 
 /** Returns the minimum advance of log time during `periodMs` whole milliseconds. */
-export function slew(periodMs: number): number {
+export function toSlewedDurationMs(periodMs: number): number {
   return periodMs - Math.ceil(periodMs / slewPeriodMs);
 }
 

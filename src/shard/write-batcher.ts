@@ -22,23 +22,23 @@ export type WriteOutcome =
     }
   | Exclude<ProposeOutcome<CommandResult>, { readonly kind: 'applied' }>;
 
-export type WriteDone = (outcome: WriteOutcome) => void;
+export type WriteOutcomeCallback = (outcome: WriteOutcome) => void;
 
 /**
  * A command is proposed once it reaches this size. A request this large is proposed alone, so that
  * it cannot get other writes rejected.
  */
-const bytesMax = 64 * 1024;
+const commandBytesMax = 64 * 1024;
 /**
  * With N commands in flight, the next may grow to N times `commandBytesMax`, up to this factor. It
  * has to wait for them anyway, and each command has a fixed cost on every replica.
  */
-const growthMax = 4;
+const commandGrowthFactorMax = 4;
 /**
  * A command with this many writes does not grow past `commandBytesMax`, because applying many
  * writes blocks the event loop, however small they are.
  */
-const grownCountMax = 1000;
+const growableWriteCountMax = 1000;
 /**
  * The maximum time that writes wait for the previous command to finish. After it they are proposed
  * anyway, which pipelines commands when a replica is distant or a disk is slow. Otherwise one
@@ -52,7 +52,7 @@ interface PendingRequest {
   readonly from: number;
   /** The number of writes in the request. */
   readonly count: number;
-  readonly done: WriteDone;
+  readonly done: WriteOutcomeCallback;
 }
 
 export class WriteBatcher {
@@ -63,9 +63,9 @@ export class WriteBatcher {
   private requests: PendingRequest[] = [];
   /** The reply budget of each write's request, which limits the previous values that it returns. */
   private budgets: ReplyBudget[] = [];
-  private readonly linger: LingerPolicy;
-  private inFlight = 0;
-  private isScheduled = false;
+  private readonly lingerPolicy: LingerPolicy;
+  private commandsInFlight = 0;
+  private isProposalScheduled = false;
   /** Set while writes are waiting for a command in flight. */
   private cancelBatchTimer: Cancel | undefined;
   /** Set while the batch lingers for clients that are expected to write again. */
@@ -76,7 +76,7 @@ export class WriteBatcher {
     this.group = group;
     this.clock = clock;
     this.nowMs = nowMs;
-    this.linger = new LingerPolicy(nowMs);
+    this.lingerPolicy = new LingerPolicy(nowMs);
   }
 
   get isEmpty(): boolean {
@@ -88,10 +88,10 @@ export class WriteBatcher {
    * writes cannot be encoded, this throws instead, because in the log they would stop every
    * replica.
    */
-  add(writes: readonly Write[], budget: ReplyBudget, done: WriteDone): void {
+  add(writes: readonly Write[], budget: ReplyBudget, done: WriteOutcomeCallback): void {
     const { count, size } = this.encoder;
     this.encoder.addAll(writes);
-    const isLarge = this.encoder.size - size >= bytesMax;
+    const isLarge = this.encoder.size - size >= commandBytesMax;
     if (count > 0 && isLarge) {
       this.encoder.rewind({ count, size });
       this.propose();
@@ -106,7 +106,7 @@ export class WriteBatcher {
 
   /** True if no write is queued or in flight. */
   get isIdle(): boolean {
-    return this.isEmpty && this.inFlight === 0;
+    return this.isEmpty && this.commandsInFlight === 0;
   }
 
   /** Proposes the queued writes now, so that they precede the next proposal in the log. */
@@ -124,17 +124,18 @@ export class WriteBatcher {
 
   private get isFull(): boolean {
     const { size, count } = this.encoder;
-    const growth = count < grownCountMax ? Math.min(this.inFlight, growthMax) : 1;
-    return size >= bytesMax * Math.max(1, growth);
+    const growth =
+      count < growableWriteCountMax ? Math.min(this.commandsInFlight, commandGrowthFactorMax) : 1;
+    return size >= commandBytesMax * Math.max(1, growth);
   }
 
   private scheduleProposal(): void {
-    if (this.isScheduled || this.requests.length === 0) return;
-    if (this.inFlight > 0) {
+    if (this.isProposalScheduled || this.requests.length === 0) return;
+    if (this.commandsInFlight > 0) {
       this.cancelBatchTimer ??= this.clock.after(batchDelayMsMax, () => {
         this.propose();
       });
-    } else if (this.linger.shouldLinger(this.encoder.count)) {
+    } else if (this.lingerPolicy.shouldLinger(this.encoder.count)) {
       // Wait for the end of the tick, because timers run before the sockets are read.
       this.cancelLingerTimer ??= this.clock.after(lingerMsMax, () => {
         this.proposeAtEndOfTick();
@@ -143,10 +144,10 @@ export class WriteBatcher {
   }
 
   private proposeAtEndOfTick(): void {
-    if (this.isScheduled) return;
-    this.isScheduled = true;
+    if (this.isProposalScheduled) return;
+    this.isProposalScheduled = true;
     this.group.atEndOfTick(() => {
-      this.isScheduled = false;
+      this.isProposalScheduled = false;
       this.propose();
     });
   }
@@ -158,14 +159,15 @@ export class WriteBatcher {
     this.cancelLingerTimer?.();
     this.cancelLingerTimer = undefined;
     if (requests.length === 0) return;
-    this.linger.onProposed(encoder.count);
+    this.lingerPolicy.onBatchProposed(encoder.count);
     this.requests = [];
     this.budgets = [];
     this.encoder = new WritesEncoder();
-    this.inFlight++;
+    this.commandsInFlight++;
     const done = (outcome: ProposeOutcome<CommandResult>): void => {
-      if (outcome.kind === 'applied') this.linger.onAnswered(budgets.length + this.encoder.count);
-      this.inFlight--;
+      if (outcome.kind === 'applied')
+        this.lingerPolicy.onCommandAnswered(budgets.length + this.encoder.count);
+      this.commandsInFlight--;
       this.scheduleProposal();
       if (outcome.kind !== 'applied') {
         for (const { done } of requests) done(outcome);

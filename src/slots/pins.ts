@@ -22,7 +22,7 @@ export interface PinRule {
  * A contiguous key range of a hash slot, and the slot (the hash slot itself or a pin) that stores
  * it.
  */
-export interface Segment {
+export interface HashSlotSegment {
   readonly slot: Slot;
   /**
    * The exclusive end of the range, or undefined if the range extends to the end of the hash slot.
@@ -30,7 +30,7 @@ export interface Segment {
   readonly end: Uint8Array | undefined;
 }
 
-const noRules: readonly PinRule[] = [];
+const noPinRules: readonly PinRule[] = [];
 
 /**
  * Returns whether the slot is a dedicated slot for a pinned key or prefix, rather than a hash slot.
@@ -76,7 +76,11 @@ export function prefixSuccessor(prefix: Uint8Array): Uint8Array {
  * Returns the segment of a hash slot whose range contains the key `from`. An empty key selects the
  * first segment.
  */
-export function findSegment(hashSlot: Slot, rules: readonly PinRule[], from: Uint8Array): Segment {
+export function findSegment(
+  hashSlot: Slot,
+  rules: readonly PinRule[],
+  from: Uint8Array,
+): HashSlotSegment {
   let end: Uint8Array | undefined;
   for (const rule of rules) {
     if (Buffer.compare(from, rule.key) < 0) {
@@ -90,17 +94,17 @@ export function findSegment(hashSlot: Slot, rules: readonly PinRule[], from: Uin
 
 /** A set of pins, indexed by hash slot. */
 export class Pins {
-  private readonly byHashSlot = new Map<Slot, readonly PinRule[]>();
+  private readonly rulesByHashSlot = new Map<Slot, readonly PinRule[]>();
 
   constructor(rules: Iterable<PinRule>) {
     for (const rule of rules) {
       const hashSlot = slotOf(rule.key);
-      this.byHashSlot.set(hashSlot, [...this.inHashSlot(hashSlot), rule]);
+      this.rulesByHashSlot.set(hashSlot, [...this.listRulesInHashSlot(hashSlot), rule]);
     }
   }
 
-  inHashSlot(hashSlot: Slot): readonly PinRule[] {
-    return this.byHashSlot.get(hashSlot) ?? noRules;
+  listRulesInHashSlot(hashSlot: Slot): readonly PinRule[] {
+    return this.rulesByHashSlot.get(hashSlot) ?? noPinRules;
   }
 
   /**
@@ -108,7 +112,9 @@ export class Pins {
    */
   findSlot(key: Uint8Array): Slot {
     const hashSlot = slotOf(key);
-    if (this.byHashSlot.size === 0) return hashSlot;
-    return this.inHashSlot(hashSlot).find((rule) => pinCoversKey(rule, key))?.slot ?? hashSlot;
+    if (this.rulesByHashSlot.size === 0) return hashSlot;
+    return (
+      this.listRulesInHashSlot(hashSlot).find((rule) => pinCoversKey(rule, key))?.slot ?? hashSlot
+    );
   }
 }

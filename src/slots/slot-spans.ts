@@ -98,7 +98,7 @@ export function takeSlots(
 }
 
 /** Divides the slots, in order, into shares whose sizes differ by at most one. */
-export function splitEvenly(
+export function splitSlotsEvenly(
   spans: readonly SlotSpan[],
   shares: number,
 ): readonly (readonly SlotSpan[])[] {

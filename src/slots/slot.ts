@@ -19,12 +19,12 @@ export const pinSlotMax = 65533;
 
 const openBrace = 0x7b;
 const closeBrace = 0x7d;
-const polynomial = 0x1021;
+const crc16Polynomial = 0x1021;
 
 /** The CRC16 lookup table, with one entry for each byte value. */
-const table = Uint16Array.from({ length: 256 }, (_, byte) => {
+const crc16Table = Uint16Array.from({ length: 256 }, (_, byte) => {
   let crc = byte << 8;
-  for (let bit = 0; bit < 8; bit++) crc = (crc << 1) ^ ((crc & 0x8000) === 0 ? 0 : polynomial);
+  for (let bit = 0; bit < 8; bit++) crc = (crc << 1) ^ ((crc & 0x8000) === 0 ? 0 : crc16Polynomial);
   return crc & 0xffff;
 });
 
@@ -45,7 +45,7 @@ export function slotOf(key: Uint8Array): Slot {
 function crc16(bytes: Uint8Array, from: number, to: number): number {
   let crc = 0;
   for (let at = from; at < to; at++) {
-    crc = ((crc << 8) & 0xffff) ^ (table[(crc >> 8) ^ (bytes[at] ?? 0)] ?? 0);
+    crc = ((crc << 8) & 0xffff) ^ (crc16Table[(crc >> 8) ^ (bytes[at] ?? 0)] ?? 0);
   }
   return crc;
 }

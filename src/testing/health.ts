@@ -23,7 +23,7 @@ export function listReplicas(replies: readonly StatusReply[]): readonly Replica[
   );
 }
 
-const follows = ({ status }: Replica, leader: Replica): boolean =>
+const followsLeader = ({ status }: Replica, leader: Replica): boolean =>
   status.term === leader.status.term && status.leaderNode === leader.node;
 
 /** Returns the other members of the leader's group that can reach the leader. */
@@ -51,7 +51,7 @@ export function findConfirmedLeaders(
     const { role, voters } = leader.status;
     if (role !== 'leader') return false;
     const followers = listReachablePeers(replicas, leader, canReach).filter(
-      (peer) => voters.includes(peer.node) && follows(peer, leader),
+      (peer) => voters.includes(peer.node) && followsLeader(peer, leader),
     );
     return 1 + followers.length > voters.length / 2;
   });
@@ -64,13 +64,14 @@ export class HealthCheck {
    * The first commit index seen for each group, which its followers must reach. Under load, they
    * would never reach the latest commit index.
    */
-  private readonly targetIndexes = new Map<number, number>();
+  private readonly catchUpIndexByGroup = new Map<number, number>();
 
   /** Checks that all slots have confirmed leaders, and that each reachable replica has caught up. */
   isHealthy(replicas: readonly Replica[], canReach: Reachability): boolean {
     const leaders = findConfirmedLeaders(replicas, canReach);
     for (const [groupId, { status }] of leaders)
-      if (!this.targetIndexes.has(groupId)) this.targetIndexes.set(groupId, status.commitIndex);
+      if (!this.catchUpIndexByGroup.has(groupId))
+        this.catchUpIndexByGroup.set(groupId, status.commitIndex);
     const ledSlots = [...leaders.values()].reduce((sum, { status }) => sum + status.slots, 0);
     return (
       ledSlots >= slotCount &&
@@ -79,8 +80,8 @@ export class HealthCheck {
       [...leaders].every(([groupId, leader]) =>
         listReachablePeers(replicas, leader, canReach).every(
           (peer) =>
-            follows(peer, leader) &&
-            peer.status.appliedIndex >= (this.targetIndexes.get(groupId) ?? 0),
+            followsLeader(peer, leader) &&
+            peer.status.appliedIndex >= (this.catchUpIndexByGroup.get(groupId) ?? 0),
         ),
       )
     );

@@ -25,15 +25,18 @@ import { isPortFree, parsePort } from './ports.js';
 
 export type { LocalClusterOptions, LocalNode };
 
-const pollMs = 50;
+const pollIntervalMs = 50;
 const statusTimeoutMs = 2000;
 const defaultStartMsMax = 30_000;
 /** The path of this package's server entry point, compiled or not. */
-export const ownProgram = join(import.meta.dirname, `../main${extname(import.meta.filename)}`);
+export const defaultServerEntryPoint = join(
+  import.meta.dirname,
+  `../main${extname(import.meta.filename)}`,
+);
 /** These variables configure the CLI in the user's shell. Nodes must not read them as server options. */
-const clientVariables = { QUORATE_TLS: undefined, QUORATE_TLS_NAME: undefined };
+const clearedCliVariables = { QUORATE_TLS: undefined, QUORATE_TLS_NAME: undefined };
 /** The number that pino writes for the level "error". */
-const errorLevel = 50;
+const pinoErrorLevel = 50;
 
 /** Reports that a node has exited by itself. The message quotes the end of the node's log. */
 export class NodeStopped extends Error {
@@ -51,7 +54,7 @@ export class LocalCluster {
 
   private constructor(nodes: LocalNode[], options: LocalClusterOptions) {
     this.nodes = nodes;
-    this.program = options.program ?? ownProgram;
+    this.program = options.program ?? defaultServerEntryPoint;
     this.options = options;
     this.processes = new NodeProcesses(options.isTemporary ? options.directory : undefined);
     this.admin = this.createClient(this.endpoints);
@@ -155,7 +158,7 @@ export class LocalCluster {
       argv: prefix.length === 0 ? server : [...prefix, 'env', ...assignments, ...server],
       env: {
         ...process.env,
-        ...clientVariables,
+        ...clearedCliVariables,
         ...environment,
         ...buildRedisVariables(node),
         ...(prefix.length === 0 && variables),
@@ -275,7 +278,7 @@ export class LocalCluster {
       if (performance.now() > deadline) {
         throw new Error(`timed out after ${timeoutMs} ms: ${what}\n${await this.describe()}`);
       }
-      await sleep(pollMs);
+      await sleep(pollIntervalMs);
     }
   }
 
@@ -375,7 +378,7 @@ function parseErrorMessage(line: string): string | undefined {
   try {
     const fields: unknown = JSON.parse(line);
     if (typeof fields !== 'object' || fields === null || !('msg' in fields)) return undefined;
-    return 'level' in fields && fields.level === errorLevel ? String(fields.msg) : undefined;
+    return 'level' in fields && fields.level === pinoErrorLevel ? String(fields.msg) : undefined;
   } catch {
     return undefined;
   }

@@ -5,7 +5,7 @@ import type { ListenAddresses, Network, NodeAddresses } from './network/network.
 import { freePorts, host, isPortFree } from './ports.js';
 
 /** The distance between the port blocks of two nodes. A block is: client, peer, HTTP, plain Redis. */
-const portStep = 10;
+const portsPerNode = 10;
 /** The Redis Cluster port lies this far below the client port, as it does by default (7400 and 7379). */
 const redisPortOffset = 21;
 
@@ -80,7 +80,7 @@ async function chooseAddresses(
   { basePort, redis = false, firstRedis }: LocalClusterOptions,
   node: number,
 ): Promise<ListenAddresses> {
-  const base = basePort + (node - 1) * portStep;
+  const base = basePort + (node - 1) * portsPerNode;
   const [client = 0, peer = 0, http = 0, redisCluster = 0, redisPlain = 0] =
     basePort === 0
       ? await freePorts(5)

@@ -10,7 +10,7 @@ export const host = '127.0.0.1';
 /** The range lies below the ephemeral ports that the kernel assigns to outgoing connections. */
 const portMin = 10_000;
 const portMax = 32_000;
-const triesMax = 1000;
+const portSearchAttemptsMax = 1000;
 
 /** Returns free ports, and reserves them against other processes that use this allocator. */
 export async function freePorts(count: number): Promise<number[]> {
@@ -21,17 +21,19 @@ export async function freePorts(count: number): Promise<number[]> {
 
 /** Finds a multiple of `step` such that the ports at these offsets from it are free, and claims them all. */
 export async function freePortBlock(offsets: readonly number[], step = 1): Promise<number> {
-  for (let tries = 0; tries < triesMax; tries++) {
+  for (let tries = 0; tries < portSearchAttemptsMax; tries++) {
     const base = step * randomInt(Math.ceil(portMin / step), Math.floor(portMax / step));
-    if (await claimAll(offsets.map((offset) => base + offset))) return base;
+    if (await claimPorts(offsets.map((offset) => base + offset))) return base;
   }
-  throw new Error(`no free port between ${portMin} and ${portMax} after ${triesMax} tries`);
+  throw new Error(
+    `no free port between ${portMin} and ${portMax} after ${portSearchAttemptsMax} tries`,
+  );
 }
 
 /** Claims the ports if all are free. Returns false if one is in use, or another process has claimed it. */
-export async function claimAll(ports: readonly number[]): Promise<boolean> {
+export async function claimPorts(ports: readonly number[]): Promise<boolean> {
   for (const port of ports) if (!(await isPortFree(port))) return false;
-  for (const port of ports) if (!(await claim(port))) return false;
+  for (const port of ports) if (!(await claimPort(port))) return false;
   return true;
 }
 
@@ -55,15 +57,15 @@ export async function isPortFree(port: number): Promise<boolean> {
  * the UDP port with the same number: nodes listen only on TCP, and the kernel releases the lock
  * however the process ends.
  */
-export async function claim(port: number): Promise<boolean> {
-  const sign = createSocket('udp4');
+export async function claimPort(port: number): Promise<boolean> {
+  const lockSocket = createSocket('udp4');
   return new Promise((resolve) => {
-    sign.once('error', () => {
-      sign.close();
+    lockSocket.once('error', () => {
+      lockSocket.close();
       resolve(false);
     });
-    sign.bind(port, host, () => {
-      sign.unref();
+    lockSocket.bind(port, host, () => {
+      lockSocket.unref();
       resolve(true);
     });
   });

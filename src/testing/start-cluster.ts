@@ -24,7 +24,8 @@ export interface StartClusterOptions {
 }
 
 /** The launcher assigns these server options. Overriding them would bypass the proxies or lose nodes. */
-const reservedOption = /^(.*-address|node-id|initial-cluster|join|data-directory|instances)$/;
+const reservedOptionPattern =
+  /^(.*-address|node-id|initial-cluster|join|data-directory|instances)$/;
 
 const optionsSchema = z.strictObject({
   nodes: z.int().min(1).max(9).default(3),
@@ -43,7 +44,7 @@ export async function startCluster(options: StartClusterOptions = {}): Promise<T
     throw new RangeError(`startCluster: ${replicas} replicas need as many nodes, not ${nodes}`);
   const flags: Record<string, string> = { 'redis-flush': 'true' };
   for (const [name, value] of Object.entries(parsed.serverOptions)) {
-    if (reservedOption.test(name))
+    if (reservedOptionPattern.test(name))
       throw new RangeError(`startCluster: the server option ${name} cannot be changed`);
     flags[name] = String(value);
   }

@@ -34,9 +34,9 @@ export interface SlowOptions {
   readonly kilobitsPerSecond?: number | undefined;
 }
 
-const waitOptions = z.strictObject({ timeoutMs: z.number().positive().default(30_000) });
-const slowOptions = z.strictObject({ kilobitsPerSecond: z.number().min(1).default(64) });
-const nodeList = z.array(z.int()).min(1);
+const waitOptionsSchema = z.strictObject({ timeoutMs: z.number().positive().default(30_000) });
+const slowOptionsSchema = z.strictObject({ kilobitsPerSecond: z.number().min(1).default(64) });
+const nodeListSchema = z.array(z.int()).min(1);
 const keySchema = z.union(
   [z.string(), z.custom<Uint8Array>((key) => ArrayBuffer.isView(key))],
   'the key must be a string or a Uint8Array',
@@ -100,7 +100,7 @@ export class TestCluster {
   /** Starts a node again with its data, after stopping it if it runs. Resolves when the node answers. */
   async restart(node: number, options: WaitOptions = {}): Promise<void> {
     this.requireNode('restart', node);
-    parseArgument('restart', waitOptions, options);
+    parseArgument('restart', waitOptionsSchema, options);
     await this.launcher.terminate(node);
     this.requireOpen('restart');
     this.launcher.startNode(node);
@@ -130,7 +130,7 @@ export class TestCluster {
    * listed form one more side, so `partition([1])` isolates node 1. Clients still reach every node.
    */
   async partition(...sides: readonly (readonly number[])[]): Promise<void> {
-    const parsed = parseArgument('partition', z.array(nodeList).min(1), sides);
+    const parsed = parseArgument('partition', z.array(nodeListSchema).min(1), sides);
     const listed = parsed.flat();
     for (const node of listed) this.requireNode('partition', node);
     if (new Set(listed).size < listed.length)
@@ -145,8 +145,8 @@ export class TestCluster {
 
   /** Limits the rate at which these nodes send to other nodes, and replaces any earlier limit. */
   async slow(nodes: number | readonly number[], options: SlowOptions = {}): Promise<void> {
-    const senders = parseArgument('slow', nodeList, [nodes].flat());
-    const { kilobitsPerSecond } = parseArgument('slow', slowOptions, options);
+    const senders = parseArgument('slow', nodeListSchema, [nodes].flat());
+    const { kilobitsPerSecond } = parseArgument('slow', slowOptionsSchema, options);
     for (const node of senders) this.requireNode('slow', node);
     await this.network.throttle(senders, kilobitsPerSecond);
   }
@@ -202,7 +202,7 @@ export class TestCluster {
     options: WaitOptions,
     isDone: () => Promise<boolean>,
   ): Promise<void> {
-    const { timeoutMs } = parseArgument(verb, waitOptions, options);
+    const { timeoutMs } = parseArgument(verb, waitOptionsSchema, options);
     await this.launcher.waitFor(`waiting until ${condition}`, timeoutMs, () => {
       this.requireOpen(verb);
       return isDone();

@@ -7,7 +7,7 @@ import { spawn, type ChildProcess } from 'node:child_process';
 import type { Socket } from 'node:net';
 
 /** Each input line lists all current process ids. The first argument is a directory to remove. */
-const script = `
+const watchdogScript = `
 while read -r line; do pids=$line; done
 [ -z "$pids" ] || kill -9 $pids
 [ -z "$1" ] || { sleep 1; rm -rf -- "$1"; }`;
@@ -18,7 +18,7 @@ export class Watchdog {
   /** The watchdog also removes `temporaryDirectory`, if one is given, after it has killed the nodes. */
   constructor(temporaryDirectory = '') {
     // In a process group of its own, the shell survives a Ctrl-C that terminates this process.
-    this.shell = spawn('/bin/sh', ['-c', script, 'quorate-watchdog', temporaryDirectory], {
+    this.shell = spawn('/bin/sh', ['-c', watchdogScript, 'quorate-watchdog', temporaryDirectory], {
       stdio: ['pipe', 'ignore', 'ignore'],
       detached: true,
     });

@@ -11,7 +11,7 @@ import { decodeClusterLevel } from '../config/level.js';
  * The version of the peer protocol. In version 3, messages and snapshots carry the 8-byte
  * generation that counts a Raft group's forced recoveries.
  */
-export const peerProtocol = 3;
+export const peerProtocolVersion = 3;
 
 export interface Hello {
   /** The sender's version of the peer protocol. */
@@ -96,10 +96,10 @@ export function validateHello(
   own: OwnIdentity,
   peers: KnownPeers & { readonly isKnown: (node: number) => boolean },
 ): HandshakeRejection | undefined {
-  if (hello.protocol !== peerProtocol) {
+  if (hello.protocol !== peerProtocolVersion) {
     return {
       code: 'PROTOCOL',
-      message: `unknown peer protocol ${hello.protocol}: this node uses ${peerProtocol}`,
+      message: `unknown peer protocol ${hello.protocol}: this node uses ${peerProtocolVersion}`,
     };
   }
   if (hello.purpose !== 'raft' && hello.purpose !== 'snapshot') {

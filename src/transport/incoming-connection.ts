@@ -85,12 +85,12 @@ export interface IncomingOptions extends KnownPeers {
 export class IncomingConnection {
   private peer: NodeId | undefined;
   /** The highest cluster level (data format version) that the peer's binary supports. */
-  private level = 0;
+  private peerClusterLevel = 0;
   /** What the connection carries: "raft" or "snapshot". It is empty before the handshake. */
   private purpose = '';
-  private snapshot: ChunkQueue | undefined;
+  private snapshotChunks: ChunkQueue | undefined;
   private isRejected = false;
-  private silentProbes = 0;
+  private checksWithoutData = 0;
   private readonly parser = new FrameParser(smallFrameBytesMax);
   private readonly socket: Socket;
   private readonly options: IncomingOptions;
@@ -114,7 +114,7 @@ export class IncomingConnection {
     });
     socket.on('close', () => {
       cancel();
-      this.snapshot?.fail('the connection broke');
+      this.snapshotChunks?.fail('the connection broke');
     });
   }
 
@@ -123,8 +123,8 @@ export class IncomingConnection {
   }
 
   /** Closes the connection if the peer's binary does not support the new cluster level. */
-  raiseLevel(level: number): void {
-    if (this.peer !== undefined && this.level < level) this.socket.destroy();
+  closeIfBelowClusterLevel(level: number): void {
+    if (this.peer !== undefined && this.peerClusterLevel < level) this.socket.destroy();
   }
 
   /**
@@ -132,7 +132,8 @@ export class IncomingConnection {
    * the last two liveness checks.
    */
   getActiveRaftAddress(node: number): string | undefined {
-    const isLive = this.silentProbes <= 1 && !this.socket.destroyed && !this.socket.readableEnded;
+    const isLive =
+      this.checksWithoutData <= 1 && !this.socket.destroyed && !this.socket.readableEnded;
     return this.peer === node && this.purpose === 'raft' && isLive
       ? this.socket.remoteAddress
       : undefined;
@@ -145,10 +146,11 @@ export class IncomingConnection {
    * Silence is measured in checks instead of elapsed time, because after a pause of this process
    * the peer's data may still be waiting to be read.
    */
-  probe(): void {
-    if (this.peer === undefined || this.snapshot?.isSenderWaiting === true) this.silentProbes = 0;
+  checkLiveness(): void {
+    if (this.peer === undefined || this.snapshotChunks?.isSenderWaiting === true)
+      this.checksWithoutData = 0;
     const max = this.options.silentProbesMax;
-    if (++this.silentProbes <= (this.purpose === 'snapshot' ? max.snapshot : max.raft)) return;
+    if (++this.checksWithoutData <= (this.purpose === 'snapshot' ? max.snapshot : max.raft)) return;
     this.options.log(
       'warn',
       { peer: this.peer },
@@ -158,7 +160,7 @@ export class IncomingConnection {
   }
 
   private onData(chunk: Buffer): void {
-    this.silentProbes = 0;
+    this.checksWithoutData = 0;
     this.options.count('bytesIn', chunk.length);
     try {
       this.parser.push(chunk, (frame) => {
@@ -190,11 +192,11 @@ export class IncomingConnection {
     } else if (
       kind === FrameKind.snapshotHead &&
       this.purpose === 'snapshot' &&
-      this.snapshot === undefined
+      this.snapshotChunks === undefined
     ) {
       this.onSnapshotHeader(this.peer, rest);
-    } else if (kind === FrameKind.snapshotChunk && this.snapshot !== undefined) {
-      this.snapshot.push(rest);
+    } else if (kind === FrameKind.snapshotChunk && this.snapshotChunks !== undefined) {
+      this.snapshotChunks.push(rest);
     } else {
       throw new MalformedMessage(`unexpected frame kind ${kind}`);
     }
@@ -235,7 +237,7 @@ export class IncomingConnection {
     }
     this.parser.payloadBytesMax = frameBytesMax;
     this.peer = nodeId(hello.nodeId);
-    this.level = decodeClusterLevel(hello.level);
+    this.peerClusterLevel = decodeClusterLevel(hello.level);
     this.purpose = hello.purpose;
     this.options.onAccepted(this);
     this.socket.write(frame);
@@ -266,7 +268,7 @@ export class IncomingConnection {
   private onSnapshotHeader(peer: NodeId, rest: Buffer): void {
     const header = decodeOrReject('snapshot head', () => decodeSnapshotHeader(rest));
     const chunks = new ChunkQueue(this.socket);
-    this.snapshot = chunks;
+    this.snapshotChunks = chunks;
     const incoming: IncomingSnapshot = {
       header,
       node: peer,
@@ -288,9 +290,9 @@ export class IncomingConnection {
 class ChunkQueue implements AsyncIterable<Uint8Array> {
   private readonly chunks: Buffer[] = [];
   private ended = false;
-  private failure: string | undefined;
+  private failureReason: string | undefined;
   private discarding = false;
-  private wake: () => void = () => undefined;
+  private wakeReader: () => void = () => undefined;
   private readonly socket: Socket;
 
   constructor(socket: Socket) {
@@ -307,7 +309,7 @@ class ChunkQueue implements AsyncIterable<Uint8Array> {
     if (chunk.length === 0) this.ended = true;
     else this.chunks.push(chunk);
     if (this.chunks.length >= queuedChunksMax) this.socket.pause();
-    this.wake();
+    this.wakeReader();
   }
 
   /**
@@ -321,8 +323,8 @@ class ChunkQueue implements AsyncIterable<Uint8Array> {
   }
 
   fail(reason: string): void {
-    if (!this.ended) this.failure = reason;
-    this.wake();
+    if (!this.ended) this.failureReason = reason;
+    this.wakeReader();
   }
 
   async *[Symbol.asyncIterator](): AsyncGenerator<Uint8Array> {
@@ -333,11 +335,11 @@ class ChunkQueue implements AsyncIterable<Uint8Array> {
         yield chunk;
       } else if (this.ended) {
         return;
-      } else if (this.failure !== undefined) {
-        throw new SnapshotInterrupted(this.failure);
+      } else if (this.failureReason !== undefined) {
+        throw new SnapshotInterrupted(this.failureReason);
       } else {
         await new Promise<void>((resolve) => {
-          this.wake = resolve;
+          this.wakeReader = resolve;
         });
       }
     }

@@ -20,7 +20,7 @@ import {
 /** Decides, when a message is sent, whether the network delivers or loses it. */
 export type LinkFilter = (from: NodeId, to: NodeId, message: GroupMessage) => 'pass' | 'lose';
 
-interface Transfer {
+interface SnapshotTransfer {
   readonly from: NodeId;
   readonly to: NodeId;
   /** Completes the transfer with the given result. */
@@ -47,7 +47,7 @@ export class MemoryNetwork {
   frames = 0;
   private readonly options: MemoryNetworkOptions;
   private readonly transports = new Map<NodeId, MemoryTransport>();
-  private readonly transfers = new Set<Transfer>();
+  private readonly transfers = new Set<SnapshotTransfer>();
   /** The directed links that are currently cut. */
   private readonly cutLinks = new Set<string>();
 
@@ -110,7 +110,7 @@ export class MemoryNetwork {
     const receiver = this.isUp(from, to) ? this.transports.get(to)?.receiver : undefined;
     if (receiver === undefined) return Promise.resolve({ ok: false, reason: 'no connection' });
     return new Promise((resolve) => {
-      const transfer: Transfer = {
+      const transfer: SnapshotTransfer = {
         from,
         to,
         end: (result) => {
@@ -159,7 +159,7 @@ export class MemoryTransport implements Transport {
   private readonly clock: Clock;
   private readonly parser = new FrameParser();
   /** The frame under construction for each peer. */
-  private readonly frames = new Map<NodeId, FrameWriter>();
+  private readonly pendingFrames = new Map<NodeId, FrameWriter>();
   private readonly counts = { framesOut: 0, messagesOut: 0, messagesIn: 0, messagesDropped: 0 };
   private flushScheduled = false;
 
@@ -217,7 +217,7 @@ export class MemoryTransport implements Transport {
   /** Stops sending and receiving, as if the process had exited. */
   async close(): Promise<void> {
     this.receiver = undefined;
-    this.frames.clear();
+    this.pendingFrames.clear();
     this.network.breakTransfers();
     return Promise.resolve();
   }
@@ -238,11 +238,11 @@ export class MemoryTransport implements Transport {
   }
 
   private getPendingFrame(to: NodeId): FrameWriter {
-    let frame = this.frames.get(to);
+    let frame = this.pendingFrames.get(to);
     if (frame === undefined) {
       frame = new FrameWriter();
       frame.begin(FrameKind.messages);
-      this.frames.set(to, frame);
+      this.pendingFrames.set(to, frame);
       this.scheduleFlush();
     }
     return frame;
@@ -253,8 +253,8 @@ export class MemoryTransport implements Transport {
     this.flushScheduled = true;
     this.clock.atEndOfTick(() => {
       this.flushScheduled = false;
-      const frames = [...this.frames];
-      this.frames.clear();
+      const frames = [...this.pendingFrames];
+      this.pendingFrames.clear();
       for (const [to, frame] of frames) {
         this.counts.framesOut++;
         this.network.deliverFrame(this.node, to, frame.end());

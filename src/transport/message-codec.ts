@@ -31,7 +31,7 @@ import { copyIfShared, type ByteReader, type ByteWriter } from '../bytes.js';
 import type { GroupMessage } from './transport.js';
 import { messageOf } from '../errors.js';
 
-const version = 3;
+const messageFormatVersion = 3;
 
 const typeCodes: Readonly<Record<MessageType, number>> = {
   vote: 1,
@@ -74,7 +74,7 @@ export function encodeMessage(
   writer: ByteWriter,
   { group, generation, message }: GroupMessage,
 ): void {
-  writer.u8(version);
+  writer.u8(messageFormatVersion);
   writer.u8(typeCodes[message.type]);
   writer.u32(group);
   writer.u64(generation);
@@ -159,17 +159,19 @@ export function encodeSnapshotMeta(
 /** Decodes one message. If this throws MalformedMessage, the whole frame must be discarded. */
 export function decodeMessage(reader: ByteReader): GroupMessage {
   try {
-    return decode(reader);
+    return decodeHeaderAndBody(reader);
   } catch (error) {
     if (error instanceof RangeError) throw new MalformedMessage(error.message, { cause: error });
     throw error;
   }
 }
 
-function decode(reader: ByteReader): GroupMessage {
+function decodeHeaderAndBody(reader: ByteReader): GroupMessage {
   const found = reader.u8();
-  if (found !== version)
-    throw new MalformedMessage(`message version ${found}, this binary supports ${version}`);
+  if (found !== messageFormatVersion)
+    throw new MalformedMessage(
+      `message version ${found}, this binary supports ${messageFormatVersion}`,
+    );
   const code = reader.u8();
   const type = typeByCode.get(code);
   if (type === undefined) throw new MalformedMessage(`message type ${code}`);

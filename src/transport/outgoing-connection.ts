@@ -24,7 +24,7 @@ import {
   helloCodec,
   helloReplyCodec,
   validateHelloReply,
-  peerProtocol,
+  peerProtocolVersion,
   type KnownPeers,
   type OwnIdentity,
 } from './handshake.js';
@@ -83,7 +83,7 @@ export function encodeHelloFrame(
   return encodeFrame(
     FrameKind.hello,
     helloCodec.encode({
-      protocol: peerProtocol,
+      protocol: peerProtocolVersion,
       clusterId: own.clusterId,
       nodeId: own.nodeId,
       toNodeId: node,
@@ -111,18 +111,18 @@ export class OutgoingConnection {
   ledShards: readonly number[] = [];
   private socket: Socket | undefined;
   private parser = new FrameParser(smallFrameBytesMax);
-  private readonly frame = new FrameWriter();
-  private messages = 0;
+  private readonly pendingFrame = new FrameWriter();
+  private pendingMessageCount = 0;
   private backoffMs: number;
   /**
    * The peer's wall-clock time minus our monotonic time. Using the monotonic clock makes the offset
    * immune to jumps of our own wall clock.
    */
-  private clockBaseMs: number | undefined;
+  private peerClockOffsetMs: number | undefined;
   /** The number of pings sent since data last arrived from the peer. */
-  private silentProbes = 0;
+  private unansweredPings = 0;
   /** The bytes that were queued in the socket, and those already sent, at the previous ping. */
-  private atLastProbe = { queued: 0, taken: 0 };
+  private socketBytesAtLastPing = { queued: 0, taken: 0 };
   private cancelReconnect: Cancel = () => undefined;
   private closed = false;
   private lastLoggedProblem = '';
@@ -137,20 +137,20 @@ export class OutgoingConnection {
   /** Adds a message to the next frame. Returns false if there is no connection. */
   add(message: GroupMessage): boolean {
     if (!this.connected) return false;
-    if (this.frame.size > flushThresholdBytes) this.flush();
-    if (this.frame.isEmpty) this.frame.begin(FrameKind.messages);
-    encodeMessage(this.frame.payload, message);
-    this.messages++;
+    if (this.pendingFrame.size > flushThresholdBytes) this.flush();
+    if (this.pendingFrame.isEmpty) this.pendingFrame.begin(FrameKind.messages);
+    encodeMessage(this.pendingFrame.payload, message);
+    this.pendingMessageCount++;
     return true;
   }
 
   /** Sends the queued messages as one frame in one write. */
   flush(): void {
-    if (this.frame.isEmpty) return;
+    if (this.pendingFrame.isEmpty) return;
     const { limits, count } = this.options;
-    const frame = this.frame.end();
-    const messages = this.messages;
-    this.messages = 0;
+    const frame = this.pendingFrame.end();
+    const messages = this.pendingMessageCount;
+    this.pendingMessageCount = 0;
     if (
       this.socket === undefined ||
       !this.connected ||
@@ -176,15 +176,16 @@ export class OutgoingConnection {
    * Silence is measured in pings instead of elapsed time, because after a pause of this process the
    * replies may still be waiting to be read.
    */
-  probe(): void {
+  checkLiveness(): void {
     const { clock, limits } = this.options;
     if (!this.connected || this.socket === undefined) return;
     const queued = this.socket.writableLength;
     const taken = this.socket.bytesWritten - queued;
     // The peer is draining our send buffer, so it is alive and the pings are merely queued.
-    if (this.atLastProbe.queued > 0 && taken > this.atLastProbe.taken) this.silentProbes = 0;
-    this.atLastProbe = { queued, taken };
-    if (++this.silentProbes > Math.ceil(limits.silenceMsMax / limits.pingEveryMs)) {
+    if (this.socketBytesAtLastPing.queued > 0 && taken > this.socketBytesAtLastPing.taken)
+      this.unansweredPings = 0;
+    this.socketBytesAtLastPing = { queued, taken };
+    if (++this.unansweredPings > Math.ceil(limits.silenceMsMax / limits.pingEveryMs)) {
       this.socket.destroy(new Error(`no answer for ${limits.silenceMsMax} ms`));
       return;
     }
@@ -195,12 +196,12 @@ export class OutgoingConnection {
 
   /** The peer's current wall-clock time, or undefined while disconnected. */
   get wallMs(): number | undefined {
-    const { clockBaseMs, options } = this;
+    const { peerClockOffsetMs: clockBaseMs, options } = this;
     return clockBaseMs === undefined ? undefined : clockBaseMs + options.clock.monotonicMs();
   }
 
   /** Closes the connection if the peer's binary does not support the new cluster level. */
-  raiseLevel(level: number): void {
+  closeIfBelowClusterLevel(level: number): void {
     if (this.level !== undefined && this.level < level) this.socket?.destroy();
   }
 
@@ -247,7 +248,7 @@ export class OutgoingConnection {
   }
 
   private onData(socket: Socket, chunk: Buffer): void {
-    this.silentProbes = 0;
+    this.unansweredPings = 0;
     try {
       this.parser.push(chunk, (frame) => {
         this.onFrame(socket, frame);
@@ -266,12 +267,12 @@ export class OutgoingConnection {
   }
 
   private onFrame(socket: Socket, { kind, body: rest }: Frame): void {
-    if (kind === FrameKind.hello && !this.connected) this.onReply(socket, rest);
+    if (kind === FrameKind.hello && !this.connected) this.onHelloReply(socket, rest);
     else if (kind === FrameKind.pong && this.connected) this.onPong(rest);
     else if (!socket.destroyed) throw new MalformedMessage(`unexpected frame kind ${kind}`);
   }
 
-  private onReply(socket: Socket, bytes: Uint8Array): void {
+  private onHelloReply(socket: Socket, bytes: Uint8Array): void {
     const { node, log } = this.options;
     const reply = decodeOrReject('hello reply', () => helloReplyCodec.decode(bytes));
     const rejection = validateHelloReply(reply, node, this.options);
@@ -291,13 +292,13 @@ export class OutgoingConnection {
     }
     this.connected = true;
     this.level = decodeClusterLevel(reply.level);
-    this.clockBaseMs = reply.clockMs - this.options.clock.monotonicMs();
+    this.peerClockOffsetMs = reply.clockMs - this.options.clock.monotonicMs();
     this.lastLoggedProblem = '';
     this.backoffMs = this.options.limits.reconnectMsMin;
-    this.atLastProbe = { queued: 0, taken: 0 };
+    this.socketBytesAtLastPing = { queued: 0, taken: 0 };
     log('info', { peer: node }, 'connected to peer');
     this.options.onConnection(true);
-    this.probe();
+    this.checkLiveness();
   }
 
   private onPong(rest: Buffer): void {
@@ -316,7 +317,7 @@ export class OutgoingConnection {
     // the clock offset. Keep the previous estimate if it is in that range, so that a delayed pong
     // does not look like a clock jump.
     const [leastMs, mostMs] = [peerMs - clock.monotonicMs(), peerMs - sentUs / 1000];
-    this.clockBaseMs = Math.min(Math.max(this.clockBaseMs ?? leastMs, leastMs), mostMs);
+    this.peerClockOffsetMs = Math.min(Math.max(this.peerClockOffsetMs ?? leastMs, leastMs), mostMs);
   }
 
   private onClose(): void {
@@ -324,7 +325,7 @@ export class OutgoingConnection {
     const wasConnected = this.connected;
     this.connected = false;
     this.level = undefined;
-    this.clockBaseMs = undefined;
+    this.peerClockOffsetMs = undefined;
     this.redisAddress = undefined;
     this.ledShards = [];
     this.socket = undefined;

@@ -25,7 +25,7 @@ export class SnapshotSender {
   private readonly socket: Socket;
   private readonly parser = new FrameParser(smallFrameBytesMax);
   private readonly options: SenderOptions;
-  private settle: (result: SnapshotResult) => void = () => undefined;
+  private settleResult: (result: SnapshotResult) => void = () => undefined;
   /** Resolves with the receiver's result, or with a failure when the connection ends. */
   readonly result: Promise<SnapshotResult>;
   private ended = false;
@@ -36,7 +36,7 @@ export class SnapshotSender {
   constructor(options: SenderOptions) {
     this.options = options;
     this.result = new Promise((resolve) => {
-      this.settle = (result) => {
+      this.settleResult = (result) => {
         this.ended = true;
         this.resolveHandshake();
         this.onDrain();
@@ -61,10 +61,10 @@ export class SnapshotSender {
       this.onData(chunk);
     });
     this.socket.on('error', (error) => {
-      this.settle({ ok: false, reason: error.message });
+      this.settleResult({ ok: false, reason: error.message });
     });
     this.socket.on('close', () => {
-      this.settle({ ok: false, reason: 'the connection broke' });
+      this.settleResult({ ok: false, reason: 'the connection broke' });
     });
   }
 
@@ -106,7 +106,7 @@ export class SnapshotSender {
         this.onFrame(frame);
       });
     } catch (error) {
-      this.settle({ ok: false, reason: String(error) });
+      this.settleResult({ ok: false, reason: String(error) });
     }
   }
 
@@ -115,10 +115,12 @@ export class SnapshotSender {
       const reply = decodeOrReject('hello reply', () => helloReplyCodec.decode(rest));
       const rejection = validateHelloReply(reply, this.options.node, this.options);
       if (rejection === undefined) this.resolveHandshake();
-      else this.settle({ ok: false, reason: `${rejection.code}: ${rejection.message}` });
+      else this.settleResult({ ok: false, reason: `${rejection.code}: ${rejection.message}` });
     } else if (kind === FrameKind.verdict) {
       const reader = new ByteReader(rest);
-      this.settle(decodeOrReject('verdict', () => ({ ok: reader.bool(), reason: reader.text() })));
+      this.settleResult(
+        decodeOrReject('verdict', () => ({ ok: reader.bool(), reason: reader.text() })),
+      );
     }
   }
 }

@@ -26,7 +26,7 @@ import type {
   Transport,
   TransportReceiver,
 } from './transport.js';
-import { withSharedReads } from '../wire/shared-reads.js';
+import { withSharedReadBuffer } from '../wire/shared-reads.js';
 
 export const defaultConnectionLimits: ConnectionLimits = {
   queueBytesMax: 64 * 1024 * 1024,
@@ -78,9 +78,9 @@ export class TcpTransport implements Transport {
   private readonly outgoing = new Map<NodeId, OutgoingConnection>();
   private readonly incoming = new Set<IncomingConnection>();
   private readonly pendingHandshakes = new Map<IncomingConnection, Socket>();
-  private readonly receiving = new Set<IncomingConnection>();
-  private readonly senders = new Set<SnapshotSender>();
-  private readonly counts: Record<string, number> = {
+  private readonly snapshotConnections = new Set<IncomingConnection>();
+  private readonly snapshotSenders = new Set<SnapshotSender>();
+  private readonly counters: Record<string, number> = {
     framesOut: 0,
     messagesOut: 0,
     bytesOut: 0,
@@ -97,15 +97,15 @@ export class TcpTransport implements Transport {
   redisAddress = '';
   /** Returns the shards that this node leads. Pongs report them, so that other nodes can redirect clients. */
   ledShards: () => readonly number[] = () => [];
-  private addresses: ReadonlyMap<NodeId, PeerAddress>;
+  private peerAddresses: ReadonlyMap<NodeId, PeerAddress>;
   /** The cluster level (the data format version in use), as far as this node knows it. */
-  private level = baseClusterLevel;
+  private clusterLevel = baseClusterLevel;
   private receiver: TransportReceiver | undefined;
-  private stopProbing: Cancel = () => undefined;
+  private stopLivenessChecks: Cancel = () => undefined;
 
   constructor(options: TcpTransportOptions) {
     this.options = options;
-    this.addresses = options.peers;
+    this.peerAddresses = options.peers;
     this.limits = options.limits ?? defaultConnectionLimits;
     this.listener =
       options.tls?.createListener(this.server, { sockets: {}, callers: 'nodes' }) ?? this.server;
@@ -116,10 +116,10 @@ export class TcpTransport implements Transport {
     const { clock } = this.options;
     await this.listen(receiver);
     this.receiver = receiver;
-    this.updatePeers(this.addresses, this.level);
-    this.stopProbing = clock.every(this.limits.pingEveryMs, () => {
-      for (const connection of this.outgoing.values()) connection.probe();
-      for (const connection of this.incoming) connection.probe();
+    this.updatePeers(this.peerAddresses, this.clusterLevel);
+    this.stopLivenessChecks = clock.every(this.limits.pingEveryMs, () => {
+      for (const connection of this.outgoing.values()) connection.checkLiveness();
+      for (const connection of this.incoming) connection.checkLiveness();
     });
   }
 
@@ -128,20 +128,20 @@ export class TcpTransport implements Transport {
    * and from those whose binary does not support the level.
    */
   updatePeers(peers: ReadonlyMap<NodeId, PeerAddress>, level: number): void {
-    this.addresses = peers;
-    this.level = level;
+    this.peerAddresses = peers;
+    this.clusterLevel = level;
     const { receiver } = this;
     if (receiver === undefined) return;
-    for (const connection of this.incoming) connection.raiseLevel(level);
+    for (const connection of this.incoming) connection.closeIfBelowClusterLevel(level);
     for (const [node, connection] of this.outgoing) {
-      connection.raiseLevel(level);
+      connection.closeIfBelowClusterLevel(level);
       if (peers.has(node)) continue;
       connection.close();
       this.outgoing.delete(node);
     }
     for (const node of peers.keys()) {
       if (node === this.options.own.nodeId || this.outgoing.has(node)) continue;
-      const options = this.outgoingOptions(node, (connected) => {
+      const options = this.buildOutgoingOptions(node, (connected) => {
         receiver.onConnection(node, connected);
       });
       this.outgoing.set(node, new OutgoingConnection(options));
@@ -161,7 +161,7 @@ export class TcpTransport implements Transport {
 
   send(to: NodeId, message: GroupMessage): void {
     if (this.outgoing.get(to)?.add(message) !== true) {
-      this.count('messagesDropped');
+      this.incrementCounter('messagesDropped');
       return;
     }
     if (this.flushScheduled) return;
@@ -179,12 +179,12 @@ export class TcpTransport implements Transport {
     header: SnapshotHeader,
     chunks: AsyncIterable<Uint8Array>,
   ): Promise<SnapshotResult> {
-    const sender = new SnapshotSender(this.outgoingOptions(to, () => undefined));
-    this.senders.add(sender);
+    const sender = new SnapshotSender(this.buildOutgoingOptions(to, () => undefined));
+    this.snapshotSenders.add(sender);
     try {
       return await sender.send(header, chunks);
     } finally {
-      this.senders.delete(sender);
+      this.snapshotSenders.delete(sender);
     }
   }
 
@@ -198,7 +198,7 @@ export class TcpTransport implements Transport {
   statistics(): Readonly<Record<string, number>> {
     let queuedBytes = 0;
     for (const connection of this.outgoing.values()) queuedBytes += connection.queuedBytes;
-    return { ...this.counts, queuedBytes };
+    return { ...this.counters, queuedBytes };
   }
 
   /** Returns queue lengths and limits for metrics. For per-peer queues, it reports the longest. */
@@ -210,7 +210,11 @@ export class TcpTransport implements Transport {
         length: Math.max(0, ...queued),
         limit: this.limits.queueBytesMax,
       },
-      { queue: 'snapshots_receiving', length: this.receiving.size, limit: incomingSnapshotsMax },
+      {
+        queue: 'snapshots_receiving',
+        length: this.snapshotConnections.size,
+        limit: incomingSnapshotsMax,
+      },
       {
         queue: 'peer_handshakes',
         length: this.pendingHandshakes.size,
@@ -220,12 +224,12 @@ export class TcpTransport implements Transport {
   }
 
   async close(): Promise<void> {
-    this.stopProbing();
+    this.stopLivenessChecks();
     for (const connection of this.outgoing.values()) {
       connection.flush();
       connection.close();
     }
-    for (const sender of this.senders) sender.abort();
+    for (const sender of this.snapshotSenders) sender.abort();
     const closed = new Promise<void>((resolve) => {
       this.listener.close(() => {
         resolve();
@@ -235,7 +239,7 @@ export class TcpTransport implements Transport {
     await closed;
   }
 
-  private outgoingOptions(
+  private buildOutgoingOptions(
     node: NodeId,
     onConnection: (connected: boolean) => void,
   ): OutgoingOptions {
@@ -248,29 +252,29 @@ export class TcpTransport implements Transport {
       node,
       clock,
       registry,
-      levelMin: () => this.level,
+      levelMin: () => this.clusterLevel,
       log,
       limits: this.limits,
       onConnection,
       count: (name, by) => {
-        this.count(name, by);
+        this.incrementCounter(name, by);
       },
       address: () => {
         const atStart = attempts++ % 2 === 1 ? startPeers?.get(node) : undefined;
-        const address = atStart ?? this.addresses.get(node);
+        const address = atStart ?? this.peerAddresses.get(node);
         if (address === undefined) throw new Error(`node ${node} has no peer address`);
         return address;
       },
     };
   }
 
-  private incomingOptions(receiver: TransportReceiver): IncomingOptions {
+  private buildIncomingOptions(receiver: TransportReceiver): IncomingOptions {
     const { own, registry, clock, log } = this.options;
     const { handshakeMsMax, pingEveryMs, silenceMsMax, snapshotStallMsMax } = this.limits;
     return {
       own,
       registry,
-      levelMin: () => this.level,
+      levelMin: () => this.clusterLevel,
       receiver,
       clock,
       log,
@@ -278,14 +282,14 @@ export class TcpTransport implements Transport {
       isDiskFull: () => this.isDiskFull,
       redisAddress: () => this.redisAddress,
       ledShards: () => this.ledShards(),
-      isKnown: (node) => [...this.addresses.keys()].some((peer) => peer === node),
+      isKnown: (node) => [...this.peerAddresses.keys()].some((peer) => peer === node),
       // Wait twice as long as the peer, so that the dialling side normally closes a dead connection first.
       silentProbesMax: {
         raft: Math.ceil((2 * silenceMsMax) / pingEveryMs),
         snapshot: Math.ceil(snapshotStallMsMax / pingEveryMs),
       },
       count: (name, by) => {
-        this.count(name, by);
+        this.incrementCounter(name, by);
       },
       onAccepted: (connection) => {
         const socket = this.pendingHandshakes.get(connection);
@@ -301,8 +305,8 @@ export class TcpTransport implements Transport {
         return undefined;
       },
       admitSnapshot: (connection) => {
-        if (this.receiving.size >= incomingSnapshotsMax) return false;
-        this.receiving.add(connection);
+        if (this.snapshotConnections.size >= incomingSnapshotsMax) return false;
+        this.snapshotConnections.add(connection);
         return true;
       },
     };
@@ -315,16 +319,16 @@ export class TcpTransport implements Transport {
     socket.on('close', () => {
       this.incoming.delete(connection);
       this.pendingHandshakes.delete(connection);
-      this.receiving.delete(connection);
+      this.snapshotConnections.delete(connection);
     });
     const [oldest] = this.pendingHandshakes.keys();
     if (this.pendingHandshakes.size > pendingHandshakesMax) oldest?.destroy();
   }
 
   private listen(receiver: TransportReceiver): Promise<void> {
-    const options = this.incomingOptions(receiver);
+    const options = this.buildIncomingOptions(receiver);
     this.server.on('connection', (socket) => {
-      this.accept(withSharedReads(socket), options);
+      this.accept(withSharedReadBuffer(socket), options);
     });
     return new Promise((resolve, reject) => {
       // Keep this listener after startup, so that an accept error (no file descriptors) does not end the
@@ -337,8 +341,8 @@ export class TcpTransport implements Transport {
     });
   }
 
-  private count(name: string, by = 1): void {
-    this.counts[name] = (this.counts[name] ?? 0) + by;
+  private incrementCounter(name: string, by = 1): void {
+    this.counters[name] = (this.counters[name] ?? 0) + by;
   }
 }
 

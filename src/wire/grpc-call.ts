@@ -20,7 +20,7 @@ const uploadChunkBytes = 128 * 1024;
  * These errors prove that the request was never sent: the node had sent GOAWAY, or the connection
  * ran out of stream ids.
  */
-const neverSentCodes: ReadonlySet<unknown> = new Set([
+const neverSentErrorCodes: ReadonlySet<unknown> = new Set([
   'ERR_HTTP2_GOAWAY_SESSION',
   'ERR_HTTP2_OUT_OF_STREAMS',
 ]);
@@ -53,7 +53,7 @@ export class GrpcCall {
   private readonly events: CallEvents;
   private status: IncomingHttpHeaders | undefined;
   private chunks: Buffer[] = [];
-  private bytes = 0;
+  private bufferedBytes = 0;
   /**
    * The bytes needed to make progress: the frame prefix at first, and the whole frame once its
    * length is known.
@@ -64,7 +64,7 @@ export class GrpcCall {
    * Frames that wait while a long message is uploaded. An `undefined` element marks the end of the
    * stream.
    */
-  private readonly unsent: (Uint8Array | undefined)[] = [];
+  private readonly unsentFrames: (Uint8Array | undefined)[] = [];
   private isUploading = false;
 
   /**
@@ -132,24 +132,24 @@ export class GrpcCall {
   }
 
   private write(bytes: Uint8Array | undefined): void {
-    if (this.isUploading) this.unsent.push(bytes);
+    if (this.isUploading) this.unsentFrames.push(bytes);
     else if (bytes === undefined) this.stream.end();
     else if (bytes.byteLength <= uploadChunkBytes) this.stream.write(bytes);
-    else this.upload(bytes);
+    else this.uploadInChunks(bytes);
   }
 
   /**
    * Writes a long message one chunk at a time, with a ping after each chunk to confirm its arrival.
    * If all chunks were queued at once, the pings would overtake them.
    */
-  private upload(bytes: Uint8Array): void {
+  private uploadInChunks(bytes: Uint8Array): void {
     this.isUploading = true;
     this.stream.write(bytes.subarray(0, uploadChunkBytes), () => {
       // The call ended during the write, and the stream's events report how.
       if (!this.stream.writable) return;
-      this.connection.confirmUpload();
+      this.connection.pingToConfirmUpload();
       this.isUploading = false;
-      for (const next of [bytes.subarray(uploadChunkBytes), ...this.unsent.splice(0)])
+      for (const next of [bytes.subarray(uploadChunkBytes), ...this.unsentFrames.splice(0)])
         this.write(next);
     });
   }
@@ -169,17 +169,17 @@ export class GrpcCall {
       problem !== undefined ||
       !this.connection.wasConnected ||
       this.stream.rstCode === constants.NGHTTP2_REFUSED_STREAM ||
-      ('code' in cause && neverSentCodes.has(cause.code));
+      ('code' in cause && neverSentErrorCodes.has(cause.code));
     return { kind: 'broken', cause: reason, neverProcessed, tlsProblem: problem };
   }
 
   private onData(chunk: Buffer): void {
     this.connection.progress += chunk.length;
     this.chunks.push(chunk);
-    this.bytes += chunk.length;
-    while (!this.ended && this.bytes >= this.neededBytes) {
+    this.bufferedBytes += chunk.length;
+    while (!this.ended && this.bufferedBytes >= this.neededBytes) {
       const [first] = this.chunks;
-      const all = first?.length === this.bytes ? first : Buffer.concat(this.chunks);
+      const all = first?.length === this.bufferedBytes ? first : Buffer.concat(this.chunks);
       this.chunks = [all];
       const length = framePrefixBytes + all.readUInt32BE(1);
       if (all[0] !== 0 || length > messageBytesMax) {
@@ -187,14 +187,14 @@ export class GrpcCall {
         return;
       }
       this.neededBytes = length;
-      if (this.bytes < length) return;
+      if (this.bufferedBytes < length) return;
       this.deliverMessage(all, length);
     }
   }
 
   private deliverMessage(all: Buffer, length: number): void {
-    this.bytes -= length;
-    this.chunks = this.bytes === 0 ? [] : [all.subarray(length)];
+    this.bufferedBytes -= length;
+    this.chunks = this.bufferedBytes === 0 ? [] : [all.subarray(length)];
     this.neededBytes = framePrefixBytes;
     this.events.onMessage(all.subarray(framePrefixBytes, length));
   }

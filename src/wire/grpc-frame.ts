@@ -43,7 +43,7 @@ export function parseUnaryBody(body: Buffer): FramedMessage {
   return { bytes: body.subarray(framePrefixBytes), isCompressed: flag === 1 };
 }
 
-const unitMs: Readonly<Record<string, number>> = {
+const msPerTimeoutUnit: Readonly<Record<string, number>> = {
   H: 3_600_000,
   M: 60_000,
   S: 1000,
@@ -59,7 +59,7 @@ const unitMs: Readonly<Record<string, number>> = {
 export function parseTimeoutMs(header: string | undefined): number | undefined {
   if (header === undefined) return undefined;
   const match = /^(\d{1,8})([HMSmun])$/.exec(header);
-  const unit = unitMs[match?.[2] ?? ''];
+  const unit = msPerTimeoutUnit[match?.[2] ?? ''];
   if (match === null || unit === undefined) {
     throw invalid(`grpc-timeout '${header}' is malformed: up to 8 digits and one of H M S m u n`);
   }

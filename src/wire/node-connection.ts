@@ -24,7 +24,7 @@ const livenessIntervalMs = 1000;
  */
 const silentChecksMax = 4;
 /** The limit on unanswered pings. A long request sends one ping after each chunk. */
-const pingsMax = 512;
+const unansweredPingsMax = 512;
 
 export class NodeConnection {
   /**
@@ -35,7 +35,7 @@ export class NodeConnection {
   private readonly session: ClientHttp2Session;
   private socket: Socket | undefined;
   private readonly startTimer: StartTimer;
-  private calls = 0;
+  private callsInFlight = 0;
   private connected = false;
   /** The socket's `bytesRead` at the previous liveness check. */
   private bytesRead = 0;
@@ -53,7 +53,7 @@ export class NodeConnection {
       // Server push is disabled because errors on a pushed stream would have no listener.
       settings: { initialWindowSize: windowBytes, enablePush: false },
       maxSessionMemory: 1024,
-      maxOutstandingPings: pingsMax,
+      maxOutstandingPings: unansweredPingsMax,
       createConnection: (authority) => (this.socket = dialUrl(dial, authority)),
     });
     this.session.unref();
@@ -89,8 +89,8 @@ export class NodeConnection {
       te: 'trailers',
       ...headers,
     });
-    this.calls += 1;
-    if (this.calls === 1) {
+    this.callsInFlight += 1;
+    if (this.callsInFlight === 1) {
       this.session.ref();
       this.scheduleLivenessCheck();
     }
@@ -100,8 +100,8 @@ export class NodeConnection {
       if ('code' in cause && cause.code === 'ERR_HTTP2_OUT_OF_STREAMS') this.closeGracefully();
     });
     stream.on('close', () => {
-      this.calls -= 1;
-      if (this.calls === 0) this.onIdle();
+      this.callsInFlight -= 1;
+      if (this.callsInFlight === 0) this.onIdle();
     });
     return stream;
   }
@@ -111,7 +111,7 @@ export class NodeConnection {
    * which distinguishes a slow link from a dead one. A completed socket write would prove nothing,
    * because network buffers absorb megabytes at once.
    */
-  confirmUpload(): void {
+  pingToConfirmUpload(): void {
     if (this.session.destroyed) return;
     this.session.ping((error) => {
       if (error === null) this.progress += 1;
@@ -136,11 +136,11 @@ export class NodeConnection {
    * Calls `fire` when a period of `ms` milliseconds passes without `progress`. Returns a function
    * that cancels the timer.
    */
-  onSilence(ms: number, fire: () => void): () => void {
+  startInactivityTimer(ms: number, fire: () => void): () => void {
     const before = this.progress;
     let stop = this.startTimer(ms, () => {
       if (this.progress === before) fire();
-      else stop = this.onSilence(ms, fire);
+      else stop = this.startInactivityTimer(ms, fire);
     });
     return () => {
       stop();

@@ -6,9 +6,9 @@
  */
 import protobuf from 'protobufjs';
 
-type Filler = (message: object) => void;
+type DefaultsFiller = (message: object) => void;
 
-const fillers = new Map<protobuf.Type, Filler>();
+const fillersByType = new Map<protobuf.Type, DefaultsFiller>();
 
 /**
  * Turns the default values of a decoded message and its nested messages into own properties, and
@@ -16,13 +16,13 @@ const fillers = new Map<protobuf.Type, Filler>();
  */
 export function fillDefaults<T extends object>(message: T): T {
   const { $type: type }: { readonly $type?: unknown } = message;
-  if (type instanceof protobuf.Type) findFiller(type)(message);
+  if (type instanceof protobuf.Type) getOrCompileFiller(type)(message);
   return message;
 }
 
-function findFiller(type: protobuf.Type): Filler {
-  const filler = fillers.get(type) ?? compileFiller(type);
-  fillers.set(type, filler);
+function getOrCompileFiller(type: protobuf.Type): DefaultsFiller {
+  const filler = fillersByType.get(type) ?? compileFiller(type);
+  fillersByType.set(type, filler);
   return filler;
 }
 
@@ -31,17 +31,17 @@ function findFiller(type: protobuf.Type): Filler {
  * does for its decoders. A loop over field names would be too slow for every get and put. No
  * message type contains itself, so the recursion ends.
  */
-function compileFiller(type: protobuf.Type): Filler {
+function compileFiller(type: protobuf.Type): DefaultsFiller {
   const code = protobuf.util.codegen(['m'], `fill${type.name}`);
-  const inner: Record<string, Filler> = {};
+  const inner: Record<string, DefaultsFiller> = {};
   for (const { id, name, resolvedType, repeated, map, partOf } of type.fieldsArray) {
     const field = `m${protobuf.util.safeProp(name)}`;
     if (resolvedType instanceof protobuf.Type) {
-      inner[`fill${id}`] = findFiller(resolvedType);
+      inner[`fill${id}`] = getOrCompileFiller(resolvedType);
       if (map) code('Object.values(%s).forEach(fill%i)', field, id);
       else if (repeated) code('for(const each of %s)fill%i(each)', field, id);
       else code('if(%s)fill%i(%s)', field, id, field);
     } else if (partOf === null) code('%s=%s', field, field);
   }
-  return code(inner) as Filler;
+  return code(inner) as DefaultsFiller;
 }

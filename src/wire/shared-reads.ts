@@ -11,8 +11,8 @@ import { Duplex } from 'node:stream';
 import { TLSSocket } from 'node:tls';
 import { KiB } from '../bytes.js';
 
-const memory = new ArrayBuffer(64 * KiB);
-const buffer = new Uint8Array(memory);
+const sharedReadMemory = new ArrayBuffer(64 * KiB);
+const buffer = new Uint8Array(sharedReadMemory);
 
 /**
  * A socket that keeps reading while paused, until its buffer is full, as sockets without `onread`
@@ -39,14 +39,14 @@ class BufferingSocket extends Socket {
  * Returns the socket to use instead of `accepted`. Its small chunks come from Node's buffer pool,
  * so copy any that you retain.
  */
-export function withSharedReads(accepted: Socket): Socket {
+export function withSharedReadBuffer(accepted: Socket): Socket {
   const handle: unknown = Reflect.get(accepted, '_handle');
   const isUntouched = !(accepted instanceof TLSSocket) && accepted.bytesRead === 0;
   if (!isUntouched || !(handle instanceof Object && 'useUserBuffer' in handle)) return accepted;
   Reflect.set(accepted, '_handle', null);
   const callback = (length: number): boolean => {
     const piece = Buffer.allocUnsafe(length);
-    piece.set(new Uint8Array(memory, 0, length));
+    piece.set(new Uint8Array(sharedReadMemory, 0, length));
     if (socket.readableFlowing !== true || socket.readableLength > 0) return socket.push(piece);
     socket.emit('data', piece);
     return true;

@@ -65,7 +65,7 @@ interface StatusMessage {
 
 const detailCodec = createCodec<ErrorDetail>('quorate.v1.ErrorDetail');
 const statusCodec = createCodec<StatusMessage>('google.rpc.Status');
-const detailUrl = 'type.googleapis.com/quorate.v1.ErrorDetail';
+const errorDetailTypeUrl = 'type.googleapis.com/quorate.v1.ErrorDetail';
 
 /** The gRPC trailers that report a failed call. */
 export interface StatusTrailers {
@@ -101,7 +101,7 @@ export function toGrpcStatus(code: ErrorCode): number {
  * The size limit of an error message. Clients may limit trailers to 8 KiB, and the trailers contain
  * the message three times.
  */
-const messageBytesMax = 1024;
+const errorMessageBytesMax = 1024;
 
 /**
  * Truncates an error message for sending. A message may quote a caller's input, which can have any
@@ -109,9 +109,9 @@ const messageBytesMax = 1024;
  */
 export function truncateMessage(message: string): string {
   const bytes = Buffer.from(message, 'utf8');
-  if (bytes.length <= messageBytesMax) return message;
+  if (bytes.length <= errorMessageBytesMax) return message;
   // A multi-byte character that is cut in two decodes as U+FFFD, so remove it.
-  return `${bytes.toString('utf8', 0, messageBytesMax - 4).replace(/\uFFFD$/, '')}...`;
+  return `${bytes.toString('utf8', 0, errorMessageBytesMax - 4).replace(/\uFFFD$/, '')}...`;
 }
 
 /** Converts an error to the ErrorDetail that is sent in trailers and in batch results. */
@@ -142,7 +142,7 @@ export function toStatusTrailers(error: KvError): StatusTrailers {
   const details = statusCodec.encode({
     code,
     message,
-    details: [{ type_url: detailUrl, value }],
+    details: [{ type_url: errorDetailTypeUrl, value }],
   });
   return { code, message, details };
 }

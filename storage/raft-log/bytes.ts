@@ -4,13 +4,13 @@
  */
 import { joinUint64 } from '../uint64.js';
 
-const twoTo32 = 0x1_0000_0000;
+const twoToThe32 = 0x1_0000_0000;
 
 /** A growable write buffer, which is reused between writes. */
 export class ByteSink {
   private bytes: Buffer;
   private view: DataView;
-  private used = 0;
+  private usedBytes = 0;
 
   /** `capacity` is the initial size in bytes. The buffer doubles as needed. */
   constructor(capacity: number) {
@@ -19,17 +19,17 @@ export class ByteSink {
   }
 
   get length(): number {
-    return this.used;
+    return this.usedBytes;
   }
 
   /** Returns the bytes written so far. They are valid until the next write or `clear`. */
   written(): Buffer {
-    return this.bytes.subarray(0, this.used);
+    return this.bytes.subarray(0, this.usedBytes);
   }
 
   /** Empties the buffer, and shrinks it to `keepMax` if a large write has grown it beyond that. */
   clear(keepMax: number): void {
-    this.used = 0;
+    this.usedBytes = 0;
     if (this.bytes.length > keepMax) {
       this.bytes = Buffer.allocUnsafeSlow(keepMax);
       this.view = createDataView(this.bytes);
@@ -39,37 +39,37 @@ export class ByteSink {
   /** Leaves `count` bytes to be filled in by the `set` methods. */
   skip(count: number): void {
     this.reserve(count);
-    this.used += count;
+    this.usedBytes += count;
   }
 
-  zeros(count: number): void {
+  writeZeros(count: number): void {
     this.skip(count);
-    this.bytes.fill(0, this.used - count, this.used);
+    this.bytes.fill(0, this.usedBytes - count, this.usedBytes);
   }
 
   u8(value: number): void {
     this.reserve(1);
-    this.view.setUint8(this.used, value);
-    this.used += 1;
+    this.view.setUint8(this.usedBytes, value);
+    this.usedBytes += 1;
   }
 
   u32(value: number): void {
     this.reserve(4);
-    this.setU32(this.used, value);
-    this.used += 4;
+    this.setU32(this.usedBytes, value);
+    this.usedBytes += 4;
   }
 
   /** Writes a non-negative safe integer in eight bytes. */
   u64(value: number): void {
     this.reserve(8);
-    this.setU64(this.used, value);
-    this.used += 8;
+    this.setU64(this.usedBytes, value);
+    this.usedBytes += 8;
   }
 
-  raw(bytes: Uint8Array): void {
+  writeBytes(bytes: Uint8Array): void {
     this.reserve(bytes.length);
-    this.bytes.set(bytes, this.used);
-    this.used += bytes.length;
+    this.bytes.set(bytes, this.usedBytes);
+    this.usedBytes += bytes.length;
   }
 
   setU8(at: number, value: number): void {
@@ -77,20 +77,20 @@ export class ByteSink {
   }
 
   setU32(at: number, value: number): void {
-    if (!(value >= 0 && value < twoTo32)) throw new RangeError(`not 32 bits: ${value}`);
+    if (!(value >= 0 && value < twoToThe32)) throw new RangeError(`not 32 bits: ${value}`);
     this.view.setUint32(at, value, true);
   }
 
   setU64(at: number, value: number): void {
     if (!(Number.isSafeInteger(value) && value >= 0)) throw new RangeError(`not safe: ${value}`);
-    this.view.setUint32(at, value % twoTo32, true);
-    this.view.setUint32(at + 4, Math.floor(value / twoTo32), true);
+    this.view.setUint32(at, value % twoToThe32, true);
+    this.view.setUint32(at + 4, Math.floor(value / twoToThe32), true);
   }
 
   private reserve(count: number): void {
-    if (this.used + count <= this.bytes.length) return;
-    const grown = Buffer.allocUnsafeSlow(Math.max(this.bytes.length * 2, this.used + count));
-    grown.set(this.bytes.subarray(0, this.used));
+    if (this.usedBytes + count <= this.bytes.length) return;
+    const grown = Buffer.allocUnsafeSlow(Math.max(this.bytes.length * 2, this.usedBytes + count));
+    grown.set(this.bytes.subarray(0, this.usedBytes));
     this.bytes = grown;
     this.view = createDataView(grown);
   }
@@ -99,25 +99,25 @@ export class ByteSink {
 /** Reads values from a buffer. Throws RangeError past the end and for an unsafe integer. */
 export class ByteSource {
   private readonly bytes: Buffer;
-  private at = 0;
+  private position = 0;
 
   constructor(bytes: Buffer) {
     this.bytes = bytes;
   }
 
-  get left(): number {
-    return this.bytes.length - this.at;
+  get remainingBytes(): number {
+    return this.bytes.length - this.position;
   }
 
   u8(): number {
-    const value = this.bytes.readUInt8(this.at);
-    this.at += 1;
+    const value = this.bytes.readUInt8(this.position);
+    this.position += 1;
     return value;
   }
 
   u32(): number {
-    const value = this.bytes.readUInt32LE(this.at);
-    this.at += 4;
+    const value = this.bytes.readUInt32LE(this.position);
+    this.position += 4;
     return value;
   }
 
@@ -129,10 +129,11 @@ export class ByteSource {
   }
 
   /** Returns the next `length` bytes without copying them. */
-  raw(length: number): Buffer {
-    if (length > this.left) throw new RangeError(`${length} bytes wanted, ${this.left} left`);
-    const part = this.bytes.subarray(this.at, this.at + length);
-    this.at += length;
+  readBytes(length: number): Buffer {
+    if (length > this.remainingBytes)
+      throw new RangeError(`${length} bytes wanted, ${this.remainingBytes} left`);
+    const part = this.bytes.subarray(this.position, this.position + length);
+    this.position += length;
     return part;
   }
 }

@@ -44,14 +44,14 @@ export interface Disk {
  * two: 0.16 ms instead of 0.24 ms for 300 bytes (p99 0.30 instead of 0.47). On macOS the flag guarantees
  * less, so both calls are made.
  */
-const writesAreSynced = process.platform === 'linux' && fs.constants.O_DSYNC !== undefined;
-const openFlags = fs.constants.O_RDWR | (writesAreSynced ? fs.constants.O_DSYNC : 0);
+const usesDsyncFlag = process.platform === 'linux' && fs.constants.O_DSYNC !== undefined;
+const openFlags = fs.constants.O_RDWR | (usesDsyncFlag ? fs.constants.O_DSYNC : 0);
 
 /** The maximum size of one read call; libuv accepts lengths up to 2^31 - 1. */
 const readBytesMax = 2 ** 30;
 
 /** Wraps a node:fs callback in a Promise, without the overhead of fs/promises. */
-function fromCallback<T>(
+function promiseFromCallback<T>(
   start: (done: (error: Error | null, value: T) => void) => void,
 ): Promise<T> {
   return new Promise((resolve, reject) => {
@@ -62,7 +62,9 @@ function fromCallback<T>(
   });
 }
 
-function fromVoidCallback(start: (done: (error: Error | null) => void) => void): Promise<void> {
+function promiseFromVoidCallback(
+  start: (done: (error: Error | null) => void) => void,
+): Promise<void> {
   return new Promise((resolve, reject) => {
     start((error) => {
       if (error === null) resolve();
@@ -83,7 +85,7 @@ class RealFile implements DiskFile {
     let filled = 0;
     while (filled < length) {
       const wanted = Math.min(length - filled, readBytesMax);
-      const count = await fromCallback<number>((done) => {
+      const count = await promiseFromCallback<number>((done) => {
         fs.read(this.descriptor, bytes, filled, wanted, position + filled, done);
       });
       if (count === 0) return bytes.subarray(0, filled);
@@ -96,36 +98,36 @@ class RealFile implements DiskFile {
     let written = 0;
     // Continue after a short write. If there is an error such as a full disk, the next call reports it.
     while (written < bytes.length) {
-      written += await fromCallback<number>((done) => {
+      written += await promiseFromCallback<number>((done) => {
         fs.write(this.descriptor, bytes, written, bytes.length - written, position + written, done);
       });
     }
-    if (!writesAreSynced) {
-      await fromVoidCallback((done) => {
+    if (!usesDsyncFlag) {
+      await promiseFromVoidCallback((done) => {
         fs.fdatasync(this.descriptor, done);
       });
     }
   }
 
   async truncateDurably(length: number): Promise<void> {
-    await fromVoidCallback((done) => {
+    await promiseFromVoidCallback((done) => {
       fs.ftruncate(this.descriptor, length, done);
     });
-    await fromVoidCallback((done) => {
+    await promiseFromVoidCallback((done) => {
       fs.fsync(this.descriptor, done);
     });
   }
 
   async size(): Promise<number> {
     return (
-      await fromCallback<fs.Stats>((done) => {
+      await promiseFromCallback<fs.Stats>((done) => {
         fs.fstat(this.descriptor, done);
       })
     ).size;
   }
 
   close(): Promise<void> {
-    return fromVoidCallback((done) => {
+    return promiseFromVoidCallback((done) => {
       fs.close(this.descriptor, done);
     });
   }
@@ -133,7 +135,7 @@ class RealFile implements DiskFile {
 
 async function openFile(path: string, flags: number): Promise<DiskFile> {
   return new RealFile(
-    await fromCallback<number>((done) => {
+    await promiseFromCallback<number>((done) => {
       fs.open(path, flags, 0o640, done);
     }),
   );

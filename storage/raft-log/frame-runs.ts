@@ -19,85 +19,88 @@ export interface FrameLocation {
 }
 
 /** A placeholder id for a deleted segment. Recovery must find its live entries in a later segment (D10). */
-export const droppedSegment = 0;
+export const deletedSegmentId = 0;
 
 /** Maps each run of consecutive log entries to the frame on disk that holds it. */
 export class FrameRuns {
-  private readonly usage: SegmentUsage;
-  private from = new Float64Array(8);
-  private segment = new Uint32Array(8);
-  private offset = new Uint32Array(8);
-  private bytes = new Uint32Array(8);
+  private readonly segmentUsage: SegmentUsage;
+  private firstIndexes = new Float64Array(8);
+  private segmentIds = new Uint32Array(8);
+  private frameOffsets = new Uint32Array(8);
+  private frameLengths = new Uint32Array(8);
   /**
    * The rows from `startRow` up to but excluding `endRow` are in use, so dropping the first rows
    * moves no data.
    */
-  private start = 0;
-  private end = 0;
+  private startRow = 0;
+  private endRow = 0;
 
   constructor(usage: SegmentUsage) {
-    this.usage = usage;
+    this.segmentUsage = usage;
   }
 
   get length(): number {
-    return this.end - this.start;
+    return this.endRow - this.startRow;
   }
 
   /** Returns the first log index of run `i`, counted from 0. */
   firstIndexAt(i: number): LogIndex {
-    return this.from[this.toRow(i)] ?? 0;
+    return this.firstIndexes[this.toRow(i)] ?? 0;
   }
 
   locationAt(i: number): FrameLocation {
     const row = this.toRow(i);
     return {
-      segment: this.segment[row] ?? 0,
-      offset: this.offset[row] ?? 0,
-      length: this.bytes[row] ?? 0,
+      segment: this.segmentIds[row] ?? 0,
+      offset: this.frameOffsets[row] ?? 0,
+      length: this.frameLengths[row] ?? 0,
     };
   }
 
   segmentAt(i: number): number {
-    return this.segment[this.toRow(i)] ?? 0;
+    return this.segmentIds[this.toRow(i)] ?? 0;
   }
 
   /** Returns the number of the run that contains `index`, or -1 if `index` is below all runs. */
   find(index: LogIndex): number {
-    let low = this.start;
-    let high = this.end;
+    let low = this.startRow;
+    let high = this.endRow;
     while (low < high) {
       const middle = (low + high) >>> 1;
-      if ((this.from[middle] ?? 0) <= index) low = middle + 1;
+      if ((this.firstIndexes[middle] ?? 0) <= index) low = middle + 1;
       else high = middle;
     }
-    return low - this.start - 1;
+    return low - this.startRow - 1;
   }
 
   /** Appends a run that starts at log index `from`. */
   push(from: LogIndex, location: FrameLocation): void {
     assert(this.length === 0 || this.firstIndexAt(this.length - 1) < from, 'runs must ascend');
-    if (this.end === this.from.length) this.ensureCapacity();
-    this.setRow(this.end, from, location);
-    this.end++;
-    this.usage.add(location.segment, location.length);
+    if (this.endRow === this.firstIndexes.length) this.ensureCapacity();
+    this.setRow(this.endRow, from, location);
+    this.endRow++;
+    this.segmentUsage.add(location.segment, location.length);
   }
 
   /** Drops the runs that start at or above `index`. */
   truncate(index: LogIndex): void {
-    while (this.end > this.start && (this.from[this.end - 1] ?? 0) >= index) {
-      this.end--;
-      this.releaseRow(this.end);
+    while (this.endRow > this.startRow && (this.firstIndexes[this.endRow - 1] ?? 0) >= index) {
+      this.endRow--;
+      this.releaseRow(this.endRow);
     }
   }
 
   /** Drops the entries below `index`, which must be in the log or directly after its end. */
   dropBelow(index: LogIndex): void {
-    while (this.end - this.start > 1 && (this.from[this.start + 1] ?? 0) <= index) {
-      this.releaseRow(this.start);
-      this.start++;
+    while (
+      this.endRow - this.startRow > 1 &&
+      (this.firstIndexes[this.startRow + 1] ?? 0) <= index
+    ) {
+      this.releaseRow(this.startRow);
+      this.startRow++;
     }
-    if (this.end > this.start && (this.from[this.start] ?? 0) < index)
-      this.from[this.start] = index;
+    if (this.endRow > this.startRow && (this.firstIndexes[this.startRow] ?? 0) < index)
+      this.firstIndexes[this.startRow] = index;
   }
 
   clear(): void {
@@ -121,39 +124,44 @@ export class FrameRuns {
     if (this.firstIndexAt(first) < from)
       rows.unshift([this.firstIndexAt(first), this.locationAt(first)]);
     if (last < finalLast) rows.push([last + 1, this.locationAt(final)]);
-    this.replace(first, final - first + 1, rows);
+    this.replaceRuns(first, final - first + 1, rows);
   }
 
   /** Replaces `count` runs, starting at run `i`, with `rows`. */
-  private replace(i: number, count: number, rows: readonly [LogIndex, FrameLocation][]): void {
-    for (const [, location] of rows) this.usage.add(location.segment, location.length);
-    for (let row = this.toRow(i); row < this.start + i + count; row++) this.releaseRow(row);
-    while (this.end + rows.length - count > this.from.length) this.ensureCapacity();
-    const target = this.start + i + rows.length;
-    const source = this.start + i + count;
-    for (const column of [this.from, this.segment, this.offset, this.bytes]) {
-      column.copyWithin(target, source, this.end);
+  private replaceRuns(i: number, count: number, rows: readonly [LogIndex, FrameLocation][]): void {
+    for (const [, location] of rows) this.segmentUsage.add(location.segment, location.length);
+    for (let row = this.toRow(i); row < this.startRow + i + count; row++) this.releaseRow(row);
+    while (this.endRow + rows.length - count > this.firstIndexes.length) this.ensureCapacity();
+    const target = this.startRow + i + rows.length;
+    const source = this.startRow + i + count;
+    for (const column of [
+      this.firstIndexes,
+      this.segmentIds,
+      this.frameOffsets,
+      this.frameLengths,
+    ]) {
+      column.copyWithin(target, source, this.endRow);
     }
-    this.end += rows.length - count;
+    this.endRow += rows.length - count;
     rows.forEach(([from, location], k) => {
-      this.setRow(this.start + i + k, from, location);
+      this.setRow(this.startRow + i + k, from, location);
     });
   }
 
   private toRow(i: number): number {
     if (i < 0 || i >= this.length) assert.fail(`no run ${i} of ${this.length}`);
-    return this.start + i;
+    return this.startRow + i;
   }
 
   private setRow(row: number, from: LogIndex, location: FrameLocation): void {
-    this.from[row] = from;
-    this.segment[row] = location.segment;
-    this.offset[row] = location.offset;
-    this.bytes[row] = location.length;
+    this.firstIndexes[row] = from;
+    this.segmentIds[row] = location.segment;
+    this.frameOffsets[row] = location.offset;
+    this.frameLengths[row] = location.length;
   }
 
   private releaseRow(row: number): void {
-    this.usage.release(this.segment[row] ?? 0, this.bytes[row] ?? 0);
+    this.segmentUsage.release(this.segmentIds[row] ?? 0, this.frameLengths[row] ?? 0);
   }
 
   /**
@@ -161,15 +169,15 @@ export class FrameRuns {
    * are moved there; otherwise the capacity is doubled.
    */
   private ensureCapacity(): void {
-    const capacity = this.from.length;
-    const size = this.start > capacity / 2 ? capacity : capacity * 2;
-    const { start, end } = this;
-    this.from = copyInto(new Float64Array(size), this.from.subarray(start, end));
-    this.segment = copyInto(new Uint32Array(size), this.segment.subarray(start, end));
-    this.offset = copyInto(new Uint32Array(size), this.offset.subarray(start, end));
-    this.bytes = copyInto(new Uint32Array(size), this.bytes.subarray(start, end));
-    this.end -= start;
-    this.start = 0;
+    const capacity = this.firstIndexes.length;
+    const size = this.startRow > capacity / 2 ? capacity : capacity * 2;
+    const { startRow: start, endRow: end } = this;
+    this.firstIndexes = copyInto(new Float64Array(size), this.firstIndexes.subarray(start, end));
+    this.segmentIds = copyInto(new Uint32Array(size), this.segmentIds.subarray(start, end));
+    this.frameOffsets = copyInto(new Uint32Array(size), this.frameOffsets.subarray(start, end));
+    this.frameLengths = copyInto(new Uint32Array(size), this.frameLengths.subarray(start, end));
+    this.endRow -= start;
+    this.startRow = 0;
   }
 }
 

@@ -21,13 +21,13 @@ export const formatVersion = 3;
 export const frameHeaderBytes = 28;
 
 // The byte offsets of the fields in the frame header. Bytes 10 and 11 are zero.
-const checksumAt = 0;
-const lengthAt = 4;
-const versionAt = 8;
-const kindAt = 9;
-const offsetAt = 12;
-const writeStartAt = 16;
-const writeNumberAt = 20;
+const checksumOffset = 0;
+const payloadLengthOffset = 4;
+const versionOffset = 8;
+const kindOffset = 9;
+const framePositionOffset = 12;
+const writeStartOffset = 16;
+const writeNumberOffset = 20;
 
 /** The maximum segment size, because frame offsets have 32 bits. */
 export const segmentOffsetMax = 0xffff_ffff;
@@ -50,7 +50,7 @@ export interface Frame {
 }
 
 /** The header values that all frames of one write share. */
-export interface WriteIdentity {
+export interface SharedFrameHeaderFields {
   /** The checksum seed, which is derived from the segment id. */
   readonly seed: number;
   /** The segment offset at which the write starts. */
@@ -73,22 +73,22 @@ export function beginFrame(sink: ByteSink): number {
 export function endFrame(
   sink: ByteSink,
   frame: { readonly start: number; readonly offset: number; readonly kind: number },
-  write: WriteIdentity,
+  write: SharedFrameHeaderFields,
 ): number {
   const { start, offset } = frame;
   const length = sink.length - start;
   assert(offset >= write.writeStart, `frame at ${offset} before its write ${write.writeStart}`);
   assert(offset + length <= segmentOffsetMax, 'a segment outgrew 32-bit offsets');
-  sink.setU32(start + lengthAt, length - frameHeaderBytes);
-  sink.setU8(start + versionAt, formatVersion);
-  sink.setU8(start + kindAt, frame.kind);
+  sink.setU32(start + payloadLengthOffset, length - frameHeaderBytes);
+  sink.setU8(start + versionOffset, formatVersion);
+  sink.setU8(start + kindOffset, frame.kind);
   sink.setU8(start + 10, 0);
   sink.setU8(start + 11, 0);
-  sink.setU32(start + offsetAt, offset);
-  sink.setU32(start + writeStartAt, write.writeStart);
-  sink.setU64(start + writeNumberAt, write.writeNumber);
-  const checksum = crc32(sink.written().subarray(start + lengthAt), write.seed);
-  sink.setU32(start + checksumAt, checksum);
+  sink.setU32(start + framePositionOffset, offset);
+  sink.setU32(start + writeStartOffset, write.writeStart);
+  sink.setU64(start + writeNumberOffset, write.writeNumber);
+  const checksum = crc32(sink.written().subarray(start + payloadLengthOffset), write.seed);
+  sink.setU32(start + checksumOffset, checksum);
   return length;
 }
 
@@ -104,22 +104,22 @@ export function readFrame(
   const at = position.offset - position.base;
   const left = bytes.length - at;
   if (left < frameHeaderBytes) return `${left} bytes are too few for a frame`;
-  if (bytes.readUInt32LE(at + offsetAt) !== position.offset)
+  if (bytes.readUInt32LE(at + framePositionOffset) !== position.offset)
     return 'the frame header has the wrong offset';
-  const length = frameHeaderBytes + bytes.readUInt32LE(at + lengthAt);
+  const length = frameHeaderBytes + bytes.readUInt32LE(at + payloadLengthOffset);
   if (length > left) return `a frame of ${length} bytes, but ${left} are left`;
-  const checksum = crc32(bytes.subarray(at + lengthAt, at + length), position.seed);
-  if (checksum !== bytes.readUInt32LE(at + checksumAt)) return 'checksum mismatch';
-  const version = bytes.readUInt8(at + versionAt);
+  const checksum = crc32(bytes.subarray(at + payloadLengthOffset, at + length), position.seed);
+  if (checksum !== bytes.readUInt32LE(at + checksumOffset)) return 'checksum mismatch';
+  const version = bytes.readUInt8(at + versionOffset);
   if (version !== formatVersion) {
     throw new RangeError(`format version ${version}; this binary reads ${formatVersion}`);
   }
   return {
-    kind: bytes.readUInt8(at + kindAt),
+    kind: bytes.readUInt8(at + kindOffset),
     offset: position.offset,
     length,
-    writeStart: bytes.readUInt32LE(at + writeStartAt),
-    writeNumber: readUint64(bytes, at + writeNumberAt),
+    writeStart: bytes.readUInt32LE(at + writeStartOffset),
+    writeNumber: readUint64(bytes, at + writeNumberOffset),
     payload: bytes.subarray(at + frameHeaderBytes, at + length),
   };
 }
@@ -136,7 +136,7 @@ export function findLaterWrite(
   const last = bytes.length - frameHeaderBytes;
   for (let offset = position.offset + 1; offset <= last; offset++) {
     // A frame stores its own offset, which cheaply rules out almost all positions.
-    if (bytes.readUInt32LE(offset + offsetAt) !== offset) continue;
+    if (bytes.readUInt32LE(offset + framePositionOffset) !== offset) continue;
     const frame = readFrame(bytes, { offset, base: 0, seed: position.seed });
     if (typeof frame !== 'string' && frame.writeStart > position.offset) return offset;
   }

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { EntryKind, decodeMembership, noReplica } from '../../raft/index.js';
 import type { Entry, Generation, GroupId, HardState, LogIndex } from '../../raft/index.js';
 import type { MembershipAt, ReplicaId, SnapshotMeta, Term, TermRun } from '../../raft/index.js';
-import { FrameRuns, droppedSegment } from './frame-runs.js';
+import { FrameRuns, deletedSegmentId } from './frame-runs.js';
 import type { FrameLocation } from './frame-runs.js';
 import type { GroupCheckpoint, GroupCreatedRecord } from './record.js';
 import type { SegmentUsage } from './segment-usage.js';
@@ -43,7 +43,7 @@ export class GroupIndex {
     // The entries that the oldest segment's checkpoint lists were in segments that are now deleted.
     // Give them a placeholder location until recovery finds their relocated copies.
     if (this.firstIndex <= this.lastIndex) {
-      this.runs.push(this.firstIndex, { segment: droppedSegment, offset: 0, length: 0 });
+      this.runs.push(this.firstIndex, { segment: deletedSegmentId, offset: 0, length: 0 });
     }
   }
 

@@ -70,7 +70,7 @@ export class LogState {
       case 'compaction':
         return this.requireGroup(record).compact(record);
       case 'groupCreated':
-        return this.create(record);
+        return this.createGroup(record);
       case 'groupRemoved': {
         this.requireGroup(record).runs.clear();
         this.groups.delete(record.group);
@@ -84,7 +84,7 @@ export class LogState {
     }
   }
 
-  private create(record: GroupCreatedRecord): void {
+  private createGroup(record: GroupCreatedRecord): void {
     const { group, replica } = record;
     const floor = this.highestRemovedReplica(group);
     assert(replica > floor, `replica ${replica} of group ${group} was removed (floor ${floor})`);

@@ -47,7 +47,7 @@ export class RaftLog {
   private readonly validators = new Map<GroupId, WriteValidator>();
   /** The highest removed replica id of each group, including removals that are not durable yet. */
   private readonly removedReplicas = new Map<GroupId, ReplicaId>();
-  private cleanup: Promise<void> | undefined;
+  private segmentCleanupInFlight: Promise<void> | undefined;
   private closed = false;
 
   private constructor(
@@ -142,7 +142,7 @@ export class RaftLog {
   /** Durably removes the log of a group, and remembers its replica id so that it is never reused. */
   async removeGroup(group: GroupId): Promise<void> {
     this.assertOpen();
-    const { replica } = this.validator(group);
+    const { replica } = this.requireValidator(group);
     this.validators.delete(group);
     this.recoveredGroups = this.recoveredGroups.filter((each) => each.group !== group);
     this.removedReplicas.set(group, replica);
@@ -155,7 +155,7 @@ export class RaftLog {
    */
   append(write: LogWrite, onDurable: () => void): void {
     this.assertOpen();
-    const validator = this.validator(write.group);
+    const validator = this.requireValidator(write.group);
     validator.acceptWrite(write);
     const records = splitIntoRecords(write, validator.replica);
     validator.writesInFlight++;
@@ -204,7 +204,7 @@ export class RaftLog {
     readonly appliedDurable: LogIndex;
   }): void {
     this.assertOpen();
-    const validator = this.validator(compaction.group);
+    const validator = this.requireValidator(compaction.group);
     if (!validator.acceptCompaction(compaction)) return;
     const record = { ...compaction, kind: 'compaction', replica: validator.replica } as const;
     this.writer.enqueue({ records: [record], bytes: 0, onDurable: () => undefined });
@@ -230,7 +230,7 @@ export class RaftLog {
   async close(): Promise<void> {
     this.assertOpen();
     this.closed = true;
-    await this.cleanup;
+    await this.segmentCleanupInFlight;
     await new Promise<void>((resolve) => {
       const onLost = (): void => {
         resolve();
@@ -248,7 +248,7 @@ export class RaftLog {
     });
   }
 
-  private validator(group: GroupId): WriteValidator {
+  private requireValidator(group: GroupId): WriteValidator {
     const validator = this.validators.get(group);
     assert(validator !== undefined, `no group ${group} in the Raft log`);
     return validator;
@@ -260,13 +260,13 @@ export class RaftLog {
 
   /** Starts relocating and deleting old segments in the background, unless that is already running. */
   private startCleanup(): void {
-    if (this.closed || this.cleanup !== undefined || !this.needsCleanup()) return;
-    this.cleanup = this.cleanOldSegments()
+    if (this.closed || this.segmentCleanupInFlight !== undefined || !this.needsCleanup()) return;
+    this.segmentCleanupInFlight = this.cleanOldSegments()
       .catch((error: unknown) => {
         this.writer.fail(error);
       })
       .finally(() => {
-        this.cleanup = undefined;
+        this.segmentCleanupInFlight = undefined;
       });
   }
 
@@ -288,7 +288,7 @@ export class RaftLog {
       if (oldest !== undefined && state.usage.liveBytes(oldest.id) > 0) {
         await relocateSegment(oldest, { segments, state, writer });
       }
-      await segments.dropUnused(state.usage);
+      await segments.deleteUnusedSegments(state.usage);
     }
   }
 
@@ -327,12 +327,12 @@ async function loadRecoveredGroup(
   const state = index.checkpoint();
   const { hardState, lastIndex } = state;
   const commit = Math.min(hardState.commit, lastIndex);
-  const tail = await readTail(segments, index, tailBytesMax);
+  const tail = await readLastEntries(segments, index, tailBytesMax);
   return { ...state, hardState: { ...hardState, commit }, tail };
 }
 
 /** Reads the longest suffix of the log whose payloads fit in `bytesMax`. */
-async function readTail(
+async function readLastEntries(
   segments: SegmentSet,
   index: GroupIndex,
   bytesMax: number,

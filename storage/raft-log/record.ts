@@ -126,10 +126,10 @@ export function entryBytes(entry: Entry): number {
   return entryHeaderBytes + entry.data.length;
 }
 
-const hasReset = 1;
-const hasHardState = 2;
-const hasGeneration = 4;
-const knownFlags = hasReset | hasHardState | hasGeneration;
+const resetFlagBit = 1;
+const hardStateFlagBit = 2;
+const generationFlagBit = 4;
+const knownFlagBits = resetFlagBit | hardStateFlagBit | generationFlagBit;
 
 /** Encodes `record` as a frame payload. */
 export function encodeRecord(record: LogRecord, sink: ByteSink): void {
@@ -137,18 +137,18 @@ export function encodeRecord(record: LogRecord, sink: ByteSink): void {
     case 'append':
       return encodeAppend(record, sink);
     case 'relocation':
-      encodeOwner(record, sink);
+      encodeGroupAndReplicaIds(record, sink);
       return encodeEntries(record.entries, sink);
     case 'compaction':
-      encodeOwner(record, sink);
+      encodeGroupAndReplicaIds(record, sink);
       sink.u64(record.firstIndex);
       return sink.u64(record.appliedDurable);
     case 'groupCreated':
-      encodeOwner(record, sink);
+      encodeGroupAndReplicaIds(record, sink);
       sink.u64(record.generation);
-      return encodeSizedMembership(record.membership, sink);
+      return encodeLengthPrefixedMembership(record.membership, sink);
     case 'groupRemoved':
-      return encodeOwner(record, sink);
+      return encodeGroupAndReplicaIds(record, sink);
     case 'checkpoint':
       return encodeCheckpoint(record, sink);
     case 'closed':
@@ -162,33 +162,38 @@ export function encodeRecord(record: LogRecord, sink: ByteSink): void {
  */
 export function decodeRecord(kind: number, payload: Buffer): LogRecord {
   const source = new ByteSource(payload);
-  const record = decodeKind(kind, source);
-  if (source.left > 0) throw new RangeError(`${source.left} bytes too many in a ${record.kind}`);
+  const record = decodeRecordOfKind(kind, source);
+  if (source.remainingBytes > 0)
+    throw new RangeError(`${source.remainingBytes} bytes too many in a ${record.kind}`);
   return record;
 }
 
-function decodeKind(kind: number, source: ByteSource): LogRecord {
+function decodeRecordOfKind(kind: number, source: ByteSource): LogRecord {
   switch (kind) {
     case RecordKind.append:
       return decodeAppend(source);
     case RecordKind.relocation:
-      return { kind: 'relocation', ...decodeOwner(source), entries: decodeEntries(source) };
+      return {
+        kind: 'relocation',
+        ...decodeGroupAndReplicaIds(source),
+        entries: decodeEntries(source),
+      };
     case RecordKind.compaction:
       return {
         kind: 'compaction',
-        ...decodeOwner(source),
+        ...decodeGroupAndReplicaIds(source),
         firstIndex: source.u64(),
         appliedDurable: source.u64(),
       };
     case RecordKind.groupCreated:
       return {
         kind: 'groupCreated',
-        ...decodeOwner(source),
+        ...decodeGroupAndReplicaIds(source),
         generation: source.u64(),
-        membership: decodeSizedMembership(source),
+        membership: decodeLengthPrefixedMembership(source),
       };
     case RecordKind.groupRemoved:
-      return { kind: 'groupRemoved', ...decodeOwner(source) };
+      return { kind: 'groupRemoved', ...decodeGroupAndReplicaIds(source) };
     case RecordKind.checkpoint:
       return decodeCheckpoint(source);
     case RecordKind.closed:
@@ -200,10 +205,10 @@ function decodeKind(kind: number, source: ByteSource): LogRecord {
 
 function encodeAppend(record: AppendRecord, sink: ByteSink): void {
   const { generation, reset, hardState } = record;
-  encodeOwner(record, sink);
-  const resetFlag = reset === undefined ? 0 : hasReset;
-  const generationFlag = generation === undefined ? 0 : hasGeneration;
-  sink.u8(resetFlag | generationFlag | (hardState === undefined ? 0 : hasHardState));
+  encodeGroupAndReplicaIds(record, sink);
+  const resetFlag = reset === undefined ? 0 : resetFlagBit;
+  const generationFlag = generation === undefined ? 0 : generationFlagBit;
+  sink.u8(resetFlag | generationFlag | (hardState === undefined ? 0 : hardStateFlagBit));
   if (generation !== undefined) sink.u64(generation);
   if (reset !== undefined) {
     sink.u64(reset.index);
@@ -215,12 +220,12 @@ function encodeAppend(record: AppendRecord, sink: ByteSink): void {
 }
 
 function decodeAppend(source: ByteSource): AppendRecord {
-  const owner = decodeOwner(source);
+  const owner = decodeGroupAndReplicaIds(source);
   const flags = source.u8();
-  if ((flags & ~knownFlags) !== 0) throw new RangeError(`unknown flags ${flags} of an append`);
-  const generation = (flags & hasGeneration) === 0 ? undefined : source.u64();
-  const reset = (flags & hasReset) === 0 ? undefined : decodeSnapshotMeta(source);
-  const hardState = (flags & hasHardState) === 0 ? undefined : decodeHardState(source);
+  if ((flags & ~knownFlagBits) !== 0) throw new RangeError(`unknown flags ${flags} of an append`);
+  const generation = (flags & generationFlagBit) === 0 ? undefined : source.u64();
+  const reset = (flags & resetFlagBit) === 0 ? undefined : decodeSnapshotMeta(source);
+  const hardState = (flags & hardStateFlagBit) === 0 ? undefined : decodeHardState(source);
   const entries = decodeEntries(source);
   return { kind: 'append', ...owner, generation, reset, hardState, entries };
 }
@@ -246,7 +251,7 @@ function decodeCheckpoint(source: ByteSource): CheckpointRecord {
 }
 
 function encodeGroupCheckpoint(group: GroupCheckpoint, sink: ByteSink): void {
-  encodeOwner(group, sink);
+  encodeGroupAndReplicaIds(group, sink);
   sink.u64(group.generation);
   encodeHardState(group.hardState, sink);
   sink.u64(group.firstIndex);
@@ -262,7 +267,7 @@ function encodeGroupCheckpoint(group: GroupCheckpoint, sink: ByteSink): void {
 }
 
 function decodeGroupCheckpoint(source: ByteSource): GroupCheckpoint {
-  const owner = decodeOwner(source);
+  const owner = decodeGroupAndReplicaIds(source);
   const generation = source.u64();
   const hardState = decodeHardState(source);
   const firstIndex = source.u64();
@@ -278,17 +283,17 @@ function decodeGroupCheckpoint(source: ByteSource): GroupCheckpoint {
   return { ...owner, generation, hardState, ...bounds, termRuns, memberships };
 }
 
-interface RecordOwner {
+interface GroupAndReplicaIds {
   readonly group: GroupId;
   readonly replica: ReplicaId;
 }
 
-function encodeOwner(owner: RecordOwner, sink: ByteSink): void {
+function encodeGroupAndReplicaIds(owner: GroupAndReplicaIds, sink: ByteSink): void {
   sink.u32(owner.group);
   sink.u32(owner.replica);
 }
 
-function decodeOwner(source: ByteSource): RecordOwner {
+function decodeGroupAndReplicaIds(source: ByteSource): GroupAndReplicaIds {
   return { group: groupId(source.u32()), replica: replicaId(source.u32()) };
 }
 
@@ -304,23 +309,23 @@ function decodeHardState(source: ByteSource): HardState {
   return { term, vote: vote === 0 ? noReplica : replicaId(vote), commit: source.u64() };
 }
 
-function encodeSizedMembership(membership: Membership, sink: ByteSink): void {
+function encodeLengthPrefixedMembership(membership: Membership, sink: ByteSink): void {
   const bytes = encodeMembership(membership);
   sink.u32(bytes.length);
-  sink.raw(bytes);
+  sink.writeBytes(bytes);
 }
 
-function decodeSizedMembership(source: ByteSource): Membership {
-  return decodeMembership(source.raw(source.u32()));
+function decodeLengthPrefixedMembership(source: ByteSource): Membership {
+  return decodeMembership(source.readBytes(source.u32()));
 }
 
 function encodeMembershipAt(at: MembershipAt, sink: ByteSink): void {
   sink.u64(at.index);
-  encodeSizedMembership(at.membership, sink);
+  encodeLengthPrefixedMembership(at.membership, sink);
 }
 
 function decodeMembershipAt(source: ByteSource): MembershipAt {
-  return { index: source.u64(), membership: decodeSizedMembership(source) };
+  return { index: source.u64(), membership: decodeLengthPrefixedMembership(source) };
 }
 
 function decodeSnapshotMeta(source: ByteSource): SnapshotMeta {
@@ -338,7 +343,7 @@ function encodeEntries(entries: readonly Entry[], sink: ByteSink): void {
     sink.u64(entry.term);
     sink.u8(entry.kind);
     sink.u32(entry.data.length);
-    sink.raw(entry.data);
+    sink.writeBytes(entry.data);
   }
 }
 
@@ -349,7 +354,7 @@ function decodeEntries(source: ByteSource): readonly Entry[] {
   for (let i = 0; i < count; i++) {
     const term = source.u64();
     const kind = toEntryKind(source.u8());
-    entries.push({ index: first + i, term, kind, data: source.raw(source.u32()) });
+    entries.push({ index: first + i, term, kind, data: source.readBytes(source.u32()) });
   }
   return entries;
 }

@@ -11,7 +11,7 @@ import { ByteSink } from './bytes.js';
 import type { Disk } from './disk.js';
 import { RaftLogDamaged } from './failure.js';
 import type { Frame } from './frame.js';
-import { droppedSegment } from './frame-runs.js';
+import { deletedSegmentId } from './frame-runs.js';
 import { LogState } from './log-state.js';
 import { decodeRecord, encodeRecord } from './record.js';
 import type { LogRecord } from './record.js';
@@ -55,12 +55,12 @@ class Recovery {
   private readonly disk: Disk;
   private readonly directory: string;
   private readonly state = new LogState();
-  private readonly opened: Segment[] = [];
+  private readonly openSegments: Segment[] = [];
   private writeNumber = 0;
-  private writeStart = 0;
+  private writeStartOffset = 0;
   private lastWrite: LastWrite = { start: 0, bytes: Buffer.alloc(0) };
   /** The last segment, if its creation was interrupted. Nothing in it was ever acknowledged. */
-  private unfinished: Segment | undefined;
+  private unfinishedSegment: Segment | undefined;
 
   constructor(disk: Disk, directory: string) {
     this.disk = disk;
@@ -70,22 +70,22 @@ class Recovery {
   async run(mustExist: boolean): Promise<RecoveredLog> {
     const ids = await this.listSegmentIds();
     for (const id of ids) await this.replaySegment(id, id === ids.at(-1));
-    if (mustExist && this.opened.length === 0)
+    if (mustExist && this.openSegments.length === 0)
       throw this.createDamageError(
         1,
         0,
         'the log is missing, though this node has run: is its disk mounted?',
       );
     this.checkAllEntriesFound();
-    await this.repair();
-    if (this.opened.length === 0) this.opened.push(await this.createFirstSegment());
-    const segments = new SegmentSet(this.disk, this.directory, this.opened);
+    await this.repairEndOfLog();
+    if (this.openSegments.length === 0) this.openSegments.push(await this.createFirstSegment());
+    const segments = new SegmentSet(this.disk, this.directory, this.openSegments);
     return { segments, state: this.state, writeNumber: this.writeNumber };
   }
 
   async closeFiles(): Promise<void> {
-    for (const segment of this.opened) await segment.file.close();
-    await this.unfinished?.file.close();
+    for (const segment of this.openSegments) await segment.file.close();
+    await this.unfinishedSegment?.file.close();
   }
 
   private async listSegmentIds(): Promise<readonly number[]> {
@@ -102,21 +102,21 @@ class Recovery {
     const path = join(this.directory, segmentName(id));
     const file = await this.disk.open(path);
     const segment: Segment = { id, path, file, size: 0, readers: 0, closing: false };
-    this.opened.push(segment);
+    this.openSegments.push(segment);
     const bytes = await file.read(0, await file.size());
     const scan = this.scan(bytes, id);
     this.throwIfCorrupt(scan, id, isLast);
     if (scan.validEnd === 0) {
-      if (id > 1 && this.opened.length === 1)
+      if (id > 1 && this.openSegments.length === 1)
         throw this.createDamageError(id - 1, 0, 'it is missing');
-      this.unfinished = this.opened.pop();
+      this.unfinishedSegment = this.openSegments.pop();
       return;
     }
     for (const frame of scan.frames) this.replayFrame(frame, id);
     segment.size = scan.validEnd;
     this.lastWrite = {
-      start: this.writeStart,
-      bytes: bytes.subarray(this.writeStart, scan.validEnd),
+      start: this.writeStartOffset,
+      bytes: bytes.subarray(this.writeStartOffset, scan.validEnd),
     };
   }
 
@@ -155,20 +155,20 @@ class Recovery {
   private checkWriteSequence({ offset, writeStart, writeNumber }: Frame): void {
     const isNext = writeNumber === this.writeNumber + 1;
     const begins = writeStart === offset || writeStart === 0;
-    const continuesWrite = writeNumber === this.writeNumber && writeStart === this.writeStart;
+    const continuesWrite = writeNumber === this.writeNumber && writeStart === this.writeStartOffset;
     const isOldest = this.writeNumber === 0 && writeStart === 0;
     assert(
       isOldest || continuesWrite || (isNext && begins),
       `write ${writeNumber} (from ${writeStart}) after write ${this.writeNumber}`,
     );
     this.writeNumber = writeNumber;
-    this.writeStart = writeStart;
+    this.writeStartOffset = writeStart;
   }
 
   /** Loads the checkpoint of the oldest segment. Each later checkpoint must equal the replayed state. */
   private replayCheckpoint(record: LogRecord, payload: Buffer): void {
     assert(record.kind === 'checkpoint', 'a segment begins with a checkpoint');
-    if (this.opened.length === 1) {
+    if (this.openSegments.length === 1) {
       this.state.load(record);
       return;
     }
@@ -182,11 +182,11 @@ class Recovery {
   private checkAllEntriesFound(): void {
     for (const { group, firstIndex, lastIndex, runs } of this.state.allGroups()) {
       for (let i = 0; i < runs.length; i++) {
-        if (runs.segmentAt(i) !== droppedSegment) continue;
+        if (runs.segmentAt(i) !== deletedSegmentId) continue;
         const last = i + 1 < runs.length ? runs.firstIndexAt(i + 1) - 1 : lastIndex;
         const missing = `entries [${runs.firstIndexAt(i)}, ${last}] of group ${group}`;
         const log = `its log is [${firstIndex}, ${lastIndex}]`;
-        const oldest = this.opened[0]?.id ?? 1;
+        const oldest = this.openSegments[0]?.id ?? 1;
         throw this.createDamageError(
           oldest,
           0,
@@ -198,14 +198,14 @@ class Recovery {
     }
   }
 
-  private async repair(): Promise<void> {
-    if (this.unfinished !== undefined) {
-      const { file, path } = this.unfinished;
-      this.unfinished = undefined;
+  private async repairEndOfLog(): Promise<void> {
+    if (this.unfinishedSegment !== undefined) {
+      const { file, path } = this.unfinishedSegment;
+      this.unfinishedSegment = undefined;
       await file.close();
       await this.disk.remove(path);
     }
-    const active = this.opened.at(-1);
+    const active = this.openSegments.at(-1);
     if (active !== undefined) {
       if ((await active.file.size()) > active.size) {
         await active.file.truncateDurably(active.size);

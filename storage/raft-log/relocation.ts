@@ -31,13 +31,13 @@ interface LiveFrame {
   readonly location: FrameLocation;
 }
 
-type ReadFrame = LiveFrame & { readonly entries: readonly Entry[] };
+type LiveFrameWithEntries = LiveFrame & { readonly entries: readonly Entry[] };
 
 /**
  * Above this many segments, relocation starts earlier, because freeing disk space takes priority
  * over write amplification.
  */
-const manySegments = 16;
+const eagerRelocationSegmentCount = 16;
 
 /**
  * Returns true if the live entries of the oldest segment should be copied to the end of the log:
@@ -51,7 +51,7 @@ export function shouldRelocate(
   heldSegmentsMax: number,
 ): boolean {
   const held = segments.length - 1;
-  const factor = held > manySegments ? 2 : 4;
+  const factor = held > eagerRelocationSegmentCount ? 2 : 4;
   return held > heldSegmentsMax && segments.bytes >= factor * state.usage.bytes;
 }
 
@@ -135,7 +135,7 @@ function isLive(state: LogState, frame: LiveFrame): boolean {
 /** Builds relocation records for the entries that are still live, merging adjacent frames of one group. */
 function buildRelocationRecords(
   state: LogState,
-  frames: readonly ReadFrame[],
+  frames: readonly LiveFrameWithEntries[],
 ): readonly RelocationRecord[] {
   const records: { group: GroupId; replica: ReplicaId; entries: Entry[] }[] = [];
   let bytes = 0;
@@ -147,7 +147,7 @@ function buildRelocationRecords(
     const added = entries.reduce((sum, entry) => sum + entryBytes(entry), 0);
     const last = records.at(-1);
     const joins = last?.group === group && last.entries.at(-1)?.index === range.from - 1;
-    if (joins && bytes + added <= mergedBytesMax) {
+    if (joins && bytes + added <= mergedFrameBytesMax) {
       last.entries.push(...entries);
       bytes += added;
     } else {
@@ -159,4 +159,4 @@ function buildRelocationRecords(
 }
 
 /** The size limit of a merged frame. Reading one entry verifies its whole frame, so frames stay small. */
-const mergedBytesMax = 65_536;
+const mergedFrameBytesMax = 65_536;

@@ -14,7 +14,7 @@ import type { Segment } from './segment.js';
 import type { SegmentUsage } from './segment-usage.js';
 
 /** Nearby frames are read together up to this size, which is cheaper than another thread-pool call. */
-const spanBytesMax = 262_144;
+const readSpanBytesMax = 262_144;
 
 export class SegmentSet {
   readonly disk: Disk;
@@ -63,7 +63,7 @@ export class SegmentSet {
    * Deletes the sealed segments without live entries, oldest first. Each deletion is synced before the next,
    * so that a power failure cannot leave a gap in the sequence.
    */
-  async dropUnused(usage: SegmentUsage): Promise<void> {
+  async deleteUnusedSegments(usage: SegmentUsage): Promise<void> {
     for (;;) {
       const oldest = this.oldestSealed;
       if (oldest === undefined || usage.liveBytes(oldest.id) > 0) return;
@@ -87,7 +87,8 @@ export class SegmentSet {
     for (const { segment } of spans) segment.readers++;
     try {
       const frames: Frame[] = [];
-      for (const { span, segment } of spans) frames.push(...(await readSpan(segment, span)));
+      for (const { span, segment } of spans)
+        frames.push(...(await readFramesInSpan(segment, span)));
       return frames;
     } finally {
       for (const { segment } of spans) {
@@ -105,7 +106,7 @@ export class SegmentSet {
     }
   }
 
-  private findSegment(span: Span): Segment {
+  private findSegment(span: ReadSpan): Segment {
     const segment = this.segments[span.segment - (this.segments[0]?.id ?? 0)];
     assert(segment?.id === span.segment, `no segment ${span.segment}`);
     return segment;
@@ -113,7 +114,7 @@ export class SegmentSet {
 }
 
 /** A byte range of a segment that covers several frames and is read in one call. */
-interface Span {
+interface ReadSpan {
   readonly segment: number;
   readonly start: number;
   end: number;
@@ -126,14 +127,14 @@ async function closeIfIdle(segment: Segment): Promise<void> {
   if (segment.closing && segment.readers === 0) await segment.file.close();
 }
 
-function mergeIntoSpans(locations: readonly FrameLocation[]): readonly Span[] {
-  const spans: Span[] = [];
+function mergeIntoSpans(locations: readonly FrameLocation[]): readonly ReadSpan[] {
+  const spans: ReadSpan[] = [];
   for (const location of locations) {
     const { segment, offset, length } = location;
     const last = spans.at(-1);
     const end = offset + length;
     const joins = last?.segment === segment && offset >= last.end;
-    if (joins && end - last.start <= spanBytesMax) {
+    if (joins && end - last.start <= readSpanBytesMax) {
       last.end = end;
       last.wantedBytes += length;
       last.locations.push(location);
@@ -144,7 +145,7 @@ function mergeIntoSpans(locations: readonly FrameLocation[]): readonly Span[] {
   return spans;
 }
 
-async function readSpan(segment: Segment, span: Span): Promise<readonly Frame[]> {
+async function readFramesInSpan(segment: Segment, span: ReadSpan): Promise<readonly Frame[]> {
   const bytes = await segment.file.read(span.start, span.end - span.start);
   const seed = segmentSeed(segment.id);
   // If the span is mostly frames of other groups, copy the payloads so that they do not retain its buffer.

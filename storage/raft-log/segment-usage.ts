@@ -4,11 +4,11 @@
  */
 export class SegmentUsage {
   private readonly bytesBySegment = new Map<number, number>();
-  private total = 0;
+  private totalLiveBytes = 0;
 
   /** The total live bytes of all segments. */
   get bytes(): number {
-    return this.total;
+    return this.totalLiveBytes;
   }
 
   /** Returns the live bytes of one segment. */
@@ -17,18 +17,18 @@ export class SegmentUsage {
   }
 
   add(segment: number, bytes: number): void {
-    this.adjust(segment, bytes);
+    this.adjustLiveBytes(segment, bytes);
   }
 
   release(segment: number, bytes: number): void {
-    this.adjust(segment, -bytes);
+    this.adjustLiveBytes(segment, -bytes);
   }
 
-  private adjust(segment: number, bytes: number): void {
+  private adjustLiveBytes(segment: number, bytes: number): void {
     const left = this.liveBytes(segment) + bytes;
     if (left < 0) throw new RangeError(`segment ${segment} released more often than used`);
     if (left === 0) this.bytesBySegment.delete(segment);
     else this.bytesBySegment.set(segment, left);
-    this.total += bytes;
+    this.totalLiveBytes += bytes;
   }
 }

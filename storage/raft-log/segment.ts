@@ -14,10 +14,10 @@ import type { CheckpointRecord } from './record.js';
 export const segmentHeaderBytes = 20;
 
 const magic = Buffer.from('quoralog', 'latin1');
-const versionAt = 8;
-const idAt = 12;
-const checksumAt = 16;
-const namePattern = /^(\d{10})\.segment$/;
+const versionOffset = 8;
+const segmentIdOffset = 12;
+const checksumOffset = 16;
+const segmentNamePattern = /^(\d{10})\.segment$/;
 
 /** A segment of an open log. */
 export interface Segment {
@@ -40,19 +40,19 @@ export function segmentName(id: number): string {
 
 /** Returns the segment id in a file name, or undefined for other files. */
 export function parseSegmentId(name: string): number | undefined {
-  const digits = namePattern.exec(name)?.[1];
+  const digits = segmentNamePattern.exec(name)?.[1];
   return digits === undefined ? undefined : Number(digits);
 }
 
 /** Returns the seed for the frame checksums of a segment. It depends only on the segment id. */
 export function segmentSeed(id: number): number {
-  return crc32(headerBody(id));
+  return crc32(encodeHeaderWithoutChecksum(id));
 }
 
 export function encodeSegmentHeader(id: number): Buffer {
   const header = Buffer.alloc(segmentHeaderBytes);
-  header.set(headerBody(id));
-  header.writeUInt32LE(crc32(headerBody(id)), checksumAt);
+  header.set(encodeHeaderWithoutChecksum(id));
+  header.writeUInt32LE(crc32(encodeHeaderWithoutChecksum(id)), checksumOffset);
   return header;
 }
 
@@ -64,13 +64,13 @@ export function findHeaderProblem(bytes: Buffer, id: number): string | undefined
   if (bytes.length < segmentHeaderBytes)
     return `${bytes.length} bytes are too few for a segment header`;
   if (!bytes.subarray(0, magic.length).equals(magic)) return 'not a Raft log segment';
-  const checksum = crc32(bytes.subarray(0, checksumAt));
-  if (checksum !== bytes.readUInt32LE(checksumAt)) return 'checksum mismatch in the header';
-  const version = bytes.readUInt8(versionAt);
+  const checksum = crc32(bytes.subarray(0, checksumOffset));
+  if (checksum !== bytes.readUInt32LE(checksumOffset)) return 'checksum mismatch in the header';
+  const version = bytes.readUInt8(versionOffset);
   if (version !== formatVersion) {
     throw new RangeError(`format version ${version}; this binary reads ${formatVersion}`);
   }
-  const found = bytes.readUInt32LE(idAt);
+  const found = bytes.readUInt32LE(segmentIdOffset);
   if (found !== id) throw new RangeError(`the header says segment ${found}, the name ${id}`);
   return undefined;
 }
@@ -89,7 +89,7 @@ export async function createSegment(
 ): Promise<Segment> {
   const { id, writeNumber, checkpoint } = content;
   const sink = new ByteSink(4096);
-  sink.raw(encodeSegmentHeader(id));
+  sink.writeBytes(encodeSegmentHeader(id));
   const start = beginFrame(sink);
   encodeRecord(checkpoint, sink);
   const write = { seed: segmentSeed(id), writeStart: 0, writeNumber };
@@ -103,10 +103,10 @@ export async function createSegment(
   return { id, path, file, size: sink.length, readers: 0, closing: false };
 }
 
-function headerBody(id: number): Buffer {
-  const body = Buffer.alloc(checksumAt);
+function encodeHeaderWithoutChecksum(id: number): Buffer {
+  const body = Buffer.alloc(checksumOffset);
   body.set(magic);
-  body.writeUInt8(formatVersion, versionAt);
-  body.writeUInt32LE(id, idAt);
+  body.writeUInt8(formatVersion, versionOffset);
+  body.writeUInt32LE(id, segmentIdOffset);
   return body;
 }

@@ -74,8 +74,8 @@ export class LogWriter {
    * The offset at which the preallocated zeros in the active segment end. The preallocated space is
    * used up once the frames reach this offset.
    */
-  private zerosEnd = 0;
-  private loop: Promise<void> | undefined;
+  private preallocatedEndOffset = 0;
+  private runningWriteLoop: Promise<void> | undefined;
   private failure: Error | undefined;
 
   constructor(options: WriterOptions) {
@@ -89,7 +89,7 @@ export class LogWriter {
       return;
     }
     this.queue.push(write);
-    this.startLoop();
+    this.startWriteLoop();
   }
 
   /** Queues a write ahead of all others. Only one such write may be pending. */
@@ -100,7 +100,7 @@ export class LogWriter {
       return;
     }
     this.priorityWrite = write;
-    this.startLoop();
+    this.startWriteLoop();
   }
 
   /** Fails the log permanently. Returns false if it had already failed. */
@@ -118,23 +118,23 @@ export class LogWriter {
 
   /** Waits for the last write, and truncates the preallocated zeros. */
   async close(): Promise<void> {
-    await this.loop;
+    await this.runningWriteLoop;
     const { file, size } = this.options.segments.active;
-    if (this.failure !== undefined || this.zerosEnd <= size) return;
+    if (this.failure !== undefined || this.preallocatedEndOffset <= size) return;
     await file.truncateDurably(size).catch((error: unknown) => this.fail(error));
   }
 
-  private startLoop(): void {
-    if (this.loop !== undefined) return;
-    this.loop = new Promise((resolve) => {
+  private startWriteLoop(): void {
+    if (this.runningWriteLoop !== undefined) return;
+    this.runningWriteLoop = new Promise((resolve) => {
       this.options.schedule(() => {
-        void this.run().then(resolve);
+        void this.runWriteLoop().then(resolve);
       });
     });
   }
 
   /** Writes batches until the queue is empty. Never rejects. */
-  private async run(): Promise<void> {
+  private async runWriteLoop(): Promise<void> {
     try {
       while (
         this.failure === undefined &&
@@ -146,16 +146,16 @@ export class LogWriter {
       this.fail(error);
     }
     // No await lies between the last queue check and this line, so any later append starts a new loop.
-    this.loop = undefined;
+    this.runningWriteLoop = undefined;
   }
 
   private async writeNextBatch(): Promise<void> {
     if (this.options.segments.active.size >= this.options.segmentBytes) await this.rotateSegment();
     const priorityWrite = this.takePriorityWrite();
-    const writes = this.takeQueued();
+    const writes = this.takeQueuedWrites();
     const all = priorityWrite === undefined ? writes : [priorityWrite, ...writes];
     try {
-      await this.writeAll(all);
+      await this.writeAndApplyBatch(all);
     } catch (error) {
       this.fail(error);
       for (const write of all) write.onLost?.(this.failure ?? new Error('the Raft log failed'));
@@ -178,7 +178,7 @@ export class LogWriter {
     return { records, bytes: 0, onDurable: priorityWrite.onDurable, onLost: priorityWrite.onLost };
   }
 
-  private takeQueued(): readonly PendingWrite[] {
+  private takeQueuedWrites(): readonly PendingWrite[] {
     const { queue } = this;
     let count = 0;
     for (let bytes = 0; count < queue.length && bytes < batchBytesMax; count++) {
@@ -189,7 +189,7 @@ export class LogWriter {
   }
 
   /** Writes and syncs one batch, then applies its records to the in-memory state. */
-  private async writeAll(writes: readonly PendingWrite[]): Promise<void> {
+  private async writeAndApplyBatch(writes: readonly PendingWrite[]): Promise<void> {
     const { segments, state } = this.options;
     const { active } = segments;
     const writeStart = active.size;
@@ -237,9 +237,10 @@ export class LogWriter {
   private preallocateZeros(end: number): void {
     const { aheadBytesMax, segmentBytes } = this.options;
     const zeros = Math.min(aheadBytesMax, segmentBytes - end, Math.floor(end / 2));
-    if (end <= this.zerosEnd || zeros < preallocatedWritesMin * this.sink.length) return;
-    this.sink.zeros(zeros);
-    this.zerosEnd = end + zeros;
+    if (end <= this.preallocatedEndOffset || zeros < preallocatedWritesMin * this.sink.length)
+      return;
+    this.sink.writeZeros(zeros);
+    this.preallocatedEndOffset = end + zeros;
   }
 
   private async rotateSegment(): Promise<void> {
@@ -250,7 +251,7 @@ export class LogWriter {
       checkpoint: state.checkpoint(),
     });
     segments.add(next);
-    this.zerosEnd = 0;
+    this.preallocatedEndOffset = 0;
     this.countWrite(next.size);
   }
 

@@ -124,7 +124,7 @@ function ask(
   const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
   return new Promise((resolve, reject) => {
     const request = requests.encode({ operations, header: { mapVersion } });
-    service.unary(request, call, (error, bytes) => {
+    service.handleUnaryBatch(request, call, (error, bytes) => {
       if (bytes === undefined) reject(error instanceof Error ? error : new Error('no reply'));
       else {
         if (mapVersion === 0) expect(bytes.byteLength).to.be.at.most(4 * 1024 * 1024);

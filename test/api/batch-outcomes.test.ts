@@ -78,7 +78,7 @@ describe('the outcome of a batch over several shards', () => {
     };
     const put = (key: string): object => ({ put: { key: bytes(key), value: bytes('v') } });
     const batch = request.encode({ operations: [put('here'), put('elsewhere')] });
-    service.unary(batch, call, () => undefined);
+    service.handleUnaryBatch(batch, call, () => undefined);
     const deadline = Date.now() + 20_000;
     // Connections to the dead leader are refused repeatedly, so the deadline may pass between two
     // attempts.

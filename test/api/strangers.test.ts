@@ -143,7 +143,7 @@ async function batchAt(address: string, forwarder: Forwarder): Promise<BatchRepl
   };
   const bytes = await new Promise<Uint8Array>((resolve, reject) => {
     const operations = [{ put: { key, value: key } }];
-    service.unary(requests.encode({ operations }), call, (error, reply) => {
+    service.handleUnaryBatch(requests.encode({ operations }), call, (error, reply) => {
       if (reply === undefined) reject(toKvError(error));
       else resolve(reply);
     });

@@ -2,7 +2,7 @@
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { createCa, createNode, createUser } from '../../src/auth/issue.js';
+import { createCa, createNodeCertificate, createUserCertificate } from '../../src/auth/issue.js';
 
 type Validity = Readonly<{ days?: number; fromMs?: number }>;
 
@@ -22,13 +22,13 @@ export class Certificates {
   /** Issues a node certificate and returns its directory. */
   async node(tlsName = 'node.quorate', hosts: readonly string[] = [], validity: Validity = {}) {
     const directory = mkdtempSync(join(this.directory, 'node-'));
-    await createNode({ ca: this.directory, directory, tlsName, hosts, ...validity });
+    await createNodeCertificate({ ca: this.directory, directory, tlsName, hosts, ...validity });
     return directory;
   }
 
   async user(name: string, validity: Validity = {}): Promise<string> {
     const directory = mkdtempSync(join(this.directory, 'user-'));
-    await createUser({ ca: this.directory, directory, name, ...validity });
+    await createUserCertificate({ ca: this.directory, directory, name, ...validity });
     return directory;
   }
 

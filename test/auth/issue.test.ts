@@ -3,7 +3,7 @@ import { X509Certificate } from 'node:crypto';
 import { mkdtempSync, readFileSync, readdirSync, rmSync, statSync, unlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { createCa, createNode, createUser } from '../../src/auth/issue.js';
+import { createCa, createNodeCertificate, createUserCertificate } from '../../src/auth/issue.js';
 
 const byName = { subject: 'never', wildcards: false } as const;
 
@@ -25,7 +25,7 @@ describe('the TLS certificates issued for a cluster', () => {
   });
 
   it('identify a node by a name that all nodes share, and not by its network address', async () => {
-    await createNode({ directory: at('node'), ca });
+    await createNodeCertificate({ directory: at('node'), ca });
     const node = certificate(at('node'));
     expect(node.checkHost('node.quorate', byName)).to.equal('node.quorate');
     expect(node.subjectAltName).to.equal('DNS:node.quorate');
@@ -36,7 +36,7 @@ describe('the TLS certificates issued for a cluster', () => {
 
   it('include extra host names and a custom cluster name on request', async () => {
     const hosts = ['db.example.com', '10.0.0.1', '::1'];
-    await createNode({ directory: at('hosts'), ca, tlsName: 'node.sales', hosts });
+    await createNodeCertificate({ directory: at('hosts'), ca, tlsName: 'node.sales', hosts });
     const node = certificate(at('hosts'));
     expect(node.checkHost('node.sales', byName)).to.equal('node.sales');
     expect(node.checkHost('node.quorate', byName)).to.equal(undefined);
@@ -46,12 +46,12 @@ describe('the TLS certificates issued for a cluster', () => {
   });
 
   it('identify a user by name', async () => {
-    await createUser({ directory: at('ann'), ca, name: 'ann' });
+    await createUserCertificate({ directory: at('ann'), ca, name: 'ann' });
     expect(certificate(at('ann')).subjectAltName).to.equal('DNS:ann.user.quorate');
   });
 
   it('have a private key file that only its owner can read', async () => {
-    await createNode({ directory: at('key'), ca });
+    await createNodeCertificate({ directory: at('key'), ca });
     expect(readdirSync(at('key')).sort()).to.deep.equal(['ca.crt', 'tls.crt', 'tls.key']);
     for (const path of [join(ca, 'ca.key'), join(at('key'), 'tls.key')])
       expect(statSync(path).mode & 0o777, path).to.equal(0o600);
@@ -59,37 +59,39 @@ describe('the TLS certificates issued for a cluster', () => {
 
   it('overwrite existing files only with the force option', async () => {
     const asked = { directory: at('again'), ca };
-    await createNode(asked);
+    await createNodeCertificate(asked);
     const first = certificate(at('again')).serialNumber;
     unlinkSync(join(at('again'), 'ca.crt'));
-    expect(await messageOf(createNode(asked))).to.match(/again\/tls\.crt exists: .*--force/);
+    expect(await messageOf(createNodeCertificate(asked))).to.match(
+      /again\/tls\.crt exists: .*--force/,
+    );
     expect(await messageOf(createCa({ directory: ca }))).to.match(/ca\.crt exists/);
     expect(certificate(at('again')).serialNumber).to.equal(first);
-    await createNode({ ...asked, force: true });
+    await createNodeCertificate({ ...asked, force: true });
     expect(certificate(at('again')).serialNumber).not.to.equal(first);
   });
 
   it('expire no later than their CA', async () => {
     const old = { directory: at('old-ca'), days: 10 };
     await createCa(old);
-    await createNode({ directory: at('short'), ca: at('old-ca') });
+    await createNodeCertificate({ directory: at('short'), ca: at('old-ca') });
     expect(certificate(at('short')).validTo).to.equal(certificate(at('old-ca'), 'ca.crt').validTo);
     const fromMs = Date.now() - 20 * 86_400_000;
     await createCa({ ...old, force: true, fromMs });
-    expect(await messageOf(createNode({ directory: at('late'), ca: at('old-ca') }))).to.match(
-      /has expired: make a new one/,
-    );
+    expect(
+      await messageOf(createNodeCertificate({ directory: at('late'), ca: at('old-ca') })),
+    ).to.match(/has expired: make a new one/);
     // Tests can still issue an already expired certificate.
-    await createNode({ directory: at('expired'), ca: at('old-ca'), fromMs, days: 1 });
+    await createNodeCertificate({ directory: at('expired'), ca: at('old-ca'), fromMs, days: 1 });
     expect(Date.parse(certificate(at('expired')).validTo)).to.be.below(Date.now());
   });
 
   it('cannot be issued without the private key of their CA', async () => {
     await createCa({ directory: at('lost') });
     unlinkSync(join(at('lost'), 'ca.key'));
-    expect(await messageOf(createNode({ directory: at('none'), ca: at('lost') }))).to.match(
-      /lost\/ca\.key is missing: .*quorate cert ca/,
-    );
+    expect(
+      await messageOf(createNodeCertificate({ directory: at('none'), ca: at('lost') })),
+    ).to.match(/lost\/ca\.key is missing: .*quorate cert ca/);
   });
 });
 

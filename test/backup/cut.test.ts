@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { SlotInView } from '../../proto/backup-messages.js';
-import { takeCut, type ClusterAccess } from '../../src/backup/cut.js';
-import { chooseSlots, type ShardSnapshot } from '../../src/backup/cut-slots.js';
+import { takeClusterSnapshot, type ClusterAccess } from '../../src/backup/cut.js';
+import { chooseSnapshotPerSlot, type ShardSnapshot } from '../../src/backup/cut-slots.js';
 import { Unhealthy } from '../../src/cli/output.js';
 import { KvError, type ErrorCode } from '../../src/errors.js';
 
@@ -30,7 +30,7 @@ function createSnapshots(...states: readonly (readonly State[])[]): readonly Sha
 function chooseShards(
   views: readonly ShardSnapshot[],
 ): Readonly<Record<number, number>> | undefined {
-  const slots = chooseSlots(views)?.map(({ metadata, snapshot: view }) => [
+  const slots = chooseSnapshotPerSlot(views)?.map(({ metadata, snapshot: view }) => [
     metadata.slot,
     view.shard,
   ]);
@@ -148,7 +148,7 @@ class FakeCluster implements ClusterAccess {
 
 async function captureFailure(cluster: FakeCluster, perShard = false): Promise<string> {
   try {
-    await takeCut(cluster, perShard);
+    await takeClusterSnapshot(cluster, perShard);
     return '';
   } catch (error) {
     return String(error);
@@ -158,7 +158,7 @@ async function captureFailure(cluster: FakeCluster, perShard = false): Promise<s
 describe('taking a snapshot of all shards at one point in time for a backup', () => {
   it('retries until every shard has kept its writes paused throughout, and leaves no snapshot open', async () => {
     const cluster = new FakeCluster({ kept: [false, false, true] });
-    const cut = await takeCut(cluster);
+    const cut = await takeClusterSnapshot(cluster);
     expect([cut.isConsistent, cut.takenMs, cut.heldMs]).to.deep.equal([true, 7, 5]);
     expect(cluster.attempts).to.equal(3);
     expect([...cluster.open]).to.deep.equal(['a3', 'b3']);
@@ -172,7 +172,7 @@ describe('taking a snapshot of all shards at one point in time for a backup', ()
       /in 3 attempts.*shard 2 could not keep.*--per-shard/,
     );
     expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, 3]);
-    const cut = await takeCut(new FakeCluster({ kept: [false] }), true);
+    const cut = await takeClusterSnapshot(new FakeCluster({ kept: [false] }), true);
     expect(cut.isConsistent).to.equal(false);
   });
 

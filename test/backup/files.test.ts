@@ -172,7 +172,7 @@ describe('a backup repository', () => {
       readChunks: async function* () {
         // Delete the marker, as prune does for a backup that started two days ago.
         for (const name of readdirSync(backups))
-          await repository.removeMarker(name.replace('.begun', ''));
+          await repository.removeInProgressMarker(name.replace('.begun', ''));
         yield* chunks();
       },
     }));

@@ -3,7 +3,11 @@ import { rejects } from 'node:assert/strict';
 import { mkdtempSync, readdirSync, rmSync, statSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { BackupRepository, manifestPath, markerPath } from '../../src/backup/repository.js';
+import {
+  BackupRepository,
+  manifestPath,
+  inProgressMarkerPath,
+} from '../../src/backup/repository.js';
 import { encodeManifest, type Manifest } from '../../src/backup/manifest.js';
 import { pruneBackups } from '../../src/backup/prune.js';
 import { openRepository } from '../../src/cli/backup/repository-commands.js';
@@ -44,7 +48,7 @@ describe('a backup directory', () => {
     for (const path of others) await store.write(path, Buffer.alloc(100, 'x'));
     store.copy(packPath(old), `data/${'b'.repeat(64)}`);
     await store.write(`data/${'c'.repeat(64)}.0123456789ab.part`, Buffer.alloc(1));
-    await store.write(markerPath('20200101-000000-000-abcdef'), Buffer.alloc(0));
+    await store.write(inProgressMarkerPath('20200101-000000-000-abcdef'), Buffer.alloc(0));
     expect(await pruneBackups(repository, 1)).to.deep.equal({
       backups: [old.id],
       packs: 3,
@@ -128,7 +132,7 @@ describe('a backup directory', () => {
       packs: 1,
       running: undefined,
     });
-    expect(paths()).to.have.members([...pathsOf(latest), markerPath(latest.id)]);
+    expect(paths()).to.have.members([...pathsOf(latest), inProgressMarkerPath(latest.id)]);
   });
 
   it('contains no leftover file after a backup is aborted while waiting for a node', async () => {

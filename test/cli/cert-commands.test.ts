@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { createCa, createNode } from '../../src/auth/issue.js';
+import { createCa, createNodeCertificate } from '../../src/auth/issue.js';
 import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
 
 describe('quorate cert', function () {
@@ -57,7 +57,7 @@ describe('quorate cert', function () {
     const fromMs = Date.now() - 10 * 86_400_000;
     const old = join(directory, 'old');
     await createCa({ directory: `${old}-ca`, fromMs });
-    await createNode({ directory: old, ca: `${old}-ca`, fromMs, days: 5 });
+    await createNodeCertificate({ directory: old, ca: `${old}-ca`, fromMs, days: 5 });
     await command.expect(argv`cert show ${old}`, 3, /expired on .*--force/);
   });
 });

@@ -25,7 +25,7 @@ async function check(pending: (poll: number) => Partial<ReplicaHashReply>): Prom
   const node = { node: { nodeId: 1, clientAddress: '' }, reply: {} } as NodeStatus;
   const run = new ReplicaCheck(client, { groups: [group], nodes: [node] }, 10);
   const [verdict] = await run.checkAllGroups();
-  return { replica: verdict?.replicas[0], progress: run.progress, hashesTaken };
+  return { replica: verdict?.replicas[0], progress: run.progressText, hashesTaken };
 }
 
 describe('the timeout of `quorate cluster check`, which compares the data hashes of replicas', () => {

@@ -13,7 +13,7 @@ async function writeDump(path: string, text: string, resume = false): Promise<vo
   if (isRoot) process.seteuid?.(nobodyUid);
   try {
     const file = new DumpFile(path);
-    const output = await file.open(resume ? file.findInterrupted() : undefined);
+    const output = await file.open(resume ? file.findInterruptedDump() : undefined);
     await output.appendFile(text);
     await file.commit(output);
     await output.close();

@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { truncateToLastCompleteKey, formatLine } from '../../src/cli/kv/load-dump.js';
+import { truncateToLastCompleteKey, formatDumpLine } from '../../src/cli/kv/load-dump.js';
 
 describe('an interrupted dump', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-dump-'));
@@ -19,7 +19,7 @@ describe('an interrupted dump', () => {
     );
     fc.assert(
       fc.property(lines, fc.nat(), (items, at) => {
-        const whole = items.map((item) => `${formatLine(item)}\n`);
+        const whole = items.map((item) => `${formatDumpLine(item)}\n`);
         const text = Buffer.from(whole.join(''));
         const cut = text.subarray(0, at % (text.length + 1));
         writeFileSync(file, cut);
@@ -37,10 +37,10 @@ describe('an interrupted dump', () => {
   });
 
   it('finds the key to resume from even if the last line holds a multi-megabyte value', () => {
-    const big = formatLine({ key: Buffer.from('big'), value: Buffer.alloc(5_000_000, 'x') });
+    const big = formatDumpLine({ key: Buffer.from('big'), value: Buffer.alloc(5_000_000, 'x') });
     writeFileSync(
       file,
-      `${formatLine({ key: Buffer.from('a'), value: Buffer.from('1') })}\n${big}\n{"key"`,
+      `${formatDumpLine({ key: Buffer.from('a'), value: Buffer.from('1') })}\n${big}\n{"key"`,
     );
     expect(Buffer.from(truncateToLastCompleteKey(file) ?? []).toString()).to.equal('big');
   });

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { Readable } from 'node:stream';
 import { decodeUtf8 } from '../../src/cli/kv/json-input.js';
-import { formatLine, readLines, parseLine } from '../../src/cli/kv/load-dump.js';
+import { formatDumpLine, readLines, parseDumpLine } from '../../src/cli/kv/load-dump.js';
 import { UsageError } from '../../src/cli/output.js';
 import { parseTxn } from '../../src/cli/kv/txn-command.js';
 
@@ -83,13 +83,13 @@ describe('JSON input to the CLI commands txn and load', () => {
     ['half a surrogate pair', '{"key":"k","value":"a\\ud83d"}', /surrogate/],
   ] as const) {
     it(`is rejected by load, with its line number, if it has ${what}`, () => {
-      expect(() => parseLine(line, 3)).to.throw(UsageError, message);
+      expect(() => parseDumpLine(line, 3)).to.throw(UsageError, message);
     });
   }
 
   it('may use URL-safe, unpadded or line-wrapped base64', () => {
     for (const coded of ['/+8=', '/+8', '_-8=', '_-8', '/+\n8=\n']) {
-      const { value } = parseLine(JSON.stringify({ key: 'k', value_base64: coded }), 1);
+      const { value } = parseDumpLine(JSON.stringify({ key: 'k', value_base64: coded }), 1);
       expect([...value], coded).to.deep.equal([0xff, 0xef]);
     }
   });
@@ -97,16 +97,16 @@ describe('JSON input to the CLI commands txn and load', () => {
   it('may be the output of scan, even if a value contains JSON text with a field named "key"', () => {
     const line =
       '{"key":"k","value":"{\\"key\\": 1, \\"key\\": 2}","revision":4,"expires_at_ms":9}';
-    const { value, expiresAtMs } = parseLine(line, 1);
+    const { value, expiresAtMs } = parseDumpLine(line, 1);
     expect(Buffer.from(value).toString()).to.equal('{"key": 1, "key": 2}');
     expect(expiresAtMs).to.equal(9);
     const back = { key: bytes('k'), value: bytes('v'), expiresAtMs: 9 };
-    expect(parseLine(formatLine(back), 1).expiresAtMs).to.equal(9);
+    expect(parseDumpLine(formatDumpLine(back), 1).expiresAtMs).to.equal(9);
   });
 
   it('may have a value that consists of 1 MiB of quotes', () => {
     const value = bytes('"\\'.repeat(524_288));
-    const back = parseLine(formatLine({ key: bytes('k'), value }), 1).value;
+    const back = parseDumpLine(formatDumpLine({ key: bytes('k'), value }), 1).value;
     expect(Buffer.compare(back, value)).to.equal(0);
   });
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { formatLine, parseLine } from '../../src/cli/kv/load-dump.js';
+import { formatDumpLine, parseDumpLine } from '../../src/cli/kv/load-dump.js';
 import { formatBytes, UsageError } from '../../src/cli/output.js';
 import { splitArgs } from '../../src/cli/kv/shell.js';
 
@@ -9,14 +9,14 @@ describe('dump lines', () => {
     const bytes = fc.uint8Array({ maxLength: 40 });
     fc.assert(
       fc.property(bytes, bytes, (key, value) => {
-        const back = parseLine(formatLine({ key, value }), 1);
+        const back = parseDumpLine(formatDumpLine({ key, value }), 1);
         return Buffer.compare(back.key, key) === 0 && Buffer.compare(back.value, value) === 0;
       }),
     );
   });
 
   it('store UTF-8 as plain text instead of base64', () => {
-    const line = formatLine({ key: Buffer.from('k'), value: Buffer.from('ü\n') });
+    const line = formatDumpLine({ key: Buffer.from('k'), value: Buffer.from('ü\n') });
     expect(line).to.equal('{"key":"k","value":"ü\\n"}');
   });
 
@@ -27,7 +27,7 @@ describe('dump lines', () => {
     ['no object', '7'],
   ] as const) {
     it(`cause an error with the line number for ${what}`, () => {
-      expect(() => parseLine(line, 41)).to.throw(UsageError, 'line 41');
+      expect(() => parseDumpLine(line, 41)).to.throw(UsageError, 'line 41');
     });
   }
 });

@@ -5,11 +5,11 @@ describe("the client's request ids, by which servers deduplicate retried writes"
   it('D21: consist of one random client id and a new sequence number for each write', () => {
     const book = new SessionTracker();
     book.recordLogTime(1000);
-    const [a, b] = [book.begin(), book.begin()];
+    const [a, b] = [book.beginWrite(), book.beginWrite()];
     expect([a.sequence, b.sequence]).to.deep.equal([1, 2]);
     expect(Buffer.from(a.clientId)).to.deep.equal(Buffer.from(b.clientId));
     expect(a.clientId.byteLength).to.equal(16);
-    expect(Buffer.from(new SessionTracker().begin().clientId)).to.not.deep.equal(
+    expect(Buffer.from(new SessionTracker().beginWrite().clientId)).to.not.deep.equal(
       Buffer.from(a.clientId),
     );
   });
@@ -17,11 +17,11 @@ describe("the client's request ids, by which servers deduplicate retried writes"
   it('D21: carry the lowest sequence number that is still unanswered', () => {
     const book = new SessionTracker();
     book.recordLogTime(1000);
-    const [a, b, c] = [book.begin(), book.begin(), book.begin()];
-    book.end(b);
-    expect(book.begin().firstUnacknowledged).to.equal(a.sequence);
-    book.end(a);
-    expect(book.begin().firstUnacknowledged).to.equal(c.sequence);
+    const [a, b, c] = [book.beginWrite(), book.beginWrite(), book.beginWrite()];
+    book.endWrite(b);
+    expect(book.beginWrite().firstUnacknowledged).to.equal(a.sequence);
+    book.endWrite(a);
+    expect(book.beginWrite().firstUnacknowledged).to.equal(c.sequence);
   });
 
   it("D21: expire about 50 s after the current log time (the shard's replicated clock)", () => {
@@ -30,7 +30,7 @@ describe("the client's request ids, by which servers deduplicate retried writes"
     book.recordLogTime(5_000_000);
     book.recordLogTime(4_000_000);
     expect(book.knowsLogTime).to.equal(true);
-    expect(book.begin().notAfterMs).to.be.within(5_050_000, 5_051_000);
+    expect(book.beginWrite().notAfterMs).to.be.within(5_050_000, 5_051_000);
   });
 
   it("D21: expire by the replicated clock of the write's own shard if that clock lags behind other shards", () => {
@@ -38,7 +38,8 @@ describe("the client's request ids, by which servers deduplicate retried writes"
     book.recordLogTime(5_000_000);
     book.markShardLagging(2, 1_000_000);
     book.recordLogTime(5_000_001);
-    const lastMoments = (): number[] => [1, 2].map((shard) => book.begin(shard).notAfterMs ?? 0);
+    const lastMoments = (): number[] =>
+      [1, 2].map((shard) => book.beginWrite(shard).notAfterMs ?? 0);
     expect(lastMoments().map((ms) => Math.floor(ms / 10_000))).to.deep.equal([505, 105]);
     book.clearShardLag(2);
     expect(lastMoments().map((ms) => Math.floor(ms / 10_000))).to.deep.equal([505, 505]);

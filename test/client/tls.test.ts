@@ -6,7 +6,7 @@ import { createSecureServer } from 'node:http2';
 import { createServer, type AddressInfo, type Server } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { createCa, createNode, createUser } from '../../src/auth/issue.js';
+import { createCa, createNodeCertificate, createUserCertificate } from '../../src/auth/issue.js';
 import { Attempts } from '../../src/client/attempts.js';
 import { Connections } from '../../src/client/connections.js';
 import { KvError, QuorateClient, type ClientOptions } from '../../src/client/index.js';
@@ -70,11 +70,11 @@ describe('a client with TLS', () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-tls-'));
     const fromMs = Date.now() - 10 * dayMs;
     await createCa({ directory: at('ca'), fromMs });
-    await createNode({ directory: at('node'), ca: at('ca') });
-    await createNode({ directory: at('old'), ca: at('ca'), fromMs, days: 1 });
-    await createUser({ directory: at('ann'), ca: at('ca'), name: 'ann' });
+    await createNodeCertificate({ directory: at('node'), ca: at('ca') });
+    await createNodeCertificate({ directory: at('old'), ca: at('ca'), fromMs, days: 1 });
+    await createUserCertificate({ directory: at('ann'), ca: at('ca'), name: 'ann' });
     await createCa({ directory: at('other-ca') });
-    await createUser({ directory: at('bob'), ca: at('other-ca'), name: 'bob' });
+    await createUserCertificate({ directory: at('bob'), ca: at('other-ca'), name: 'bob' });
   });
 
   after(() => {
@@ -140,12 +140,12 @@ describe('a client with TLS', () => {
 
   it('uses a renewed certificate on its next connection', async () => {
     const endpoint = await withFolder(at('node'));
-    await createUser({ directory: at('eve'), ca: at('other-ca'), name: 'eve' });
+    await createUserCertificate({ directory: at('eve'), ca: at('other-ca'), name: 'eve' });
     const client = new QuorateClient({ endpoints: [endpoint], tls: at('eve') });
     const messageOf = (): Promise<string> => client.get({ key }).then(() => '', String);
     try {
       expect(await messageOf()).to.match(/not in ca\.crt/);
-      await createUser({ directory: at('eve'), ca: at('ca'), name: 'eve', force: true });
+      await createUserCertificate({ directory: at('eve'), ca: at('ca'), name: 'eve', force: true });
       expect(await messageOf()).to.match(/heard/);
     } finally {
       client.close();
@@ -154,7 +154,7 @@ describe('a client with TLS', () => {
 
   it('reports which of its TLS files is missing or mismatched', async () => {
     const endpoints = ['127.0.0.1:1'];
-    await createUser({ directory: at('dan'), ca: at('ca'), name: 'dan' });
+    await createUserCertificate({ directory: at('dan'), ca: at('ca'), name: 'dan' });
     unlinkSync(join(at('dan'), 'tls.key'));
     expect(() => new QuorateClient({ endpoints, tls: at('dan') })).to.throw(/dan\/tls\.key/);
     expect(() => new QuorateClient({ endpoints, tls: at('none') })).to.throw(

@@ -5,7 +5,7 @@ import { expect } from 'chai';
 import { formatAddress, parseAddress } from '../../src/config/address.js';
 import {
   ConfigInvalid,
-  environmentName,
+  toEnvironmentVariableName,
   loadConfig,
   findUnknownVariables,
   type ConfigSources,
@@ -174,7 +174,7 @@ describe('the server configuration', () => {
   });
 
   it('maps option names to environment variables', () => {
-    expect(environmentName('dataDirectory')).to.equal('QUORATE_DATA_DIRECTORY');
+    expect(toEnvironmentVariableName('dataDirectory')).to.equal('QUORATE_DATA_DIRECTORY');
   });
 });
 

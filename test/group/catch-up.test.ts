@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KiB } from '../../src/bytes.js';
-import { noProgressMsMax, type CatchUpPhase } from '../../src/group/catch-ups.js';
-import { unpolledMsMax } from '../../src/group/state-hashes.js';
+import { catchUpStallTimeoutMs, type CatchUpPhase } from '../../src/group/catch-ups.js';
+import { hashPollTimeoutMs } from '../../src/group/state-hashes.js';
 import { timeSliceMs } from '../../src/observe/time-slice.js';
 import { longestStall, SlowEngine } from '../support/slow-engine.js';
 import { propose, withCluster, type Cluster, type ClusterNode } from './cluster.js';
@@ -89,7 +89,7 @@ describe('a Raft follower that needs a snapshot while the leader keeps writing',
   it('catches up with a second snapshot after the leader aborts a stalled transfer', () =>
     withCluster(compacting, async (cluster) => {
       const transfer = await stuckSnapshot(cluster);
-      cluster.clock.stall(noProgressMsMax);
+      cluster.clock.stall(catchUpStallTimeoutMs);
       await cluster.tick();
       expectGivenUp(transfer, 'no progress');
       transfer.finish();
@@ -162,7 +162,7 @@ describe('a replica on a slow disk', () => {
   for (const isAsked of [true, false])
     it(isAsked ? 'reports the progress of a long hash' : 'stops a hash for which nobody asks', () =>
       withCluster({ nodes: 1 }, async (cluster) => {
-        for (const engine of await slowNodes(cluster)) engine.blockMs = unpolledMsMax / 5;
+        for (const engine of await slowNodes(cluster)) engine.blockMs = hashPollTimeoutMs / 5;
         const group = cluster.node(1).group();
         await propose(cluster.node(1), 'hash');
         const index = group.appliedIndex;

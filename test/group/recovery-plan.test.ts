@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import {
   createGeneration,
   planRecovery,
-  randomBound,
+  generationRandomBound,
   type PlanOptions,
   type RecoveryPlan,
   type ReplicaListing,
@@ -90,7 +90,7 @@ describe('D07: the plan for a forced recovery (restarting a Raft group without q
 
   it('gets a unique generation (recovery epoch), higher than that of earlier plans', () => {
     const wall = fc.integer({ min: 1_700_000_000, max: 8_000_000_000 }).map((s) => s * 1000);
-    const random = fc.integer({ min: 0, max: randomBound - 1 });
+    const random = fc.integer({ min: 0, max: generationRandomBound - 1 });
     const plan = fc.record({ wall, random });
     fc.assert(
       fc.property(plan, plan, (one, other) => {

@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { allMutants } from '../../scripts/mutants/all-mutants.js';
-import { mutated } from '../../scripts/mutants/mutant.js';
+import { readMutatedSource } from '../../scripts/mutants/mutant.js';
 import { compileMutant } from '../../scripts/mutants/workplace.js';
 import { projectRoot } from '../../scripts/project-root.js';
 
@@ -35,11 +35,15 @@ describe('the mutants', () => {
   it('are refused if their text is missing, occurs twice, or does not change', () => {
     const bug = { name: 'a-bug', breaks: '', file: 'src/config/find-up.ts' };
     const place = { find: 'return candidate', replace: '' };
-    expect(() => mutated({ ...bug, ...place, find: 'no such text' })).to.throw(/not in/);
-    expect(() => mutated({ ...bug, ...place, find: 'directory' })).to.throw(/more than once/);
+    expect(() => readMutatedSource({ ...bug, ...place, find: 'no such text' })).to.throw(/not in/);
+    expect(() => readMutatedSource({ ...bug, ...place, find: 'directory' })).to.throw(
+      /more than once/,
+    );
     const same = "from 'node:path'";
-    expect(() => mutated({ ...bug, find: same, replace: same })).to.throw(/changes nothing/);
-    const text = mutated({ ...bug, find: same, replace: "from 'elsewhere'" });
+    expect(() => readMutatedSource({ ...bug, find: same, replace: same })).to.throw(
+      /changes nothing/,
+    );
+    const text = readMutatedSource({ ...bug, find: same, replace: "from 'elsewhere'" });
     expect(text).to.include("import { dirname, join } from 'elsewhere';");
   });
 });

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { SteadyTime } from '../../src/observe/steady-time.js';
+import { SuspendAwareClock } from '../../src/observe/steady-time.js';
 
 /** Simulates a machine whose clocks the test advances manually. */
 class Machine {
@@ -7,7 +7,7 @@ class Machine {
   wall = 1_000_000;
   up = 90_000;
   looks = 0;
-  readonly time = new SteadyTime({
+  readonly time = new SuspendAwareClock({
     runningMs: () => this.running,
     wallMs: () => this.wall,
     uptimeMs: () => {

@@ -105,7 +105,7 @@ describe('the Raft log in memory', () => {
               case 'synced': {
                 const last: EntryId | undefined = model.writing?.at(-1);
                 model.sync();
-                if (last !== undefined) log.persisted(last);
+                if (last !== undefined) log.markPersisted(last);
                 break;
               }
               case 'commit':
@@ -151,13 +151,13 @@ describe('the Raft log in memory', () => {
     expect(log.termAt(model.base - 1)).to.equal(undefined);
     expect(log.termAt(model.last + 1)).to.equal(undefined);
     for (const { index, term } of model.entries) expect(log.termAt(index)).to.equal(term);
-    const from = Math.max(log.lastBelowWindow + 1, log.firstIndex);
+    const from = Math.max(log.lastEvictedIndex + 1, log.firstIndex);
     expect(log.entries(from, log.lastIndex, Infinity)).to.deep.equal(
       model.entries.slice(from - 1 - model.base),
     );
-    if (log.lastBelowWindow >= log.firstIndex) {
-      expect(log.entries(log.lastBelowWindow, log.lastIndex, 1)).to.equal('belowWindow');
-      expect(log.lastBelowWindow, 'only what is durable leaves memory').to.be.at.most(
+    if (log.lastEvictedIndex >= log.firstIndex) {
+      expect(log.entries(log.lastEvictedIndex, log.lastIndex, 1)).to.equal('belowWindow');
+      expect(log.lastEvictedIndex, 'only what is durable leaves memory').to.be.at.most(
         log.persistedIndex,
       );
     }
@@ -199,12 +199,12 @@ describe('the Raft log in memory', () => {
   it('D15: marks the entries that a snapshot covers as committed and applied, and keeps the later ones', () => {
     const log = emptyLog(1000);
     log.append([entry(1, 1), entry(2, 1), entry(3, 1)]);
-    log.skipTo(2);
+    log.markAppliedBySnapshot(2);
     expect(log).to.include({ lastIndex: 3, commitIndex: 2, appliedIndex: 2, applyingIndex: 2 });
     expect(log.takeUnpersisted(), 'the log on disk must not have a gap').to.have.length(3);
     log.commitTo(3);
     expect(log.applicableIndex, 'the image is durable, the entry behind it is not').to.equal(2);
-    expect(() => log.skipTo(4)).to.throw(RaftInvariantError);
+    expect(() => log.markAppliedBySnapshot(4)).to.throw(RaftInvariantError);
   });
 
   it('D15: can be reset to a snapshot, but never below the commit index', () => {
@@ -217,7 +217,7 @@ describe('the Raft log in memory', () => {
     log.reset({ index: 2, term: 4, membership });
     expect(log).to.include({ firstIndex: 3, lastIndex: 2, lastTerm: 4, persistedIndex: 2 });
     log.append([entry(3, 4)]);
-    log.persisted({ index: 3, term: 1 });
+    log.markPersisted({ index: 3, term: 1 });
     expect(log.persistedIndex, 'the batch in flight was of the old log').to.equal(2);
   });
 

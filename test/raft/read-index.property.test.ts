@@ -41,7 +41,7 @@ describe('the heartbeat rounds that confirm leadership for reads (thesis §6.4)'
           } else if (taken.kind === 'round') {
             round++;
             commit += taken.committed;
-            if (rounds.hasQueued) rounds.beginRound(round, commit);
+            if (rounds.hasQueued) rounds.assignQueuedReadsToRound(round, commit);
             for (const read of waiting.filter((one) => one.round === undefined)) {
               Object.assign(read, { round, index: commit });
             }

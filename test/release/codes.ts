@@ -32,7 +32,7 @@ import {
 import { encodeSessionRecord, encodeValue } from '../../src/shard/apply/value-codec.js';
 import { firstNode } from '../meta/clusters.js';
 import { encodeCommit } from '../../src/shard/apply/optimistic-commit.js';
-import { encodeElement, encodeGarbage } from '../../src/shard/values/element-codec.js';
+import { encodeElement, encodeGarbageMarker } from '../../src/shard/values/element-codec.js';
 
 /**
  * Maps names to encodings: constants as numbers, bytes as hexadecimal, and metadata commands as
@@ -105,10 +105,10 @@ const commands: Readonly<
     (['key', 'session'] as const).map((kind) => ({ slot: 7, dueMs: 9, kind, revision: 5, key })),
     timeMs,
   ),
-  time: codec.encodeTime(timeMs),
+  time: codec.encodeTimeCommand(timeMs),
   found: codec.encodeBootstrap([{ first: 0, last: 99 }], timeMs),
-  hash: codec.encodeHash(timeMs),
-  journal: codec.encodeJournal(timeMs),
+  hash: codec.encodeHashCommand(timeMs),
+  journal: codec.encodeEnableJournalCommand(timeMs),
   runs: codec.encodeCommitsCommand(
     [
       encodeCommit({
@@ -354,7 +354,7 @@ export function codesNow(): Codes {
       }),
     ),
     'stored element': hex(encodeElement({ type: 'hash', change: 5, content: value })),
-    'stored garbage': hex(encodeGarbage({ change: 5, dueMs: 9 })),
+    'stored garbage': hex(encodeGarbageMarker({ change: 5, dueMs: 9 })),
     'stored value': hex(encodeValue({ revision: 5, ordinal: 1, expiresAtMs: 9, bytes: value })),
     'stored session': hex(encodeSessionRecord(record)),
     'metadata command init with restoring': Buffer.from(

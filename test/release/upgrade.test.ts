@@ -1,7 +1,7 @@
 import { pathToFileURL } from 'node:url';
 import { expect } from 'chai';
 import { buildCommit, type CommitBuild } from '../../scripts/build-commit.js';
-import { ownProgram, type LocalCluster } from '../../src/testing/local-cluster.js';
+import { defaultServerEntryPoint, type LocalCluster } from '../../src/testing/local-cluster.js';
 import * as client from '../../src/client/index.js';
 import { withCluster } from '../processes/support/fixture.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
@@ -102,7 +102,7 @@ for (const [version, commit] of Object.entries(releases))
 
     it('fails no request of old or new clients, and neither loses nor duplicates a write', () =>
       whileCounting(async (cluster, counting) => {
-        await restartAll(cluster, counting, ownProgram);
+        await restartAll(cluster, counting, defaultServerEntryPoint);
         await new QuorateCommand(cluster.endpoints).expect('cluster upgrade', 0, /ok/);
         await counting.goesOn(cluster);
         await expectRedisServes(cluster);
@@ -115,13 +115,13 @@ for (const [version, commit] of Object.entries(releases))
 
     it('can be rolled back node by node without data loss', () =>
       whileCounting(async (cluster, counting) => {
-        await restartAll(cluster, counting, ownProgram);
+        await restartAll(cluster, counting, defaultServerEntryPoint);
         await restartAll(cluster, counting, released.server);
       }));
 
     it('can be rolled back after kill -9, which leaves zero padding at the end of the Raft log', () =>
       whileCounting(async (cluster, counting) => {
-        await restartAll(cluster, counting, ownProgram);
+        await restartAll(cluster, counting, defaultServerEntryPoint);
         await restartAll(cluster, counting, released.server, 'kill');
       }));
   });

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { slot as slotNumber, slotOf, type Slot } from '../../src/slots/slot.js';
-import { encodeTime, encodeWrites } from '../../src/shard/apply/command-codec.js';
+import { encodeTimeCommand, encodeWrites } from '../../src/shard/apply/command-codec.js';
 import { decodeCursor, encodeCursor } from '../../src/shard/scan-cursor.js';
 import type { ReadLevel } from '../../src/shard/shard.js';
 import type { SlotPosition } from '../../src/shard/slot-position.js';
@@ -248,7 +248,7 @@ describe("the slot positions (epoch and revision) that a shard returns for a cli
     lagging.group.caughtUpAtMs = lagging.clock.monotonicMs();
     lagging.group.readsAtOnce = false;
     served.group.stepDown({ kind: 'unknown', reason: 'steppedDown' });
-    await served.replica.apply([encodeTime(expiresAtMs)]);
+    await served.replica.apply([encodeTimeCommand(expiresAtMs)]);
     const call = served.read(['k']);
     const page = served.scan({ slot: slotOfK });
     await served.settle();
@@ -259,7 +259,7 @@ describe("the slot positions (epoch and revision) that a shard returns for a cli
     const later = lagging.read(['k'], atLeast(seen));
     await lagging.settle();
     expect(later.answers, 'it would still show the key').to.have.length(0);
-    await lagging.replica.apply([encodeTime(expiresAtMs)]);
+    await lagging.replica.apply([encodeTimeCommand(expiresAtMs)]);
     lagging.group.releaseReads();
     await lagging.settle();
     expect(later.result.values).to.deep.equal([undefined]);

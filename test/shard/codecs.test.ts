@@ -5,9 +5,9 @@ import { slot, slotOf, type Slot } from '../../src/slots/slot.js';
 import {
   decodeCommand,
   encodeExpire,
-  encodeHash,
+  encodeHashCommand,
   isHashCommand,
-  encodeTime,
+  encodeTimeCommand,
   encodeWrites,
   UnknownCommand,
 } from '../../src/shard/apply/command-codec.js';
@@ -69,9 +69,12 @@ describe('shard codecs', () => {
         expect(command).to.deep.equal({ kind: 'expire', logTimeMs, due });
       }),
     );
-    expect(decodeCommand(encodeTime(77))).to.deep.equal({ kind: 'time', logTimeMs: 77 });
-    expect(decodeCommand(encodeHash(78))).to.deep.equal({ kind: 'hash', logTimeMs: 78 });
-    expect([encodeHash(78), encodeTime(78)].map(isHashCommand)).to.deep.equal([true, false]);
+    expect(decodeCommand(encodeTimeCommand(77))).to.deep.equal({ kind: 'time', logTimeMs: 77 });
+    expect(decodeCommand(encodeHashCommand(78))).to.deep.equal({ kind: 'hash', logTimeMs: 78 });
+    expect([encodeHashCommand(78), encodeTimeCommand(78)].map(isHashCommand)).to.deep.equal([
+      true,
+      false,
+    ]);
   });
 
   it('D21: encode the same operation to the same bytes, whichever client session sends it', () => {
@@ -183,8 +186,8 @@ describe('shard codecs', () => {
         encodeExpire([{ slot: 1, dueMs: 2, kind: 'key', revision: 3, key: bytes('k') }], 9),
         decodeCommand,
       ],
-      [encodeTime(9), decodeCommand],
-      [encodeHash(9), decodeCommand],
+      [encodeTimeCommand(9), decodeCommand],
+      [encodeHashCommand(9), decodeCommand],
       [encodeResult({ kind: 'increment', value: 1, revision: 1 }), decodeResult],
       [
         encodeSessionRecord({ change: 0, floor: 0, lastNotAfterMs: 1, entries: [] }),
@@ -278,7 +281,7 @@ describe('shard codecs', () => {
     );
     value.writeUInt32BE(0x200000, 6);
     expect(() => decodeValue(value)).to.throw(RangeError, 'safe integer');
-    const time = Buffer.from(encodeTime(1));
+    const time = Buffer.from(encodeTimeCommand(1));
     time.writeUInt32BE(0x200000, 2);
     expect(() => decodeCommand(time)).to.throw(RangeError, 'safe integer');
   });

@@ -71,7 +71,7 @@ describe("a leader's log time (the clock that it stamps on log entries)", () => 
     it(`D70: ignores one clock that is off by ${wrongMs} ms while another voter is down`, () => {
       const voter = new Voter();
       const appliedMs = voter.clock.wallMs();
-      voter.time.observe(appliedMs);
+      voter.time.observeAppliedTime(appliedMs);
       voter.pass(600);
       voter.offsetsMs = [wrongMs, 0, undefined];
       voter.lead(appliedMs);
@@ -127,7 +127,7 @@ describe("a leader's log time (the clock that it stamps on log entries)", () => 
   it('D71: includes the time that the shard was idle before an election', () => {
     const voter = new Voter();
     const appliedMs = voter.clock.wallMs() + hourMs;
-    voter.time.observe(appliedMs);
+    voter.time.observeAppliedTime(appliedMs);
     voter.pass(600);
     voter.lead(appliedMs);
     expect(voter.errors).to.deep.equal({ logMs: hourMs - 30_000, wallMs: 0 });

@@ -15,7 +15,7 @@ import {
 import { slotOf } from '../../src/slots/slot.js';
 import {
   encodeExpire,
-  encodeTime,
+  encodeTimeCommand,
   encodeWrites,
   UnknownCommand,
 } from '../../src/shard/apply/command-codec.js';
@@ -478,7 +478,7 @@ describe('state machine of a shard: keys in the engine', () => {
     const commands = [
       encodeWrites([write(put('k', 'v', { ttlMs: 1 })), write(remove('l'))], 1),
       encodeExpire([], 2),
-      encodeTime(3),
+      encodeTimeCommand(3),
     ];
     const batch = replica.engine.batch();
     const { clears } = await replica.machine.apply(

@@ -4,7 +4,11 @@ import { parseSession } from '../../src/router/convert.js';
 import { KvError } from '../../src/errors.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { Write, WriteResult } from '../../src/shard/apply/command.js';
-import { encodeExpire, encodeTime, encodeWrites } from '../../src/shard/apply/command-codec.js';
+import {
+  encodeExpire,
+  encodeTimeCommand,
+  encodeWrites,
+} from '../../src/shard/apply/command-codec.js';
 import { bootstrapSlotState, SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import {
   bytes,
@@ -132,7 +136,7 @@ describe('client sessions (which deduplicate retried writes by sequence number)'
     const due = await replica.due('k');
     expect(due.map(({ dueMs }) => dueMs)).to.deep.equal([2001]);
     // Advancing the time removes nothing, and a due index entry is rechecked against the record.
-    await replica.apply([encodeTime(4000), encodeExpire(due, 4001)]);
+    await replica.apply([encodeTimeCommand(4000), encodeExpire(due, 4001)]);
     expect(await replica.count('k', KeyKind.session)).to.equal(1);
     expect(plain(await replica.one(early, 4500))).to.deep.equal(plain(first));
     const next = await replica.due('k');

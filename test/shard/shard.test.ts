@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import type { ErrorCode, Outcome } from '../../src/errors.js';
 import type { ProposeOutcome, ReadOutcome } from '../../src/group/group.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { decodeCommand, encodeTime } from '../../src/shard/apply/command-codec.js';
+import { decodeCommand, encodeTimeCommand } from '../../src/shard/apply/command-codec.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import type { ReadLevel } from '../../src/shard/shard.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
@@ -243,7 +243,7 @@ describe('writes of a shard', () => {
 
   it('D22: are rejected by a leader that has not yet established the log time', async () => {
     const served = new ServedShard();
-    await served.replica.apply([encodeTime(5)]);
+    await served.replica.apply([encodeTimeCommand(5)]);
     served.group.elect();
     const early = served.write(
       write(put('k', 'v', { ttlMs: 1000 }), session(1, 1, { notAfterMs: served.clock.wallMs() })),
@@ -438,9 +438,9 @@ describe('reads of a shard', () => {
     served.clock.wallOffsetMs += 86_400_000;
     await served.pass(5000);
     expect(await served.values(['k'])).to.deep.equal(['v']);
-    await served.replica.apply([encodeTime(firstMs + 99)]);
+    await served.replica.apply([encodeTimeCommand(firstMs + 99)]);
     expect(await served.values(['k'])).to.deep.equal(['v']);
-    await served.replica.apply([encodeTime(firstMs + 100)]);
+    await served.replica.apply([encodeTimeCommand(firstMs + 100)]);
     expect(await served.values(['k'])).to.deep.equal([undefined]);
     expect(served.replica.machine.keys, 'stored until it is removed').to.equal(1);
   });
@@ -458,7 +458,7 @@ describe('reads of a shard', () => {
   it('D21: return the log time on the leader, and none on a follower', async () => {
     const served = new ServedShard();
     const hourMs = 3_600_000;
-    await served.replica.apply([encodeTime(served.clock.wallMs() + hourMs)]);
+    await served.replica.apply([encodeTimeCommand(served.clock.wallMs() + hourMs)]);
     expect(served.shard.nowMs).to.equal(0);
     const followed = served.read(['k'], { kind: 'stale', maxStalenessMs: 5000 });
     await served.settle();

@@ -1,7 +1,11 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { prefixUpperBound, stateMachineKey, MemoryEngine, type Pair } from '../../storage/index.js';
-import { decodeCommand, encodeJournal, encodeWrites } from '../../src/shard/apply/command-codec.js';
+import {
+  decodeCommand,
+  encodeEnableJournalCommand,
+  encodeWrites,
+} from '../../src/shard/apply/command-codec.js';
 import type { Write } from '../../src/shard/apply/command.js';
 import { cases } from '../support/cases.js';
 import { put, remove, write } from './support/command-texts.js';
@@ -21,7 +25,7 @@ async function stored({ engine, prefix }: Replica, name: string): Promise<readon
 
 async function withJournal(): Promise<Replica> {
   const replica = Replica.fresh();
-  await replica.apply([encodeJournal(1)]);
+  await replica.apply([encodeEnableJournalCommand(1)]);
   return replica;
 }
 
@@ -80,7 +84,7 @@ describe('the slot journal (which stores the state changes of many slots in one 
     const replica = Replica.fresh();
     await replica.write(puts(10));
     expect(await stored(replica, 'journal/')).to.have.length(0);
-    await replica.apply([encodeJournal(1), encodeWrites(puts(10), 1)]);
+    await replica.apply([encodeEnableJournalCommand(1), encodeWrites(puts(10), 1)]);
     expect(await stored(replica, 'journal/')).to.have.length(1);
     expect((await stored(replica, 'summary'))[0]?.value[0]).to.equal(3);
     expect((await Replica.load(replica.engine)).change('k9')).to.equal(2);

@@ -5,9 +5,9 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import {
-  buildCensusArguments,
-  findGrownClasses,
-  captureCensus,
+  buildHeapSnapshotFlags,
+  findLeakingClasses,
+  captureHeapCensus,
 } from '../../scripts/soak/heap-census.js';
 
 /** A program that leaks 400 bytes per simulated write, and also allocates short-lived garbage. */
@@ -28,20 +28,20 @@ describe('the heap census', () => {
     const folder = mkdtempSync(join(tmpdir(), 'quorate-census-'));
     const program = join(folder, 'leaky.cjs');
     writeFileSync(program, leaky);
-    const child = fork(program, { execArgv: [...buildCensusArguments(folder)] });
+    const child = fork(program, { execArgv: [...buildHeapSnapshotFlags(folder)] });
     try {
       await once(child, 'message');
       const { pid = 0 } = child;
-      const before = await captureCensus(pid, folder);
+      const before = await captureHeapCensus(pid, folder);
       const told = once(child, 'message');
       child.send(20_000);
       await told;
-      const after = await captureCensus(pid, folder);
+      const after = await captureHeapCensus(pid, folder);
       expect(after.get('Forgotten')?.count).to.equal(20_000);
       expect(after.get('Passing')?.count ?? 0).to.be.below(10);
-      const names = findGrownClasses(before, after, 20_000).map(({ name }) => name);
+      const names = findLeakingClasses(before, after, 20_000).map(({ name }) => name);
       expect(names).to.deep.equal(['Forgotten']);
-      expect(findGrownClasses(after, after, 20_000)).to.deep.equal([]);
+      expect(findLeakingClasses(after, after, 20_000)).to.deep.equal([]);
     } finally {
       child.kill('SIGKILL');
       rmSync(folder, { recursive: true, force: true });

@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { expect } from 'chai';
 import { MiB } from '../../src/bytes.js';
-import { withSharedReads } from '../../src/wire/shared-reads.js';
+import { withSharedReadBuffer } from '../../src/wire/shared-reads.js';
 
 describe('sockets that share one read buffer', () => {
   let server: Server;
@@ -33,7 +33,7 @@ describe('sockets that share one read buffer', () => {
 
   async function pair(): Promise<readonly [client: Socket, shared: Socket]> {
     const [client, accepted] = await accept();
-    const shared = withSharedReads(accepted);
+    const shared = withSharedReadBuffer(accepted);
     open.push(shared);
     expect(shared === accepted, 'this Node.js lacks the expected handle').to.equal(false);
     return [client, shared];
@@ -102,6 +102,6 @@ describe('sockets that share one read buffer', () => {
     open.push(accepted);
     client.write('first');
     await once(accepted, 'readable');
-    expect(withSharedReads(accepted) === accepted).to.equal(true);
+    expect(withSharedReadBuffer(accepted) === accepted).to.equal(true);
   });
 });

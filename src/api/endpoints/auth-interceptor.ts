@@ -37,7 +37,7 @@ export interface ClosableConnection {
  * How long in-flight calls may continue after a connection's certificate has been rejected or has
  * expired.
  */
-const expiredGraceMs = 5000;
+const invalidCertificateGraceMs = 5000;
 
 /**
  * The interval between congestion checks of an unauthenticated connection. Two consecutive
@@ -46,25 +46,25 @@ const expiredGraceMs = 5000;
 export const congestionCheckIntervalMs = 1000;
 
 export class AuthInterceptor {
-  private readonly terms: RpcEnvironment;
+  private readonly environment: RpcEnvironment;
   private readonly caller: Caller | undefined;
   private readonly socket: Socket;
   private readonly connection: ClosableConnection;
-  private isAdmitted = false;
+  private isProtectedFromEviction = false;
   private isClosing = false;
   private hasLoggedIn = false;
   private stopCongestionCheck: Cancel | undefined;
 
   constructor(terms: RpcEnvironment, socket: Socket, connection: ClosableConnection) {
     const { accessControl } = terms;
-    this.terms = terms;
+    this.environment = terms;
     this.socket = socket;
     this.connection = connection;
     this.caller = accessControl && new Caller(accessControl, () => accessControl.identify(socket));
     // A valid certificate already authenticates the client, so protect the connection from eviction
     // even before its first call.
     if (accessControl?.isEnabled === true && this.caller?.isAuthenticated(undefined) === true)
-      this.admit();
+      this.markAuthenticated();
   }
 
   /**
@@ -72,10 +72,12 @@ export class AuthInterceptor {
    * unrestricted. Throws KvError if the call is denied.
    */
   authorize({ path, cluster, authorization }: IncomingCall): UserPermissions | undefined {
-    if (!this.hasLoggedIn && this.terms.accessControl?.isEnabled === true)
+    if (!this.hasLoggedIn && this.environment.accessControl?.isEnabled === true)
       this.stopCongestionCheck ??= this.watchCongestion();
     const clusterError =
-      cluster === undefined ? undefined : findClusterMismatch(cluster, this.terms.cluster?.());
+      cluster === undefined
+        ? undefined
+        : findClusterMismatch(cluster, this.environment.cluster?.());
     if (clusterError !== undefined) throw clusterError;
     if (this.caller === undefined || isPublicRpc(path)) return undefined;
     const access = this.authenticate(this.caller, authorization);
@@ -89,7 +91,7 @@ export class AuthInterceptor {
   ): UserPermissions | undefined {
     try {
       const access = caller.access(authorization);
-      if (!this.isAdmitted) this.admit();
+      if (!this.isProtectedFromEviction) this.markAuthenticated();
       return access;
     } catch (error) {
       const isRejected = authorization === undefined && caller.getIdentity()?.kind === 'rejected';
@@ -103,12 +105,12 @@ export class AuthInterceptor {
    * many connections. If clients have used up their share of the connection limit, the connection
    * is still served but stays evictable.
    */
-  private admit(): void {
+  private markAuthenticated(): void {
     this.hasLoggedIn = true;
     this.stopCongestionCheck?.();
     const holder = this.caller?.getIdentity()?.kind === 'node' ? 'node' : 'client';
-    const budget = this.terms.accessControl?.options.budget;
-    this.isAdmitted = budget?.admit(this.socket, holder) ?? true;
+    const budget = this.environment.accessControl?.options.budget;
+    this.isProtectedFromEviction = budget?.admit(this.socket, holder) ?? true;
   }
 
   /**
@@ -117,7 +119,7 @@ export class AuthInterceptor {
    */
   private watchCongestion(): Cancel {
     let wasCongested = false;
-    const stop = this.terms.clock.every(congestionCheckIntervalMs, () => {
+    const stop = this.environment.clock.every(congestionCheckIntervalMs, () => {
       const isCongested = this.connection.isCongested();
       if (wasCongested && isCongested) this.connection.destroy();
       wasCongested = isCongested;
@@ -134,7 +136,7 @@ export class AuthInterceptor {
     if (this.isClosing) return;
     this.isClosing = true;
     this.connection.sendGoaway();
-    const cancel = this.terms.clock.after(expiredGraceMs, () => {
+    const cancel = this.environment.clock.after(invalidCertificateGraceMs, () => {
       this.connection.destroy();
     });
     this.socket.once('close', cancel);
@@ -145,7 +147,7 @@ export class AuthInterceptor {
    * them. This applies only to health and reflection calls.
    */
   isAnonymous({ path, authorization }: IncomingCall): boolean {
-    const { caller, terms } = this;
+    const { caller, environment: terms } = this;
     if (caller === undefined || terms.accessControl?.isEnabled !== true || !isPublicRpc(path))
       return false;
     return !caller.isAuthenticated(authorization);

@@ -6,14 +6,14 @@ import { clusterHeader } from '../../router/cluster-guard.js';
 import { forwardedHeader } from '../../router/unary.js';
 import type { RequestHead } from '../http2/request-head.js';
 import type { IncomingCall } from './auth-interceptor.js';
-import type { CallHead } from './unary-call.js';
+import type { UnaryCallHeaders } from './unary-call.js';
 
-export interface CallFields
-  extends IncomingCall, Pick<CallHead, 'timeout' | 'encoding' | 'forwarded'> {
+export interface GrpcCallHeaders
+  extends IncomingCall, Pick<UnaryCallHeaders, 'timeout' | 'encoding' | 'forwarded'> {
   readonly contentType: string | undefined;
 }
 
-export function extractCallFields({ path, fields }: RequestHead): CallFields {
+export function extractGrpcCallHeaders({ path, fields }: RequestHead): GrpcCallHeaders {
   let contentType, timeout, encoding, cluster, authorization;
   let forwarded = false;
   for (const { name, value, isRegular } of fields) {

@@ -31,7 +31,7 @@ import type { StreamMethods } from './stream-methods.js';
  * 1,000, then 33 a second). At that limit nghttp2 sends GOAWAY, yet keeps accepting calls that it
  * has reported as not processed, and answers none of them.
  */
-const resetsMax = { burst: 900, perSecond: 30 } as const;
+const streamResetRateLimit = { burst: 900, perSecond: 30 } as const;
 
 /**
  * The options for client sockets. TCP keepalive detects dead clients, so that their connections are
@@ -76,7 +76,7 @@ export interface ListeningPort {
   readonly connections: number;
   readonly requestBudget: RequestBudget;
   /**
-   * Stops listening, lets in-flight calls finish for up to `graceMs`, and then closes the remaining
+   * Stops listening, lets in-flight calls finish for up to `unreachableGraceMs`, and then closes the remaining
    * connections.
    */
   close(graceMs: number): Promise<void>;
@@ -113,7 +113,7 @@ export class ClientListener implements ListeningPort {
       maxSessionMemory: 128,
     });
     this.listeningServer = createListeningServer(this.server, options, socketOptions);
-    this.accept();
+    this.registerServerHandlers();
   }
 
   /**
@@ -151,7 +151,7 @@ export class ClientListener implements ListeningPort {
     this.options.grpcEndpoint.close();
   }
 
-  private accept(): void {
+  private registerServerHandlers(): void {
     const { terms, unaryMethods, grpcEndpoint, onCall } = this.options;
     const budget = this.requestBudget;
     const unaryEndpoint = new UnaryEndpoint(terms, budget);
@@ -161,7 +161,7 @@ export class ClientListener implements ListeningPort {
     });
     this.server.on('session', (session) => {
       this.sessions.set(session, {
-        resets: new TokenBucket(resetsMax, terms.clock),
+        resets: new TokenBucket(streamResetRateLimit, terms.clock),
         interceptor: new AuthInterceptor(terms, session.socket, toClosableConnection(session)),
       });
       session.setLocalWindowSize(8 * 1024 * 1024);
@@ -218,7 +218,7 @@ export class ClientListener implements ListeningPort {
     // Do not count the streams that are reset because their connection has closed.
     if (session === undefined || session.destroyed) return;
     if (this.sessions.get(session)?.resets.take() !== false) return;
-    closeForOverload(session, describeResetLimit(resetsMax));
+    closeForOverload(session, describeResetLimit(streamResetRateLimit));
   }
 }
 
@@ -290,14 +290,14 @@ export function listen(
  * Maps RPC paths to metric labels. Only known methods get a label, so that clients cannot create
  * arbitrary label values.
  */
-const methodNames: ReadonlyMap<string, string> = new Map(
+const methodLabelsByPath: ReadonlyMap<string, string> = new Map(
   [serviceDefinition('KV'), serviceDefinition('Admin'), serviceDefinition('Backup')]
     .flatMap((service) => Object.values(service))
     .map(({ path }) => [path, path.slice(path.lastIndexOf('/') + 1)]),
 );
 
-export function methodName(path: string): string {
-  return methodNames.get(path) ?? 'other';
+export function toMethodLabel(path: string): string {
+  return methodLabelsByPath.get(path) ?? 'other';
 }
 
 /**

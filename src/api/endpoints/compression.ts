@@ -8,7 +8,10 @@ import { KvError, invalid } from '../../errors.js';
 /** The value of the `grpc-accept-encoding` header, which is sent with every error response. */
 export const acceptedEncodings = 'identity,deflate,gzip';
 
-const algorithms: Readonly<Record<string, typeof gunzip>> = { gzip: gunzip, deflate: inflate };
+const decompressorsByEncoding: Readonly<Record<string, typeof gunzip>> = {
+  gzip: gunzip,
+  deflate: inflate,
+};
 
 export interface CompressedMessage {
   readonly bytes: Uint8Array;
@@ -23,7 +26,9 @@ export function decompress(
   { bytes, encoding = 'identity', bytesMax }: CompressedMessage,
   done: (error: KvError | undefined, message: Uint8Array) => void,
 ): void {
-  const algorithm = Object.hasOwn(algorithms, encoding) ? algorithms[encoding] : undefined;
+  const algorithm = Object.hasOwn(decompressorsByEncoding, encoding)
+    ? decompressorsByEncoding[encoding]
+    : undefined;
   if (algorithm === undefined) {
     done(unknownEncodingError(encoding), bytes);
     return;

@@ -35,7 +35,7 @@ const tlsRequiredResponse = `HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r
  * The maximum number of unanswered HTTP requests per connection. One socket read can deliver
  * thousands of pipelined requests, and each holds a few KiB until its response is read.
  */
-const pipelinedMax = 16;
+const pipelinedRequestsMax = 16;
 
 /** Closes any connection that has too many unanswered pipelined requests. */
 function limitPipelining(server: Server): void {
@@ -47,7 +47,7 @@ function limitPipelining(server: Server): void {
   };
   server.on('request', ({ socket }, response) => {
     response.once('close', () => count(socket, -1));
-    if (count(socket, 1) > pipelinedMax) socket.destroy();
+    if (count(socket, 1) > pipelinedRequestsMax) socket.destroy();
   });
 }
 

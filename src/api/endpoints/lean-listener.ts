@@ -8,7 +8,7 @@ import type { ClientHttp2Stream, OutgoingHttpHeaders } from 'node:http2';
 import { status as statusCodes } from '@grpc/grpc-js';
 import { KvError } from '../../errors.js';
 import type { UserPermissions } from '../../auth/access.js';
-import { extractCallFields, type CallFields } from './call-fields.js';
+import { extractGrpcCallHeaders, type GrpcCallHeaders } from './call-fields.js';
 import {
   createListeningServer,
   listen,
@@ -24,7 +24,7 @@ import { defaultHttp2Limits, type Http2Limits } from '../http2/limits.js';
 import type { RequestHead } from '../http2/request-head.js';
 import { ServerConnection } from '../http2/server-connection.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
-import { ReplyFlow } from './reply-flow.js';
+import { ReplyFlowControl } from './reply-flow.js';
 import { RequestBudget } from './request-budget.js';
 import { isBidirectional } from './stream-methods.js';
 import { FragmentBudget } from './fragment-budget.js';
@@ -34,15 +34,15 @@ import type { CallOrigin } from './relay/grpc-endpoint.js';
 import type { RelayedRequestOptions } from './relay/relayed-request.js';
 import { StreamRelay } from './relay/stream-relay.js';
 import {
-  nonGrpcStatus,
-  errorResponseFields,
+  findNonGrpcHttpStatus,
+  buildErrorResponseHeaders,
   replyContentType,
   UnaryCall,
   type UnaryResponder,
 } from './unary-call.js';
 import type { UnaryMethod } from '../../router/unary.js';
 import { copyBytes } from '../../bytes.js';
-import { withSharedReads } from '../../wire/shared-reads.js';
+import { withSharedReadBuffer } from '../../wire/shared-reads.js';
 import { rpc } from '../../wire/rpc.js';
 import { PipelineStream } from './pipeline-stream.js';
 
@@ -64,7 +64,7 @@ interface ConnectionContext {
   /** Limits the memory that tiny DATA frames use on this connection. */
   readonly fragments: FragmentBudget;
   /** Delays calls while the client has too many unread replies. */
-  readonly flow: ReplyFlow;
+  readonly flow: ReplyFlowControl;
   readonly interceptor: AuthInterceptor;
 }
 
@@ -92,7 +92,7 @@ export class LeanListener implements ListeningPort {
     this.limits = { ...defaultHttp2Limits, streamsMax };
     const sockets = { ...socketOptions, highWaterMark: socketBufferBytes };
     const server = createServer(sockets, (socket) => {
-      this.accept(withSharedReads(socket));
+      this.acceptConnection(withSharedReadBuffer(socket));
     });
     this.listeningServer = createListeningServer(server, options, sockets);
   }
@@ -130,9 +130,9 @@ export class LeanListener implements ListeningPort {
     this.options.grpcEndpoint.close();
   }
 
-  private accept(socket: Socket): void {
+  private acceptConnection(socket: Socket): void {
     const fragments = new FragmentBudget(fragmentBytesMax);
-    const flow: ReplyFlow = new ReplyFlow(this.options.terms, {
+    const flow: ReplyFlowControl = new ReplyFlowControl(this.options.terms, {
       flushedBytes: () => connection.flushedBytes,
       disconnect: (reason) => {
         connection.closeForOverload(reason);
@@ -164,7 +164,7 @@ export class LeanListener implements ListeningPort {
     const { unaryMethods, pipeline, terms, onCall } = this.options;
     const budget = this.requestBudget;
     const recordStatus = onCall(head.path);
-    const incoming = extractCallFields(head);
+    const incoming = extractGrpcCallHeaders(head);
     let access: UserPermissions | undefined;
     try {
       access = interceptor.authorize(incoming);
@@ -173,7 +173,7 @@ export class LeanListener implements ListeningPort {
     }
     const method = unaryMethods.get(head.path);
     if (method === undefined) {
-      if (pipeline !== undefined && isPlainPipeline(head, incoming)) {
+      if (pipeline !== undefined && canServePipelineDirectly(head, incoming)) {
         const call = new PipelineStream({
           stream,
           terms,
@@ -187,9 +187,9 @@ export class LeanListener implements ListeningPort {
       const isAnonymous = interceptor.isAnonymous(incoming);
       const origin = { identity: interceptor.identity, isUser: access !== undefined, isAnonymous };
       const limits = { terms, budget, path: head.path, isAnonymous };
-      return this.relay(stream, head, { fragments, recordStatus, origin, limits });
+      return this.relayToGrpcJs(stream, head, { fragments, recordStatus, origin, limits });
     }
-    const httpStatus = nonGrpcStatus(head.method, incoming.contentType);
+    const httpStatus = findNonGrpcHttpStatus(head.method, incoming.contentType);
     if (httpStatus !== undefined) {
       // Metrics count every call that ends without a gRPC status as cancelled.
       recordStatus('CANCELLED');
@@ -224,7 +224,7 @@ export class LeanListener implements ListeningPort {
     return discardRequest(stream);
   }
 
-  private relay(
+  private relayToGrpcJs(
     stream: ServerStream,
     head: RequestHead,
     { fragments, recordStatus, origin, limits }: RelayOptions,
@@ -260,10 +260,14 @@ export class LeanListener implements ListeningPort {
  * Returns true for a Pipeline call that the listener can serve itself. Calls with compression or a
  * stream-wide deadline go to grpc-js.
  */
-function isPlainPipeline({ method, path }: RequestHead, fields: CallFields): boolean {
+function canServePipelineDirectly({ method, path }: RequestHead, fields: GrpcCallHeaders): boolean {
   const { timeout, encoding = 'identity', contentType } = fields;
   const isPlain = timeout === undefined && encoding === 'identity';
-  return path === rpc.pipeline.path && isPlain && nonGrpcStatus(method, contentType) === undefined;
+  return (
+    path === rpc.pipeline.path &&
+    isPlain &&
+    findNonGrpcHttpStatus(method, contentType) === undefined
+  );
 }
 
 /**
@@ -273,7 +277,7 @@ function isPlainPipeline({ method, path }: RequestHead, fields: CallFields): boo
 function discardRequest(stream: ServerStream, onEnd = (): void => undefined): StreamConsumer {
   return {
     onData: (bytes) => {
-      stream.consumed(bytes.length);
+      stream.markConsumed(bytes.length);
     },
     onEnd,
     onAborted: onEnd,
@@ -283,7 +287,7 @@ function discardRequest(stream: ServerStream, onEnd = (): void => undefined): St
 interface UnaryStreamOptions {
   readonly stream: ServerStream;
   /** Delays calls while the client has too many unread replies. */
-  readonly flow: ReplyFlow;
+  readonly flow: ReplyFlowControl;
   readonly budget: RequestBudget;
   readonly method: UnaryMethod;
   /** Limits the memory that tiny DATA frames use on this connection. */
@@ -299,33 +303,33 @@ interface UnaryStreamOptions {
 class UnaryStream implements StreamConsumer, UnaryResponder {
   readonly call: UnaryCall;
   private readonly stream: ServerStream;
-  private readonly fragments: FragmentBudget;
+  private readonly fragmentBudget: FragmentBudget;
   private readonly recordStatus: (code: string) => void;
   /** The cost that this call has charged to the connection's fragment budget. */
-  private bytes = 0;
-  private readonly budget: RequestBudget;
+  private chargedFragmentBytes = 0;
+  private readonly requestBudget: RequestBudget;
   /** Sends a rejection that was deferred until the end of the request. */
   private sendRejection: (() => void) | undefined;
 
   constructor({ stream, flow, budget, method, fragments, recordStatus }: UnaryStreamOptions) {
     this.stream = stream;
-    this.fragments = fragments;
+    this.fragmentBudget = fragments;
     this.recordStatus = recordStatus;
-    this.budget = budget;
+    this.requestBudget = budget;
     this.call = new UnaryCall(flow, budget, method, this);
   }
 
   onData(bytes: Buffer): void {
-    this.stream.consumed(bytes.length);
+    this.stream.markConsumed(bytes.length);
     if (this.call.ended) return;
-    this.bytes += this.fragments.charge(bytes.length);
+    this.chargedFragmentBytes += this.fragmentBudget.charge(bytes.length);
     const isLast = this.stream.remoteEnded;
-    if (this.fragments.isExceeded) this.call.fail(fragmentLimitError(this.fragments));
+    if (this.fragmentBudget.isExceeded) this.call.fail(fragmentLimitError(this.fragmentBudget));
     else this.call.onData(isLast ? bytes : copyBytes(bytes), isLast);
   }
 
   onEnd(): void {
-    this.release();
+    this.releaseFragmentBudget();
     this.sendRejection?.();
     this.call.onEnd();
   }
@@ -333,11 +337,11 @@ class UnaryStream implements StreamConsumer, UnaryResponder {
   onAborted(): void {
     if (!this.call.ended) this.recordStatus('CANCELLED');
     this.sendRejection?.();
-    this.release();
+    this.releaseFragmentBudget();
     this.call.close();
   }
 
-  onSent(): void {
+  onResponseSent(): void {
     this.call.close();
   }
 
@@ -350,25 +354,28 @@ class UnaryStream implements StreamConsumer, UnaryResponder {
 
   sendError(error: KvError): void {
     this.recordStatus(statusCodes[toGrpcStatus(error.code)] ?? 'UNKNOWN');
-    this.release();
+    this.releaseFragmentBudget();
     this.stream.end(encodeErrorResponse(error));
   }
 
   sendErrorAfterRequest(error: KvError): void {
-    this.release();
-    this.sendRejection = this.budget.deferRejection(() => {
+    this.releaseFragmentBudget();
+    this.sendRejection = this.requestBudget.deferRejection(() => {
       this.sendError(error);
     });
   }
 
-  private release(): void {
-    this.fragments.release(this.bytes);
-    this.bytes = 0;
+  private releaseFragmentBudget(): void {
+    this.fragmentBudget.release(this.chargedFragmentBytes);
+    this.chargedFragmentBytes = 0;
   }
 }
 
 function encodeErrorResponse(error: KvError): ReturnType<typeof encodeHeaderBlock> {
-  return encodeHeaderBlock([[':status', '200'], ...Object.entries(errorResponseFields(error))]);
+  return encodeHeaderBlock([
+    [':status', '200'],
+    ...Object.entries(buildErrorResponseHeaders(error)),
+  ]);
 }
 
 function fragmentLimitError({ bytes: size, bytesMax: limit }: FragmentBudget): KvError {

@@ -8,23 +8,23 @@ const emptyBuffer = Buffer.alloc(0);
 
 export class MessageQueue {
   private buffer = emptyBuffer;
-  private start = 0;
-  private end = 0;
+  private readOffset = 0;
+  private writeOffset = 0;
 
   get bytes(): number {
-    return this.end - this.start;
+    return this.writeOffset - this.readOffset;
   }
 
   /** The length of the next message, or 0 while its length prefix is incomplete. */
   get nextMessageBytes(): number {
-    return this.bytes < framePrefixBytes ? 0 : this.buffer.readUInt32BE(this.start + 1);
+    return this.bytes < framePrefixBytes ? 0 : this.buffer.readUInt32BE(this.readOffset + 1);
   }
 
   push(chunk: Buffer): void {
-    if (this.end + chunk.length > this.buffer.length)
-      this.moveTo(Buffer.allocUnsafe(2 * (this.bytes + chunk.length)));
-    this.buffer.set(chunk, this.end);
-    this.end += chunk.length;
+    if (this.writeOffset + chunk.length > this.buffer.length)
+      this.moveToBuffer(Buffer.allocUnsafe(2 * (this.bytes + chunk.length)));
+    this.buffer.set(chunk, this.writeOffset);
+    this.writeOffset += chunk.length;
   }
 
   /**
@@ -32,22 +32,22 @@ export class MessageQueue {
    * overwritten.
    */
   takeMessage(): Buffer | undefined {
-    const from = this.start + framePrefixBytes;
+    const from = this.readOffset + framePrefixBytes;
     const to = from + this.nextMessageBytes;
-    if (to > this.end) return undefined;
+    if (to > this.writeOffset) return undefined;
     const message = this.buffer.subarray(from, to);
-    this.start = to;
+    this.readOffset = to;
     if (this.bytes === 0) this.clear();
     return message;
   }
 
   clear(): void {
-    this.moveTo(emptyBuffer);
+    this.moveToBuffer(emptyBuffer);
   }
 
-  private moveTo(buffer: Buffer<ArrayBuffer>): void {
-    this.end = this.buffer.copy(buffer, 0, this.start, this.end);
-    this.start = 0;
+  private moveToBuffer(buffer: Buffer<ArrayBuffer>): void {
+    this.writeOffset = this.buffer.copy(buffer, 0, this.readOffset, this.writeOffset);
+    this.readOffset = 0;
     this.buffer = buffer;
   }
 }

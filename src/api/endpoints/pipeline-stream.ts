@@ -24,7 +24,7 @@ import {
   type PipelineSink,
   type StreamMethods,
 } from './stream-methods.js';
-import { replyContentType, statusFields } from './unary-call.js';
+import { replyContentType, buildStatusTrailers } from './unary-call.js';
 
 const responseHeaders = [
   [':status', '200'],
@@ -66,7 +66,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   /** The total size of the replies sent so far. */
   private replyBytes = 0;
   private readTimeout: DeadlineWaiter | undefined;
-  private wake: (() => void) | undefined;
+  private wakeRequestLoop: (() => void) | undefined;
   /**
    * While backpressure applies, a promise that resolves once the client has read enough replies.
    */
@@ -80,10 +80,10 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   /** Runs the Pipeline handler. Never rejects, because any error becomes the call's gRPC status. */
   async serve(method: StreamMethods['pipeline']): Promise<void> {
     try {
-      await method(this.requests(), this);
+      await method(this.readBatches(), this);
       this.finish({ 'grpc-status': String(statusCodes.OK) });
     } catch (error) {
-      this.finish(statusFields(toKvError(error)));
+      this.finish(buildStatusTrailers(toKvError(error)));
     }
   }
 
@@ -91,13 +91,13 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
     if (this.ended) return;
     this.queue.push(bytes);
     this.heldBytes += bytes.length;
-    this.options.budget.hold(this, this.queue.bytes);
-    this.wake?.();
+    this.options.budget.setHeldBytes(this, this.queue.bytes);
+    this.wakeRequestLoop?.();
   }
 
   onEnd(): void {
     this.isRequestComplete = true;
-    this.wake?.();
+    this.wakeRequestLoop?.();
   }
 
   onAborted(): void {
@@ -105,7 +105,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   }
 
   evict(error: KvError): void {
-    this.finish(statusFields(asPipelineError(error)));
+    this.finish(buildStatusTrailers(asPipelineError(error)));
   }
 
   send(reply: BatchReply): Promise<void> {
@@ -116,28 +116,28 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
     this.replyBytes += framed.length;
     stream.sendBody(framed);
     if (stream.body.length >= queuedRepliesMax && stream.bodyBytes > queuedBytesMax)
-      this.drained ??= this.waitForReader();
+      this.drained ??= this.waitForClientToRead();
     return this.drained ?? Promise.resolve();
   }
 
-  private async *requests(): AsyncGenerator<BatchRequest> {
+  private async *readBatches(): AsyncGenerator<BatchRequest> {
     const { queue } = this;
     const { limits, clock } = this.options.terms;
     const bytesMax = getMessageBytesMax(limits);
     // Check the queue and the call's state again after every wait, because either may have changed.
     for (let count = 1; !this.ended; count++) {
       if (queue.nextMessageBytes > bytesMax) {
-        this.finish(tooLargeFields(queue.nextMessageBytes, bytesMax));
+        this.finish(buildTooLargeTrailers(queue.nextMessageBytes, bytesMax));
         return;
       }
       const message = queue.takeMessage();
-      if (message !== undefined) this.options.budget.hold(this, queue.bytes);
+      if (message !== undefined) this.options.budget.setHeldBytes(this, queue.bytes);
       // While the next message is incomplete, reopen the whole window, because that message may be
       // larger than the window.
       this.releaseWindowDownTo(message === undefined ? 0 : queue.bytes);
       if (message !== undefined) yield parseBatch(message);
       else if (this.isRequestComplete) return;
-      else await new Promise<void>((resolve) => (this.wake = resolve));
+      else await new Promise<void>((resolve) => (this.wakeRequestLoop = resolve));
       if (count % batchesPerTick === 0)
         await new Promise<void>((resolve) => {
           clock.atEndOfTick(resolve);
@@ -148,11 +148,11 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   /** Returns bytes to the flow-control window until at most `bytes` remain withheld. */
   private releaseWindowDownTo(bytes: number): void {
     if (this.heldBytes <= bytes) return;
-    this.options.stream.consumed(this.heldBytes - bytes);
+    this.options.stream.markConsumed(this.heldBytes - bytes);
     this.heldBytes = bytes;
   }
 
-  private waitForReader(): Promise<void> {
+  private waitForClientToRead(): Promise<void> {
     const { stream, terms } = this.options;
     return new Promise((resolve, reject) => {
       this.startReadTimeout(reject);
@@ -200,7 +200,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
     this.queue.clear();
     this.options.budget.release(this);
     this.options.stream.onDrain?.();
-    this.wake?.();
+    this.wakeRequestLoop?.();
     return true;
   }
 }
@@ -221,7 +221,7 @@ function parseBatch(message: Buffer): BatchRequest {
  * Builds the status for an oversized batch. It has no error details, because the outcome
  * `notApplied` would not be true of the stream's other batches.
  */
-function tooLargeFields(bytes: number, bytesMax: number): Readonly<Record<string, string>> {
+function buildTooLargeTrailers(bytes: number, bytesMax: number): Readonly<Record<string, string>> {
   return {
     'grpc-status': String(statusCodes.RESOURCE_EXHAUSTED),
     'grpc-message': `a batch is ${bytes} bytes, the limit is ${bytesMax}: send smaller batches`,

@@ -12,9 +12,9 @@ import type { RpcEnvironment } from '../../router/unary.js';
  * The maximum number of concurrent calls that return values. The effective limit is lower when
  * recent replies have been large.
  */
-const runningMax = 256;
+const runningCallsMax = 256;
 /** The concurrency limit for a new connection, whose reply sizes are not known yet. */
-const initialRunningMax = 32;
+const initialRunningCallsMax = 32;
 /**
  * Calls with small replies may start until the unread bytes reach this multiple of
  * `unreadBytesMax`.
@@ -34,13 +34,13 @@ export interface ReplyBudgetLimits {
  */
 export class ReplyBudget {
   unreadBytes = 0;
-  private running = 0;
-  private replyBytes: number;
+  private runningLargeCalls = 0;
+  private averageReplyBytes: number;
   private readonly bytesMax: number;
 
   constructor({ unreadBytesMax }: ReplyBudgetLimits) {
     this.bytesMax = unreadBytesMax;
-    this.replyBytes = unreadBytesMax / initialRunningMax;
+    this.averageReplyBytes = unreadBytesMax / initialRunningCallsMax;
   }
 
   get isFull(): boolean {
@@ -53,12 +53,12 @@ export class ReplyBudget {
    */
   hasCapacity(mayBeLarge: boolean): boolean {
     if (!mayBeLarge) return this.unreadBytes < smallReplyFactor * this.bytesMax;
-    const replyBytes = Math.max(this.replyBytes, this.bytesMax / runningMax);
-    return this.unreadBytes + this.running * replyBytes < this.bytesMax;
+    const replyBytes = Math.max(this.averageReplyBytes, this.bytesMax / runningCallsMax);
+    return this.unreadBytes + this.runningLargeCalls * replyBytes < this.bytesMax;
   }
 
   begin(mayBeLarge: boolean): void {
-    if (mayBeLarge) this.running += 1;
+    if (mayBeLarge) this.runningLargeCalls += 1;
   }
 
   /**
@@ -66,10 +66,10 @@ export class ReplyBudget {
    * undefined if it has no reply.
    */
   end(mayBeLarge: boolean, bytes: number | undefined): void {
-    if (mayBeLarge) this.running -= 1;
+    if (mayBeLarge) this.runningLargeCalls -= 1;
     if (bytes === undefined) return;
     this.unreadBytes += bytes;
-    if (mayBeLarge) this.replyBytes += (bytes - this.replyBytes) * latestReplyWeight;
+    if (mayBeLarge) this.averageReplyBytes += (bytes - this.averageReplyBytes) * latestReplyWeight;
   }
 
   /** Records that reply bytes have been sent to the client or discarded. */
@@ -93,7 +93,7 @@ export interface ClientConnection {
   readonly disconnect: (reason: string) => void;
 }
 
-export class ReplyFlow {
+export class ReplyFlowControl {
   /** The limits and services that all RPCs share. */
   readonly terms: RpcEnvironment;
   /**
@@ -107,7 +107,10 @@ export class ReplyFlow {
    * The waiting calls in arrival order. There are two queues, so that calls with small replies do
    * not wait behind those with large ones.
    */
-  private readonly waiting = { large: new Set<ThrottledCall>(), small: new Set<ThrottledCall>() };
+  private readonly waitingCalls = {
+    large: new Set<ThrottledCall>(),
+    small: new Set<ThrottledCall>(),
+  };
   private isRunScheduled = false;
   private readTimeout: DeadlineWaiter | undefined;
 
@@ -133,7 +136,7 @@ export class ReplyFlow {
     if (queue.size > 0 && queue.delete(call)) return;
     this.budget.end(call.mayBeLarge, bytes);
     if (this.budget.isFull) this.startReadTimeout();
-    this.runSoon();
+    this.scheduleWaitingCalls();
   }
 
   /** Records that reply bytes have been sent or discarded, which may let waiting calls start. */
@@ -143,11 +146,11 @@ export class ReplyFlow {
       this.terms.deadlines.remove(this.readTimeout);
       this.readTimeout = undefined;
     }
-    this.runSoon();
+    this.scheduleWaitingCalls();
   }
 
   private selectQueue({ mayBeLarge }: ThrottledCall): Set<ThrottledCall> {
-    return mayBeLarge ? this.waiting.large : this.waiting.small;
+    return mayBeLarge ? this.waitingCalls.large : this.waitingCalls.small;
   }
 
   private run(call: ThrottledCall): void {
@@ -159,8 +162,8 @@ export class ReplyFlow {
    * Starts waiting calls at the end of the event-loop tick. The delay matters when a connection
    * breaks: all its calls end within one tick, and none of them should start.
    */
-  private runSoon(): void {
-    const { large, small } = this.waiting;
+  private scheduleWaitingCalls(): void {
+    const { large, small } = this.waitingCalls;
     if (this.isRunScheduled || large.size + small.size === 0) return;
     this.isRunScheduled = true;
     this.terms.clock.atEndOfTick(() => {
@@ -187,14 +190,17 @@ export class ReplyFlow {
         this.readTimeout = undefined;
         if (this.isFromNode) return;
         if (this.connection.flushedBytes() > before) this.startReadTimeout();
-        else this.connection.disconnect(unreadReason(this.budget.unreadBytes, limits.unreadMsMax));
+        else
+          this.connection.disconnect(
+            describeUnreadReplies(this.budget.unreadBytes, limits.unreadMsMax),
+          );
       },
     };
     deadlines.add(this.readTimeout);
   }
 }
 
-function unreadReason(bytes: number, ms: number): string {
+function describeUnreadReplies(bytes: number, ms: number): string {
   return (
     `the client has ${bytes} bytes of replies to read and took none for ${ms} ms: ` +
     'read replies as they arrive, or request less at once'

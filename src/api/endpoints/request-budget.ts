@@ -40,15 +40,15 @@ export class RequestBudget {
   /** The total bytes held by unfinished requests. */
   bytes = 0;
   readonly bytesMax: number;
-  private readonly terms: RpcEnvironment;
+  private readonly environment: RpcEnvironment;
   /** The counted requests, ordered by when they last received data, oldest first. */
-  private readonly holders = new Map<Evictable, { bytes: number; sinceMs: number }>();
+  private readonly unfinishedRequests = new Map<Evictable, { bytes: number; sinceMs: number }>();
   /** The unauthenticated calls, oldest first. */
-  private readonly anonymous = new Set<Evictable>();
+  private readonly anonymousCalls = new Set<Evictable>();
   private deferredRejections = 0;
 
   constructor(terms: RpcEnvironment) {
-    this.terms = terms;
+    this.environment = terms;
     this.bytesMax = Math.max(terms.limits.unfinishedBytesMax, 2 * terms.limits.stepBytesMax);
   }
 
@@ -56,17 +56,17 @@ export class RequestBudget {
    * Records that a request has grown to `bytes`. If that exceeds the budget, evicts stalled
    * requests, or else this request.
    */
-  hold(call: Evictable, bytes: number): void {
+  setHeldBytes(call: Evictable, bytes: number): void {
     this.release(call);
     if (bytes <= uncountedBytesMax) return;
-    const now = this.terms.clock.monotonicMs();
-    this.holders.set(call, { bytes, sinceMs: now });
+    const now = this.environment.clock.monotonicMs();
+    this.unfinishedRequests.set(call, { bytes, sinceMs: now });
     this.bytes += bytes;
     if (this.bytes <= this.bytesMax) return;
     const error = overloadedError(
       `unfinished requests hold ${this.bytes} bytes on this node, the limit is ${this.bytesMax}: send fewer large requests at once`,
     );
-    for (const [oldest, { sinceMs }] of this.holders) {
+    for (const [oldest, { sinceMs }] of this.unfinishedRequests) {
       const evicted = now - sinceMs >= stalledAfterMs ? oldest : call;
       this.release(evicted);
       evicted.evict(error);
@@ -79,8 +79,8 @@ export class RequestBudget {
    * ended.
    */
   release(call: Evictable): void {
-    this.bytes -= this.holders.get(call)?.bytes ?? 0;
-    this.holders.delete(call);
+    this.bytes -= this.unfinishedRequests.get(call)?.bytes ?? 0;
+    this.unfinishedRequests.delete(call);
   }
 
   /**
@@ -88,10 +88,10 @@ export class RequestBudget {
    * balancer's new health check is always answered.
    */
   addAnonymous(call: Evictable): void {
-    this.anonymous.add(call);
-    if (this.anonymous.size <= anonymousCallsMax) return;
-    const [oldest = call] = this.anonymous;
-    this.anonymous.delete(oldest);
+    this.anonymousCalls.add(call);
+    if (this.anonymousCalls.size <= anonymousCallsMax) return;
+    const [oldest = call] = this.anonymousCalls;
+    this.anonymousCalls.delete(oldest);
     oldest.evict(
       overloadedError(
         `this node takes ${anonymousCallsMax} unauthenticated calls at once: send a token or a certificate`,
@@ -100,7 +100,7 @@ export class RequestBudget {
   }
 
   removeAnonymous(call: Evictable): void {
-    this.anonymous.delete(call);
+    this.anonymousCalls.delete(call);
   }
 
   /**
@@ -109,7 +109,7 @@ export class RequestBudget {
    * reply. Returns the function to call when the request or the stream ends.
    */
   deferRejection(send: () => void): () => void {
-    const { clock, deadlines } = this.terms;
+    const { clock, deadlines } = this.environment;
     let isSent = false;
     const sendOnce = (): void => {
       if (isSent) return;

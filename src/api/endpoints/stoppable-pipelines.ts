@@ -20,9 +20,9 @@ interface ActivePipeline {
 }
 
 export class StoppablePipelines {
-  private readonly method: StreamMethods['pipeline'];
+  private readonly pipelineHandler: StreamMethods['pipeline'];
   private readonly clock: Clock;
-  private readonly running = new Set<ActivePipeline>();
+  private readonly activePipelines = new Set<ActivePipeline>();
   private isStopping = false;
 
   /**
@@ -30,7 +30,7 @@ export class StoppablePipelines {
    * are answered.
    */
   constructor(method: StreamMethods['pipeline'], clock: Clock) {
-    this.method = method;
+    this.pipelineHandler = method;
     this.clock = clock;
   }
 
@@ -53,14 +53,17 @@ export class StoppablePipelines {
             resolve(result);
           }, reject);
       });
-    this.running.add(call);
+    this.activePipelines.add(call);
     try {
       await new Promise<void>((resolve, reject) => {
         call.fail = reject;
-        this.method({ [Symbol.asyncIterator]: () => ({ next }) }, sink).then(resolve, reject);
+        this.pipelineHandler({ [Symbol.asyncIterator]: () => ({ next }) }, sink).then(
+          resolve,
+          reject,
+        );
       });
     } finally {
-      this.running.delete(call);
+      this.activePipelines.delete(call);
     }
     if (this.isStopping && !call.isRequestComplete)
       throw new KvError(
@@ -70,19 +73,19 @@ export class StoppablePipelines {
   };
 
   /**
-   * Starts draining all Pipeline streams. A stream whose batches take longer than `graceMs` fails
+   * Starts draining all Pipeline streams. A stream whose batches take longer than `unreachableGraceMs` fails
    * with outcome `unknown`.
    */
   stop(graceMs: number): void {
     this.isStopping = true;
-    for (const { wake } of this.running) wake(endOfRequests);
-    if (this.running.size === 0) return;
+    for (const { wake } of this.activePipelines) wake(endOfRequests);
+    if (this.activePipelines.size === 0) return;
     this.clock.after(graceMs, () => {
       const error = new KvError(
         'the node is shutting down: batches without a reply may have been applied; retry with the same session, or read',
         { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' },
       );
-      for (const { fail } of this.running) fail(error);
+      for (const { fail } of this.activePipelines) fail(error);
     });
   }
 }

@@ -15,7 +15,7 @@ import {
   parseTimeoutMs,
 } from '../../wire/grpc-frame.js';
 import type { ApiLimits } from '../../config/limits.js';
-import type { ThrottledCall, ReplyFlow } from './reply-flow.js';
+import type { ThrottledCall, ReplyFlowControl } from './reply-flow.js';
 import { uncountedBytesMax, type Evictable, type RequestBudget } from './request-budget.js';
 import { toStatusTrailers, toKvError } from '../../wire/status.js';
 import { stepMigrationPath, type CallContext, type UnaryMethod } from '../../router/unary.js';
@@ -56,16 +56,16 @@ export function tooLargeError(what: string, size: number, limit: number): KvErro
 }
 
 /** Returns the headers of a trailers-only error response. */
-export function errorResponseFields(error: KvError): Readonly<Record<string, string>> {
+export function buildErrorResponseHeaders(error: KvError): Readonly<Record<string, string>> {
   return {
     'content-type': replyContentType,
-    ...statusFields(error),
+    ...buildStatusTrailers(error),
     'grpc-accept-encoding': acceptedEncodings,
   };
 }
 
 /** Returns the trailers that encode an error as a gRPC status. */
-export function statusFields(error: KvError): Readonly<Record<string, string>> {
+export function buildStatusTrailers(error: KvError): Readonly<Record<string, string>> {
   const { code, message, details } = toStatusTrailers(error);
   return {
     'grpc-status': String(code),
@@ -92,7 +92,7 @@ export interface UnaryResponder {
  * Returns the HTTP error status for a request that is not gRPC, or undefined for a gRPC request. A
  * gRPC error has HTTP status 200, which other HTTP/2 clients would take for success.
  */
-export function nonGrpcStatus(
+export function findNonGrpcHttpStatus(
   method: string | undefined,
   contentType: string | undefined,
 ): 405 | 415 | undefined {
@@ -103,7 +103,7 @@ export function nonGrpcStatus(
 }
 
 /** The properties of a call that are derived from its request headers. */
-export interface CallHead {
+export interface UnaryCallHeaders {
   readonly path: string;
   /** The value of the `grpc-timeout` header. */
   readonly timeout: string | undefined;
@@ -121,7 +121,7 @@ export interface CallHead {
 }
 
 /** The RPCs whose replies contain values, and may therefore be large. */
-const pathsWithValues: ReadonlySet<string> = new Set(
+const largeReplyPaths: ReadonlySet<string> = new Set(
   ['Get', 'Txn', 'Batch', 'ScanPage'].map((method) => `/quorate.v1.KV/${method}`),
 );
 
@@ -131,7 +131,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   waiterIndex = 0;
   forwarded = false;
   access: UserPermissions | undefined;
-  private reauthorize: CallHead['reauthorize'];
+  private reauthorize: UnaryCallHeaders['reauthorize'];
   ended = false;
   mayHaveApplied = false;
   /** True if the call returns values, so that its reply may be large. */
@@ -142,35 +142,36 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   private unreadBytes = 0;
   private firstChunk: Buffer | undefined;
   private laterChunks: Buffer[] | undefined;
-  private bytes = 0;
-  private bytesMax = 0;
+  private receivedBytes = 0;
+  private requestBytesMax = 0;
   private encoding: string | undefined;
-  private readonly flow: ReplyFlow;
-  private readonly budget: RequestBudget;
+  private readonly replyFlow: ReplyFlowControl;
+  private readonly requestBudget: RequestBudget;
   private readonly method: UnaryMethod;
   private readonly responder: UnaryResponder;
 
   /** The `flow` parameter applies backpressure to the replies on the call's connection. */
   constructor(
-    flow: ReplyFlow,
+    flow: ReplyFlowControl,
     budget: RequestBudget,
     method: UnaryMethod,
     responder: UnaryResponder,
   ) {
-    this.flow = flow;
-    this.budget = budget;
+    this.replyFlow = flow;
+    this.requestBudget = budget;
     this.method = method;
     this.responder = responder;
   }
 
-  begin(head: CallHead): void {
-    const { clock, limits, deadlines } = this.flow.terms;
-    this.mayBeLarge = pathsWithValues.has(head.path);
+  begin(head: UnaryCallHeaders): void {
+    const { clock, limits, deadlines } = this.replyFlow.terms;
+    this.mayBeLarge = largeReplyPaths.has(head.path);
     this.access = head.access;
     this.reauthorize = head.reauthorize;
     this.forwarded = head.forwarded && head.access === undefined;
-    if (this.forwarded) this.flow.isFromNode = true;
-    this.bytesMax = head.path === stepMigrationPath ? limits.stepBytesMax : limits.requestBytesMax;
+    if (this.forwarded) this.replyFlow.isFromNode = true;
+    this.requestBytesMax =
+      head.path === stepMigrationPath ? limits.stepBytesMax : limits.requestBytesMax;
     this.encoding = head.encoding;
     try {
       this.deadlineMs = computeDeadline(parseTimeoutMs(head.timeout), clock.monotonicMs(), limits);
@@ -184,18 +185,19 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   /** Buffers a chunk of the request body. `isLast` means that `onEnd` follows immediately. */
   onData(chunk: Buffer, isLast = false): void {
     if (this.ended) return;
-    this.bytes += chunk.length;
+    this.receivedBytes += chunk.length;
     if (this.firstChunk === undefined) this.firstChunk = chunk;
     else (this.laterChunks ??= []).push(chunk);
-    if (this.bytes > this.bytesMax + framePrefixBytes) {
+    if (this.receivedBytes > this.requestBytesMax + framePrefixBytes) {
       // Report the size from the length prefix, because the rest of the message has not arrived.
       const prefix = Buffer.concat(
         [this.firstChunk, ...(this.laterChunks ?? [])],
         framePrefixBytes,
       );
-      const size = Math.max(prefix.readUInt32BE(1), this.bytes - framePrefixBytes);
-      this.rejectEarly(tooLargeError('request', size, this.bytesMax));
-    } else if (!isLast && this.bytes > uncountedBytesMax) this.budget.hold(this, this.bytes);
+      const size = Math.max(prefix.readUInt32BE(1), this.receivedBytes - framePrefixBytes);
+      this.rejectEarly(tooLargeError('request', size, this.requestBytesMax));
+    } else if (!isLast && this.receivedBytes > uncountedBytesMax)
+      this.requestBudget.setHeldBytes(this, this.receivedBytes);
   }
 
   /**
@@ -214,7 +216,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
       const { bytes, isCompressed } = parseUnaryBody(body);
       if (!isCompressed) this.start(bytes);
       else {
-        const { encoding, bytesMax } = this;
+        const { encoding, requestBytesMax: bytesMax } = this;
         decompress({ bytes, encoding, bytesMax }, (error, message) => {
           if (error !== undefined) this.fail(error);
           else if (!this.ended) this.start(message);
@@ -226,7 +228,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   }
 
   private start(request: Uint8Array): void {
-    if (this.deadlineMs <= this.flow.terms.clock.monotonicMs()) {
+    if (this.deadlineMs <= this.replyFlow.terms.clock.monotonicMs()) {
       this.fail(deadlineError(false));
       return;
     }
@@ -237,7 +239,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
       return;
     }
     this.request = request;
-    this.flow.begin(this);
+    this.replyFlow.begin(this);
   }
 
   /**
@@ -270,8 +272,8 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
   }
 
   private dropChunks(): void {
-    if (this.bytes > uncountedBytesMax) this.budget.release(this);
-    this.bytes = 0;
+    if (this.receivedBytes > uncountedBytesMax) this.requestBudget.release(this);
+    this.receivedBytes = 0;
     this.firstChunk = undefined;
     this.laterChunks = undefined;
   }
@@ -282,7 +284,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
    */
   close(): void {
     this.markEnded();
-    this.flow.releaseBytes(this.unreadBytes);
+    this.replyFlow.releaseBytes(this.unreadBytes);
     this.unreadBytes = 0;
   }
 
@@ -294,9 +296,9 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
     if (this.ended) return false;
     this.ended = true;
     this.dropChunks();
-    this.flow.terms.deadlines.remove(this);
+    this.replyFlow.terms.deadlines.remove(this);
     this.unreadBytes = replyBytes ?? 0;
-    if (this.request !== undefined) this.flow.end(this, replyBytes);
+    if (this.request !== undefined) this.replyFlow.end(this, replyBytes);
     return true;
   }
 }

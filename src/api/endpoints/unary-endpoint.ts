@@ -12,14 +12,14 @@ import {
 import type { KvError } from '../../errors.js';
 import { frameMessage } from '../../wire/grpc-frame.js';
 import type { RequestBudget } from './request-budget.js';
-import { ReplyFlow } from './reply-flow.js';
+import { ReplyFlowControl } from './reply-flow.js';
 import {
-  nonGrpcStatus,
-  errorResponseFields,
+  findNonGrpcHttpStatus,
+  buildErrorResponseHeaders,
   replyContentType,
   UnaryCall,
   type UnaryResponder,
-  type CallHead,
+  type UnaryCallHeaders,
 } from './unary-call.js';
 import { isBidirectional } from './stream-methods.js';
 import { forwardedHeader, type RpcEnvironment, type UnaryMethod } from '../../router/unary.js';
@@ -29,12 +29,12 @@ const okTrailers = { 'grpc-status': '0' } as const;
 const respondWithTrailers = { waitForTrailers: true } as const;
 
 export class UnaryEndpoint {
-  private readonly terms: RpcEnvironment;
+  private readonly environment: RpcEnvironment;
   private readonly budget: RequestBudget;
-  private readonly flows = new WeakMap<Http2Session, ReplyFlow>();
+  private readonly replyFlowsBySession = new WeakMap<Http2Session, ReplyFlowControl>();
 
   constructor(terms: RpcEnvironment, budget: RequestBudget) {
-    this.terms = terms;
+    this.environment = terms;
     this.budget = budget;
   }
 
@@ -46,12 +46,12 @@ export class UnaryEndpoint {
     stream: ServerHttp2Stream,
     headers: IncomingHttpHeaders,
     method: UnaryMethod,
-    permissions: Pick<CallHead, 'access' | 'reauthorize'>,
+    permissions: Pick<UnaryCallHeaders, 'access' | 'reauthorize'>,
   ): void {
     stream.on('error', () => {
       // The peer reset the stream, and a 'close' event follows.
     });
-    const httpStatus = nonGrpcStatus(headers[':method'], headers['content-type']);
+    const httpStatus = findNonGrpcHttpStatus(headers[':method'], headers['content-type']);
     if (httpStatus !== undefined) {
       respondWithHeadersOnly(stream, { ':status': httpStatus });
       return;
@@ -90,16 +90,16 @@ export class UnaryEndpoint {
     else responder.sendErrorAfterRequest(error);
   }
 
-  private getReplyFlow(session: Http2Session): ReplyFlow {
-    let flow = this.flows.get(session);
+  private getReplyFlow(session: Http2Session): ReplyFlowControl {
+    let flow = this.replyFlowsBySession.get(session);
     if (flow === undefined) {
-      flow = new ReplyFlow(this.terms, {
+      flow = new ReplyFlowControl(this.environment, {
         flushedBytes: () => (session.destroyed ? 0 : session.socket.bytesWritten),
         disconnect: (reason) => {
           closeForOverload(session, reason);
         },
       });
-      this.flows.set(session, flow);
+      this.replyFlowsBySession.set(session, flow);
     }
     return flow;
   }
@@ -127,7 +127,7 @@ class StreamResponder implements UnaryResponder {
   sendError(error: KvError): void {
     const { stream } = this;
     if (stream.destroyed || stream.closed) return;
-    respondWithHeadersOnly(stream, { ':status': 200, ...errorResponseFields(error) });
+    respondWithHeadersOnly(stream, { ':status': 200, ...buildErrorResponseHeaders(error) });
   }
 
   sendErrorAfterRequest(error: KvError): void {

@@ -13,19 +13,19 @@ import {
   type FrameHeader,
 } from './frames.js';
 
-export type OnFrame = (head: FrameHeader, payload: Buffer) => void;
+export type FrameHandler = (head: FrameHeader, payload: Buffer) => void;
 
 export class FrameReader {
-  private readonly onFrame: OnFrame;
-  private prefaceRead = 0;
+  private readonly onFrame: FrameHandler;
+  private prefaceBytesRead = 0;
   /**
    * The buffer of an incomplete frame. It has the size of a frame header until the header is
    * complete, and then the size of the whole frame.
    */
-  private partial: Buffer | undefined;
-  private partialRead = 0;
+  private partialFrame: Buffer | undefined;
+  private partialFrameBytesRead = 0;
 
-  constructor(onFrame: OnFrame) {
+  constructor(onFrame: FrameHandler) {
     this.onFrame = onFrame;
   }
 
@@ -52,12 +52,12 @@ export class FrameReader {
   /** Consumes the rest of the connection preface, and returns the offset at which frames begin. */
   private readPreface(chunk: Buffer): number {
     let at = 0;
-    while (this.prefaceRead < preface.length && at < chunk.length) {
-      if (chunk[at] !== preface[this.prefaceRead]) {
+    while (this.prefaceBytesRead < preface.length && at < chunk.length) {
+      if (chunk[at] !== preface[this.prefaceBytesRead]) {
         throw new ConnectionError(ErrorCode.PROTOCOL_ERROR, 'this port speaks HTTP/2 only');
       }
       at += 1;
-      this.prefaceRead += 1;
+      this.prefaceBytesRead += 1;
     }
     return at;
   }
@@ -65,8 +65,8 @@ export class FrameReader {
   private bufferPartialFrame(chunk: Buffer, at: number): void {
     const known = chunk.length - at >= frameHeaderBytes;
     const bytes = known ? frameHeaderBytes + readFrameHeader(chunk, at).length : frameHeaderBytes;
-    this.partial = Buffer.allocUnsafe(bytes);
-    this.partialRead = chunk.copy(this.partial, 0, at);
+    this.partialFrame = Buffer.allocUnsafe(bytes);
+    this.partialFrameBytesRead = chunk.copy(this.partialFrame, 0, at);
   }
 
   /**
@@ -75,20 +75,20 @@ export class FrameReader {
    */
   private continuePartialFrame(chunk: Buffer, from: number): number {
     let at = from;
-    while (this.partial !== undefined && at < chunk.length) {
-      const { partial } = this;
-      const taken = chunk.copy(partial, this.partialRead, at);
+    while (this.partialFrame !== undefined && at < chunk.length) {
+      const { partialFrame: partial } = this;
+      const taken = chunk.copy(partial, this.partialFrameBytesRead, at);
       at += taken;
-      this.partialRead += taken;
-      if (this.partialRead < partial.length) break;
+      this.partialFrameBytesRead += taken;
+      if (this.partialFrameBytesRead < partial.length) break;
       const head = readFrameHeader(partial, 0);
       const bytes = frameHeaderBytes + head.length;
       if (partial.length === bytes) {
-        this.partial = undefined;
+        this.partialFrame = undefined;
         this.onFrame(head, partial.subarray(frameHeaderBytes));
       } else {
-        this.partial = Buffer.allocUnsafe(bytes);
-        partial.copy(this.partial);
+        this.partialFrame = Buffer.allocUnsafe(bytes);
+        partial.copy(this.partialFrame);
       }
     }
     return at;

@@ -36,9 +36,9 @@ const slabBytes = 64 * 1024;
  */
 export class Slab {
   private buffer = Buffer.allocUnsafeSlow(slabBytes);
-  private used = 0;
-  private from = 0;
-  private full: Buffer[] = [];
+  private usedBytes = 0;
+  private batchStartOffset = 0;
+  private earlierBatchBuffers: Buffer[] = [];
   /** The number of bytes allocated since the last `takeBatch`. */
   bytes = 0;
 
@@ -47,24 +47,26 @@ export class Slab {
    * at.
    */
   allocate(length: number): { readonly out: Buffer; readonly at: number } {
-    if (this.used + length > slabBytes) {
-      if (this.used > this.from) this.full.push(this.buffer.subarray(this.from, this.used));
+    if (this.usedBytes + length > slabBytes) {
+      if (this.usedBytes > this.batchStartOffset)
+        this.earlierBatchBuffers.push(this.buffer.subarray(this.batchStartOffset, this.usedBytes));
       this.buffer = Buffer.allocUnsafeSlow(slabBytes);
-      this.used = 0;
-      this.from = 0;
+      this.usedBytes = 0;
+      this.batchStartOffset = 0;
     }
-    const at = this.used;
-    this.used += length;
+    const at = this.usedBytes;
+    this.usedBytes += length;
     this.bytes += length;
     return { out: this.buffer, at };
   }
 
   /** Returns the buffers written since the previous call, and starts a new batch. */
-  take(): Buffer[] {
-    const pieces = this.full;
-    if (this.used > this.from) pieces.push(this.buffer.subarray(this.from, this.used));
-    this.from = this.used;
-    this.full = [];
+  takeBatch(): Buffer[] {
+    const pieces = this.earlierBatchBuffers;
+    if (this.usedBytes > this.batchStartOffset)
+      pieces.push(this.buffer.subarray(this.batchStartOffset, this.usedBytes));
+    this.batchStartOffset = this.usedBytes;
+    this.earlierBatchBuffers = [];
     this.bytes = 0;
     return pieces;
   }
@@ -88,10 +90,10 @@ export class FrameSender {
    */
   window = windowDefault;
   private readonly options: FrameSenderOptions;
-  private control: Uint8Array[] = [];
-  private queue: ServerStream[] = [];
+  private controlFrames: Uint8Array[] = [];
+  private streamQueue: ServerStream[] = [];
   private writtenBytes = 0;
-  private firstBlock = true;
+  private isFirstHeaderBlock = true;
 
   constructor(options: FrameSenderOptions) {
     this.options = options;
@@ -101,18 +103,18 @@ export class FrameSender {
   }
 
   get idle(): boolean {
-    return this.control.length === 0 && this.queue.length === 0;
+    return this.controlFrames.length === 0 && this.streamQueue.length === 0;
   }
 
   /** Queues an encoded control frame, which is sent before any waiting responses. */
   sendControl(frame: Uint8Array): void {
-    if (this.control.length >= this.options.controlFramesMax) {
+    if (this.controlFrames.length >= this.options.controlFramesMax) {
       this.options.onOverflow(
-        `${this.control.length} control frames that the client does not read`,
+        `${this.controlFrames.length} control frames that the client does not read`,
       );
       return;
     }
-    this.control.push(frame);
+    this.controlFrames.push(frame);
     this.options.flushSoon();
   }
 
@@ -123,7 +125,7 @@ export class FrameSender {
   add(stream: ServerStream): void {
     if (stream.queued || stream.closed) return;
     stream.queued = true;
-    this.queue.push(stream);
+    this.streamQueue.push(stream);
     this.options.flushSoon();
   }
 
@@ -143,10 +145,10 @@ export class FrameSender {
   flush(): void {
     const { socket, slab } = this.options;
     if (socket.writableNeedDrain || !socket.writable) return;
-    for (const frame of this.control) appendFrame(slab, frame);
-    this.control = [];
-    const { queue } = this;
-    this.queue = [];
+    for (const frame of this.controlFrames) appendFrame(slab, frame);
+    this.controlFrames = [];
+    const { streamQueue: queue } = this;
+    this.streamQueue = [];
     // Streams that have had their turn are requeued behind those that have not.
     const requeued: ServerStream[] = [];
     let more = false;
@@ -160,11 +162,11 @@ export class FrameSender {
       // A stream blocked by its own window leaves the queue. Its next WINDOW_UPDATE adds it again.
       if (blocked && stream.sendWindow <= 0) continue;
       stream.queued = true;
-      (isTurn ? requeued : this.queue).push(stream);
+      (isTurn ? requeued : this.streamQueue).push(stream);
       more ||= !(blocked && this.window <= 0);
     }
-    for (const stream of requeued) this.queue.push(stream);
-    this.write(slab.take());
+    for (const stream of requeued) this.streamQueue.push(stream);
+    this.write(slab.takeBatch());
     if (more) this.options.flushSoon();
   }
 
@@ -213,8 +215,8 @@ export class FrameSender {
    * Writes a header block as a HEADERS frame, followed by as many CONTINUATION frames as needed.
    */
   private writeHeaderBlock(streamId: number, block: Uint8Array, endStream: number): void {
-    const whole = this.firstBlock ? Buffer.concat([zeroTableSizeUpdate, block]) : block;
-    this.firstBlock = false;
+    const whole = this.isFirstHeaderBlock ? Buffer.concat([zeroTableSizeUpdate, block]) : block;
+    this.isFirstHeaderBlock = false;
     for (let from = 0; from === 0 || from < whole.length; from += frameBytesMax) {
       const length = Math.min(whole.length - from, frameBytesMax);
       const last = from + length === whole.length ? Flag.END_HEADERS : 0;

@@ -145,6 +145,6 @@ export function protocolError(what: string): ConnectionError {
   return new ConnectionError(ErrorCode.PROTOCOL_ERROR, what);
 }
 
-export function sizeError(what: string): ConnectionError {
+export function frameSizeError(what: string): ConnectionError {
   return new ConnectionError(ErrorCode.FRAME_SIZE_ERROR, what);
 }

@@ -39,7 +39,7 @@ export class HpackDecoder {
   private readonly limits: HpackLimits;
   private readonly table: DynamicTable;
   private block: Buffer = Buffer.alloc(0);
-  private at = 0;
+  private offset = 0;
   /**
    * A cache of the connection's first literal values. Each entry has the encoded bytes, including
    * the length prefix, and the decoded field.
@@ -63,11 +63,11 @@ export class HpackDecoder {
    */
   decode(block: Buffer): HeaderField[] | undefined {
     this.block = block;
-    this.at = 0;
+    this.offset = 0;
     this.readTableSizes();
     const fields: HeaderField[] = [];
     let bytes = 0;
-    while (this.at < block.length) {
+    while (this.offset < block.length) {
       const field = this.readField();
       bytes += fieldBytes(field);
       if (bytes <= this.limits.listBytesMax) fields.push(field);
@@ -80,7 +80,7 @@ export class HpackDecoder {
    * 4.2).
    */
   private readTableSizes(): void {
-    while (((this.block[this.at] ?? 0) & 0xe0) === 0x20) {
+    while (((this.block[this.offset] ?? 0) & 0xe0) === 0x20) {
       const bytes = this.readInteger(5);
       if (bytes > this.limits.tableBytesMax) {
         throw compressionError(`table size ${bytes}, the limit is ${this.limits.tableBytesMax}`);
@@ -90,7 +90,7 @@ export class HpackDecoder {
   }
 
   private readField(): HeaderField {
-    const first = this.block[this.at] ?? 0;
+    const first = this.block[this.offset] ?? 0;
     // Indexed header field (RFC 7541, 6.1).
     if ((first & 0x80) !== 0) return this.lookUpEntry(this.readInteger(7));
     // Literal field with incremental indexing (RFC 7541, 6.2.1).
@@ -117,18 +117,18 @@ export class HpackDecoder {
    * request, and matching its bytes is faster than decoding and validating it again.
    */
   private readCachedValue(name: string): HeaderField {
-    const { block, at: from, literalCache } = this;
+    const { block, offset: from, literalCache } = this;
     for (const { bytes, field } of literalCache) {
       if (field.name !== name) continue;
       let same = 0;
       while (same < bytes.length && bytes[same] === block[from + same]) same++;
       if (same < bytes.length) continue;
-      this.at += same;
+      this.offset += same;
       return field;
     }
     const field = newField(name, this.readString());
-    if (literalCache.length < cachedLiteralsMax && this.at - from <= cachedLiteralBytesMax)
-      literalCache.push({ bytes: new Uint8Array(block.subarray(from, this.at)), field });
+    if (literalCache.length < cachedLiteralsMax && this.offset - from <= cachedLiteralBytesMax)
+      literalCache.push({ bytes: new Uint8Array(block.subarray(from, this.offset)), field });
     return field;
   }
 
@@ -156,22 +156,22 @@ export class HpackDecoder {
   }
 
   private readString(): string {
-    const huffman = ((this.block[this.at] ?? 0) & 0x80) !== 0;
+    const huffman = ((this.block[this.offset] ?? 0) & 0x80) !== 0;
     const length = this.readInteger(7);
-    const from = this.at;
-    this.at += length;
-    if (this.at > this.block.length)
+    const from = this.offset;
+    this.offset += length;
+    if (this.offset > this.block.length)
       throw compressionError('string extends past the end of the block');
-    if (!huffman) return this.block.toString('latin1', from, this.at);
-    const text = decodeHuffman(this.block.subarray(from, this.at));
+    if (!huffman) return this.block.toString('latin1', from, this.offset);
+    const text = decodeHuffman(this.block.subarray(from, this.offset));
     if (text === undefined) throw compressionError('invalid Huffman code');
     return text;
   }
 
   private readByte(): number {
-    const byte = this.block[this.at];
+    const byte = this.block[this.offset];
     if (byte === undefined) throw compressionError('truncated field');
-    this.at += 1;
+    this.offset += 1;
     return byte;
   }
 }

@@ -11,7 +11,7 @@ const status200 = 0x88;
  * The width of the name index in a literal without indexing (RFC 7541, 6.2.2). Index 0 means that a
  * literal name follows.
  */
-const nameBits = 4;
+const nameIndexBits = 4;
 
 /**
  * A dynamic table size update to 0. It precedes a connection's first header block, because a peer
@@ -33,8 +33,8 @@ export function encodeHeaderBlock(fields: readonly (readonly [string, string])[]
 function encodeName(name: string): Buffer {
   const index = staticFields.findIndex((field) => field.name === name) + 1;
   return index > 0
-    ? encodeInteger(index, nameBits)
-    : Buffer.concat([encodeInteger(0, nameBits), encodeString(name)]);
+    ? encodeInteger(index, nameIndexBits)
+    : Buffer.concat([encodeInteger(0, nameIndexBits), encodeString(name)]);
 }
 
 /**

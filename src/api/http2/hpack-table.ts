@@ -20,14 +20,14 @@ export interface HeaderField {
 const entryOverheadBytes = 32;
 
 /** A field name consists of lower-case token characters, with an optional leading colon. */
-const validName = /^:?[!#$%&'*+\-.^_`|~0-9a-z]+$/;
+const validNamePattern = /^:?[!#$%&'*+\-.^_`|~0-9a-z]+$/;
 /** A field value may contain no control characters except tabs. */
-const validValue = /^[\t !-~\x80-\xff]*$/;
+const validValuePattern = /^[\t !-~\x80-\xff]*$/;
 /** A pseudo-header value must also not start or end with whitespace. */
-const validPseudoValue = /^(?:[!-~\x80-\xff](?:[\t !-~\x80-\xff]*[!-~\x80-\xff])?)?$/;
-const colon = 0x3a;
+const validPseudoValuePattern = /^(?:[!-~\x80-\xff](?:[\t !-~\x80-\xff]*[!-~\x80-\xff])?)?$/;
+const colonCharCode = 0x3a;
 /** The connection-specific HTTP/1.1 headers that HTTP/2 forbids (RFC 9113, 8.2.2). */
-const connectionFields: ReadonlySet<string> = new Set([
+const forbiddenHeaderNames: ReadonlySet<string> = new Set([
   'connection',
   'proxy-connection',
   'keep-alive',
@@ -35,7 +35,7 @@ const connectionFields: ReadonlySet<string> = new Set([
   'upgrade',
 ]);
 
-const staticNames = `:authority|:method=GET|:method=POST|:path=/|:path=/index.html|:scheme=http|
+const staticTableText = `:authority|:method=GET|:method=POST|:path=/|:path=/index.html|:scheme=http|
 :scheme=https|:status=200|:status=204|:status=206|:status=304|:status=400|:status=404|:status=500|
 accept-charset|accept-encoding=gzip, deflate|accept-language|accept-ranges|accept|
 access-control-allow-origin|age|allow|authorization|cache-control|content-disposition|
@@ -46,17 +46,19 @@ proxy-authorization|range|referer|refresh|retry-after|server|set-cookie|strict-t
 transfer-encoding|user-agent|vary|via|www-authenticate`;
 
 /** The HPACK static table. HPACK index 1 is at array index 0. */
-export const staticFields: readonly HeaderField[] = staticNames.split('|').map((entry) => {
+export const staticFields: readonly HeaderField[] = staticTableText.split('|').map((entry) => {
   const text = entry.trim();
   const at = text.indexOf('=');
   return at === -1 ? newField(text, '') : newField(text.slice(0, at), text.slice(at + 1));
 });
 
 export function newField(name: string, value: string): HeaderField {
-  const isPseudo = name.charCodeAt(0) === colon;
-  const valid = validName.test(name) && (isPseudo ? validPseudoValue : validValue).test(value);
+  const isPseudo = name.charCodeAt(0) === colonCharCode;
+  const valid =
+    validNamePattern.test(name) &&
+    (isPseudo ? validPseudoValuePattern : validValuePattern).test(value);
   const isAllowed =
-    name === 'te' ? value.toLowerCase() === 'trailers' : !connectionFields.has(name);
+    name === 'te' ? value.toLowerCase() === 'trailers' : !forbiddenHeaderNames.has(name);
   return { name, value, valid, isRegular: valid && !isPseudo && isAllowed };
 }
 
@@ -68,7 +70,7 @@ export function fieldBytes(field: HeaderField): number {
 export class DynamicTable {
   /** The entries, oldest first. Those before `oldestIndex` have been evicted. */
   private entries: HeaderField[] = [];
-  private first = 0;
+  private oldestIndex = 0;
   private usedBytes = 0;
   private limitBytes: number;
 
@@ -83,7 +85,7 @@ export class DynamicTable {
   /** Returns the entry at `index`, where 0 is the newest. */
   at(index: number): HeaderField | undefined {
     const at = this.entries.length - 1 - index;
-    return at < this.first ? undefined : this.entries[at];
+    return at < this.oldestIndex ? undefined : this.entries[at];
   }
 
   resize(limitBytes: number): void {
@@ -106,16 +108,16 @@ export class DynamicTable {
   /** Evicts the oldest entries until `moreBytes` fit or the table is empty. */
   private evict(moreBytes: number): void {
     while (this.usedBytes + moreBytes > this.limitBytes) {
-      const oldest = this.entries[this.first];
+      const oldest = this.entries[this.oldestIndex];
       if (oldest === undefined) break;
-      this.first += 1;
+      this.oldestIndex += 1;
       this.usedBytes -= fieldBytes(oldest);
     }
     // Compact the array only when half of it is evicted, so that eviction takes amortized constant
     // time.
-    if (this.first * 2 > this.entries.length) {
-      this.entries = this.entries.slice(this.first);
-      this.first = 0;
+    if (this.oldestIndex * 2 > this.entries.length) {
+      this.entries = this.entries.slice(this.oldestIndex);
+      this.oldestIndex = 0;
     }
   }
 }

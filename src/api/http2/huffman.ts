@@ -16,10 +16,10 @@ export const codeLengths: readonly number[] = [
   27, 26, 27, 24, 21, 21, 26, 26, 28, 27, 27, 27, 20, 24, 20, 21, 22, 21, 21, 23, 22, 22, 25, 25,
   24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26, 30,
 ];
-const eos = 256;
-const none = -1;
+const endOfStringSymbol = 256;
+const noEntry = -1;
 
-interface Tables {
+interface DecoderTables {
   /**
    * The next state, indexed by `state * 16 + nibble`. It is `noEntry` if the input contains the
    * end-of-string symbol, which is an error.
@@ -72,16 +72,16 @@ function getOrCreateChild(nodes: TreeNode[], at: number, bit: number): number {
   return node[side];
 }
 
-function buildTables(): Tables {
+function buildTables(): DecoderTables {
   const nodes = buildTree();
   const next = new Int16Array(nodes.length * 16);
-  const emits = new Int16Array(nodes.length * 16).fill(none);
+  const emits = new Int16Array(nodes.length * 16).fill(noEntry);
   for (let entry = 0; entry < next.length; entry++) {
     let at = entry >>> 4;
-    for (let bit = 3; bit >= 0 && at !== none; bit--) {
+    for (let bit = 3; bit >= 0 && at !== noEntry; bit--) {
       const child = nodes[at]?.[(entry >>> bit) & 1] ?? 0;
       if (child >= 0) at = child;
-      else if (~child === eos) at = none;
+      else if (~child === endOfStringSymbol) at = noEntry;
       else {
         emits[entry] = ~child;
         at = 0;
@@ -111,10 +111,10 @@ export function decodeHuffman(bytes: Buffer): string | undefined {
   for (let half = 0; half < 2 * bytes.length; half++) {
     const byte = bytes[half >>> 1] ?? 0;
     const entry = state * 16 + ((half & 1) === 0 ? byte >>> 4 : byte & 15);
-    const symbol = emits[entry] ?? none;
-    if (symbol !== none) out[length++] = symbol;
-    state = next[entry] ?? none;
-    if (state === none) return undefined;
+    const symbol = emits[entry] ?? noEntry;
+    if (symbol !== noEntry) out[length++] = symbol;
+    state = next[entry] ?? noEntry;
+    if (state === noEntry) return undefined;
   }
   return mayEnd[state] === 1 ? out.toString('latin1', 0, length) : undefined;
 }

@@ -6,7 +6,7 @@ import {
   ConnectionError,
   ErrorCode,
   Flag,
-  sizeError,
+  frameSizeError,
   streamIdMax,
   type FrameHeader,
 } from './frames.js';
@@ -49,6 +49,6 @@ export function checkPriority(streamId: number, payload: Buffer): void {
 }
 
 export function readUint32Payload(what: string, payload: Buffer): number {
-  if (payload.length !== 4) throw sizeError(`a ${what} that is not 4 bytes`);
+  if (payload.length !== 4) throw frameSizeError(`a ${what} that is not 4 bytes`);
   return payload.readUInt32BE(0);
 }

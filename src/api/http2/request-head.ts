@@ -13,7 +13,7 @@ export interface RequestHead {
   readonly contentLength: number | undefined;
 }
 
-const colon = 0x3a;
+const colonCharCode = 0x3a;
 
 /**
  * Parses a request's header fields. Returns undefined for a malformed request, which the caller
@@ -27,8 +27,8 @@ export function parseRequestHead(fields: readonly HeaderField[]): RequestHead | 
   let contentLength: number | undefined;
   let at = 0;
   for (; at < fields.length; at++) {
-    const { name, value, valid } = fields[at] ?? noField;
-    if (name.charCodeAt(0) !== colon) break;
+    const { name, value, valid } = fields[at] ?? emptyInvalidField;
+    if (name.charCodeAt(0) !== colonCharCode) break;
     // Each pseudo-header may appear only once, and unknown ones are not allowed.
     if (!valid) return undefined;
     if (name === ':method' && method === undefined) method = value;
@@ -39,7 +39,7 @@ export function parseRequestHead(fields: readonly HeaderField[]): RequestHead | 
   }
   if (!method || !path || !scheme) return undefined;
   for (; at < fields.length; at++) {
-    const field = fields[at] ?? noField;
+    const field = fields[at] ?? emptyInvalidField;
     if (!field.isRegular) return undefined;
     if (field.name === 'content-length') {
       if (contentLength !== undefined || !/^\d{1,15}$/.test(field.value)) return undefined;
@@ -49,4 +49,4 @@ export function parseRequestHead(fields: readonly HeaderField[]): RequestHead | 
   return { method, path, fields, contentLength };
 }
 
-const noField: HeaderField = { name: '', value: '', valid: false, isRegular: false };
+const emptyInvalidField: HeaderField = { name: '', value: '', valid: false, isRegular: false };

@@ -20,7 +20,7 @@ import {
   Setting,
   settingsAck,
   settingsFrame,
-  sizeError,
+  frameSizeError,
   streamIdMax,
   windowDefault,
   windowMax,
@@ -67,8 +67,8 @@ export class ServerConnection implements StreamOwner {
    * streamsMax` ids.
    */
   private readonly recentlyReset = new Set<number>();
-  private readonly resets: TokenBucket;
-  private readonly idleFrames: TokenBucket;
+  private readonly resetLimiter: TokenBucket;
+  private readonly idleFrameLimiter: TokenBucket;
   private readonly flush: () => void;
   private readonly cancelPrefaceTimeout: Cancel;
   private cancelLinger: Cancel = () => undefined;
@@ -76,10 +76,10 @@ export class ServerConnection implements StreamOwner {
    * Cancels the timer for the final GOAWAY. It is set once the first GOAWAY of a graceful shutdown
    * has been sent.
    */
-  private cancelRoundTrip: Cancel | undefined;
-  private flushing = false;
+  private cancelGoawayTimer: Cancel | undefined;
+  private isFlushScheduled = false;
   private sawSettings = false;
-  private block: PendingHeaderBlock | undefined;
+  private pendingHeaders: PendingHeaderBlock | undefined;
   private lastStreamId = 0;
   /**
    * The highest accepted stream id, which GOAWAY reports. It stops increasing once the connection
@@ -102,8 +102,8 @@ export class ServerConnection implements StreamOwner {
   constructor(options: ServerConnectionOptions) {
     const { socket, clock, limits, slab } = options;
     this.options = options;
-    this.resets = new TokenBucket(limits.resets, clock);
-    this.idleFrames = new TokenBucket(limits.idleFrames, clock);
+    this.resetLimiter = new TokenBucket(limits.resets, clock);
+    this.idleFrameLimiter = new TokenBucket(limits.idleFrames, clock);
     this.decoder = new HpackDecoder({ tableBytesMax, listBytesMax: limits.headerListBytesMax });
     this.reader = new FrameReader((head, payload) => {
       if (!this.ended) this.onFrame(head, payload);
@@ -120,8 +120,8 @@ export class ServerConnection implements StreamOwner {
       },
       onSent: (stream) => {
         if (!stream.remoteEnded) this.rememberReset(stream.id);
-        this.close(stream);
-        stream.consumer?.onSent?.();
+        this.closeStream(stream);
+        stream.consumer?.onResponseSent?.();
         // Drop the consumer now: V8 may keep a deleted Map entry, and so this stream, alive until a
         // full garbage collection.
         stream.consumer = undefined;
@@ -133,7 +133,7 @@ export class ServerConnection implements StreamOwner {
     this.cancelPrefaceTimeout = clock.after(limits.prefaceMsMax, () => {
       if (!this.sawSettings) socket.destroy();
     });
-    this.listen();
+    this.registerSocketHandlers();
     this.sendInitialSettings();
   }
 
@@ -147,8 +147,8 @@ export class ServerConnection implements StreamOwner {
    * are served, because proxies do not retry a refused stream.
    */
   beginGracefulShutdown(): void {
-    if (this.isDraining || this.ended || this.cancelRoundTrip !== undefined) return;
-    this.cancelRoundTrip = this.options.clock.after(this.options.limits.roundTripMsMax, () => {
+    if (this.isDraining || this.ended || this.cancelGoawayTimer !== undefined) return;
+    this.cancelGoawayTimer = this.options.clock.after(this.options.limits.roundTripMsMax, () => {
       this.sendGoaway();
     });
     this.sender.sendControl(goawayFrame(streamIdMax, ErrorCode.NO_ERROR));
@@ -190,7 +190,7 @@ export class ServerConnection implements StreamOwner {
     this.sender.add(stream);
   }
 
-  consumed(stream: ServerStream, bytes: number): void {
+  markConsumed(stream: ServerStream, bytes: number): void {
     if (stream.closed || stream.remoteEnded) return;
     stream.unacknowledgedBytes += bytes;
     if (stream.unacknowledgedBytes < this.options.limits.streamWindowBytes / 2) return;
@@ -201,11 +201,11 @@ export class ServerConnection implements StreamOwner {
 
   reset(stream: ServerStream, code: number): void {
     if (!stream.remoteEnded) this.rememberReset(stream.id);
-    this.close(stream);
+    this.closeStream(stream);
     this.sender.sendControl(resetFrame(stream.id, code));
   }
 
-  private listen(): void {
+  private registerSocketHandlers(): void {
     const { socket, onClosed } = this.options;
     socket.on('data', (chunk: Buffer) => {
       this.onBytes(chunk);
@@ -217,7 +217,7 @@ export class ServerConnection implements StreamOwner {
       this.ended = true;
       this.cancelPrefaceTimeout();
       this.cancelLinger();
-      this.cancelRoundTrip?.();
+      this.cancelGoawayTimer?.();
       this.abortAllStreams(ErrorCode.CANCEL);
       onClosed();
     });
@@ -247,13 +247,13 @@ export class ServerConnection implements StreamOwner {
   }
 
   private flushSoon(): void {
-    if (this.flushing) return;
-    this.flushing = true;
+    if (this.isFlushScheduled) return;
+    this.isFlushScheduled = true;
     runAsMicrotask(this.flush);
   }
 
   private flushNow(): void {
-    this.flushing = false;
+    this.isFlushScheduled = false;
     if (this.ended) return;
     this.sender.flush();
     if (this.isDraining && this.streams.size === 0 && this.sender.idle) this.finish();
@@ -286,7 +286,7 @@ export class ServerConnection implements StreamOwner {
 
   private abortAllStreams(code: number): void {
     for (const stream of this.streams.values()) {
-      this.close(stream);
+      this.closeStream(stream);
       stream.consumer?.onAborted(code);
     }
   }
@@ -296,11 +296,11 @@ export class ServerConnection implements StreamOwner {
     if (!this.sawSettings && (type !== FrameType.SETTINGS || (head.flags & Flag.ACK) !== 0)) {
       throw protocolError('the first frame is not SETTINGS');
     }
-    if (this.block !== undefined) {
-      if (type !== FrameType.CONTINUATION || streamId !== this.block.streamId) {
+    if (this.pendingHeaders !== undefined) {
+      if (type !== FrameType.CONTINUATION || streamId !== this.pendingHeaders.streamId) {
         throw protocolError('a header block is interrupted');
       }
-      this.onContinuation(this.block, head, payload);
+      this.onContinuation(this.pendingHeaders, head, payload);
       return;
     }
     if (type === FrameType.DATA) this.onData(head, payload);
@@ -321,18 +321,18 @@ export class ServerConnection implements StreamOwner {
     if (streamId === 0) throw protocolError('HEADERS on stream 0');
     const part = stripPriority(head, stripPadding(flags, payload));
     const endStream = (flags & Flag.END_STREAM) !== 0;
-    if ((flags & Flag.END_HEADERS) !== 0) this.onBlock(streamId, part, endStream);
-    else this.block = { streamId, endStream, parts: [part], bytes: part.length };
+    if ((flags & Flag.END_HEADERS) !== 0) this.onHeaderBlock(streamId, part, endStream);
+    else this.pendingHeaders = { streamId, endStream, parts: [part], bytes: part.length };
   }
 
   private onContinuation(block: PendingHeaderBlock, { flags }: FrameHeader, payload: Buffer): void {
     appendContinuation(block, payload, this.options.limits);
     if ((flags & Flag.END_HEADERS) === 0) return;
-    this.block = undefined;
-    this.onBlock(block.streamId, Buffer.concat(block.parts), block.endStream);
+    this.pendingHeaders = undefined;
+    this.onHeaderBlock(block.streamId, Buffer.concat(block.parts), block.endStream);
   }
 
-  private onBlock(streamId: number, block: Buffer, endStream: boolean): void {
+  private onHeaderBlock(streamId: number, block: Buffer, endStream: boolean): void {
     // Decode the block even for a refused or closed stream, to keep the HPACK dynamic table in
     // sync.
     const fields = this.decoder.decode(block);
@@ -378,9 +378,9 @@ export class ServerConnection implements StreamOwner {
     fields: readonly HeaderField[] | undefined,
     endStream: boolean,
   ): void {
-    if (stream.remoteEnded) this.streamError(stream, ErrorCode.STREAM_CLOSED);
+    if (stream.remoteEnded) this.failStream(stream, ErrorCode.STREAM_CLOSED);
     else if (!endStream || fields?.every(({ isRegular }) => isRegular) !== true) {
-      this.streamError(stream, ErrorCode.PROTOCOL_ERROR);
+      this.failStream(stream, ErrorCode.PROTOCOL_ERROR);
     } else this.endRequest(stream);
   }
 
@@ -413,7 +413,7 @@ export class ServerConnection implements StreamOwner {
     stream.receiveWindow -= length;
     if (stream.expectedBytes !== undefined) stream.expectedBytes -= bytes.length;
     if (!this.validateData(stream)) return;
-    if (length > bytes.length) this.consumed(stream, length - bytes.length);
+    if (length > bytes.length) this.markConsumed(stream, length - bytes.length);
     if (endStream) stream.remoteEnded = true;
     if (bytes.length > 0) stream.consumer?.onData(bytes);
     if (endStream) this.endRequest(stream);
@@ -424,16 +424,16 @@ export class ServerConnection implements StreamOwner {
    * stream and returns false.
    */
   private validateData(stream: ServerStream): boolean {
-    if (stream.remoteEnded) this.streamError(stream, ErrorCode.STREAM_CLOSED);
-    else if (stream.receiveWindow < 0) this.streamError(stream, ErrorCode.FLOW_CONTROL_ERROR);
-    else if ((stream.expectedBytes ?? 0) < 0) this.streamError(stream, ErrorCode.PROTOCOL_ERROR);
+    if (stream.remoteEnded) this.failStream(stream, ErrorCode.STREAM_CLOSED);
+    else if (stream.receiveWindow < 0) this.failStream(stream, ErrorCode.FLOW_CONTROL_ERROR);
+    else if ((stream.expectedBytes ?? 0) < 0) this.failStream(stream, ErrorCode.PROTOCOL_ERROR);
     else return true;
     return false;
   }
 
   private endRequest(stream: ServerStream): void {
     stream.remoteEnded = true;
-    if ((stream.expectedBytes ?? 0) > 0) this.streamError(stream, ErrorCode.PROTOCOL_ERROR);
+    if ((stream.expectedBytes ?? 0) > 0) this.failStream(stream, ErrorCode.PROTOCOL_ERROR);
     else stream.consumer?.onEnd();
   }
 
@@ -452,9 +452,9 @@ export class ServerConnection implements StreamOwner {
     const stream = this.streams.get(streamId);
     if (stream === undefined) return;
     stream.sendWindow += increment;
-    if (increment === 0) this.streamError(stream, ErrorCode.PROTOCOL_ERROR);
+    if (increment === 0) this.failStream(stream, ErrorCode.PROTOCOL_ERROR);
     else if (stream.sendWindow > windowMax) {
-      this.streamError(stream, ErrorCode.FLOW_CONTROL_ERROR);
+      this.failStream(stream, ErrorCode.FLOW_CONTROL_ERROR);
     } else if (stream.bodyBytes > 0) this.sender.add(stream);
   }
 
@@ -466,7 +466,7 @@ export class ServerConnection implements StreamOwner {
     if (stream === undefined) return;
     // No frame should follow RST_STREAM, but grpc-java may still have one queued.
     this.rememberReset(streamId);
-    this.close(stream);
+    this.closeStream(stream);
     stream.consumer?.onAborted(code);
     this.countReset();
   }
@@ -474,7 +474,7 @@ export class ServerConnection implements StreamOwner {
   private onSettings({ streamId, flags }: FrameHeader, payload: Buffer): void {
     if (streamId !== 0) throw protocolError('SETTINGS on a stream');
     if ((flags & Flag.ACK) !== 0) {
-      if (payload.length > 0) throw sizeError('an acknowledgement of SETTINGS with content');
+      if (payload.length > 0) throw frameSizeError('an acknowledgement of SETTINGS with content');
       return;
     }
     if (this.sawSettings) this.countIdleFrame();
@@ -502,16 +502,16 @@ export class ServerConnection implements StreamOwner {
 
   private onPing({ streamId, flags }: FrameHeader, payload: Buffer): void {
     if (streamId !== 0) throw protocolError('PING on a stream');
-    if (payload.length !== 8) throw sizeError('a PING that is not 8 bytes');
+    if (payload.length !== 8) throw frameSizeError('a PING that is not 8 bytes');
     if ((flags & Flag.ACK) === 0) this.sender.sendControl(pingAck(payload));
     // The server's only PING follows its first GOAWAY, so an acknowledgement means that the round
     // trip is complete.
-    else if (this.cancelRoundTrip !== undefined) this.sendGoaway();
+    else if (this.cancelGoawayTimer !== undefined) this.sendGoaway();
   }
 
   private onGoaway(streamId: number, payload: Buffer): void {
     if (streamId !== 0) throw protocolError('GOAWAY on a stream');
-    if (payload.length < 8) throw sizeError('a GOAWAY of less than 8 bytes');
+    if (payload.length < 8) throw frameSizeError('a GOAWAY of less than 8 bytes');
     this.isDraining = true;
     this.flushSoon();
   }
@@ -522,8 +522,8 @@ export class ServerConnection implements StreamOwner {
     if (payload.length === 5) {
       checkPriority(streamId, payload);
       this.countIdleFrame();
-    } else if (stream !== undefined) this.streamError(stream, ErrorCode.FRAME_SIZE_ERROR);
-    else throw sizeError('a PRIORITY that is not 5 bytes');
+    } else if (stream !== undefined) this.failStream(stream, ErrorCode.FRAME_SIZE_ERROR);
+    else throw frameSizeError('a PRIORITY that is not 5 bytes');
   }
 
   /** Throws a connection error for a frame on a stream that was never opened (RFC 9113, 5.1). */
@@ -533,7 +533,7 @@ export class ServerConnection implements StreamOwner {
     }
   }
 
-  private streamError(stream: ServerStream, code: number): void {
+  private failStream(stream: ServerStream, code: number): void {
     this.reset(stream, code);
     stream.consumer?.onAborted(code);
     this.countReset();
@@ -550,14 +550,14 @@ export class ServerConnection implements StreamOwner {
    * costs this server work.
    */
   private countReset(): void {
-    if (!this.resets.take()) {
+    if (!this.resetLimiter.take()) {
       const reason = describeResetLimit(this.options.limits.resets);
       throw new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, reason);
     }
   }
 
   private countIdleFrame(): void {
-    if (!this.idleFrames.take()) {
+    if (!this.idleFrameLimiter.take()) {
       throw new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, 'too many frames without content');
     }
   }
@@ -571,7 +571,7 @@ export class ServerConnection implements StreamOwner {
     }
   }
 
-  private close(stream: ServerStream): void {
+  private closeStream(stream: ServerStream): void {
     stream.closed = true;
     this.sender.discardOutput(stream);
     this.streams.delete(stream.id);

@@ -18,7 +18,7 @@ export interface StreamConsumer {
    */
   onAborted(code: number): void;
   /** Called when the whole response has been written. */
-  onSent?(): void;
+  onResponseSent?(): void;
 }
 
 /** The operations that a stream needs from its connection. */
@@ -26,7 +26,7 @@ export interface StreamOwner {
   /** Schedules the stream's queued output for sending. */
   sendSoon(stream: ServerStream): void;
   /** Returns `bytes` to the stream's receive window, because the consumer has processed them. */
-  consumed(stream: ServerStream, bytes: number): void;
+  markConsumed(stream: ServerStream, bytes: number): void;
   reset(stream: ServerStream, code: number): void;
 }
 
@@ -103,8 +103,8 @@ export class ServerStream {
    * Reports that the consumer has processed `bytes` bytes of the request body, so that the peer may
    * send more.
    */
-  consumed(bytes: number): void {
-    this.owner.consumed(this, bytes);
+  markConsumed(bytes: number): void {
+    this.owner.markConsumed(this, bytes);
   }
 
   /**

@@ -33,17 +33,18 @@ export interface ListingPage {
  * Parses a ListObjectsV2 page, and throws if it is incomplete. Proxies may send errors with status
  * 200 (D60).
  */
-export function parsePage(reply: S3Reply): ListingPage {
+export function parseListingPage(reply: S3Reply): ListingPage {
   const xml = reply.body.toString();
   if (reply.status !== 200 || parseErrorCode(reply) !== undefined)
     throw createServiceFailure(reply);
   const incomplete = new S3Failure('the reply is not a complete list of objects', true);
   const [result = ''] = findElements(xml, 'ListBucketResult');
-  const isTruncated = readText(result, 'IsTruncated');
-  const next = isTruncated === 'true' ? readText(result, 'NextContinuationToken') : undefined;
+  const isTruncated = readElementText(result, 'IsTruncated');
+  const next =
+    isTruncated === 'true' ? readElementText(result, 'NextContinuationToken') : undefined;
   if (isTruncated !== 'false' && (next ?? '') === '') throw incomplete;
   const objects = findElements(result, 'Contents').map((object) => {
-    const [key, size = ''] = [readText(object, 'Key'), readText(object, 'Size')];
+    const [key, size = ''] = [readElementText(object, 'Key'), readElementText(object, 'Size')];
     if (key === undefined || !/^\d+$/.test(size)) throw incomplete;
     return [key, Number(size)] as const;
   });
@@ -54,7 +55,7 @@ export function parsePage(reply: S3Reply): ListingPage {
 }
 
 export function parseErrorCode({ body }: S3Reply): string | undefined {
-  return readText(findElements(body.toString(), 'Error')[0] ?? '', 'Code');
+  return readElementText(findElements(body.toString(), 'Error')[0] ?? '', 'Code');
 }
 
 const transientCodes: ReadonlySet<string | undefined> = new Set([
@@ -69,7 +70,7 @@ const transientCodes: ReadonlySet<string | undefined> = new Set([
   'XAmzContentSHA256Mismatch',
 ]);
 
-const remedies: ReadonlyMap<string | undefined, string> = new Map([
+const hintsByErrorCode: ReadonlyMap<string | undefined, string> = new Map([
   ['NoSuchBucket', 'create the bucket, or check its name and AWS_ENDPOINT_URL'],
   ['SignatureDoesNotMatch', 'check AWS_SECRET_ACCESS_KEY'],
   ['InvalidAccessKeyId', 'check AWS_ACCESS_KEY_ID; temporary credentials need AWS_SESSION_TOKEN'],
@@ -83,14 +84,18 @@ const remedies: ReadonlyMap<string | undefined, string> = new Map([
 export function createServiceFailure(reply: S3Reply): S3Failure {
   const { status, headers } = reply;
   const [xml, code] = [reply.body.toString(), parseErrorCode(reply)];
-  const region = headers.get('x-amz-bucket-region') ?? readText(xml, 'Region');
+  const region = headers.get('x-amz-bucket-region') ?? readElementText(xml, 'Region');
   // A region in the reply does not prove that the configured region is wrong, because S3 includes
   // it in other replies too.
   const isWrongRegion = (status >= 300 && status < 400) || code === 'AuthorizationHeaderMalformed';
   const remedy = isWrongRegion
     ? `set AWS_REGION to ${region ?? 'the region of the bucket'}`
-    : remedies.get(code);
-  const parts = [`${status} ${code ?? 'without an error code'}`, readText(xml, 'Message'), remedy];
+    : hintsByErrorCode.get(code);
+  const parts = [
+    `${status} ${code ?? 'without an error code'}`,
+    readElementText(xml, 'Message'),
+    remedy,
+  ];
   const isTransient =
     (status >= 500 && status !== 501) || [408, 429].includes(status) || transientCodes.has(code);
   return new S3Failure(parts.filter((part) => (part ?? '') !== '').join(': '), isTransient);
@@ -117,11 +122,11 @@ function findElements(xml: string, name: string): readonly string[] {
   return Array.from(xml.matchAll(element), ([, content = '']) => content);
 }
 
-function readText(xml: string, name: string): string | undefined {
+function readElementText(xml: string, name: string): string | undefined {
   return findElements(xml, name).map(unescapeXml)[0];
 }
 
-const entities: Readonly<Record<string, string>> = {
+const xmlEntities: Readonly<Record<string, string>> = {
   amp: '&',
   lt: '<',
   gt: '>',
@@ -132,6 +137,6 @@ const entities: Readonly<Record<string, string>> = {
 function unescapeXml(text: string): string {
   return text.replaceAll(
     /&(amp|lt|gt|quot|apos|#\d{1,6}|#x[0-9a-fA-F]{1,5});/g,
-    (_, name: string) => entities[name] ?? String.fromCodePoint(Number(name.replace('#', '0'))),
+    (_, name: string) => xmlEntities[name] ?? String.fromCodePoint(Number(name.replace('#', '0'))),
   );
 }

@@ -5,7 +5,7 @@ import { UsageError } from '../../command-errors.js';
 import {
   parseErrorCode,
   createNetworkFailure,
-  parsePage,
+  parseListingPage,
   S3Failure,
   createServiceFailure,
   type S3Reply,
@@ -52,11 +52,11 @@ export class S3Store implements BackupStore {
   readonly name: string;
   readonly bucketUrl: string;
   /** The prefix of all object keys. It is empty or ends with a slash. */
-  private readonly prefix: string;
+  private readonly objectKeyPrefix: string;
   private readonly credentials: Credentials;
-  private readonly host: RetryEnvironment;
-  private hasAnswered = false;
-  private hasGivenUp = false;
+  private readonly retryEnvironment: RetryEnvironment;
+  private hasServiceReplied = false;
+  private hasExhaustedRetries = false;
 
   /**
    * `name` is s3://BUCKET/PATH. Throws UsageError if it is malformed, or if the environment has no
@@ -86,14 +86,14 @@ export class S3Store implements BackupStore {
     const sessionToken = readFirstVariable('AWS_SESSION_TOKEN');
     this.name = name;
     this.bucketUrl = `${endpoint.replace(/\/+$/, '')}/${bucket}`;
-    this.prefix = path === '' ? '' : `${path.replace(/\/+$/, '')}/`;
+    this.objectKeyPrefix = path === '' ? '' : `${path.replace(/\/+$/, '')}/`;
     this.credentials = { accessKeyId, secretAccessKey, sessionToken, region };
-    this.host = host;
+    this.retryEnvironment = host;
   }
 
   async list(directory: string): Promise<ReadonlyMap<string, number>> {
     const path = directory === '' ? '' : `${directory}/`;
-    const prefix = this.prefix + path;
+    const prefix = this.objectKeyPrefix + path;
     const found = new Map<string, number>();
     const tokens = new Set<string>();
     for (let token: string | undefined; ;) {
@@ -102,7 +102,7 @@ export class S3Store implements BackupStore {
       const { entries, next } = await this.sendWithRetries(
         { method: 'GET', path, query },
         (reply) => {
-          const page = parsePage(reply);
+          const page = parseListingPage(reply);
           const isRepeated = page.next !== undefined && tokens.has(page.next);
           if (isRepeated || page.entries.some(([key]) => !key.startsWith(prefix)))
             throw new S3Failure('the reply does not match the requested listing', true);
@@ -129,7 +129,7 @@ export class S3Store implements BackupStore {
       if (reply.status === 200) return reply.body.subarray(from, from + length);
       // Status 416 means that the object ends before the requested range.
       if (reply.status === 416) return Buffer.alloc(0);
-      if (isAbsent(reply)) return undefined;
+      if (isObjectNotFound(reply)) return undefined;
       throw createServiceFailure(reply);
     });
   }
@@ -143,7 +143,7 @@ export class S3Store implements BackupStore {
 
   remove(path: string): Promise<void> {
     return this.sendWithRetries({ method: 'DELETE', path }, (reply) => {
-      if (!isAbsent(reply)) requireSuccess(reply);
+      if (!isObjectNotFound(reply)) requireSuccess(reply);
     });
   }
 
@@ -152,7 +152,7 @@ export class S3Store implements BackupStore {
    * execute a request twice.
    */
   private async sendWithRetries<T>(request: S3Request, accept: (reply: S3Reply) => T): Promise<T> {
-    const { host } = this;
+    const { retryEnvironment: host } = this;
     const action = request.query === undefined ? request.method : 'LIST';
     let firstFailureMs: number | undefined;
     for (let backoffMs = firstBackoffMs; ; backoffMs = Math.min(2 * backoffMs, backoffMsMax))
@@ -164,8 +164,11 @@ export class S3Store implements BackupStore {
         if (!error.isTransient) throw new Error(text, { cause: error });
         firstFailureMs ??= host.monotonicMs();
         const failingMs = host.monotonicMs() - firstFailureMs;
-        if (failingMs >= (this.hasAnswered && !this.hasGivenUp ? retryMsMax : shortRetryMsMax)) {
-          this.hasGivenUp = true;
+        if (
+          failingMs >=
+          (this.hasServiceReplied && !this.hasExhaustedRetries ? retryMsMax : shortRetryMsMax)
+        ) {
+          this.hasExhaustedRetries = true;
           throw new Error(`${text} (given up after ${Math.round(failingMs / 1000)} s)`, {
             cause: error,
           });
@@ -176,7 +179,7 @@ export class S3Store implements BackupStore {
   }
 
   private async send({ method, path, query, headers = {}, body }: S3Request): Promise<S3Reply> {
-    const key = (this.prefix + path).split('/').map(escapeUri).join('/');
+    const key = (this.objectKeyPrefix + path).split('/').map(escapeUri).join('/');
     const pairs = Object.entries(query ?? {}).map(([name, value]) => `${name}=${escapeUri(value)}`);
     const url = new URL(`${this.bucketUrl}/${query ? `?${pairs.join('&')}` : key}`);
     const signed = await signRequest({ method, url, headers, body }, this.credentials, Date.now());
@@ -190,7 +193,7 @@ export class S3Store implements BackupStore {
         redirect: 'manual',
         signal: AbortSignal.timeout(requestTimeoutMs),
       });
-      this.hasAnswered = true;
+      this.hasServiceReplied = true;
       const content = Buffer.from(await response.arrayBuffer());
       return { status: response.status, headers: response.headers, body: content };
     } catch (error) {
@@ -199,7 +202,7 @@ export class S3Store implements BackupStore {
   }
 }
 
-function isAbsent(reply: S3Reply): boolean {
+function isObjectNotFound(reply: S3Reply): boolean {
   return reply.status === 404 && parseErrorCode(reply) !== 'NoSuchBucket';
 }
 

@@ -8,7 +8,8 @@ import { parseOutputFormat, withClientFlags } from '../options.js';
 type RepositoryCommands = typeof reports;
 
 /** Imported lazily, because the backup code loads server modules that `--help` does not need. */
-const load = (): Promise<RepositoryCommands> => import('./repository-commands.js');
+const importRepositoryCommands = (): Promise<RepositoryCommands> =>
+  import('./repository-commands.js');
 
 export function backupCommand(): Command {
   const backup = new Command('backup').addHelpText(
@@ -25,13 +26,13 @@ Examples:
   quorate backup restore /backup -e a:7400,b:7400   create a new cluster from the latest one
   quorate backup prune /backup --keep 14            remove all but the last 14`,
   );
-  addCreate(backup);
-  addRestore(backup);
+  addCreateCommand(backup);
+  addRestoreCommand(backup);
   addRepositoryCommands(backup);
   return backup;
 }
 
-function addCreate(backup: Command): void {
+function addCreateCommand(backup: Command): void {
   withClientFlags(backup.command('create <directory>'))
     .description('back up a running cluster, and verify the backup')
     .option(
@@ -55,7 +56,7 @@ latency adds to the pause. With --per-shard, a backup may contain a write but la
     );
 }
 
-function addRestore(backup: Command): void {
+function addRestoreCommand(backup: Command): void {
   withClientFlags(backup.command('restore <directory> [backup]'))
     .description('create a new cluster from a backup')
     .option('--shards <n>', 'number of shards, 1 to 1024', '8')
@@ -77,32 +78,32 @@ function addRepositoryCommands(backup: Command): void {
   withOutputFlag(backup.command('list <directory>'))
     .description('list the backups in a directory')
     .action(async (...args: Parameters<RepositoryCommands['runList']>) =>
-      (await load()).runList(...args),
+      (await importRepositoryCommands()).runList(...args),
     );
   withOutputFlag(backup.command('show <directory> [backup]'))
     .description('summarize a backup, and print the commands that recreate its pins')
     .action(async (...args: Parameters<RepositoryCommands['runShow']>) =>
-      (await load()).runShow(...args),
+      (await importRepositoryCommands()).runShow(...args),
     );
   backup
     .command('verify <directory> [backup]')
     .description('read and verify a whole backup; exit code 3 if something is missing or damaged')
     .action(async (...args: Parameters<RepositoryCommands['runVerify']>) =>
-      (await load()).runVerify(...args),
+      (await importRepositoryCommands()).runVerify(...args),
     );
   backup
     .command('cat <directory> [backup]')
     .description('print keys and values as JSON lines for quorate kv load')
     .option('--prefix <prefix>', 'only keys with this prefix', '')
     .action(async (...args: Parameters<RepositoryCommands['runCat']>) =>
-      (await load()).runCat(...args),
+      (await importRepositoryCommands()).runCat(...args),
     );
   backup
     .command('prune <directory>')
     .description('remove old backups, and files that no backup needs')
     .requiredOption('--keep <n>', 'number of backups to keep, 1 to 100000')
     .action(async (...args: Parameters<RepositoryCommands['runPrune']>) =>
-      (await load()).runPrune(...args),
+      (await importRepositoryCommands()).runPrune(...args),
     );
 }
 

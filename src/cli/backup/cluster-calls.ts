@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
-import { readOverview } from '../cluster/cluster-overview.js';
+import { fetchClusterOverview } from '../cluster/cluster-overview.js';
 import { Unhealthy } from '../output.js';
 import type { ClusterAccess } from '../../backup/cut.js';
 
@@ -25,7 +25,7 @@ export function createClusterAccess(client: QuorateClient): ClusterAccess {
 }
 
 async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess['findLeaders']> {
-  const { topology, groups } = await readOverview(client);
+  const { topology, groups } = await fetchClusterOverview(client);
   const addresses = new Map(topology.nodes.map((node) => [node.nodeId, node.clientAddress]));
   const leaders = new Map<number, string>();
   for (const { id, name, leader, problem } of groups.slice(1)) {

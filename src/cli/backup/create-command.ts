@@ -4,9 +4,9 @@ import { parseBytes, withClient, type ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, reportError, UsageError } from '../output.js';
 import { startProgressBar } from '../terminal.js';
 import { createClusterAccess } from './cluster-calls.js';
-import { takeCut } from '../../backup/cut.js';
-import { writeMetrics } from '../../backup/metrics-file.js';
-import { barOptions, openRepository, summarizeBackup } from './repository-commands.js';
+import { takeClusterSnapshot } from '../../backup/cut.js';
+import { writeMetricsFile } from '../../backup/metrics-file.js';
+import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import { writeBackup, type WrittenBackup } from '../../backup/write-backup.js';
 
 export interface CreateFlags extends ClientFlags {
@@ -26,9 +26,11 @@ export async function runCreate(path: string, flags: CreateFlags): Promise<void>
   const repository = await openRepository(path);
   let heldMs = 0;
   const write = async (client: QuorateClient, signal: AbortSignal): Promise<WrittenBackup> => {
-    const cut = await takeCut(createClusterAccess(client), perShard);
+    const cut = await takeClusterSnapshot(createClusterAccess(client), perShard);
     heldMs = cut.heldMs;
-    const bar = process.stderr.isTTY ? startProgressBar(cut.sources.length, barOptions) : undefined;
+    const bar = process.stderr.isTTY
+      ? startProgressBar(cut.sources.length, progressBarOptions)
+      : undefined;
     try {
       const onProgress = ({ slots }: { readonly slots: number }): void => {
         bar?.update(slots);
@@ -43,7 +45,7 @@ export async function runCreate(path: string, flags: CreateFlags): Promise<void>
     withClient(flags, (client) => write(client, signal)),
   );
   const summary = summarizeBackup(manifest);
-  if (metricsFile !== undefined) await writeMetrics(metricsFile, summary);
+  if (metricsFile !== undefined) await writeMetricsFile(metricsFile, summary);
   if (flags.output === 'json') {
     printJson({ ...summary, slots: manifest.slots.length, slotsCopied: copied.length, heldMs });
     return;

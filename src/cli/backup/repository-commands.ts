@@ -12,7 +12,7 @@ import {
   UsageError,
   type OutputFormat,
 } from '../output.js';
-import { formatLine } from '../kv/load-dump.js';
+import { formatDumpLine } from '../kv/load-dump.js';
 import { startProgressBar } from '../terminal.js';
 import { BackupRepository } from '../../backup/repository.js';
 import type { Manifest, ManifestSlot } from '../../backup/manifest.js';
@@ -51,7 +51,7 @@ export async function runList(path: string, { output }: OutputFlag): Promise<voi
   const copies: BackupSummary[] = [];
   const originals: BackupSummary[] = [];
   for (const name of manifests) {
-    const manifest = await repository.readListed(name);
+    const manifest = await repository.readListedManifest(name);
     (manifest.id === name ? originals : copies).push({
       ...summarizeBackup(manifest),
       backup: name,
@@ -160,7 +160,7 @@ export async function runVerify(path: string, name: string | undefined): Promise
   const repository = await openRepository(path);
   const manifest = await repository.read(name);
   const bar = process.stderr.isTTY
-    ? startProgressBar(manifest.slots.length, barOptions)
+    ? startProgressBar(manifest.slots.length, progressBarOptions)
     : undefined;
   await verifyBackup(repository, manifest, (slots) => bar?.update(slots)).finally(() =>
     bar?.stop(),
@@ -171,7 +171,7 @@ export async function runVerify(path: string, name: string | undefined): Promise
   );
 }
 
-export const barOptions = {
+export const progressBarOptions = {
   format: '{bar} {percentage}% | {value}/{total} slots | {duration_formatted}',
   stream: process.stderr,
 };
@@ -184,7 +184,7 @@ export async function runCat(
   const repository = await openRepository(path);
   const manifest = await repository.read(name);
   for await (const item of readDumpItems(repository, manifest, Buffer.from(prefix)))
-    if (!process.stdout.write(`${formatLine(item)}\n`)) await once(process.stdout, 'drain');
+    if (!process.stdout.write(`${formatDumpLine(item)}\n`)) await once(process.stdout, 'drain');
 }
 
 export async function runPrune(path: string, flags: { readonly keep: string }): Promise<void> {

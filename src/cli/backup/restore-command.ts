@@ -20,7 +20,7 @@ import {
 } from '../options.js';
 import { formatBytes, formatCount, printJson, Unhealthy } from '../output.js';
 import { startProgressBar } from '../terminal.js';
-import { barOptions, openRepository, summarizeBackup } from './repository-commands.js';
+import { progressBarOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import { createCluster, restoreBackup } from '../../backup/restore.js';
 
 /**
@@ -61,14 +61,15 @@ export async function runRestore(
   // The token is printed immediately, because a user without a certificate needs it to continue an
   // interrupted restore.
   if (first !== undefined)
-    (flags.output === 'json' ? console.error : console.log)(formatFirstToken(first));
+    (flags.output === 'json' ? console.error : console.log)(formatAdminTokenNotice(first));
   const authenticatedFlags = { ...flags, ...(first && { authToken: first.token }) };
   const { clusterId } = await withClient(authenticatedFlags, async (client) => {
     if (tls !== undefined) {
-      if (first !== undefined || (await client.rights()).enabled) await awaitEnforcement(client);
+      if (first !== undefined || (await client.rights()).enabled)
+        await waitUntilPermissionsEnforced(client);
       else console.error(permissionsOffWarning);
     }
-    const bar = process.stderr.isTTY ? startProgressBar(slotCount, barOptions) : undefined;
+    const bar = process.stderr.isTTY ? startProgressBar(slotCount, progressBarOptions) : undefined;
     return restoreBackup(client, repository, manifest, {
       ...options,
       onProgress: ({ slots }) => bar?.update(slots),
@@ -87,7 +88,7 @@ const permissionsOffWarning =
   'warning: permissions are off in this cluster, so everyone who reaches a node may read and write all keys: ' +
   'start every node with --tls-mode require, create users, and run quorate auth enable';
 
-function formatFirstToken({ user, token }: CreatedToken): string {
+function formatAdminTokenNotice({ user, token }: CreatedToken): string {
   return `Users need permissions (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`;
 }
 
@@ -95,7 +96,7 @@ function formatFirstToken({ user, token }: CreatedToken): string {
  * Waits until every node that is not down enforces permissions. A node that does not would serve
  * restored keys to anyone.
  */
-async function awaitEnforcement(client: QuorateClient): Promise<void> {
+async function waitUntilPermissionsEnforced(client: QuorateClient): Promise<void> {
   const deadlineMs = performance.now() + enforcementTimeoutMs;
   const enforcing = new Set<number>();
   for (;;) {

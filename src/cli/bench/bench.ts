@@ -5,8 +5,8 @@ import type { QuorateClient } from '../../client/index.js';
 import type { ClientFlags } from '../options.js';
 import { ExitCode, formatCount, printJson, UsageError } from '../output.js';
 import { LoadDriver, type DriverStats, type DriverOptions } from './driver.js';
-import { BenchRecords, type LoadedState } from './records.js';
-import { formatPhaseJson, printPhase, countProblems, type PhaseStats } from './report.js';
+import { BenchRecords, type LoadedRecordsInfo } from './records.js';
+import { formatPhaseJson, printPhaseStats, countProblems, type PhaseStats } from './report.js';
 import {
   InsertGenerator,
   OperationGenerator,
@@ -52,8 +52,8 @@ export async function runBench(
   });
   const records = new BenchRecords(client, options.prefix);
   const bench = new Bench(client, records, options, stop.signal);
-  const measured = await bench.measure((stats) => {
-    if (flags.output === 'table') printPhase(stats);
+  const measured = await bench.runMeasuredPhases((stats) => {
+    if (flags.output === 'table') printPhaseStats(stats);
   });
   const removed = options.phases.has('clean') ? await records.deleteAll() : undefined;
   if (flags.output === 'json')
@@ -87,7 +87,7 @@ class Bench {
   private readonly client: QuorateClient;
   private readonly records: BenchRecords;
   private readonly options: BenchOptions;
-  private readonly stop: AbortSignal;
+  private readonly stopSignal: AbortSignal;
 
   constructor(
     client: QuorateClient,
@@ -98,16 +98,16 @@ class Bench {
     this.client = client;
     this.records = records;
     this.options = options;
-    this.stop = stop;
+    this.stopSignal = stop;
   }
 
   /**
    * Runs the load and run phases, and calls `onPhase` with the results of each as soon as it
    * finishes.
    */
-  async measure(onPhase: (stats: PhaseStats) => void): Promise<readonly PhaseStats[]> {
+  async runMeasuredPhases(onPhase: (stats: PhaseStats) => void): Promise<readonly PhaseStats[]> {
     const { phases, valueBytes } = this.options;
-    let loaded: LoadedState = (await this.records.readMarker()) ?? { records: 0, valueBytes };
+    let loaded: LoadedRecordsInfo = (await this.records.readMarker()) ?? { records: 0, valueBytes };
     const measured: PhaseStats[] = [];
     const show = (stats: PhaseStats): void => {
       measured.push(stats);
@@ -115,17 +115,17 @@ class Bench {
     };
     if (phases.has('load')) {
       const count = this.options.records ?? recordsDefault;
-      const stats = await this.load(count, loaded);
+      const stats = await this.runLoadPhase(count, loaded);
       show(stats);
       if (stats.interrupted || countProblems(stats).errors > 0) return measured;
       loaded = { records: Math.max(count, loaded.records), valueBytes };
       await this.records.writeMarker(loaded);
     }
-    if (phases.has('run') && !this.stop.aborted) show(await this.run(loaded));
+    if (phases.has('run') && !this.stopSignal.aborted) show(await this.runWorkloadPhase(loaded));
     return measured;
   }
 
-  private async load(count: number, loaded: LoadedState): Promise<PhaseStats> {
+  private async runLoadPhase(count: number, loaded: LoadedRecordsInfo): Promise<PhaseStats> {
     // The marker key, which claims the prefix for the benchmark, is written first. After an
     // interruption, the next run can then tell that the records are benchmark data.
     await this.records.writeMarker(loaded);
@@ -136,7 +136,7 @@ class Bench {
     return { phase: 'load', ...stats };
   }
 
-  private async run(loaded: LoadedState): Promise<PhaseStats> {
+  private async runWorkloadPhase(loaded: LoadedRecordsInfo): Promise<PhaseStats> {
     const { records = loaded.records, workload, reads, driverOptions } = this.options;
     if (records > loaded.records || records === 0)
       throw new UsageError(
@@ -157,7 +157,7 @@ class Bench {
     next: () => BenchOperation,
     options: Omit<DriverOptions, 'stop'>,
   ): Promise<DriverStats> {
-    const driver = new LoadDriver(next, { ...options, stop: this.stop });
+    const driver = new LoadDriver(next, { ...options, stop: this.stopSignal });
     const timer = process.stderr.isTTY
       ? setInterval(
           () => process.stderr.write(`\r${formatCount(driver.finishedCount)} operations `),

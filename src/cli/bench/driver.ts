@@ -80,14 +80,14 @@ export class LoadDriver {
   readonly lateUs = newHistogram();
   /** The number of finished operations, including failed ones. */
   finishedCount = 0;
-  private readonly next: () => BenchOperation;
+  private readonly nextOperation: () => BenchOperation;
   private readonly options: DriverOptions;
   private startedMs = 0;
   private scheduledCount = 0;
   private startedCount = 0;
 
   constructor(next: () => BenchOperation, options: DriverOptions) {
-    this.next = next;
+    this.nextOperation = next;
     this.options = options;
   }
 
@@ -155,7 +155,7 @@ export class LoadDriver {
   }
 
   private async executeOperation(dueMs: number, session: OperationOptions): Promise<void> {
-    const { kind, run } = this.next();
+    const { kind, run } = this.nextOperation();
     const stats = this.getStats(kind);
     this.startedCount += 1;
     if (this.options.ratePerSecond > 0) recordLatency(this.lateUs, dueMs);

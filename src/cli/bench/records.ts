@@ -7,8 +7,8 @@ import type { OperationMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import { detailToError } from '../../wire/status.js';
 
-const digits = 12;
-const recordName = /^user\d{12}$/;
+const recordNumberDigits = 12;
+const recordNamePattern = /^user\d{12}$/;
 
 const markerSchema = z.object({
   benchmark: z.literal('quorate bench'),
@@ -17,31 +17,34 @@ const markerSchema = z.object({
   valueBytes: z.int().min(0),
 });
 
-export type LoadedState = Omit<z.infer<typeof markerSchema>, 'benchmark'>;
+export type LoadedRecordsInfo = Omit<z.infer<typeof markerSchema>, 'benchmark'>;
 
 export class BenchRecords {
   /** The prefix of all benchmark keys. */
   readonly prefix: Uint8Array;
   private readonly client: QuorateClient;
   private readonly prefixText: string;
-  private readonly marker: Uint8Array;
+  private readonly markerKey: Uint8Array;
 
   constructor(client: QuorateClient, prefix: string) {
     this.client = client;
     this.prefixText = prefix;
     this.prefix = Buffer.from(prefix, 'utf8');
-    this.marker = Buffer.from(`${prefix}.quorate-bench`, 'utf8');
+    this.markerKey = Buffer.from(`${prefix}.quorate-bench`, 'utf8');
   }
 
   readonly formatKey = (record: number): Uint8Array =>
-    Buffer.from(`${this.prefixText}user${String(record).padStart(digits, '0')}`, 'utf8');
+    Buffer.from(
+      `${this.prefixText}user${String(record).padStart(recordNumberDigits, '0')}`,
+      'utf8',
+    );
 
   /**
    * Reads from the benchmark's marker key how many records are loaded. Returns undefined if no key
    * has the prefix, and throws if the prefix holds other data.
    */
-  async readMarker(): Promise<LoadedState | undefined> {
-    const { kv } = await this.client.get({ key: this.marker });
+  async readMarker(): Promise<LoadedRecordsInfo | undefined> {
+    const { kv } = await this.client.get({ key: this.markerKey });
     if (kv) return this.parseMarker(kv.value);
     for await (const { kvs } of this.client.scan({ prefix: this.prefix, limit: 1, keysOnly: true }))
       if (kvs !== undefined && kvs.length > 0)
@@ -52,12 +55,12 @@ export class BenchRecords {
     return undefined;
   }
 
-  private parseMarker(value: Uint8Array): LoadedState {
+  private parseMarker(value: Uint8Array): LoadedRecordsInfo {
     const text = Buffer.from(value).toString('utf8');
     try {
       return markerSchema.parse(JSON.parse(text));
     } catch (cause) {
-      const name = Buffer.from(this.marker).toString('utf8');
+      const name = Buffer.from(this.markerKey).toString('utf8');
       throw new Error(
         `the key '${name}' belongs to other data: nothing was written; choose another --prefix`,
         { cause },
@@ -69,9 +72,9 @@ export class BenchRecords {
    * Writes the marker key, which claims the prefix for the benchmark and records how much is
    * loaded.
    */
-  async writeMarker(loaded: LoadedState): Promise<void> {
+  async writeMarker(loaded: LoadedRecordsInfo): Promise<void> {
     const value = Buffer.from(JSON.stringify({ benchmark: 'quorate bench', ...loaded }));
-    await this.client.put({ key: this.marker, value });
+    await this.client.put({ key: this.markerKey, value });
   }
 
   /**
@@ -84,13 +87,15 @@ export class BenchRecords {
     let removed = 0;
     for await (const { kvs = [] } of this.client.scan({ prefix, keysOnly: true })) {
       const operations = kvs
-        .filter(({ key }) => recordName.test(Buffer.from(key.subarray(begin)).toString('latin1')))
+        .filter(({ key }) =>
+          recordNamePattern.test(Buffer.from(key.subarray(begin)).toString('latin1')),
+        )
         .map(({ key }): OperationMessage => ({ delete: { key } }));
       for (const { error } of await this.client.batch(operations))
         if (error) throw detailToError(error);
       removed += operations.length;
     }
-    await this.client.delete({ key: this.marker });
+    await this.client.delete({ key: this.markerKey });
     return removed;
   }
 }

@@ -8,10 +8,19 @@ export interface PhaseStats extends DriverStats {
   readonly phase: 'load' | 'run';
 }
 
-const quantiles = [50, 95, 99, 99.9] as const;
-const head = ['operation', 'count', '/s', 'p50 ms', 'p95 ms', 'p99 ms', 'p99.9 ms', 'max ms'];
+const reportedPercentiles = [50, 95, 99, 99.9] as const;
+const tableHeader = [
+  'operation',
+  'count',
+  '/s',
+  'p50 ms',
+  'p95 ms',
+  'p99 ms',
+  'p99.9 ms',
+  'max ms',
+];
 
-const formatMs = (us: number): string => (us / 1000).toFixed(us < 100_000 ? 2 : 0);
+const formatUsAsMs = (us: number): string => (us / 1000).toFixed(us < 100_000 ? 2 : 0);
 
 function computePercentiles(histogram: Histogram): readonly number[] {
   // An empty histogram has no meaningful percentiles.
@@ -19,7 +28,10 @@ function computePercentiles(histogram: Histogram): readonly number[] {
   const max = histogram.maxValue;
   // A percentile is the upper bound of its histogram bucket, so it is capped at the observed
   // maximum.
-  return [...quantiles.map((at) => Math.min(max, histogram.getValueAtPercentile(at))), max];
+  return [
+    ...reportedPercentiles.map((at) => Math.min(max, histogram.getValueAtPercentile(at))),
+    max,
+  ];
 }
 
 function computeRate(count: number, seconds: number): number {
@@ -44,7 +56,7 @@ export function countProblems({ kinds }: DriverStats): { errors: number; missing
   return { errors, missing };
 }
 
-export function printPhase(stats: PhaseStats): void {
+export function printPhaseStats(stats: PhaseStats): void {
   const { phase, kinds, seconds, failures, lateUs, notStarted } = stats;
   const count = countSuccesses(stats);
   console.log(
@@ -52,21 +64,21 @@ export function printPhase(stats: PhaseStats): void {
       `${formatCount(Math.round(computeRate(count, seconds)))} a second`,
   );
   const rows = sortByName(kinds).map(([kind, { latencyUs, errors, missing }]) => {
-    const shown = computePercentiles(latencyUs).map(formatMs);
+    const shown = computePercentiles(latencyUs).map(formatUsAsMs);
     const { totalCount } = latencyUs;
     return [
       kind,
       formatCount(totalCount),
       formatCount(Math.round(computeRate(totalCount, seconds))),
-      ...head.slice(3).map((_, at) => shown[at] ?? '-'),
+      ...tableHeader.slice(3).map((_, at) => shown[at] ?? '-'),
       formatCount(errors),
       formatCount(missing),
     ];
   });
-  printTable([...head, 'errors', 'missing'], rows);
+  printTable([...tableHeader, 'errors', 'missing'], rows);
   if (lateUs.totalCount > 0) {
     const [p50 = 0, , p99 = 0] = computePercentiles(lateUs);
-    console.log(`started late by: p50 ${formatMs(p50)} ms, p99 ${formatMs(p99)} ms`);
+    console.log(`started late by: p50 ${formatUsAsMs(p50)} ms, p99 ${formatUsAsMs(p99)} ms`);
   }
   if (notStarted > 0)
     console.log(`the rate was not reached: ${formatCount(notStarted)} operations did not start`);

@@ -86,17 +86,17 @@ export interface ReadOptions {
 /** Generates the inserts of the load phase, in order of record number. */
 export class InsertGenerator {
   private readonly target: BenchTarget;
-  private readonly value: () => Uint8Array;
-  private record = 0;
+  private readonly generateValue: () => Uint8Array;
+  private nextRecord = 0;
 
   constructor(target: BenchTarget) {
     this.target = target;
-    this.value = createValueGenerator(target.valueBytes);
+    this.generateValue = createValueGenerator(target.valueBytes);
   }
 
   next(): BenchOperation {
     const { client, formatKey } = this.target;
-    const put = { key: formatKey(this.record++), value: this.value() };
+    const put = { key: formatKey(this.nextRecord++), value: this.generateValue() };
     return { kind: 'insert', run: (options) => client.put(put, options).then(() => true) };
   }
 }
@@ -104,11 +104,11 @@ export class InsertGenerator {
 /** Generates the random operations of a workload over records that are already loaded. */
 export class OperationGenerator {
   private readonly target: BenchTarget;
-  private readonly shares: Workload['shares'];
-  private readonly reads: ReadOptions;
+  private readonly operationPercentages: Workload['shares'];
+  private readonly readOptions: ReadOptions;
   private readonly chooseRecord: () => number;
   private readonly inserts: InsertSequence;
-  private readonly value: () => Uint8Array;
+  private readonly generateValue: () => Uint8Array;
 
   constructor(
     target: BenchTarget,
@@ -120,21 +120,21 @@ export class OperationGenerator {
   ) {
     const { workload, records, reads } = options;
     this.target = target;
-    this.shares = workload.shares;
-    this.reads = reads;
+    this.operationPercentages = workload.shares;
+    this.readOptions = reads;
     this.inserts = new InsertSequence(records);
     this.chooseRecord = createRecordChooser(workload.keys, records, this.inserts);
-    this.value = createValueGenerator(target.valueBytes);
+    this.generateValue = createValueGenerator(target.valueBytes);
   }
 
   next(): BenchOperation {
-    const kind = this.drawKind();
+    const kind = this.drawOperationKind();
     return { kind, run: (options) => this.execute(kind, options) };
   }
 
-  private drawKind(): OperationKind {
+  private drawOperationKind(): OperationKind {
     let left = Math.random() * 100;
-    for (const [kind, share] of this.shares) {
+    for (const [kind, share] of this.operationPercentages) {
       left -= share;
       if (left < 0) return kind;
     }
@@ -157,12 +157,12 @@ export class OperationGenerator {
   }
 
   private async read(key: Uint8Array, options: OperationOptions): Promise<boolean> {
-    const request: GetRequest = { key, ...this.reads };
+    const request: GetRequest = { key, ...this.readOptions };
     return (await this.target.client.get(request, options)).found;
   }
 
   private async update(key: Uint8Array, options: OperationOptions): Promise<boolean> {
-    await this.target.client.put({ key, value: this.value() }, options);
+    await this.target.client.put({ key, value: this.generateValue() }, options);
     return true;
   }
 
@@ -178,13 +178,13 @@ export class OperationGenerator {
   }
 
   private async insert(options: OperationOptions): Promise<boolean> {
-    const record = this.inserts.begin();
+    const record = this.inserts.beginInsert();
     let written = false;
     try {
       written = await this.update(this.target.formatKey(record), options);
       return written;
     } finally {
-      this.inserts.end(record, written);
+      this.inserts.finishInsert(record, written);
     }
   }
 
@@ -193,7 +193,7 @@ export class OperationGenerator {
     const { client, formatKey, prefix } = this.target;
     const limit = 1 + Math.floor(Math.random() * scanLengthMax);
     const afterKey = formatKey(this.chooseRecord());
-    const request: ScanRequest = { prefix, afterKey, limit, ...this.reads };
+    const request: ScanRequest = { prefix, afterKey, limit, ...this.readOptions };
     for await (const page of client.scan(request, options)) if (page.done === true) break;
     return true;
   }

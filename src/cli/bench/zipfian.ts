@@ -14,22 +14,22 @@ export const theta = 0.99;
  * The number of ranks that are hashed onto the records. It is the same as in YCSB, so that results
  * are comparable.
  */
-const scrambledItems = 1e10;
+const scrambledRankCount = 1e10;
 /**
  * The number of terms that `computeZeta` adds exactly. It approximates the rest to within 1e-14.
  */
-const exactTerms = 1000;
+const exactZetaTerms = 1000;
 
 /**
  * Computes the sum of 1 / k ** theta for k = 1 .. items, using the Euler-Maclaurin formula for the
  * tail.
  */
-export function zeta(items: number): number {
-  const exact = Math.min(items, exactTerms);
+export function computeZeta(items: number): number {
+  const exact = Math.min(items, exactZetaTerms);
   let sum = 0;
   for (let k = 1; k <= exact; k++) sum += k ** -theta;
-  if (items <= exactTerms) return sum;
-  const [m, n] = [exactTerms, items];
+  if (items <= exactZetaTerms) return sum;
+  const [m, n] = [exactZetaTerms, items];
   const integral = (n ** (1 - theta) - m ** (1 - theta)) / (1 - theta);
   const ends = (n ** -theta - m ** -theta) / 2;
   return sum + integral + ends + (theta / 12) * (m ** (-theta - 1) - n ** (-theta - 1));
@@ -38,8 +38,8 @@ export function zeta(items: number): number {
 /** Draws ranks from 0 to items - 1; 0 is the most frequent. */
 export class Zipfian {
   private readonly random: () => number;
-  private items = 0;
-  private zetaItems = 0;
+  private itemCount = 0;
+  private zetaOfItemCount = 0;
   /** The constant η of Gray's algorithm, precomputed for the current number of items. */
   private eta = 0;
 
@@ -50,19 +50,19 @@ export class Zipfian {
   }
 
   resize(items: number): void {
-    if (items === this.items) return;
-    this.items = items;
-    this.zetaItems = zeta(items);
-    this.eta = (1 - (2 / items) ** (1 - theta)) / (1 - zeta(2) / this.zetaItems);
+    if (items === this.itemCount) return;
+    this.itemCount = items;
+    this.zetaOfItemCount = computeZeta(items);
+    this.eta = (1 - (2 / items) ** (1 - theta)) / (1 - computeZeta(2) / this.zetaOfItemCount);
   }
 
   next(): number {
     const u = this.random();
-    const sum = u * this.zetaItems;
+    const sum = u * this.zetaOfItemCount;
     if (sum < 1) return 0;
     if (sum < 1 + 0.5 ** theta) return 1;
-    const rank = Math.floor(this.items * (this.eta * u - this.eta + 1) ** (1 / (1 - theta)));
-    return Math.min(rank, this.items - 1);
+    const rank = Math.floor(this.itemCount * (this.eta * u - this.eta + 1) ** (1 / (1 - theta)));
+    return Math.min(rank, this.itemCount - 1);
   }
 }
 
@@ -70,31 +70,31 @@ export class Zipfian {
  * Draws record numbers from 0 to `records` - 1, with the popular records scattered over that range.
  */
 export class ScrambledZipfian {
-  private readonly ranks: Zipfian;
-  private readonly records: number;
+  private readonly rankGenerator: Zipfian;
+  private readonly recordCount: number;
 
   constructor(records: number, random: () => number = Math.random) {
-    this.ranks = new Zipfian(scrambledItems, random);
-    this.records = records;
+    this.rankGenerator = new Zipfian(scrambledRankCount, random);
+    this.recordCount = records;
   }
 
   next(): number {
-    return scramble(this.ranks.next(), this.records);
+    return hashRankToRecord(this.rankGenerator.next(), this.recordCount);
   }
 }
 
-const offsetBasis = 0xcbf29ce484222325n;
-const prime = 1099511628211n;
+const fnvOffsetBasis = 0xcbf29ce484222325n;
+const fnvPrime = 1099511628211n;
 
 /**
  * Maps a rank to a record number as YCSB does: the absolute value of the FNV-1a hash of its 8
  * little-endian bytes, modulo `records`.
  */
-export function scramble(rank: number, records: number): number {
-  let hash = offsetBasis;
+export function hashRankToRecord(rank: number, records: number): number {
+  let hash = fnvOffsetBasis;
   let rest = BigInt(rank);
   for (let n = 0; n < 8; n++) {
-    hash = BigInt.asUintN(64, (hash ^ (rest & 0xffn)) * prime);
+    hash = BigInt.asUintN(64, (hash ^ (rest & 0xffn)) * fnvPrime);
     rest >>= 8n;
   }
   const signed = BigInt.asIntN(64, hash);

@@ -8,10 +8,10 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
 import { KvError } from '../../errors.js';
 import {
-  readOverview,
+  fetchClusterOverview,
   type GroupOverview,
   type NodeStatus,
-  type Overview,
+  type ClusterOverview,
 } from './cluster-overview.js';
 import type { ClientFlags } from '../options.js';
 import { ExitCode, formatBytes, formatCount, printJson } from '../output.js';
@@ -22,7 +22,7 @@ import { paint } from '../terminal.js';
  * all its data.
  */
 const concurrentGroupsMax = 4;
-const pollMs = 50;
+const pollIntervalMs = 50;
 const progressEveryMs = 500;
 const noProgressMessage =
   'did not reach the index in time, or stopped hashing: raise --within, or check its lag';
@@ -30,7 +30,7 @@ const noProgressMessage =
  * The maximum attempts per group. A replica that skips the log index by installing a snapshot has
  * no hash for it, so the check is retried.
  */
-const roundsMax = 3;
+const attemptsPerGroupMax = 3;
 
 interface ReplicaResult {
   readonly node: number;
@@ -59,8 +59,8 @@ export async function runClusterCheck(
   flags: CheckFlags,
   withinMs: number,
 ): Promise<void> {
-  const overview = await readOverview(client);
-  const results = await withProgress(new ReplicaCheck(client, overview, withinMs));
+  const overview = await fetchClusterOverview(client);
+  const results = await runCheckWithProgress(new ReplicaCheck(client, overview, withinMs));
   const problems = [...results.flatMap(listProblems), ...listRunningReplacements(overview)];
   const warnings = findRedisPortWarnings(overview);
   if (problems.length > 0) process.exitCode = ExitCode.unhealthy;
@@ -79,10 +79,10 @@ export async function runClusterCheck(
 /**
  * Runs the check. Progress is shown only on a terminal, because it would clutter a pipe or a log.
  */
-async function withProgress(check: ReplicaCheck): Promise<readonly GroupResult[]> {
+async function runCheckWithProgress(check: ReplicaCheck): Promise<readonly GroupResult[]> {
   if (!process.stderr.isTTY) return check.checkAllGroups();
   const show = (text: string): boolean => process.stderr.write(`\r${text}\x1b[K`);
-  const timer = setInterval(() => show(check.progress), progressEveryMs);
+  const timer = setInterval(() => show(check.progressText), progressEveryMs);
   try {
     return await check.checkAllGroups();
   } finally {
@@ -95,14 +95,14 @@ async function withProgress(check: ReplicaCheck): Promise<readonly GroupResult[]
  * Reports each running replica replacement as a problem, because the old replica still counts as a
  * member until the replacement ends.
  */
-function listRunningReplacements({ topology }: Overview): readonly string[] {
+function listRunningReplacements({ topology }: ClusterOverview): readonly string[] {
   return topology.operations
     .filter(({ kind, state }) => kind === 'replaceReplica' && state === 'running')
     .map(({ operationId, what }) => `${what}: is still running (operation ${operationId})`);
 }
 
 /** Returns a warning for each node without a Redis port, if other nodes have one. */
-function findRedisPortWarnings({ nodes }: Overview): readonly string[] {
+function findRedisPortWarnings({ nodes }: ClusterOverview): readonly string[] {
   const answering = nodes.filter(({ reply }) => reply !== undefined);
   const without = answering.filter(({ reply }) => !reply?.redisAddress);
   if (without.length === 0 || without.length === answering.length) return [];
@@ -115,8 +115,8 @@ function findRedisPortWarnings({ nodes }: Overview): readonly string[] {
 
 export class ReplicaCheck {
   private readonly client: Pick<QuorateClient, 'takeHash' | 'replicaHash'>;
-  private readonly overview: Pick<Overview, 'groups' | 'nodes'>;
-  private readonly withinMs: number;
+  private readonly overview: Pick<ClusterOverview, 'groups' | 'nodes'>;
+  private readonly stallTimeoutMs: number;
   private readonly results: GroupResult[] = [];
   private hashedBytes = 0;
 
@@ -131,11 +131,11 @@ export class ReplicaCheck {
   ) {
     this.client = client;
     this.overview = overview;
-    this.withinMs = withinMs;
+    this.stallTimeoutMs = withinMs;
   }
 
-  get progress(): string {
-    const groups = `${this.results.length} of ${countNoun(this.overview.groups.length, 'group')}`;
+  get progressText(): string {
+    const groups = `${this.results.length} of ${formatCountWithNoun(this.overview.groups.length, 'group')}`;
     return `${groups} checked, ${formatBytes(this.hashedBytes)} hashed`;
   }
 
@@ -144,20 +144,22 @@ export class ReplicaCheck {
     const { results } = this;
     const work = async (): Promise<void> => {
       for (let group = waiting.shift(); group !== undefined; group = waiting.shift())
-        results.push(await this.group(group));
+        results.push(await this.checkGroup(group));
     };
     await Promise.all(Array.from({ length: concurrentGroupsMax }, work));
     return results.sort((a, b) => a.id - b.id);
   }
 
-  private async group(group: GroupOverview): Promise<GroupResult> {
+  private async checkGroup(group: GroupOverview): Promise<GroupResult> {
     const { id, name } = group;
     let result: GroupResult = { id, name, index: 0, error: '', replicas: [] };
-    for (let round = 0; round < roundsMax; round++) {
+    for (let round = 0; round < attemptsPerGroupMax; round++) {
       try {
         const { index } = await this.client.takeHash({ groupId: id });
         const members = group.leader?.status.voters ?? group.nodes;
-        const replicas = await Promise.all(members.map((node) => this.replica(id, index, node)));
+        const replicas = await Promise.all(
+          members.map((node) => this.waitForReplicaHash(id, index, node)),
+        );
         result = { id, name, index, error: '', replicas };
       } catch (error) {
         const why = group.leader === undefined ? 'no leader: ' : '';
@@ -175,7 +177,11 @@ export class ReplicaCheck {
     return this.overview.nodes.find(({ node }) => node.nodeId === id);
   }
 
-  private async replica(groupId: number, atIndex: number, node: number): Promise<ReplicaResult> {
+  private async waitForReplicaHash(
+    groupId: number,
+    atIndex: number,
+    node: number,
+  ): Promise<ReplicaResult> {
     const none = { node, hash: '', keys: 0 };
     const found = this.findNode(node);
     if (found?.reply === undefined)
@@ -190,9 +196,9 @@ export class ReplicaCheck {
         if (appliedIndex > seen.appliedIndex || hashedBytes > seen.hashedBytes) {
           this.hashedBytes += hashedBytes - seen.hashedBytes;
           seen = { appliedIndex, hashedBytes, atMs: performance.now() };
-        } else if (performance.now() - seen.atMs > this.withinMs)
+        } else if (performance.now() - seen.atMs > this.stallTimeoutMs)
           return { ...none, error: noProgressMessage };
-        await sleep(pollMs);
+        await sleep(pollIntervalMs);
       }
     } catch (error) {
       return { ...none, error: describeError(error) };
@@ -215,7 +221,7 @@ function listProblems({ name, index, error, replicas }: GroupResult): readonly s
 
 /** Formats the one-line summary that ends the output. */
 function formatSummary(
-  { topology, groups }: Overview,
+  { topology, groups }: ClusterOverview,
   results: readonly GroupResult[],
   isComplete: boolean,
 ): string {
@@ -236,13 +242,13 @@ function formatSummary(
   const at = `at map version ${topology.version}`;
   if (differing.length > 0)
     return paint.red(
-      `DIFFERENT: ${differing.join(', ')}, of ${countNoun(shards.length, 'shard')} ${at}`,
+      `DIFFERENT: ${differing.join(', ')}, of ${formatCountWithNoun(shards.length, 'shard')} ${at}`,
     );
-  const counts = `${countNoun(shards.length, 'shard')}, ${compared} of ${all} replicas`;
+  const counts = `${formatCountWithNoun(shards.length, 'shard')}, ${compared} of ${all} replicas`;
   if (!isComplete) return paint.red(`incomplete: ${counts} compared and equal ${at}`);
   return (
-    `${paint.green('ok')}: ${countNoun(shards.length, 'shard')}, ${countNoun(replicas.length, 'replica')}, ` +
-    `${countNoun(keys, 'key')}, hash ${shortenHash(combineHashes(results))} ${at}`
+    `${paint.green('ok')}: ${formatCountWithNoun(shards.length, 'shard')}, ${formatCountWithNoun(replicas.length, 'replica')}, ` +
+    `${formatCountWithNoun(keys, 'key')}, hash ${shortenHash(combineHashes(results))} ${at}`
   );
 }
 
@@ -258,7 +264,7 @@ function combineHashes(results: readonly GroupResult[]): string {
 }
 
 /** Formats a count with its noun, such as '1 key' or '1,234 keys'. */
-function countNoun(count: number, what: string): string {
+function formatCountWithNoun(count: number, what: string): string {
   return `${formatCount(count)} ${what}${count === 1 ? '' : 's'}`;
 }
 

@@ -15,7 +15,7 @@ import { formatShardSlots, fetchTopology } from './cluster-overview.js';
 import { runRebalance, type RebalanceFlags } from '../resharding/cluster-rebalance.js';
 import { runClusterStatus, runClusterVersion } from './cluster-status.js';
 import { runUpgrade, type UpgradeFlags } from './cluster-upgrade.js';
-import { applyChange } from './metadata-change.js';
+import { applyMetadataChange } from './metadata-change.js';
 import {
   readCredentials,
   parseInteger,
@@ -49,17 +49,17 @@ Examples:
   quorate cluster rebalance --dry-run              show which slots would move
   quorate cluster settings replaceAfterMs 60s      rebuild lost replicas after a minute`,
   );
-  addInit(cluster);
-  addStatus(cluster);
-  addCheck(cluster);
-  addUpgrade(cluster);
-  addRebalance(cluster);
-  addSettings(cluster);
-  addChange(cluster);
+  addInitCommand(cluster);
+  addStatusAndVersionCommands(cluster);
+  addCheckCommand(cluster);
+  addUpgradeCommand(cluster);
+  addRebalanceCommand(cluster);
+  addSettingsCommand(cluster);
+  addChangeCommand(cluster);
   return cluster;
 }
 
-function addInit(cluster: Command): void {
+function addInitCommand(cluster: Command): void {
   withClientFlags(
     cluster.command('init').description('create a cluster from the first nodes (once)'),
   )
@@ -84,12 +84,12 @@ permissions are enabled from the start: the first user has all of them, and its 
             : undefined;
         if (flags.output === 'json') printJson({ ...topology, ...(first && { first }) });
         else printTopology(topology);
-        if (first !== undefined && flags.output === 'table') printFirstToken(first);
+        if (first !== undefined && flags.output === 'table') printAdminToken(first);
       }),
     );
 }
 
-function addStatus(cluster: Command): void {
+function addStatusAndVersionCommands(cluster: Command): void {
   withClientFlags(
     cluster
       .command('status')
@@ -111,7 +111,7 @@ Exit code 3 if a node is down or does not answer, or if a shard has no leader or
   ).action((flags: ClientFlags) => withClient(flags, (client) => runClusterVersion(client, flags)));
 }
 
-function addCheck(cluster: Command): void {
+function addCheckCommand(cluster: Command): void {
   withClientFlags(
     cluster.command('check').description('compare the replicas of every group, also under load'),
   )
@@ -133,7 +133,7 @@ Exit code 3 if replicas differ or one could not be compared.`,
     });
 }
 
-function addUpgrade(cluster: Command): void {
+function addUpgradeCommand(cluster: Command): void {
   withClientFlags(
     cluster
       .command('upgrade')
@@ -149,7 +149,7 @@ you cannot. Exit code 3 if nodes prevent the upgrade.`,
     .action((flags: UpgradeFlags) => withClient(flags, (client) => runUpgrade(client, flags)));
 }
 
-function addRebalance(cluster: Command): void {
+function addRebalanceCommand(cluster: Command): void {
   withClientFlags(
     cluster.command('rebalance').description('move slots until every shard has its share'),
   )
@@ -169,7 +169,7 @@ by ordinary migrations: see quorate migration list, pause, cancel.`,
     .action((flags: RebalanceFlags) => withClient(flags, (client) => runRebalance(client, flags)));
 }
 
-function addSettings(cluster: Command): void {
+function addSettingsCommand(cluster: Command): void {
   withClientFlags(
     cluster
       .command('settings [name] [value]')
@@ -180,7 +180,7 @@ function addSettings(cluster: Command): void {
       if (value === undefined) await listSettings(client, flags, name);
       else {
         const command = { kind: 'setSetting', name, value: parseSettingValue(name ?? '', value) };
-        await applyChange(client, flags, command);
+        await applyMetadataChange(client, flags, command);
       }
     }),
   );
@@ -220,7 +220,7 @@ async function listSettings(
   );
 }
 
-function addChange(cluster: Command): void {
+function addChangeCommand(cluster: Command): void {
   withClientFlags(
     cluster
       .command('change <json>')
@@ -230,12 +230,12 @@ function addChange(cluster: Command): void {
     .action((json: string, flags: ChangeFlags) => {
       const ifVersion = parseInteger('--if-version', flags.ifVersion, 0, Number.MAX_SAFE_INTEGER);
       return withClient(flags, (client) =>
-        applyChange(client, flags, parseCommand(json), ifVersion),
+        applyMetadataChange(client, flags, parseMetadataCommand(json), ifVersion),
       );
     });
 }
 
-function parseCommand(json: string): object {
+function parseMetadataCommand(json: string): object {
   let parsed: unknown;
   try {
     parsed = JSON.parse(json);
@@ -246,7 +246,7 @@ function parseCommand(json: string): object {
   throw new UsageError('the command must be a JSON object, e.g. {"kind": "drain", "node": 3}');
 }
 
-function printFirstToken({ user, token }: CreatedToken): void {
+function printAdminToken({ user, token }: CreatedToken): void {
   console.log(
     `\nUsers need permissions (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`,
   );

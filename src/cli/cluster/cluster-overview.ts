@@ -14,7 +14,7 @@ import { KvError } from '../../errors.js';
 import { Unhealthy } from '../output.js';
 
 /** The group id of the metadata group. Shard ids start at 1. */
-export const metadataGroup = 0;
+export const metadataGroupId = 0;
 
 /** The timeout for a node's status request. */
 const statusTimeoutMs = 3000;
@@ -44,7 +44,7 @@ export interface GroupOverview {
   readonly problem: string;
 }
 
-export interface Overview {
+export interface ClusterOverview {
   readonly topology: TopologyReply;
   /** All nodes except the removed ones. */
   readonly nodes: readonly NodeStatus[];
@@ -71,14 +71,14 @@ export async function fetchTopology(client: QuorateClient): Promise<TopologyRepl
 /**
  * Fetches the topology and the status of every node. Rejects only if the topology is unavailable.
  */
-export async function readOverview(client: QuorateClient): Promise<Overview> {
+export async function fetchClusterOverview(client: QuorateClient): Promise<ClusterOverview> {
   const topology = await fetchTopology(client);
   const present = topology.nodes.filter(({ state }) => state !== 'removed');
   const nodes = await Promise.all(present.map((node) => fetchNodeStatus(client, node)));
   const groups = [
     buildGroupOverview(
       {
-        shardId: metadataGroup,
+        shardId: metadataGroupId,
         nodes: topology.metadataNodes,
         replication: topology.metadataNodes.length,
       },
@@ -136,7 +136,7 @@ function buildGroupOverview(
     .sort((a, b) => a - b);
   return {
     id,
-    name: id === metadataGroup ? 'metadata' : `shard ${id}`,
+    name: id === metadataGroupId ? 'metadata' : `shard ${id}`,
     nodes: wanted,
     replication,
     leader,
@@ -208,7 +208,7 @@ export function formatShardSlots({ slots }: TopologyReply, shard: number): strin
 }
 
 /** Returns the node with this id, or throws an error that lists the existing ids. */
-export function requireNode({ topology }: Pick<Overview, 'topology'>, id: number): NodeInfo {
+export function requireNode({ topology }: Pick<ClusterOverview, 'topology'>, id: number): NodeInfo {
   const found = topology.nodes.find(({ nodeId }) => nodeId === id);
   if (found !== undefined) return found;
   throw new Error(
@@ -218,7 +218,10 @@ export function requireNode({ topology }: Pick<Overview, 'topology'>, id: number
 }
 
 /** Returns the shard with this id, or throws an error that says which shards exist. */
-export function requireShard({ topology }: Pick<Overview, 'topology'>, id: number): ShardInfo {
+export function requireShard(
+  { topology }: Pick<ClusterOverview, 'topology'>,
+  id: number,
+): ShardInfo {
   const found = topology.shards.find(({ shardId }) => shardId === id);
   if (found !== undefined) return found;
   const last = topology.shards.at(-1)?.shardId ?? 0;

@@ -6,9 +6,9 @@ import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import {
   formatShardSlots,
-  readOverview,
+  fetchClusterOverview,
   type GroupOverview,
-  type Overview,
+  type ClusterOverview,
 } from './cluster-overview.js';
 import { isUnfinished, formatMovedSlots, sumProgress } from '../resharding/migration-progress.js';
 import type { ClientFlags } from '../options.js';
@@ -26,14 +26,14 @@ import { paint } from '../terminal.js';
 const shardsShownMax = 32;
 
 export async function runClusterStatus(client: QuorateClient, flags: ClientFlags): Promise<void> {
-  const overview = await readOverview(client);
+  const overview = await fetchClusterOverview(client);
   if (flags.output === 'json') printJson(formatStatusJson(overview));
   else printStatus(overview);
   if (overview.problems.length > 0) process.exitCode = ExitCode.unhealthy;
 }
 
 export async function runClusterVersion(client: QuorateClient, flags: ClientFlags): Promise<void> {
-  const { topology, nodes } = await readOverview(client);
+  const { topology, nodes } = await fetchClusterOverview(client);
   const { clusterId, version } = topology;
   const level = decodeClusterLevel(topology.level);
   if (nodes.some(({ reply }) => reply === undefined)) process.exitCode = ExitCode.unhealthy;
@@ -73,7 +73,7 @@ export async function runClusterVersion(client: QuorateClient, flags: ClientFlag
     );
 }
 
-function printStatus(overview: Overview): void {
+function printStatus(overview: ClusterOverview): void {
   const { topology, nodes, problems, warnings } = overview;
   printNodes(overview);
   console.log('');
@@ -93,7 +93,7 @@ function printStatus(overview: Overview): void {
   );
 }
 
-function printNodes({ nodes, groups }: Overview): void {
+function printNodes({ nodes, groups }: ClusterOverview): void {
   printTable(
     ['node', 'state', 'clients', 'program', 'replicas', 'leads', 'memory', 'disk free'],
     nodes.map(({ node, reply }) => [
@@ -109,7 +109,7 @@ function printNodes({ nodes, groups }: Overview): void {
   );
 }
 
-function printGroups(overview: Overview): void {
+function printGroups(overview: ClusterOverview): void {
   const { groups, topology } = overview;
   const shown =
     groups.length <= shardsShownMax
@@ -133,18 +133,18 @@ export function formatGroupRow(group: GroupOverview, slots: string): string[] {
     leader === undefined ? paint.red('none') : `node ${leader.node}`,
     nodes.join(' '),
     problem === '' ? replicaCount : paint.red(replicaCount),
-    leader === undefined ? '' : formatCount(behind(group)),
+    leader === undefined ? '' : formatCount(computeApplyLag(group)),
     leader === undefined || id === 0 ? '' : formatCount(leader.status.keys),
   ];
 }
 
 /** Returns the number of committed entries that the slowest replica has not applied yet. */
-function behind({ leader, replicas }: GroupOverview): number {
+function computeApplyLag({ leader, replicas }: GroupOverview): number {
   const commit = leader?.status.commitIndex ?? 0;
   return Math.max(0, ...[...replicas.values()].map(({ appliedIndex }) => commit - appliedIndex));
 }
 
-function printOperations({ topology }: Overview): void {
+function printOperations({ topology }: ClusterOverview): void {
   const running = topology.operations.filter(({ state }) => state === 'running');
   if (running.length === 0) return;
   console.log('');
@@ -159,7 +159,7 @@ function printOperations({ topology }: Overview): void {
   );
 }
 
-function printMigrations({ topology }: Overview): void {
+function printMigrations({ topology }: ClusterOverview): void {
   const open = topology.migrations.filter(isUnfinished);
   if (open.length === 0) return;
   const states = [...new Set(open.map(({ state }) => state))].map((state) => {
@@ -174,7 +174,13 @@ export function formatNodeState(state: string): string {
   return state === 'up' ? paint.green(state) : paint.yellow(state);
 }
 
-function formatStatusJson({ topology, nodes, groups, problems, warnings }: Overview): object {
+function formatStatusJson({
+  topology,
+  nodes,
+  groups,
+  problems,
+  warnings,
+}: ClusterOverview): object {
   const { clusterId, version, operations } = topology;
   return {
     clusterId,
@@ -196,7 +202,7 @@ function formatStatusJson({ topology, nodes, groups, problems, warnings }: Overv
       nodes: group.nodes,
       present: group.availableNodes,
       replication: group.replication,
-      behind: behind(group),
+      behind: computeApplyLag(group),
       keys: group.leader?.status.keys ?? null,
       problem: group.problem,
     })),

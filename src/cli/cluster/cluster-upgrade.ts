@@ -4,8 +4,8 @@
  */
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
-import { readOverview, type NodeStatus } from './cluster-overview.js';
-import { applyChange } from './metadata-change.js';
+import { fetchClusterOverview, type NodeStatus } from './cluster-overview.js';
+import { applyMetadataChange } from './metadata-change.js';
 import type { ClientFlags } from '../options.js';
 import { printJson, printTable, Unhealthy } from '../output.js';
 
@@ -27,13 +27,13 @@ interface NodeReadiness {
  * The leader of the metadata group checks the nodes again.
  */
 export async function runUpgrade(client: QuorateClient, flags: UpgradeFlags): Promise<void> {
-  const { topology, nodes } = await readOverview(client);
+  const { topology, nodes } = await fetchClusterOverview(client);
   const currentLevel = decodeClusterLevel(topology.level);
   const wanted = Math.max(
     currentLevel,
     ...nodes.map(({ reply }) => decodeClusterLevel(reply?.level)),
   );
-  const readiness = nodes.map((node) => assessNode(node, wanted));
+  const readiness = nodes.map((node) => assessUpgradeReadiness(node, wanted));
   const blockers = readiness.filter(({ problem }) => problem !== '');
   if (blockers.length > 0 || flags.dryRun === true) {
     if (flags.output === 'json') printJson({ level: currentLevel, wanted, nodes: readiness });
@@ -44,11 +44,12 @@ export async function runUpgrade(client: QuorateClient, flags: UpgradeFlags): Pr
       `the cluster stays at level ${currentLevel}: ` +
         blockers.map(({ node, problem }) => `node ${node} ${problem}`).join('; '),
     );
-  if (flags.dryRun !== true) await applyChange(client, flags, { kind: 'setLevel', level: wanted });
+  if (flags.dryRun !== true)
+    await applyMetadataChange(client, flags, { kind: 'setLevel', level: wanted });
   else if (flags.output !== 'json') console.log(`\n${describeDryRun(currentLevel, wanted)}`);
 }
 
-function assessNode({ node, reply, error }: NodeStatus, wanted: number): NodeReadiness {
+function assessUpgradeReadiness({ node, reply, error }: NodeStatus, wanted: number): NodeReadiness {
   if (reply === undefined)
     return {
       node: node.nodeId,

@@ -9,14 +9,14 @@ import type { ClientFlags } from '../options.js';
 import { printJson, Unhealthy } from '../output.js';
 import type { IssuedIds } from '../../../proto/issued-ids.js';
 
-const pollMs = 500;
+const pollIntervalMs = 500;
 
 /**
  * Submits a command to the metadata group, prints the result, and returns the ids of whatever it
  * created, such as shards or migrations. With a non-zero `ifVersion`, the command applies only if
  * the cluster map has that version.
  */
-export async function submitChange(
+export async function submitMetadataChange(
   client: QuorateClient,
   flags: ClientFlags,
   command: object,
@@ -46,8 +46,10 @@ function formatIds(ids: number | readonly number[]): string {
 /**
  * Submits a metadata command and prints the result, for callers that do not need the issued ids.
  */
-export async function applyChange(...given: Parameters<typeof submitChange>): Promise<void> {
-  await submitChange(...given);
+export async function applyMetadataChange(
+  ...given: Parameters<typeof submitMetadataChange>
+): Promise<void> {
+  await submitMetadataChange(...given);
 }
 
 /**
@@ -68,7 +70,7 @@ export async function followOperation(
     shown = line;
     if (state === 'done') return;
     if (state !== 'running') throw new Unhealthy(`${what}: ${state}: ${progress}`);
-    await sleep(pollMs);
+    await sleep(pollIntervalMs);
   }
 }
 

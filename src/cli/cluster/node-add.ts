@@ -19,7 +19,7 @@ import { shellQuote } from '../../config/shell-quote.js';
 /** The maximum number of addresses printed after --join. One reachable node is enough to join. */
 const joinAddressesMax = 3;
 
-interface AddFlags extends ClientFlags {
+interface NodeAddFlags extends ClientFlags {
   readonly host: string;
   readonly port: string;
   readonly dataDirectory: string;
@@ -27,7 +27,7 @@ interface AddFlags extends ClientFlags {
   readonly weight?: string;
 }
 
-export function addNodeAdd(node: Command): void {
+export function registerNodeAddCommand(node: Command): void {
   withClientFlags(
     node.command('add').description('print the command that starts a new node of this cluster'),
   )
@@ -43,7 +43,7 @@ Start the node with the printed command. It joins, gets its id, and keeps it as 
 directory. It gets replicas when the cluster spreads them, or when nodes are drained, replaced or lost.
 If the cluster uses TLS, create the node's certificate first: quorate cert node`,
     )
-    .action((flags: AddFlags) =>
+    .action((flags: NodeAddFlags) =>
       withClient(flags, async (client) => {
         const argv = buildServerArgv(await fetchTopology(client), flags);
         if (flags.output === 'json') printJson({ command: argv });
@@ -52,7 +52,7 @@ If the cluster uses TLS, create the node's certificate first: quorate cert node`
     );
 }
 
-function buildServerArgv(topology: TopologyReply, flags: AddFlags): readonly string[] {
+function buildServerArgv(topology: TopologyReply, flags: NodeAddFlags): readonly string[] {
   const first = parseInteger('--port', flags.port, 1, 65_533);
   const [client = '', peer = '', http = ''] = [0, 1, 2].map((n) => `${flags.host}:${first + n}`);
   if (parseAddress(client) === undefined)

@@ -4,14 +4,14 @@ import type { TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import {
   requireNode,
-  readOverview,
+  fetchClusterOverview,
   fetchTopology,
   type NodeStatus,
-  type Overview,
+  type ClusterOverview,
 } from './cluster-overview.js';
 import { formatNodeState } from './cluster-status.js';
-import { submitChange, applyChange, followOperation } from './metadata-change.js';
-import { addNodeAdd } from './node-add.js';
+import { submitMetadataChange, applyMetadataChange, followOperation } from './metadata-change.js';
+import { registerNodeAddCommand } from './node-add.js';
 import {
   parseInteger,
   parseNumber,
@@ -42,15 +42,15 @@ Examples:
   quorate node replace 2 5 --wait         move all replicas of node 2 to node 5
   quorate node label 4 host=d zone=2      set failure domains: replicas of a shard use different hosts`,
   );
-  addListAndShow(node);
-  addNodeAdd(node);
+  addListAndShowCommands(node);
+  registerNodeAddCommand(node);
   addDrainCommands(node);
-  addRemove(node);
-  addWeightAndLabel(node);
+  addRemoveCommand(node);
+  addWeightAndLabelCommands(node);
   return node;
 }
 
-function addListAndShow(node: Command): void {
+function addListAndShowCommands(node: Command): void {
   withClientFlags(
     node.command('list').description('list all nodes and their number of replicas'),
   ).action((flags: ClientFlags) => withClient(flags, (client) => listNodes(client, flags.output)));
@@ -58,7 +58,7 @@ function addListAndShow(node: Command): void {
     node.command('show <node>').description('show the state, addresses and replicas of a node'),
   ).action((id: string, flags: ClientFlags) =>
     withClient(flags, async (client) => {
-      const overview = await readOverview(client);
+      const overview = await fetchClusterOverview(client);
       showNode(overview, parseNodeId(id), flags.output);
     }),
   );
@@ -72,7 +72,7 @@ function addDrainCommands(node: Command): void {
   )
     .option('--wait', 'show the progress until the node is empty')
     .action((id: string, flags: WaitFlags) =>
-      drain(flags, { kind: 'drain', node: parseNodeId(id) }),
+      runDrain(flags, { kind: 'drain', node: parseNodeId(id) }),
     );
   withClientFlags(
     node.command('replace <old> <new>').description('move all replicas of OLD to NEW'),
@@ -85,25 +85,25 @@ NEW must be up, and its host must have no other replica of a shard of OLD. If NE
 waits; if NEW is down, other nodes get the remaining replicas. Then run: quorate node remove OLD`,
     )
     .action((old: string, successor: string, flags: WaitFlags) =>
-      drain(flags, { kind: 'drain', node: parseNodeId(old), to: parseNodeId(successor) }),
+      runDrain(flags, { kind: 'drain', node: parseNodeId(old), to: parseNodeId(successor) }),
     );
   withClientFlags(
     node.command('undrain <node>').description('allow replicas on a node again'),
   ).action((id: string, flags: ClientFlags) =>
     withClient(flags, (client) =>
-      applyChange(client, flags, { kind: 'undrain', node: parseNodeId(id) }),
+      applyMetadataChange(client, flags, { kind: 'undrain', node: parseNodeId(id) }),
     ),
   );
 }
 
-function drain(flags: WaitFlags, command: object): Promise<void> {
+function runDrain(flags: WaitFlags, command: object): Promise<void> {
   return withClient(flags, async (client) => {
-    const issued = await submitChange(client, flags, command);
+    const issued = await submitMetadataChange(client, flags, command);
     if (flags.wait === true) await followOperation(client, flags, issued);
   });
 }
 
-function addRemove(node: Command): void {
+function addRemoveCommand(node: Command): void {
   withClientFlags(node.command('remove <node>').description('permanently remove a drained node'))
     .option('--force', 'remove it with its replicas: these copies are lost')
     .addHelpText(
@@ -116,7 +116,11 @@ shard lag or are lost, acknowledged writes are lost. The node's id is never used
       withClient(flags, async (client) => {
         const force = flags.force ?? false;
         if (force) warnAboutLostReplicas(await fetchTopology(client), parseNodeId(id));
-        await applyChange(client, flags, { kind: 'removeNode', node: parseNodeId(id), force });
+        await applyMetadataChange(client, flags, {
+          kind: 'removeNode',
+          node: parseNodeId(id),
+          force,
+        });
       }),
     );
 }
@@ -138,14 +142,14 @@ function warnAboutLostReplicas({ shards, metadataNodes }: TopologyReply, id: num
   );
 }
 
-function addWeightAndLabel(node: Command): void {
+function addWeightAndLabelCommands(node: Command): void {
   withClientFlags(
     node
       .command('weight <node> <weight>')
       .description('set the weight for its share of replicas, 1 to 1000 (default 100)'),
   ).action((id: string, weight: string, flags: ClientFlags) =>
     withClient(flags, (client) =>
-      applyChange(client, flags, {
+      applyMetadataChange(client, flags, {
         kind: 'setWeight',
         node: parseNodeId(id),
         weight: parseNumber('weight', weight),
@@ -162,7 +166,7 @@ function addWeightAndLabel(node: Command): void {
       const { nodeId, labels: now } = requireNode({ topology }, parseNodeId(id));
       const labels = mergeLabels(now, texts);
       const command = { kind: 'setLabels', node: nodeId, labels };
-      await applyChange(client, flags, command, topology.version);
+      await applyMetadataChange(client, flags, command, topology.version);
     }),
   );
 }
@@ -202,7 +206,7 @@ async function listNodes(client: QuorateClient, outputFormat: string): Promise<v
   );
 }
 
-function showNode(overview: Overview, id: number, outputFormat: string): void {
+function showNode(overview: ClusterOverview, id: number, outputFormat: string): void {
   const node = requireNode(overview, id);
   const found = overview.nodes.find((each) => each.node.nodeId === id);
   if (outputFormat === 'json') {
@@ -249,7 +253,7 @@ function formatProcessRows(found: NodeStatus | undefined): [string, string][] {
   ];
 }
 
-function printReplicas({ groups }: Overview, id: number): void {
+function printReplicas({ groups }: ClusterOverview, id: number): void {
   const rows = groups.flatMap(({ name, replicas, nodes, leader }) => {
     const status = replicas.get(id);
     if (status === undefined)

@@ -13,24 +13,24 @@ import { messageOf } from '../../errors.js';
 
 const formatVersion = 1;
 
-const count = z.number().int().nonnegative();
-const listingSchema = z.strictObject({
+const nonNegativeInt = z.number().int().nonnegative();
+const replicaListingSchema = z.strictObject({
   version: z.literal(formatVersion),
   clusterId: z.string(),
-  nodeId: count,
+  nodeId: nonNegativeInt,
   replicas: z.array(
     z.strictObject({
-      group: count,
-      replica: count,
-      node: count,
-      generation: count,
-      term: count,
-      lastIndex: count,
-      lastTerm: count,
-      commitIndex: count,
-      appliedIndex: count,
-      majorities: z.array(z.array(count)),
-      members: z.array(z.strictObject({ replica: count, node: count })),
+      group: nonNegativeInt,
+      replica: nonNegativeInt,
+      node: nonNegativeInt,
+      generation: nonNegativeInt,
+      term: nonNegativeInt,
+      lastIndex: nonNegativeInt,
+      lastTerm: nonNegativeInt,
+      commitIndex: nonNegativeInt,
+      appliedIndex: nonNegativeInt,
+      majorities: z.array(z.array(nonNegativeInt)),
+      members: z.array(z.strictObject({ replica: nonNegativeInt, node: nonNegativeInt })),
       usable: z.boolean(),
       reason: z.string(),
     }),
@@ -41,13 +41,13 @@ const planSchema = z.strictObject({
   clusterId: z.string(),
   recoveries: z.array(
     z.strictObject({
-      group: count,
-      replica: count,
-      node: count,
-      generation: count,
-      lastIndex: count,
-      lastTerm: count,
-      lost: z.array(count),
+      group: nonNegativeInt,
+      replica: nonNegativeInt,
+      node: nonNegativeInt,
+      generation: nonNegativeInt,
+      lastIndex: nonNegativeInt,
+      lastTerm: nonNegativeInt,
+      lost: z.array(nonNegativeInt),
     }),
   ),
 });
@@ -100,11 +100,11 @@ export async function runList(flags: {
   });
 }
 
-export async function plan(
+export async function runPlan(
   files: readonly string[],
   flags: { readonly force?: boolean; readonly giveUpUnusable?: boolean },
 ): Promise<void> {
-  const listings = files.map((file) => readJsonFile(file, listingSchema));
+  const listings = files.map((file) => readJsonFile(file, replicaListingSchema));
   const [clusterId, ...others] = new Set(listings.map((each) => each.clusterId));
   if (clusterId === undefined || others.length > 0)
     throw new UsageError(
@@ -115,7 +115,7 @@ export async function plan(
   const {
     createGeneration: freshGeneration,
     planRecovery,
-    randomBound,
+    generationRandomBound: randomBound,
   } = await import('../../group/recovery-plan.js');
   const { force = false, giveUpUnusable = false } = flags;
   const generation = freshGeneration(Date.now(), randomInt(randomBound));

@@ -7,11 +7,11 @@ import type { QuorateClient } from '../../client/index.js';
 import { KvError } from '../../errors.js';
 import {
   buildAppendCommands,
-  temporaryExpiredMessage,
+  temporaryKeyExpiredMessage,
   firstPageLength,
   estimateNextPageLength,
   buildRenameCommands,
-  splitIntoSteps,
+  splitIntoAppendBatches,
   deriveTemporaryKey,
   type Argv,
 } from './collection-steps.js';
@@ -23,7 +23,7 @@ import {
   type CollectionPart,
 } from '../../backup/dump-item.js';
 
-interface PartItem {
+interface CollectionPartItem {
   readonly key: Uint8Array;
   readonly value: Uint8Array;
   readonly part: CollectionPart;
@@ -57,7 +57,7 @@ export async function* readCollectionParts(
   client: QuorateClient,
   { key, expiresAtMs }: Pick<KeyValueMessage, 'key' | 'expiresAtMs'>,
   type: CollectionType,
-): AsyncGenerator<PartItem & { readonly type: CollectionType }> {
+): AsyncGenerator<CollectionPartItem & { readonly type: CollectionType }> {
   let [offset, cursor, length] = [0, '0', firstPageLength];
   const readPage = async (): Promise<Buffer[]> => {
     const strings =
@@ -91,7 +91,7 @@ export async function* readCollectionParts(
 }
 
 /** Loads the parts of large collections sequentially, in the order of the `write` calls. */
-export class PartWriter {
+export class CollectionPartWriter {
   private readonly client: QuorateClient;
   private queueTail: Promise<unknown> = Promise.resolve();
   private previousPart = { key: Buffer.alloc(0), number: 0, offset: 0 };
@@ -101,13 +101,18 @@ export class PartWriter {
   }
 
   /** Queues a part for writing. Resolves to true if this part completed its collection. */
-  write(item: PartItem): Promise<boolean> {
+  write(item: CollectionPartItem): Promise<boolean> {
     const written = this.queueTail.then(() => this.writePart(item));
     this.queueTail = written;
     return written;
   }
 
-  private async writePart({ key, value, part, expiresAtMs = 0 }: PartItem): Promise<boolean> {
+  private async writePart({
+    key,
+    value,
+    part,
+    expiresAtMs = 0,
+  }: CollectionPartItem): Promise<boolean> {
     const { type, number, isLast } = part;
     const { previousPart } = this;
     if (number > 1 && !(previousPart.key.equals(key) && previousPart.number === number - 1))
@@ -118,13 +123,13 @@ export class PartWriter {
       parseBulkStrings(Buffer.from(value)),
     ];
     let offset = number === 1 ? 0 : previousPart.offset;
-    for (const step of splitIntoSteps(strings)) {
+    for (const step of splitIntoAppendBatches(strings)) {
       const [found] = await this.executeTransaction(
         key,
         buildAppendCommands(copy, type, step, offset),
       );
       if (offset > 0 && found !== ':1')
-        throw new UsageError(`${formatKey(key)}: ${temporaryExpiredMessage}`);
+        throw new UsageError(`${formatKey(key)}: ${temporaryKeyExpiredMessage}`);
       offset += step.length;
     }
     this.previousPart = { key: name, number, offset };

@@ -9,7 +9,7 @@ import type { CollectionType } from '../../backup/dump-item.js';
 
 export type Argv = readonly [name: string, ...words: (string | Buffer)[]];
 
-export const addCommands: Readonly<Record<CollectionType, string>> = {
+export const addElementCommands: Readonly<Record<CollectionType, string>> = {
   list: 'RPUSH',
   hash: 'HSET',
   set: 'SADD',
@@ -17,8 +17,8 @@ export const addCommands: Readonly<Record<CollectionType, string>> = {
 };
 
 /** The time to live of the temporary key, so that an interrupted copy leaves nothing behind. */
-const temporaryTtlMs = 10 * 60_000;
-export const temporaryExpiredMessage = `the temporary copy expired after ${temporaryTtlMs / 60_000} minutes without progress: start again`;
+const temporaryKeyTtlMs = 10 * 60_000;
+export const temporaryKeyExpiredMessage = `the temporary copy expired after ${temporaryKeyTtlMs / 60_000} minutes without progress: start again`;
 
 /**
  * The first page is short, because the element size is still unknown: an element may have 1 MiB,
@@ -26,31 +26,31 @@ export const temporaryExpiredMessage = `the temporary copy expired after ${tempo
  */
 export const firstPageLength = 3;
 const pageLengthMax = 1000;
-const pageBytes = 2 ** 20;
+const targetPageBytes = 2 ** 20;
 
 /** Estimates how many elements to read next, from the average element size of the previous page. */
 export function estimateNextPageLength(page: readonly Buffer[]): number {
   const average = sumByteLengths(page) / page.length || 1;
-  return Math.min(pageLengthMax, Math.max(1, Math.floor(pageBytes / average)));
+  return Math.min(pageLengthMax, Math.max(1, Math.floor(targetPageBytes / average)));
 }
 
 /**
  * The maximum number of bytes that one command appends to a collection, unless a single pair of
  * arguments is larger.
  */
-export const stepBytesMax = 2 ** 20;
+export const appendBytesMax = 2 ** 20;
 /**
  * The maximum number of arguments that one command appends to a collection. It is even, because
  * hashes and sorted sets take pairs.
  */
-export const stepArgsMax = 4000;
+export const appendArgsMax = 4000;
 
 /** Splits a page of elements into steps that each fit in one command. Pairs stay together. */
-export function* splitIntoSteps(page: readonly Buffer[]): Generator<readonly Buffer[]> {
+export function* splitIntoAppendBatches(page: readonly Buffer[]): Generator<readonly Buffer[]> {
   let [from, bytes] = [0, 0];
   for (let at = 0; at < page.length; at += 2) {
     const size = sumByteLengths(page.slice(at, at + 2));
-    if (at > from && (at - from === stepArgsMax || bytes + size > stepBytesMax)) {
+    if (at > from && (at - from === appendArgsMax || bytes + size > appendBytesMax)) {
       yield page.slice(from, at);
       [from, bytes] = [at, 0];
     }
@@ -98,8 +98,8 @@ export function buildAppendCommands(
     ...(type === 'list' && !isFirst
       ? [['LTRIM', temporaryKey, '0', String(offset - 1)] as const]
       : []),
-    [addCommands[type], temporaryKey, ...added],
-    ['PEXPIRE', temporaryKey, String(temporaryTtlMs)],
+    [addElementCommands[type], temporaryKey, ...added],
+    ['PEXPIRE', temporaryKey, String(temporaryKeyTtlMs)],
   ];
 }
 

@@ -6,7 +6,7 @@ import { existsSync, realpathSync, statSync } from 'node:fs';
 import { open, rename, type FileHandle } from 'node:fs/promises';
 
 /** Error codes that mean that a file cannot be created or renamed in a directory. */
-const readOnlyCodes = new Set(['EACCES', 'EPERM', 'EROFS']);
+const readOnlyErrorCodes = new Set(['EACCES', 'EPERM', 'EROFS']);
 
 export class DumpFile {
   /** False for devices and named pipes, which cannot be read back. */
@@ -27,7 +27,7 @@ export class DumpFile {
   }
 
   /** Finds the file that `--resume` continues: FILE.partial if it exists, otherwise FILE, which may be truncated. */
-  findInterrupted(): string | undefined {
+  findInterruptedDump(): string | undefined {
     if (!this.isResumable) return undefined;
     return [this.partialPath, this.path].find((path) => existsSync(path));
   }
@@ -41,7 +41,7 @@ export class DumpFile {
       if (interrupted !== undefined) await rename(interrupted, this.partialPath);
       return await open(this.partialPath, flags, mode);
     } catch (error) {
-      const isReadOnly = readOnlyCodes.has((error as NodeJS.ErrnoException).code ?? '');
+      const isReadOnly = readOnlyErrorCodes.has((error as NodeJS.ErrnoException).code ?? '');
       // Do not fall back to writing FILE in place if FILE.partial exists, because a later
       // `--resume` would continue FILE.partial instead.
       if (!isReadOnly || mode === undefined || existsSync(this.partialPath)) throw error;

@@ -84,7 +84,7 @@ function decodeBase64(encoded: string): Buffer | undefined {
  */
 export class JsonFields {
   private readonly fields: Readonly<Record<string, unknown>>;
-  private readonly where: string;
+  private readonly errorLocation: string;
 
   /** Throws UsageError for a field that is not among `known`. */
   constructor(value: unknown, where: string, known: readonly string[]) {
@@ -96,7 +96,7 @@ export class JsonFields {
         `${where} has a field "${unknownField}", which is unknown here: use ${known.join(', ')}`,
       );
     this.fields = { ...value };
-    this.where = where;
+    this.errorLocation = where;
   }
 
   has(name: string): boolean {
@@ -116,12 +116,14 @@ export class JsonFields {
     const [text, encoded] = [this.fields[name], this.fields[`${name}_base64`]];
     if (text === undefined && encoded === undefined) return undefined;
     if (text !== undefined && encoded !== undefined)
-      throw new UsageError(`${this.where} has both "${name}" and "${name}_base64": use one`);
+      throw new UsageError(
+        `${this.errorLocation} has both "${name}" and "${name}_base64": use one`,
+      );
     if (typeof text === 'string') {
       // A lone surrogate cannot be encoded as UTF-8.
       if (/\p{Surrogate}/u.test(text))
         throw new UsageError(
-          `${this.where}: "${name}" has half a surrogate pair, which is not valid text: use "${name}_base64"`,
+          `${this.errorLocation}: "${name}" has half a surrogate pair, which is not valid text: use "${name}_base64"`,
         );
       return Buffer.from(text, 'utf8');
     }
@@ -129,33 +131,35 @@ export class JsonFields {
       const bytes = decodeBase64(encoded);
       if (bytes !== undefined) return bytes;
       throw new UsageError(
-        `${this.where}: "${name}_base64" is not base64 (RFC 4648): ${encoded.slice(0, 80)}`,
+        `${this.errorLocation}: "${name}_base64" is not base64 (RFC 4648): ${encoded.slice(0, 80)}`,
       );
     }
     const [field, given] = text === undefined ? [`${name}_base64`, encoded] : [name, text];
-    throw new UsageError(`${this.where}: "${field}" must be text, got ${JSON.stringify(given)}`);
+    throw new UsageError(
+      `${this.errorLocation}: "${field}" must be text, got ${JSON.stringify(given)}`,
+    );
   }
 
-  bytes(name: string): Uint8Array {
+  requiredBytes(name: string): Uint8Array {
     const found = this.optionalBytes(name);
     if (found !== undefined) return found;
-    throw new UsageError(`${this.where} has no "${name}" (text) nor "${name}_base64"`);
+    throw new UsageError(`${this.errorLocation} has no "${name}" (text) nor "${name}_base64"`);
   }
 
-  integer(name: string, min: number): number | undefined {
+  optionalInteger(name: string, min: number): number | undefined {
     const value = this.fields[name];
     if (value === undefined || (Number.isSafeInteger(value) && Number(value) >= min))
       return value === undefined ? undefined : Number(value);
     throw new UsageError(
-      `${this.where}: "${name}" must be an integer of at least ${min}, got ${JSON.stringify(value)}`,
+      `${this.errorLocation}: "${name}" must be an integer of at least ${min}, got ${JSON.stringify(value)}`,
     );
   }
 
-  boolean(name: string): boolean | undefined {
+  optionalBoolean(name: string): boolean | undefined {
     const value = this.fields[name];
     if (value === undefined || typeof value === 'boolean') return value;
     throw new UsageError(
-      `${this.where}: "${name}" must be true or false, got ${JSON.stringify(value)}`,
+      `${this.errorLocation}: "${name}" must be true or false, got ${JSON.stringify(value)}`,
     );
   }
 
@@ -163,6 +167,8 @@ export class JsonFields {
   list(name: string): readonly unknown[] {
     const value = this.fields[name] ?? [];
     if (Array.isArray(value)) return value;
-    throw new UsageError(`${this.where}: "${name}" must be a list, got ${JSON.stringify(value)}`);
+    throw new UsageError(
+      `${this.errorLocation}: "${name}" must be a list, got ${JSON.stringify(value)}`,
+    );
   }
 }

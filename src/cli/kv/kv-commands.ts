@@ -24,10 +24,10 @@ import {
 } from '../options.js';
 import { escapeControls } from '../terminal.js';
 
-const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
+const toUtf8Bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 const intMax = Number.MAX_SAFE_INTEGER;
 
-interface TokenFlags extends ClientFlags {
+interface SessionTokenFlags extends ClientFlags {
   readonly sessionToken?: string;
   /** An alias of `sessionToken`. */
   readonly token?: string;
@@ -38,7 +38,7 @@ interface SessionOptions {
   readonly token?: SessionToken;
 }
 
-interface PutFlags extends TokenFlags {
+interface PutFlags extends SessionTokenFlags {
   readonly ttl?: string;
   readonly ifAbsent?: boolean;
   readonly ifRevision?: string;
@@ -47,7 +47,7 @@ interface PutFlags extends TokenFlags {
   readonly file?: string;
 }
 
-interface DeleteFlags extends TokenFlags {
+interface DeleteFlags extends SessionTokenFlags {
   /** If set, all keys with this prefix are deleted. */
   readonly prefix?: string;
   readonly ifRevision?: string;
@@ -55,7 +55,7 @@ interface DeleteFlags extends TokenFlags {
   readonly previous?: boolean;
 }
 
-interface ReadFlags extends TokenFlags {
+interface ReadFlags extends SessionTokenFlags {
   /** The read consistency level, such as 'linearizable' or 'stale'. */
   readonly level?: string;
   readonly maxStaleness?: string;
@@ -74,7 +74,7 @@ interface ScanFlags extends ReadFlags {
 }
 
 function addReadFlags(command: Command): Command {
-  return withTokenFlag(command)
+  return withSessionTokenFlag(command)
     .option(
       '--level <level>',
       'read level: linearizable, lease, at-least or stale (default: at-least with a session token, else linearizable)',
@@ -85,7 +85,7 @@ function addReadFlags(command: Command): Command {
     );
 }
 
-function withTokenFlag(command: Command): Command {
+function withSessionTokenFlag(command: Command): Command {
   return withClientFlags(command)
     .option(
       '--session-token <text>',
@@ -104,7 +104,7 @@ function parseReadFlags({ level, maxStaleness }: ReadFlags): {
     : { level: parseReadLevel(level), maxStalenessMs };
 }
 
-function parseSessionFlags(flags: TokenFlags): SessionOptions {
+function parseSessionFlags(flags: SessionTokenFlags): SessionOptions {
   if (flags.sessionToken !== undefined && flags.token !== undefined)
     throw new UsageError('--token is an alias of --session-token: use only one');
   const token = parseSessionToken(flags.sessionToken ?? flags.token);
@@ -119,7 +119,7 @@ function formatTokenJson({ token }: SessionOptions): Record<string, string> {
  * Prints the session token to standard error, so that scripts find only the value on standard
  * output.
  */
-function printToken({ token }: SessionOptions): void {
+function printSessionToken({ token }: SessionOptions): void {
   if (token !== undefined) console.error(`token: ${token.toString()}`);
 }
 
@@ -132,7 +132,7 @@ export function getCommand(): Command {
           throw new UsageError('--raw and -o json exclude each other: use one');
         const session = parseSessionFlags(flags);
         const { kv: found } = await client.get(
-          { key: bytes(key), ...parseReadFlags(flags) },
+          { key: toUtf8Bytes(key), ...parseReadFlags(flags) },
           session,
         );
         if (flags.output === 'json') {
@@ -144,7 +144,7 @@ export function getCommand(): Command {
           if (found && flags.raw === true) process.stdout.write(found.value);
           else if (found) console.log(formatTextOrBase64(found.value));
           else console.error(`no such key: ${key}`);
-          printToken(session);
+          printSessionToken(session);
         }
         if (!found) process.exitCode = ExitCode.error;
       }),
@@ -152,7 +152,9 @@ export function getCommand(): Command {
 }
 
 export function putCommand(): Command {
-  return withTokenFlag(new Command('put').arguments('<key> [value]').description('write a key'))
+  return withSessionTokenFlag(
+    new Command('put').arguments('<key> [value]').description('write a key'),
+  )
     .option('--ttl <duration>', 'time to live, e.g. 60s or 5m (bare number: milliseconds)')
     .option('--if-absent', 'only if the key does not exist')
     .option('--if-revision <n>', 'only if the key has this revision')
@@ -165,10 +167,10 @@ export function putCommand(): Command {
         }
         const session = parseSessionFlags(flags);
         const put = {
-          key: bytes(key),
+          key: toUtf8Bytes(key),
           value:
             flags.file === undefined
-              ? bytes(value ?? '')
+              ? toUtf8Bytes(value ?? '')
               : readFileSync(flags.file === '-' ? 0 : flags.file),
           ttlMs: parseTtlMs(flags),
           ifAbsent: flags.ifAbsent ?? false,
@@ -214,12 +216,12 @@ function printWriteResult(
       `not applied: the key has revision ${revision}${revision === 0 ? ' (no such key)' : ''}`,
     );
   }
-  if (outputFormat === 'table') printToken(session);
+  if (outputFormat === 'table') printSessionToken(session);
   if (!applied) process.exitCode = ExitCode.error;
 }
 
 export function deleteCommand(): Command {
-  return withTokenFlag(new Command('del').argument('[key]'))
+  return withSessionTokenFlag(new Command('del').argument('[key]'))
     .description('delete a key, or all keys with a prefix')
     .option('--prefix <text>', 'delete all keys with this non-empty prefix; not atomic')
     .option('--if-revision <n>', 'only if the key has this revision')
@@ -236,14 +238,14 @@ function runDeleteKey(key: string, flags: DeleteFlags): Promise<void> {
   return withClient(flags, async (client) => {
     const session = parseSessionFlags(flags);
     const request = {
-      key: bytes(key),
+      key: toUtf8Bytes(key),
       ifRevision: parseOptionalRevision(flags.ifRevision),
       returnPrevious: flags.previous ?? false,
     };
     const reply = await client.delete(request, session);
     if (flags.output === 'table' && reply.applied && !reply.existed) {
       console.log('ok, the key did not exist');
-      printToken(session);
+      printSessionToken(session);
     } else printWriteResult(reply, flags.output, session);
   });
 }
@@ -260,7 +262,7 @@ async function runDeletePrefix(prefix: string, flags: DeleteFlags): Promise<void
   };
   try {
     await withClient(flags, (client) =>
-      deletePrefix(client, bytes(prefix), { ...session, onProgress }),
+      deletePrefix(client, toUtf8Bytes(prefix), { ...session, onProgress }),
     );
   } catch (error) {
     if (deleted > 0)
@@ -272,12 +274,12 @@ async function runDeletePrefix(prefix: string, flags: DeleteFlags): Promise<void
   if (flags.output === 'json') printJson({ deleted, ...formatTokenJson(session) });
   else {
     console.log(`ok, ${deleted} ${deleted === 1 ? 'key' : 'keys'} deleted`);
-    printToken(session);
+    printSessionToken(session);
   }
 }
 
 export function incrementCommand(): Command {
-  return withTokenFlag(
+  return withSessionTokenFlag(
     new Command('incr')
       .arguments('<key> [delta]')
       .description('add delta (default 1) to a counter'),
@@ -290,7 +292,7 @@ export function incrementCommand(): Command {
       withClient(flags, async (client) => {
         const session = parseSessionFlags(flags);
         const increment = {
-          key: bytes(key),
+          key: toUtf8Bytes(key),
           delta: parseInteger('delta', delta ?? '1', -intMax, intMax),
           ttlMs: parseTtlMs(flags),
         };
@@ -300,7 +302,7 @@ export function incrementCommand(): Command {
           return;
         }
         console.log(String(value));
-        printToken(session);
+        printSessionToken(session);
       }),
     );
 }
@@ -313,9 +315,9 @@ export function casCommand(): Command {
   ).action((key: string, expected: string, value: string, flags: ClientFlags) =>
     withClient(flags, async (client) => {
       const reply = await client.txn({
-        compare: [{ key: bytes(key), value: bytes(expected) }],
-        then: [{ put: { key: bytes(key), value: bytes(value) } }],
-        else: [{ get: { key: bytes(key) } }],
+        compare: [{ key: toUtf8Bytes(key), value: toUtf8Bytes(expected) }],
+        then: [{ put: { key: toUtf8Bytes(key), value: toUtf8Bytes(value) } }],
+        else: [{ get: { key: toUtf8Bytes(key) } }],
       });
       const found = reply.results?.[0]?.get?.kv;
       if (flags.output === 'json') {
@@ -349,7 +351,7 @@ export function scanCommand(): Command {
         const limit = parseInteger('--limit', flags.limit, 1, intMax - 1);
         const session = parseSessionFlags(flags);
         const scan = {
-          prefix: bytes(flags.prefix),
+          prefix: toUtf8Bytes(flags.prefix),
           slot: flags.slot === undefined ? null : parseInteger('--slot', flags.slot, 0, 16_383),
           // One extra key is requested to find out whether more keys exist.
           limit: limit + 1,
@@ -362,14 +364,14 @@ export function scanCommand(): Command {
           if (flags.output === 'json') for (const kv of shown) printJson(formatKeyValueJson(kv));
           else rows.push(...shown);
         }
-        if (flags.output === 'table') printRows(rows, flags.keysOnly ?? false);
+        if (flags.output === 'table') printKeyValueTable(rows, flags.keysOnly ?? false);
         if (found > limit) console.error(`more keys exist: raise --limit (${limit})`);
-        printToken(session);
+        printSessionToken(session);
       }),
     );
 }
 
-function printRows(rows: readonly KeyValueMessage[], keysOnly: boolean): void {
+function printKeyValueTable(rows: readonly KeyValueMessage[], keysOnly: boolean): void {
   const oneLine = (bytes: Uint8Array): string =>
     escapeControls(formatTextOrBase64(bytes)).replaceAll('\n', '\\n');
   const short = (line: string): string => (line.length > 60 ? `${line.slice(0, 57)}...` : line);

@@ -8,10 +8,10 @@ import {
   putCommand,
   scanCommand,
 } from './kv-commands.js';
-import { addLoadAndDump } from './load-dump.js';
+import { addLoadAndDumpCommands } from './load-dump.js';
 import { withClientFlags, type ClientFlags } from '../options.js';
 import { runShell } from './shell.js';
-import { addTxn } from './txn-command.js';
+import { addTxnCommand } from './txn-command.js';
 
 export function kvCommand(): Command {
   const kv = new Command('kv')
@@ -21,9 +21,9 @@ export function kvCommand(): Command {
     .addCommand(deleteCommand())
     .addCommand(incrementCommand())
     .addCommand(casCommand());
-  addTxn(kv);
+  addTxnCommand(kv);
   kv.addCommand(scanCommand());
-  addLoadAndDump(kv);
+  addLoadAndDumpCommands(kv);
   withClientFlags(
     kv.command('shell').description('open an interactive prompt for these commands'),
   ).action((flags: ClientFlags) => runShell(flags, kvCommand));

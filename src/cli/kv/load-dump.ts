@@ -26,7 +26,7 @@ import {
   isCollectionType,
   isLargeCollection,
   readCollectionParts,
-  PartWriter,
+  CollectionPartWriter,
 } from './collection-parts.js';
 import { DumpFile } from './dump-file.js';
 import { JsonFields, parseJson, decodeUtf8 } from './json-input.js';
@@ -36,11 +36,11 @@ import { onInterrupt, startProgressBar, escapeControls } from '../terminal.js';
 import { detailToError } from '../../wire/status.js';
 import type { DumpItem, CollectionPart } from '../../backup/dump-item.js';
 
-const batchLength = 100;
-const batchBytes = 512 * 1024;
-const batchesInFlight = 4;
+const batchItemsMax = 100;
+const batchBytesMax = 512 * 1024;
+const batchesInFlightMax = 4;
 const newline = 0x0a;
-const tailBytes = 64 * 1024;
+const initialTailReadBytes = 64 * 1024;
 /**
  * File names that mean standard output. They are not opened as files, because that would fail for a
  * socket or another user's pipe, and would truncate a redirected file.
@@ -51,7 +51,7 @@ const stdoutNames = new Set(['-', '/dev/stdout', '/dev/fd/1', '/proc/self/fd/1']
  * The fields that a line may have. "revision" is accepted because `kv scan -o json` prints it, but
  * a load assigns new revisions.
  */
-const lineFields = [
+const dumpLineFields = [
   'key',
   'key_base64',
   'value',
@@ -67,35 +67,35 @@ const lineFields = [
 ];
 
 /** Parses one line of a dump. Throws a UsageError with the line number if it is invalid. */
-export function parseLine(line: string, number: number): DumpItem {
+export function parseDumpLine(line: string, number: number): DumpItem {
   const where = `line ${number}`;
   if (line.trimStart().startsWith('['))
     throw new UsageError(
       `${where} starts a JSON array, but each line must be one object: convert the file with jq -c '.[]'`,
     );
-  const fields = new JsonFields(parseJson(line, where), where, lineFields);
-  const item = { key: fields.bytes('key'), ...parseContent(fields, where) };
-  const expiresAtMs = fields.integer('expires_at_ms', 1);
-  const ttlMs = fields.integer('ttl_ms', 1);
+  const fields = new JsonFields(parseJson(line, where), where, dumpLineFields);
+  const item = { key: fields.requiredBytes('key'), ...parseValueFields(fields, where) };
+  const expiresAtMs = fields.optionalInteger('expires_at_ms', 1);
+  const ttlMs = fields.optionalInteger('ttl_ms', 1);
   if (expiresAtMs !== undefined && ttlMs !== undefined)
     throw new UsageError(`${where} has both "expires_at_ms" and "ttl_ms": use one`);
   if (ttlMs !== undefined) return { ...item, ttlMs };
   return expiresAtMs === undefined ? item : { ...item, expiresAtMs };
 }
 
-function parseContent(fields: JsonFields, where: string): Omit<DumpItem, 'key'> {
-  if (!fields.has('type')) return { value: fields.bytes('value') };
-  const type = Buffer.from(fields.bytes('type')).toString();
-  const number = fields.integer('part', 1);
-  if (number === undefined) return { value: fields.bytes('dump'), type };
+function parseValueFields(fields: JsonFields, where: string): Omit<DumpItem, 'key'> {
+  if (!fields.has('type')) return { value: fields.requiredBytes('value') };
+  const type = Buffer.from(fields.requiredBytes('type')).toString();
+  const number = fields.optionalInteger('part', 1);
+  if (number === undefined) return { value: fields.requiredBytes('dump'), type };
   if (!isCollectionType(type) || fields.has('ttl_ms'))
     throw new UsageError(`${where} is a part: it needs the type of a collection, and no "ttl_ms"`);
-  const part = { type, number, isLast: fields.boolean('more') !== true };
-  return { value: fields.bytes('elements'), type, part };
+  const part = { type, number, isLast: fields.optionalBoolean('more') !== true };
+  return { value: fields.requiredBytes('elements'), type, part };
 }
 
 /** Formats an item as a dump line, without the newline. */
-export function formatLine({ key, value, type, part, expiresAtMs = 0 }: DumpItem): string {
+export function formatDumpLine({ key, value, type, part, expiresAtMs = 0 }: DumpItem): string {
   return JSON.stringify({
     ...encodeBytesField('key', key),
     ...(type === undefined
@@ -155,7 +155,7 @@ export interface LoadOptions {
  * Loads every line of a dump, with several batches in flight. Progress is reported in input order.
  * Rejects at the first failure.
  */
-export async function load(
+export async function loadDump(
   client: QuorateClient,
   input: Readable,
   options: LoadOptions = {},
@@ -181,7 +181,7 @@ export async function load(
   try {
     for await (const { items, bytesRead } of readBatches(input, options.after)) {
       startBatch(items, bytesRead);
-      if (inFlight.length >= batchesInFlight) await inFlight.shift();
+      if (inFlight.length >= batchesInFlightMax) await inFlight.shift();
     }
     await Promise.all(inFlight);
   } finally {
@@ -206,13 +206,13 @@ async function* readBatches(
     bytesRead += line.length + 1;
     const text = decodeUtf8(line, `line ${number}`);
     if (text.trim() === '') continue;
-    const item = parseLine(text, number);
+    const item = parseDumpLine(text, number);
     if (skipping) {
       skipping = Buffer.compare(item.key, after ?? item.key) !== 0 || !isLastItemOfKey(item);
       continue;
     }
     const size = item.key.byteLength + item.value.byteLength;
-    if (items.length >= batchLength || (items.length > 0 && bytes + size > batchBytes)) {
+    if (items.length >= batchItemsMax || (items.length > 0 && bytes + size > batchBytesMax)) {
       yield { items, bytesRead };
       items = [];
       bytes = 0;
@@ -227,13 +227,13 @@ async function* readBatches(
 /** Writes batches of dump items, converting each absolute expiry to the remaining time to live. */
 class BatchLoader {
   private readonly client: QuorateClient;
-  private readonly parts: PartWriter;
+  private readonly partWriter: CollectionPartWriter;
   /** The cluster's time minus this process's monotonic clock. It is fetched once. */
   private clockOffsetMs: Promise<number> | undefined;
 
   constructor(client: QuorateClient) {
     this.client = client;
-    this.parts = new PartWriter(client);
+    this.partWriter = new CollectionPartWriter(client);
   }
 
   /**
@@ -242,7 +242,7 @@ class BatchLoader {
    */
   async write(items: readonly DumpItem[]): Promise<number> {
     const parts = items.flatMap(({ part, ...item }) =>
-      part === undefined ? [] : [this.parts.write({ ...item, part })],
+      part === undefined ? [] : [this.partWriter.write({ ...item, part })],
     );
     const whole = items.filter(({ part }) => part === undefined);
     const [count, ends] = await Promise.all([this.writeSingleLineItems(whole), Promise.all(parts)]);
@@ -251,14 +251,14 @@ class BatchLoader {
 
   private async writeSingleLineItems(items: readonly DumpItem[]): Promise<number> {
     const expiring = items.find(({ expiresAtMs = 0 }) => expiresAtMs > 0);
-    const now = expiring === undefined ? 0 : await this.nowMs(expiring.key);
+    const now = expiring === undefined ? 0 : await this.getClusterTimeMs(expiring.key);
     const unexpired = items.flatMap(({ expiresAtMs = 0, ttlMs = 0, ...item }) => {
       if (expiresAtMs === 0) return [{ ...item, ttlMs }];
       const remainingMs = Math.floor(expiresAtMs - now);
       return remainingMs <= 0 ? [] : [{ ...item, ttlMs: remainingMs }];
     });
     const collections = unexpired.filter(({ type }) => type !== undefined);
-    await Promise.all(collections.map((each) => this.restore(each)));
+    await Promise.all(collections.map((each) => this.restoreCollection(each)));
     const puts = unexpired.filter(({ type }) => type === undefined);
     const results = await this.client.batch(puts.map((put): OperationMessage => ({ put })));
     for (const [at, result] of results.entries()) {
@@ -273,7 +273,7 @@ class BatchLoader {
     return unexpired.length;
   }
 
-  private async restore({ key, value, ttlMs = 0 }: DumpItem): Promise<void> {
+  private async restoreCollection({ key, value, ttlMs = 0 }: DumpItem): Promise<void> {
     const argv = ['RESTORE', key, String(ttlMs), value, 'REPLACE'];
     const reply = Buffer.from(await this.client.command(key, argv)).toString();
     if (!reply.startsWith('+'))
@@ -282,7 +282,7 @@ class BatchLoader {
       );
   }
 
-  private async nowMs(key: Uint8Array): Promise<number> {
+  private async getClusterTimeMs(key: Uint8Array): Promise<number> {
     this.clockOffsetMs ??= this.client
       .readLogTime(key)
       .then((timeMs) => timeMs - performance.now());
@@ -305,7 +305,7 @@ export interface DumpOptions {
  * Writes every key and value as a dump line. Each scan page is a consistent snapshot, but the dump
  * as a whole is not.
  */
-export async function dump(
+export async function writeDump(
   client: QuorateClient,
   write: WriteText,
   options: DumpOptions,
@@ -317,10 +317,10 @@ export async function dump(
     let lines = '';
     for (const items of await Promise.all((page.kvs ?? []).map((kv) => readItems(client, kv))))
       for await (const item of items) {
-        lines += `${formatLine(item)}
+        lines += `${formatDumpLine(item)}
 `;
         if (isLastItemOfKey(item)) records += 1;
-        if (lines.length < batchBytes) continue;
+        if (lines.length < batchBytesMax) continue;
         await write(lines);
         lines = '';
       }
@@ -360,7 +360,7 @@ interface DumpFlags extends ClientFlags {
   readonly resume?: boolean;
 }
 
-export function addLoadAndDump(kv: Command): void {
+export function addLoadAndDumpCommands(kv: Command): void {
   withClientFlags(
     kv.command('load [file]').description('write JSON lines from a file or standard input (-)'),
   )
@@ -398,7 +398,7 @@ function formatAfterKey(key: Uint8Array): string {
     : `base64:${Buffer.from(key).toString('base64')}`;
 }
 
-const barOptions = {
+const progressBarOptions = {
   format: '{bar} {percentage}% | {records} records | {value}/{total} bytes | {duration_formatted}',
   stream: process.stderr,
 };
@@ -416,7 +416,7 @@ async function runLoad(
   const bar =
     file === undefined || !process.stderr.isTTY
       ? undefined
-      : startProgressBar(statSync(file).size, barOptions, { records: 0 });
+      : startProgressBar(statSync(file).size, progressBarOptions, { records: 0 });
   let last: LoadProgress | undefined;
   const printResumeHint = (): void => {
     bar?.stop();
@@ -428,7 +428,7 @@ async function runLoad(
   };
   const release = onInterrupt(printResumeHint);
   try {
-    const { records, expired } = await load(client, input, {
+    const { records, expired } = await loadDump(client, input, {
       after: flags.after === undefined ? undefined : parseAfterKey(flags.after),
       onProgress: (progress) => {
         last = progress;
@@ -477,14 +477,14 @@ function findLastLine(
 ): { readonly begin: number; readonly end: number; readonly item?: DumpItem } {
   // Read a growing tail of the file until it contains a complete line. A line has at most a few
   // MiB.
-  for (let length = Math.min(size, tailBytes); ; length = Math.min(size, length * 2)) {
+  for (let length = Math.min(size, initialTailReadBytes); ; length = Math.min(size, length * 2)) {
     const tail = Buffer.alloc(length);
     readSync(descriptor, tail, 0, length, size - length);
     const end = tail.lastIndexOf(newline);
     const begin = end < 1 ? -1 : tail.lastIndexOf(newline, end - 1);
     if (length < size && begin < 0) continue;
     if (end < 0) return { begin: 0, end: 0 };
-    const item = parseLine(tail.toString('utf8', begin + 1, end), 0);
+    const item = parseDumpLine(tail.toString('utf8', begin + 1, end), 0);
     return { begin: size - length + begin + 1, end: size - length + end + 1, item };
   }
 }
@@ -502,11 +502,11 @@ async function runDump(
     const write: WriteText = async (text) => {
       if (!process.stdout.write(text)) await once(process.stdout, 'drain');
     };
-    await dump(client, write, { prefix, afterKey: after });
+    await writeDump(client, write, { prefix, afterKey: after });
     return;
   }
   const target = new DumpFile(file);
-  const interrupted = flags.resume === true ? target.findInterrupted() : undefined;
+  const interrupted = flags.resume === true ? target.findInterruptedDump() : undefined;
   const afterKey =
     (interrupted === undefined ? undefined : truncateToLastCompleteKey(interrupted)) ?? after;
   const output = await target.open(interrupted);
@@ -517,7 +517,7 @@ async function runDump(
   };
   const release = onInterrupt(printIncomplete);
   try {
-    const records = await dump(client, (text) => output.appendFile(text), {
+    const records = await writeDump(client, (text) => output.appendFile(text), {
       prefix,
       afterKey,
       onProgress: (count) => {

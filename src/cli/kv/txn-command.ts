@@ -17,7 +17,7 @@ The transaction is JSON, from the argument or from standard input ("-"):
 "put" also takes ttl_ms, if_absent and if_revision, "delete" if_revision, "increment" ttl_ms.
 For binary data use "key_base64", "value_base64". All keys must be in the same slot: give them the same {tag}.`;
 
-export function addTxn(kv: Command): void {
+export function addTxnCommand(kv: Command): void {
   withClientFlags(
     kv
       .command('txn <json>')
@@ -61,20 +61,20 @@ export function parseTxn(text: string): Txn {
   }
 }
 
-const keyNames = ['key', 'key_base64'];
-const valueNames = ['value', 'value_base64'];
+const keyFieldNames = ['key', 'key_base64'];
+const valueFieldNames = ['value', 'value_base64'];
 
 function parseCompare(compare: unknown): NonNullable<Txn['compare']>[number] {
-  const known = [...keyNames, 'exists', 'revision', ...valueNames];
+  const known = [...keyFieldNames, 'exists', 'revision', ...valueFieldNames];
   const fields = new JsonFields(compare, '"compare"', known);
   const condition = {
-    exists: fields.boolean('exists') ?? null,
-    revision: fields.integer('revision', 0) ?? null,
+    exists: fields.optionalBoolean('exists') ?? null,
+    revision: fields.optionalInteger('revision', 0) ?? null,
     value: fields.optionalBytes('value') ?? null,
   };
   if (Object.values(condition).filter((given) => given !== null).length !== 1)
     throw new UsageError('"compare" needs one of exists, revision and value for each key');
-  return { key: fields.bytes('key'), ...condition };
+  return { key: fields.requiredBytes('key'), ...condition };
 }
 
 function parseOperation(operation: unknown, list: string): OperationMessage {
@@ -84,32 +84,32 @@ function parseOperation(operation: unknown, list: string): OperationMessage {
   if (kind === undefined || second !== undefined)
     throw new UsageError(`an operation of "${list}" must be one of ${kinds.join(', ')}`);
   const readFields = (...known: readonly string[]): JsonFields =>
-    outer.nestedObject(kind, [...keyNames, ...known]);
+    outer.nestedObject(kind, [...keyFieldNames, ...known]);
   switch (kind) {
     case 'get':
-      return { get: { key: readFields().bytes('key') } };
+      return { get: { key: readFields().requiredBytes('key') } };
     case 'put': {
-      const fields = readFields(...valueNames, 'ttl_ms', 'if_absent', 'if_revision');
+      const fields = readFields(...valueFieldNames, 'ttl_ms', 'if_absent', 'if_revision');
       return {
         put: {
-          key: fields.bytes('key'),
-          value: fields.bytes('value'),
-          ttlMs: fields.integer('ttl_ms', 0) ?? 0,
-          ifAbsent: fields.boolean('if_absent') ?? false,
-          ifRevision: fields.integer('if_revision', 0) ?? null,
+          key: fields.requiredBytes('key'),
+          value: fields.requiredBytes('value'),
+          ttlMs: fields.optionalInteger('ttl_ms', 0) ?? 0,
+          ifAbsent: fields.optionalBoolean('if_absent') ?? false,
+          ifRevision: fields.optionalInteger('if_revision', 0) ?? null,
         },
       };
     }
     case 'delete': {
       const fields = readFields('if_revision');
-      const ifRevision = fields.integer('if_revision', 0) ?? null;
-      return { delete: { key: fields.bytes('key'), ifRevision } };
+      const ifRevision = fields.optionalInteger('if_revision', 0) ?? null;
+      return { delete: { key: fields.requiredBytes('key'), ifRevision } };
     }
     case 'increment': {
       const fields = readFields('delta', 'ttl_ms');
-      const delta = fields.integer('delta', -Number.MAX_SAFE_INTEGER) ?? 1;
-      const ttlMs = fields.integer('ttl_ms', 0) ?? 0;
-      return { increment: { key: fields.bytes('key'), delta, ttlMs } };
+      const delta = fields.optionalInteger('delta', -Number.MAX_SAFE_INTEGER) ?? 1;
+      const ttlMs = fields.optionalInteger('ttl_ms', 0) ?? 0;
+      return { increment: { key: fields.requiredBytes('key'), delta, ttlMs } };
     }
   }
 }

@@ -6,9 +6,9 @@ import { createReadStream, readFileSync, statSync } from 'node:fs';
 import type { SingleBar } from 'cli-progress';
 import type { QuorateClient } from '../../client/index.js';
 import { findUp } from '../../config/find-up.js';
-import { load, parseLine } from '../kv/load-dump.js';
+import { loadDump, parseDumpLine } from '../kv/load-dump.js';
 import type { LocalCluster } from '../../testing/local-cluster.js';
-import { claimAll } from '../../testing/ports.js';
+import { claimPorts } from '../../testing/ports.js';
 import { Unhealthy } from '../output.js';
 import { paint, startProgressBar } from '../terminal.js';
 
@@ -22,9 +22,9 @@ export function findSampleFile(): string {
   return findUp('test/data/packages-1000.jsonl');
 }
 
-export function readRecords(file: string): Map<string, Uint8Array> {
+export function readSampleRecords(file: string): Map<string, Uint8Array> {
   const lines = readFileSync(file, 'utf8').trimEnd().split('\n');
-  const items = lines.map((line, at) => parseLine(line, at + 1));
+  const items = lines.map((line, at) => parseDumpLine(line, at + 1));
   return new Map(items.map(({ key, value }) => [Buffer.from(key).toString('utf8'), value]));
 }
 
@@ -44,7 +44,7 @@ export async function loadWithProgress(
 ): Promise<void> {
   const started = performance.now();
   const shown = createProgressBar(total, 'written');
-  const { records } = await load(client, createReadStream(file), {
+  const { records } = await loadDump(client, createReadStream(file), {
     onProgress: (progress) => {
       shown.update(progress.records);
     },
@@ -54,7 +54,7 @@ export async function loadWithProgress(
   console.log(`   ${records} records, ${statSync(file).size} bytes in ${seconds.toFixed(2)} s`);
 }
 
-export async function readAndCompare(
+export async function verifyStoredRecords(
   client: QuorateClient,
   records: ReadonlyMap<string, Uint8Array>,
 ): Promise<void> {
@@ -107,7 +107,7 @@ export async function findFreeBasePort(nodes: number): Promise<number> {
     const ports = Array.from({ length: nodes }, (_, n) =>
       [0, 1, 2].map((at) => base + n * 10 + at),
     ).flat();
-    if (await claimAll(ports)) return base;
+    if (await claimPorts(ports)) return base;
   }
   return 0;
 }

@@ -13,8 +13,8 @@ import { slotOf } from '../../slots/slot.js';
 import {
   findFreeBasePort,
   loadWithProgress,
-  readAndCompare,
-  readRecords,
+  verifyStoredRecords,
+  readSampleRecords,
   restartAndCatchUp,
   findSampleFile,
   printStep,
@@ -24,7 +24,7 @@ import { fetchAllStatuses, printStatus } from '../cluster/status-command.js';
 import { runReshardDemo } from './reshard-demo.js';
 import { paint } from '../terminal.js';
 
-const shards = 4;
+const shardCount = 4;
 const probeKey = Buffer.from('demo:probe');
 const probeIntervalMs = 5;
 
@@ -41,21 +41,23 @@ export async function runDemo(options: DemoOptions): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-'));
   const basePort = await findFreeBasePort(options.nodes);
   const interrupted = once(process, 'SIGINT');
-  printStep(`starting ${options.nodes} nodes with ${shards} shards, data in ${directory}`);
+  printStep(`starting ${options.nodes} nodes with ${shardCount} shards, data in ${directory}`);
   const cluster = await LocalCluster.start({
     nodes: options.nodes,
-    shards,
+    shards: shardCount,
     directory,
     basePort,
     redis: true,
   });
   const client = new QuorateClient({ endpoints: cluster.endpoints });
-  const steps = options.reshard ? runReshardDemo(cluster, client) : runSteps(cluster, client);
+  const steps = options.reshard
+    ? runReshardDemo(cluster, client)
+    : runFailoverDemo(cluster, client);
   try {
     const ended = await Promise.race([steps.then(() => 'done'), interrupted.then(() => 'early')]);
     if (ended === 'early') throw new Error('interrupted');
     if (options.keep) {
-      printHints(cluster);
+      printUsageHints(cluster);
       await interrupted;
       console.log('\nstopping');
     }
@@ -69,13 +71,13 @@ export async function runDemo(options: DemoOptions): Promise<void> {
   }
 }
 
-async function runSteps(cluster: LocalCluster, client: QuorateClient): Promise<void> {
+async function runFailoverDemo(cluster: LocalCluster, client: QuorateClient): Promise<void> {
   const file = findSampleFile();
-  const records = readRecords(file);
+  const records = readSampleRecords(file);
   printStep(`loading ${records.size} records (Debian package descriptions)`);
   await loadWithProgress(client, file, records.size);
   printStep('reading all of them (linearizable)');
-  await readAndCompare(client, records);
+  await verifyStoredRecords(client, records);
 
   const shard = findShardForKey(await client.topology(), probeKey);
   const leader = (await cluster.leader(shard)) ?? 0;
@@ -89,11 +91,11 @@ async function runSteps(cluster: LocalCluster, client: QuorateClient): Promise<v
   printStep('writing more without it, then reading everything again');
   await client.put({ key: Buffer.from('demo:after-kill'), value: Buffer.from('still here') });
   records.set('demo:after-kill', Buffer.from('still here'));
-  await readAndCompare(client, records);
+  await verifyStoredRecords(client, records);
 
   printStep(`starting node ${leader} again`);
   await restartAndCatchUp(cluster, leader, shard);
-  await readAndCompare(client, records);
+  await verifyStoredRecords(client, records);
   console.log('');
   printStatus(await fetchAllStatuses(client, cluster.endpoints, 2000));
   console.log(`\n${paint.green('nothing lost')}: ${records.size} records written and read back`);
@@ -127,7 +129,7 @@ async function measureWriteGap(client: QuorateClient, kill: () => Promise<void>)
   return gap;
 }
 
-function printHints(cluster: LocalCluster): void {
+function printUsageHints(cluster: LocalCluster): void {
   const list = cluster.endpoints.join(',');
   const run = 'npx quorate';
   console.log(`\nclients: ${list}`);

@@ -16,7 +16,7 @@ import { serveFaultRequests } from './fault-protocol.js';
 import {
   listExampleCommands,
   enableAccessControl,
-  isSecure,
+  wasCreatedSecure,
   createCertificates,
   type LocalCertificates,
 } from './secure.js';
@@ -24,7 +24,7 @@ import { parseInteger } from '../options.js';
 import { formatBytes } from '../output.js';
 import { messageOf } from '../../errors.js';
 
-const watchIntervalMs = 500;
+const nodeExitPollIntervalMs = 500;
 /** The default of the server option --disk-reserve-mib. */
 const diskReserveBytes = 256 * 2 ** 20;
 
@@ -59,7 +59,9 @@ async function runDev(flags: DevFlags): Promise<void> {
   const directory = resolve(flags.data);
   mkdirSync(directory, { recursive: true });
   const certificates =
-    flags.secure === true || isSecure(directory) ? await createCertificates(directory) : undefined;
+    flags.secure === true || wasCreatedSecure(directory)
+      ? await createCertificates(directory)
+      : undefined;
   let isInterrupted = false;
   const interrupted = Promise.race([once(process, 'SIGINT'), once(process, 'SIGTERM')]).then(() => {
     isInterrupted = true;
@@ -81,7 +83,7 @@ async function runDev(flags: DevFlags): Promise<void> {
     // Ctrl-C also stops the node processes, so report the interruption instead of their exit.
     if (isInterrupted) throw new Error('interrupted before the cluster was ready');
     const { bavail, bsize } = statfsSync(directory);
-    const hint = formatConnectionHint(error, { directory, freeBytes: bavail * bsize });
+    const hint = suggestStartupFix(error, { directory, freeBytes: bavail * bsize });
     if (hint !== undefined) throw new Error(`${messageOf(error)}\n${hint}`, { cause: error });
     throw error;
   });
@@ -154,7 +156,7 @@ function describeNode(node: LocalNode): string {
  * Suggests a remedy for a failed start. Returns undefined if the error needs no further
  * explanation.
  */
-export function formatConnectionHint(
+export function suggestStartupFix(
   error: unknown,
   { directory, freeBytes }: { readonly directory: string; readonly freeBytes: number },
 ): string | undefined {
@@ -179,6 +181,6 @@ async function reportExitedNodes(cluster: LocalCluster, signal: AbortSignal): Pr
     }
     if (told.size === cluster.nodes.length)
       throw new Error('all nodes have stopped: start the cluster again');
-    await sleep(watchIntervalMs);
+    await sleep(nodeExitPollIntervalMs);
   }
 }

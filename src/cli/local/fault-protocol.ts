@@ -12,23 +12,45 @@ import type { TestCluster } from '../../testing/test-cluster.js';
 
 const lineLengthMax = 65_536;
 
-const id = z.union([z.string(), z.number()]).optional();
-const node = z.int();
-const timeoutMs = z.number().optional();
+const requestIdSchema = z.union([z.string(), z.number()]).optional();
+const nodeIdSchema = z.int();
+const timeoutMsSchema = z.number().optional();
 
 const requestSchema = z.discriminatedUnion('verb', [
-  z.strictObject({ id, verb: z.literal('leaderOf'), key: z.string(), timeoutMs }),
-  z.strictObject({ id, verb: z.enum(['kill', 'stop', 'pause', 'resume']), node }),
-  z.strictObject({ id, verb: z.literal('restart'), node, timeoutMs }),
-  z.strictObject({ id, verb: z.literal('partition'), sides: z.array(z.array(node)) }),
   z.strictObject({
-    id,
+    id: requestIdSchema,
+    verb: z.literal('leaderOf'),
+    key: z.string(),
+    timeoutMs: timeoutMsSchema,
+  }),
+  z.strictObject({
+    id: requestIdSchema,
+    verb: z.enum(['kill', 'stop', 'pause', 'resume']),
+    node: nodeIdSchema,
+  }),
+  z.strictObject({
+    id: requestIdSchema,
+    verb: z.literal('restart'),
+    node: nodeIdSchema,
+    timeoutMs: timeoutMsSchema,
+  }),
+  z.strictObject({
+    id: requestIdSchema,
+    verb: z.literal('partition'),
+    sides: z.array(z.array(nodeIdSchema)),
+  }),
+  z.strictObject({
+    id: requestIdSchema,
     verb: z.literal('slow'),
-    nodes: z.array(node),
+    nodes: z.array(nodeIdSchema),
     kilobitsPerSecond: z.number().optional(),
   }),
-  z.strictObject({ id, verb: z.literal('waitUntilHealthy'), timeoutMs }),
-  z.strictObject({ id, verb: z.enum(['heal', 'close']) }),
+  z.strictObject({
+    id: requestIdSchema,
+    verb: z.literal('waitUntilHealthy'),
+    timeoutMs: timeoutMsSchema,
+  }),
+  z.strictObject({ id: requestIdSchema, verb: z.enum(['heal', 'close']) }),
 ]);
 
 type FaultRequest = z.infer<typeof requestSchema>;
@@ -49,7 +71,7 @@ export async function serveFaultRequests(
     let requestId: unknown;
     try {
       const json = parseLine(line);
-      requestId = z.object({ id }).safeParse(json).data?.id;
+      requestId = z.object({ id: requestIdSchema }).safeParse(json).data?.id;
       const request = parseArgument('invalid request', requestSchema, json);
       const result = await executeRequest(cluster, request);
       writeLine(JSON.stringify({ id: requestId, ok: true, ...result }));

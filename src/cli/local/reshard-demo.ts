@@ -9,8 +9,8 @@ import { KvError, type QuorateClient } from '../../client/index.js';
 import {
   createProgressBar,
   loadWithProgress,
-  readAndCompare,
-  readRecords,
+  verifyStoredRecords,
+  readSampleRecords,
   restartAndCatchUp,
   findSampleFile,
   printStep,
@@ -20,37 +20,37 @@ import { formatCount, printTable, Unhealthy } from '../output.js';
 import { fetchAllStatuses, printStatus } from '../cluster/status-command.js';
 import { paint } from '../terminal.js';
 
-const newNodes = 2;
-const newShards = 4;
-const workers = 16;
+const addedNodeCount = 2;
+const addedShardCount = 4;
+const workerCount = 16;
 /** The demo kills a leader when this fraction of the slots has moved. */
-const killAtFraction = 0.3;
-const pollMs = 100;
+const killLeaderAtMovedFraction = 0.3;
+const pollIntervalMs = 100;
 const migrationTimeoutMs = 300_000;
 
 export async function runReshardDemo(cluster: LocalCluster, client: QuorateClient): Promise<void> {
   const file = findSampleFile();
-  const records = readRecords(file);
+  const records = readSampleRecords(file);
   printStep(`loading ${records.size} records (Debian package descriptions)`);
   await loadWithProgress(client, file, records.size);
-  printStep(`${workers} clients start to read and write, until the end`);
+  printStep(`${workerCount} clients start to read and write, until the end`);
   const load = new BackgroundLoad(client, [...records.keys()]);
   let killed: number;
   try {
-    printStep(`adding ${newNodes} nodes and ${newShards} shards`);
+    printStep(`adding ${addedNodeCount} nodes and ${addedShardCount} shards`);
     await growCluster(cluster, client);
     const ids = await startRebalance(client);
-    killed = await watchMigrations(cluster, client, ids);
+    killed = await watchMigrationsAndKillLeader(cluster, client, ids);
     await printMigrationReport(client, ids);
   } finally {
     await load.stop();
   }
-  load.print();
+  load.printSummaryAndCheckFailures();
   printStep(`starting node ${killed} again`);
   await restartAndCatchUp(cluster, killed, 1);
   printStep('reading everything (linearizable)');
-  await readAndCompare(client, records);
-  await load.verify();
+  await verifyStoredRecords(client, records);
+  await load.verifyCounters();
   console.log('');
   printStatus(await fetchAllStatuses(client, cluster.endpoints, 2000));
   console.log(
@@ -65,29 +65,31 @@ class BackgroundLoad {
   increments = 0;
   private readonly client: QuorateClient;
   private readonly keys: readonly string[];
-  private readonly counts = new Map<string, number>();
+  private readonly expectedCounterValues = new Map<string, number>();
   private readonly failures: string[] = [];
-  private readonly work: Promise<void[]>;
+  private readonly workersDone: Promise<void[]>;
   private readonly startedMs = performance.now();
-  private slowestMs = 0;
+  private slowestRequestMs = 0;
   private stopped = false;
 
   constructor(client: QuorateClient, keys: readonly string[]) {
     this.client = client;
     this.keys = keys;
-    this.work = Promise.all(Array.from({ length: workers }, (_, n) => this.run(n)));
+    this.workersDone = Promise.all(
+      Array.from({ length: workerCount }, (_, n) => this.runWorker(n)),
+    );
   }
 
   async stop(): Promise<void> {
     this.stopped = true;
-    await this.work;
+    await this.workersDone;
   }
 
-  print(): void {
+  printSummaryAndCheckFailures(): void {
     const seconds = (performance.now() - this.startedMs) / 1000;
     console.log(
       `   meanwhile: ${formatCount(this.requests)} requests in ${seconds.toFixed(1)} s, ` +
-        `${this.failures.length} failed, the slowest took ${Math.round(this.slowestMs)} ms`,
+        `${this.failures.length} failed, the slowest took ${Math.round(this.slowestRequestMs)} ms`,
     );
     if (this.failures.length > 0)
       throw new Unhealthy(
@@ -96,8 +98,8 @@ class BackgroundLoad {
   }
 
   /** Checks that each counter equals the number of its acknowledged increments. */
-  async verify(): Promise<void> {
-    for (const [key, count] of this.counts) {
+  async verifyCounters(): Promise<void> {
+    for (const [key, count] of this.expectedCounterValues) {
       const { kv } = await this.client.get({ key: Buffer.from(key) });
       const found = Buffer.from(kv?.value ?? '').toString();
       if (found !== String(count))
@@ -107,23 +109,23 @@ class BackgroundLoad {
     }
   }
 
-  private async run(worker: number): Promise<void> {
+  private async runWorker(worker: number): Promise<void> {
     for (let n = 0; !this.stopped; n++) {
       const counter = `demo:counter:${worker}:${n % 8}`;
       const record = this.keys[(worker * 131 + n * 17) % this.keys.length] ?? '';
-      await this.timed(async () => {
+      await this.measureRequest(async () => {
         await this.client.increment({ key: Buffer.from(counter), delta: 1 });
         this.increments++;
-        this.counts.set(counter, (this.counts.get(counter) ?? 0) + 1);
+        this.expectedCounterValues.set(counter, (this.expectedCounterValues.get(counter) ?? 0) + 1);
       });
-      await this.timed(async () => {
+      await this.measureRequest(async () => {
         const { kv } = await this.client.get({ key: Buffer.from(record) });
         if (!kv) this.failures.push(`${record} was not found`);
       });
     }
   }
 
-  private async timed(request: () => Promise<void>): Promise<void> {
+  private async measureRequest(request: () => Promise<void>): Promise<void> {
     const startedMs = performance.now();
     try {
       await request();
@@ -131,12 +133,12 @@ class BackgroundLoad {
       this.failures.push(String(error));
     }
     this.requests++;
-    this.slowestMs = Math.max(this.slowestMs, performance.now() - startedMs);
+    this.slowestRequestMs = Math.max(this.slowestRequestMs, performance.now() - startedMs);
   }
 }
 
 async function growCluster(cluster: LocalCluster, client: QuorateClient): Promise<void> {
-  for (let n = 0; n < newNodes; n++) {
+  for (let n = 0; n < addedNodeCount; n++) {
     const { node } = await cluster.addNode();
     await cluster.waitFor(`node ${node} in the cluster`, 60_000, async () => {
       const { nodes } = await client.topology();
@@ -145,7 +147,7 @@ async function growCluster(cluster: LocalCluster, client: QuorateClient): Promis
     });
     console.log(`   node ${node} has joined`);
   }
-  for (let n = 0; n < newShards; n++) {
+  for (let n = 0; n < addedShardCount; n++) {
     const { issued } = await client.changeCluster({ kind: 'createShard', replication: 3 });
     const { shard = 0 } = JSON.parse(issued) as { shard?: number };
     await cluster.waitFor(
@@ -184,7 +186,7 @@ async function startRebalance(client: QuorateClient): Promise<readonly number[]>
 /**
  * Shows the progress of the migrations, and kills a leader while they run. Returns the killed node.
  */
-async function watchMigrations(
+async function watchMigrationsAndKillLeader(
   cluster: LocalCluster,
   client: QuorateClient,
   ids: readonly number[],
@@ -204,11 +206,11 @@ async function watchMigrations(
     const [first] = open;
     if (first === undefined) break;
     if (performance.now() > endMs) throw new Unhealthy('the rebalance did not end in time');
-    if (killed === 0 && moved >= total * killAtFraction) {
+    if (killed === 0 && moved >= total * killLeaderAtMovedFraction) {
       killed = (await cluster.leader(first.source)) ?? 0;
       if (killed > 0) await cluster.kill(killed);
     }
-    await sleep(pollMs);
+    await sleep(pollIntervalMs);
   }
   shown.stop();
   console.log(

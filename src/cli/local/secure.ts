@@ -10,7 +10,7 @@ import { host } from '../../testing/ports.js';
 import { redisCommand, type LocalCluster } from '../../testing/local-cluster.js';
 import { shellQuote } from '../../config/shell-quote.js';
 
-const user = 'admin';
+const adminUserName = 'admin';
 
 export interface LocalCertificates {
   /** The certificate directory of the nodes. A node certificate grants all permissions. */
@@ -22,7 +22,7 @@ export interface LocalCertificates {
 const resolveCertificateDirectory = (directory: string): string => join(directory, 'certificates');
 
 /** Returns whether this data directory was created with --secure, which then stays enabled. */
-export function isSecure(directory: string): boolean {
+export function wasCreatedSecure(directory: string): boolean {
   return existsSync(resolveCertificateDirectory(directory));
 }
 
@@ -31,12 +31,16 @@ export function isSecure(directory: string): boolean {
  */
 export async function createCertificates(directory: string): Promise<LocalCertificates> {
   // The X.509 libraries are imported lazily to keep startup fast.
-  const { createCa, createNode, createUser } = await import('../../auth/issue.js');
+  const {
+    createCa,
+    createNodeCertificate: createNode,
+    createUserCertificate: createUser,
+  } = await import('../../auth/issue.js');
   const at = (name: string): string => join(resolveCertificateDirectory(directory), name);
-  const [ca, node, ofUser] = [at('ca'), at('node'), at(user)];
+  const [ca, node, ofUser] = [at('ca'), at('node'), at(adminUserName)];
   if (!existsSync(ca)) await createCa({ directory: ca });
   await createNode({ directory: node, ca, hosts: ['localhost', host], force: true });
-  await createUser({ directory: ofUser, ca, name: user, force: true });
+  await createUser({ directory: ofUser, ca, name: adminUserName, force: true });
   return { node, user: ofUser };
 }
 
@@ -50,7 +54,7 @@ export async function enableAccessControl(
 ): Promise<string | undefined> {
   const client = new QuorateClient({ endpoints, tls: node });
   try {
-    return (await bootstrapPermissions(client, user))?.token;
+    return (await bootstrapPermissions(client, adminUserName))?.token;
   } finally {
     client.close();
   }

@@ -56,11 +56,11 @@ export class RedisConnection {
   /** The server's reply to INFO at the time of connecting. */
   readonly info: string;
   private readonly client: Redis | Cluster;
-  private readonly name: string;
+  private readonly displayAddress: string;
 
   private constructor(client: Redis | Cluster, name: string, info: string) {
     this.client = client;
-    this.name = name;
+    this.displayAddress = name;
     this.info = info;
   }
 
@@ -121,7 +121,7 @@ export class RedisConnection {
   }
 
   /** Fetches the current INFO of each primary. */
-  readInfos(): Promise<readonly string[]> {
+  readInfoOfPrimaries(): Promise<readonly string[]> {
     return Promise.all(
       this.listPrimaries().map((each) => each.withRetries(() => each.client.info())),
     );
@@ -132,7 +132,7 @@ export class RedisConnection {
     if (!(this.client instanceof Cluster)) return [this];
     return this.client
       .nodes('master')
-      .map((node) => new RedisConnection(node, this.name, this.info));
+      .map((node) => new RedisConnection(node, this.displayAddress, this.info));
   }
 
   close(): void {
@@ -152,7 +152,7 @@ export class RedisConnection {
         if (keyErrorPattern.test(message))
           throw new KeyRejected('refused', message.replace(keyErrorPattern, ''));
         if (!transientErrorPattern.test(message) || tries === attemptsMax)
-          throw new Error(`${this.name}: ${message}`, { cause: error });
+          throw new Error(`${this.displayAddress}: ${message}`, { cause: error });
         await setTimeout(tries * 20);
       }
     }

@@ -39,7 +39,7 @@ export interface Dialect {
   readonly scan: { readonly prefix: string; readonly end: string };
 }
 
-const pageLength = 1000;
+const scanPageLength = 1000;
 const ttlToleranceMs = 5000;
 
 /** Yields all pages of a cursor-based scan. */
@@ -59,12 +59,12 @@ function ttlToExpiry(ttl: number, unitMs: number): number {
   return ttl < 0 ? 0 : Date.now() + ttl * unitMs;
 }
 
-const redis: Dialect = {
+const redisDialect: Dialect = {
   async *keys(connection, pattern) {
     const match = pattern === undefined ? [] : ['MATCH', pattern];
     for (const master of connection.listPrimaries())
       yield* scanPages(
-        (cursor) => master.execute('SCAN', cursor, ...match, 'COUNT', pageLength),
+        (cursor) => master.execute('SCAN', cursor, ...match, 'COUNT', scanPageLength),
         '0',
       );
   },
@@ -75,8 +75,8 @@ const redis: Dialect = {
 };
 
 /** Redis before 7.0 lacks PEXPIRETIME, so the expiry is derived from PTTL. */
-const olderRedis: Dialect = {
-  ...redis,
+const preRedis7Dialect: Dialect = {
+  ...redisDialect,
   readExpiry: async (connection, key) =>
     ttlToExpiry(Number(await connection.execute('PTTL', key)), 1),
   toleranceMs: ttlToleranceMs,
@@ -100,13 +100,13 @@ const ledisTypes: Readonly<Record<ValueType, LedisType>> = {
   zset: { name: 'ZSET', exists: 'ZKEYEXISTS', ttl: 'ZTTL' },
 };
 
-const ledis: Dialect = {
+const ledisDialect: Dialect = {
   async *keys(connection, pattern) {
     if (pattern !== undefined)
       throw new Error('LedisDB does not support Redis glob patterns: omit --match');
     for (const { name } of Object.values(ledisTypes))
       yield* scanPages(
-        (cursor) => connection.execute('XSCAN', name, cursor, 'COUNT', pageLength),
+        (cursor) => connection.execute('XSCAN', name, cursor, 'COUNT', scanPageLength),
         '',
       );
   },
@@ -126,6 +126,6 @@ const ledis: Dialect = {
 
 export function detectDialect({ info }: RedisConnection): Dialect {
   const [, version] = /^redis_version:(\d+)/m.exec(info) ?? [];
-  if (version === undefined) return ledis;
-  return Number(version) < 7 ? olderRedis : redis;
+  if (version === undefined) return ledisDialect;
+  return Number(version) < 7 ? preRedis7Dialect : redisDialect;
 }

@@ -13,9 +13,14 @@ import {
 } from '../output.js';
 import { onInterrupt } from '../terminal.js';
 import { RedisConnection, type ServerOptions } from './connection.js';
-import { RedisImport, type KeySample, type PassStats, type ImportOptions } from './import.js';
 import {
-  countNoun,
+  RedisImport,
+  type KeyCountWithExamples,
+  type PassStats,
+  type ImportOptions,
+} from './import.js';
+import {
+  formatCountWithNoun,
   describeSkippedData,
   findSkippedData,
   type SkippedData,
@@ -56,16 +61,19 @@ export async function runImport(request: ImportRequest): Promise<void> {
     const to = await open(target);
     if (!to.info.includes('quorate_version'))
       throw new UsageError(`--to: ${formatAddress(target)} is not a Quorate node`);
-    const before = await from.readInfos();
-    checkDeletion(findSkippedData(before, source.database), request);
+    const before = await from.readInfoOfPrimaries();
+    rejectUnsafeDelete(findSkippedData(before, source.database), request);
     const result = await copyAndCompare(new RedisStore(from), new RedisStore(to), request);
-    const skipped = findSkippedData([...before, ...(await from.readInfos())], source.database);
+    const skipped = findSkippedData(
+      [...before, ...(await from.readInfoOfPrimaries())],
+      source.database,
+    );
     if (isJson) printJson({ ...formatReportJson(result), left_behind: formatSkippedJson(skipped) });
     else {
       for (const line of formatReport(result, request)) console.log(line);
       for (const what of describeSkippedData(skipped)) console.log(`${what} not copied`);
     }
-    checkComplete(result.lastPass, skipped, request);
+    requireCompleteImport(result.lastPass, skipped, request);
   } finally {
     release();
     for (const connection of connections) connection.close();
@@ -76,7 +84,10 @@ export async function runImport(request: ImportRequest): Promise<void> {
  * Rejects `--delete` if the source has keys in other Redis databases. Quorate has only one
  * database, so the keys to delete may have been imported from those.
  */
-function checkDeletion({ databases }: SkippedData, { deletes, isPartial }: ImportRequest): void {
+function rejectUnsafeDelete(
+  { databases }: SkippedData,
+  { deletes, isPartial }: ImportRequest,
+): void {
   if (!deletes || isPartial === true || databases.length === 0) return;
   const numbers = databases.map(({ database }) => database).join(', ');
   throw new UsageError(
@@ -89,7 +100,7 @@ function checkDeletion({ databases }: SkippedData, { deletes, isPartial }: Impor
  * Throws Unhealthy unless the import is complete. Success tells the user that applications can
  * switch over to Quorate.
  */
-function checkComplete(
+function requireCompleteImport(
   { problems }: PassStats,
   skipped: SkippedData,
   request: ImportRequest,
@@ -126,9 +137,11 @@ async function copyAndCompare(
     if (isShown) process.stderr.write('\n');
     return result;
   };
-  const first = options.copies ? await runPhase('copying', () => run.copy(false)) : undefined;
-  const last = await runPhase('comparing', () => run.copy(true));
-  await runPhase('looking for deleted keys', () => run.findExtraKeys(last));
+  const first = options.copies
+    ? await runPhase('copying', () => run.runCopyPass(false))
+    : undefined;
+  const last = await runPhase('comparing', () => run.runCopyPass(true));
+  await runPhase('looking for deleted keys', () => run.handleTargetOnlyKeys(last));
   return { firstPass: first, lastPass: last };
 }
 
@@ -157,7 +170,7 @@ function formatReport(
 }
 
 function formatReportJson({ firstPass: first, lastPass: last }: ImportResult): object {
-  const group = ({ count, examples }: KeySample): object => ({
+  const group = ({ count, examples }: KeyCountWithExamples): object => ({
     count,
     examples: examples.map(({ key, detail }) => ({
       ...encodeBytesField('key', key),
@@ -178,7 +191,7 @@ function formatReportJson({ firstPass: first, lastPass: last }: ImportResult): o
  * Formats the example keys of a sample with their details, followed by the number of remaining
  * keys.
  */
-function formatExamples({ count, examples }: KeySample): string {
+function formatExamples({ count, examples }: KeyCountWithExamples): string {
   const names = examples.map(
     ({ key, detail }) => `${formatTextOrBase64(key)}${detail === '' ? '' : ` (${detail})`}`,
   );
@@ -187,5 +200,5 @@ function formatExamples({ count, examples }: KeySample): string {
 }
 
 function formatKeyCount(count: number): string {
-  return countNoun(count, 'key');
+  return formatCountWithNoun(count, 'key');
 }

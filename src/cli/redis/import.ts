@@ -18,7 +18,7 @@ export interface ImportOptions {
 }
 
 /** Counts the keys of one category in the report, and keeps the first few as examples. */
-export class KeySample {
+export class KeyCountWithExamples {
   count = 0;
   readonly examples: { readonly key: Buffer; readonly detail: string }[] = [];
 
@@ -36,14 +36,14 @@ export class PassStats {
   equal = 0;
   copied = 0;
   /** The keys that are still missing in the target, or have another value there. */
-  readonly different = new KeySample();
+  readonly different = new KeyCountWithExamples();
   /** The keys that exist only in the target. */
-  readonly extra = new KeySample();
+  readonly extra = new KeyCountWithExamples();
   /** The keys that could not be copied, by category of problem. */
-  readonly rejected = new Map<string, KeySample>();
+  readonly rejected = new Map<string, KeyCountWithExamples>();
 
   addRejected(key: Buffer, { kind, message }: KeyRejected): void {
-    const group = this.rejected.get(kind) ?? new KeySample();
+    const group = this.rejected.get(kind) ?? new KeyCountWithExamples();
     this.rejected.set(kind, group);
     group.add(key, message === kind ? '' : message);
   }
@@ -76,7 +76,7 @@ export class RedisImport {
    * Compares every source key with the target, and copies it if the options allow. With `verifies`,
    * each copied key is read back.
    */
-  async copy(verifies: boolean): Promise<PassStats> {
+  async runCopyPass(verifies: boolean): Promise<PassStats> {
     const stats = new PassStats();
     await this.forEachKey(this.source, async (key) => {
       try {
@@ -92,7 +92,7 @@ export class RedisImport {
   }
 
   /** Finds the keys that exist only in the target, and deletes them if the options allow. */
-  async findExtraKeys(stats: PassStats): Promise<void> {
+  async handleTargetOnlyKeys(stats: PassStats): Promise<void> {
     const isEmpty = stats.equal + stats.copied + stats.problems === 0;
     // An empty source more likely means a wrong server or database than a wish to delete every key.
     if (this.options.deletes && isEmpty)
@@ -139,7 +139,7 @@ export class RedisImport {
         strings.every((string, at) => string === found.strings?.[at])
       );
     const { source, target } = this;
-    const lengths = await Promise.all([source.length(key, type), target.length(key, type)]);
+    const lengths = await Promise.all([source.readLength(key, type), target.readLength(key, type)]);
     // Fields and members are unique, so if the lengths match and the target contains every source
     // element, the collections are equal.
     return lengths[0] === lengths[1] && target.containsAll(key, type, source.readPages(key, type));

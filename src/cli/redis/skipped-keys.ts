@@ -40,12 +40,14 @@ export function findSkippedData(infos: readonly string[], imported: number): Ski
  */
 export function describeSkippedData({ databases, functions }: SkippedData): readonly string[] {
   return [
-    ...databases.map(({ database, keys }) => `${countNoun(keys, 'key')} in database ${database}`),
-    ...(functions > 0 ? [countNoun(functions, 'function')] : []),
+    ...databases.map(
+      ({ database, keys }) => `${formatCountWithNoun(keys, 'key')} in database ${database}`,
+    ),
+    ...(functions > 0 ? [formatCountWithNoun(functions, 'function')] : []),
   ];
 }
 
 /** Formats a count with its noun, such as '1 key' or '1,234 keys'. */
-export function countNoun(count: number, noun: string): string {
+export function formatCountWithNoun(count: number, noun: string): string {
   return `${formatCount(count)} ${noun}${count === 1 ? '' : 's'}`;
 }

@@ -4,15 +4,15 @@
  */
 import { formatBytes } from '../output.js';
 import {
-  addCommands,
+  addElementCommands,
   buildAppendCommands,
-  temporaryExpiredMessage,
+  temporaryKeyExpiredMessage,
   firstPageLength,
   estimateNextPageLength,
   buildRenameCommands,
-  stepBytesMax,
-  splitIntoSteps,
-  stepArgsMax,
+  appendBytesMax,
+  splitIntoAppendBatches,
+  appendArgsMax,
   deriveTemporaryKey,
 } from '../kv/collection-steps.js';
 import { KeyRejected, type RedisConnection, type Reply, type RedisArgv } from './connection.js';
@@ -34,7 +34,7 @@ export interface RedisValue {
 /**
  * The elements of a collection, page by page. Hashes and sorted sets have two strings per element.
  */
-export type Pages = AsyncIterable<readonly Buffer[]>;
+export type ElementPages = AsyncIterable<readonly Buffer[]>;
 
 interface TypeCommands {
   /** The command that returns a value's length, such as LLEN. */
@@ -48,9 +48,9 @@ interface UnorderedTypeCommands extends TypeCommands {
   readonly find: string;
 }
 
-type ScannedType = 'hash' | 'set' | 'zset';
+type ScannableType = 'hash' | 'set' | 'zset';
 
-const scannedTypeCommands: Readonly<Record<ScannedType, UnorderedTypeCommands>> = {
+const scannableTypeCommands: Readonly<Record<ScannableType, UnorderedTypeCommands>> = {
   hash: { length: 'HLEN', read: 'HSCAN', find: 'HMGET' },
   set: { length: 'SCARD', read: 'SSCAN', find: 'SMISMEMBER' },
   zset: { length: 'ZCARD', read: 'ZSCAN', find: 'ZMSCORE' },
@@ -59,7 +59,7 @@ const scannedTypeCommands: Readonly<Record<ScannedType, UnorderedTypeCommands>> 
 const typeCommands: Readonly<Record<ValueType, TypeCommands>> = {
   string: { length: 'STRLEN', read: 'GETRANGE' },
   list: { length: 'LLEN', read: 'LRANGE' },
-  ...scannedTypeCommands,
+  ...scannableTypeCommands,
 };
 
 const stringBytesMax = 4 * 2 ** 20;
@@ -94,7 +94,7 @@ export class RedisStore {
     if (type === 'none') return undefined;
     if (!isValueType(type)) throw new KeyRejected(`type ${type}`);
     const [strings, expiry] = await Promise.all([
-      this.strings(key, type),
+      this.readContentIfSmall(key, type),
       this.dialect.readExpiry(this.connection, key, type),
     ]);
     // A key that was deleted after its type was read looks like an empty value.
@@ -106,10 +106,15 @@ export class RedisStore {
    * Writes a value atomically. Unless `replaces` is set, a string that was created meanwhile is
    * kept. `pages` supplies the elements of a large collection.
    */
-  async write(key: Buffer, value: RedisValue, replaces: boolean, pages: Pages): Promise<void> {
+  async write(
+    key: Buffer,
+    value: RedisValue,
+    replaces: boolean,
+    pages: ElementPages,
+  ): Promise<void> {
     const { type, expiresAtMs } = value;
     if (value.strings === undefined && type !== 'string')
-      return this.writeInSteps(key, type, expiresAtMs, pages);
+      return this.writeLargeCollection(key, type, expiresAtMs, pages);
     const strings = (value.strings ?? []).map((string) => Buffer.from(string, 'latin1'));
     if (type === 'string') {
       const expiry = expiresAtMs === 0 ? [] : ['PXAT', expiresAtMs];
@@ -119,13 +124,13 @@ export class RedisStore {
     const expiry: RedisArgv[] = expiresAtMs === 0 ? [] : [['PEXPIREAT', key, expiresAtMs]];
     await this.connection.executeTransaction([
       ['DEL', key],
-      [addCommands[type], key, ...strings],
+      [addElementCommands[type], key, ...strings],
       ...expiry,
     ]);
   }
 
   /** Returns the number of elements in a collection, or of bytes in a string. */
-  async length(key: Buffer, type: ValueType): Promise<number> {
+  async readLength(key: Buffer, type: ValueType): Promise<number> {
     return Number(await this.connection.execute(typeCommands[type].length, key));
   }
 
@@ -133,10 +138,10 @@ export class RedisStore {
    * Returns true if the collection contains all these elements. List elements must be at the same
    * indexes.
    */
-  async containsAll(key: Buffer, type: ValueType, pages: Pages): Promise<boolean> {
+  async containsAll(key: Buffer, type: ValueType, pages: ElementPages): Promise<boolean> {
     let offset = 0;
     for await (const page of pages)
-      for (const strings of splitIntoSteps(page)) {
+      for (const strings of splitIntoAppendBatches(page)) {
         if (!(await this.containsElements(key, type, strings, offset))) return false;
         offset += strings.length;
       }
@@ -170,7 +175,10 @@ export class RedisStore {
     }
   }
 
-  private async strings(key: Buffer, type: ValueType): Promise<readonly string[] | undefined> {
+  private async readContentIfSmall(
+    key: Buffer,
+    type: ValueType,
+  ): Promise<readonly string[] | undefined> {
     const strings: string[] = [];
     let bytes = 0;
     for await (const page of this.readPages(key, type)) {
@@ -180,7 +188,7 @@ export class RedisStore {
       }
       if (type === 'string') {
         if (bytes > stringBytesMax) throw await this.createTooLargeError(key);
-      } else if (strings.length > stepArgsMax || bytes > stepBytesMax) return undefined;
+      } else if (strings.length > appendArgsMax || bytes > appendBytesMax) return undefined;
     }
     return type === 'string' || type === 'list' ? strings : sortElements(type, strings);
   }
@@ -189,21 +197,21 @@ export class RedisStore {
    * Writes a large collection to a temporary key and renames it, so readers never see a partial
    * value. Every step is safe to retry.
    */
-  private async writeInSteps(
+  private async writeLargeCollection(
     key: Buffer,
     type: CollectionType,
     expiresAtMs: number,
-    pages: Pages,
+    pages: ElementPages,
   ): Promise<void> {
     const copy = deriveTemporaryKey(key);
     let offset = 0;
     try {
       for await (const page of pages)
-        for (const strings of splitIntoSteps(page)) {
+        for (const strings of splitIntoAppendBatches(page)) {
           const step = buildAppendCommands(copy, type, strings, offset);
           const [found] = await this.connection.executeTransaction(step);
           if (offset > 0 && found !== 1)
-            throw new KeyRejected('interrupted', temporaryExpiredMessage);
+            throw new KeyRejected('interrupted', temporaryKeyExpiredMessage);
           offset += strings.length;
         }
       await this.connection.executeTransaction(buildRenameCommands(key, copy, expiresAtMs));
@@ -223,14 +231,14 @@ export class RedisStore {
     offset: number,
   ): Promise<boolean> {
     const { connection } = this;
-    if (!isScannedType(type)) {
+    if (!isScannableType(type)) {
       const found = await connection.execute('LRANGE', key, offset, offset + strings.length - 1);
       return areStringsEqual(strings, found);
     }
     const isPair = type !== 'set';
     const names = isPair ? strings.filter((_, at) => at % 2 === 0) : strings;
     const found = (await connection.execute(
-      scannedTypeCommands[type].find,
+      scannableTypeCommands[type].find,
       key,
       ...names,
     )) as readonly Reply[];
@@ -243,7 +251,7 @@ export class RedisStore {
   }
 
   private async createTooLargeError(key: Buffer): Promise<KeyRejected> {
-    const size = formatBytes(await this.length(key, 'string'));
+    const size = formatBytes(await this.readLength(key, 'string'));
     return new KeyRejected('too large', `${size}, the limit is ${formatBytes(stringBytesMax)}`);
   }
 }
@@ -252,8 +260,8 @@ function isValueType(type: string): type is ValueType {
   return Object.hasOwn(typeCommands, type);
 }
 
-function isScannedType(type: ValueType): type is ScannedType {
-  return Object.hasOwn(scannedTypeCommands, type);
+function isScannableType(type: ValueType): type is ScannableType {
+  return Object.hasOwn(scannableTypeCommands, type);
 }
 
 function areStringsEqual(strings: readonly Buffer[], found: Reply): boolean {
@@ -268,7 +276,7 @@ function areStringsEqual(strings: readonly Buffer[], found: Reply): boolean {
  * Sorts and deduplicates scanned elements, because a scan may return duplicates and each server has
  * its own order.
  */
-function sortElements(type: ScannedType, strings: readonly string[]): readonly string[] {
+function sortElements(type: ScannableType, strings: readonly string[]): readonly string[] {
   if (type === 'set') return [...new Set(strings)].sort();
   const values = new Map<string, string>();
   for (let at = 0; at < strings.length; at += 2)

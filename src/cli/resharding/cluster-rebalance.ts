@@ -10,7 +10,7 @@ import type {
 } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { countSlots, mergeSpans } from '../../slots/slot-spans.js';
-import { submitChange } from '../cluster/metadata-change.js';
+import { submitMetadataChange } from '../cluster/metadata-change.js';
 import { followMigrations } from './migration-progress.js';
 import { parseInteger, parseNumber, type ClientFlags } from '../options.js';
 import {
@@ -58,7 +58,10 @@ export async function runRebalance(client: QuorateClient, flags: RebalanceFlags)
   }
   // Each move names its source shard, so the command is rejected if a slot has changed its owner
   // since the plan was made.
-  const { migrations = [] } = await submitChange(client, flags, { kind: 'startMigrations', moves });
+  const { migrations = [] } = await submitMetadataChange(client, flags, {
+    kind: 'startMigrations',
+    moves,
+  });
   if (leftOff > 0)
     console.error(`${formatCount(leftOff)} moves remain: rebalance again when these have ended`);
   if (flags.wait === true) await followMigrations(client, flags, migrations);

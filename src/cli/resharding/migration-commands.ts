@@ -7,7 +7,7 @@ import type { ExportFigures, MigrationInfo, TopologyReply } from '../../../proto
 import type { QuorateClient } from '../../client/index.js';
 import { countSlots, mergeSpans, intersectRanges, type SlotSpan } from '../../slots/slot-spans.js';
 import { requireShard, fetchTopology } from '../cluster/cluster-overview.js';
-import { submitChange, applyChange } from '../cluster/metadata-change.js';
+import { submitMetadataChange, applyMetadataChange } from '../cluster/metadata-change.js';
 import {
   followMigrations,
   isUnfinished,
@@ -70,13 +70,13 @@ Examples:
   quorate migration throttle 5 10MiB                         copy at most 10 MiB per second
   quorate cluster rebalance --dry-run                        plan equal shards`,
   );
-  addStart(migration);
+  addStartCommand(migration);
   addInspectionCommands(migration);
-  addControls(migration);
+  addControlCommands(migration);
   return migration;
 }
 
-function addStart(migration: Command): void {
+function addStartCommand(migration: Command): void {
   withClientFlags(migration.command('start').description('move slots to another shard'))
     .requiredOption('--slots <list>', 'slots and ranges, e.g. 0-99,200')
     .requiredOption('--to <shard>', 'target shard')
@@ -121,7 +121,10 @@ async function startMigrations(
     else console.log(`nothing to move: shard ${target} already has all ${count} slots`);
     return;
   }
-  const { migrations = [] } = await submitChange(client, flags, { kind: 'startMigrations', moves });
+  const { migrations = [] } = await submitMetadataChange(client, flags, {
+    kind: 'startMigrations',
+    moves,
+  });
   if (flags.wait === true) await followMigrations(client, flags, migrations);
 }
 
@@ -289,7 +292,7 @@ function optionalRow(isShown: boolean, name: string, value: string): readonly [s
   return isShown ? [[name, value]] : [];
 }
 
-function addControls(migration: Command): void {
+function addControlCommands(migration: Command): void {
   for (const [action, description] of [
     ['pause', 'pause a migration; slots that have moved stay with the target'],
     ['resume', 'resume a paused migration'],
@@ -304,7 +307,7 @@ function addControls(migration: Command): void {
           action,
           reason: flags.reason,
         };
-        return withClient(flags, (client) => applyChange(client, flags, command));
+        return withClient(flags, (client) => applyMetadataChange(client, flags, command));
       });
   withClientFlags(
     migration
@@ -318,7 +321,7 @@ function addControls(migration: Command): void {
       id: parseMigrationId(id),
       bytesPerSecond: text === 'setting' ? 0 : parseRate(text),
     };
-    return withClient(flags, (client) => applyChange(client, flags, command));
+    return withClient(flags, (client) => applyMetadataChange(client, flags, command));
   });
 }
 

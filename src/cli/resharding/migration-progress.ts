@@ -10,7 +10,7 @@ import type { ClientFlags } from '../options.js';
 import { formatDuration, formatBytes, formatCount, Unhealthy } from '../output.js';
 import { startProgressBar, escapeControls } from '../terminal.js';
 
-const pollMs = 500;
+const pollIntervalMs = 500;
 /**
  * How long to wait for a new migration to appear in the topology, because the queried node may lag
  * behind.
@@ -21,7 +21,7 @@ const propagationTimeoutMs = 10_000;
  * The fixed cost of migrating a slot, expressed as the number of bytes that could be copied in the
  * same time.
  */
-const emptySlotBytes = 4096;
+const slotOverheadBytes = 4096;
 /** The timeout for fetching live statistics. After it, progress is shown without them. */
 const liveStatsTimeoutMs = 1000;
 
@@ -86,8 +86,8 @@ export function estimateRemainingMs(
   bytesLeft: number,
 ): number | undefined {
   if (moved === 0) return undefined;
-  const done = bytes + moved * emptySlotBytes;
-  const left = bytesLeft + (slotCount - moved) * emptySlotBytes;
+  const done = bytes + moved * slotOverheadBytes;
+  const left = bytesLeft + (slotCount - moved) * slotOverheadBytes;
   return ((Date.now() - sinceMs) * left) / done;
 }
 
@@ -108,7 +108,9 @@ export async function followMigrations(
   ids: readonly number[],
 ): Promise<void> {
   const display =
-    flags.output === 'table' && process.stderr.isTTY ? new BarDisplay() : new LineDisplay(flags);
+    flags.output === 'table' && process.stderr.isTTY
+      ? new ProgressBarDisplay()
+      : new ProgressLineDisplay(flags);
   const deadline = performance.now() + propagationTimeoutMs;
   const known = new Set<number>();
   for (;;) {
@@ -127,7 +129,7 @@ export async function followMigrations(
       throwUnlessDone(found);
       return;
     }
-    await sleep(pollMs);
+    await sleep(pollIntervalMs);
   }
 }
 
@@ -141,12 +143,12 @@ function throwUnlessDone(migrations: readonly MigrationInfo[]): void {
   throw new Unhealthy(descriptions.join('; '));
 }
 
-class BarDisplay {
+class ProgressBarDisplay {
   private bar: SingleBar | undefined;
 
   show(migrations: readonly MigrationInfo[], live: ReadonlyMap<number, ExportFigures>): void {
     const progress = sumProgress(migrations);
-    this.bar ??= startProgressBar(progress.slots, barOptions, { rest: '' });
+    this.bar ??= startProgressBar(progress.slots, progressBarOptions, { rest: '' });
     this.bar.setTotal(progress.slots);
     this.bar.update(progress.moved, {
       // The progress bar does not print through `console`, which escapes control characters, so
@@ -160,15 +162,15 @@ class BarDisplay {
   }
 }
 
-const barOptions = {
+const progressBarOptions = {
   format: '{bar} {percentage}% | {value}/{total} slots | {rest} | {duration_formatted}',
   stream: process.stderr,
 };
 
 /** Prints one line whenever the progress changes, for logs and scripts. */
-class LineDisplay {
+class ProgressLineDisplay {
   private readonly isJson: boolean;
-  private last = '';
+  private lastPrintedLine = '';
 
   constructor({ output }: ClientFlags) {
     this.isJson = output === 'json';
@@ -179,12 +181,12 @@ class LineDisplay {
     const line = this.isJson
       ? JSON.stringify({ ...progress, migrations: migrations.map(formatStateJson) })
       : `${formatMovedSlots(progress)} slots moved, ${formatDetails(migrations, progress, live)}`;
-    if (line !== this.last) console.log(line);
-    this.last = line;
+    if (line !== this.lastPrintedLine) console.log(line);
+    this.lastPrintedLine = line;
   }
 
   stop(): void {
-    this.last = '';
+    this.lastPrintedLine = '';
   }
 }
 

@@ -7,7 +7,7 @@ import type { Command } from 'commander';
 import type { MigrationInfo, PinInfo, TopologyReply } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { slotCount } from '../../slots/slot.js';
-import { submitChange } from '../cluster/metadata-change.js';
+import { submitMetadataChange } from '../cluster/metadata-change.js';
 import { isUnfinished } from './migration-progress.js';
 import { parseInteger, withClient, withClientFlags, type ClientFlags } from '../options.js';
 import {
@@ -19,7 +19,7 @@ import {
   UsageError,
 } from '../output.js';
 
-const pollMs = 200;
+const pollIntervalMs = 200;
 /**
  * How long to wait for a new pin to appear in the topology, because the queried node may lag
  * behind.
@@ -56,7 +56,11 @@ include keys of other slots. With --wait the exit code is 3 if the keys could no
       const named = parsePinTarget(key, flags.prefix);
       const shard = parseInteger('--shard', flags.shard, 1, 0xffff_ffff);
       return withClient(flags, async (client) => {
-        const { pin } = await submitChange(client, flags, { kind: 'pinKeys', ...named, shard });
+        const { pin } = await submitMetadataChange(client, flags, {
+          kind: 'pinKeys',
+          ...named,
+          shard,
+        });
         if (flags.wait === true) await waitForPin(client, pin, (each) => isPinnedTo(each, shard));
       });
     });
@@ -66,7 +70,7 @@ include keys of other slots. With --wait the exit code is 3 if the keys could no
     .action((key: string | undefined, flags: UnpinFlags) => {
       const named = parsePinTarget(key, flags.prefix);
       return withClient(flags, async (client) => {
-        const { pin } = await submitChange(client, flags, { kind: 'unpinKeys', ...named });
+        const { pin } = await submitMetadataChange(client, flags, { kind: 'unpinKeys', ...named });
         if (flags.wait === true) await waitForPin(client, pin, (each) => each === undefined);
       });
     });
@@ -106,7 +110,7 @@ async function waitForPin(
     const problem = describeStalledPin(topology, pin);
     if (problem !== undefined && (pin !== undefined || Date.now() > untilMs))
       throw new Unhealthy(problem);
-    await sleep(pollMs);
+    await sleep(pollIntervalMs);
   }
 }
 

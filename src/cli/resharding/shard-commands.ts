@@ -7,13 +7,13 @@ import type { QuorateClient } from '../../client/index.js';
 import {
   requireShard,
   formatShardSlots,
-  readOverview,
+  fetchClusterOverview,
   fetchTopology,
   type GroupOverview,
-  type Overview,
+  type ClusterOverview,
 } from '../cluster/cluster-overview.js';
 import { formatGroupRow } from '../cluster/cluster-status.js';
-import { applyChange } from '../cluster/metadata-change.js';
+import { applyMetadataChange } from '../cluster/metadata-change.js';
 import {
   parseInteger,
   parseNumber,
@@ -52,19 +52,19 @@ Examples:
   quorate shard split 3 --wait                  move half of its slots to a new shard
   quorate shard merge 3 --into 1,2 --wait       move its slots to others, then remove it`,
   );
-  addListAndShow(shard);
-  addTransfer(shard);
-  addReplicas(shard);
+  addListAndShowCommands(shard);
+  addTransferLeaderCommand(shard);
+  addCreateAndReplicaCommands(shard);
   addSplitMergeCommands(shard);
   return shard;
 }
 
-function addListAndShow(shard: Command): void {
+function addListAndShowCommands(shard: Command): void {
   withClientFlags(
     shard.command('list').description('list all shards: slots, leader, replicas, keys'),
   ).action((flags: ClientFlags) =>
     withClient(flags, async (client) => {
-      const overview = await readOverview(client);
+      const overview = await fetchClusterOverview(client);
       const groups = overview.groups.slice(1);
       if (groups.some(({ problem }) => problem !== '')) process.exitCode = ExitCode.unhealthy;
       if (flags.output === 'json')
@@ -83,12 +83,12 @@ function addListAndShow(shard: Command): void {
     shard.command('show <shard>').description('show the slots and replicas of a shard'),
   ).action((id: string, flags: ClientFlags) =>
     withClient(flags, async (client) => {
-      showShard(await readOverview(client), parseShardId(id), flags.output);
+      showShard(await fetchClusterOverview(client), parseShardId(id), flags.output);
     }),
   );
 }
 
-function showShard(overview: Overview, id: number, outputFormat: string): void {
+function showShard(overview: ClusterOverview, id: number, outputFormat: string): void {
   requireShard(overview, id);
   const group = overview.groups.find((each) => each.id === id);
   if (group === undefined) return;
@@ -122,7 +122,7 @@ function formatReplicaRow({ replicas, leader }: GroupOverview, node: number): st
   ];
 }
 
-function formatShardJson({ topology }: Overview, group: GroupOverview): object {
+function formatShardJson({ topology }: ClusterOverview, group: GroupOverview): object {
   return {
     id: group.id,
     slots: topology.slots.filter(({ shardId }) => shardId === group.id),
@@ -135,7 +135,7 @@ function formatShardJson({ topology }: Overview, group: GroupOverview): object {
   };
 }
 
-function addTransfer(shard: Command): void {
+function addTransferLeaderCommand(shard: Command): void {
   withClientFlags(
     shard
       .command('transfer-leader <shard>')
@@ -166,7 +166,7 @@ async function transferLeadership(
   else console.log(`ok, node ${leaderNode} leads shard ${id}`);
 }
 
-function addReplicas(shard: Command): void {
+function addCreateAndReplicaCommands(shard: Command): void {
   withClientFlags(
     shard.command('create').description('add a shard, empty until slots are migrated to it'),
   )
@@ -174,7 +174,7 @@ function addReplicas(shard: Command): void {
     .action((flags: CreateFlags) =>
       withClient(flags, async (client) => {
         const replication = parseNumber('--replicas', flags.replicas);
-        await applyChange(client, flags, { kind: 'createShard', replication });
+        await applyMetadataChange(client, flags, { kind: 'createShard', replication });
       }),
     );
   for (const [name, kind, description] of [
@@ -185,7 +185,7 @@ function addReplicas(shard: Command): void {
       .requiredOption('--node <id>', 'node id')
       .action((id: string, flags: NodeFlags) =>
         withClient(flags, async (client) => {
-          await applyChange(client, flags, {
+          await applyMetadataChange(client, flags, {
             kind,
             shard: parseShardId(id),
             node: parseNodeId('--node', flags.node),

@@ -6,7 +6,11 @@ import { Command } from 'commander';
 import type { SlotRangeInfo } from '../../../proto/messages.js';
 import { pinSlotMax, slotCount, slotOf } from '../../slots/slot.js';
 import type { QuorateClient } from '../../client/index.js';
-import { readOverview, fetchTopology, type Overview } from '../cluster/cluster-overview.js';
+import {
+  fetchClusterOverview,
+  fetchTopology,
+  type ClusterOverview,
+} from '../cluster/cluster-overview.js';
 import {
   addPinCommands,
   findPin,
@@ -36,7 +40,7 @@ Examples:
     slot.command('map').description('list all slot ranges with shard, epoch and leader'),
   ).action((flags: ClientFlags) =>
     withClient(flags, async (client) => {
-      const overview = await readOverview(client);
+      const overview = await fetchClusterOverview(client);
       printSlotMap(overview, await fetchPinReports(client, overview.topology.pins), flags.output);
     }),
   );
@@ -49,7 +53,7 @@ Examples:
     .action((text: string | undefined, flags: ShowFlags) => {
       const named = parseSlotOrKey(text, flags.key);
       return withClient(flags, async (client) => {
-        const overview = await readOverview(client);
+        const overview = await fetchClusterOverview(client);
         const { topology } = overview;
         const own = flags.key === undefined ? undefined : findPin(topology, encodeKey(flags.key));
         const slot = own?.slot ?? named;
@@ -57,33 +61,35 @@ Examples:
         showSlot(overview, slot, await fetchPinReports(client, pins), flags.output);
       });
     });
-  addHot(slot);
+  addHotSlotsCommand(slot);
   addPinCommands(slot);
   return slot;
 }
 
-const orders = ['operations', 'bytes', 'keys'] as const;
-type Order = (typeof orders)[number];
+const hotSlotSortOrders = ['operations', 'bytes', 'keys'] as const;
+type HotSlotSortOrder = (typeof hotSlotSortOrders)[number];
 
-interface HotFlags extends ClientFlags {
+interface HotSlotFlags extends ClientFlags {
   readonly limit: string;
   /** The sort order: operations, bytes or keys. */
   readonly by: string;
 }
 
-function addHot(slot: Command): void {
+function addHotSlotsCommand(slot: Command): void {
   withClientFlags(slot.command('hot').description('list the slots with most operations or data'))
     .option('--limit <n>', 'number of slots', '20')
-    .option('--by <what>', `sort order: ${orders.join(', ')}`, 'operations')
+    .option('--by <what>', `sort order: ${hotSlotSortOrders.join(', ')}`, 'operations')
     .addHelpText(
       'after',
       '\nCounts the operations that the leader of each shard answered in its last full ten seconds.',
     )
-    .action((flags: HotFlags) => {
+    .action((flags: HotSlotFlags) => {
       const limit = parseInteger('--limit', flags.limit, 1, slotCount);
-      const order = orders.find((each) => each === flags.by);
+      const order = hotSlotSortOrders.find((each) => each === flags.by);
       if (order === undefined)
-        throw new UsageError(`--by must be one of ${orders.join(', ')}, got '${flags.by}'`);
+        throw new UsageError(
+          `--by must be one of ${hotSlotSortOrders.join(', ')}, got '${flags.by}'`,
+        );
       return withClient(flags, (client) =>
         listHotSlots(client, { limit, order, outputFormat: flags.output }),
       );
@@ -96,7 +102,7 @@ async function listHotSlots(
     limit,
     order,
     outputFormat,
-  }: { readonly limit: number; readonly order: Order; readonly outputFormat: string },
+  }: { readonly limit: number; readonly order: HotSlotSortOrder; readonly outputFormat: string },
 ): Promise<void> {
   const { shards } = await fetchTopology(client);
   const replies = await Promise.all(
@@ -146,7 +152,7 @@ function encodeKey(key: string): Uint8Array {
 }
 
 function findLeaderNode(
-  { groups }: Overview,
+  { groups }: ClusterOverview,
   { shardId }: Pick<SlotRangeInfo, 'shardId'>,
 ): number | null {
   return groups.find(({ id }) => id === shardId)?.leader?.node ?? null;
@@ -155,7 +161,11 @@ function findLeaderNode(
 const formatLeader = (leader: number | null): string =>
   leader === null ? 'none' : `node ${leader}`;
 
-function printSlotMap(overview: Overview, pins: readonly PinReport[], outputFormat: string): void {
+function printSlotMap(
+  overview: ClusterOverview,
+  pins: readonly PinReport[],
+  outputFormat: string,
+): void {
   const { slots, version } = overview.topology;
   const ranges = slots.map((range) => {
     const { first, last, shardId: shard, epoch } = range;
@@ -180,7 +190,7 @@ function printSlotMap(overview: Overview, pins: readonly PinReport[], outputForm
 }
 
 function showSlot(
-  overview: Overview,
+  overview: ClusterOverview,
   slot: number,
   pins: readonly PinReport[],
   outputFormat: string,

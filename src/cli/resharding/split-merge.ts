@@ -1,7 +1,11 @@
 /** Implements `quorate shard split`, `merge` and `remove`, which change the number of shards. */
 import type { Command } from 'commander';
 import type { QuorateClient } from '../../client/index.js';
-import { submitChange, applyChange, followOperation } from '../cluster/metadata-change.js';
+import {
+  submitMetadataChange,
+  applyMetadataChange,
+  followOperation,
+} from '../cluster/metadata-change.js';
 import { followMigrations } from './migration-progress.js';
 import {
   parseInteger,
@@ -62,7 +66,7 @@ export function addSplitMergeCommands(shard: Command): void {
     shard.command('remove <shard>').description('remove a shard that has no slots'),
   ).action((id: string, flags: ClientFlags) =>
     withClient(flags, (client) =>
-      applyChange(client, flags, { kind: 'removeShard', shard: parseShardId(id) }),
+      applyMetadataChange(client, flags, { kind: 'removeShard', shard: parseShardId(id) }),
     ),
   );
 }
@@ -72,7 +76,7 @@ async function submitAndWait(
   flags: ClientFlags & { readonly wait?: boolean },
   command: object,
 ): Promise<void> {
-  const issued = await submitChange(client, flags, command);
+  const issued = await submitMetadataChange(client, flags, command);
   if (flags.wait !== true) return;
   const { migrations = [] } = issued;
   if (migrations.length > 0) await followMigrations(client, flags, migrations);

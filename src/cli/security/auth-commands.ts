@@ -8,7 +8,7 @@ import type { Permissions, Role } from '../../auth/permissions.js';
 import type { QuorateClient } from '../../client/index.js';
 import { messageOf } from '../../errors.js';
 import { addToken, findNodesWithoutTls } from './auth-steps.js';
-import { applyChange } from '../cluster/metadata-change.js';
+import { applyMetadataChange } from '../cluster/metadata-change.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { printJson, printTable, formatTextOrBase64, Unhealthy, UsageError } from '../output.js';
 import { dayMs, parseDurationMs } from '../duration.js';
@@ -44,21 +44,23 @@ Examples:
   quorate auth test ann write shop/cart/7
   quorate auth enable`,
   );
-  addEnableDisableList(auth);
-  addRoles(auth.command('role').description('manage roles, which are named sets of permissions'));
-  addUsers(auth.command('user').description('manage users'));
-  addTokens(auth.command('token').description('manage tokens'));
-  addTest(auth);
+  addEnableDisableListCommands(auth);
+  addRoleCommands(
+    auth.command('role').description('manage roles, which are named sets of permissions'),
+  );
+  addUserCommands(auth.command('user').description('manage users'));
+  addTokenCommands(auth.command('token').description('manage tokens'));
+  addPermissionTestCommand(auth);
   return auth;
 }
 
-function addEnableDisableList(auth: Command): void {
+function addEnableDisableListCommands(auth: Command): void {
   withClientFlags(auth.command('enable').description('enforce permissions for all users')).action(
     (flags: ClientFlags) =>
       withClient(flags, async (client) => {
-        requireOperator(await client.rights());
+        requireUserWithOperatePermission(await client.rights());
         await requireTls(client);
-        await applyChange(client, flags, { kind: 'enableRights', enabled: true });
+        await applyMetadataChange(client, flags, { kind: 'enableRights', enabled: true });
       }),
   );
   withClientFlags(
@@ -67,7 +69,7 @@ function addEnableDisableList(auth: Command): void {
       .description('stop enforcing permissions: every client may do everything'),
   ).action((flags: ClientFlags) =>
     withClient(flags, (client) =>
-      applyChange(client, flags, { kind: 'enableRights', enabled: false }),
+      applyMetadataChange(client, flags, { kind: 'enableRights', enabled: false }),
     ),
   );
   withClientFlags(auth.command('list').description('show roles, users and tokens')).action(
@@ -84,7 +86,7 @@ function addEnableDisableList(auth: Command): void {
  * Throws unless some user has the `operate` permission. Otherwise only a node's certificate could
  * administer the cluster once permissions are enabled.
  */
-function requireOperator(rights: Permissions): void {
+function requireUserWithOperatePermission(rights: Permissions): void {
   if (
     rights.users.some(({ name }) =>
       new UserPermissions(name, rights, () => undefined).has('operate'),
@@ -106,7 +108,7 @@ async function requireTls(client: QuorateClient): Promise<void> {
     );
 }
 
-function addRoles(role: Command): void {
+function addRoleCommands(role: Command): void {
   withClientFlags(
     role.command('set <name>').description('create a role, or replace its permissions'),
   )
@@ -116,34 +118,34 @@ function addRoles(role: Command): void {
     .option('--operate', 'may change the cluster, including its users and permissions')
     .action((name: string, flags: RoleFlags) => {
       const { read = [], write = [], backup = false, operate = false } = flags;
-      const role = { name, read: read.map(base64), write: write.map(base64), backup, operate };
+      const role = { name, read: read.map(toBase64), write: write.map(toBase64), backup, operate };
       return withClient(flags, (client) =>
-        applyChange(client, flags, { kind: 'setRole', ...role }),
+        applyMetadataChange(client, flags, { kind: 'setRole', ...role }),
       );
     });
   withClientFlags(
     role.command('remove <name>').description('remove a role that no user has'),
   ).action((name: string, flags: ClientFlags) =>
-    withClient(flags, (client) => applyChange(client, flags, { kind: 'removeRole', name })),
+    withClient(flags, (client) => applyMetadataChange(client, flags, { kind: 'removeRole', name })),
   );
 }
 
-function addUsers(user: Command): void {
+function addUserCommands(user: Command): void {
   withClientFlags(user.command('add <name>').description('add a user, or replace its roles'))
     .requiredOption('--role <name...>', 'roles of the user')
     .action((name: string, flags: UserFlags) =>
       withClient(flags, (client) =>
-        applyChange(client, flags, { kind: 'setUser', name, roles: flags.role }),
+        applyMetadataChange(client, flags, { kind: 'setUser', name, roles: flags.role }),
       ),
     );
   withClientFlags(
     user.command('remove <name>').description('remove a user with all its tokens'),
   ).action((name: string, flags: ClientFlags) =>
-    withClient(flags, (client) => applyChange(client, flags, { kind: 'removeUser', name })),
+    withClient(flags, (client) => applyMetadataChange(client, flags, { kind: 'removeUser', name })),
   );
 }
 
-function addTokens(token: Command): void {
+function addTokenCommands(token: Command): void {
   withClientFlags(
     token.command('add <user>').description('create a token and print it; it is shown only once'),
   )
@@ -168,11 +170,13 @@ function addTokens(token: Command): void {
     .action((text: string, flags: ClientFlags) => {
       // Accept the whole token as well as its id, which is convenient for revoking a leaked token.
       const [, id = text] = /^qt-([a-z0-9]+)-/.exec(text) ?? [];
-      return withClient(flags, (client) => applyChange(client, flags, { kind: 'removeToken', id }));
+      return withClient(flags, (client) =>
+        applyMetadataChange(client, flags, { kind: 'removeToken', id }),
+      );
     });
 }
 
-function addTest(auth: Command): void {
+function addPermissionTestCommand(auth: Command): void {
   withClientFlags(
     auth
       .command('test <user> <permission> [key]')
@@ -238,7 +242,7 @@ function printPermissions({ enabled, roles, users, tokens }: Permissions): void 
   );
 }
 
-const base64 = (text: string): string => Buffer.from(text).toString('base64');
+const toBase64 = (text: string): string => Buffer.from(text).toString('base64');
 
 function formatPrefixes(prefixes: readonly string[]): string {
   return prefixes

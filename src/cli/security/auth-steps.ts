@@ -11,7 +11,7 @@ import type { QuorateClient } from '../../client/index.js';
 import { isSecondaryInstance } from '../../config/instance-label.js';
 import { dayMs } from '../duration.js';
 
-const firstTokenDays = 365;
+const adminTokenLifetimeDays = 365;
 /** The lowest cluster feature level that supports permissions. */
 const permissionsLevelMin = 4;
 
@@ -88,7 +88,7 @@ export async function bootstrapPermissions(
   const role = { name: 'admin', read: [''], write: [''], backup: true, operate: true };
   await client.changeCluster({ kind: 'setRole', ...role });
   await client.changeCluster({ kind: 'setUser', name: user, roles: [role.name] });
-  const token = await addToken(client, user, firstTokenDays);
+  const token = await addToken(client, user, adminTokenLifetimeDays);
   await client.changeCluster({ kind: 'enableRights', enabled: true });
   return token;
 }

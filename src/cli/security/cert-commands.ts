@@ -21,30 +21,30 @@ import {
 import { shellQuote } from '../../config/shell-quote.js';
 import { dayMs, parseDurationMs } from '../duration.js';
 
-interface IssueFlags {
+interface CertificateFlags {
   /** The certificate's validity, as a number of days or a duration such as '36h'. */
   readonly days: string;
   readonly force?: boolean;
 }
 
-interface SignedFlags extends IssueFlags {
+interface CaSignedCertificateFlags extends CertificateFlags {
   /** The directory of the CA that signs the certificate. */
   readonly ca: string;
 }
 
-interface NodeFlags extends SignedFlags {
+interface NodeFlags extends CaSignedCertificateFlags {
   readonly tlsName: string;
   readonly host?: string;
 }
 
-const daysMax = 36_500;
+const validityDaysMax = 36_500;
 /** A certificate's user name follows the same rule as the names of the cluster's users. */
-const userName = /^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?$/;
-const hostName =
+const userNamePattern = /^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?$/;
+const hostNamePattern =
   /^(?=.{1,253}$)[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*$/i;
 
 /** Imported lazily, because the packages that issue certificates are slow to load. */
-const load = (): Promise<typeof issue> => import('../../auth/issue.js');
+const importCertificateIssuer = (): Promise<typeof issue> => import('../../auth/issue.js');
 
 export function certCommand(): Command {
   const cert = new Command('cert').addHelpText(
@@ -56,10 +56,10 @@ Examples:
   quorate cert user ann        create the directory ann for \`quorate status --tls ann\`
   quorate cert show node-1     show its identity and expiry`,
   );
-  withIssueFlags(cert.command('ca [directory]'), '3650')
+  withCertificateFlags(cert.command('ca [directory]'), '3650')
     .description('create a CA, which signs all certificates of a cluster (default: quorate-ca)')
     .action(runCreateCa);
-  withIssueFlags(cert.command('node [directory]'), '365')
+  withCertificateFlags(cert.command('node [directory]'), '365')
     .description('create the certificate of a node (default: node)')
     .option('--ca <directory>', 'directory of the CA', 'quorate-ca')
     .option(
@@ -69,7 +69,7 @@ Examples:
     )
     .option('--host <names>', 'DNS names and IP addresses for clients that verify host names')
     .action(runCreateNode);
-  withIssueFlags(cert.command('user <name> [directory]'), '365')
+  withCertificateFlags(cert.command('user <name> [directory]'), '365')
     .description('create the certificate of a user (default: a directory of that name)')
     .option('--ca <directory>', 'directory of the CA', 'quorate-ca')
     .action(runCreateUser);
@@ -81,16 +81,16 @@ Examples:
   return cert;
 }
 
-function withIssueFlags(command: Command, days: string): Command {
+function withCertificateFlags(command: Command, days: string): Command {
   return command
     .option('--days <duration>', 'validity period, e.g. 90d or 36h (bare number: days)', days)
     .option('--force', 'replace files that exist');
 }
 
-async function runCreateCa(directory = 'quorate-ca', flags: IssueFlags): Promise<void> {
-  const options = parseIssueFlags(directory, flags);
-  await (await load()).createCa(options);
-  printCreated(directory, 'ca.crt', 'ca.key');
+async function runCreateCa(directory = 'quorate-ca', flags: CertificateFlags): Promise<void> {
+  const options = parseCertificateFlags(directory, flags);
+  await (await importCertificateIssuer()).createCa(options);
+  printCreatedCertificate(directory, 'ca.crt', 'ca.key');
   const ca = directory === 'quorate-ca' ? '' : ` --ca ${shellQuote(directory)}`;
   console.log(`next: quorate cert node node-1${ca}   for each node
       quorate cert user ann${ca}      for each user
@@ -101,10 +101,12 @@ async function runCreateNode(directory = 'node', flags: NodeFlags): Promise<void
   const { ca, tlsName } = flags;
   const hosts = flags.host?.split(',').map((name) => name.trim()) ?? [];
   for (const name of hosts)
-    if (isIP(name) === 0) checkName('--host', name, hostName, 'DNS names or IP addresses');
-  checkName('--tls-name', tlsName, hostName, 'a DNS name');
-  await (await load()).createNode({ ...parseIssueFlags(directory, flags), ca, tlsName, hosts });
-  printCreated(directory, 'tls.crt', 'tls.key, ca.crt');
+    if (isIP(name) === 0) checkName('--host', name, hostNamePattern, 'DNS names or IP addresses');
+  checkName('--tls-name', tlsName, hostNamePattern, 'a DNS name');
+  await (
+    await importCertificateIssuer()
+  ).createNodeCertificate({ ...parseCertificateFlags(directory, flags), ca, tlsName, hosts });
+  printCreatedCertificate(directory, 'tls.crt', 'tls.key, ca.crt');
   const named = tlsName === 'node.quorate' ? '' : ` --tls-name ${tlsName}`;
   console.log(
     `next: copy ${directory} to the node's machine, and start the node with --tls ${shellQuote(directory)}${named}`,
@@ -113,27 +115,29 @@ async function runCreateNode(directory = 'node', flags: NodeFlags): Promise<void
 
 async function runCreateUser(
   name: string,
-  ...rest: [string | undefined, SignedFlags]
+  ...rest: [string | undefined, CaSignedCertificateFlags]
 ): Promise<void> {
   const [directory = name, flags] = rest;
   checkName(
     'the name',
     name,
-    userName,
+    userNamePattern,
     'up to 63 letters (a to z), digits, dashes and underscores',
   );
-  await (await load()).createUser({ ...parseIssueFlags(directory, flags), ca: flags.ca, name });
-  printCreated(directory, 'tls.crt', 'tls.key, ca.crt');
+  await (
+    await importCertificateIssuer()
+  ).createUserCertificate({ ...parseCertificateFlags(directory, flags), ca: flags.ca, name });
+  printCreatedCertificate(directory, 'tls.crt', 'tls.key, ca.crt');
   console.log(
     `next: give ${directory} to ${name}, who runs quorate with --tls ${shellQuote(directory)} or sets QUORATE_TLS`,
   );
 }
 
-function parseIssueFlags(
+function parseCertificateFlags(
   directory: string,
-  { days, force = false }: IssueFlags,
+  { days, force = false }: CertificateFlags,
 ): issue.CertificateOptions {
-  const validityMs = parseDurationMs('--days', days, { unit: 'd', min: 1, max: daysMax });
+  const validityMs = parseDurationMs('--days', days, { unit: 'd', min: 1, max: validityDaysMax });
   return { directory, force, days: validityMs / dayMs };
 }
 
@@ -141,7 +145,7 @@ function checkName(what: string, name: string, pattern: RegExp, rule: string): v
   if (!pattern.test(name)) throw new UsageError(`${what} must be ${rule}, got '${name}'`);
 }
 
-function printCreated(directory: string, certificate: string, others: string): void {
+function printCreatedCertificate(directory: string, certificate: string, others: string): void {
   const { identity, expiresAt: ends } = summarizeCertificate(join(directory, certificate));
   console.log(
     `made ${join(directory, certificate)} for ${identity}, valid until ${formatDate(ends)}`,

@@ -13,8 +13,8 @@ import { closedError } from '../connections.js';
 import { detachResult, type Operation } from './operation.js';
 import type { Slot } from '../../slots/slot.js';
 import type { Routes } from '../routing/routes.js';
-import type { Sender } from './senders.js';
-import { SlotWindows } from './slot-windows.js';
+import type { BatchSender } from './senders.js';
+import { PerSlotWriteLimiter } from './slot-windows.js';
 import { detailToError } from '../../wire/status.js';
 import { unwrapResult } from '../../wire/operations.js';
 
@@ -37,21 +37,21 @@ const replyBytesMax = 32 * 1024 * 1024;
  * A batch may always request this many values, because their reply fits even if each has the
  * default maximum of 1 MiB.
  */
-const valuesMin = 32;
+const valuesPerBatchMin = 32;
 /**
  * Reply sizes are estimated on the assumption that values are up to this many times as large as the
  * largest recent one.
  */
-const valueGrowth = 8;
-const pendingMax = 200_000;
+const valueSizeSafetyFactor = 8;
+const pendingOperationsMax = 200_000;
 const pendingBytesMax = 256 * 1024 * 1024;
 
 /** The operations that wait to be sent to one node for one shard. */
-interface Lane {
+interface BatchQueue {
   readonly endpoint: string;
   /** If true, a non-leader replies with the leader's address instead of forwarding. */
   readonly redirect: boolean;
-  readonly sender: Sender;
+  readonly sender: BatchSender;
   /** The maximum number of operations in one batch. */
   readonly lengthMax: number;
   operations: Operation[];
@@ -61,26 +61,26 @@ type FailedOperation = readonly [Operation, KvError];
 
 export interface BatcherOptions {
   readonly routes: Routes;
-  readonly batchSender: Sender;
+  readonly batchSender: BatchSender;
   /** Sends the operations that must not share a batch. */
-  readonly unarySender: Sender;
+  readonly unarySender: BatchSender;
   /** Called with the reply to each batch, before its operations are resolved. */
   readonly onReply: (reply: BatchReply) => void;
 }
 
 export class Batcher {
   private readonly options: BatcherOptions;
-  private readonly pending = new Set<Operation>();
+  private readonly pendingOperations = new Set<Operation>();
   private pendingBytes = 0;
   /** Operations that were submitted, or became due for a retry, in this event-loop tick. */
   private unrouted: Operation[] = [];
-  private readonly lanes = new Map<string, Lane>();
+  private readonly queues = new Map<string, BatchQueue>();
   /**
    * The size of the largest recently received value. It shrinks by 5 % with each reply, so that old
    * values stop counting.
    */
-  private recentValueBytes = replyBytesMax / valuesMin / valueGrowth;
-  private readonly windows = new SlotWindows((operation) => {
+  private recentValueBytes = replyBytesMax / valuesPerBatchMin / valueSizeSafetyFactor;
+  private readonly writeWindows = new PerSlotWriteLimiter((operation) => {
     this.enqueue(operation);
   });
   private closed = false;
@@ -94,29 +94,32 @@ export class Batcher {
       operation.fail(closedError('notApplied'));
       return;
     }
-    if (this.pending.size >= pendingMax || this.pendingBytes + operation.bytes > pendingBytesMax) {
+    if (
+      this.pendingOperations.size >= pendingOperationsMax ||
+      this.pendingBytes + operation.bytes > pendingBytesMax
+    ) {
       operation.fail(queueFullError());
       return;
     }
-    this.pending.add(operation);
+    this.pendingOperations.add(operation);
     this.pendingBytes += operation.bytes;
     const window = operation.isWrite ? operation.hashSlot : undefined;
     operation.onSettled = () => {
-      this.pending.delete(operation);
+      this.pendingOperations.delete(operation);
       this.pendingBytes -= operation.bytes;
-      if (window !== undefined) this.windows.leave(window, operation);
+      if (window !== undefined) this.writeWindows.removeWrite(window, operation);
     };
     if (window === undefined) this.enqueue(operation);
-    else this.windows.enter(window, operation);
+    else this.writeWindows.addWrite(window, operation);
   }
 
   close(): void {
     this.closed = true;
-    for (const operation of this.pending) {
+    for (const operation of this.pendingOperations) {
       operation.fail(closedError(operation.inFlight ? 'unknown' : 'notApplied'));
     }
     this.unrouted = [];
-    this.lanes.clear();
+    this.queues.clear();
     this.options.batchSender.close();
     this.options.unarySender.close();
   }
@@ -124,38 +127,38 @@ export class Batcher {
   private enqueue(operation: Operation): void {
     // Flushing in a microtask would miss the operations that callers start in response to this
     // tick's replies.
-    if (this.unrouted.length === 0) setImmediate(this.flush);
+    if (this.unrouted.length === 0) setImmediate(this.routeAndSendOperations);
     this.unrouted.push(operation);
   }
 
-  private readonly flush = (): void => {
+  private readonly routeAndSendOperations = (): void => {
     const { unrouted } = this;
     this.unrouted = [];
     for (const operation of unrouted) {
-      if (!operation.settled) this.selectLane(operation).operations.push(operation);
+      if (!operation.settled) this.selectQueue(operation).operations.push(operation);
     }
     this.sendReadyBatches();
   };
 
-  private selectLane(operation: Operation): Lane {
+  private selectQueue(operation: Operation): BatchQueue {
     const { sendAlone: alone, bytes, attempts, anyReplica } = operation;
     const { routes, batchSender: together, unarySender: unary } = this.options;
     const slot = this.findSlot(operation);
     const endpoint = anyReplica
       ? routes.pickReplicaEndpoint(slot)
       : routes.pickLeaderEndpoint(slot);
-    const redirect = attempts.redirect && slot !== undefined && !anyReplica;
+    const redirect = attempts.wantsRedirect && slot !== undefined && !anyReplica;
     const single = alone || bytes > batchBytesMax;
     const shard = slot === undefined ? undefined : routes.findShard(slot);
     const name = `${endpoint} ${redirect ? 'redirect' : 'forward'} ${single ? 'alone' : (shard ?? '')}`;
-    let lane = this.lanes.get(name);
-    if (lane === undefined) {
+    let queue = this.queues.get(name);
+    if (queue === undefined) {
       const sender = single ? unary : together;
       const lengthMax = single ? 1 : batchLengthMax;
-      lane = { endpoint, redirect, sender, lengthMax, operations: [] };
-      this.lanes.set(name, lane);
+      queue = { endpoint, redirect, sender, lengthMax, operations: [] };
+      this.queues.set(name, queue);
     }
-    return lane;
+    return queue;
   }
 
   private findSlot({ slotHint: hint, key }: Operation): Slot | undefined {
@@ -169,36 +172,36 @@ export class Batcher {
   private sendReadyBatches(): void {
     for (let sent = true; sent;) {
       sent = false;
-      for (const [name, lane] of this.lanes) {
-        if (lane.operations.length === 0) this.lanes.delete(name);
-        else if (lane.sender.hasCapacity(lane.endpoint)) {
-          this.sendBatch(lane);
+      for (const [name, queue] of this.queues) {
+        if (queue.operations.length === 0) this.queues.delete(name);
+        else if (queue.sender.hasCapacity(queue.endpoint)) {
+          this.sendBatch(queue);
           sent = true;
         }
       }
     }
   }
 
-  private sendBatch(lane: Lane): void {
-    const batch = this.dequeueBatch(lane);
+  private sendBatch(queue: BatchQueue): void {
+    const batch = this.dequeueBatch(queue);
     const [first] = batch;
     if (first === undefined) return;
     const { routes } = this.options;
     let deadline = first.deadline;
     for (const operation of batch) {
       operation.inFlight = true;
-      operation.endpoint = lane.endpoint;
+      operation.endpoint = queue.endpoint;
       deadline = Math.max(deadline, operation.deadline);
     }
     const request = {
-      header: { redirect: lane.redirect, mapVersion: routes.mapVersion },
+      header: { redirect: queue.redirect, mapVersion: routes.mapVersion },
       operations: batch.map(({ message }) => message),
       timeoutMs: Math.max(1, Math.min(attemptMsMax, deadline - Date.now())),
     };
-    lane.sender.send({ endpoint: lane.endpoint, request, deadline }, (error, reply) => {
+    queue.sender.send({ endpoint: queue.endpoint, request, deadline }, (error, reply) => {
       for (const operation of batch) operation.inFlight = false;
-      if (reply !== undefined) this.handleReply(lane.endpoint, batch, reply);
-      else if (error !== undefined) this.handleBatchFailure(lane.endpoint, batch, error);
+      if (reply !== undefined) this.handleReply(queue.endpoint, batch, reply);
+      else if (error !== undefined) this.handleBatchFailure(queue.endpoint, batch, error);
       this.sendReadyBatches();
     });
   }
@@ -207,15 +210,18 @@ export class Batcher {
    * Removes the next batch from a queue. Operations that timed out or were cancelled while queued
    * are dropped, so the batch may be empty.
    */
-  private dequeueBatch(lane: Lane): Operation[] {
-    const valuesMax = Math.max(valuesMin, replyBytesMax / (this.recentValueBytes * valueGrowth));
+  private dequeueBatch(queue: BatchQueue): Operation[] {
+    const valuesMax = Math.max(
+      valuesPerBatchMin,
+      replyBytesMax / (this.recentValueBytes * valueSizeSafetyFactor),
+    );
     const batch: Operation[] = [];
     let bytes = 0;
     let values = 0;
     let taken = 0;
-    for (const operation of lane.operations) {
+    for (const operation of queue.operations) {
       const full =
-        batch.length >= lane.lengthMax ||
+        batch.length >= queue.lengthMax ||
         (batch.length > 0 && bytes + operation.bytes > batchBytesMax) ||
         values >= valuesMax;
       if (full) break;
@@ -225,7 +231,7 @@ export class Batcher {
       bytes += operation.bytes;
       if (operation.returnsValue) values += 1;
     }
-    lane.operations = lane.operations.slice(taken);
+    queue.operations = queue.operations.slice(taken);
     return batch;
   }
 
@@ -254,10 +260,10 @@ export class Batcher {
     if (error.fields.unreachable === true) {
       // Mark the node as unreachable first, so that the requeued operations do not choose it again.
       this.options.routes.onFailure(undefined, endpoint, error);
-      for (const lane of this.lanes.values()) {
-        if (lane.endpoint !== endpoint) continue;
-        const { operations } = lane;
-        lane.operations = [];
+      for (const queue of this.queues.values()) {
+        if (queue.endpoint !== endpoint) continue;
+        const { operations } = queue;
+        queue.operations = [];
         for (const operation of operations) this.enqueue(operation);
       }
     }
@@ -332,7 +338,7 @@ function findResultError(result: OperationResultMessage, endpoint: string): KvEr
 
 function queueFullError(): KvError {
   return new KvError(
-    `more than ${pendingMax} operations or ${pendingBytesMax} bytes are waiting in this client: ` +
+    `more than ${pendingOperationsMax} operations or ${pendingBytesMax} bytes are waiting in this client: ` +
       'await some before you start others',
     { code: 'KV_OVERLOADED', outcome: 'notApplied' },
   );

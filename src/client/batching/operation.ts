@@ -20,7 +20,7 @@ import { unwrapOperation, isWrite, getResultRecord, unwrapResult } from '../../w
  * The estimated encoded size of an operation apart from its key and value: the session, field tags
  * and lengths.
  */
-const overheadBytes = 96;
+const encodingOverheadBytes = 96;
 
 export interface OperationSpec {
   /** The request, including its session. Every attempt sends the same message. */
@@ -66,7 +66,7 @@ export class Operation {
   /** Set by the batcher, which releases the operation's resources in this callback. */
   onSettled: () => void = () => undefined;
   private readonly spec: OperationSpec;
-  private readonly timer: NodeJS.Timeout;
+  private readonly deadlineTimer: NodeJS.Timeout;
 
   constructor(spec: OperationSpec) {
     const { message, deadline, signal } = spec;
@@ -80,44 +80,45 @@ export class Operation {
     this.anyReplica = isForAnyReplica(message.get?.level);
     this.key = key instanceof Uint8Array ? key : undefined;
     this.hashSlot = this.key && slotOf(this.key);
-    this.bytes = (key?.byteLength ?? 0) + (message.put?.value.byteLength ?? 0) + overheadBytes;
+    this.bytes =
+      (key?.byteLength ?? 0) + (message.put?.value.byteLength ?? 0) + encodingOverheadBytes;
     this.returnsValue = !this.isWrite || mayReturnPrevious(message);
-    this.timer = setTimeout(this.expire, deadline - Date.now());
-    watchAbort(signal, this.abort);
+    this.deadlineTimer = setTimeout(this.failOnDeadline, deadline - Date.now());
+    watchAbort(signal, this.failOnAbort);
   }
 
   resolve(result: OperationResultMessage): void {
-    if (this.settle()) this.spec.done(undefined, result);
+    if (this.markSettled()) this.spec.done(undefined, result);
   }
 
   /** Rejects the operation, given the error of its last attempt. */
   fail(error: KvError): void {
-    if (this.settle()) this.spec.done(this.attempts.toFinalError(error), undefined);
+    if (this.markSettled()) this.spec.done(this.attempts.toFinalError(error), undefined);
   }
 
   private get outcome(): KvError['outcome'] {
     return this.inFlight ? 'unknown' : this.attempts.outcome;
   }
 
-  private readonly expire = (): void => {
+  private readonly failOnDeadline = (): void => {
     const text = this.inFlight
       ? 'no answer within the deadline'
       : 'the deadline passed before it could be sent';
-    const { last } = this.attempts;
+    const { lastFailure: last } = this.attempts;
     const where = this.inFlight ? `${this.endpoint}: ` : '';
     const message = `${where}${text}${last === undefined ? '' : `; before that: ${last.message}`}`;
     this.fail(new KvError(message, { code: 'KV_DEADLINE', outcome: this.outcome }));
   };
 
-  private readonly abort = (): void => {
+  private readonly failOnAbort = (): void => {
     this.fail(cancelledError(this.outcome));
   };
 
-  private settle(): boolean {
+  private markSettled(): boolean {
     if (this.settled) return false;
     this.settled = true;
-    clearTimeout(this.timer);
-    unwatchAbort(this.spec.signal, this.abort);
+    clearTimeout(this.deadlineTimer);
+    unwatchAbort(this.spec.signal, this.failOnAbort);
     this.onSettled();
     return true;
   }

@@ -10,7 +10,13 @@ import { KvError, type ErrorCode } from '../../errors.js';
 import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
 import type { NodeConnection } from '../../wire/node-connection.js';
 import type { Connections } from '../connections.js';
-import { asKvError, callEndToError, graceMs, noReplyError, encodeRequest } from '../unary-call.js';
+import {
+  asKvError,
+  callEndToError,
+  unreachableGraceMs,
+  noReplyError,
+  encodeRequest,
+} from '../unary-call.js';
 import { fillDefaults } from '../../wire/own-fields.js';
 import { rpc } from '../../wire/rpc.js';
 
@@ -18,21 +24,21 @@ import { rpc } from '../../wire/rpc.js';
  * The limit on batches in flight. The server processes up to 256 batches of one stream
  * concurrently.
  */
-const batchesMax = 64;
+const batchesInFlightMax = 64;
 /** The limit on request bytes in flight. The batch that crosses the limit is still sent. */
-const bytesMax = 8 * 1024 * 1024;
-const idleMs = 5000;
+const bytesInFlightMax = 8 * 1024 * 1024;
+const idleTimeoutMs = 5000;
 
-export type BatchDone = (error: KvError | undefined, reply: BatchReply | undefined) => void;
+export type BatchCallback = (error: KvError | undefined, reply: BatchReply | undefined) => void;
 
 interface InFlightBatch {
   /** The size of the encoded request. */
   readonly bytes: number;
   readonly cancelTimeout: () => void;
-  readonly done: BatchDone;
+  readonly done: BatchCallback;
 }
 
-interface Stream {
+interface PipelineStream {
   readonly connection: NodeConnection;
   readonly call: GrpcCall;
 }
@@ -40,7 +46,7 @@ interface Stream {
 export class Pipeline {
   private readonly endpoint: string;
   private readonly connections: Connections;
-  private stream: Stream | undefined;
+  private stream: PipelineStream | undefined;
   private readonly inFlight = new Map<number, InFlightBatch>();
   /** The total request size of the batches in flight. */
   private bytes = 0;
@@ -53,17 +59,17 @@ export class Pipeline {
   }
 
   get hasCapacity(): boolean {
-    return this.inFlight.size < batchesMax && this.bytes < bytesMax;
+    return this.inFlight.size < batchesInFlightMax && this.bytes < bytesInFlightMax;
   }
 
   /** Sends a batch. Calls `done` exactly once, and never synchronously. */
-  send(request: BatchRequest & { readonly timeoutMs: number }, done: BatchDone): void {
+  send(request: BatchRequest & { readonly timeoutMs: number }, done: BatchCallback): void {
     const id = this.nextId++;
     let encoded: Buffer;
-    let stream: Stream;
+    let stream: PipelineStream;
     try {
       encoded = encodeRequest(rpc.pipeline, { ...request, id });
-      stream = this.stream ??= this.open();
+      stream = this.stream ??= this.openStream();
     } catch (error) {
       queueMicrotask(() => {
         done(asKvError(error), undefined);
@@ -71,9 +77,12 @@ export class Pipeline {
       return;
     }
     clearTimeout(this.idleTimer);
-    const cancelTimeout = stream.connection.onSilence(request.timeoutMs + graceMs, () => {
-      this.fail(stream, noReplyError(this.endpoint, { unreachable: true }));
-    });
+    const cancelTimeout = stream.connection.startInactivityTimer(
+      request.timeoutMs + unreachableGraceMs,
+      () => {
+        this.failStream(stream, noReplyError(this.endpoint, { unreachable: true }));
+      },
+    );
     this.inFlight.set(id, { bytes: encoded.byteLength, cancelTimeout, done });
     this.bytes += encoded.byteLength;
     // Stream backpressure is ignored here, because `hasCapacity` already bounds the bytes in
@@ -85,10 +94,10 @@ export class Pipeline {
     clearTimeout(this.idleTimer);
     const { stream } = this;
     if (stream === undefined) return;
-    this.fail(stream, brokenStreamError(this.endpoint, 'the client was closed'));
+    this.failStream(stream, brokenStreamError(this.endpoint, 'the client was closed'));
   }
 
-  private open(): Stream {
+  private openStream(): PipelineStream {
     const connection = this.connections.getConnection(this.endpoint);
     const { path, reply: codec } = rpc.pipeline;
     const call = new GrpcCall(
@@ -100,7 +109,7 @@ export class Pipeline {
           try {
             reply = fillDefaults(codec.decode(message));
           } catch (error) {
-            this.fail(
+            this.failStream(
               stream,
               brokenStreamError(this.endpoint, `a reply cannot be read (${String(error)})`),
             );
@@ -109,7 +118,7 @@ export class Pipeline {
           this.handleReply(stream, reply);
         },
         onEnd: (end) => {
-          this.fail(stream, toBatchError(end, this.endpoint));
+          this.failStream(stream, toBatchError(end, this.endpoint));
         },
       },
     );
@@ -117,7 +126,7 @@ export class Pipeline {
     return stream;
   }
 
-  private handleReply(stream: Stream, reply: BatchReply): void {
+  private handleReply(stream: PipelineStream, reply: BatchReply): void {
     if (stream !== this.stream) return;
     const inFlight = this.inFlight.get(reply.id ?? 0);
     if (inFlight === undefined) return;
@@ -127,7 +136,7 @@ export class Pipeline {
     // After GOAWAY, the next batch must use a new connection.
     if (!stream.connection.acceptsCalls) this.closeIfIdle();
     else if (this.inFlight.size === 0)
-      this.idleTimer = setTimeout(this.closeIfIdle, idleMs).unref();
+      this.idleTimer = setTimeout(this.closeIfIdle, idleTimeoutMs).unref();
     inFlight.done(undefined, reply);
   }
 
@@ -139,7 +148,7 @@ export class Pipeline {
   };
 
   /** Fails all batches in flight and discards the stream. The next batch opens a new one. */
-  private fail(stream: Stream, error: KvError): void {
+  private failStream(stream: PipelineStream, error: KvError): void {
     if (stream !== this.stream) return;
     this.stream = undefined;
     stream.call.cancel();

@@ -1,7 +1,7 @@
 /** The two ways to send a batch to a node: over a shared stream, or as a unary RPC. */
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { Connections } from '../connections.js';
-import { Pipeline, type BatchDone } from './pipeline.js';
+import { Pipeline, type BatchCallback } from './pipeline.js';
 import { asKvError, callUnary } from '../unary-call.js';
 import { rpc } from '../../wire/rpc.js';
 
@@ -13,11 +13,11 @@ export interface OutgoingBatch {
   readonly deadline: number;
 }
 
-export interface Sender {
+export interface BatchSender {
   /** Returns whether another batch may be sent to this endpoint now. */
   hasCapacity(endpoint: string): boolean;
   /** Sends a batch. Calls `done` exactly once, and never synchronously. */
-  send(batch: OutgoingBatch, done: BatchDone): void;
+  send(batch: OutgoingBatch, done: BatchCallback): void;
   close(): void;
 }
 
@@ -25,10 +25,10 @@ export interface Sender {
  * The limit on RPCs in flight to one node, which is half of the streams that a node allows per
  * connection.
  */
-const callsMax = 512;
+const callsInFlightMax = 512;
 
 /** Sends batches over one Pipeline stream per endpoint. */
-export class PipelineSender implements Sender {
+export class PipelineSender implements BatchSender {
   private readonly connections: Connections;
   private readonly pipelines = new Map<string, Pipeline>();
 
@@ -40,7 +40,7 @@ export class PipelineSender implements Sender {
     return this.pipelines.get(endpoint)?.hasCapacity ?? true;
   }
 
-  send({ endpoint, request }: OutgoingBatch, done: BatchDone): void {
+  send({ endpoint, request }: OutgoingBatch, done: BatchCallback): void {
     let pipeline = this.pipelines.get(endpoint);
     if (pipeline === undefined) {
       pipeline = new Pipeline(endpoint, this.connections);
@@ -56,19 +56,19 @@ export class PipelineSender implements Sender {
 }
 
 /** Sends each batch as a unary RPC. */
-export class UnarySender implements Sender {
+export class UnarySender implements BatchSender {
   private readonly connections: Connections;
-  private readonly calls = new Map<string, number>();
+  private readonly callCountByEndpoint = new Map<string, number>();
 
   constructor(connections: Connections) {
     this.connections = connections;
   }
 
   hasCapacity(endpoint: string): boolean {
-    return (this.calls.get(endpoint) ?? 0) < callsMax;
+    return (this.callCountByEndpoint.get(endpoint) ?? 0) < callsInFlightMax;
   }
 
-  send({ endpoint, request, deadline }: OutgoingBatch, done: BatchDone): void {
+  send({ endpoint, request, deadline }: OutgoingBatch, done: BatchCallback): void {
     const options = { endpoint, deadline, attemptMs: request.timeoutMs };
     this.adjustCallCount(endpoint, 1);
     callUnary(this.connections, rpc.batch, request, options).then(
@@ -88,8 +88,8 @@ export class UnarySender implements Sender {
   }
 
   private adjustCallCount(endpoint: string, change: number): void {
-    const adjustCallCount = (this.calls.get(endpoint) ?? 0) + change;
-    if (adjustCallCount === 0) this.calls.delete(endpoint);
-    else this.calls.set(endpoint, adjustCallCount);
+    const count = (this.callCountByEndpoint.get(endpoint) ?? 0) + change;
+    if (count === 0) this.callCountByEndpoint.delete(endpoint);
+    else this.callCountByEndpoint.set(endpoint, count);
   }
 }

@@ -10,9 +10,9 @@
 import type { Slot } from '../../slots/slot.js';
 import type { Operation } from './operation.js';
 
-const windowLength = 500;
+const writesPerWindowMax = 500;
 
-interface Window {
+interface WriteWindow {
   /** The position that the next write gets, counting from 0. */
   nextPosition: number;
   /** All writes below this position have finished. */
@@ -23,17 +23,17 @@ interface Window {
   readonly waiting: Set<Operation>;
 }
 
-export class SlotWindows {
-  private readonly windows = new Map<Slot, Window>();
-  private readonly admit: (operation: Operation) => void;
+export class PerSlotWriteLimiter {
+  private readonly windowsBySlot = new Map<Slot, WriteWindow>();
+  private readonly onWriteAdmitted: (operation: Operation) => void;
 
   /** `onWriteAdmitted` is called when a write enters the window and may be sent. */
   constructor(admit: (operation: Operation) => void) {
-    this.admit = admit;
+    this.onWriteAdmitted = admit;
   }
 
-  enter(slot: Slot, operation: Operation): void {
-    let window = this.windows.get(slot);
+  addWrite(slot: Slot, operation: Operation): void {
+    let window = this.windowsBySlot.get(slot);
     if (window === undefined) {
       window = {
         nextPosition: 0,
@@ -42,15 +42,15 @@ export class SlotWindows {
         openPositions: new Set(),
         waiting: new Set(),
       };
-      this.windows.set(slot, window);
+      this.windowsBySlot.set(slot, window);
     }
     window.waiting.add(operation);
-    this.advance(slot, window);
+    this.admitWaitingWrites(slot, window);
   }
 
   /** Removes a write that the client will not send again, whether or not it was answered. */
-  leave(slot: Slot, operation: Operation): void {
-    const window = this.windows.get(slot);
+  removeWrite(slot: Slot, operation: Operation): void {
+    const window = this.windowsBySlot.get(slot);
     if (window === undefined) return;
     window.waiting.delete(operation);
     const position = window.positionByOperation.get(operation);
@@ -62,19 +62,19 @@ export class SlotWindows {
       !window.openPositions.has(window.lowestOpenPosition)
     )
       window.lowestOpenPosition += 1;
-    this.advance(slot, window);
+    this.admitWaitingWrites(slot, window);
   }
 
-  private advance(slot: Slot, window: Window): void {
+  private admitWaitingWrites(slot: Slot, window: WriteWindow): void {
     for (const operation of window.waiting) {
-      if (window.nextPosition - window.lowestOpenPosition >= windowLength) return;
+      if (window.nextPosition - window.lowestOpenPosition >= writesPerWindowMax) return;
       window.waiting.delete(operation);
       const position = window.nextPosition++;
       window.positionByOperation.set(operation, position);
       window.openPositions.add(position);
-      this.admit(operation);
+      this.onWriteAdmitted(operation);
     }
     if (window.positionByOperation.size === 0 && window.waiting.size === 0)
-      this.windows.delete(slot);
+      this.windowsBySlot.delete(slot);
   }
 }

@@ -6,21 +6,21 @@ import type { KeyValueMessage, ScanRequest } from '../../../proto/messages.js';
 import type { QuorateClient } from '../quorate-client.js';
 
 /** The location of a store's keys: they all start with `prefix`, and are all in `slot`. */
-export interface SpaceLocation {
+export interface StoreLocation {
   readonly client: QuorateClient;
   readonly prefix: Uint8Array;
   readonly slot: number;
 }
 
-export interface Bound {
+export interface KeyBound {
   /** The bounding key, without the store's prefix. */
   readonly key: Uint8Array;
   readonly inclusive: boolean;
 }
 
-export interface Range {
-  readonly lower: Bound | undefined;
-  readonly upper: Bound | undefined;
+export interface KeyRange {
+  readonly lower: KeyBound | undefined;
+  readonly upper: KeyBound | undefined;
 }
 
 /**
@@ -46,15 +46,15 @@ const paddingBytes = 8;
  * Longer keys are not padded, so that the result stays within the server's key limit (4 KiB by
  * default).
  */
-const paddedBytesMax = 1024;
+const paddableKeyBytesMax = 1024;
 
-export function isBelow(key: Uint8Array, lower: Bound | undefined): boolean {
+export function isBelowLowerBound(key: Uint8Array, lower: KeyBound | undefined): boolean {
   if (lower === undefined) return false;
   const order = Buffer.compare(key, lower.key);
   return order < 0 || (order === 0 && !lower.inclusive);
 }
 
-export function isAbove(key: Uint8Array, upper: Bound | undefined): boolean {
+export function isAboveUpperBound(key: Uint8Array, upper: KeyBound | undefined): boolean {
   if (upper === undefined) return false;
   const order = Buffer.compare(key, upper.key);
   return order > 0 || (order === 0 && !upper.inclusive);
@@ -65,14 +65,14 @@ export function isAbove(key: Uint8Array, upper: Bound | undefined): boolean {
  * but the whole range is not.
  */
 export class AscendingEntries implements EntrySource {
-  private readonly location: SpaceLocation;
-  private readonly range: Range;
+  private readonly location: StoreLocation;
+  private readonly range: KeyRange;
   private readonly keysOnly: boolean;
   /** The scan cursor, which is undefined before the first page. */
   private cursor: Uint8Array | undefined;
   private ended = false;
 
-  constructor(location: SpaceLocation, range: Range, options: { readonly keysOnly: boolean }) {
+  constructor(location: StoreLocation, range: KeyRange, options: { readonly keysOnly: boolean }) {
     this.location = location;
     this.range = range;
     this.keysOnly = options.keysOnly;
@@ -125,8 +125,8 @@ export class AscendingEntries implements EntrySource {
       // Copy the key and value: decoded bytes alias the received frame, and abstract-level expects
       // plain Uint8Arrays.
       const key = new Uint8Array(kv.key.subarray(this.location.prefix.byteLength));
-      if (isBelow(key, this.range.lower)) continue;
-      if (isAbove(key, this.range.upper)) {
+      if (isBelowLowerBound(key, this.range.lower)) continue;
+      if (isAboveUpperBound(key, this.range.upper)) {
         this.ended = true;
         break;
       }
@@ -167,11 +167,11 @@ export class DescendingEntries implements EntrySource {
   }
 
   async next(lengthMax: number): Promise<Entry[]> {
-    this.buffered ??= await this.readAll();
+    this.buffered ??= await this.readRangeIntoBuffer();
     return this.buffered.splice(-lengthMax).reverse();
   }
 
-  private async readAll(): Promise<Entry[]> {
+  private async readRangeIntoBuffer(): Promise<Entry[]> {
     let buffered: Entry[] = [];
     let bytes = 0;
     for (;;) {
@@ -197,7 +197,7 @@ function countBytes(entries: readonly Entry[]): number {
 }
 
 /** Returns the common prefix of the two bounds, which every key between them shares. */
-function sharedPrefix({ lower, upper }: Range): Uint8Array {
+function sharedPrefix({ lower, upper }: KeyRange): Uint8Array {
   if (lower === undefined || upper === undefined) return new Uint8Array();
   const lengthMax = Math.min(lower.key.byteLength, upper.key.byteLength);
   let length = 0;
@@ -213,7 +213,7 @@ function keyJustBefore(key: Uint8Array): Uint8Array {
   const head = key.subarray(0, -1);
   const last = key.at(-1) ?? 0;
   if (last === 0) return head;
-  const padding = key.byteLength < paddedBytesMax ? paddingBytes : 0;
+  const padding = key.byteLength < paddableKeyBytesMax ? paddingBytes : 0;
   return concatBytes(head, Uint8Array.from([last - 1]), new Uint8Array(padding).fill(0xff));
 }
 

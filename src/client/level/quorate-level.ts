@@ -15,20 +15,20 @@ import { slotOf } from '../../slots/slot.js';
 import {
   AscendingEntries,
   DescendingEntries,
-  isAbove,
-  isBelow,
+  isAboveUpperBound,
+  isBelowLowerBound,
   concatBytes,
   pageLengthMax,
-  type Bound,
+  type KeyBound,
   type Entry,
   type EntrySource,
-  type SpaceLocation,
-  type Range,
+  type StoreLocation,
+  type KeyRange,
 } from './level-range.js';
 import type { QuorateClient } from '../quorate-client.js';
 import { detailToError } from '../../wire/status.js';
 
-const spaceBytesMax = 256;
+const spaceNameBytesMax = 256;
 /**
  * The number of keys that `_getMany` reads in one batch. Even with values at the default limit of 1
  * MiB, the reply stays below its limit of 64 MiB.
@@ -76,7 +76,7 @@ interface LevelWrite {
  * KV_TOO_LARGE.
  */
 export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Array, K, V> {
-  private readonly location: SpaceLocation;
+  private readonly location: StoreLocation;
   private readonly reverseBytesMax: number;
 
   constructor(client: QuorateClient, options: QuorateLevelOptions<K, V>) {
@@ -167,10 +167,10 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
       keysOnly: true,
     });
     while (remaining > 0) {
-      const createEntrySource = await source.next(Math.min(remaining, pageLengthMax));
-      if (createEntrySource.length === 0) return;
-      await this._batch(createEntrySource.map(([key]): LevelWrite => ({ type: 'del', key })));
-      remaining -= createEntrySource.length;
+      const entries = await source.next(Math.min(remaining, pageLengthMax));
+      if (entries.length === 0) return;
+      await this._batch(entries.map(([key]): LevelWrite => ({ type: 'del', key })));
+      remaining -= entries.length;
     }
   }
 
@@ -185,7 +185,7 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
   }
 
   private createEntrySource(
-    range: Range,
+    range: KeyRange,
     options: { readonly reverse: boolean; readonly keep: number; readonly keysOnly: boolean },
   ): EntrySource {
     const ascending = new AscendingEntries(this.location, range, options);
@@ -212,22 +212,22 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
  * previous page is used up.
  */
 class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
-  private readonly range: Range;
+  private readonly range: KeyRange;
   private readonly reverse: boolean;
-  private readonly open: (range: Range, keep: number) => EntrySource;
+  private readonly openEntrySource: (range: KeyRange, keep: number) => EntrySource;
   private source: EntrySource | undefined;
   private page: Entry[] = [];
-  private used = 0;
+  private pageOffset = 0;
 
   constructor(
     db: QuorateLevel<K, V>,
     options: AbstractIteratorOptions<K, V>,
-    open: (range: Range, keep: number) => EntrySource,
+    open: (range: KeyRange, keep: number) => EntrySource,
   ) {
     super(db, options);
     this.range = parseRange(options);
     this.reverse = options.reverse === true;
-    this.open = open;
+    this.openEntrySource = open;
   }
 
   async _next(): Promise<Entry | undefined> {
@@ -235,37 +235,37 @@ class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
   }
 
   async _nextv(size: number): Promise<Entry[]> {
-    if (this.used === this.page.length) {
+    if (this.pageOffset === this.page.length) {
       // The remaining count is at least 1, because abstract-level never reads past the limit.
       const remaining = this.limit - this.count;
-      this.source ??= this.open(this.range, remaining);
+      this.source ??= this.openEntrySource(this.range, remaining);
       this.page = await this.source.next(Math.min(remaining, pageLengthMax));
-      this.used = 0;
+      this.pageOffset = 0;
     }
-    const entries = this.page.slice(this.used, this.used + size);
-    this.used += entries.length;
+    const entries = this.page.slice(this.pageOffset, this.pageOffset + size);
+    this.pageOffset += entries.length;
     return entries;
   }
 
   _seek(target: Uint8Array): void {
     this.page = [];
-    this.used = 0;
+    this.pageOffset = 0;
     const { lower, upper } = this.range;
-    if (isBelow(target, lower) || isAbove(target, upper)) {
+    if (isBelowLowerBound(target, lower) || isAboveUpperBound(target, upper)) {
       this.source = { next: () => Promise.resolve([]) };
       return;
     }
     const bound = { key: new Uint8Array(target), inclusive: true };
     const range = this.reverse ? { lower, upper: bound } : { lower: bound, upper };
-    this.source = this.open(range, this.limit - this.count);
+    this.source = this.openEntrySource(range, this.limit - this.count);
   }
 }
 
 function encodeSpacePrefix(space: string): Uint8Array {
   const length = Buffer.byteLength(space, 'utf8');
-  if (length === 0 || length > spaceBytesMax || /[{}]/.test(space)) {
+  if (length === 0 || length > spaceNameBytesMax || /[{}]/.test(space)) {
     throw new RangeError(
-      `space must have 1 to ${spaceBytesMax} bytes and neither { nor }, got ${JSON.stringify(space)}`,
+      `space must have 1 to ${spaceNameBytesMax} bytes and neither { nor }, got ${JSON.stringify(space)}`,
     );
   }
   return new Uint8Array(Buffer.from(`{${space}}`, 'utf8'));
@@ -280,14 +280,14 @@ function parseRange(options: {
   readonly gte?: unknown;
   readonly lt?: unknown;
   readonly lte?: unknown;
-}): Range {
+}): KeyRange {
   return {
     lower: parseBound(options.gte, true) ?? parseBound(options.gt, false),
     upper: parseBound(options.lte, true) ?? parseBound(options.lt, false),
   };
 }
 
-function parseBound(key: unknown, inclusive: boolean): Bound | undefined {
+function parseBound(key: unknown, inclusive: boolean): KeyBound | undefined {
   return key instanceof Uint8Array ? { key, inclusive } : undefined;
 }
 

@@ -21,10 +21,10 @@ import { SlotRanges } from './slot-ranges.js';
  * An unreachable address is avoided for this long, unless there is no alternative. The time doubles
  * after each failure, because a leader's address may be reachable only from other nodes.
  */
-const avoidMsMin = 500;
-const avoidMsMax = 8000;
+const avoidEndpointMsMin = 500;
+const avoidEndpointMsMax = 8000;
 /** The list of avoided addresses is cleared at this size, which is the node limit of a cluster. */
-const avoidedMax = 256;
+const avoidedEndpointsMax = 256;
 
 /**
  * After these errors the client tries a different node, which may be better informed or better
@@ -39,7 +39,7 @@ const tryOtherNodeCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
 ]);
 
 /** The shard that owns a slot, and the epoch of that ownership. */
-interface Owner {
+interface SlotOwner {
   readonly shardId: number;
   readonly epoch: number;
 }
@@ -51,7 +51,7 @@ export class Routes {
    * The identity of the first cluster that the client reached. Empty until a node has reported one.
    */
   clusterIdentity = '';
-  private readonly seeds: readonly string[];
+  private readonly seedEndpoints: readonly string[];
   private readonly nowMs: () => number;
   /**
    * The seed addresses plus the nodes of the topology, minus the nodes that were removed from the
@@ -60,18 +60,21 @@ export class Routes {
   private endpoints: readonly string[];
   private defaultEndpointIndex = 0;
   private roundRobinCounter = 0;
-  private readonly avoided = new Map<string, { readonly untilMs: number; readonly ms: number }>();
+  private readonly avoidedEndpoints = new Map<
+    string,
+    { readonly untilMs: number; readonly ms: number }
+  >();
   /**
    * Leader addresses by shard id. Until the slot map is known, the keys are slots instead (at most
    * 16384). The two kinds of key never mix, because the first slot map clears this table.
    */
   private readonly leaders = new Map<number, string>();
   /** The highest leader term that any node has reported, by shard id. */
-  private readonly terms = new Map<number, number>();
+  private readonly leaderTerms = new Map<number, number>();
   private topology: Pick<TopologyReply, 'clusterId' | 'version'> | undefined;
   private readonly nodes = new Map<number, NodeInfo>();
   private readonly shards = new Map<number, ShardInfo>();
-  private ranges = new SlotRanges([]);
+  private slotRanges = new SlotRanges([]);
   /** The keys and prefixes that are pinned to dedicated slots. */
   private pins = new Pins([]);
   /** The owning shard of each pin (a dedicated slot for one key or prefix). */
@@ -81,12 +84,12 @@ export class Routes {
   /** The addresses of each shard's replicas, with the preferred leader first. */
   private readonly replicas = new Map<number, readonly string[]>();
   /** Slot owners that nodes reported with a higher epoch than the slot map has (D31). */
-  private readonly ownerHints = new Map<Slot, Owner>();
+  private readonly ownerHints = new Map<Slot, SlotOwner>();
 
   /** `nowMs` must be a monotonic clock. */
   constructor(seeds: readonly string[], nowMs: () => number = () => performance.now()) {
     this.nowMs = nowMs;
-    this.seeds = seeds;
+    this.seedEndpoints = seeds;
     this.endpoints = seeds;
   }
 
@@ -160,10 +163,10 @@ export class Routes {
       routedSlot !== undefined && shardId > 0 && pinSlot !== (isPin(routedSlot) ? routedSlot : 0);
     const slot = isAboutOtherSlot ? pinSlotOr(pinSlot, undefined) : routedSlot;
     const { leaderAddress = '', unreachable = false } = fields;
-    this.checkMapVersion(endpoint, fields.mapVersion);
+    this.notifyIfMapVersionIsNewer(endpoint, fields.mapVersion);
     const isStale = slot !== undefined && !this.recordOwnerHint(slot, fields);
     const shardOrSlot = slot === undefined ? undefined : (this.findShard(slot) ?? slot);
-    if (unreachable || code === 'KV_WRONG_CLUSTER') this.avoid(endpoint);
+    if (unreachable || code === 'KV_WRONG_CLUSTER') this.avoidEndpoint(endpoint);
     else if (isRedirect(error) && shardOrSlot !== undefined && !isStale) {
       // Ignore a leader address that recently failed. Other nodes forward the requests in the
       // meantime.
@@ -176,8 +179,8 @@ export class Routes {
 
   /** Records a successful reply from a node, and the slot map version that it reported. */
   onSuccess(endpoint: string, mapVersion: number | undefined): void {
-    if (this.avoided.size > 0) this.avoided.delete(endpoint);
-    this.checkMapVersion(endpoint, mapVersion);
+    if (this.avoidedEndpoints.size > 0) this.avoidedEndpoints.delete(endpoint);
+    this.notifyIfMapVersionIsNewer(endpoint, mapVersion);
   }
 
   /** Replaces the topology with a newer one of the same cluster. Ignores any other topology. */
@@ -189,7 +192,7 @@ export class Routes {
     // The pinned keys are applied first, because a malformed one throws, and a topology must not be
     // applied in part.
     this.applyPins(topology.pins);
-    this.ranges = new SlotRanges(slots);
+    this.slotRanges = new SlotRanges(slots);
     this.nodes.clear();
     this.shards.clear();
     this.replicas.clear();
@@ -215,7 +218,7 @@ export class Routes {
       const kept = [...this.pinOwners.values()].filter(({ slot }) => !stalePins.has(slot));
       this.applyPins([...kept, ...changed.pins]);
     }
-    this.ranges.replace(changed.slots);
+    this.slotRanges.replace(changed.slots);
     if (changed.nodes.length + removedNodes.length > 0)
       this.applyNodes(changed.nodes, removedNodes);
     for (const shard of removedShards) {
@@ -276,8 +279,8 @@ export class Routes {
     this.pinOwners = new Map(pins.map((pin) => [toSlotOrPin(pin.slot), pin]));
   }
 
-  private findOwner(slot: Slot): Owner | undefined {
-    return isPin(slot) ? this.pinOwners.get(slot) : this.ranges.find(slot);
+  private findOwner(slot: Slot): SlotOwner | undefined {
+    return isPin(slot) ? this.pinOwners.get(slot) : this.slotRanges.find(slot);
   }
 
   /**
@@ -287,9 +290,9 @@ export class Routes {
   applyLeaders(leaders: readonly ShardLeader[]): void {
     for (const { shardId, nodeId, term } of leaders) {
       const address = this.addresses.get(nodeId);
-      const known = this.leaders.has(shardId) ? (this.terms.get(shardId) ?? 0) : -1;
+      const known = this.leaders.has(shardId) ? (this.leaderTerms.get(shardId) ?? 0) : -1;
       if (address === undefined || term <= known || this.isAvoided(address)) continue;
-      this.terms.set(shardId, term);
+      this.leaderTerms.set(shardId, term);
       this.leaders.set(shardId, address);
     }
   }
@@ -333,7 +336,7 @@ export class Routes {
     return slotEpoch >= known.epoch;
   }
 
-  private checkMapVersion(endpoint: string, version: number | undefined): void {
+  private notifyIfMapVersionIsNewer(endpoint: string, version: number | undefined): void {
     if (version !== undefined && version > this.mapVersion)
       this.onNewerMapVersion(endpoint, version);
   }
@@ -345,20 +348,23 @@ export class Routes {
       nodes.map((node) => node.clientAddress).filter((a) => !present.has(a)),
     );
     const defaultEndpoint = this.endpoints[this.defaultEndpointIndex % this.endpoints.length] ?? '';
-    const known = [...new Set([...this.seeds, ...present])].filter(
+    const known = [...new Set([...this.seedEndpoints, ...present])].filter(
       (each) => !removedAddresses.has(each),
     );
-    this.endpoints = known.length === 0 ? this.seeds : known;
+    this.endpoints = known.length === 0 ? this.seedEndpoints : known;
     this.defaultEndpointIndex = Math.max(0, this.endpoints.indexOf(defaultEndpoint));
     for (const [shardOrSlot, address] of this.leaders)
       if (removedAddresses.has(address)) this.leaders.delete(shardOrSlot);
   }
 
-  private avoid(endpoint: string): void {
+  private avoidEndpoint(endpoint: string): void {
     if (!this.isAvoided(endpoint)) {
-      const ms = Math.min(avoidMsMax, (this.avoided.get(endpoint)?.ms ?? avoidMsMin / 2) * 2);
-      if (this.avoided.size >= avoidedMax) this.avoided.clear();
-      this.avoided.set(endpoint, { untilMs: this.nowMs() + ms, ms });
+      const ms = Math.min(
+        avoidEndpointMsMax,
+        (this.avoidedEndpoints.get(endpoint)?.ms ?? avoidEndpointMsMin / 2) * 2,
+      );
+      if (this.avoidedEndpoints.size >= avoidedEndpointsMax) this.avoidedEndpoints.clear();
+      this.avoidedEndpoints.set(endpoint, { untilMs: this.nowMs() + ms, ms });
     }
     for (const [shardOrSlot, address] of this.leaders)
       if (address === endpoint) this.leaders.delete(shardOrSlot);
@@ -376,7 +382,7 @@ export class Routes {
   }
 
   private isAvoided(address: string): boolean {
-    const untilMs = this.avoided.get(address)?.untilMs;
+    const untilMs = this.avoidedEndpoints.get(address)?.untilMs;
     return untilMs !== undefined && this.nowMs() < untilMs;
   }
 }

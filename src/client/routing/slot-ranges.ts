@@ -10,7 +10,7 @@ export class SlotRanges {
   }
 
   find(slot: number): SlotRangeInfo | undefined {
-    return this.ranges[Math.max(0, this.countUpTo(slot) - 1)];
+    return this.ranges[Math.max(0, this.countRangesUpTo(slot) - 1)];
   }
 
   /**
@@ -19,13 +19,13 @@ export class SlotRanges {
    */
   replace(changed: readonly SlotRangeInfo[]): void {
     for (const range of changed) {
-      const at = this.countUpTo(range.first - 1);
-      this.ranges.splice(at, this.countUpTo(range.last) - at, range);
+      const at = this.countRangesUpTo(range.first - 1);
+      this.ranges.splice(at, this.countRangesUpTo(range.last) - at, range);
     }
   }
 
   /** Counts the ranges that start at or before this slot, by binary search. */
-  private countUpTo(slot: number): number {
+  private countRangesUpTo(slot: number): number {
     let low = 0;
     let high = this.ranges.length;
     while (low < high) {

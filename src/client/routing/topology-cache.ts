@@ -17,13 +17,13 @@ const retryDelayMsMax = 10_000;
  * When a node's reply reveals a newer topology version, the watch stream has this long to deliver
  * that version. Otherwise the client switches the stream to that node.
  */
-const graceMs = 200;
+const watchCatchUpMs = 200;
 /**
  * The minimum interval between two switches of the watch stream to another node. It doubles after
  * each switch that brings no newer topology.
  */
-const moveIntervalMsMin = 1000;
-const moveIntervalMsMax = 60_000;
+const nodeSwitchIntervalMsMin = 1000;
+const nodeSwitchIntervalMsMax = 60_000;
 
 export class TopologyCache {
   private readonly routes: Routes;
@@ -37,9 +37,9 @@ export class TopologyCache {
   private stopWatch: (() => void) | undefined;
   private readonly timers = new Set<NodeJS.Timeout>();
   private retryDelayMs = retryDelayMsMin;
-  private moveIntervalMs = moveIntervalMsMin;
-  private nextMoveMs = 0;
-  private moving = false;
+  private nodeSwitchIntervalMs = nodeSwitchIntervalMsMin;
+  private nextNodeSwitchAtMs = 0;
+  private isNodeSwitchPending = false;
   private closed = false;
 
   constructor(routes: Routes, connections: Connections) {
@@ -56,7 +56,7 @@ export class TopologyCache {
    */
   open(): void {
     if (this.stopWatch === undefined && !this.closed)
-      this.watch(this.routes.pickLeaderEndpoint(undefined));
+      this.startWatch(this.routes.pickLeaderEndpoint(undefined));
   }
 
   close(): void {
@@ -72,18 +72,19 @@ export class TopologyCache {
    * switches to one a minute.
    */
   private onNewerMapVersion(endpoint: string, version: number): void {
-    if (this.closed || this.moving || performance.now() < this.nextMoveMs) return;
-    this.moving = true;
-    this.startTimer(graceMs, () => {
-      this.moving = false;
+    if (this.closed || this.isNodeSwitchPending || performance.now() < this.nextNodeSwitchAtMs)
+      return;
+    this.isNodeSwitchPending = true;
+    this.startTimer(watchCatchUpMs, () => {
+      this.isNodeSwitchPending = false;
       if (this.routes.mapVersion >= version) return;
-      this.nextMoveMs = performance.now() + this.moveIntervalMs;
-      this.moveIntervalMs = Math.min(moveIntervalMsMax, this.moveIntervalMs * 2);
-      this.watch(endpoint);
+      this.nextNodeSwitchAtMs = performance.now() + this.nodeSwitchIntervalMs;
+      this.nodeSwitchIntervalMs = Math.min(nodeSwitchIntervalMsMax, this.nodeSwitchIntervalMs * 2);
+      this.startWatch(endpoint);
     });
   }
 
-  private watch(endpoint: string): void {
+  private startWatch(endpoint: string): void {
     const { routes } = this;
     this.stopWatch?.();
     this.endpoint = endpoint;
@@ -99,7 +100,7 @@ export class TopologyCache {
       },
       onEnd: () => {
         this.startTimer(this.retryDelayMs, () => {
-          if (this.endpoint === endpoint) this.watch(routes.pickReplicaEndpoint());
+          if (this.endpoint === endpoint) this.startWatch(routes.pickReplicaEndpoint());
         });
         this.retryDelayMs = Math.min(retryDelayMsMax, this.retryDelayMs * 2);
       },
@@ -110,14 +111,14 @@ export class TopologyCache {
     const { routes } = this;
     const before = routes.mapVersion;
     if (topology) routes.applyTopology(topology);
-    // If a change does not fit the known topology, `applyChange` throws, which ends the watch. The
+    // If a change does not fit the known topology, `applyMetadataChange` throws, which ends the watch. The
     // digest is reset beforehand, so that the next watch then fetches the whole topology.
     if (changes.length > 0) this.digest = 0;
     for (const change of changes) routes.applyChange(change);
     if (routes.mapVersion > before) {
       this.digest = digest;
-      this.moveIntervalMs = moveIntervalMsMin;
-      this.nextMoveMs = 0;
+      this.nodeSwitchIntervalMs = nodeSwitchIntervalMsMin;
+      this.nextNodeSwitchAtMs = 0;
     }
     routes.applyLeaders(leaders);
     this.retryDelayMs = retryDelayMsMin;

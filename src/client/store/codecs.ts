@@ -9,11 +9,11 @@ export interface ValueCodec<V> {
   decode(bytes: Uint8Array, key: string): V;
 }
 
-const loneSurrogate = /\p{Surrogate}/u;
+const loneSurrogatePattern = /\p{Surrogate}/u;
 
 /** Encodes text as UTF-8. Rejects lone surrogates, which would all become U+FFFD and so make different keys collide. */
 export function encodeText(text: string, subject: string): Buffer {
-  if (loneSurrogate.test(text))
+  if (loneSurrogatePattern.test(text))
     throw invalid(`${subject} has a lone UTF-16 surrogate, which UTF-8 cannot represent`);
   return Buffer.from(text);
 }

@@ -22,7 +22,7 @@ import {
   type PutOptions,
   type ReadOptions,
   type RequestOptions,
-  type Rule,
+  type ValidationRule,
   type UpdateOptions,
 } from './options.js';
 import {
@@ -57,8 +57,8 @@ export interface PutResult {
 const defaultUpdateAttempts = 64;
 const updateBackoffMsMax = 100;
 
-const arrayRule: Rule = { expected: 'an array', accepts: Array.isArray };
-const functionRule: Rule = {
+const arrayRule: ValidationRule = { expected: 'an array', accepts: Array.isArray };
+const functionRule: ValidationRule = {
   expected: 'a function',
   accepts: (value) => typeof value === 'function',
 };

@@ -63,30 +63,33 @@ export interface UpdateOptions extends RequestOptions, ExpiryOptions {
 }
 
 /** Describes the valid values of one argument or option. */
-export interface Rule {
+export interface ValidationRule {
   /** Completes the sentence "NAME must be ...". */
   readonly expected: string;
   readonly accepts: (value: unknown) => boolean;
 }
 
 /** Holds a validation rule for every property of an options type. */
-export type OptionRules<Options> = { readonly [Name in keyof Options]-?: Rule };
+export type OptionRules<Options> = { readonly [Name in keyof Options]-?: ValidationRule };
 
-export const stringRule: Rule = {
+export const stringRule: ValidationRule = {
   expected: 'a string',
   accepts: (value) => typeof value === 'string',
 };
-export const booleanRule: Rule = {
+export const booleanRule: ValidationRule = {
   expected: 'true or false',
   accepts: (value) => typeof value === 'boolean',
 };
-export const integerRule: Rule = { expected: 'an integer', accepts: Number.isSafeInteger };
-export const revisionRule: Rule = {
+export const integerRule: ValidationRule = {
+  expected: 'an integer',
+  accepts: Number.isSafeInteger,
+};
+export const revisionRule: ValidationRule = {
   expected: 'a revision number, or 0 for a missing key',
   accepts: (value) => Number.isSafeInteger(value) && Number(value) >= 0,
 };
 // Zero is rejected because the protocol reads it as "no limit": a TTL computed as 0 would never expire.
-const positiveIntegerRule: Rule = {
+const positiveIntegerRule: ValidationRule = {
   expected: 'a positive integer',
   accepts: (value) => Number.isSafeInteger(value) && Number(value) > 0,
 };
@@ -133,12 +136,17 @@ export const updateRules: OptionRules<UpdateOptions> = {
 };
 
 /** Throws KV_INVALID if the value breaks the rule. The message ends with `usage`, an example of a correct call. */
-export function checkArgument(name: string, value: unknown, rule: Rule, usage: string): void {
+export function checkArgument(
+  name: string,
+  value: unknown,
+  rule: ValidationRule,
+  usage: string,
+): void {
   if (rule.accepts(value)) return;
   throw invalid(`${name} must be ${rule.expected}, got ${describeValue(value)}. Usage: ${usage}`);
 }
 
-const optionsRule: Rule = {
+const optionsRule: ValidationRule = {
   expected: 'a plain object',
   accepts: (value) =>
     Object.prototype.toString.call(value) === '[object Object]' && !(value instanceof SessionToken),
@@ -147,7 +155,7 @@ const optionsRule: Rule = {
 /** Throws KV_INVALID for an unknown option or an invalid value. An option set to `undefined` counts as absent. */
 export function checkOptions(
   options: object,
-  rules: Readonly<Record<string, Rule>>,
+  rules: Readonly<Record<string, ValidationRule>>,
   usage: string,
 ): void {
   checkArgument('options', options, optionsRule, usage);

@@ -3,7 +3,7 @@ import { isUtf8 } from 'node:buffer';
 import { invalid, KvError, type ErrorCode } from '../../errors.js';
 import type { QuorateClient } from '../quorate-client.js';
 import { asBuffer, encodeText } from './codecs.js';
-import { checkArgument, stringRule, type Rule } from './options.js';
+import { checkArgument, stringRule, type ValidationRule } from './options.js';
 import { checkArity } from './redis-arity.js';
 
 export type RedisArgument = string | number | bigint | Uint8Array;
@@ -19,9 +19,9 @@ export type RedisReply<Bulk = string> =
   | RedisReply<Bulk>[]
   | { [field: string]: RedisReply<Bulk> };
 
-const usage = "redis('HGET', 'key', 'field')";
+const usageExample = "redis('HGET', 'key', 'field')";
 
-const argumentRule: Rule = {
+const argumentRule: ValidationRule = {
   expected: 'a string, a number or a Uint8Array',
   accepts: (value) =>
     ['string', 'number', 'bigint'].includes(typeof value) || value instanceof Uint8Array,
@@ -63,10 +63,10 @@ export interface ParsedCommand {
 }
 
 export function parseCommand(commandName: string, args: readonly RedisArgument[]): ParsedCommand {
-  checkArgument('the command name', commandName, stringRule, usage);
+  checkArgument('the command name', commandName, stringRule, usageExample);
   const name = commandName.toLowerCase();
   const argv = [commandName, ...args].map((argument) => {
-    checkArgument('each argument', argument, argumentRule, usage);
+    checkArgument('each argument', argument, argumentRule, usageExample);
     if (argument instanceof Uint8Array) return Buffer.from(argument);
     return encodeText(String(argument), 'an argument');
   });
@@ -77,7 +77,7 @@ export function parseCommand(commandName: string, args: readonly RedisArgument[]
   if (key !== undefined && !/^s?publish$/.test(name)) return { name, key, argv };
   throw invalid(
     `'${commandName}' has no key here: redis() executes only commands on keys, ` +
-      `so use a Redis client for the others. Usage: ${usage}`,
+      `so use a Redis client for the others. Usage: ${usageExample}`,
   );
 }
 
@@ -127,17 +127,17 @@ class ReplyDecoder<Bulk> {
         return text === '-1' ? null : this.decodeBulk(this.readBytes(Number(text)));
       case '*':
       case '~':
-        return text === '-1' ? null : this.repeat(text, () => this.decodeNext());
+        return text === '-1' ? null : this.decodeElements(text, () => this.decodeNext());
       case '%':
         return Object.fromEntries(
-          this.repeat(text, () => [String(this.decodeNext()), this.decodeNext()] as const),
+          this.decodeElements(text, () => [String(this.decodeNext()), this.decodeNext()] as const),
         );
       default:
         throw replyError(this.command, 'KV_INTERNAL', 'the reply has an unknown RESP type');
     }
   }
 
-  private repeat<T>(count: string, decodeElement: () => T): T[] {
+  private decodeElements<T>(count: string, decodeElement: () => T): T[] {
     const elements: T[] = [];
     while (elements.length < Number(count)) elements.push(decodeElement());
     return elements;

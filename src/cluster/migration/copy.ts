@@ -33,7 +33,7 @@ export interface MigrationCopyOptions {
 
 export class MigrationCopy {
   private readonly options: MigrationCopyOptions;
-  private rounds = 0;
+  private catchUpRounds = 0;
   /**
    * The size of the last catch-up round, which estimates how much remains to be sent during the
    * freeze.
@@ -56,13 +56,13 @@ export class MigrationCopy {
    * Resets the catch-up round counters. Called when the slots are unfrozen and accept writes again.
    */
   resetRounds(): void {
-    this.rounds = 0;
+    this.catchUpRounds = 0;
     this.roundBytes = 0;
   }
 
   /** Counts one catch-up round, in which `bytes` of changes were sent after the initial copy. */
   recordRound(bytes: number): void {
-    this.rounds++;
+    this.catchUpRounds++;
     this.roundBytes = bytes;
   }
 
@@ -90,17 +90,20 @@ export class MigrationCopy {
    * is reached and the lag is tolerable.
    */
   shouldFreeze(lag: number): boolean {
-    if (this.rounds >= catchUpRoundsMax) return lag <= forcedFreezeLagMax;
-    return lag === 0 || (lag <= freezeLagMax && this.rounds > 0 && this.roundBytes < chunkBytesMax);
+    if (this.catchUpRounds >= catchUpRoundsMax) return lag <= forcedFreezeLagMax;
+    return (
+      lag === 0 ||
+      (lag <= freezeLagMax && this.catchUpRounds > 0 && this.roundBytes < chunkBytesMax)
+    );
   }
 
   /** Reads the next records or changes of each slot, up to the size of one chunk. */
-  async nextParts(slots: readonly Slot[]): Promise<ChunkPart[]> {
+  async readNextChunkParts(slots: readonly Slot[]): Promise<ChunkPart[]> {
     const parts: ChunkPart[] = [];
     let [bytes, records] = [chunkBytesMax, chunkRecordsMax];
     for (const slot of slots) {
       if (bytes <= 0 || records <= 0) break;
-      const part = await this.nextPart(slot, { bytesMax: bytes, lengthMax: records });
+      const part = await this.readNextChunkPart(slot, { bytesMax: bytes, lengthMax: records });
       if (part === undefined) continue;
       parts.push(part);
       bytes -= countPartBytes([part]);
@@ -109,7 +112,7 @@ export class MigrationCopy {
     return parts;
   }
 
-  private async nextPart(
+  private async readNextChunkPart(
     slot: Slot,
     limits: { readonly bytesMax: number; readonly lengthMax: number },
   ): Promise<ChunkPart | undefined> {

@@ -55,7 +55,7 @@ export class MigrationDriver {
   private readonly clientBackoff: ClientBackoff;
   private readonly target: MigrationTarget;
   private readonly copy: MigrationCopy;
-  private readonly freezes: FreezeTimer;
+  private readonly freezeTimer: FreezeTimer;
   /**
    * The value of `shard.leadership` (which identifies one period as leader) when the driver last
    * confirmed that the whole log is applied. It is 0 if the driver must confirm that again.
@@ -63,9 +63,9 @@ export class MigrationDriver {
   private caughtUpLeadership = 0;
   private lastProgressMs: number;
   private closed = false;
-  private wake: () => void = () => undefined;
-  private bytes = 0;
-  private records = 0;
+  private interruptSleep: () => void = () => undefined;
+  private bytesSent = 0;
+  private recordsSent = 0;
   private stallReason = '';
 
   constructor(options: MigrationDriverOptions) {
@@ -74,7 +74,7 @@ export class MigrationDriver {
     this.clientBackoff = new ClientBackoff(options.clock);
     this.target = new MigrationTarget(options);
     this.copy = new MigrationCopy({ id: options.id, shard: options.shard, target: this.target });
-    this.freezes = new FreezeTimer(options.clock);
+    this.freezeTimer = new FreezeTimer(options.clock);
     this.lastProgressMs = options.clock.monotonicMs();
   }
 
@@ -83,13 +83,13 @@ export class MigrationDriver {
   }
 
   get stats(): MigrationStats {
-    const { bytes, records, stallReason } = this;
-    const freezes = this.freezes.completedMs;
+    const { bytesSent: bytes, recordsSent: records, stallReason } = this;
+    const freezes = this.freezeTimer.recentDurationsMs;
     const { shard, id, spec } = this.options;
     const left = [...iterateSlots(spec()?.slots ?? [])]
       .map((slot) => shard.slotState(slot))
       .filter((state) => isServing(state) && state.lastEndedMigration < id);
-    const lag = this.copy.lag(this.slotsIn(SlotOwnership.exporting, SlotOwnership.frozen));
+    const lag = this.copy.lag(this.listSlotsInState(SlotOwnership.exporting, SlotOwnership.frozen));
     return {
       slotsLeft: left.length,
       keysLeft: sumField(left, 'keys'),
@@ -104,7 +104,7 @@ export class MigrationDriver {
 
   close(): void {
     this.closed = true;
-    this.wake();
+    this.interruptSleep();
   }
 
   /**
@@ -112,7 +112,7 @@ export class MigrationDriver {
    * migration's desired state.
    */
   wakeUp(): void {
-    this.wake();
+    this.interruptSleep();
   }
 
   /**
@@ -120,18 +120,18 @@ export class MigrationDriver {
    * shard.
    */
   async run(): Promise<void> {
-    for (let spec = this.spec(); spec !== undefined; spec = this.spec()) {
-      const hasProgressed = (await this.attempt(() => this.runStep(spec))) === true;
+    for (let spec = this.getActiveSpec(); spec !== undefined; spec = this.getActiveSpec()) {
+      const hasProgressed = (await this.runOrRecordStall(() => this.runStep(spec))) === true;
       const stalledMs = this.stalledMs(spec);
       if (hasProgressed && stalledMs <= spec.giveUpMs) continue;
-      await this.attempt(() => this.thawIfOverdue(0));
+      await this.runOrRecordStall(() => this.unfreezeIfOverdue(0));
       const stallReason =
         this.stallReason || 'clients change the slots faster than the changes can be copied';
       const why = `no progress for ${Math.round(stalledMs / 1000)} s: ${stallReason}`;
       // Failing a stalled migration is safe, because the source keeps its data and continues to
       // serve.
-      if (stalledMs > spec.giveUpMs) await this.attempt(() => this.fail(why));
-      if (this.spec() !== undefined) await this.sleep(retryDelayMs);
+      if (stalledMs > spec.giveUpMs) await this.runOrRecordStall(() => this.failMigration(why));
+      if (this.getActiveSpec() !== undefined) await this.sleep(retryDelayMs);
     }
   }
 
@@ -149,7 +149,7 @@ export class MigrationDriver {
    * Runs `work`. If it throws a KvError, records the error as the stall reason and returns
    * undefined, so that the caller retries later.
    */
-  private async attempt<T>(work: () => Promise<T>): Promise<T | undefined> {
+  private async runOrRecordStall<T>(work: () => Promise<T>): Promise<T | undefined> {
     try {
       return await work();
     } catch (error) {
@@ -164,12 +164,12 @@ export class MigrationDriver {
     }
   }
 
-  private spec(): MigrationSpec | undefined {
+  private getActiveSpec(): MigrationSpec | undefined {
     return this.closed || !this.options.shard.isLeader ? undefined : this.options.spec();
   }
 
   private async runStep(spec: MigrationSpec): Promise<boolean> {
-    await this.catchUp(spec);
+    await this.waitForLogApplied(spec);
     const hasProgressed = await this.advance(spec);
     if (hasProgressed) this.stallReason = '';
     return hasProgressed;
@@ -179,7 +179,7 @@ export class MigrationDriver {
    * Waits until the source has applied its whole log, by proposing an empty step. A new leader may
    * have unapplied entries, and would otherwise act on stale slot states.
    */
-  private async catchUp(spec: MigrationSpec): Promise<void> {
+  private async waitForLogApplied(spec: MigrationSpec): Promise<void> {
     const { leadership } = this.options.shard;
     if (this.caughtUpLeadership === leadership) return;
     await this.proposeAtSource(spec, 'exportBegin', []);
@@ -197,7 +197,7 @@ export class MigrationDriver {
     this.stallReason = message;
   }
 
-  private async fail(reason: string): Promise<void> {
+  private async failMigration(reason: string): Promise<void> {
     const { id, log } = this.options;
     log('error', { migration: id, reason }, 'migration failed');
     await this.proposeMetaCommand({ kind: 'failMigration', id, reason });
@@ -218,14 +218,14 @@ export class MigrationDriver {
    * follow immediately.
    */
   private async advance(spec: MigrationSpec): Promise<boolean> {
-    const handedOver = this.slotsIn(SlotOwnership.handedOver);
+    const handedOver = this.listSlotsInState(SlotOwnership.handedOver);
     if (handedOver.length > 0)
-      return this.activateAndCollect(spec, handedOver.slice(0, slotsPerEndStepMax));
+      return this.completeHandover(spec, handedOver.slice(0, slotsPerEndStepMax));
     if (spec.goal === 'drop' || spec.goal === 'settle') return this.abort(spec);
-    const frozen = this.slotsIn(SlotOwnership.frozen);
-    if (frozen.length === 0) this.freezes.cancel();
+    const frozen = this.listSlotsInState(SlotOwnership.frozen);
+    if (frozen.length === 0) this.freezeTimer.cancel();
     else return this.handOver(spec, frozen);
-    const exporting = this.slotsIn(SlotOwnership.exporting);
+    const exporting = this.listSlotsInState(SlotOwnership.exporting);
     if (spec.goal === 'pause') {
       await this.failIfPausedTooLong(spec, exporting);
       return false;
@@ -238,7 +238,7 @@ export class MigrationDriver {
    * Returns the sorted slots of this migration that are in one of the given ownership states at the
    * source.
    */
-  private slotsIn(...ownerships: readonly SlotOwnership[]): Slot[] {
+  private listSlotsInState(...ownerships: readonly SlotOwnership[]): Slot[] {
     const { shard, id } = this.options;
     return [...shard.slotsInMigration]
       .filter((slot) => {
@@ -253,7 +253,7 @@ export class MigrationDriver {
     const { batch, leftAtSource } = selectBatch(shard, id, spec.slots);
     if (batch.length === 0) {
       if (leftAtSource !== undefined && spec.canFail)
-        await this.fail(
+        await this.failMigration(
           `slot ${leftAtSource} was not handed over and stays with its source: start another migration for it`,
         );
       return false;
@@ -272,10 +272,10 @@ export class MigrationDriver {
 
   private async copyBatch(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     if (!this.target.hasReportsFor(slots))
-      return this.beginImport(spec, slots, await this.copy.nextParts(slots));
+      return this.beginImport(spec, slots, await this.copy.readNextChunkParts(slots));
     const problem = this.target.findPermanentRejection(slots);
     if (problem !== undefined) {
-      if (spec.canFail) await this.fail(problem);
+      if (spec.canFail) await this.failMigration(problem);
       return false;
     }
     const lag = this.copy.lag(slots);
@@ -286,7 +286,7 @@ export class MigrationDriver {
       // it has been silent.
       return this.target.isReachable ? this.freeze(spec, slots) : this.beginImport(spec, slots);
     }
-    const parts = await this.copy.nextParts(slots);
+    const parts = await this.copy.readNextChunkParts(slots);
     if (copied) this.copy.recordRound(countPartBytes(parts));
     if (parts.length > 0) await this.sendChunk(spec, parts, slots, {});
     else await this.beginImport(spec, slots);
@@ -325,10 +325,10 @@ export class MigrationDriver {
     const chunk: MigrationStep = { kind: 'chunk', id, peer: this.sourceId, parts };
     const steps = parts.length === 0 ? [] : [chunk];
     await this.proposeAtTarget(spec, [...before, ...steps, ...after], slots);
-    this.bytes += bytes;
-    this.records += parts.reduce((sum, { records }) => sum + records.length, 0);
+    this.bytesSent += bytes;
+    this.recordsSent += parts.reduce((sum, { records }) => sum + records.length, 0);
     // Skip throttling during a freeze: little data remains, and clients are waiting for the slots.
-    if (!this.freezes.isRunning) await this.waitForThrottle(bytes);
+    if (!this.freezeTimer.isRunning) await this.waitForThrottle(bytes);
   }
 
   /**
@@ -339,7 +339,7 @@ export class MigrationDriver {
     const { clock } = this.options;
     const sinceMs = clock.monotonicMs();
     this.throttle.add(bytes);
-    for (let spec = this.spec(); spec?.goal === 'go'; spec = this.spec()) {
+    for (let spec = this.getActiveSpec(); spec?.goal === 'go'; spec = this.getActiveSpec()) {
       const ms = this.throttle.waitMs(spec.bytesPerSecond);
       if (ms === 0) break;
       await this.sleep(ms);
@@ -352,20 +352,20 @@ export class MigrationDriver {
   private async freeze(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     // Start the timer before proposing, because the freeze may take effect even if the reply is
     // lost.
-    this.freezes.restart();
+    this.freezeTimer.restart();
     await this.proposeAtSource(spec, 'freeze', toEmptyStepArgs(slots));
-    this.freezes.restart();
+    this.freezeTimer.restart();
     return true;
   }
 
   private async handOver(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     const { shard } = this.options;
-    this.freezes.startIfIdle();
-    if (await this.thawIfOverdue(spec.freezeMsMax)) return false;
+    this.freezeTimer.startIfIdle();
+    if (await this.unfreezeIfOverdue(spec.freezeMsMax)) return false;
     // If a previous leader froze the slots, first fetch the target's progress.
     if (!this.target.hasReportsFor(slots)) return this.beginImport(spec, slots);
     if (!slots.every((slot) => this.isSealedAtTarget(slot))) {
-      const parts = await this.copy.nextParts(slots);
+      const parts = await this.copy.readNextChunkParts(slots);
       const seal = this.buildStep(
         'seal',
         slots.map((slot): SlotStepArgs => {
@@ -378,8 +378,8 @@ export class MigrationDriver {
       if (wrong === undefined) return true;
       // Unfreeze the slots before reporting the failure, so that clients do not wait for a slow
       // metadata group.
-      await this.thawIfOverdue(0);
-      if (spec.canFail) await this.fail(wrong);
+      await this.unfreezeIfOverdue(0);
+      if (spec.canFail) await this.failMigration(wrong);
       return false;
     }
     const terms = slots.map((slot): SlotStepArgs => {
@@ -411,17 +411,17 @@ export class MigrationDriver {
     const { log, id } = this.options;
     const reason = `the copy of slots ${slots.join(', ')} differs from the original: a bug, please report it`;
     log('error', { migration: id, slots }, reason);
-    if (spec.canFail) await this.fail(reason);
+    if (spec.canFail) await this.failMigration(reason);
   }
 
   /**
    * Unfreezes the slots if they have been frozen for longer than `freezeMsMax`. The source serves
    * them again, and copying continues (D32). Returns true if slots were unfrozen.
    */
-  private async thawIfOverdue(freezeMsMax: number): Promise<boolean> {
+  private async unfreezeIfOverdue(freezeMsMax: number): Promise<boolean> {
     const { shard, id, log } = this.options;
-    const frozen = this.slotsIn(SlotOwnership.frozen);
-    const ms = this.freezes.elapsedMs;
+    const frozen = this.listSlotsInState(SlotOwnership.frozen);
+    const ms = this.freezeTimer.elapsedMs;
     if (frozen.length === 0 || ms <= freezeMsMax) return false;
     log(
       'warn',
@@ -430,7 +430,7 @@ export class MigrationDriver {
     );
     const peer = shard.slotState(frozen[0] ?? (0 as Slot)).migration?.peer ?? 0;
     await shard.proposeMigrationStep({ kind: 'thaw', id, peer, slots: toEmptyStepArgs(frozen) });
-    this.freezes.cancel();
+    this.freezeTimer.cancel();
     this.copy.resetRounds();
     return true;
   }
@@ -439,7 +439,7 @@ export class MigrationDriver {
    * Completes a handover. Only the target can serve the slots now, so activation is retried until
    * it succeeds. The driver then updates the slot map and deletes the source's copy (D32).
    */
-  private async activateAndCollect(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
+  private async completeHandover(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     const { shard, id, clock } = this.options;
     const states = slots.map((slot) => ({ slot, ...shard.slotState(slot) }));
     // If the slot map already has the new epoch, the target was activated earlier. Do not contact
@@ -460,7 +460,7 @@ export class MigrationDriver {
       return report === undefined || report.epoch < epoch;
     });
     if (notActive !== undefined) throw notActivatedError(notActive.slot);
-    this.freezes.finish();
+    this.freezeTimer.finish();
     const [keys, bytes] = [sumField(states, 'keys'), sumField(states, 'bytes')];
     const nowMs = Math.floor(clock.wallMs());
     const report = {
@@ -468,12 +468,12 @@ export class MigrationDriver {
       slots: slotsToSpans(slots),
       keys,
       bytes,
-      freezeMs: this.freezes.unreportedMs,
+      freezeMs: this.freezeTimer.unreportedMs,
       nowMs,
     };
     if (spec.goal !== 'settle') await this.proposeMetaCommand({ kind: 'moveSlots', ...report });
     await this.proposeAtSource(spec, 'collect', toEmptyStepArgs(slots));
-    this.freezes.markReported();
+    this.freezeTimer.markReported();
     await this.yieldToClients();
     this.recordProgress();
     return true;
@@ -486,7 +486,7 @@ export class MigrationDriver {
   private async yieldToClients(): Promise<void> {
     const { clock, shard } = this.options;
     const untilMs = clock.monotonicMs() + this.clientBackoff.backoffMs(shard.operations);
-    while (clock.monotonicMs() < untilMs && this.spec()?.goal === 'go')
+    while (clock.monotonicMs() < untilMs && this.getActiveSpec()?.goal === 'go')
       await this.sleep(untilMs - clock.monotonicMs());
   }
 
@@ -503,10 +503,10 @@ export class MigrationDriver {
     });
     for (const some of splitIntoSteps(unfinished))
       await this.proposeAtSource(spec, 'endExport', toEmptyStepArgs(some));
-    this.freezes.cancel();
+    this.freezeTimer.cancel();
     // A handover that reached the log before `endExport` has taken effect, so it must be completed
     // first.
-    if (this.slotsIn(SlotOwnership.handedOver).length > 0) return true;
+    if (this.listSlotsInState(SlotOwnership.handedOver).length > 0) return true;
     const leftAtSource = here.filter((slot) => {
       const { ownership, lastEndedMigration: ended, migration } = shard.slotState(slot);
       return ended >= id && ownership === SlotOwnership.owned && migration?.id !== id;
@@ -533,7 +533,7 @@ export class MigrationDriver {
       return sum + change - (migration?.from ?? change);
     }, 0);
     if (!spec.canFail || changes <= spec.pausedChangesMax) return;
-    await this.fail(
+    await this.failMigration(
       `while paused, ${changes} changes were made to slots that are being copied, and the limit is ` +
         `${spec.pausedChangesMax}: start another migration for the slots that the source still has`,
     );
@@ -558,22 +558,23 @@ export class MigrationDriver {
   ): Promise<void> {
     // While slots are frozen, wait no longer than the rest of the freeze limit. After the handover
     // they cannot be unfrozen, so that limit no longer applies.
-    const isFrozen = this.freezes.isRunning && this.slotsIn(SlotOwnership.frozen).length > 0;
-    const leftMs = isFrozen ? freezeMsMax - this.freezes.elapsedMs : targetTimeoutMs;
+    const isFrozen =
+      this.freezeTimer.isRunning && this.listSlotsInState(SlotOwnership.frozen).length > 0;
+    const leftMs = isFrozen ? freezeMsMax - this.freezeTimer.elapsedMs : targetTimeoutMs;
     const timeoutMs = Math.min(targetTimeoutMs, Math.max(1, leftMs));
-    await this.target.step(target, steps, slots, timeoutMs);
+    await this.target.proposeSteps(target, steps, slots, timeoutMs);
   }
 
   private sleep(ms: number): Promise<void> {
     if (ms <= 0 || this.closed) return Promise.resolve();
     return new Promise((resolve) => {
       const cancel = this.options.clock.after(ms, () => {
-        this.wake = () => undefined;
+        this.interruptSleep = () => undefined;
         resolve();
       });
-      this.wake = () => {
+      this.interruptSleep = () => {
         cancel();
-        this.wake = () => undefined;
+        this.interruptSleep = () => undefined;
         resolve();
       };
     });

@@ -12,7 +12,7 @@ import type { Cancel, Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
-import { isExport } from '../../shard/migration/slot-state.js';
+import { isMigrationSource } from '../../shard/migration/slot-state.js';
 import { MigrationDriver } from './driver.js';
 import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './spec.js';
 
@@ -159,5 +159,5 @@ function goalForState({ state }: MigrationRecord): MigrationSpec['goal'] {
  */
 function findExportingMigration(shard: SourceShard, slot: Slot): number | undefined {
   const { ownership, migration } = shard.slotState(slot);
-  return isExport(ownership) ? migration?.id : undefined;
+  return isMigrationSource(ownership) ? migration?.id : undefined;
 }

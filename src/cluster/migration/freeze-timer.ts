@@ -51,7 +51,7 @@ export class FreezeTimer {
   }
 
   /** The freeze durations of the most recent handovers, oldest first. */
-  get completedMs(): readonly number[] {
+  get recentDurationsMs(): readonly number[] {
     return this.history;
   }
 

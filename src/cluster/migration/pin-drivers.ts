@@ -43,7 +43,7 @@ const entryLimits = { bytesMax: 256 * 1024, lengthMax: 512 };
 
 export class PinDrivers {
   private readonly options: PinDriversOptions;
-  private readonly activePins = new Set<Slot>();
+  private readonly pinsInProgress = new Set<Slot>();
   /** The last error of each pin, kept so that a recurring error is logged only once. */
   private readonly stallReasons = new Map<Slot, string>();
   private readonly stopTimer: Cancel;
@@ -64,12 +64,12 @@ export class PinDrivers {
     if (this.closed) return;
     const topology = this.options.topology();
     for (const pin of topology.pins) {
-      if (!isPinInTransition(pin) || this.activePins.has(pin.slot)) continue;
+      if (!isPinInTransition(pin) || this.pinsInProgress.has(pin.slot)) continue;
       // A pin's keys can return to their hash slot only within one shard, so skip a pin that must
       // first migrate back to that shard.
       if (findSlotOwner(topology, hashSlotOfPin(pin)) !== pin.shard) continue;
       for (const shard of this.options.shards())
-        if (shard.id === pin.shard && shard.isLeader) this.start(pin, shard);
+        if (shard.id === pin.shard && shard.isLeader) this.startKeyTransfer(pin, shard);
     }
   }
 
@@ -78,10 +78,13 @@ export class PinDrivers {
     this.stopTimer();
   }
 
-  private start(pin: PinRecord, shard: PinnedShard): void {
+  private startKeyTransfer(pin: PinRecord, shard: PinnedShard): void {
     const { slot } = pin;
-    this.activePins.add(slot);
-    const work = pin.state === 'pinning' ? this.fillPin(pin, shard) : this.drainPin(pin, shard);
+    this.pinsInProgress.add(slot);
+    const work =
+      pin.state === 'pinning'
+        ? this.moveKeysIntoPin(pin, shard)
+        : this.moveKeysOutOfPin(pin, shard);
     work
       .then(() => {
         this.stallReasons.delete(slot);
@@ -95,7 +98,7 @@ export class PinDrivers {
           this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
       })
       .finally(() => {
-        this.activePins.delete(slot);
+        this.pinsInProgress.delete(slot);
       });
   }
 
@@ -110,7 +113,7 @@ export class PinDrivers {
    * idempotent `pin` step first. Once that is applied, so are the entries of earlier leaders, and
    * the slot states are current.
    */
-  private async fillPin(pin: PinRecord, shard: PinnedShard): Promise<void> {
+  private async moveKeysIntoPin(pin: PinRecord, shard: PinnedShard): Promise<void> {
     const { slot, migration: id } = pin;
     const { key, isPrefix } = toPinRule(pin);
     await shard.proposePinStep({ kind: 'pin', pin: slot, id, key, isPrefix });
@@ -121,7 +124,7 @@ export class PinDrivers {
     await this.options.proposeMetaCommand({ kind: 'pinFilled', slot, nowMs });
   }
 
-  private async drainPin(pin: PinRecord, shard: PinnedShard): Promise<void> {
+  private async moveKeysOutOfPin(pin: PinRecord, shard: PinnedShard): Promise<void> {
     const { slot } = pin;
     const hashSlot = hashSlotOfPin(pin);
     await shard.proposePinStep({ kind: 'unpin', pin: slot, hashSlot });

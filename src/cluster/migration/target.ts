@@ -28,7 +28,7 @@ export interface MigrationTargetOptions {
 
 export class MigrationTarget {
   private readonly options: MigrationTargetOptions;
-  private readonly reports = new Map<Slot, SlotState>();
+  private readonly reportedSlotStates = new Map<Slot, SlotState>();
   private lastReplyMs = Number.NEGATIVE_INFINITY;
 
   constructor(options: MigrationTargetOptions) {
@@ -39,7 +39,7 @@ export class MigrationTarget {
    * Proposes steps at the target shard, and caches the resulting states of `slots`. Rejects with
    * KvError.
    */
-  async step(
+  async proposeSteps(
     target: GroupId,
     steps: readonly MigrationStep[],
     slots: readonly Slot[],
@@ -52,7 +52,7 @@ export class MigrationTarget {
       timeoutMs,
       stepAtTarget(target, steps, slots, timeoutMs, source),
     );
-    for (const [slot, report] of reports) this.reports.set(slot, report);
+    for (const [slot, report] of reports) this.reportedSlotStates.set(slot, report);
     this.lastReplyMs = clock.monotonicMs();
   }
 
@@ -61,19 +61,19 @@ export class MigrationTarget {
    * reported it yet.
    */
   getSlotState(slot: Slot): SlotState | undefined {
-    return this.reports.get(slot);
+    return this.reportedSlotStates.get(slot);
   }
 
   /**
    * Returns the target's import progress for the slot, if that import belongs to this migration.
    */
   getSlotMigration(slot: Slot): SlotMigration | undefined {
-    const migration = this.reports.get(slot)?.migration;
+    const migration = this.reportedSlotStates.get(slot)?.migration;
     return migration?.id === this.options.id ? migration : undefined;
   }
 
   hasReportsFor(slots: readonly Slot[]): boolean {
-    return slots.every((slot) => this.reports.has(slot));
+    return slots.every((slot) => this.reportedSlotStates.has(slot));
   }
 
   /**
@@ -82,12 +82,12 @@ export class MigrationTarget {
    */
   findPermanentRejection(slots: readonly Slot[]): string | undefined {
     for (const slot of slots) {
-      const report = this.reports.get(slot);
+      const report = this.reportedSlotStates.get(slot);
       if (report === undefined || this.getSlotMigration(slot) !== undefined) continue;
       if (report.ownership === SlotOwnership.handedOver) {
         // The target is about to delete its copy from an earlier migration, so discard the report
         // and ask again.
-        this.reports.delete(slot);
+        this.reportedSlotStates.delete(slot);
         throw retryableError(`the target has not yet deleted its old copy of slot ${slot}`);
       }
       return (
@@ -108,7 +108,7 @@ export class MigrationTarget {
   }
 
   clearReports(): void {
-    this.reports.clear();
+    this.reportedSlotStates.clear();
   }
 
   /**

@@ -20,7 +20,7 @@ export const replicationMax = 7;
  * The largest node or replica id that `init` accepts. The upper half of the 32-bit range is
  * reserved for ids allocated later.
  */
-const idMax = 0x7fff_ffff;
+const initialIdMax = 0x7fff_ffff;
 
 type InitCommand = CommandOf<'init'>;
 
@@ -85,7 +85,7 @@ function withInitialNodes(topology: Topology, command: InitCommand): Topology | 
   let next = topology;
   for (const { id, labels, ...node } of command.nodes) {
     if (!isValidInitialId(id))
-      return rejected('badNode', `node id must be from 1 to ${idMax}, got ${id}`);
+      return rejected('badNode', `node id must be from 1 to ${initialIdMax}, got ${id}`);
     if (next.nodes.some((each) => each.id === id))
       return rejected('badNode', `node id ${id} is given twice: give each node its own id`);
     const problem =
@@ -140,7 +140,7 @@ function buildInitialMetadataReplicas(
   const replicas: ReplicaRecord[] = [];
   for (const { replica, node } of metadata) {
     if (!isValidInitialId(replica))
-      return rejectMetadata(`replica id must be from 1 to ${idMax}, got ${replica}`);
+      return rejectMetadata(`replica id must be from 1 to ${initialIdMax}, got ${replica}`);
     if (!topology.nodes.some(({ id }) => id === node))
       return rejectMetadata(
         `metadata replica ${replica} is on node ${node}, but no such node is given`,
@@ -193,7 +193,7 @@ function withInitialShards(
 }
 
 function isValidInitialId(id: number): boolean {
-  return Number.isInteger(id) && id >= 1 && id <= idMax;
+  return Number.isInteger(id) && id >= 1 && id <= initialIdMax;
 }
 
 /**

@@ -11,15 +11,15 @@ import {
   type CommandEffect,
 } from './effect.js';
 import { startMigrations, type SlotMove } from './migration-commands.js';
-import { openMigrations } from '../topology/migrations.js';
+import { listOpenMigrations } from '../topology/migrations.js';
 import { rangesWithPins } from '../topology/pins.js';
 import { endShardReplacement, startOperation, findRunningMergeOrSplit } from './operations.js';
 import { createShard } from './shard-commands.js';
-import { countSlots, splitEvenly } from '../../slots/slot-spans.js';
+import { countSlots, splitSlotsEvenly } from '../../slots/slot-spans.js';
 import type { OperationRecord, Topology } from '../topology/topology.js';
 
 const splitShardsMax = 64;
-const removedShardsMax = 1000;
+const removedShardHistoryMax = 1000;
 
 /**
  * Removes a shard that owns no slots. Each node deletes its replica when it receives the new
@@ -36,7 +36,7 @@ export function applyRemoveShard(
   const rejectInUse = (what: string): Rejection => rejected('shardInUse', `shard ${id} ${what}`);
   if (slots > 0)
     return rejectInUse(`has ${slots} slots: merge it into other shards, which also removes it`);
-  const open = openMigrations(topology).find(
+  const open = listOpenMigrations(topology).find(
     ({ source, target }) => source === id || target === id,
   );
   if (open !== undefined)
@@ -48,7 +48,7 @@ export function applyRemoveShard(
   return changed({
     ...ended,
     shards: topology.shards.filter((each) => each.id !== id),
-    removedShards: [...topology.removedShards, shard.id].slice(-removedShardsMax),
+    removedShards: [...topology.removedShards, shard.id].slice(-removedShardHistoryMax),
   });
 }
 
@@ -75,7 +75,7 @@ export function applyMergeShard(
   if (problem !== undefined) return problem;
   const slots = listShardSpans(rangesWithPins(topology), id);
   // If there are fewer slots than target shards, the last targets receive nothing.
-  const moves = splitEvenly(slots, into.length).map((share, at): SlotMove => ({
+  const moves = splitSlotsEvenly(slots, into.length).map((share, at): SlotMove => ({
     slots: share,
     source: id,
     target: into[at] ?? id,
@@ -116,7 +116,7 @@ export function applySplitShard(
   if (problem !== undefined) return problem;
   const moves: SlotMove[] = [];
   let next = topology;
-  for (const share of splitEvenly(slots, into).slice(1)) {
+  for (const share of splitSlotsEvenly(slots, into).slice(1)) {
     const created = createShard(next, command.replication ?? shard.replication);
     if (isRejection(created)) return created;
     next = created.topology;
@@ -171,7 +171,7 @@ function checkNoMergeOrSplit(topology: Topology, id: GroupId): Rejection | undef
  * slots.
  */
 function checkNoInboundMigration(topology: Topology, id: GroupId): Rejection | undefined {
-  const open = openMigrations(topology).find(({ target }) => target === id);
+  const open = listOpenMigrations(topology).find(({ target }) => target === id);
   if (open === undefined) return undefined;
   return rejected(
     'shardInUse',

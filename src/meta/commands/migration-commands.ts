@@ -16,7 +16,7 @@ import {
   markEnded,
   reassignSlots,
   isEnded,
-  openMigrations,
+  listOpenMigrations,
   reasonLengthMax,
   countRemainingSlots,
   withMigration,
@@ -74,7 +74,7 @@ export function startMigrations(
   moves: readonly SlotMove[],
   nowMs: number,
 ): { readonly topology: Topology; readonly ids: readonly number[] } | Rejection {
-  const open = openMigrations(topology);
+  const open = listOpenMigrations(topology);
   if (open.length + moves.length > openMigrationsMax)
     return rejected(
       'tooManyMigrations',

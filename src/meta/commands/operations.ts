@@ -6,7 +6,7 @@
 import type { GroupId, NodeId } from '../../../raft/index.js';
 import type { CommandOf } from './schema.js';
 import { changed, rejected, unchanged, withNode, withShard, type CommandEffect } from './effect.js';
-import { markCancelled, openMigrations, withMigration } from '../topology/migrations.js';
+import { markCancelled, listOpenMigrations, withMigration } from '../topology/migrations.js';
 import {
   findNode,
   findShard,
@@ -112,7 +112,7 @@ function cancelMigrations(
     readonly nowMs: number;
   },
 ): Topology {
-  return openMigrations(topology)
+  return listOpenMigrations(topology)
     .filter(({ id }) => migrations.includes(id))
     .reduce((next, each) => withMigration(next, markCancelled(each, reason, nowMs)), topology);
 }

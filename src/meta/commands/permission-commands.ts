@@ -19,7 +19,7 @@ const [rolesMax, usersMax, tokensMax, prefixesMax, userRolesMax] = [1000, 10_000
 
 /** User and role names have the form of a DNS label, because user names appear in certificates. */
 const namePattern = /^[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?$/;
-const nameRule = 'a name has 1 to 63 characters: a to z, 0 to 9, and inside also - and _';
+const nameRuleMessage = 'a name has 1 to 63 characters: a to z, 0 to 9, and inside also - and _';
 const base64Pattern = /^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$/;
 
 /**
@@ -71,7 +71,7 @@ export function changePermissions(
 }
 
 function validateRole({ name, read, write }: Role): string | undefined {
-  if (!namePattern.test(name)) return `'${name}' is no name of a role: ${nameRule}`;
+  if (!namePattern.test(name)) return `'${name}' is no name of a role: ${nameRuleMessage}`;
   if (read.length > prefixesMax || write.length > prefixesMax)
     return `role '${name}' has more than ${prefixesMax} prefixes: use several roles`;
   const invalidPrefix = [...read, ...write].find((prefix) => !base64Pattern.test(prefix));
@@ -96,7 +96,9 @@ function setUser(
 ): Permissions | Rejection {
   // The name 'default' is reserved, because Redis clients send it when no user name is configured.
   if (!namePattern.test(name) || name === 'default')
-    return rejectInvalid(`'${name}' cannot be the name of a user: ${nameRule}; 'default' is taken`);
+    return rejectInvalid(
+      `'${name}' cannot be the name of a user: ${nameRuleMessage}; 'default' is taken`,
+    );
   if (roles.length > userRolesMax) return rejectInvalid(`a user has at most ${userRolesMax} roles`);
   const missing = roles.find((role) => !rights.roles.some((each) => each.name === role));
   if (missing !== undefined) return rejectUnknown(`role '${missing}'`);
@@ -109,10 +111,10 @@ function setUser(
   );
 }
 
-type ListName = 'roles' | 'users' | 'tokens';
+type PermissionListName = 'roles' | 'users' | 'tokens';
 
 /** Adds a role, user or token, or replaces the existing one with the same name. */
-function upsertRecord<K extends ListName>(
+function upsertRecord<K extends PermissionListName>(
   rights: Permissions,
   list: K,
   record: Permissions[K][number],

@@ -18,7 +18,7 @@ import {
   startMigrations,
   rejectPinInTransition,
 } from './migration-commands.js';
-import { openMigrations } from '../topology/migrations.js';
+import { listOpenMigrations } from '../topology/migrations.js';
 import {
   hashSlotOfPin,
   decodePinKey,
@@ -53,7 +53,7 @@ export function applyPinKeys(topology: Topology, command: CommandOf<'pinKeys'>):
     checkTargetNotMerging(topology, target) ??
     checkPinLimits(topology, pin) ??
     checkNoOverlappingPin(topology, pin) ??
-    checkSlotIdle(topology, hashSlotOfPin(pin));
+    checkSlotNotMoving(topology, hashSlotOfPin(pin));
   if (rejection !== undefined) return rejection;
   const shard = findSlotOwner(topology, hashSlotOfPin(pin));
   if (shard === undefined) throw new Error(`slot ${hashSlotOfPin(pin)} belongs to no shard`);
@@ -150,8 +150,8 @@ function checkNoOverlappingPin(
  * Rejects pinning or unpinning while the hash slot is migrating, or while another of its keys or
  * prefixes is being pinned or unpinned.
  */
-function checkSlotIdle(topology: Topology, slot: Slot): Rejection | undefined {
-  const migration = openMigrations(topology).find(({ slots }) =>
+function checkSlotNotMoving(topology: Topology, slot: Slot): Rejection | undefined {
+  const migration = listOpenMigrations(topology).find(({ slots }) =>
     slots.some(({ first, last }) => slot >= first && slot <= last),
   );
   if (migration !== undefined)
@@ -177,12 +177,12 @@ export function applyUnpinKeys(topology: Topology, command: CommandOf<'unpinKeys
       `${describePin(pin)} is still being pinned (slot ${slot}): wait until that ends, then unpin it`,
     );
   const hashSlot = hashSlotOfPin(pin);
-  const isMoving = openMigrations(topology).some(({ slots }) =>
+  const isMoving = listOpenMigrations(topology).some(({ slots }) =>
     slots.some(({ first, last }) => slot >= first && slot <= last),
   );
   if (state === 'unpinning' && (isMoving || pin.shard === findSlotOwner(topology, hashSlot)))
     return unchanged({ pin: slot });
-  const rejection = state === 'unpinning' ? undefined : checkSlotIdle(topology, hashSlot);
+  const rejection = state === 'unpinning' ? undefined : checkSlotNotMoving(topology, hashSlot);
   if (rejection !== undefined) return rejection;
   const begun = withPin(topology, { ...pin, state: 'unpinning', sinceMs: command.nowMs });
   return startPinMigration(

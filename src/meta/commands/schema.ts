@@ -8,7 +8,7 @@
  * node, so the encoder also checks the shape, and a malformed command never reaches the log.
  */
 import { z } from 'zod';
-import { isPermissionCommand, permissionCommands } from './permission-schema.js';
+import { isPermissionCommand, permissionCommandSchemas } from './permission-schema.js';
 import { getSettingVersion } from '../topology/settings.js';
 import type { IssuedIds } from '../../../proto/issued-ids.js';
 import { messageOf } from '../../errors.js';
@@ -24,282 +24,334 @@ import { messageOf } from '../../errors.js';
  */
 export const commandVersion = 4;
 
-const number = z.number();
-const text = z.string();
-const labels = z.record(text, text).readonly();
-const nowMs = number.int().nonnegative();
+const numberSchema = z.number();
+const stringSchema = z.string();
+const labelsSchema = z.record(stringSchema, stringSchema).readonly();
+const timestampSchema = numberSchema.int().nonnegative();
 
 const nodeFields = {
-  directoryId: text,
-  peerAddress: text,
-  clientAddress: text,
-  labels,
-  weight: number,
+  directoryId: stringSchema,
+  peerAddress: stringSchema,
+  clientAddress: stringSchema,
+  labels: labelsSchema,
+  weight: numberSchema,
 };
-const initialNode = z.strictObject({ id: number, ...nodeFields }).readonly();
-const replica = z.strictObject({ replica: number, node: number }).readonly();
+const initialNodeSchema = z.strictObject({ id: numberSchema, ...nodeFields }).readonly();
+const replicaSchema = z.strictObject({ replica: numberSchema, node: numberSchema }).readonly();
 
-const init = z.strictObject({
+const initCommandSchema = z.strictObject({
   kind: z.literal('init'),
-  clusterId: text,
-  nodes: z.array(initialNode).readonly(),
+  clusterId: stringSchema,
+  nodes: z.array(initialNodeSchema).readonly(),
   /** The existing voters of the metadata group, with the replica ids from its Raft membership. */
-  metadata: z.array(replica).readonly(),
-  shards: number,
-  replication: number,
+  metadata: z.array(replicaSchema).readonly(),
+  shards: numberSchema,
+  replication: numberSchema,
   /**
    * The initial cluster level, by default the lowest. The proposer fills it in from the levels that
    * all nodes support.
    */
-  level: number.exactOptional(),
+  level: numberSchema.exactOptional(),
   /**
    * The name of a backup to restore. If it is set, the shards own no slots until the restore has
    * imported them.
    */
-  restoring: text.exactOptional(),
-  nowMs,
+  restoring: stringSchema.exactOptional(),
+  nowMs: timestampSchema,
 });
-const addNode = z.strictObject({ kind: z.literal('addNode'), ...nodeFields, nowMs });
-const setNodeState = z.strictObject({
+const addNodeCommandSchema = z.strictObject({
+  kind: z.literal('addNode'),
+  ...nodeFields,
+  nowMs: timestampSchema,
+});
+const setNodeStateCommandSchema = z.strictObject({
   kind: z.literal('setNodeState'),
-  node: number,
+  node: numberSchema,
   /**
    * The liveness state as observed by the metadata leader. `draining` and `removed` are set by
    * other commands.
    */
   state: z.enum(['up', 'suspect', 'down']),
-  nowMs,
+  nowMs: timestampSchema,
 });
-const setWeight = z.strictObject({ kind: z.literal('setWeight'), node: number, weight: number });
-const setLabels = z.strictObject({ kind: z.literal('setLabels'), node: number, labels });
-const drain = z.strictObject({
+const setWeightCommandSchema = z.strictObject({
+  kind: z.literal('setWeight'),
+  node: numberSchema,
+  weight: numberSchema,
+});
+const setLabelsCommandSchema = z.strictObject({
+  kind: z.literal('setLabels'),
+  node: numberSchema,
+  labels: labelsSchema,
+});
+const drainCommandSchema = z.strictObject({
   kind: z.literal('drain'),
-  node: number,
+  node: numberSchema,
   /** The preferred destination for the drained replicas. By default they may go to any node. */
-  to: number.exactOptional(),
-  nowMs,
+  to: numberSchema.exactOptional(),
+  nowMs: timestampSchema,
 });
-const undrain = z.strictObject({ kind: z.literal('undrain'), node: number, nowMs });
-const removeNode = z.strictObject({
+const undrainCommandSchema = z.strictObject({
+  kind: z.literal('undrain'),
+  node: numberSchema,
+  nowMs: timestampSchema,
+});
+const removeNodeCommandSchema = z.strictObject({
   kind: z.literal('removeNode'),
-  node: number,
+  node: numberSchema,
   force: z.boolean(),
-  nowMs,
+  nowMs: timestampSchema,
 });
-const addReplica = z.strictObject({ kind: z.literal('addReplica'), shard: number, node: number });
-const removeReplica = z.strictObject({
+const addReplicaCommandSchema = z.strictObject({
+  kind: z.literal('addReplica'),
+  shard: numberSchema,
+  node: numberSchema,
+});
+const removeReplicaCommandSchema = z.strictObject({
   kind: z.literal('removeReplica'),
-  shard: number,
-  node: number,
+  shard: numberSchema,
+  node: numberSchema,
 });
-const replaceReplica = z.strictObject({
+const replaceReplicaCommandSchema = z.strictObject({
   kind: z.literal('replaceReplica'),
-  shard: number,
-  from: number,
-  to: number,
-  nowMs,
+  shard: numberSchema,
+  from: numberSchema,
+  to: numberSchema,
+  nowMs: timestampSchema,
 });
 /**
  * Makes the replica on `node` the shard's preferred leader, by moving it to the front of the
  * replica list.
  */
-const setLeader = z.strictObject({ kind: z.literal('setLeader'), shard: number, node: number });
+const setLeaderCommandSchema = z.strictObject({
+  kind: z.literal('setLeader'),
+  shard: numberSchema,
+  node: numberSchema,
+});
 /**
  * Changes several preferred leaders atomically, because applying only some of the changes could
  * worsen the balance.
  */
-const setLeaders = z.strictObject({
+const setLeadersCommandSchema = z.strictObject({
   kind: z.literal('setLeaders'),
-  leaders: z.array(z.strictObject({ shard: number, node: number }).readonly()).readonly(),
+  leaders: z
+    .array(z.strictObject({ shard: numberSchema, node: numberSchema }).readonly())
+    .readonly(),
 });
 /** Creates a shard without slots, to be filled by migrations. */
-const createShard = z.strictObject({ kind: z.literal('createShard'), replication: number });
-const setSetting = z.strictObject({ kind: z.literal('setSetting'), name: text, value: number });
-const endOperation = z.strictObject({
+const createShardCommandSchema = z.strictObject({
+  kind: z.literal('createShard'),
+  replication: numberSchema,
+});
+const setSettingCommandSchema = z.strictObject({
+  kind: z.literal('setSetting'),
+  name: stringSchema,
+  value: numberSchema,
+});
+const endOperationCommandSchema = z.strictObject({
   kind: z.literal('endOperation'),
-  id: number,
+  id: numberSchema,
   /** The operation's new state. With `running`, the command only records progress. */
   state: z.enum(['running', 'done', 'failed', 'cancelled']),
-  progress: text,
-  nowMs,
+  progress: stringSchema,
+  nowMs: timestampSchema,
 });
 /**
  * Sets the nodes that host the metadata group. Existing replicas keep their ids, and added ones get
  * new ids.
  */
-const setMetadata = z.strictObject({
+const setMetadataCommandSchema = z.strictObject({
   kind: z.literal('setMetadata'),
-  nodes: z.array(number).readonly(),
+  nodes: z.array(numberSchema).readonly(),
 });
 
 /**
  * Makes every metadata replica hash its state at this log entry, for a consistency check. The state
  * does not change.
  */
-const hash = z.strictObject({ kind: z.literal('hash') });
+const hashCommandSchema = z.strictObject({ kind: z.literal('hash') });
 /**
  * Records the forced recovery of a Raft group (D07); group 0 is the metadata group. The group's
  * leader repeats this command until the topology shows it, and the group may have gained members by
  * then.
  */
-const recoverGroup = z.strictObject({
+const recoverGroupCommandSchema = z.strictObject({
   kind: z.literal('recoverGroup'),
-  group: number,
-  generation: number,
+  group: numberSchema,
+  generation: numberSchema,
   /**
    * The group's committed members, leader first. If there are too many, the last ones are dropped.
    */
-  members: z.array(z.strictObject({ replica: number, node: number })).min(1),
+  members: z.array(z.strictObject({ replica: numberSchema, node: numberSchema })).min(1),
 });
 
-const slots = z.array(z.strictObject({ first: number, last: number }).readonly()).readonly();
-const count = number.int().nonnegative();
+const slotRangesSchema = z
+  .array(z.strictObject({ first: numberSchema, last: numberSchema }).readonly())
+  .readonly();
+const countSchema = numberSchema.int().nonnegative();
 
-const startMigrations = z.strictObject({
+const startMigrationsCommandSchema = z.strictObject({
   kind: z.literal('startMigrations'),
   /** Each move becomes one migration. If any move is rejected, no migration starts. */
-  moves: z.array(z.strictObject({ slots, source: number, target: number }).readonly()).readonly(),
-  nowMs,
+  moves: z
+    .array(
+      z
+        .strictObject({ slots: slotRangesSchema, source: numberSchema, target: numberSchema })
+        .readonly(),
+    )
+    .readonly(),
+  nowMs: timestampSchema,
 });
-const setMigration = z.strictObject({
+const setMigrationCommandSchema = z.strictObject({
   kind: z.literal('setMigration'),
-  id: number,
+  id: numberSchema,
   action: z.enum(['pause', 'resume', 'cancel']),
-  reason: text,
-  nowMs,
+  reason: stringSchema,
+  nowMs: timestampSchema,
 });
-const throttleMigration = z.strictObject({
+const throttleMigrationCommandSchema = z.strictObject({
   kind: z.literal('throttleMigration'),
-  id: number,
+  id: numberSchema,
   /** The copy rate limit. 0 selects the cluster setting `migrationBytesPerSecond`. */
-  bytesPerSecond: number,
+  bytesPerSecond: numberSchema,
 });
 /**
  * Sent by a migration's source shard after a handover. Reports the slots, their key and byte
  * counts, and how long they were frozen.
  */
-const moveSlots = z.strictObject({
+const moveSlotsCommandSchema = z.strictObject({
   kind: z.literal('moveSlots'),
-  id: number,
-  slots,
-  keys: count,
-  bytes: count,
-  freezeMs: count,
-  nowMs,
+  id: numberSchema,
+  slots: slotRangesSchema,
+  keys: countSchema,
+  bytes: countSchema,
+  freezeMs: countSchema,
+  nowMs: timestampSchema,
 });
 /**
  * Sent by the source shard when it gives up on a migration. Source and target then delete the
  * unfinished copies.
  */
-const failMigration = z.strictObject({
+const failMigrationCommandSchema = z.strictObject({
   kind: z.literal('failMigration'),
-  id: number,
-  reason: text,
+  id: numberSchema,
+  reason: stringSchema,
 });
 /**
  * Ends a cancelled or failed migration, after source and target have deleted the unfinished copies.
  */
-const endMigration = z.strictObject({ kind: z.literal('endMigration'), id: number, nowMs });
+const endMigrationCommandSchema = z.strictObject({
+  kind: z.literal('endMigration'),
+  id: numberSchema,
+  nowMs: timestampSchema,
+});
 /** Removes a shard that owns no slots. */
-const removeShard = z.strictObject({ kind: z.literal('removeShard'), shard: number });
+const removeShardCommandSchema = z.strictObject({
+  kind: z.literal('removeShard'),
+  shard: numberSchema,
+});
 /** Migrates all slots of a shard to the shards in `into`, and then removes the empty shard. */
-const mergeShard = z.strictObject({
+const mergeShardCommandSchema = z.strictObject({
   kind: z.literal('mergeShard'),
-  shard: number,
-  into: z.array(number).readonly(),
-  nowMs,
+  shard: numberSchema,
+  into: z.array(numberSchema).readonly(),
+  nowMs: timestampSchema,
 });
 /** Splits a shard by migrating equal shares of its slots to new shards. */
-const splitShard = z.strictObject({
+const splitShardCommandSchema = z.strictObject({
   kind: z.literal('splitShard'),
-  shard: number,
+  shard: numberSchema,
   /** The number of shards after the split, including the original. */
-  into: number,
+  into: numberSchema,
   /** The replication factor of the new shards. It defaults to that of the original shard. */
-  replication: number.exactOptional(),
-  nowMs,
+  replication: numberSchema.exactOptional(),
+  nowMs: timestampSchema,
 });
 
 /**
  * Pins a key or prefix, given in base64: its keys get a dedicated slot, which is placed on `shard`.
  */
-const pinKeys = z.strictObject({
+const pinKeysCommandSchema = z.strictObject({
   kind: z.literal('pinKeys'),
-  key: text,
+  key: stringSchema,
   isPrefix: z.boolean(),
-  shard: number,
-  nowMs,
+  shard: numberSchema,
+  nowMs: timestampSchema,
 });
-const unpinKeys = z.strictObject({
+const unpinKeysCommandSchema = z.strictObject({
   kind: z.literal('unpinKeys'),
-  key: text,
+  key: stringSchema,
   isPrefix: z.boolean(),
-  nowMs,
+  nowMs: timestampSchema,
 });
 /**
  * Reports that all matching keys have moved from their hash slot into a new pin (a dedicated slot).
  * The shard that owns the hash slot sends this command.
  */
-const pinFilled = z.strictObject({ kind: z.literal('pinFilled'), slot: number, nowMs });
+const pinFilledCommandSchema = z.strictObject({
+  kind: z.literal('pinFilled'),
+  slot: numberSchema,
+  nowMs: timestampSchema,
+});
 /**
  * Reports that unpinning has moved all keys of a pin (a dedicated slot) back to their hash slot.
  * The shard that owns the hash slot sends this command.
  */
-const pinGone = z.strictObject({ kind: z.literal('pinGone'), slot: number });
+const pinGoneCommandSchema = z.strictObject({ kind: z.literal('pinGone'), slot: numberSchema });
 /** Sent by a node that was restarted with different addresses than the topology has for it. */
-const moveNode = z.strictObject({
+const moveNodeCommandSchema = z.strictObject({
   kind: z.literal('moveNode'),
-  directoryId: text,
-  peerAddress: text,
-  clientAddress: text,
+  directoryId: stringSchema,
+  peerAddress: stringSchema,
+  clientAddress: stringSchema,
 });
 /**
  * Raises the cluster level. The proposer has checked that every node's binary supports the new
  * level.
  */
-const setLevel = z.strictObject({ kind: z.literal('setLevel'), level: number });
+const setLevelCommandSchema = z.strictObject({ kind: z.literal('setLevel'), level: numberSchema });
 
 const commandSchema = z
   .discriminatedUnion('kind', [
-    init,
-    addNode,
-    setNodeState,
-    setWeight,
-    setLabels,
-    drain,
-    undrain,
-    removeNode,
-    addReplica,
-    removeReplica,
-    replaceReplica,
-    setLeader,
-    createShard,
-    setSetting,
-    endOperation,
-    setMetadata,
-    hash,
-    recoverGroup,
-    startMigrations,
-    setMigration,
-    throttleMigration,
-    moveSlots,
-    failMigration,
-    endMigration,
-    removeShard,
-    mergeShard,
-    splitShard,
-    pinKeys,
-    unpinKeys,
-    pinFilled,
-    pinGone,
-    moveNode,
-    setLevel,
-    setLeaders,
-    ...permissionCommands,
+    initCommandSchema,
+    addNodeCommandSchema,
+    setNodeStateCommandSchema,
+    setWeightCommandSchema,
+    setLabelsCommandSchema,
+    drainCommandSchema,
+    undrainCommandSchema,
+    removeNodeCommandSchema,
+    addReplicaCommandSchema,
+    removeReplicaCommandSchema,
+    replaceReplicaCommandSchema,
+    setLeaderCommandSchema,
+    createShardCommandSchema,
+    setSettingCommandSchema,
+    endOperationCommandSchema,
+    setMetadataCommandSchema,
+    hashCommandSchema,
+    recoverGroupCommandSchema,
+    startMigrationsCommandSchema,
+    setMigrationCommandSchema,
+    throttleMigrationCommandSchema,
+    moveSlotsCommandSchema,
+    failMigrationCommandSchema,
+    endMigrationCommandSchema,
+    removeShardCommandSchema,
+    mergeShardCommandSchema,
+    splitShardCommandSchema,
+    pinKeysCommandSchema,
+    unpinKeysCommandSchema,
+    pinFilledCommandSchema,
+    pinGoneCommandSchema,
+    moveNodeCommandSchema,
+    setLevelCommandSchema,
+    setLeadersCommandSchema,
+    ...permissionCommandSchemas,
   ])
   .readonly();
 
-const kindsOfVersion2: ReadonlySet<string> = new Set<MetaCommand['kind']>([
+const commandsAddedInVersion2: ReadonlySet<string> = new Set<MetaCommand['kind']>([
   'recoverGroup',
   'startMigrations',
   'setMigration',
@@ -312,14 +364,14 @@ const kindsOfVersion2: ReadonlySet<string> = new Set<MetaCommand['kind']>([
   'splitShard',
 ]);
 
-const kindsOfVersion3: ReadonlySet<string> = new Set<MetaCommand['kind']>([
+const commandsAddedInVersion3: ReadonlySet<string> = new Set<MetaCommand['kind']>([
   'pinKeys',
   'unpinKeys',
   'pinFilled',
   'pinGone',
 ]);
 
-const kindsOfVersion4: ReadonlySet<string> = new Set<MetaCommand['kind']>([
+const commandsAddedInVersion4: ReadonlySet<string> = new Set<MetaCommand['kind']>([
   'setLevel',
   'setLeaders',
   'moveNode',
@@ -329,7 +381,7 @@ const envelopeSchema = z
   .strictObject({
     version: z.literal([1, 2, 3, commandVersion]),
     /** If set, the command is applied only while the topology has exactly this map version. */
-    ifVersion: number.int().nonnegative().exactOptional(),
+    ifVersion: numberSchema.int().nonnegative().exactOptional(),
     command: commandSchema,
   })
   .readonly();
@@ -450,15 +502,15 @@ export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uin
 /** Returns the lowest format version that can express the command. */
 export function requiredCommandVersion(command: MetaCommand): number {
   if (requiresVersion4(command)) return 4;
-  if (kindsOfVersion3.has(command.kind)) return 3;
+  if (commandsAddedInVersion3.has(command.kind)) return 3;
   if (command.kind === 'recoverGroup' && command.group === 0) return 3;
-  if (kindsOfVersion2.has(command.kind)) return 2;
+  if (commandsAddedInVersion2.has(command.kind)) return 2;
   return command.kind === 'setSetting' ? getSettingVersion(command.name) : 1;
 }
 
 function requiresVersion4(command: MetaCommand): boolean {
   return (
-    kindsOfVersion4.has(command.kind) ||
+    commandsAddedInVersion4.has(command.kind) ||
     isPermissionCommand(command) ||
     (command.kind === 'init' && (command.level ?? command.restoring) !== undefined)
   );
@@ -475,8 +527,8 @@ export function decodeMetaCommand(bytes: Uint8Array): DecodedCommand {
     // No binary writes a command kind with a version older than the one that introduced it, so
     // treat that as unknown.
     const isKindTooNew =
-      (received.version < 2 && kindsOfVersion2.has(kind)) ||
-      (received.version < 3 && kindsOfVersion3.has(kind)) ||
+      (received.version < 2 && commandsAddedInVersion2.has(kind)) ||
+      (received.version < 3 && commandsAddedInVersion3.has(kind)) ||
       (received.version < 4 && requiresVersion4(received.command));
     if (isKindTooNew) throw new Error(`version ${received.version} has no command ${kind}`);
     return received;

@@ -34,7 +34,7 @@ export function applyAddReplica(
   topology: Topology,
   command: CommandOf<'addReplica'>,
 ): CommandEffect {
-  const shard = requireIdleShard(topology, command.shard);
+  const shard = requireShardWithoutReplacement(topology, command.shard);
   if (isRejection(shard)) return shard;
   const present = shard.replicas.find(({ node }) => node === command.node);
   if (present !== undefined) return unchanged({ replica: present.replica });
@@ -65,7 +65,7 @@ export function applyRemoveReplica(
   topology: Topology,
   command: CommandOf<'removeReplica'>,
 ): CommandEffect {
-  const shard = requireIdleShard(topology, command.shard);
+  const shard = requireShardWithoutReplacement(topology, command.shard);
   if (isRejection(shard)) return shard;
   const leaving = requireReplicaOnNode(shard, command.node);
   if (isRejection(leaving)) return leaving;
@@ -94,7 +94,7 @@ export function applyReplaceReplica(
 ): CommandEffect {
   const repeated = findRepeatedReplacement(topology, command);
   if (repeated !== undefined) return repeated;
-  const shard = requireIdleShard(topology, command.shard);
+  const shard = requireShardWithoutReplacement(topology, command.shard);
   if (isRejection(shard)) return shard;
   const from = requireReplicaOnNode(shard, command.from);
   if (isRejection(from)) return from;
@@ -218,7 +218,7 @@ export function applySetMetadata(
 }
 
 /** Returns the shard, or a rejection if it is unknown or one of its replicas is being replaced. */
-function requireIdleShard(topology: Topology, id: number): ShardRecord | Rejection {
+function requireShardWithoutReplacement(topology: Topology, id: number): ShardRecord | Rejection {
   const shard = requireShard(topology, id);
   if (isRejection(shard)) return shard;
   const running = findRunningReplacement(topology, shard.id);

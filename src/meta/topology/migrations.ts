@@ -39,7 +39,7 @@ function isActive({ state }: MigrationRecord): boolean {
   return state === 'running' || state === 'cancelling' || state === 'failing';
 }
 
-export function openMigrations({ migrations }: Topology): readonly MigrationRecord[] {
+export function listOpenMigrations({ migrations }: Topology): readonly MigrationRecord[] {
   return migrations.filter((each) => !isEnded(each));
 }
 

@@ -15,7 +15,7 @@ import type { Topology } from './topology.js';
  * The topology fields that grow with the cluster and are therefore diffed. The other fields form
  * the header, which every patch carries in full.
  */
-const listNames = [
+const topologyListFields = [
   'nodes',
   'shards',
   'slots',
@@ -24,9 +24,11 @@ const listNames = [
   'pins',
   'removedShards',
 ] as const;
-type ListName = (typeof listNames)[number];
-type TopologyHeader = Omit<Topology, ListName>;
-type TopologyEdits = { readonly [Name in ListName]: readonly ListEdit<Topology[Name][number]>[] };
+type TopologyListField = (typeof topologyListFields)[number];
+type TopologyHeader = Omit<Topology, TopologyListField>;
+type TopologyEdits = {
+  readonly [Name in TopologyListField]: readonly ListEdit<Topology[Name][number]>[];
+};
 
 export interface TopologyPatch {
   /** The fields of the new topology that are sent in full and not as edits. */
@@ -87,7 +89,7 @@ export function applyPatch(before: Topology, text: string): Topology {
 
 /** Measures the size of a topology as its number of records, counting the header as one. */
 export function countTopologyRecords(topology: Topology): number {
-  return listNames.reduce((count, name) => count + topology[name].length, 1);
+  return topologyListFields.reduce((count, name) => count + topology[name].length, 1);
 }
 
 /**
@@ -95,12 +97,15 @@ export function countTopologyRecords(topology: Topology): number {
  * one.
  */
 export function countPatchRecords({ edits }: TopologyPatch): number {
-  return listNames.reduce((count, name) => count + listInserted<unknown>(edits[name]).length, 1);
+  return topologyListFields.reduce(
+    (count, name) => count + listInserted<unknown>(edits[name]).length,
+    1,
+  );
 }
 
 function extractHeader(topology: Topology): TopologyHeader {
   const fields = Object.entries(topology).filter(
-    ([name]) => !listNames.some((list) => list === name),
+    ([name]) => !topologyListFields.some((list) => list === name),
   );
   return Object.fromEntries(fields) as TopologyHeader;
 }
@@ -109,7 +114,7 @@ function getChecksum(topology: Topology): number {
   let sum = checksumCache.get(topology);
   if (sum === undefined) {
     sum = jsonHash(extractHeader(topology));
-    for (const name of listNames) sum = (sum + checksumRecords(topology[name])) | 0;
+    for (const name of topologyListFields) sum = (sum + checksumRecords(topology[name])) | 0;
     checksumCache.set(topology, sum);
   }
   return sum;
@@ -121,7 +126,7 @@ function getChecksum(topology: Topology): number {
  */
 function updateChecksum(before: Topology, edits: TopologyEdits, after: Topology): void {
   let sum = getChecksum(before) - jsonHash(extractHeader(before)) + jsonHash(extractHeader(after));
-  for (const name of listNames) {
+  for (const name of topologyListFields) {
     sum -= checksumRecords(listRemoved<unknown>(edits[name], before[name]));
     sum += checksumRecords(listInserted<unknown>(edits[name]));
   }

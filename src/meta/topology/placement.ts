@@ -11,18 +11,18 @@ import type { NodeId } from '../../../raft/index.js';
 import { balanceLeaders } from './leader-balancing.js';
 import { getNodeHost, listPossibleMembers, type NodeRecord, type Topology } from './topology.js';
 
-interface Load {
+interface PlacementLoad {
   readonly weight: number;
   replicas: number;
   /** The number of shards whose preferred leader is on this node or host. */
   leaders: number;
 }
 
-interface NodeLoad extends Load {
+interface NodeLoad extends PlacementLoad {
   readonly id: NodeId;
 }
 
-interface HostLoad extends Load {
+interface HostLoad extends PlacementLoad {
   readonly name: string;
   readonly nodes: readonly NodeLoad[];
 }
@@ -36,7 +36,7 @@ export class Placement {
 
   /** Creates a placement over the nodes that are up, starting from their current replica counts. */
   static fromTopology(topology: Topology): Placement {
-    const nodes = topology.nodes.filter(({ state }) => state === 'up').map(emptyLoad);
+    const nodes = topology.nodes.filter(({ state }) => state === 'up').map(createEmptyNodeLoad);
     const loads = new Map(nodes.map(({ load }) => [load.id, load]));
     for (const { replicas } of topology.shards) {
       replicas.forEach(({ node }, at) => {
@@ -115,7 +115,7 @@ export function placeReplacement(
   return Placement.fromTopology({ ...topology, nodes: others }).placeReplica(taken);
 }
 
-function emptyLoad(node: NodeRecord): { host: string; load: NodeLoad } {
+function createEmptyNodeLoad(node: NodeRecord): { host: string; load: NodeLoad } {
   return {
     host: getNodeHost(node),
     load: { id: node.id, weight: node.weight, replicas: 0, leaders: 0 },
@@ -132,13 +132,13 @@ function groupByHost(nodes: readonly { host: string; load: NodeLoad }[]): readon
   return [...groups].map(([name, members]) => ({
     name,
     nodes: members,
-    weight: sum(members, 'weight'),
-    replicas: sum(members, 'replicas'),
-    leaders: sum(members, 'leaders'),
+    weight: sumLoadField(members, 'weight'),
+    replicas: sumLoadField(members, 'replicas'),
+    leaders: sumLoadField(members, 'leaders'),
   }));
 }
 
-function sum(loads: readonly Load[], field: keyof Load): number {
+function sumLoadField(loads: readonly PlacementLoad[], field: keyof PlacementLoad): number {
   return loads.reduce((total, load) => total + load[field], 0);
 }
 
@@ -146,7 +146,7 @@ function sum(loads: readonly Load[], field: keyof Load): number {
  * Returns the node or host with the fewest replicas per weight. Ties go to the one with fewer
  * leaders, and then to the first.
  */
-function leastLoaded<L extends Load>(loads: readonly L[]): L | undefined {
+function leastLoaded<L extends PlacementLoad>(loads: readonly L[]): L | undefined {
   let least: L | undefined;
   for (const load of loads) {
     const difference =
@@ -159,7 +159,7 @@ function leastLoaded<L extends Load>(loads: readonly L[]): L | undefined {
   return least;
 }
 
-function hasFewerLeaders(a: Load, b: Load): boolean {
+function hasFewerLeaders(a: PlacementLoad, b: PlacementLoad): boolean {
   return (a.leaders + 0.5) / a.weight < (b.leaders + 0.5) / b.weight;
 }
 

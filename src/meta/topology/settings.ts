@@ -16,7 +16,7 @@ interface Setting {
 
 const dayMs = 86_400_000;
 
-const settings: ReadonlyMap<string, Setting> = new Map([
+const settingDefinitions: ReadonlyMap<string, Setting> = new Map([
   [
     'suspectAfterMs',
     { min: 100, max: dayMs, first: 3_000, meaning: 'silence after which a node is suspect' },
@@ -110,7 +110,7 @@ const settings: ReadonlyMap<string, Setting> = new Map([
 export function describeSettings(
   current: Readonly<Record<string, number>>,
 ): readonly (Setting & { readonly name: string; readonly value: number })[] {
-  return [...settings].map(([name, setting]) => ({
+  return [...settingDefinitions].map(([name, setting]) => ({
     ...setting,
     name,
     value: current[name] ?? setting.first,
@@ -122,7 +122,7 @@ export function describeSettings(
  * their defaults, so that `init` produces identical bytes in every release.
  */
 export function initialSettings(): Readonly<Record<string, number>> {
-  const known = [...settings].filter(([, { since = 1 }]) => since === 1);
+  const known = [...settingDefinitions].filter(([, { since = 1 }]) => since === 1);
   return Object.fromEntries(known.map(([name, { first }]) => [name, first]));
 }
 
@@ -130,14 +130,14 @@ export function initialSettings(): Readonly<Record<string, number>> {
  * Returns the current value of a setting, or its default. Throws RangeError for an unknown name.
  */
 export function getSetting(current: Readonly<Record<string, number>>, name: string): number {
-  const value = current[name] ?? settings.get(name)?.first;
+  const value = current[name] ?? settingDefinitions.get(name)?.first;
   if (value === undefined) throw new RangeError(`there is no setting '${name}'`);
   return value;
 }
 
 /** Returns the command version that introduced a setting. */
 export function getSettingVersion(name: string): number {
-  return settings.get(name)?.since ?? 1;
+  return settingDefinitions.get(name)?.since ?? 1;
 }
 
 /**
@@ -149,9 +149,9 @@ export function validateSetting(
   { name, value }: { readonly name: string; readonly value: number },
   version: number,
 ): string | undefined {
-  const setting = settings.get(name);
+  const setting = settingDefinitions.get(name);
   if (setting === undefined || version < getSettingVersion(name))
-    return `unknown setting '${name}': use one of ${[...settings.keys()].join(', ')}`;
+    return `unknown setting '${name}': use one of ${[...settingDefinitions.keys()].join(', ')}`;
   const { min, max } = setting;
   if (!Number.isInteger(value) || value < min || value > max)
     return `${name} must be an integer from ${min} to ${max}, got ${value}`;

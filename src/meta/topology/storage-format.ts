@@ -42,68 +42,80 @@ export const topologyKeysEnd = 'map0';
 const headerKey = `${topologyKeysStart}head`;
 const slotsPerBlock = 1024;
 
-const int = z.number().int().nonnegative();
-const ints = z.array(int);
-const node = int.transform(nodeId);
-const group = int.transform(groupId);
-const replica = z.strictObject({ replica: int.transform(replicaId), node });
+const uintSchema = z.number().int().nonnegative();
+const uintListSchema = z.array(uintSchema);
+const nodeIdSchema = uintSchema.transform(nodeId);
+const groupIdSchema = uintSchema.transform(groupId);
+const replicaSchema = z.strictObject({
+  replica: uintSchema.transform(replicaId),
+  node: nodeIdSchema,
+});
 
 const headerSchema = z.strictObject({
   format: z.literal([1, 2, 3, 4]),
   clusterId: z.string(),
   birth: z.string(),
-  version: int,
-  level: int.default(baseClusterLevel),
-  metadata: z.array(replica),
-  generation: int.exactOptional(),
-  settings: z.record(z.string(), int),
+  version: uintSchema,
+  level: uintSchema.default(baseClusterLevel),
+  metadata: z.array(replicaSchema),
+  generation: uintSchema.exactOptional(),
+  settings: z.record(z.string(), uintSchema),
   next: z.strictObject({
-    node: int,
-    replica: int,
-    shard: int,
-    operation: int,
-    migration: int.default(1),
-    pin: int.default(slotCount),
+    node: uintSchema,
+    replica: uintSchema,
+    shard: uintSchema,
+    operation: uintSchema,
+    migration: uintSchema.default(1),
+    pin: uintSchema.default(slotCount),
   }),
-  removedShards: z.array(group).default([]),
-  rightsVersion: int.default(0),
+  removedShards: z.array(groupIdSchema).default([]),
+  rightsVersion: uintSchema.default(0),
 });
 const nodeSchema = z.strictObject({
-  id: node,
+  id: nodeIdSchema,
   directoryId: z.string(),
   peerAddress: z.string(),
   clientAddress: z.string(),
   labels: z.record(z.string(), z.string()),
-  weight: int,
+  weight: uintSchema,
   state: z.enum(['up', 'suspect', 'down', 'draining', 'removed']),
-  stateSinceMs: int,
+  stateSinceMs: uintSchema,
 });
 /**
  * A shard is stored as the tuple [id, replication, replicas, founders, initial slots, generation].
  * Replicas and founders (the initial voters) are flat [replica, node, ...] arrays. The founders are
  * stored as 0 if they equal the replicas, and a generation of 0 is omitted.
  */
-const foundersSchema = z.union([z.literal(0), ints]);
-const shardSchema = z.tuple([group, int, ints, foundersSchema, ints, z.number().int().optional()]);
+const foundersSchema = z.union([z.literal(0), uintListSchema]);
+const shardSchema = z.tuple([
+  groupIdSchema,
+  uintSchema,
+  uintListSchema,
+  foundersSchema,
+  uintListSchema,
+  z.number().int().optional(),
+]);
 const operationSchema = z.strictObject({
-  id: int,
+  id: uintSchema,
   kind: z.enum(['replaceReplica', 'drainNode', 'removeNode', 'mergeShard', 'splitShard']),
   what: z.string(),
-  node: node.exactOptional(),
-  to: node.exactOptional(),
-  replacement: z.strictObject({ shard: group, from: replica, to: replica }).exactOptional(),
-  shard: group.exactOptional(),
-  migrations: ints.exactOptional(),
+  node: nodeIdSchema.exactOptional(),
+  to: nodeIdSchema.exactOptional(),
+  replacement: z
+    .strictObject({ shard: groupIdSchema, from: replicaSchema, to: replicaSchema })
+    .exactOptional(),
+  shard: groupIdSchema.exactOptional(),
+  migrations: uintListSchema.exactOptional(),
   state: z.enum(['running', 'done', 'failed', 'cancelled']),
   progress: z.string(),
-  sinceMs: int,
+  sinceMs: uintSchema,
 });
 const migrationSchema = z.strictObject({
-  id: int,
-  source: group,
-  target: group,
+  id: uintSchema,
+  source: groupIdSchema,
+  target: groupIdSchema,
   /** The slot ranges as a flat array: [first, last, first, last, ...]. */
-  slots: ints,
+  slots: uintListSchema,
   state: z.enum([
     'queued',
     'running',
@@ -115,26 +127,26 @@ const migrationSchema = z.strictObject({
     'failed',
   ]),
   hasRun: z.boolean(),
-  bytesPerSecond: int,
+  bytesPerSecond: uintSchema,
   reason: z.string(),
-  moved: int,
-  keys: int,
-  bytes: int,
-  freezeMsMax: int,
-  sinceMs: int,
-  endedMs: int,
+  moved: uintSchema,
+  keys: uintSchema,
+  bytes: uintSchema,
+  freezeMsMax: uintSchema,
+  sinceMs: uintSchema,
+  endedMs: uintSchema,
 });
 
 const pinSchema = z.strictObject({
-  slot: int.transform(toSlotOrPin),
+  slot: uintSchema.transform(toSlotOrPin),
   key: z.string(),
   isPrefix: z.boolean(),
   state: z.enum(['pinning', 'pinned', 'unpinning']),
-  shard: int,
-  epoch: int,
-  target: int,
-  migration: int,
-  sinceMs: int,
+  shard: uintSchema,
+  epoch: uintSchema,
+  target: uintSchema,
+  migration: uintSchema,
+  sinceMs: uintSchema,
 });
 
 /**
@@ -186,7 +198,7 @@ export function decodeTopology(records: Iterable<readonly [name: string, text: s
       header = fields;
     } else if (kind === 'node') nodes.push(nodeSchema.parse(value));
     else if (kind === 'shard') shards.push(decodeShard(shardSchema.parse(value)));
-    else if (kind === 'slots') appendSlotBlock(slots, ints.parse(value));
+    else if (kind === 'slots') appendSlotBlock(slots, uintListSchema.parse(value));
     else if (kind === 'operation') operations.push(operationSchema.parse(value));
     else if (kind === 'migration') migrations.push(decodeMigration(migrationSchema.parse(value)));
     else if (kind === 'pin') pins.push(pinSchema.parse(value));
@@ -252,7 +264,7 @@ function encodePin(pin: PinRecord): string {
 function encodeHeader(topology: Topology): string {
   const { clusterId, birth, version, level, metadata, generation, settings, next } = topology;
   const { removedShards, rightsVersion } = topology;
-  const sorted = Object.fromEntries(Object.entries(settings).toSorted(byName));
+  const sorted = Object.fromEntries(Object.entries(settings).toSorted(compareByName));
   return JSON.stringify({
     format: chooseFormatVersion(topology),
     clusterId,
@@ -296,7 +308,7 @@ function encodeNode(each: NodeRecord): string {
     directoryId,
     peerAddress,
     clientAddress,
-    labels: Object.fromEntries(Object.entries(labels).toSorted(byName)),
+    labels: Object.fromEntries(Object.entries(labels).toSorted(compareByName)),
     weight,
     state: each.state,
     stateSinceMs: each.stateSinceMs,
@@ -434,6 +446,6 @@ function toPairs(flat: readonly number[]): readonly (readonly [number, number])[
   ]);
 }
 
-function byName([a]: readonly [string, unknown], [b]: readonly [string, unknown]): number {
+function compareByName([a]: readonly [string, unknown], [b]: readonly [string, unknown]): number {
   return a < b ? -1 : a > b ? 1 : 0;
 }

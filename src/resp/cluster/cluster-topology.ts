@@ -59,7 +59,7 @@ export class ClusterTopology {
    * Returns the node that serves a slot's commands, or undefined while the slot's shard has no
    * reachable leader.
    */
-  findServer(slot: Slot): Address | 'here' | undefined {
+  findServingNode(slot: Slot): Address | 'here' | undefined {
     const { view, findLeader, peers } = this.options;
     const shard = view.findOwningShard(slot);
     if (shard === undefined) return undefined;
@@ -84,7 +84,7 @@ export class ClusterTopology {
   listMasters(): readonly Master[] {
     const { view, findLeader } = this.options;
     const { topology } = view;
-    const nodes = this.nodes();
+    const nodes = this.listReachableNodes();
     const servers = new Map<number, number | undefined>();
     const spans = new Map<number | undefined, SlotSpan[]>();
     for (const shard of topology.shards) {
@@ -126,7 +126,7 @@ export class ClusterTopology {
     return hash.digest('hex');
   }
 
-  private nodes(): readonly (Address & { readonly node: number })[] {
+  private listReachableNodes(): readonly (Address & { readonly node: number })[] {
     const { own: ownNodeId, peers } = this.options;
     const connectedPeers = peers().filter(({ connected }) => connected);
     return [ownNodeId, ...connectedPeers]

@@ -80,9 +80,9 @@ async function waitForLeader(
  * keys are pinned, which gives them a dedicated slot.
  */
 function routeToSlot(cluster: ClusterTopology, hashSlot: Slot, slot: Slot): Route {
-  const server = cluster.findServer(slot);
+  const server = cluster.findServingNode(slot);
   if (server === 'here') return 'here';
-  const master = isPin(slot) ? cluster.findServer(hashSlot) : server;
+  const master = isPin(slot) ? cluster.findServingNode(hashSlot) : server;
   if (server === undefined || master === undefined) return 'nowhere';
   // If this node leads the hash slot but not the pinned key, it replies ASK. Unlike MOVED, ASK
   // redirects only one command, so the client keeps its route for the hash slot's other keys.

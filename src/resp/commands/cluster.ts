@@ -12,7 +12,7 @@ const define = createCommandBuilder('cluster');
  * The page size for scanning a slot, which is also the most keys that CLUSTER GETKEYSINSLOT
  * returns.
  */
-const pageLength = 10_000;
+const keysPerPage = 10_000;
 const noPrefix = new Uint8Array();
 
 const mapReply = (fields: Readonly<Record<string, Reply>>): Reply => ({
@@ -30,7 +30,7 @@ function requireCluster({ cluster }: CommandContext): ClusterTopology {
   return cluster;
 }
 
-function slots(cluster: ClusterTopology): Reply {
+function clusterSlots(cluster: ClusterTopology): Reply {
   const ranges = cluster.listMasters().flatMap((master) => {
     const { host, port, node } = master;
     const server = array([
@@ -102,7 +102,7 @@ function clusterInfo(cluster: ClusterTopology): Reply {
 async function* scanSlotKeys(slot: Slot, { store }: CommandContext): AsyncGenerator<Uint8Array[]> {
   let cursor: Uint8Array | undefined;
   for (let isDone = false; !isDone;) {
-    const page = await store.scan({ prefix: noPrefix, slot, cursor, lengthMax: pageLength });
+    const page = await store.scan({ prefix: noPrefix, slot, cursor, lengthMax: keysPerPage });
     yield page.kvs.map(({ key }) => key);
     ({ cursor, done: isDone } = page);
   }
@@ -122,7 +122,7 @@ async function getKeysInSlot(
   const errorMessage = 'ERR Invalid slot or number of keys';
   const slot = slotNumber(parseBoundedInteger(arg, slotCount - 1, errorMessage));
   const lengthMax = Math.min(
-    pageLength,
+    keysPerPage,
     parseBoundedInteger(countArg, Number.MAX_SAFE_INTEGER, errorMessage),
   );
   const keys: Uint8Array[] = [];
@@ -149,7 +149,7 @@ interface Subcommand {
 }
 
 const subcommands: ReadonlyMap<string, Subcommand> = new Map<string, Subcommand>([
-  ['slots', { argCount: 0, execute: slots }],
+  ['slots', { argCount: 0, execute: clusterSlots }],
   ['shards', { argCount: 0, execute: clusterShards }],
   ['nodes', { argCount: 0, execute: clusterNodes }],
   ['info', { argCount: 0, execute: clusterInfo }],
@@ -162,7 +162,7 @@ const subcommands: ReadonlyMap<string, Subcommand> = new Map<string, Subcommand>
   ['getkeysinslot', { argCount: 2, execute: (_, args, context) => getKeysInSlot(args, context) }],
 ]);
 
-function cluster([subcommandArg, ...args]: readonly Buffer[], context: CommandContext) {
+function clusterCommand([subcommandArg, ...args]: readonly Buffer[], context: CommandContext) {
   const topology = requireCluster(context);
   const name = subcommandArg?.toString('latin1').slice(0, 128) ?? '';
   const subcommand = subcommands.get(name.toLowerCase());
@@ -198,7 +198,7 @@ function asking(_: readonly Buffer[], context: CommandContext): Reply {
 }
 
 export const clusterCommands: readonly NodeCommand[] = [
-  define.node('cluster', -2, cluster, {
+  define.node('cluster', -2, clusterCommand, {
     flags: [],
     permission: 'user',
     subcommandPermissions: new Map([

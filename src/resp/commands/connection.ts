@@ -70,7 +70,7 @@ function auth(
 
 function isAuthenticated({ login }: ClientState): boolean {
   try {
-    login.access();
+    login.getPermissions();
     return true;
   } catch {
     return false;

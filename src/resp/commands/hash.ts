@@ -1,7 +1,7 @@
 /** The hash commands, such as HSET, HGET and HINCRBY. */
 import { newCollection } from '../../shard/values/collections.js';
 import type { Field, HashValue } from '../../shard/values/hash-value.js';
-import type { Keyspace } from '../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import {
   parseIntegerArg,
   fitsInLong,
@@ -23,7 +23,7 @@ const define = createCommandBuilder('hash');
  * Returns the hash at a key, or an empty hash if the key is missing. The key is not created, so
  * callers may only read or delete fields.
  */
-function findHashOrEmpty(keyspace: Keyspace, key = emptyBuffer): HashValue {
+function findHashOrEmpty(keyspace: TransactionKeyspace, key = emptyBuffer): HashValue {
   return keyspace.find(key, 'hash') ?? newCollection('hash');
 }
 
@@ -31,7 +31,7 @@ function findHashOrEmpty(keyspace: Keyspace, key = emptyBuffer): HashValue {
 async function setFields(
   name: string,
   [key = emptyBuffer, ...fields]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<number> {
   if (fields.length % 2 === 1)
     throw new CommandError(`ERR wrong number of arguments for '${name}' command`);
@@ -44,7 +44,7 @@ async function setFields(
 
 async function hsetnx(
   [key = emptyBuffer, field = emptyBuffer, value = emptyBuffer]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const hash = keyspace.getOrCreate(key, 'hash');
   if ((await hash.get(field)) !== undefined) return integer(0);
@@ -52,7 +52,10 @@ async function hsetnx(
   return integer(1);
 }
 
-async function hdel([key, ...fields]: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+async function hdel(
+  [key, ...fields]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Promise<Reply> {
   const hash = findHashOrEmpty(keyspace, key);
   let removed = 0;
   for (const field of fields) if (await hash.delete(field)) removed++;
@@ -61,7 +64,7 @@ async function hdel([key, ...fields]: readonly Buffer[], keyspace: Keyspace): Pr
 
 async function hincrby(
   [key = emptyBuffer, field = emptyBuffer, increment]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const added = parseLongArg(increment);
   const hash = keyspace.getOrCreate(key, 'hash');
@@ -74,7 +77,7 @@ async function hincrby(
 
 async function hincrbyfloat(
   [key = emptyBuffer, field = emptyBuffer, increment]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const added = LongDouble.parse(String(increment));
   if (added === undefined) throw new CommandError(notFloatError);
@@ -89,7 +92,10 @@ async function hincrbyfloat(
   return bulk(value);
 }
 
-async function hmget([key, ...fields]: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+async function hmget(
+  [key, ...fields]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Promise<Reply> {
   const hash = findHashOrEmpty(keyspace, key);
   const values: Reply[] = [];
   for (const field of fields) values.push(bulkOrNil(await hash.get(field)));
@@ -98,7 +104,7 @@ async function hmget([key, ...fields]: readonly Buffer[], keyspace: Keyspace): P
 
 async function hrandfield(
   [key, arg, ...options]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const { random } = keyspace;
   if (arg === undefined)

@@ -1,5 +1,5 @@
 /** The list commands, including the blocking ones such as BLPOP and BLMOVE. */
-import type { Keyspace } from '../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import type { ListValue } from '../../shard/values/list-value.js';
 import {
   parseCountArg,
@@ -29,7 +29,7 @@ const define = createCommandBuilder('list');
 type ListEnd = 'LEFT' | 'RIGHT';
 
 /** A search reads this many elements at a time, because the first match may come early. */
-const pageLength = 100;
+const searchPageLength = 100;
 
 function parseListEnd(arg: Buffer | undefined): ListEnd {
   const end = toUpperCase(arg);
@@ -98,8 +98,8 @@ async function* findIndexes(
 ): AsyncGenerator<number> {
   const { size } = list;
   const end = Math.min(size, lengthMax);
-  for (let seen = 0; seen < end; seen += pageLength) {
-    const length = Math.min(pageLength, end - seen);
+  for (let seen = 0; seen < end; seen += searchPageLength) {
+    const length = Math.min(searchPageLength, end - seen);
     const start = from === 'LEFT' ? seen : size - seen - length;
     const page = await list.slice(start, start + length);
     const indexes = page.flatMap((element, offset) =>
@@ -109,7 +109,7 @@ async function* findIndexes(
   }
 }
 
-async function collect<T>(values: AsyncIterable<T>, countMax: number): Promise<T[]> {
+async function collectUpTo<T>(values: AsyncIterable<T>, countMax: number): Promise<T[]> {
   const found: T[] = [];
   if (countMax > 0) for await (const value of values) if (found.push(value) >= countMax) break;
   return found;
@@ -117,7 +117,7 @@ async function collect<T>(values: AsyncIterable<T>, countMax: number): Promise<T
 
 async function executePop(
   [key = emptyBuffer, arg, extraArgs]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
   end: ListEnd,
 ): Promise<Reply> {
   if (extraArgs !== undefined)
@@ -140,7 +140,7 @@ async function executePop(
  */
 async function moveElement(
   [source = emptyBuffer, target = emptyBuffer]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
   [from, to]: readonly [from: ListEnd, to: ListEnd],
 ): Promise<Reply> {
   const list = keyspace.find(source, 'list');
@@ -176,7 +176,7 @@ function parseMultiPop(args: readonly Buffer[]): PopRequest {
 /** Pops from the first key that holds a list. Returns undefined if none of the keys exists. */
 async function popFromFirstKey(
   { keys: names, end, count }: PopRequest,
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<readonly [key: Reply, elements: readonly Reply[]] | undefined> {
   for (const key of names) {
     const list = keyspace.find(key, 'list');
@@ -186,12 +186,12 @@ async function popFromFirstKey(
 }
 
 /** Executes a parsed LMPOP or BLMPOP, and builds its reply. */
-async function executeMultiPop(request: PopRequest, keyspace: Keyspace): Promise<Reply> {
+async function executeMultiPop(request: PopRequest, keyspace: TransactionKeyspace): Promise<Reply> {
   const popped = await popFromFirstKey(request, keyspace);
   return popped === undefined ? nilArray : array([popped[0], array(popped[1])]);
 }
 
-interface PositionOptions {
+interface LposOptions {
   /**
    * The RANK option: the number of the first match to return. A negative rank searches from the
    * tail.
@@ -203,8 +203,8 @@ interface PositionOptions {
   lengthMax: number;
 }
 
-function parseLposOptions(args: readonly Buffer[]): PositionOptions {
-  const options: PositionOptions = { rank: 1, count: undefined, lengthMax: Infinity };
+function parseLposOptions(args: readonly Buffer[]): LposOptions {
+  const options: LposOptions = { rank: 1, count: undefined, lengthMax: Infinity };
   for (let offset = 0; offset < args.length; offset += 2) {
     const [name, value] = [toUpperCase(args[offset]), args[offset + 1]];
     if (value === undefined) throw new CommandError(syntaxError);
@@ -225,7 +225,7 @@ const zeroRankError =
 
 async function lpos(
   [key = emptyBuffer, element = emptyBuffer, ...args]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const { rank, count, lengthMax } = parseLposOptions(args);
   const list = keyspace.find(key, 'list');
@@ -233,7 +233,7 @@ async function lpos(
   const found =
     list === undefined
       ? []
-      : await collect(
+      : await collectUpTo(
           findIndexes(list, element, { from: rank < 0 ? 'RIGHT' : 'LEFT', lengthMax }),
           skipped + (count === 0 ? Infinity : (count ?? 1)),
         );
@@ -243,13 +243,13 @@ async function lpos(
 
 async function linsert(
   [key = emptyBuffer, where, pivot = emptyBuffer, element = emptyBuffer]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const side = toUpperCase(where);
   if (side !== 'BEFORE' && side !== 'AFTER') throw new CommandError(syntaxError);
   const list = keyspace.find(key, 'list');
   if (list === undefined) return integer(0);
-  const [index] = await collect(findIndexes(list, pivot, {}), 1);
+  const [index] = await collectUpTo(findIndexes(list, pivot, {}), 1);
   if (index === undefined) return integer(-1);
   await list.splice(side === 'BEFORE' ? index : index + 1, 0, [element]);
   return integer(list.size);
@@ -257,13 +257,16 @@ async function linsert(
 
 async function lrem(
   [key = emptyBuffer, arg, element = emptyBuffer]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const count = parseIntegerArg(arg);
   const list = keyspace.find(key, 'list');
   if (list === undefined) return integer(0);
   const from = count < 0 ? 'RIGHT' : 'LEFT';
-  const indexes = await collect(findIndexes(list, element, { from }), Math.abs(count) || Infinity);
+  const indexes = await collectUpTo(
+    findIndexes(list, element, { from }),
+    Math.abs(count) || Infinity,
+  );
   if (from === 'RIGHT') indexes.reverse();
   // Each half of the list is spliced separately, so that the elements between matches near the two
   // ends need not move.
@@ -293,7 +296,7 @@ async function removeIndexes(list: ListValue, indexes: readonly number[]): Promi
 
 async function lindex(
   [key = emptyBuffer, arg]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const list = keyspace.find(key, 'list');
   if (list === undefined) return nil;
@@ -304,7 +307,7 @@ async function lindex(
 
 async function lset(
   [key = emptyBuffer, arg, value = emptyBuffer]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const list = keyspace.find(key, 'list');
   if (list === undefined) throw new CommandError('ERR no such key');
@@ -316,7 +319,7 @@ async function lset(
 
 async function lrange(
   [key = emptyBuffer, first, last]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const wanted = [parseIntegerArg(first), parseIntegerArg(last)] as const;
   const list = keyspace.find(key, 'list');
@@ -327,7 +330,7 @@ async function lrange(
 
 async function ltrim(
   [key = emptyBuffer, first, last]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const wanted = [parseIntegerArg(first), parseIntegerArg(last)] as const;
   const list = keyspace.find(key, 'list');

@@ -8,7 +8,7 @@ import { MiB } from '../../bytes.js';
 import {
   findOptionalKeysAfterCount,
   parseIntegerArg,
-  isFlushMode,
+  areValidFlushArgs,
   unknownSubcommandError,
   toUpperCase,
   arityError,
@@ -32,7 +32,13 @@ const scriptCache = new LRUCache<string, Script>({
   sizeCalculation: ({ code, source, hash }) => code.length + source.byteLength + hash.length,
 });
 
-const knownFlags = ['no-writes', 'allow-oom', 'allow-stale', 'no-cluster', 'allow-cross-slot-keys'];
+const knownShebangFlags = [
+  'no-writes',
+  'allow-oom',
+  'allow-stale',
+  'no-cluster',
+  'allow-cross-slot-keys',
+];
 
 /** Parses the flags in a script's shebang line, such as `#!lua flags=no-writes`. */
 function parseShebangFlags(source: string): readonly string[] {
@@ -46,7 +52,7 @@ function parseShebangFlags(source: string): readonly string[] {
     if (option.startsWith('flags=')) return option.slice(6).split(',').filter(Boolean);
     throw new CommandError(`ERR Unknown lua shebang option: ${option}`);
   });
-  const unknown = flags.find((flag) => !knownFlags.includes(flag));
+  const unknown = flags.find((flag) => !knownShebangFlags.includes(flag));
   if (unknown === undefined) return flags;
   throw new CommandError(`ERR Unexpected flag in script shebang: ${unknown}`);
 }
@@ -125,7 +131,7 @@ const scriptCommand: SlotHandler = async ([subcommand, ...args]) => {
 function functionCommand([subcommand, ...rest]: readonly Buffer[]): Reply {
   if (toUpperCase(subcommand) !== 'FLUSH')
     throw unknownSubcommandError(subcommand, 'FUNCTION FLUSH');
-  if (isFlushMode(rest)) return ok;
+  if (areValidFlushArgs(rest)) return ok;
   throw new CommandError('ERR FUNCTION FLUSH only supports SYNC|ASYNC option');
 }
 

@@ -21,16 +21,16 @@ const unwatch: NodeHandler = (_, { client: caller }) => {
   return ok;
 };
 
-const controlOptions = {
+const transactionControlOptions = {
   permission: 'user',
   bypassesMulti: true,
   forbiddenInScripts: true,
 } as const;
 
 export const transactionCommands: readonly Command[] = [
-  define.node('multi', 1, multi, controlOptions),
-  define.node('exec', 1, exec, controlOptions),
-  define.node('discard', 1, discard, controlOptions),
+  define.node('multi', 1, multi, transactionControlOptions),
+  define.node('exec', 1, exec, transactionControlOptions),
+  define.node('discard', 1, discard, transactionControlOptions),
   define.read('watch', -2, watch, { keys: allKeys, bypassesMulti: true, forbiddenInScripts: true }),
   define.node('unwatch', 1, unwatch, { permission: 'user', forbiddenInScripts: true }),
 ];

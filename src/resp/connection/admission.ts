@@ -10,15 +10,15 @@ import type { Login } from './login.js';
  * The limits that Redis 7.0 applies before AUTH. Redis applies the byte limit to each argument, and
  * Quorate to their sum.
  */
-const argumentsMax = 10;
-const commandBytesMax = 16 * KiB;
+const preAuthArgumentsMax = 10;
+const preAuthCommandBytesMax = 16 * KiB;
 /**
  * The most commands that a client may send before it authenticates. This limit bounds both its
  * unread replies and its attempts to guess a token.
  */
-const commandsMax = 256;
+const preAuthCommandsMax = 256;
 
-export class Admission {
+export class AdmissionControl {
   /**
    * True once the client has authenticated and counts towards the connection limit. No further
    * admission checks are made.
@@ -61,9 +61,9 @@ export class Admission {
       this.isAdmitted = this.tryAdmit();
       return this.isAdmitted ? undefined : 'ERR max number of clients reached';
     }
-    if (count > argumentsMax) return 'ERR Protocol error: unauthenticated multibulk length';
-    if (bytes > commandBytesMax) return 'ERR Protocol error: unauthenticated bulk length';
-    if (this.commandCount <= commandsMax) return undefined;
-    return `NOAUTH more than ${commandsMax} commands without a login: send AUTH first`;
+    if (count > preAuthArgumentsMax) return 'ERR Protocol error: unauthenticated multibulk length';
+    if (bytes > preAuthCommandBytesMax) return 'ERR Protocol error: unauthenticated bulk length';
+    if (this.commandCount <= preAuthCommandsMax) return undefined;
+    return `NOAUTH more than ${preAuthCommandsMax} commands without a login: send AUTH first`;
   }
 }

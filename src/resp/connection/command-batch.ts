@@ -21,7 +21,7 @@ interface BatchedCommand {
 }
 
 /** The size limit of a batch. Batching more bytes than this gains no throughput. */
-const bytesMax = 256 * KiB;
+const batchBytesMax = 256 * KiB;
 /**
  * Errors that a single command of a batch may have caused. After such an error, the commands are
  * retried one by one.
@@ -35,7 +35,7 @@ const singleCommandErrorCodes: ReadonlySet<string> = new Set([
 export class CommandBatch {
   private readonly entries: BatchedCommand[] = [];
   private hasStarted = false;
-  private bytes = 0;
+  private totalArgumentBytes = 0;
 
   /**
    * Creates a batch that executes once `earlier` resolves. `waitForDrain` resolves to true when the
@@ -65,8 +65,8 @@ export class CommandBatch {
    * or is full.
    */
   add(command: SlotCommand, argv: Argv): Promise<Reply> | undefined {
-    this.bytes += argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    if (this.hasStarted || this.bytes > bytesMax) return undefined;
+    this.totalArgumentBytes += argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
+    if (this.hasStarted || this.totalArgumentBytes > batchBytesMax) return undefined;
     return new Promise((resolve) => {
       this.entries.push({ command, argv, resolve });
     });

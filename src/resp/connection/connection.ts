@@ -8,7 +8,7 @@
  */
 import type { Socket } from 'node:net';
 import { slotOf, type Slot } from '../../slots/slot.js';
-import { Admission } from './admission.js';
+import { AdmissionControl } from './admission.js';
 import {
   CommandReader,
   type ParsedCommand,
@@ -35,7 +35,7 @@ import { CommandBatch } from './command-batch.js';
 import { Login } from './login.js';
 import { Subscriptions } from '../pubsub/subscriptions.js';
 import { encodeReply, error, getErrorCode, noReply, type Reply } from '../protocol/reply.js';
-import { publishSlot, SlotOrder } from './slot-order.js';
+import { publishSlot, PerSlotCommandOrder } from './slot-order.js';
 import { Transaction } from './transaction.js';
 
 export interface ConnectionLimits extends ReaderLimits {
@@ -71,8 +71,8 @@ const stallTimeoutMs = 30_000;
  * During shutdown, a client that has received its last reply is disconnected after being idle for
  * this time.
  */
-const lingerMs = 100;
-const anonymousChunkBytes = 2048;
+const shutdownLingerMs = 100;
+const preAuthParseChunkBytes = 2048;
 /**
  * An HTTP request parses as commands with these names. Such a command closes the connection, so
  * that a web page cannot make a browser send writes to a port that needs no password.
@@ -109,9 +109,9 @@ export class RespConnection implements ClientState {
    * While a command is blocked, the client is disconnected if the socket's `bytesRead` exceeds this
    * value.
    */
-  private bytesReadMax = 0;
+  private blockedBytesReadMax = 0;
   /** The blocking command in flight. No later command starts until this one has finished. */
-  private blocked: BlockingCommand | undefined;
+  private blockedCommand: BlockingCommand | undefined;
   readonly transaction: Transaction;
   readonly login: Login;
   readonly subscriptions: Subscriptions;
@@ -119,7 +119,7 @@ export class RespConnection implements ClientState {
   private readonly context: CommandContext;
   private readonly limits: ConnectionLimits;
   private readonly reader: CommandReader;
-  private readonly admission: Admission;
+  private readonly admission: AdmissionControl;
   /**
    * The commands that are parsed but not yet started. For backpressure, the socket is paused while
    * this queue is not empty.
@@ -130,10 +130,10 @@ export class RespConnection implements ClientState {
   private isHalfClosed = false;
   private isFlushScheduled = false;
   /** Resolves the promise of `stop()`. This field is set only during shutdown. */
-  private onStopped: (() => void) | undefined;
+  private resolveStop: (() => void) | undefined;
   /** The size of the finished replies that are not yet written to the socket. */
   private queuedReplyBytes = 0;
-  private readonly order = new SlotOrder();
+  private readonly commandOrder = new PerSlotCommandOrder();
   /** For each slot, the latest batch of pipelined commands, which later commands may join. */
   private readonly openBatches = new Map<Slot, CommandBatch>();
   private readonly closeBatch = (slot: Slot): void => {
@@ -166,10 +166,10 @@ export class RespConnection implements ClientState {
     this.reader = new CommandReader(limits);
     this.transaction = new Transaction(limits.commandBytesMax);
     this.login = new Login(context.accessControl, socket);
-    this.admission = new Admission(this.login, tryAdmit);
+    this.admission = new AdmissionControl(this.login, tryAdmit);
     this.subscriptions = new Subscriptions(context.broker, this);
     socket.on('data', (chunk) => {
-      this.onData(chunk);
+      this.handleSocketData(chunk);
     });
     socket.on('timeout', () => {
       if (this.isWaitingForClient) socket.destroy();
@@ -192,7 +192,7 @@ export class RespConnection implements ClientState {
   }
 
   get unblockSignal(): AbortSignal | undefined {
-    return this.blocked?.abortController.signal;
+    return this.blockedCommand?.abortController.signal;
   }
 
   /**
@@ -202,7 +202,7 @@ export class RespConnection implements ClientState {
   abortBlockedCommand(): void {
     this.isDisconnected = true;
     this.unblockReply = noReply;
-    this.blocked?.abortController.abort();
+    this.blockedCommand?.abortController.abort();
   }
 
   /**
@@ -227,7 +227,7 @@ export class RespConnection implements ClientState {
   }
 
   get isBlocked(): boolean {
-    return this.blocked !== undefined;
+    return this.blockedCommand !== undefined;
   }
 
   /**
@@ -235,7 +235,7 @@ export class RespConnection implements ClientState {
    * blocked, or if an element arrived first.
    */
   unblock(reply: Reply): Promise<boolean> {
-    const { blocked } = this;
+    const { blockedCommand: blocked } = this;
     if (blocked === undefined || blocked.abortController.signal.aborted)
       return Promise.resolve(false);
     this.unblockReply = reply;
@@ -271,9 +271,9 @@ export class RespConnection implements ClientState {
     this.subscriptions.unsubscribeAll();
     this.abortBlockedCommand();
     return new Promise((resolve) => {
-      this.onStopped = resolve;
+      this.resolveStop = resolve;
       this.socket.once('close', resolve);
-      this.socket.once('finish', () => this.socket.setTimeout(lingerMs));
+      this.socket.once('finish', () => this.socket.setTimeout(shutdownLingerMs));
       this.flushReplies();
     });
   }
@@ -286,7 +286,7 @@ export class RespConnection implements ClientState {
     const subscriptions = this.subscriptions
       .toCommands()
       .map((argv) => ({ command: findCommand(argv[0]), argv }));
-    const isDenied = [this.blocked, ...subscriptions].some(
+    const isDenied = [this.blockedCommand, ...subscriptions].some(
       (entry) =>
         entry?.command !== undefined &&
         findPermissionDenial(entry.command, entry.argv, this) !== undefined,
@@ -294,10 +294,10 @@ export class RespConnection implements ClientState {
     if (isDenied) this.socket.destroy();
   }
 
-  private onData(chunk: Buffer): void {
+  private handleSocketData(chunk: Buffer): void {
     // During shutdown, input is read and discarded. Closing a socket with unread input would reset
     // the connection and drop replies in transit.
-    if (this.onStopped !== undefined) return;
+    if (this.resolveStop !== undefined) return;
     if (this.socket.writableFinished) {
       // The client has received its last reply, but might keep sending forever.
       this.socket.destroy();
@@ -306,9 +306,9 @@ export class RespConnection implements ClientState {
     // One socket read can hold 30,000 commands. An unauthenticated client's input is parsed in
     // small chunks, so that parsing stops at the admission limit.
     let rest = chunk;
-    while (this.isAnonymous && rest.length > anonymousChunkBytes) {
-      this.parseChunk(rest.subarray(0, anonymousChunkBytes));
-      rest = rest.subarray(anonymousChunkBytes);
+    while (this.isAwaitingAdmission && rest.length > preAuthParseChunkBytes) {
+      this.parseChunk(rest.subarray(0, preAuthParseChunkBytes));
+      rest = rest.subarray(preAuthParseChunkBytes);
     }
     if (!this.isClosing) this.parseChunk(rest);
     this.startStallTimer();
@@ -329,19 +329,19 @@ export class RespConnection implements ClientState {
     while (!this.isAtCapacity()) {
       const parsed = this.commandQueue.shift();
       if (parsed === undefined) break;
-      if (this.isAnonymous) this.closeWithError(this.admission.checkCommand(parsed));
+      if (this.isAwaitingAdmission) this.closeWithError(this.admission.checkCommand(parsed));
       if (!this.isClosing) this.handleCommand(parsed);
     }
-    if (this.isAnonymous && this.commandQueue.length === 0 && this.keysInFlight === 0)
+    if (this.isAwaitingAdmission && this.commandQueue.length === 0 && this.keysInFlight === 0)
       this.closeWithError(this.admission.checkSize(this.reader.partialCommandSize));
     // The socket is never paused while the client is blocked, because a disconnect would then go
     // unnoticed.
-    if (this.isBlocked && this.socket.bytesRead > this.bytesReadMax) this.socket.destroy();
+    if (this.isBlocked && this.socket.bytesRead > this.blockedBytesReadMax) this.socket.destroy();
     else if (this.commandQueue.length > 0 && !this.isBlocked) this.socket.pause();
     else if (this.socket.isPaused()) this.socket.resume();
   }
 
-  private get isAnonymous(): boolean {
+  private get isAwaitingAdmission(): boolean {
     return !this.admission.isAdmitted && !this.isClosing && !this.socket.destroyed;
   }
 
@@ -394,7 +394,7 @@ export class RespConnection implements ClientState {
         this.rejectCommand(name, denial);
         return;
       }
-      if (this.transaction.intercepts(command)) this.passToTransaction(command, argv);
+      if (this.transaction.shouldIntercept(command)) this.passToTransaction(command, argv);
       else this.startCommand(command, argv, extractKeys(command, argv));
     }
   }
@@ -423,10 +423,10 @@ export class RespConnection implements ClientState {
     const isBlocked = command.kind === 'slot' && command.blocking !== undefined;
     const runsAlone = isScan || isBlocked;
     if (isBlocked) this.markBlocked(command, argv);
-    const earlier = this.order.findPredecessors(runsAlone || publishes ? undefined : slots);
+    const earlier = this.commandOrder.findPredecessors(runsAlone || publishes ? undefined : slots);
     const weight = runsAlone ? this.limits.keysInFlightMax : Math.max(1, keys.length);
     this.keysInFlight += weight;
-    const inFlight = this.order.begin(slots);
+    const inFlight = this.commandOrder.beginCommand(slots);
     const recordResult = this.context.onCommand?.(command.name);
     const done = (answer: Reply): void => {
       recordResult?.(getErrorCode(answer));
@@ -434,7 +434,7 @@ export class RespConnection implements ClientState {
       this.queuedReplyBytes += pending.reply.length;
       this.keysInFlight -= weight;
       if (isBlocked) this.markUnblocked(answer);
-      this.order.end(inFlight, this.closeBatch);
+      this.commandOrder.endCommand(inFlight, this.closeBatch);
       // Queued commands start synchronously, so that they can still join the batch of pipelined
       // commands that was waiting for this reply.
       if (this.commandQueue.length > 0) this.startQueuedCommands();
@@ -449,14 +449,14 @@ export class RespConnection implements ClientState {
   }
 
   private markBlocked(command: Command, argv: readonly Buffer[]): void {
-    this.bytesReadMax = this.socket.bytesRead + blockedInputBytesMax;
-    this.blocked = { command, argv, abortController: new AbortController() };
-    if (this.isDisconnected) this.blocked.abortController.abort();
+    this.blockedBytesReadMax = this.socket.bytesRead + blockedInputBytesMax;
+    this.blockedCommand = { command, argv, abortController: new AbortController() };
+    if (this.isDisconnected) this.blockedCommand.abortController.abort();
   }
 
   private markUnblocked(reply: Reply): void {
-    this.blocked?.onReply?.(reply);
-    this.blocked = undefined;
+    this.blockedCommand?.onReply?.(reply);
+    this.blockedCommand = undefined;
     // As in Redis, if the client disconnected while it was blocked, its remaining pipelined
     // commands are dropped.
     if (reply === noReply) this.isClosing = true;
@@ -553,7 +553,7 @@ export class RespConnection implements ClientState {
       this.socket.write(ready.length === 1 ? first : Buffer.concat(ready));
     const isFinished = (this.isClosing || this.isHalfClosed) && this.replyQueue.length === 0;
     if (isFinished && (this.isClosing || this.commandQueue.length === 0)) this.socket.end();
-    if (isFinished) this.onStopped?.();
+    if (isFinished) this.resolveStop?.();
     this.startStallTimer();
   }
 }

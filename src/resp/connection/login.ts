@@ -16,13 +16,13 @@ export class Login {
    * can present a renewed certificate.
    */
   hasCertificateExpired = false;
-  private readonly control: AccessControl | undefined;
+  private readonly accessControl: AccessControl | undefined;
   private readonly socket: Socket;
   private caller: Caller | undefined;
   private token: string | undefined;
 
   constructor(control: AccessControl | undefined, socket: Socket) {
-    this.control = control;
+    this.accessControl = control;
     this.socket = socket;
   }
 
@@ -31,15 +31,15 @@ export class Login {
    * is needed.
    */
   get isRequired(): boolean {
-    return this.control?.isEnabled === true;
+    return this.accessControl?.isEnabled === true;
   }
 
   /**
    * Returns the user's permissions, or undefined if the client may do everything. Throws KvError if
    * the client is not authenticated or its token was revoked.
    */
-  access(): UserPermissions | undefined {
-    const { control } = this;
+  getPermissions(): UserPermissions | undefined {
+    const { accessControl: control } = this;
     if (control?.isEnabled !== true) return undefined;
     this.hasCertificateExpired = false;
     try {
@@ -52,7 +52,7 @@ export class Login {
 
   /** Returns whether the client has valid credentials, or needs none. */
   get isAuthenticated(): boolean {
-    const { control } = this;
+    const { accessControl: control } = this;
     return control?.isEnabled !== true || this.getCaller(control).isAuthenticated(this.token);
   }
 
@@ -69,7 +69,7 @@ export class Login {
     let isValid = false;
     this.token = token;
     try {
-      const access = this.access();
+      const access = this.getPermissions();
       isValid = user === defaultUserName || access?.user === user;
     } catch (error) {
       if (toKvError(error).code !== 'KV_UNAUTHENTICATED') throw error;
@@ -84,6 +84,6 @@ export class Login {
   }
 
   get userName(): string {
-    return this.access()?.user ?? defaultUserName;
+    return this.getPermissions()?.user ?? defaultUserName;
   }
 }

@@ -8,7 +8,7 @@ import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { formatAddress, type Address } from '../../config/address.js';
 import type { CommandContext } from '../command.js';
 import { RespConnection, type ConnectionLimits } from './connection.js';
-import { withSharedReads } from '../../wire/shared-reads.js';
+import { withSharedReadBuffer } from '../../wire/shared-reads.js';
 
 export interface RespListenerOptions {
   readonly address: Address;
@@ -40,14 +40,14 @@ const socketOptions = {
 const tlsRequiredReply = `-ERR ${tlsRequiredMessage}\r\n`;
 
 /** During shutdown, clients have this long to read their last replies. */
-const drainMs = 1000;
+const shutdownDrainMs = 1000;
 
 export class RespListener {
   /**
    * The server that is bound to the port: the TLS server if TLS is configured, or else the plain
    * TCP server.
    */
-  private readonly frontServer: Server;
+  private readonly listeningServer: Server;
   private readonly open = new Map<Socket, RespConnection>();
 
   private constructor({
@@ -83,11 +83,11 @@ export class RespListener {
       false;
     const options = { context: { ...context, info, unblock }, limits: sharedLimits };
     const server = createServer(socketOptions, (accepted) => {
-      const socket = withSharedReads(accepted);
+      const socket = withSharedReadBuffer(accepted);
       // A socket error affects only this connection, and the 'close' event that follows cleans up.
       socket.on('error', () => undefined);
       // A TLS handshake can complete after the port was closed.
-      if (!this.frontServer.listening) {
+      if (!this.listeningServer.listening) {
         socket.destroy();
         return;
       }
@@ -103,13 +103,13 @@ export class RespListener {
         admitted.delete(socket);
       });
     });
-    this.frontServer =
+    this.listeningServer =
       tls?.createListener(server, {
         sockets: socketOptions,
         callers: 'anyone',
         refusal: tlsRequiredReply,
       }) ?? server;
-    budget?.watch(this.frontServer);
+    budget?.watch(this.listeningServer);
   }
 
   /**
@@ -120,17 +120,17 @@ export class RespListener {
     const listener = new RespListener(options);
     const { host, port } = options.address;
     await new Promise<void>((resolve, reject) => {
-      listener.frontServer.once('error', (cause: NodeJS.ErrnoException) => {
+      listener.listeningServer.once('error', (cause: NodeJS.ErrnoException) => {
         const isInUse = cause.code === 'EADDRINUSE';
         const text =
           `Redis address ${formatAddress(options.address)} is in use by another process: ` +
           'stop it, or choose another port with --redis-address or --redis-plain-address';
         reject(isInUse ? new Error(text, { cause }) : cause);
       });
-      listener.frontServer.listen({ host, port }, resolve);
+      listener.listeningServer.listen({ host, port }, resolve);
     });
     // A failure to accept one connection affects only that client, and must not crash the node.
-    listener.frontServer.on('error', () => undefined);
+    listener.listeningServer.on('error', () => undefined);
     return listener;
   }
 
@@ -148,7 +148,7 @@ export class RespListener {
 
   get port(): number {
     // A TCP server that listens has an AddressInfo, never a path.
-    return (this.frontServer.address() as AddressInfo).port;
+    return (this.listeningServer.address() as AddressInfo).port;
   }
 
   /**
@@ -156,14 +156,14 @@ export class RespListener {
    */
   async close(): Promise<void> {
     const closed = new Promise<void>((resolve) => {
-      this.frontServer.close(() => {
+      this.listeningServer.close(() => {
         resolve();
       });
     });
     await Promise.all([...this.open.values()].map((connection) => connection.stop()));
     const drainTimer = setTimeout(() => {
       for (const socket of this.open.keys()) socket.destroy();
-    }, drainMs);
+    }, shutdownDrainMs);
     await closed;
     clearTimeout(drainTimer);
   }

@@ -25,7 +25,7 @@ export interface InFlightCommand {
   resolve: (() => void) | undefined;
 }
 
-export class SlotOrder {
+export class PerSlotCommandOrder {
   /** Maps each slot to its latest command in flight. */
   private readonly latestBySlot = new Map<Slot, InFlightCommand>();
   /**
@@ -44,7 +44,7 @@ export class SlotOrder {
    */
   findPredecessors(slots?: readonly Slot[]): readonly Promise<void>[] {
     if (this.isEmpty) return [];
-    this.indexSoleCommand();
+    this.moveSoleCommandToMap();
     const predecessors: Promise<void>[] = [];
     for (const slot of slots ?? this.latestBySlot.keys()) {
       const command = this.latestBySlot.get(slot);
@@ -53,11 +53,11 @@ export class SlotOrder {
     return predecessors;
   }
 
-  begin(slots: readonly Slot[]): InFlightCommand {
+  beginCommand(slots: readonly Slot[]): InFlightCommand {
     const command = { slots, answered: undefined, resolve: undefined };
     if (this.isEmpty) this.soleCommand = command;
     else {
-      this.indexSoleCommand();
+      this.moveSoleCommandToMap();
       for (const slot of slots) this.latestBySlot.set(slot, command);
     }
     return command;
@@ -68,7 +68,7 @@ export class SlotOrder {
    * flight. The calls are skipped if this command was the connection's only one for its whole
    * duration.
    */
-  end(command: InFlightCommand, onFree: (slot: Slot) => void): void {
+  endCommand(command: InFlightCommand, onFree: (slot: Slot) => void): void {
     if (this.soleCommand === command) this.soleCommand = undefined;
     else
       for (const slot of command.slots) {
@@ -79,7 +79,7 @@ export class SlotOrder {
     command.resolve?.();
   }
 
-  private indexSoleCommand(): void {
+  private moveSoleCommandToMap(): void {
     const { soleCommand } = this;
     if (soleCommand === undefined) return;
     this.soleCommand = undefined;

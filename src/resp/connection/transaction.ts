@@ -31,7 +31,7 @@ interface QueuedCommand {
   readonly argv: Argv;
 }
 
-interface Watch {
+interface WatchRecord {
   readonly argv: Argv;
   /** The encoded revisions of the watched keys, or undefined while the WATCH is in flight. */
   reply: Buffer | undefined;
@@ -57,13 +57,13 @@ const watchedKeysMax = 10_000;
 
 export class Transaction implements TransactionState {
   /** The limit on the total size of the queued commands. */
-  private readonly bytesMax: number;
+  private readonly queuedBytesMax: number;
   /** The commands queued since MULTI, or undefined outside a transaction. */
-  private queued: QueuedCommand[] | undefined;
-  private bytes = 0;
+  private queuedCommands: QueuedCommand[] | undefined;
+  private queuedBytes = 0;
   /** True if a command was rejected after MULTI, in which case EXEC must abort the transaction. */
   private mustAbort = false;
-  private watches: readonly Watch[] = [];
+  private watches: readonly WatchRecord[] = [];
   /**
    * The keys of the completed WATCH commands. A WATCH in flight is not included, because it may
    * still fail.
@@ -71,17 +71,17 @@ export class Transaction implements TransactionState {
   private readonly watchedKeys = new Set<string>();
 
   constructor(bytesMax: number) {
-    this.bytesMax = bytesMax;
+    this.queuedBytesMax = bytesMax;
   }
 
   begin(): Reply {
-    if (this.queued !== undefined) return error('ERR MULTI calls can not be nested');
-    this.queued = [];
+    if (this.queuedCommands !== undefined) return error('ERR MULTI calls can not be nested');
+    this.queuedCommands = [];
     return ok;
   }
 
   discard(): Reply {
-    if (this.queued === undefined) return error('ERR DISCARD without MULTI');
+    if (this.queuedCommands === undefined) return error('ERR DISCARD without MULTI');
     this.reset();
     return ok;
   }
@@ -92,8 +92,8 @@ export class Transaction implements TransactionState {
   }
 
   reset(): void {
-    this.queued = undefined;
-    this.bytes = 0;
+    this.queuedCommands = undefined;
+    this.queuedBytes = 0;
     this.mustAbort = false;
     this.unwatch();
   }
@@ -107,7 +107,7 @@ export class Transaction implements TransactionState {
       this.reset();
       return execAbortReply(message);
     }
-    this.mustAbort = this.queued !== undefined;
+    this.mustAbort = this.queuedCommands !== undefined;
     return error(message);
   }
 
@@ -115,8 +115,8 @@ export class Transaction implements TransactionState {
    * Returns whether the command must go through `handleCommand`, because MULTI is open or the
    * command may change the transaction.
    */
-  intercepts(command: Command): boolean {
-    return this.queued !== undefined || command.bypassesMulti;
+  shouldIntercept(command: Command): boolean {
+    return this.queuedCommands !== undefined || command.bypassesMulti;
   }
 
   /**
@@ -125,10 +125,14 @@ export class Transaction implements TransactionState {
    */
   handleCommand(command: Command, argv: Argv, context: CommandContext): TransactionDecision {
     const { name } = command;
-    if (this.queued !== undefined && !command.bypassesMulti)
-      return { kind: 'reply', reply: this.enqueue(this.queued, { command, argv }, context) };
-    if (name === 'exec' && this.queued !== undefined) return this.execute(this.queued, context);
-    if (name === 'watch') return this.watch({ command, argv });
+    if (this.queuedCommands !== undefined && !command.bypassesMulti)
+      return {
+        kind: 'reply',
+        reply: this.enqueue(this.queuedCommands, { command, argv }, context),
+      };
+    if (name === 'exec' && this.queuedCommands !== undefined)
+      return this.prepareExec(this.queuedCommands, context);
+    if (name === 'watch') return this.prepareWatch({ command, argv });
     return { kind: 'execute', command, keys: extractKeys(command, argv) };
   }
 
@@ -152,18 +156,18 @@ export class Transaction implements TransactionState {
         command.name,
         `ERR a transaction has more than ${queuedCommandsMax} commands`,
       );
-    if (this.bytes + bytes > this.bytesMax)
+    if (this.queuedBytes + bytes > this.queuedBytesMax)
       return this.rejectCommand(
         command.name,
-        `ERR a transaction has more than ${this.bytesMax} bytes`,
+        `ERR a transaction has more than ${this.queuedBytesMax} bytes`,
       );
-    this.bytes += bytes;
+    this.queuedBytes += bytes;
     queued.push({ command, argv });
     return { kind: 'status', text: 'QUEUED' };
   }
 
-  private watch({ command, argv: givenArgv }: QueuedCommand): TransactionDecision {
-    if (this.queued !== undefined)
+  private prepareWatch({ command, argv: givenArgv }: QueuedCommand): TransactionDecision {
+    if (this.queuedCommands !== undefined)
       return { kind: 'reply', reply: error('ERR WATCH inside MULTI is not allowed') };
     const argv = givenArgv.filter(
       (word, index) => index === 0 || !this.watchedKeys.has(toMapKey(word)),
@@ -179,7 +183,7 @@ export class Transaction implements TransactionState {
           `ERR a connection can watch ${watchedKeysMax} keys: end some with UNWATCH or EXEC`,
         ),
       };
-    const entry: Watch = { argv, reply: undefined, position: '' };
+    const entry: WatchRecord = { argv, reply: undefined, position: '' };
     this.watches = [...this.watches, entry];
     const run = async (_: Argv, context: CommandContext): Promise<Reply> => {
       const [reply, position] = await readWatchedRevisions({ command, argv }, context);
@@ -200,7 +204,7 @@ export class Transaction implements TransactionState {
     };
   }
 
-  private execute(
+  private prepareExec(
     queued: readonly QueuedCommand[],
     { client: caller }: CommandContext,
   ): TransactionDecision {
@@ -259,7 +263,7 @@ async function readWatchedRevisions(
 
 async function executeTransaction(
   queued: readonly QueuedCommand[],
-  watches: readonly Watch[],
+  watches: readonly WatchRecord[],
   context: CommandContext,
 ): Promise<Reply> {
   const { store, client: caller } = context;

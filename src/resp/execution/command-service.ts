@@ -13,7 +13,7 @@ import { toKvError } from '../../wire/status.js';
 import { checkPermission } from './permissions.js';
 import type { Argv } from '../command.js';
 import { findCommand } from '../command-table.js';
-import { ForwardedWaits } from './forwarded-waits.js';
+import { ForwardedBlockingCommands } from './forwarded-waits.js';
 import type { Message, PubSubBroker } from '../pubsub/broker.js';
 import { encodeReply } from '../protocol/reply.js';
 import { decodeSlotJob, waitIdBytes, buildJobRequest } from './slot-job.js';
@@ -30,13 +30,13 @@ export function createCommandMethod({
   limits,
   broker,
 }: CommandMethodOptions): UnaryMethod {
-  const waits = new ForwardedWaits();
+  const waits = new ForwardedBlockingCommands();
   return (bytes, call, done) => {
     try {
       const request = rpc.command.request.decode(bytes);
       const { waitId, endWaitId } = request;
       if (endWaitId?.length === waitIdBytes) {
-        waits.end(endWaitId);
+        waits.abortWait(endWaitId);
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
         return;
       }

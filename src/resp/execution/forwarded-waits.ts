@@ -12,19 +12,19 @@ import { toMapKey } from '../../shard/values/packed.js';
  * The most ids that are remembered from requests to end an unknown wait. A wait is unknown if its
  * command has already finished, or has not arrived yet because it uses another connection.
  */
-const unmatchedIdsMax = 10_000;
+const unmatchedAbortIdsMax = 10_000;
 
-type Call = Pick<CallContext, 'ended'>;
+type RpcStatus = Pick<CallContext, 'ended'>;
 
-export class ForwardedWaits {
+export class ForwardedBlockingCommands {
   private readonly waitsById = new Map<
     string,
-    { readonly controller: AbortController; readonly call: Call }
+    { readonly controller: AbortController; readonly call: RpcStatus }
   >();
-  private readonly unmatchedIds = new Set<string>();
+  private readonly unmatchedAbortIds = new Set<string>();
 
   /** Registers a blocked command. Returns the function to call when the command is answered. */
-  add(id: Uint8Array, controller: AbortController, call: Call): () => void {
+  add(id: Uint8Array, controller: AbortController, call: RpcStatus): () => void {
     // A command whose RPC has ended may never be answered, so its entry is removed here. Every RPC
     // has a deadline, so checking the oldest entries is enough.
     for (const [mapKey, wait] of this.waitsById) {
@@ -32,20 +32,20 @@ export class ForwardedWaits {
       this.waitsById.delete(mapKey);
     }
     const mapKey = toMapKey(id);
-    if (this.unmatchedIds.delete(mapKey)) controller.abort();
+    if (this.unmatchedAbortIds.delete(mapKey)) controller.abort();
     this.waitsById.set(mapKey, { controller, call });
     return () => this.waitsById.delete(mapKey);
   }
 
-  end(id: Uint8Array): void {
+  abortWait(id: Uint8Array): void {
     const controller = this.waitsById.get(toMapKey(id))?.controller;
     if (controller !== undefined) {
       controller.abort();
       return;
     }
-    this.unmatchedIds.add(toMapKey(id));
-    const [oldest] = this.unmatchedIds;
-    if (this.unmatchedIds.size > unmatchedIdsMax && oldest !== undefined)
-      this.unmatchedIds.delete(oldest);
+    this.unmatchedAbortIds.add(toMapKey(id));
+    const [oldest] = this.unmatchedAbortIds;
+    if (this.unmatchedAbortIds.size > unmatchedAbortIdsMax && oldest !== undefined)
+      this.unmatchedAbortIds.delete(oldest);
   }
 }

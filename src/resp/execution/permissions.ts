@@ -61,7 +61,7 @@ export function checkPermission(
       return;
     default:
   }
-  const accessByPosition = keyAccess[permission];
+  const accessByPosition = keyAccessByPermission[permission];
   for (const [index, key] of extractKeys(command, argv).entries())
     for (const needed of index === 0 ? accessByPosition.first : accessByPosition.others)
       access.requireKey(needed, key);
@@ -73,7 +73,7 @@ const emptyPrefix = new Uint8Array();
  * For each kind of command permission, the access needed to the command's first key and to its
  * other keys.
  */
-const keyAccess = {
+const keyAccessByPermission = {
   read: { first: ['read'], others: ['read'] },
   write: { first: ['write'], others: ['write'] },
   readWrite: { first: ['write', 'read'], others: ['write', 'read'] },
@@ -93,7 +93,7 @@ export function findPermissionDenial(
 ): string | undefined {
   if (!login.isRequired || command.permission === 'open') return undefined;
   try {
-    const access = login.access();
+    const access = login.getPermissions();
     if (access !== undefined) checkPermission(access, command, argv);
     return undefined;
   } catch (cause) {

@@ -31,7 +31,7 @@ const [countMax, bytesMax] = [256, 64 * KiB];
 
 export class RequestBatcher<Q, A> {
   private readonly options: RequestBatcherOptions<Q, A>;
-  private pending: PendingRequest<Q, A>[] = [];
+  private pendingRequests: PendingRequest<Q, A>[] = [];
 
   constructor(options: RequestBatcherOptions<Q, A>) {
     this.options = options;
@@ -41,10 +41,10 @@ export class RequestBatcher<Q, A> {
    * Adds a request to the current tick's batch. Calls `done` exactly once and never synchronously.
    */
   add(request: Q, done: PendingRequest<Q, A>['done']): void {
-    if (this.pending.push({ request, done }) > 1) return;
+    if (this.pendingRequests.push({ request, done }) > 1) return;
     this.options.atEndOfTick(() => {
-      const { pending } = this;
-      this.pending = [];
+      const { pendingRequests: pending } = this;
+      this.pendingRequests = [];
       for (const batch of this.splitIntoBatches(pending)) void this.sendBatch(batch);
     });
   }

@@ -13,7 +13,7 @@ import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import { overLimitError } from '../../router/convert.js';
 import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
-import { WrongTypeError, type Keyspace } from '../../shard/values/keyspace.js';
+import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { rpc } from '../../wire/rpc.js';
 import {
   CommandError,
@@ -72,7 +72,7 @@ export interface WaitOptions {
 }
 
 export const waitIdBytes = 16;
-const noId = new Uint8Array();
+const noWaitId = new Uint8Array();
 
 /** Executes the commands atomically on the leader of their slot, and returns their replies. Throws or rejects with KvError. */
 export function executeSlotJob(
@@ -95,14 +95,19 @@ export function buildJobRequest(slotJob: SlotJob, limits: ApiLimits): RedisJobRe
     job: {
       keys,
       execute: async (keyspace) => {
-        const replies = await executeAll(steps, keyspace, slotJob, limits.largeReplyBytesMax);
+        const replies = await executeJobCommands(
+          steps,
+          keyspace,
+          slotJob,
+          limits.largeReplyBytesMax,
+        );
         checkSize(
           'size of a value in bytes',
           keyspace.findLongestStringBytes(),
           limits.valueBytesMax,
         );
         return slotJob.wantPosition === true
-          ? [...replies, ...buildPositionReply(keys, keyspace)]
+          ? [...replies, ...buildHistoryPositionReply(keys, keyspace)]
           : replies;
       },
       isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
@@ -114,7 +119,10 @@ export function buildJobRequest(slotJob: SlotJob, limits: ApiLimits): RedisJobRe
   };
 }
 
-function buildPositionReply(keys: readonly Buffer[], keyspace: Keyspace): readonly Reply[] {
+function buildHistoryPositionReply(
+  keys: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): readonly Reply[] {
   const { position } = keyspace;
   const hasMissingKey = keys.some((key) => keyspace.getRevision(key) === 0);
   return hasMissingKey && position !== undefined ? [bulk(position)] : [];
@@ -126,7 +134,7 @@ function buildPositionReply(keys: readonly Buffer[], keyspace: Keyspace): readon
  */
 function wasCreatedAndDeleted(
   { command, argv }: JobCommand,
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
   position = '',
 ): boolean {
   if (position === '') return false;
@@ -160,9 +168,9 @@ function buildBlockingOptions(
   return { ...wait, timeoutMs: wait.ms, keys, type: blocking.type, isEmpty };
 }
 
-async function executeAll(
+async function executeJobCommands(
   steps: readonly JobCommand[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
   { expected = [], watchedAt = [], version }: SlotJob,
   bytesMax: number,
 ): Promise<readonly Reply[]> {
@@ -199,7 +207,10 @@ function getReplyBytesMax(keys: number): number {
   return (6 + 2 * keys) * MiB;
 }
 
-async function executeHandler({ command, argv }: JobCommand, keyspace: Keyspace): Promise<Reply> {
+async function executeHandler(
+  { command, argv }: JobCommand,
+  keyspace: TransactionKeyspace,
+): Promise<Reply> {
   try {
     return await command.execute(argv.slice(1), keyspace);
   } catch (cause) {
@@ -216,7 +227,7 @@ function buildForwardedRequest(
   { mapVersion, onMapVersion }: ForwardingContext,
 ): ForwardedRequest<readonly Reply[]> {
   const signal = wait?.signal;
-  const waitId = signal === undefined ? noId : randomBytes(waitIdBytes);
+  const waitId = signal === undefined ? noWaitId : randomBytes(waitIdBytes);
   return {
     path: rpc.command.path,
     blocking: signal && {

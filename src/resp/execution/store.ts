@@ -13,7 +13,7 @@ import type { WriteOutcome } from '../../router/outcomes.js';
 import type { CallContext } from '../../router/unary.js';
 import type { KeyValue, WriteOperation } from '../../shard/apply/command.js';
 import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
-import { Keyspace } from '../../shard/values/keyspace.js';
+import { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
 import { RequestBatcher } from './request-batcher.js';
@@ -53,25 +53,25 @@ export const leaderWaitMs = 1500;
 /** The most bytes of keys in one scan page. */
 const pageBytesMax = MiB;
 
-type Applied<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
+type AppliedOutcome<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
 
 export class Store {
   private readonly options: StoreOptions;
-  private readonly reads: RequestBatcher<Uint8Array, KeyValue | undefined>;
-  private readonly writes: RequestBatcher<WriteOperation, Applied<WriteOutcome>>;
+  private readonly readBatcher: RequestBatcher<Uint8Array, KeyValue | undefined>;
+  private readonly writeBatcher: RequestBatcher<WriteOperation, AppliedOutcome<WriteOutcome>>;
 
   constructor(options: StoreOptions) {
     this.options = options;
     const { dispatch, atEndOfTick } = options;
     const findOwner = (key: Uint8Array): unknown =>
       dispatch.getOwnerIdentity(dispatch.findSlot(key));
-    this.reads = new RequestBatcher({
+    this.readBatcher = new RequestBatcher({
       getBatchKey: findOwner,
       atEndOfTick,
       measureBytes: () => 0,
       sendBatch: (keys) => this.readBatch(keys),
     });
-    this.writes = new RequestBatcher({
+    this.writeBatcher = new RequestBatcher({
       getBatchKey: ({ key }) => findOwner(key),
       measureBytes: (operation) => (operation.kind === 'put' ? operation.value.length : 0),
       sendBatch: (operations) => this.writeBatch(operations),
@@ -100,16 +100,19 @@ export class Store {
    */
   read(key: Uint8Array, done: (result: KeyValue | KvError | undefined) => void): void {
     checkKey(key, this.options.limits);
-    this.reads.add(key, done);
+    this.readBatcher.add(key, done);
   }
 
   /**
    * Applies one write. Throws KvError for an invalid key, and otherwise calls `done` exactly once
    * and never synchronously.
    */
-  write(operation: WriteOperation, done: (result: Applied<WriteOutcome> | KvError) => void): void {
+  write(
+    operation: WriteOperation,
+    done: (result: AppliedOutcome<WriteOutcome> | KvError) => void,
+  ): void {
     checkKey(operation.key, this.options.limits);
-    this.writes.add(operation, done);
+    this.writeBatcher.add(operation, done);
   }
 
   private readBatch(
@@ -130,7 +133,7 @@ export class Store {
 
   private writeBatch(
     operations: readonly WriteOperation[],
-  ): Promise<readonly (Applied<WriteOutcome> | KvError)[]> {
+  ): Promise<readonly (AppliedOutcome<WriteOutcome> | KvError)[]> {
     const { dispatch } = this.options;
     return this.callWithDeadline((call, done, fail) => {
       const keys = operations.map(({ key }) => key);
@@ -191,7 +194,9 @@ export class Store {
     const { keys, execute: act, blocking } = request.job;
     const [first] = keys;
     if (first === undefined)
-      return act(new Keyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }));
+      return act(
+        new TransactionKeyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }),
+      );
     for (const key of keys) checkKey(key, limits);
     const destination = dispatch.findDestination(first);
     return this.callWithDeadline<readonly Reply[]>((call, done, fail) => {
@@ -233,7 +238,7 @@ export class Store {
   }
 }
 
-function unwrapOutcome(outcome: WriteOutcome | undefined): Applied<WriteOutcome> | KvError {
+function unwrapOutcome(outcome: WriteOutcome | undefined): AppliedOutcome<WriteOutcome> | KvError {
   if (outcome === undefined) return missingResultError();
   return outcome.kind === 'failed' ? outcome.error : outcome;
 }

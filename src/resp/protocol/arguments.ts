@@ -115,5 +115,5 @@ export function unknownSubcommandError(
 }
 
 /** Returns whether the arguments of a FLUSH command are valid: none, SYNC or ASYNC. */
-export const isFlushMode = (args: readonly Buffer[]): boolean =>
+export const areValidFlushArgs = (args: readonly Buffer[]): boolean =>
   args.length === 0 || (args.length === 1 && ['ASYNC', 'SYNC'].includes(toUpperCase(args[0])));

@@ -56,32 +56,32 @@ class ProtocolError extends Error {
 const lineBytesMax = 64 * 1024;
 /** Redis' own limit on the length that a client may declare for a bulk string. */
 const declaredBytesMax = 512 * 1024 * 1024;
-const declaredCountMax = 1024 * 1024;
+const declaredArgumentCountMax = 1024 * 1024;
 
 const newline = 0x0a;
 const carriageReturn = 0x0d;
 const [asterisk, dollar, minus, zero, nine] = [0x2a, 0x24, 0x2d, 0x30, 0x39];
 /** Up to this size, a byte loop copies faster than a native call into Node. */
 const loopCopyBytesMax = 48;
-const digitsMax = 12;
+const lengthDigitsMax = 12;
 const emptyBuffer: Buffer = Buffer.alloc(0);
 
 export class CommandReader {
   private readonly limits: ReaderLimits;
-  private bytes: Buffer = emptyBuffer;
+  private buffer: Buffer = emptyBuffer;
   /** The offset of the first unparsed byte in `buffer`. */
   private offset = 0;
   private argv: Buffer[] = [];
   /** The number of arguments of the current command that have not arrived yet. */
-  private missingArgs = 0;
+  private remainingArgCount = 0;
   /**
    * The declared length of the argument being received, or undefined if its length line has not
    * been read yet.
    */
-  private length: number | undefined;
+  private currentArgumentBytes: number | undefined;
   /** The number of bytes of an oversized argument that remain to be skipped, including its CRLF. */
   private bytesToSkip = 0;
-  private size = 0;
+  private declaredCommandBytes = 0;
   /** The bytes that this parser has charged to the shared input budget. */
   private chargedBytes = 0;
   private limitError: Extract<ParsedCommand, { kind: 'tooLarge' }> | undefined;
@@ -95,8 +95,8 @@ export class CommandReader {
   push(chunk: Buffer): readonly ParsedCommand[] {
     const found: ParsedCommand[] = [];
     if (this.hasFailed) return found;
-    const hasRest = this.offset < this.bytes.length;
-    this.bytes = hasRest ? Buffer.concat([this.bytes.subarray(this.offset), chunk]) : chunk;
+    const hasRest = this.offset < this.buffer.length;
+    this.buffer = hasRest ? Buffer.concat([this.buffer.subarray(this.offset), chunk]) : chunk;
     this.offset = 0;
     try {
       for (let command = this.parseNext(); command !== undefined; command = this.parseNext())
@@ -104,21 +104,21 @@ export class CommandReader {
     } catch (cause) {
       if (!(cause instanceof ProtocolError)) throw cause;
       this.hasFailed = true;
-      this.offset = this.bytes.length;
+      this.offset = this.buffer.length;
       found.push({ kind: 'broken', reason: cause.message });
     }
     this.chargeBufferedInput();
     // The shared input budget is checked again while an argument arrives. Many clients may have
     // declared large arguments while the budget still had room, and may all be sending them now.
-    if (this.length !== undefined && this.rejectIfOverBudget(0)) {
-      this.bytesToSkip = this.length + 2;
-      this.length = undefined;
-      this.skip();
+    if (this.currentArgumentBytes !== undefined && this.rejectIfOverBudget(0)) {
+      this.bytesToSkip = this.currentArgumentBytes + 2;
+      this.currentArgumentBytes = undefined;
+      this.skipOversizedArgument();
       this.chargeBufferedInput();
     }
     // The buffer is released, so that an idle client does not keep its last chunk in memory.
-    if (this.offset >= this.bytes.length) {
-      this.bytes = emptyBuffer;
+    if (this.offset >= this.buffer.length) {
+      this.buffer = emptyBuffer;
       this.offset = 0;
     }
     return found;
@@ -126,12 +126,12 @@ export class CommandReader {
 
   /** Returns whether part of a command has been received. */
   get hasPartialCommand(): boolean {
-    return this.missingArgs > 0 || this.bytes.length > 0;
+    return this.remainingArgCount > 0 || this.buffer.length > 0;
   }
 
   /** Returns the size of the incomplete command, as far as the client has declared or sent it. */
   get partialCommandSize(): CommandSize {
-    const { missingArgs, argv, size, chargedBytes } = this;
+    const { remainingArgCount: missingArgs, argv, declaredCommandBytes: size, chargedBytes } = this;
     return {
       count: argv.length + missingArgs,
       bytes: Math.max(missingArgs > 0 ? size : 0, chargedBytes),
@@ -145,7 +145,7 @@ export class CommandReader {
 
   private chargeBufferedInput(): void {
     const argBytes = this.argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    this.setChargedBytes(argBytes + this.bytes.length - this.offset);
+    this.setChargedBytes(argBytes + this.buffer.length - this.offset);
   }
 
   private setChargedBytes(bytes: number): void {
@@ -159,12 +159,13 @@ export class CommandReader {
    * is needed.
    */
   private parseNext(): ParsedCommand | 'more' | undefined {
-    if (this.bytesToSkip > 0) return this.skip();
-    if (this.length !== undefined) return this.readArgument(this.length);
+    if (this.bytesToSkip > 0) return this.skipOversizedArgument();
+    if (this.currentArgumentBytes !== undefined)
+      return this.readArgument(this.currentArgumentBytes);
     const start = this.offset;
     const stop = this.readLine();
     if (stop === undefined) return undefined;
-    return this.missingArgs > 0
+    return this.remainingArgCount > 0
       ? this.parseLengthLine(start, stop)
       : this.parseFirstLine(start, stop);
   }
@@ -174,17 +175,17 @@ export class CommandReader {
    * incomplete.
    */
   private readLine(): number | undefined {
-    const { bytes, offset } = this;
+    const { buffer: bytes, offset } = this;
     if (offset === bytes.length) return undefined;
     // Most lines hold a short number, so a loop finds their end faster than the native `indexOf`.
-    const loopEnd = Math.min(offset + digitsMax, bytes.length - 1);
+    const loopEnd = Math.min(offset + lengthDigitsMax, bytes.length - 1);
     let end = offset;
     while (end < loopEnd && bytes[end] !== newline) end++;
     if (bytes[end] !== newline) end = bytes.indexOf(newline, end);
     if (end < 0) {
       if (bytes.length - offset > lineBytesMax)
         throw new ProtocolError(
-          this.missingArgs > 0 ? 'too big bulk count string' : 'too big inline request',
+          this.remainingArgCount > 0 ? 'too big bulk count string' : 'too big inline request',
         );
       return undefined;
     }
@@ -193,37 +194,37 @@ export class CommandReader {
   }
 
   private parseFirstLine(start: number, stop: number): ParsedCommand | 'more' {
-    if (this.bytes[start] !== asterisk) {
-      const argv = splitInlineCommand(this.bytes.toString('latin1', start, stop));
+    if (this.buffer[start] !== asterisk) {
+      const argv = splitInlineCommand(this.buffer.toString('latin1', start, stop));
       return argv.length === 0 ? 'more' : { kind: 'command', argv };
     }
-    const count = parseDecimal(this.bytes, start + 1, stop);
-    if (count === undefined || count > declaredCountMax)
+    const count = parseDecimal(this.buffer, start + 1, stop);
+    if (count === undefined || count > declaredArgumentCountMax)
       throw new ProtocolError('invalid multibulk length');
     if (count <= 0) return 'more';
-    this.missingArgs = count;
-    this.size = 0;
+    this.remainingArgCount = count;
+    this.declaredCommandBytes = 0;
     if (count > this.limits.argumentsMax)
       this.recordLimitError('number of arguments', this.limits.argumentsMax);
     return 'more';
   }
 
   private parseLengthLine(start: number, stop: number): 'more' {
-    if (start === stop || this.bytes[start] !== dollar)
+    if (start === stop || this.buffer[start] !== dollar)
       throw new ProtocolError(
-        `expected '$', got '${this.bytes.toString('latin1', start, Math.min(stop, start + 1))}'`,
+        `expected '$', got '${this.buffer.toString('latin1', start, Math.min(stop, start + 1))}'`,
       );
-    const length = parseDecimal(this.bytes, start + 1, stop);
+    const length = parseDecimal(this.buffer, start + 1, stop);
     if (length === undefined || length < 0 || length > declaredBytesMax)
       throw new ProtocolError('invalid bulk length');
     const { argumentBytesMax, commandBytesMax } = this.limits;
-    this.size += length;
+    this.declaredCommandBytes += length;
     if (length > argumentBytesMax)
       this.recordLimitError('length of an argument in bytes', argumentBytesMax);
-    else if (this.size > commandBytesMax)
+    else if (this.declaredCommandBytes > commandBytesMax)
       this.recordLimitError('size of a command in bytes', commandBytesMax);
     else this.rejectIfOverBudget(length);
-    if (this.limitError === undefined) this.length = length;
+    if (this.limitError === undefined) this.currentArgumentBytes = length;
     else this.bytesToSkip = length + 2;
     return 'more';
   }
@@ -236,7 +237,7 @@ export class CommandReader {
     const { inputBudget } = this.limits;
     if (inputBudget === undefined || inputBudget.bytes + extraBytes <= inputBudget.bytesMax)
       return false;
-    if (this.size <= (inputBudget.exemptBytes ?? 0)) return false;
+    if (this.declaredCommandBytes <= (inputBudget.exemptBytes ?? 0)) return false;
     this.recordLimitError(
       'size of the unfinished commands of all clients in bytes',
       inputBudget.bytesMax,
@@ -250,7 +251,7 @@ export class CommandReader {
   }
 
   private readArgument(length: number): ParsedCommand | 'more' | undefined {
-    const { bytes, offset } = this;
+    const { buffer: bytes, offset } = this;
     if (bytes.length - offset < length + 2) return undefined;
     // The argument is copied, because a view of a short key would keep the socket's whole chunk in
     // memory.
@@ -259,12 +260,12 @@ export class CommandReader {
     else for (let n = 0; n < length; n++) arg[n] = bytes[offset + n] ?? 0;
     this.argv.push(arg);
     this.offset += length + 2;
-    this.length = undefined;
+    this.currentArgumentBytes = undefined;
     return this.finishArgument();
   }
 
-  private skip(): ParsedCommand | 'more' | undefined {
-    const skipped = Math.min(this.bytesToSkip, this.bytes.length - this.offset);
+  private skipOversizedArgument(): ParsedCommand | 'more' | undefined {
+    const skipped = Math.min(this.bytesToSkip, this.buffer.length - this.offset);
     if (skipped === 0) return undefined;
     this.bytesToSkip -= skipped;
     this.offset += skipped;
@@ -272,8 +273,8 @@ export class CommandReader {
   }
 
   private finishArgument(): ParsedCommand | 'more' {
-    this.missingArgs--;
-    if (this.missingArgs > 0) return 'more';
+    this.remainingArgCount--;
+    if (this.remainingArgCount > 0) return 'more';
     const { argv, limitError } = this;
     this.argv = [];
     this.limitError = undefined;
@@ -288,7 +289,7 @@ export class CommandReader {
 function parseDecimal(bytes: Buffer, start: number, stop: number): number | undefined {
   const isNegative = bytes[start] === minus;
   const first = isNegative ? start + 1 : start;
-  if (stop <= first || stop - first > digitsMax) return undefined;
+  if (stop <= first || stop - first > lengthDigitsMax) return undefined;
   let count = 0;
   for (let offset = first; offset < stop; offset++) {
     const digit = bytes[offset] ?? 0;
@@ -298,7 +299,13 @@ function parseDecimal(bytes: Buffer, start: number, stop: number): number | unde
   return isNegative ? -count : count;
 }
 
-const escapes: Readonly<Record<string, string>> = { n: '\n', r: '\r', t: '\t', b: '\b', a: '\x07' };
+const escapeSequences: Readonly<Record<string, string>> = {
+  n: '\n',
+  r: '\r',
+  t: '\t',
+  b: '\b',
+  a: '\x07',
+};
 
 /** Matches only ASCII whitespace, because all other bytes can be part of keys and values. */
 const leadingWhitespace = /^[ \t-\r]+/;
@@ -330,7 +337,7 @@ function splitInlineCommand(line: string): Buffer[] {
 function unescapeQuoted(text: string): string {
   return text.replace(/\\(?:x([0-9a-fA-F]{2})|(.))/g, (_, hex?: string, letter = '') =>
     hex === undefined
-      ? (escapes[letter as string] ?? String(letter))
+      ? (escapeSequences[letter as string] ?? String(letter))
       : String.fromCharCode(parseInt(hex, 16)),
   );
 }

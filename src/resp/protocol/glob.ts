@@ -13,7 +13,7 @@ const [star, question, open, close, caret, dash, escape] = Buffer.from('*?[]^-\\
 export class Glob {
   /** Every key that matches the pattern starts with these bytes. */
   readonly prefix: Uint8Array;
-  private readonly parts: readonly (ByteMatcher | '*')[];
+  private readonly matchers: readonly (ByteMatcher | '*')[];
 
   constructor(pattern: Buffer) {
     const parts: (ByteMatcher | '*')[] = [];
@@ -30,7 +30,7 @@ export class Glob {
         parts.push({ bytes: new Set([pattern[++offset] ?? 0]) });
       else parts.push({ bytes: new Set([byte]) });
     }
-    this.parts = parts;
+    this.matchers = parts;
     this.prefix = extractPrefix(parts);
   }
 
@@ -39,7 +39,7 @@ export class Glob {
    * the last star.
    */
   matches(text: Uint8Array): boolean {
-    const { parts } = this;
+    const { matchers: parts } = this;
     let [offset, part] = [0, 0];
     let [starPart, starOffset] = [-1, 0];
     while (offset < text.byteLength) {

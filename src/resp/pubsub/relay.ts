@@ -60,12 +60,12 @@ export class PubSubRelay {
       queue.isBusy = true;
       // The messages of one event-loop tick share one RPC.
       this.options.clock.atEndOfTick(() => {
-        this.sendNext(address, queue);
+        this.sendNextBatch(address, queue);
       });
     }
   }
 
-  private sendNext(address: string, queue: PeerQueue): void {
+  private sendNextBatch(address: string, queue: PeerQueue): void {
     const { calls, clock } = this.options;
     let [count, bytes] = [0, 0];
     for (const message of queue.messages) {
@@ -91,7 +91,7 @@ export class PubSubRelay {
     const request = rpc.command.request.encode({ header: {}, commands, protocol: 2, expected: [] });
     // The RPC's result is ignored, because a retry could deliver a message twice.
     calls.forward({ address, path: rpc.command.path, request, call }, () => {
-      this.sendNext(address, queue);
+      this.sendNextBatch(address, queue);
     });
   }
 }

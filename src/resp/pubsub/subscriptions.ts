@@ -17,7 +17,7 @@ const commandPrefixes: Readonly<Record<SubscriptionKind, string>> = {
 export class Subscriptions {
   private readonly broker: PubSubBroker;
   private readonly subscriber: Subscriber;
-  private readonly names: Readonly<Record<SubscriptionKind, Map<string, Buffer>>> = {
+  private readonly topicNamesByKind: Readonly<Record<SubscriptionKind, Map<string, Buffer>>> = {
     channel: new Map(),
     pattern: new Map(),
     shard: new Map(),
@@ -29,7 +29,7 @@ export class Subscriptions {
   }
 
   get isActive(): boolean {
-    return subscriptionKinds.some((kind) => this.names[kind].size > 0);
+    return subscriptionKinds.some((kind) => this.topicNamesByKind[kind].size > 0);
   }
 
   /**
@@ -38,16 +38,16 @@ export class Subscriptions {
    */
   toCommands(): readonly (readonly Buffer[])[] {
     return subscriptionKinds
-      .filter((kind) => this.names[kind].size > 0)
+      .filter((kind) => this.topicNamesByKind[kind].size > 0)
       .map((kind) => [
         Buffer.from(`${commandPrefixes[kind]}subscribe`),
-        ...this.names[kind].values(),
+        ...this.topicNamesByKind[kind].values(),
       ]);
   }
 
   subscribe(kind: SubscriptionKind, name: Buffer): Reply {
     this.broker.subscribe(kind, name, this.subscriber);
-    this.names[kind].set(toMapKey(name), name);
+    this.topicNamesByKind[kind].set(toMapKey(name), name);
     return this.buildConfirmation('subscribe', kind, name);
   }
 
@@ -56,11 +56,11 @@ export class Subscriptions {
    * the confirmations.
    */
   unsubscribe(kind: SubscriptionKind, names: readonly Buffer[]): readonly Reply[] {
-    const removed = names.length > 0 ? names : [...this.names[kind].values()];
+    const removed = names.length > 0 ? names : [...this.topicNamesByKind[kind].values()];
     if (removed.length === 0) return [this.buildConfirmation('unsubscribe', kind, undefined)];
     return removed.map((name) => {
       this.broker.unsubscribe(kind, name, this.subscriber);
-      this.names[kind].delete(toMapKey(name));
+      this.topicNamesByKind[kind].delete(toMapKey(name));
       return this.buildConfirmation('unsubscribe', kind, name);
     });
   }
@@ -74,7 +74,7 @@ export class Subscriptions {
     kind: SubscriptionKind,
     name: Buffer | undefined,
   ): Reply {
-    const { channel, pattern, shard } = this.names;
+    const { channel, pattern, shard } = this.topicNamesByKind;
     const count = kind === 'shard' ? shard.size : channel.size + pattern.size;
     const items = [
       bulk(`${commandPrefixes[kind]}${action}`),

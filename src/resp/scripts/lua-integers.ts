@@ -14,7 +14,7 @@ const unsignedLongMax = 2n ** 64n - 1n;
  * Clamps a string position to 2^30 in either direction. All positions beyond the longest possible
  * string behave the same.
  */
-function toPosition(value: number): number {
+function clampStringPosition(value: number): number {
   return Math.max(-(2 ** 30), Math.min(2 ** 30, Number(toLong(value))));
 }
 
@@ -22,16 +22,16 @@ function toPosition(value: number): number {
  * Lists each wrapped Lua function with its integer conversion and the range of arguments to
  * convert.
  */
-const conversions: readonly (readonly [
+const argumentConversions: readonly (readonly [
   path: string,
   convert: (value: number) => number,
   first: number,
   last: number,
 ])[] = [
-  ['string.sub', toPosition, 2, 3],
-  ['string.byte', toPosition, 2, 3],
-  ['string.find', toPosition, 3, 3],
-  ['string.match', toPosition, 3, 3],
+  ['string.sub', clampStringPosition, 2, 3],
+  ['string.byte', clampStringPosition, 2, 3],
+  ['string.find', clampStringPosition, 3, 3],
+  ['string.match', clampStringPosition, 3, 3],
   ['string.char', toInt, 1, Infinity],
   ['string.rep', toInt, 2, 2],
   ['string.gsub', toInt, 4, 4],
@@ -42,15 +42,15 @@ const conversions: readonly (readonly [
   ['error', toInt, 2, 2],
 ];
 
-export function widenIntegers(machine: LuaMachine): void {
+export function install64BitIntegerWrappers(machine: LuaMachine): void {
   const convertAt = (state: number, index: number, convert = toInt): number | undefined => {
     const value = machine.readNumber(state, index);
     if (value === undefined) return undefined;
     if (Math.abs(value) < 2 ** 30) return value | 0;
-    machine.replace(state, index, convert(value));
+    machine.replaceStackValue(state, index, convert(value));
     return convert(value);
   };
-  for (const [path, convert, first, last] of conversions)
+  for (const [path, convert, first, last] of argumentConversions)
     machine.wrap(path, (state, original) => {
       const end = Math.min(last, machine.getStackSize(state));
       for (let index = first; index <= end; index++) convertAt(state, index, convert);
@@ -73,7 +73,7 @@ export function widenIntegers(machine: LuaMachine): void {
     if (base === 10 || machine.readNumber(state, -1) === undefined) return count;
     // Lua's own `tonumber` has already validated the digits, and has converted a numeric first
     // argument to a string. The string is parsed again here with 64 bits.
-    return machine.push(state, [parseUnsignedLong(machine.string(state, 1), base)]);
+    return machine.push(state, [parseUnsignedLong(machine.readString(state, 1), base)]);
   });
   machine.wrap('string.format', (state, original) => wrapStringFormat(machine, state, original));
 }
@@ -107,7 +107,7 @@ interface FormatSpecifier {
  * formats the integers and passes them on as `%s` strings.
  */
 function wrapStringFormat(machine: LuaMachine, state: number, original: CFunction): number {
-  const template = machine.string(state, 1);
+  const template = machine.readString(state, 1);
   // The flag `#` always takes the slow path, because this build's C library pads `%#0o` wrongly.
   let isOriginalCorrect = !template.includes('#');
   for (let at = machine.getStackSize(state); isOriginalCorrect && at > 1; at--) {
@@ -130,11 +130,11 @@ function wrapStringFormat(machine: LuaMachine, state: number, original: CFunctio
         precision: digits,
         conversion,
       });
-      machine.replace(state, index, text);
+      machine.replaceStackValue(state, index, text);
       return '%s';
     },
   );
-  if (widened !== template) machine.replace(state, 1, widened);
+  if (widened !== template) machine.replaceStackValue(state, 1, widened);
   return original(state);
 }
 

@@ -49,10 +49,10 @@ export function encodeJson(root: LuaValue, settings: JsonSettings): string {
   let elementsLeft = memoryBytesMax / 'null,'.length;
   const encode = (value: LuaValue, depth: number): string => {
     if (value === null || value === undefined) return 'null';
-    if (typeof value === 'string') return quote(value);
+    if (typeof value === 'string') return quoteJsonString(value);
     if (typeof value === 'boolean') return String(value);
     if (typeof value === 'number') return encodeNumber(value, settings);
-    if (getLuaTypeName(value) !== 'table') throw cannotSerialise(value, 'type not supported');
+    if (getLuaTypeName(value) !== 'table') throw serialisationError(value, 'type not supported');
     if (!isTable(value) || depth > depthMax)
       throw new LuaError(`Cannot serialise, excessive nesting (${depthMax + 1})`);
     const length = arrayLength(value, settings);
@@ -64,23 +64,23 @@ export function encodeJson(root: LuaValue, settings: JsonSettings): string {
     if (length > 0) return `[${parts.join()}]`;
     for (const [key, element] of value) {
       if (typeof key !== 'string' && typeof key !== 'number')
-        throw cannotSerialise(key, 'table key must be a number or string');
+        throw serialisationError(key, 'table key must be a number or string');
       const name = typeof key === 'number' ? encodeNumber(key, settings) : key;
-      parts.push(`${quote(name)}:${encode(element, depth + 1)}`);
+      parts.push(`${quoteJsonString(name)}:${encode(element, depth + 1)}`);
     }
     return `{${parts.join()}}`;
   };
   return encode(root, 1);
 }
 
-function cannotSerialise(value: LuaValue, reason: string): LuaError {
+function serialisationError(value: LuaValue, reason: string): LuaError {
   return new LuaError(`Cannot serialise ${getLuaTypeName(value)}: ${reason}`);
 }
 
 function encodeNumber(value: number, { encodesInvalidNumbers, digits }: JsonSettings): string {
   if (Number.isFinite(value) || encodesInvalidNumbers === true) return formatNumber(value, digits);
   if (encodesInvalidNumbers === 'null') return 'null';
-  throw cannotSerialise(value, 'must not be NaN or Inf');
+  throw serialisationError(value, 'must not be NaN or Inf');
 }
 
 /** Returns a table's length as a JSON array, or 0 if the table must be encoded as an object. */
@@ -97,10 +97,10 @@ function arrayLength(table: LuaTable, settings: JsonSettings): number {
   if (sparseRatio === 0 || length <= sparseSafe || length <= sparseRatio * table.size)
     return length;
   if (convertsSparse) return 0;
-  throw cannotSerialise(table, 'excessively sparse array');
+  throw serialisationError(table, 'excessively sparse array');
 }
 
-function quote(text: string): string {
+function quoteJsonString(text: string): string {
   if (!/[^ -~]|["/\\]/.test(text)) return `"${text}"`;
   return JSON.stringify(text).replace(/\//g, '\\/').replace(/\x7f/g, '\\u007f');
 }
@@ -115,7 +115,7 @@ export function decodeJson(text: string, settings: JsonSettings): LuaValue {
  * Tokens are represented by the names that cjson's error messages show. An invalid token is
  * represented by a description of the error.
  */
-const punctuation: Readonly<Record<string, string>> = {
+const punctuationTokens: Readonly<Record<string, string>> = {
   '{': 'T_OBJ_BEGIN',
   '}': 'T_OBJ_END',
   '[': 'T_ARR_BEGIN',
@@ -124,13 +124,13 @@ const punctuation: Readonly<Record<string, string>> = {
   ',': 'T_COMMA',
   '\0': 'T_END',
 };
-const literals = [
+const literalTokens = [
   ['true', 'T_BOOLEAN', true],
   ['false', 'T_BOOLEAN', false],
   ['null', 'T_NULL', null],
 ] as const;
-const scalars: ReadonlySet<string> = new Set(['T_STRING', 'T_NUMBER', 'T_BOOLEAN', 'T_NULL']);
-const escapes: Readonly<Record<string, string>> = {
+const scalarTokens: ReadonlySet<string> = new Set(['T_STRING', 'T_NUMBER', 'T_BOOLEAN', 'T_NULL']);
+const escapeSequences: Readonly<Record<string, string>> = {
   '"': '"',
   '\\': '\\',
   '/': '/',
@@ -140,18 +140,18 @@ const escapes: Readonly<Record<string, string>> = {
   r: '\r',
   t: '\t',
 };
-const plainCharacters = /[^"\\\0]*/y;
+const unescapedTextPattern = /[^"\\\0]*/y;
 /** Matches a JSON Unicode escape. A surrogate is valid only as part of a pair. */
-const unicodeEscape =
+const unicodeEscapePattern =
   /\\u(?:[dD][89abAB][\da-fA-F]{2}\\u[dD][c-fC-F][\da-fA-F]{2}|(?![dD][89a-fA-F])[\da-fA-F]{4})/y;
 /** Most JSON numbers are plain positive integers, which have a fast path. */
-const plainInteger = /[1-9]\d*(?![\d.eE])/y;
+const plainIntegerPattern = /[1-9]\d*(?![\d.eE])/y;
 /**
  * Matches the start of a number that C accepts and JSON does not, such as `+1`, `0x1f` or `inf`.
  */
-const invalidNumber = /\+|-?(?:0[\dx]|inf|nan)/iy;
+const nonJsonNumberPattern = /\+|-?(?:0[\dx]|inf|nan)/iy;
 /** Limits the number of decoded values to what Lua's memory could hold, at 16 bytes each. */
-const valuesMax = memoryBytesMax / 16;
+const decodedValuesMax = memoryBytesMax / 16;
 
 function matchAt(pattern: RegExp, text: string, offset: number): string | undefined {
   pattern.lastIndex = offset;
@@ -165,7 +165,7 @@ class JsonDecoder {
   private offset = 0;
   private tokenOffset = 0;
   /** The value of the last token, if it is a scalar. */
-  private scalar: LuaValue;
+  private lastScalarValue: LuaValue;
   private valueCount = 0;
 
   constructor(text: string, settings: JsonSettings) {
@@ -175,15 +175,15 @@ class JsonDecoder {
 
   decode(): LuaValue {
     const value = this.parseValue(this.nextToken(), 1);
-    this.expect(this.nextToken(), 'T_END', 'the end');
+    this.expectToken(this.nextToken(), 'T_END', 'the end');
     return value;
   }
 
   private parseValue(token: string, depth: number): LuaValue {
-    if (++this.valueCount > valuesMax) throw new LuaError('not enough memory');
-    if (scalars.has(token)) return this.scalar;
+    if (++this.valueCount > decodedValuesMax) throw new LuaError('not enough memory');
+    if (scalarTokens.has(token)) return this.lastScalarValue;
     const isArray = token === 'T_ARR_BEGIN';
-    if (!isArray) this.expect(token, 'T_OBJ_BEGIN', 'value');
+    if (!isArray) this.expectToken(token, 'T_OBJ_BEGIN', 'value');
     if (depth > Math.min(this.settings.decodeDepthMax, jsonDepthMax))
       throw new LuaError(
         `Found too many nested data structures (${depth}) at character ${this.offset}`,
@@ -195,19 +195,19 @@ class JsonDecoder {
     for (;;) {
       if (isArray) table.set(table.size + 1, this.parseValue(next, depth + 1));
       else {
-        this.expect(next, 'T_STRING', 'object key string');
-        const key = this.scalar;
-        this.expect(this.nextToken(), 'T_COLON', 'colon');
+        this.expectToken(next, 'T_STRING', 'object key string');
+        const key = this.lastScalarValue;
+        this.expectToken(this.nextToken(), 'T_COLON', 'colon');
         table.set(key, this.parseValue(this.nextToken(), depth + 1));
       }
       next = this.nextToken();
       if (next === end) return table;
-      this.expect(next, 'T_COMMA', isArray ? 'comma or array end' : 'comma or object end');
+      this.expectToken(next, 'T_COMMA', isArray ? 'comma or array end' : 'comma or object end');
       next = this.nextToken();
     }
   }
 
-  private expect(token: string, wanted: string, description: string): void {
+  private expectToken(token: string, wanted: string, description: string): void {
     if (token === wanted) return;
     throw new LuaError(
       `Expected ${description} but found ${token} at character ${this.tokenOffset + 1}`,
@@ -219,30 +219,30 @@ class JsonDecoder {
     while (' \t\n\r'.includes(text[this.offset] ?? '\0')) this.offset++;
     this.tokenOffset = this.offset;
     const first = text[this.offset] ?? '\0';
-    const mark = punctuation[first];
+    const mark = punctuationTokens[first];
     if (mark !== undefined) {
       this.offset++;
       return mark;
     }
     if (first === '"') return this.scanString();
-    const integer = matchAt(plainInteger, text, this.offset);
+    const integer = matchAt(plainIntegerPattern, text, this.offset);
     if (integer !== undefined) {
-      [this.scalar, this.offset] = [Number(integer), this.offset + integer.length];
+      [this.lastScalarValue, this.offset] = [Number(integer), this.offset + integer.length];
       return 'T_NUMBER';
     }
-    const isInvalid = matchAt(invalidNumber, text, this.offset) !== undefined;
+    const isInvalid = matchAt(nonJsonNumberPattern, text, this.offset) !== undefined;
     const isNumeric = first === '-' || (first >= '0' && first <= '9');
     if (isNumeric || (isInvalid && this.settings.decodesInvalidNumbers)) {
       const found = scanNumber(text, this.offset);
       if (found === undefined || (isInvalid && !this.settings.decodesInvalidNumbers))
         return 'invalid number';
-      [this.scalar, this.offset] = [found.value, found.end];
+      [this.lastScalarValue, this.offset] = [found.value, found.end];
       return 'T_NUMBER';
     }
-    const literal = literals.find(([word]) => text.startsWith(word, this.offset));
+    const literal = literalTokens.find(([word]) => text.startsWith(word, this.offset));
     if (literal === undefined) return 'invalid token';
     const [word, token, value] = literal;
-    [this.scalar, this.offset] = [value, this.offset + word.length];
+    [this.lastScalarValue, this.offset] = [value, this.offset + word.length];
     return token;
   }
 
@@ -254,26 +254,26 @@ class JsonDecoder {
     };
     let value = '';
     for (this.offset++; ;) {
-      const plain = matchAt(plainCharacters, text, this.offset) ?? '';
+      const plain = matchAt(unescapedTextPattern, text, this.offset) ?? '';
       value += plain;
       this.offset += plain.length;
       if (text[this.offset] === '"') break;
       if (text[this.offset] !== '\\') return fail('unexpected end of string');
       const letter = text[this.offset + 1] ?? '';
       if (letter === 'u') {
-        const escape = matchAt(unicodeEscape, text, this.offset);
+        const escape = matchAt(unicodeEscapePattern, text, this.offset);
         if (escape === undefined) return fail('invalid unicode escape code');
         value += Buffer.from(String(JSON.parse(`"${escape}"`))).toString('latin1');
         this.offset += escape.length;
       } else {
-        const character = escapes[letter];
+        const character = escapeSequences[letter];
         if (character === undefined) return fail('invalid escape code');
         value += character;
         this.offset += 2;
       }
     }
     this.offset++;
-    this.scalar = value;
+    this.lastScalarValue = value;
     return 'T_STRING';
   }
 }

@@ -14,14 +14,14 @@ import { LuaError, toInt, type LuaArguments, type LuaValue } from './lua-values.
  */
 export class LibraryState {
   readonly json: JsonSettings = { ...defaultJsonSettings };
-  private random = 0n;
+  private randomState = 0n;
 
   constructor(seed: number) {
-    this.seed(seed);
+    this.setRandomSeed(seed);
   }
 
-  seed(seed: number): void {
-    this.random = (BigInt(seed >>> 0) << 16n) | 0x330en;
+  setRandomSeed(seed: number): void {
+    this.randomState = (BigInt(seed >>> 0) << 16n) | 0x330en;
   }
 
   /**
@@ -29,8 +29,8 @@ export class LibraryState {
    * gives the same sequence as in Redis.
    */
   nextRandom(): number {
-    this.random = BigInt.asUintN(48, this.random * 0x5deece66dn + 0xbn);
-    return (Number(this.random >> 17n) % intMax) / intMax;
+    this.randomState = BigInt.asUintN(48, this.randomState * 0x5deece66dn + 0xbn);
+    return (Number(this.randomState >> 17n) % intMax) / intMax;
   }
 }
 
@@ -52,29 +52,29 @@ function redisSha1hex(args: LuaArguments): readonly LuaValue[] {
   return [sha1hex(isText ? args.string(1) : '')];
 }
 
-function random(args: LuaArguments, state: LibraryState): readonly LuaValue[] {
+function mathRandom(args: LuaArguments, state: LibraryState): readonly LuaValue[] {
   const [fraction, count] = [state.nextRandom(), args.values.length];
   if (count === 0) return [fraction];
   if (count > 2) throw new LuaError('wrong number of arguments');
   const [low, high] = [count === 1 ? 1 : toInt(args.number(1)), toInt(args.number(count))];
-  if (low > high) throw args.error(count, 'interval is empty');
+  if (low > high) throw args.badArgumentError(count, 'interval is empty');
   return [Math.floor(fraction * (high - low + 1)) + low];
 }
 
 function seedRandom(args: LuaArguments, state: LibraryState): readonly LuaValue[] {
-  state.seed(toInt(args.number(1)));
+  state.setRandomSeed(toInt(args.number(1)));
   return [];
 }
 
-const doubleView = new DataView(new ArrayBuffer(8));
+const float64Scratch = new DataView(new ArrayBuffer(8));
 
 /**
  * Converts an argument to a 32-bit integer as Lua BitOp does. Adding 2^52 + 2^51 rounds the number
  * (half to even), and leaves the integer in the low 32 bits of the double.
  */
 function readBitsArg(args: LuaArguments, position: number): number {
-  doubleView.setFloat64(0, args.number(position) + (2 ** 52 + 2 ** 51));
-  return doubleView.getInt32(4);
+  float64Scratch.setFloat64(0, args.number(position) + (2 ** 52 + 2 ** 51));
+  return float64Scratch.getInt32(4);
 }
 
 const createBitwiseFold =
@@ -85,7 +85,7 @@ const createBitwiseFold =
     return [bits];
   };
 
-const createShift =
+const createBitShiftFunction =
   (move: (bits: number, count: number) => number): LibraryFunction =>
   (args) => [move(readBitsArg(args, 1), readBitsArg(args, 2) & 31) | 0];
 
@@ -100,30 +100,30 @@ function toHex(args: LuaArguments): readonly LuaValue[] {
 }
 
 function checkOneArgument(args: LuaArguments): LuaArguments {
-  if (args.values.length !== 1) throw args.error(1, 'expected 1 argument');
+  if (args.values.length !== 1) throw args.badArgumentError(1, 'expected 1 argument');
   return args;
 }
 
 /**
  * Updates one cjson setting unless its argument is nil, and returns the setting's current value.
  */
-type Option = (args: LuaArguments, position: number, settings: JsonSettings) => LuaValue;
-type Setting<T> = {
+type SettingAccessor = (args: LuaArguments, position: number, settings: JsonSettings) => LuaValue;
+type SettingNameOfType<T> = {
   [K in keyof JsonSettings]: T extends JsonSettings[K] ? K : never;
 }[keyof JsonSettings];
 
-const integerOption =
-  (name: Setting<number>, min: number, max = intMax): Option =>
+const createIntegerAccessor =
+  (name: SettingNameOfType<number>, min: number, max = intMax): SettingAccessor =>
   (args, position, settings) => {
     if (args.values[position - 1] === undefined) return settings[name];
     const value = toInt(args.number(position));
     if (value < min || value > max)
-      throw args.error(1, `expected integer between ${min} and ${max}`);
+      throw args.badArgumentError(1, `expected integer between ${min} and ${max}`);
     return (settings[name] = value);
   };
 
-const switchOption =
-  (name: Setting<boolean>): Option =>
+const createBooleanAccessor =
+  (name: SettingNameOfType<boolean>): SettingAccessor =>
   (args, position, settings) => {
     const value = args.values[position - 1];
     if (value === undefined) return settings[name];
@@ -131,21 +131,21 @@ const switchOption =
     const choice = args.string(position);
     if (choice === 'null' && name === 'encodesInvalidNumbers') return (settings[name] = choice);
     if (choice !== 'on' && choice !== 'off')
-      throw args.error(position, `invalid option '${choice}'`);
+      throw args.badArgumentError(position, `invalid option '${choice}'`);
     return (settings[name] = choice === 'on');
   };
 
 const createSettingsFunction =
-  (...options: readonly Option[]): LibraryFunction =>
+  (...options: readonly SettingAccessor[]): LibraryFunction =>
   (args, { json }) => {
     if (args.values.length > options.length)
-      throw args.error(options.length + 1, 'found too many arguments');
+      throw args.badArgumentError(options.length + 1, 'found too many arguments');
     return options.map((option, at) => option(args, at + 1, json));
   };
 
-export const library: Readonly<Record<string, LibraryFunction>> = {
+export const libraryFunctions: Readonly<Record<string, LibraryFunction>> = {
   'redis.sha1hex': redisSha1hex,
-  'math.random': random,
+  'math.random': mathRandom,
   'math.randomseed': seedRandom,
   'bit.tobit': (args) => [readBitsArg(args, 1)],
   'bit.tohex': toHex,
@@ -154,22 +154,26 @@ export const library: Readonly<Record<string, LibraryFunction>> = {
   'bit.band': createBitwiseFold((left, right) => left & right),
   'bit.bor': createBitwiseFold((left, right) => left | right),
   'bit.bxor': createBitwiseFold((left, right) => left ^ right),
-  'bit.lshift': createShift((bits, count) => bits << count),
-  'bit.rshift': createShift((bits, count) => bits >>> count),
-  'bit.arshift': createShift((bits, count) => bits >> count),
-  'bit.rol': createShift((bits, count) => (bits << count) | (bits >>> (32 - count))),
-  'bit.ror': createShift((bits, count) => (bits >>> count) | (bits << (32 - count))),
+  'bit.lshift': createBitShiftFunction((bits, count) => bits << count),
+  'bit.rshift': createBitShiftFunction((bits, count) => bits >>> count),
+  'bit.arshift': createBitShiftFunction((bits, count) => bits >> count),
+  'bit.rol': createBitShiftFunction((bits, count) => (bits << count) | (bits >>> (32 - count))),
+  'bit.ror': createBitShiftFunction((bits, count) => (bits >>> count) | (bits << (32 - count))),
   'cjson.encode': (args, { json }) => [encodeJson(checkOneArgument(args).values[0], json)],
   'cjson.decode': (args, { json }) => [decodeJson(checkOneArgument(args).string(1), json)],
   'cjson.encode_sparse_array': createSettingsFunction(
-    switchOption('convertsSparse'),
-    integerOption('sparseRatio', 0),
-    integerOption('sparseSafe', 0),
+    createBooleanAccessor('convertsSparse'),
+    createIntegerAccessor('sparseRatio', 0),
+    createIntegerAccessor('sparseSafe', 0),
   ),
-  'cjson.encode_max_depth': createSettingsFunction(integerOption('encodeDepthMax', 1)),
-  'cjson.decode_max_depth': createSettingsFunction(integerOption('decodeDepthMax', 1)),
-  'cjson.encode_number_precision': createSettingsFunction(integerOption('digits', 1, 14)),
-  'cjson.encode_keep_buffer': createSettingsFunction(switchOption('keepsBuffer')),
-  'cjson.encode_invalid_numbers': createSettingsFunction(switchOption('encodesInvalidNumbers')),
-  'cjson.decode_invalid_numbers': createSettingsFunction(switchOption('decodesInvalidNumbers')),
+  'cjson.encode_max_depth': createSettingsFunction(createIntegerAccessor('encodeDepthMax', 1)),
+  'cjson.decode_max_depth': createSettingsFunction(createIntegerAccessor('decodeDepthMax', 1)),
+  'cjson.encode_number_precision': createSettingsFunction(createIntegerAccessor('digits', 1, 14)),
+  'cjson.encode_keep_buffer': createSettingsFunction(createBooleanAccessor('keepsBuffer')),
+  'cjson.encode_invalid_numbers': createSettingsFunction(
+    createBooleanAccessor('encodesInvalidNumbers'),
+  ),
+  'cjson.decode_invalid_numbers': createSettingsFunction(
+    createBooleanAccessor('decodesInvalidNumbers'),
+  ),
 };

@@ -49,7 +49,7 @@ interface LuaModule {
  */
 export type CFunction = (state: number) => number;
 
-interface Memory {
+interface WasmMemory {
   readonly buffer: ArrayBuffer;
   grow: (pages: number) => number;
 }
@@ -63,7 +63,7 @@ interface FunctionTable {
 
 /** TypeScript declares the WebAssembly global only for browsers. */
 declare const WebAssembly: {
-  readonly Memory: new () => Memory;
+  readonly Memory: new () => WasmMemory;
   readonly Table: new () => FunctionTable;
   readonly Module: new (bytes: Uint8Array) => object;
   readonly Instance: new (module: object, imports: object) => { exports: { f: CFunction } };
@@ -73,7 +73,7 @@ declare const WebAssembly: {
  * A minimal WebAssembly module that imports a JavaScript function and exports it again. A
  * WebAssembly function table rejects plain JavaScript functions, but accepts the exported one.
  */
-const adapter = new WebAssembly.Module(
+const functionAdapterModule = new WebAssembly.Module(
   Uint8Array.from(
     [
       [0, 0x61, 0x73, 0x6d, 1, 0, 0, 0], // The magic number and version of a WebAssembly module.
@@ -85,7 +85,7 @@ const adapter = new WebAssembly.Module(
 );
 
 /** Sizes of Lua's structures and offsets of their fields, in bytes. */
-const layout = {
+const structLayout = {
   value: { size: 16, type: 8 },
   state: { top: 8, base: 12, global: 16 },
   global: { allocator: 12 },
@@ -95,13 +95,21 @@ const layout = {
   closure: { function: 16 },
 } as const;
 
-const types = { nil: 0, boolean: 1, number: 3, string: 4, table: 5, function: 6, userdata: 7 };
-const allResults = -1;
-const pageBytes = 65_536;
+const luaTypeTags = {
+  nil: 0,
+  boolean: 1,
+  number: 3,
+  string: 4,
+  table: 5,
+  function: 6,
+  userdata: 7,
+};
+const luaMultipleResults = -1;
+const wasmPageBytes = 65_536;
 /**
  * Each value that is copied out of Lua counts this many bytes of overhead towards the size limit.
  */
-const elementBytes = 32;
+const valueOverheadBytes = 32;
 
 /**
  * Tracks the limits while a value is copied out of Lua. A table can refer to one string or table
@@ -124,22 +132,24 @@ const createModule = createRequire(import.meta.url)(
 export class LuaMachine {
   private readonly module = createModule();
   private readonly mainState = this.module._luaL_newstate();
-  private readonly functions = this.findExport(WebAssembly.Table);
+  private readonly functionTable = this.findExport(WebAssembly.Table);
   /**
    * Lua's allocator (`lua_Alloc`). The allocator is used directly, because the build exports
    * `malloc` but no `free`.
    */
-  private readonly reallocate = this.functions.get(
-    this.word(this.word(this.mainState + layout.state.global) + layout.global.allocator),
+  private readonly reallocate = this.functionTable.get(
+    this.readUint32(
+      this.readUint32(this.mainState + structLayout.state.global) + structLayout.global.allocator,
+    ),
   );
-  private heap = Buffer.alloc(0);
-  private readonly errorFunction: number;
-  private readonly newTable: number;
-  private readonly jsonNull: number;
+  private heapView = Buffer.alloc(0);
+  private readonly errorFunctionAddress: number;
+  private readonly tableFactoryAddress: number;
+  private readonly jsonNullAddress: number;
 
   constructor() {
     const { module, mainState } = this;
-    limitGrowth(this.findExport(WebAssembly.Memory));
+    limitMemoryGrowth(this.findExport(WebAssembly.Memory));
     // The `io` and `os` libraries are not opened, so scripts cannot access files, processes or the
     // clock.
     module._luaopen_base(mainState);
@@ -148,17 +158,20 @@ export class LuaMachine {
     module._luaopen_math(mainState);
     module._luaopen_debug(mainState);
     module._lua_settop(mainState, 0);
-    this.errorFunction = this.evaluateAndRetain('return error');
-    this.newTable = this.evaluateAndRetain('return function() return {} end');
-    this.jsonNull = this.evaluateAndRetain('cjson = { null = newproxy() } return cjson.null');
+    this.errorFunctionAddress = this.evaluateAndRetain('return error');
+    this.tableFactoryAddress = this.evaluateAndRetain('return function() return {} end');
+    this.jsonNullAddress = this.evaluateAndRetain(
+      'cjson = { null = newproxy() } return cjson.null',
+    );
   }
 
   /** Runs trusted code, and returns the address of its result, which stays on the stack so that it is never collected. */
   evaluateAndRetain(code: string): number {
     const { module, mainState } = this;
-    this.load(mainState, code);
-    if (module._lua_pcall(mainState, 0, 1, 0) !== 0) throw new Error(this.string(mainState, -1));
-    return this.word(this.slot(mainState, -1));
+    this.compileAndPush(mainState, code);
+    if (module._lua_pcall(mainState, 0, 1, 0) !== 0)
+      throw new Error(this.readString(mainState, -1));
+    return this.readUint32(this.getStackSlotAddress(mainState, -1));
   }
 
   /**
@@ -169,9 +182,9 @@ export class LuaMachine {
     const { module, mainState } = this;
     const retainedCount = this.getStackSize(mainState);
     try {
-      this.pushWord(mainState, types.function, address);
-      if (module._lua_pcall(mainState, 0, allResults, 0) !== 0)
-        throw new LuaError(this.string(mainState, -1));
+      this.pushTaggedValue(mainState, luaTypeTags.function, address);
+      if (module._lua_pcall(mainState, 0, luaMultipleResults, 0) !== 0)
+        throw new LuaError(this.readString(mainState, -1));
       return this.readStack(mainState, depthMax, retainedCount + 1);
     } finally {
       module._lua_settop(mainState, retainedCount);
@@ -197,16 +210,16 @@ export class LuaMachine {
    * added, so Lua's error messages stay the same.
    */
   wrap(path: string, body: (state: number, original: CFunction) => number): void {
-    const { module, functions } = this;
-    const field = this.evaluateAndRetain(`return ${path}`) + layout.closure.function;
+    const { module, functionTable: functions } = this;
+    const field = this.evaluateAndRetain(`return ${path}`) + structLayout.closure.function;
     module._lua_settop(this.mainState, -2);
-    const original = functions.get(this.word(field));
+    const original = functions.get(this.readUint32(field));
     const f: CFunction = (state) => {
       try {
         return body(state, original);
       } catch (cause) {
         if (!(cause instanceof LuaError)) throw cause;
-        this.pushWord(state, types.function, this.errorFunction);
+        this.pushTaggedValue(state, luaTypeTags.function, this.errorFunctionAddress);
         // Error level 2 adds the line of the script that called the function.
         this.push(state, [cause.message, 2]);
         module._lua_call(state, 2, 0);
@@ -214,14 +227,14 @@ export class LuaMachine {
       }
     };
     const index = functions.grow(1);
-    functions.set(index, new WebAssembly.Instance(adapter, { e: { f } }).exports.f);
+    functions.set(index, new WebAssembly.Instance(functionAdapterModule, { e: { f } }).exports.f);
     module.HEAPU32[field >> 2] = index;
   }
 
   /** Returns the number of values on the stack. */
   getStackSize(state: number): number {
-    const { top, base } = layout.state;
-    return (this.word(state + top) - this.word(state + base)) / layout.value.size;
+    const { top, base } = structLayout.state;
+    return (this.readUint32(state + top) - this.readUint32(state + base)) / structLayout.value.size;
   }
 
   /** Copies the values on the stack, without calling metamethods. Throws LuaError if they are too large. */
@@ -229,27 +242,27 @@ export class LuaMachine {
     const copyState: CopyState = { bytesLeft: memoryBytesMax, depthMax, parents: [] };
     const values: LuaValue[] = [];
     for (let index = first, last = this.getStackSize(state); index <= last; index++)
-      values.push(this.copy(this.slot(state, index), copyState));
+      values.push(this.copyValue(this.getStackSlotAddress(state, index), copyState));
     return values;
   }
 
   /** Returns the number at a stack index, converting a numeric string as Lua does. */
   readNumber(state: number, index: number): number | undefined {
     if (index > this.getStackSize(state)) return undefined;
-    const slot = this.slot(state, index);
-    const isNumber = this.word(slot + layout.value.type) === types.number;
-    return isNumber ? this.module.HEAPF64[slot >> 3] : toNumber(this.string(state, index));
+    const slot = this.getStackSlotAddress(state, index);
+    const isNumber = this.readUint32(slot + structLayout.value.type) === luaTypeTags.number;
+    return isNumber ? this.module.HEAPF64[slot >> 3] : toNumber(this.readString(state, index));
   }
 
   /** Returns the string at a stack index, or '' for any other value. */
-  string(state: number, index: number): string {
+  readString(state: number, index: number): string {
     if (index > this.getStackSize(state)) return '';
-    const slot = this.slot(state, index);
-    const isString = this.word(slot + layout.value.type) === types.string;
-    return isString ? this.copyString(this.word(slot)) : '';
+    const slot = this.getStackSlotAddress(state, index);
+    const isString = this.readUint32(slot + structLayout.value.type) === luaTypeTags.string;
+    return isString ? this.copyString(this.readUint32(slot)) : '';
   }
 
-  replace(state: number, index: number, value: string | number): void {
+  replaceStackValue(state: number, index: number, value: string | number): void {
     this.push(state, [value]);
     this.module._lua_replace(state, index);
   }
@@ -265,7 +278,7 @@ export class LuaMachine {
     const unfilledTables: [address: number, content: LuaTable][] = [];
     for (const value of values) this.pushValue(state, value, unfilledTables);
     for (const [address, content] of unfilledTables) {
-      this.pushWord(state, types.table, address);
+      this.pushTaggedValue(state, luaTypeTags.table, address);
       for (const [key, element] of content) {
         this.pushValue(state, key, unfilledTables);
         this.pushValue(state, element, unfilledTables);
@@ -279,23 +292,25 @@ export class LuaMachine {
   private pushValue(state: number, value: LuaValue, unfilledTables: [number, LuaTable][]): void {
     if (typeof value === 'string') this.pushString(state, value);
     else if (typeof value === 'number')
-      this.module.HEAPF64[this.pushWord(state, types.number, 0) >> 3] = value;
-    else if (typeof value === 'boolean') this.pushWord(state, types.boolean, Number(value));
-    else if (value === null) this.pushWord(state, types.userdata, this.jsonNull);
+      this.module.HEAPF64[this.pushTaggedValue(state, luaTypeTags.number, 0) >> 3] = value;
+    else if (typeof value === 'boolean')
+      this.pushTaggedValue(state, luaTypeTags.boolean, Number(value));
+    else if (value === null)
+      this.pushTaggedValue(state, luaTypeTags.userdata, this.jsonNullAddress);
     else if (isTable(value)) {
-      this.pushWord(state, types.function, this.newTable);
+      this.pushTaggedValue(state, luaTypeTags.function, this.tableFactoryAddress);
       this.module._lua_call(state, 0, 1);
-      unfilledTables.push([this.word(this.slot(state, -1)), value]);
-    } else this.pushWord(state, types.nil, 0);
+      unfilledTables.push([this.readUint32(this.getStackSlotAddress(state, -1)), value]);
+    } else this.pushTaggedValue(state, luaTypeTags.nil, 0);
   }
 
   /** Pushes a raw value with the given type tag, and returns the address of its stack slot. */
-  private pushWord(state: number, type: number, word: number): number {
+  private pushTaggedValue(state: number, type: number, word: number): number {
     const { HEAPU32 } = this.module;
-    const slot = this.word(state + layout.state.top);
+    const slot = this.readUint32(state + structLayout.state.top);
     HEAPU32[slot >> 2] = word;
-    HEAPU32[(slot + layout.value.type) >> 2] = type;
-    HEAPU32[(state + layout.state.top) >> 2] = slot + layout.value.size;
+    HEAPU32[(slot + structLayout.value.type) >> 2] = type;
+    HEAPU32[(state + structLayout.state.top) >> 2] = slot + structLayout.value.size;
     return slot;
   }
 
@@ -303,7 +318,7 @@ export class LuaMachine {
     if (text.includes('\0')) {
       // `lua_pushstring` stops at a zero byte, so such a string is loaded as a Lua string literal
       // instead.
-      this.load(state, `return '${text.replace(/['\\\n\r]/g, escapeCharacter)}'`);
+      this.compileAndPush(state, `return '${text.replace(/['\\\n\r]/g, escapeCharacter)}'`);
       this.module._lua_call(state, 0, 1);
     } else
       this.withCString(text, (address) => {
@@ -312,11 +327,11 @@ export class LuaMachine {
   }
 
   /** Compiles code, and pushes it as a function. */
-  private load(state: number, code: string): void {
+  private compileAndPush(state: number, code: string): void {
     this.withCString(code, (address) => {
       const emptyName = address + code.length;
       if (this.module._luaL_loadbuffer(state, address, code.length, emptyName) !== 0)
-        throw new LuaError(this.string(state, -1));
+        throw new LuaError(this.readString(state, -1));
     });
   }
 
@@ -324,7 +339,7 @@ export class LuaMachine {
     const address = this.reallocate(0, 0, 0, text.length + 1);
     if (address === 0) throw new LuaError('not enough memory');
     try {
-      const bytes = this.bytes();
+      const bytes = this.getHeapView();
       bytes[address + bytes.write(text, address, 'latin1')] = 0;
       use(address);
     } finally {
@@ -332,36 +347,37 @@ export class LuaMachine {
     }
   }
 
-  private copy(slot: number, copyState: CopyState): LuaValue {
-    const [type, word] = [this.word(slot + layout.value.type), this.word(slot)];
-    copyState.bytesLeft -= type === types.string ? this.word(word + layout.string.length) : 0;
-    copyState.bytesLeft -= elementBytes;
+  private copyValue(slot: number, copyState: CopyState): LuaValue {
+    const [type, word] = [this.readUint32(slot + structLayout.value.type), this.readUint32(slot)];
+    copyState.bytesLeft -=
+      type === luaTypeTags.string ? this.readUint32(word + structLayout.string.length) : 0;
+    copyState.bytesLeft -= valueOverheadBytes;
     if (copyState.bytesLeft < 0)
       throw new LuaError(`a value is over the limit of ${memoryBytesMax} bytes`);
     switch (type) {
-      case types.nil:
+      case luaTypeTags.nil:
         return undefined;
-      case types.boolean:
+      case luaTypeTags.boolean:
         return word !== 0;
-      case types.number:
+      case luaTypeTags.number:
         return this.module.HEAPF64[slot >> 3];
-      case types.string:
+      case luaTypeTags.string:
         return this.copyString(word);
-      case types.table:
+      case luaTypeTags.table:
         return this.copyTable(word, copyState);
-      case types.userdata:
+      case luaTypeTags.userdata:
         return null;
       default:
-        return { type: type === types.function ? 'function' : 'thread' };
+        return { type: type === luaTypeTags.function ? 'function' : 'thread' };
     }
   }
 
   private copyString(address: number): string {
-    const start = address + layout.string.bytes;
-    return this.bytes().toString(
+    const start = address + structLayout.string.bytes;
+    return this.getHeapView().toString(
       'latin1',
       start,
-      start + this.word(address + layout.string.length),
+      start + this.readUint32(address + structLayout.string.length),
     );
   }
 
@@ -374,21 +390,29 @@ export class LuaMachine {
     if (parents.length >= depthMax || parents.includes(address)) return { type: 'table' };
     parents.push(address);
     const table = new Map<LuaValue, LuaValue>();
-    const isSet = (slot: number): boolean => this.word(slot + layout.value.type) !== types.nil;
-    const array = this.word(address + layout.table.array);
-    for (let at = 0, end = this.word(address + layout.table.arrayLength); at < end; at++) {
-      const slot = array + at * layout.value.size;
-      if (isSet(slot)) table.set(at + 1, this.copy(slot, copyState));
-    }
-    const nodes = this.word(address + layout.table.nodes);
+    const isSet = (slot: number): boolean =>
+      this.readUint32(slot + structLayout.value.type) !== luaTypeTags.nil;
+    const array = this.readUint32(address + structLayout.table.array);
     for (
-      let at = 0, end = 2 ** (this.bytes()[address + layout.table.log2Nodes] ?? 0);
+      let at = 0, end = this.readUint32(address + structLayout.table.arrayLength);
       at < end;
       at++
     ) {
-      const node = nodes + at * layout.node.size;
+      const slot = array + at * structLayout.value.size;
+      if (isSet(slot)) table.set(at + 1, this.copyValue(slot, copyState));
+    }
+    const nodes = this.readUint32(address + structLayout.table.nodes);
+    for (
+      let at = 0, end = 2 ** (this.getHeapView()[address + structLayout.table.log2Nodes] ?? 0);
+      at < end;
+      at++
+    ) {
+      const node = nodes + at * structLayout.node.size;
       if (isSet(node))
-        table.set(this.copy(node + layout.node.key, copyState), this.copy(node, copyState));
+        table.set(
+          this.copyValue(node + structLayout.node.key, copyState),
+          this.copyValue(node, copyState),
+        );
     }
     parents.pop();
     return table;
@@ -398,13 +422,13 @@ export class LuaMachine {
    * Returns the address of a Lua stack slot. As in Lua's C API, index 1 is the bottom of the stack
    * and -1 is the top.
    */
-  private slot(state: number, index: number): number {
-    const { top, base } = layout.state;
-    if (index < 0) return this.word(state + top) + index * layout.value.size;
-    return this.word(state + base) + (index - 1) * layout.value.size;
+  private getStackSlotAddress(state: number, index: number): number {
+    const { top, base } = structLayout.state;
+    if (index < 0) return this.readUint32(state + top) + index * structLayout.value.size;
+    return this.readUint32(state + base) + (index - 1) * structLayout.value.size;
   }
 
-  private word(address: number): number {
+  private readUint32(address: number): number {
     return this.module.HEAPU32[address >> 2] ?? 0;
   }
 
@@ -412,9 +436,10 @@ export class LuaMachine {
    * Returns a view of Lua's memory. The view is recreated when needed, because growing the memory
    * detaches it.
    */
-  private bytes(): Buffer {
-    if (this.heap.length === 0) this.heap = Buffer.from(this.module.HEAPU8.buffer as ArrayBuffer);
-    return this.heap;
+  private getHeapView(): Buffer {
+    if (this.heapView.length === 0)
+      this.heapView = Buffer.from(this.module.HEAPU8.buffer as ArrayBuffer);
+    return this.heapView;
   }
 
   /** Finds an export of the build by its class, because the build has minified the export names. */
@@ -430,10 +455,10 @@ function escapeCharacter(character: string): string {
 }
 
 /** Caps the growth of Lua's memory. Beyond the limit, a script fails with "not enough memory". */
-function limitGrowth(memory: Memory): void {
+function limitMemoryGrowth(memory: WasmMemory): void {
   const grow = memory.grow.bind(memory);
   memory.grow = (pages) => {
-    if (memory.buffer.byteLength + pages * pageBytes <= memoryBytesMax) return grow(pages);
+    if (memory.buffer.byteLength + pages * wasmPageBytes <= memoryBytesMax) return grow(pages);
     throw new RangeError(`the memory of scripts is over its limit of ${memoryBytesMax} bytes`);
   };
 }

@@ -9,9 +9,11 @@
  */
 import { redisVersion } from '../commands/server/server-report.js';
 
-const versionNumber = redisVersion.split('.').reduce((sum, part) => sum * 256 + Number(part), 0);
+const redisVersionNumber = redisVersion
+  .split('.')
+  .reduce((sum, part) => sum * 256 + Number(part), 0);
 
-export const prelude = String.raw`
+export const sandboxPrelude = String.raw`
 local ticksMax, tickSteps, uncollectedKiBMax = 10000, 1000, 16384
 local create, resume, status, yield = coroutine.create, coroutine.resume, coroutine.status, coroutine.yield
 local sethook, getinfo, byte, format = debug.sethook, debug.getinfo, string.byte, string.format
@@ -102,7 +104,7 @@ local function wrongArguments() return { err = 'ERR wrong number or type of argu
 local redis = {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
-  REDIS_VERSION = '${redisVersion}', REDIS_VERSION_NUM = ${versionNumber},
+  REDIS_VERSION = '${redisVersion}', REDIS_VERSION_NUM = ${redisVersionNumber},
   call = raising('call'), pcall = function(...) return ask('call', ...) end,
   setresp = raising('setresp'), sha1hex = redis.sha1hex,
   error_reply = function(text)

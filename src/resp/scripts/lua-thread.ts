@@ -4,11 +4,11 @@
  */
 import { parentPort } from 'node:worker_threads';
 import { messageOf } from '../../errors.js';
-import { widenIntegers } from './lua-integers.js';
+import { install64BitIntegerWrappers } from './lua-integers.js';
 import { jsonDepthMax } from './lua-json.js';
-import { library, LibraryState } from './lua-library.js';
+import { libraryFunctions, LibraryState } from './lua-library.js';
 import { LuaMachine } from './lua-machine.js';
-import { prelude } from './lua-prelude.js';
+import { sandboxPrelude } from './lua-prelude.js';
 import { isTable, toLuaArray, LuaArguments, LuaError, type LuaValue } from './lua-values.js';
 
 export interface LuaScript {
@@ -63,55 +63,57 @@ const resultDepthMax = 200;
 
 class Interpreter {
   private readonly machine = new LuaMachine();
-  private readonly states = new Map<number, LibraryState>();
-  private request: LuaRequest = { kind: 'forget', run: 0 };
-  private readonly requestHandler: number;
+  private readonly libraryStatesByRun = new Map<number, LibraryState>();
+  private currentRequest: LuaRequest = { kind: 'forget', run: 0 };
+  private readonly requestHandlerAddress: number;
 
   constructor() {
     const { machine } = this;
-    widenIntegers(machine);
-    for (const [path, compute] of Object.entries(library)) {
+    install64BitIntegerWrappers(machine);
+    for (const [path, compute] of Object.entries(libraryFunctions)) {
       const name = path.slice(path.indexOf('.') + 1);
       machine.define(path, (stack) => {
         const args = new LuaArguments(name, machine.readStack(stack, jsonDepthMax));
-        return machine.push(stack, compute(args, this.currentState()));
+        return machine.push(stack, compute(args, this.getCurrentLibraryState()));
       });
     }
     // The prelude fetches each request by calling these functions, instead of receiving it as
     // arguments. Pushing the values may run out of memory, and Lua can catch that error only inside
     // a protected call.
     machine.define('nextRequest', (stack) =>
-      machine.push(stack, [this.request.kind, this.request.run]),
+      machine.push(stack, [this.currentRequest.kind, this.currentRequest.run]),
     );
-    machine.define('receive', (stack) => machine.push(stack, listValues(this.request)));
-    this.requestHandler = machine.evaluateAndRetain(prelude);
+    machine.define('receive', (stack) =>
+      machine.push(stack, listRequestValues(this.currentRequest)),
+    );
+    this.requestHandlerAddress = machine.evaluateAndRetain(sandboxPrelude);
   }
 
-  answer(request: LuaRequest): LuaAnswer {
+  handleRequest(request: LuaRequest): LuaAnswer {
     const { run } = request;
-    this.request = request;
+    this.currentRequest = request;
     if (request.kind === 'start')
-      this.states.set(run, new LibraryState(Math.floor(request.script.seed * 2 ** 31)));
+      this.libraryStatesByRun.set(run, new LibraryState(Math.floor(request.script.seed * 2 ** 31)));
     try {
-      const answer = parseAnswer(this.machine.call(this.requestHandler, resultDepthMax));
-      if (answer.kind !== 'question') this.states.delete(run);
+      const answer = parseAnswer(this.machine.call(this.requestHandlerAddress, resultDepthMax));
+      if (answer.kind !== 'question') this.libraryStatesByRun.delete(run);
       return answer;
     } catch (cause) {
       if (!(cause instanceof LuaError) || request.kind === 'forget') throw cause;
-      this.answer({ kind: 'forget', run });
+      this.handleRequest({ kind: 'forget', run });
       return { kind: 'stopped', reason: cause.message };
     }
   }
 
-  private currentState(): LibraryState {
-    const state = this.states.get(this.request.run);
+  private getCurrentLibraryState(): LibraryState {
+    const state = this.libraryStatesByRun.get(this.currentRequest.run);
     if (state === undefined) throw new Error('a library function was called outside a script');
     return state;
   }
 }
 
 /** Returns the values of a request that the prelude's `receive` function passes to Lua. */
-function listValues(request: LuaRequest): readonly LuaValue[] {
+function listRequestValues(request: LuaRequest): readonly LuaValue[] {
   switch (request.kind) {
     case 'compile':
       return [request.source];
@@ -144,7 +146,7 @@ function parseAnswer([kind, first, second, third]: readonly LuaValue[]): LuaAnsw
 const interpreter = new Interpreter();
 parentPort?.on('message', (request: LuaRequest) => {
   try {
-    parentPort?.postMessage(interpreter.answer(request));
+    parentPort?.postMessage(interpreter.handleRequest(request));
   } catch (cause) {
     parentPort?.postMessage({ kind: 'crashed', reason: messageOf(cause) } satisfies LuaCrash);
   }

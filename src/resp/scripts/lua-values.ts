@@ -7,11 +7,11 @@ import { formatDouble } from '../protocol/reply.js';
 /**
  * A Lua value. Strings hold one character per byte, `undefined` is nil, and `null` is `cjson.null`.
  */
-export type LuaValue = string | number | boolean | null | undefined | LuaTable | LuaOpaque;
+export type LuaValue = string | number | boolean | null | undefined | LuaTable | OpaqueLuaValue;
 export interface LuaTable extends ReadonlyMap<LuaValue, LuaValue> {}
 
 /** A value whose content stays in Lua. The type is 'table' for a table that is nested too deeply or contains itself. */
-export interface LuaOpaque {
+export interface OpaqueLuaValue {
   readonly type: 'function' | 'thread' | 'table';
 }
 
@@ -48,18 +48,18 @@ export function formatNumber(value: number, digits = 14): string {
   return Object.is(value, -0) ? '-0' : formatDouble(value, digits);
 }
 
-const numeral = /([-+]?)(0x[\da-f]+|(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|inf(?:inity)?|nan)/iy;
+const numberPattern = /([-+]?)(0x[\da-f]+|(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|inf(?:inity)?|nan)/iy;
 
 /**
  * Parses the number at the given offset like C's `strtod`, except that hexadecimal fractions are
  * not supported.
  */
 export function scanNumber(text: string, at: number): { value: number; end: number } | undefined {
-  numeral.lastIndex = at;
-  const [, sign, digits] = numeral.exec(text) ?? [];
+  numberPattern.lastIndex = at;
+  const [, sign, digits] = numberPattern.exec(text) ?? [];
   if (digits === undefined) return undefined;
   const size = /^i/i.test(digits) ? Infinity : Number(digits);
-  return { value: sign === '-' ? -size : size, end: numeral.lastIndex };
+  return { value: sign === '-' ? -size : size, end: numberPattern.lastIndex };
 }
 
 /** Converts a value to a number. Like Lua, this function also accepts numeric strings. */
@@ -99,7 +99,7 @@ export class LuaArguments {
   /** Returns the argument at a position as a number. Throws LuaError if it is not numeric. */
   number(position: number): number {
     const number = toNumber(this.values[position - 1]);
-    if (number === undefined) throw this.wrongType(position, 'number');
+    if (number === undefined) throw this.wrongTypeError(position, 'number');
     return number;
   }
 
@@ -111,16 +111,16 @@ export class LuaArguments {
     const value = this.values[position - 1];
     if (typeof value === 'number') return formatNumber(value);
     if (typeof value === 'string') return value;
-    throw this.wrongType(position, 'string');
+    throw this.wrongTypeError(position, 'string');
   }
 
-  error(position: number, problem: string): LuaError {
+  badArgumentError(position: number, problem: string): LuaError {
     return new LuaError(`bad argument #${position} to '${this.functionName}' (${problem})`);
   }
 
-  private wrongType(position: number, expected: string): LuaError {
+  private wrongTypeError(position: number, expected: string): LuaError {
     const found =
       position > this.values.length ? 'no value' : getLuaTypeName(this.values[position - 1]);
-    return this.error(position, `${expected} expected, got ${found}`);
+    return this.badArgumentError(position, `${expected} expected, got ${found}`);
   }
 }

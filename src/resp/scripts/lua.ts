@@ -26,7 +26,7 @@ import { isTable, type LuaValue } from './lua-values.js';
  * The time limit of one script. A limit is needed because a running script delays all other jobs on
  * its slot. Time spent queued behind other scripts does not count.
  */
-const scriptMsMax = 5000;
+const scriptTimeoutMs = 5000;
 /** A script is not replayed if its recorded calls and replies exceed this size. */
 const recordedBytesMax = 8 * MiB;
 const replaysMax = 3;
@@ -34,13 +34,13 @@ const replaysMax = 3;
 /**
  * The outcome of a request that was lost because another script caused the thread to be terminated.
  */
-const lost = { kind: 'lost' } as const;
+const lostOutcome = { kind: 'lost' } as const;
 
 /**
  * The outcome of a request to the Lua thread. `tookMs` excludes the time spent waiting for earlier
  * requests.
  */
-type Outcome = (LuaAnswer & { readonly tookMs: number }) | typeof lost;
+type RequestOutcome = (LuaAnswer & { readonly tookMs: number }) | typeof lostOutcome;
 
 /**
  * Creates the error for a script that was stopped before it finished. None of the script's writes
@@ -64,15 +64,15 @@ class LuaThread {
    * The callbacks of the requests in flight. The thread answers in order, so it is working on the
    * first request.
    */
-  private readonly pending: ((outcome: Outcome) => void)[] = [];
-  private startedMs = 0;
-  private cancel: Cancel | undefined;
+  private readonly pendingResolvers: ((outcome: RequestOutcome) => void)[] = [];
+  private requestStartedMs = 0;
+  private cancelTimeout: Cancel | undefined;
 
   constructor() {
     this.worker.on('message', (answer: LuaAnswer | LuaCrash) => {
       if (answer.kind === 'crashed') this.terminate(answer.reason);
       else {
-        this.settleFirst(answer);
+        this.resolveOldestRequest(answer);
         this.restartTimeout();
       }
     });
@@ -84,23 +84,26 @@ class LuaThread {
     void this.send({ kind: 'forget', run: 0 });
   }
 
-  send(request: LuaRequest): Promise<Outcome> {
-    if (this.isTerminated) return Promise.resolve(lost);
+  send(request: LuaRequest): Promise<RequestOutcome> {
+    if (this.isTerminated) return Promise.resolve(lostOutcome);
     return new Promise((resolve) => {
-      this.pending.push(resolve);
-      if (this.pending.length === 1) this.restartTimeout();
+      this.pendingResolvers.push(resolve);
+      if (this.pendingResolvers.length === 1) this.restartTimeout();
       this.worker.postMessage(request);
     });
   }
 
-  private settleFirst(answer: LuaAnswer): void {
-    this.pending.shift()?.({ ...answer, tookMs: systemClock.monotonicMs() - this.startedMs });
+  private resolveOldestRequest(answer: LuaAnswer): void {
+    this.pendingResolvers.shift()?.({
+      ...answer,
+      tookMs: systemClock.monotonicMs() - this.requestStartedMs,
+    });
   }
 
   private terminate(reason: string): void {
     this.isTerminated = true;
-    this.settleFirst({ kind: 'stopped', reason });
-    for (const resolve of this.pending.splice(0)) resolve(lost);
+    this.resolveOldestRequest({ kind: 'stopped', reason });
+    for (const resolve of this.pendingResolvers.splice(0)) resolve(lostOutcome);
     this.restartTimeout();
     void this.worker.terminate();
   }
@@ -110,38 +113,39 @@ class LuaThread {
    * so that it does not keep the process alive.
    */
   private restartTimeout(): void {
-    this.cancel?.();
-    this.cancel = undefined;
-    const [next] = this.pending;
+    this.cancelTimeout?.();
+    this.cancelTimeout = undefined;
+    const [next] = this.pendingResolvers;
     if (next === undefined) {
       this.worker.unref();
       return;
     }
     this.worker.ref();
-    this.startedMs = systemClock.monotonicMs();
-    this.cancel = systemClock.after(scriptMsMax, () => {
+    this.requestStartedMs = systemClock.monotonicMs();
+    this.cancelTimeout = systemClock.after(scriptTimeoutMs, () => {
       // The check waits until the end of the tick, because the answer may already be queued if the
       // main thread was the one that stalled.
       systemClock.atEndOfTick(() => {
-        if (this.pending[0] === next) this.terminate(`no answer within ${scriptMsMax} ms`);
+        if (this.pendingResolvers[0] === next)
+          this.terminate(`no answer within ${scriptTimeoutMs} ms`);
       });
     });
   }
 }
 
 let currentThread: LuaThread | undefined;
-let runs = 0;
+let lastRunId = 0;
 
 /**
  * Calls `attempt` with the current Lua thread, and retries with a new thread if the old one was
  * terminated meanwhile.
  */
-async function withThread(
-  attempt: (thread: LuaThread, run: number) => Promise<Outcome>,
+async function runWithThreadRetry(
+  attempt: (thread: LuaThread, run: number) => Promise<RequestOutcome>,
 ): Promise<LuaResult> {
   for (let replays = 0; replays <= replaysMax; replays++) {
     if (currentThread === undefined || currentThread.isTerminated) currentThread = new LuaThread();
-    const outcome = await attempt(currentThread, ++runs);
+    const outcome = await attempt(currentThread, ++lastRunId);
     if (outcome.kind === 'stopped') throw scriptStoppedError(outcome.reason);
     if (outcome.kind === 'value' || outcome.kind === 'error') return outcome;
   }
@@ -150,17 +154,19 @@ async function withThread(
 
 /** Returns the syntax error of the code, if it has one. Rejects with KvError. */
 export async function compileLua(source: string): Promise<string | undefined> {
-  const result = await withThread((thread, run) => thread.send({ kind: 'compile', run, source }));
+  const result = await runWithThreadRetry((thread, run) =>
+    thread.send({ kind: 'compile', run, source }),
+  );
   return result.kind === 'value' && typeof result.value === 'string' ? result.value : undefined;
 }
 
 /** Handles a script's call into the node, such as `redis.call`. A rejection stops the script. */
-export type LuaHost = (name: string, values: readonly LuaValue[]) => Promise<LuaValue>;
+export type HostCallHandler = (name: string, values: readonly LuaValue[]) => Promise<LuaValue>;
 
 /** Runs code that `compileLua` has accepted. Rejects with KvError if the script has to be stopped. */
-export function runLua(script: LuaScript, host: LuaHost): Promise<LuaResult> {
+export function runLua(script: LuaScript, host: HostCallHandler): Promise<LuaResult> {
   const calls = new RecordedCalls(host);
-  return withThread(async (thread, run) => {
+  return runWithThreadRetry(async (thread, run) => {
     calls.rewind();
     let outcome = await thread.send({ kind: 'start', run, script });
     let spentMs = 0;
@@ -169,8 +175,9 @@ export function runLua(script: LuaScript, host: LuaHost): Promise<LuaResult> {
       let reply: LuaValue;
       try {
         spentMs += outcome.tookMs;
-        if (spentMs > scriptMsMax) throw scriptStoppedError(`it took over ${scriptMsMax} ms`);
-        reply = await calls.answer(outcome);
+        if (spentMs > scriptTimeoutMs)
+          throw scriptStoppedError(`it took over ${scriptTimeoutMs} ms`);
+        reply = await calls.replayOrExecuteCall(outcome);
       } catch (cause) {
         await thread.send({ kind: 'forget', run });
         throw cause;
@@ -189,44 +196,46 @@ export function runLua(script: LuaScript, host: LuaHost): Promise<LuaResult> {
  * depends on table addresses or memory usage may diverge, and its replay is then abandoned.
  */
 class RecordedCalls {
-  private readonly host: LuaHost;
+  private readonly host: HostCallHandler;
   private readonly calls: { readonly call: readonly LuaValue[]; readonly reply: LuaValue }[] = [];
-  private bytes = 0;
-  private next = 0;
+  private recordedBytes = 0;
+  private nextCallIndex = 0;
 
-  constructor(host: LuaHost) {
+  constructor(host: HostCallHandler) {
     this.host = host;
   }
 
   rewind(): void {
-    if (this.bytes > recordedBytesMax) throw scriptInterruptedError();
-    this.next = 0;
+    if (this.recordedBytes > recordedBytesMax) throw scriptInterruptedError();
+    this.nextCallIndex = 0;
   }
 
-  async answer({ name, values }: LuaHostCall): Promise<LuaValue> {
+  async replayOrExecuteCall({ name, values }: LuaHostCall): Promise<LuaValue> {
     const call = [name, ...values];
-    const recorded = this.calls[this.next++];
+    const recorded = this.calls[this.nextCallIndex++];
     if (recorded !== undefined) {
       if (!isDeepStrictEqual(call, recorded.call)) throw scriptInterruptedError();
       return recorded.reply;
     }
     const reply = await this.host(name, values);
-    if (this.bytes <= recordedBytesMax) this.bytes += countBytes(call) + countBytes([reply]);
-    if (this.bytes <= recordedBytesMax) this.calls.push({ call, reply });
+    if (this.recordedBytes <= recordedBytesMax)
+      this.recordedBytes += estimateValueBytes(call) + estimateValueBytes([reply]);
+    if (this.recordedBytes <= recordedBytesMax) this.calls.push({ call, reply });
     return reply;
   }
 
   checkAllReplayed(): void {
-    if (this.next < this.calls.length) throw scriptInterruptedError();
+    if (this.nextCallIndex < this.calls.length) throw scriptInterruptedError();
   }
 }
 
 /** Estimates the memory that values take. */
-function countBytes(values: Iterable<LuaValue>): number {
+function estimateValueBytes(values: Iterable<LuaValue>): number {
   let bytes = 0;
   for (const value of values) {
     bytes += 32 + (typeof value === 'string' ? value.length : 0);
-    if (isTable(value)) bytes += countBytes(value.keys()) + countBytes(value.values());
+    if (isTable(value))
+      bytes += estimateValueBytes(value.keys()) + estimateValueBytes(value.values());
   }
   return bytes;
 }

@@ -2,7 +2,7 @@
  * Executes one Lua script. The commands that the script calls operate on the job's keyspace, and
  * may access only the declared keys.
  */
-import { WrongTypeError, type Keyspace } from '../../shard/values/keyspace.js';
+import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { CommandError, extractKeys, matchesArity, type Command } from '../command.js';
 import { formatDouble, error, ok, type Reply, type RespVersion } from '../protocol/reply.js';
 import type { LuaValue } from './lua-values.js';
@@ -18,12 +18,12 @@ export interface ScriptExecution {
   readonly args: readonly Buffer[];
   readonly isReadOnly: boolean;
   /** Holds the values of the declared keys, and buffers the script's writes. */
-  readonly keyspace: Keyspace;
+  readonly keyspace: TransactionKeyspace;
   /** Looks up a command that the script calls, by its lower-case name. */
   readonly findCommand: (name: string) => Command | undefined;
 }
 
-const latin1 = (arg: Buffer): string => arg.toString('latin1');
+const toLatin1String = (arg: Buffer): string => arg.toString('latin1');
 
 /**
  * Executes a script and returns its reply. Rejects with KvError if the script had to be stopped.
@@ -32,7 +32,12 @@ export async function runScript(execution: ScriptExecution): Promise<Reply> {
   const { code, hash, keys, args, keyspace } = execution;
   const host = new ScriptHost(execution);
   const result = await runLua(
-    { source: code, keys: keys.map(latin1), args: args.map(latin1), seed: keyspace.random() },
+    {
+      source: code,
+      keys: keys.map(toLatin1String),
+      args: args.map(toLatin1String),
+      seed: keyspace.random(),
+    },
     (name, values) => host.handleCall(name, values),
   );
   if (result.kind === 'value') return luaToReply(result.value, host.version);
@@ -48,12 +53,15 @@ class ScriptHost {
 
   constructor(execution: ScriptExecution) {
     this.execution = execution;
-    this.declaredKeys = new Set(execution.keys.map(latin1));
+    this.declaredKeys = new Set(execution.keys.map(toLatin1String));
   }
 
   async handleCall(name: string, values: readonly LuaValue[]): Promise<LuaValue> {
     try {
-      const reply = name === 'setresp' ? this.setVersion(values[0]) : await this.call(values);
+      const reply =
+        name === 'setresp'
+          ? this.setRespVersion(values[0])
+          : await this.executeRedisCommand(values);
       return replyToLua(reply, this.version);
     } catch (cause) {
       if (!(cause instanceof CommandError || cause instanceof WrongTypeError)) throw cause;
@@ -61,18 +69,18 @@ class ScriptHost {
     }
   }
 
-  private setVersion(version: LuaValue): Reply {
+  private setRespVersion(version: LuaValue): Reply {
     if (version !== 2 && version !== 3) throw new CommandError('ERR RESP version must be 2 or 3.');
     this.version = version;
     return ok;
   }
 
-  private call(values: readonly LuaValue[]): Reply | Promise<Reply> {
+  private executeRedisCommand(values: readonly LuaValue[]): Reply | Promise<Reply> {
     const argv = values.map(luaToArg);
     const [first] = argv;
     if (first === undefined)
       throw new CommandError('ERR Please specify at least one argument for this redis lib call');
-    const command = this.execution.findCommand(latin1(first).toLowerCase());
+    const command = this.execution.findCommand(toLatin1String(first).toLowerCase());
     if (command?.forbiddenInScripts === true)
       throw new CommandError('ERR This Redis command is not allowed from script');
     const execute = command?.kind === 'slot' ? command.execute : command?.executeInScript;
@@ -83,7 +91,7 @@ class ScriptHost {
     if (!matchesArity(command, argv))
       throw new CommandError('ERR Wrong number of args calling Redis command from script');
     const undeclaredKey = extractKeys(command, argv).find(
-      (key) => !this.declaredKeys.has(latin1(key)),
+      (key) => !this.declaredKeys.has(toLatin1String(key)),
     );
     if (undeclaredKey !== undefined)
       throw new CommandError(

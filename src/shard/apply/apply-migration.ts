@@ -23,7 +23,7 @@ import { readChangeNumber, readExpiryEntry, needsLevel4 } from './record-change.
 import type { WorkingState } from './working-state.js';
 
 /** The slot that a step applies to, with the step's migration id and peer shard. */
-interface StepTarget {
+interface StepContext {
   readonly state: WorkingState;
   readonly slot: Slot;
   readonly id: number;
@@ -34,7 +34,7 @@ interface StepTarget {
 export function applyMigrationStep(state: WorkingState, step: MigrationStep): readonly Slot[] {
   const { id, peer } = step;
   if (step.kind === 'chunk') {
-    for (const part of step.parts) importPart({ state, slot: part.slot, id, peer }, part);
+    for (const part of step.parts) importChunkPart({ state, slot: part.slot, id, peer }, part);
     return [];
   }
   const apply = stepHandlers[step.kind];
@@ -43,29 +43,29 @@ export function applyMigrationStep(state: WorkingState, step: MigrationStep): re
     .map(({ slot }) => slot);
 }
 
-type StepHandler = (target: StepTarget, args: SlotStepArgs) => 'differs' | undefined;
+type StepHandler = (target: StepContext, args: SlotStepArgs) => 'differs' | undefined;
 
 const stepHandlers: Readonly<Record<Exclude<MigrationStep['kind'], 'chunk'>, StepHandler>> = {
-  exportBegin,
-  freeze,
-  thaw,
-  handover,
-  endExport,
-  collect,
-  importBegin,
-  seal,
-  activate,
-  endImport,
+  exportBegin: applyExportBegin,
+  freeze: applyFreeze,
+  thaw: applyThaw,
+  handover: applyHandover,
+  endExport: applyEndExport,
+  collect: dropHandedOverData,
+  importBegin: applyImportBegin,
+  seal: markImportComplete,
+  activate: activateImportedSlot,
+  endImport: applyEndImport,
 };
 
 /** Opens the slot for editing if it has one of `ownerships` and belongs to the step's migration. */
 function editIfInMigration(
-  { state, slot, id }: StepTarget,
+  { state, slot, id }: StepContext,
   ...ownerships: readonly SlotOwnership[]
 ): { readonly slot: MutableSlotState; readonly migration: SlotMigration } | undefined {
   const { ownership, migration } = state.slot(slot);
   if (!ownerships.includes(ownership) || migration?.id !== id) return undefined;
-  return { slot: state.edit(slot), migration };
+  return { slot: state.getMutableSlotState(slot), migration };
 }
 
 /**
@@ -73,16 +73,18 @@ function editIfInMigration(
  * ended on it.
  */
 function editIfNotStarted(
-  { state, slot, id }: StepTarget,
+  { state, slot, id }: StepContext,
   ownership: SlotOwnership,
 ): MutableSlotState | undefined {
   const now = state.slot(slot);
-  return now.ownership === ownership && now.lastEndedMigration < id ? state.edit(slot) : undefined;
+  return now.ownership === ownership && now.lastEndedMigration < id
+    ? state.getMutableSlotState(slot)
+    : undefined;
 }
 
 // ---- steps on the source shard
 
-function exportBegin(target: StepTarget): undefined {
+function applyExportBegin(target: StepContext): undefined {
   // Do not export while keys move to or from a pin (a slot split off this one). The target receives
   // the list of pins only once, so that list must not change.
   if (hasPinInTransfer(target.state, target.state.slot(target.slot))) return;
@@ -92,7 +94,7 @@ function exportBegin(target: StepTarget): undefined {
   slot.migration = createMigrationState(target, slot.change);
 }
 
-function freeze(target: StepTarget): undefined {
+function applyFreeze(target: StepContext): undefined {
   const found = editIfInMigration(target, SlotOwnership.exporting);
   if (found === undefined) return;
   const { slot, migration } = found;
@@ -100,7 +102,7 @@ function freeze(target: StepTarget): undefined {
   slot.migration = { ...migration, logTimeMs: target.state.logTimeMs };
 }
 
-function thaw(target: StepTarget): undefined {
+function applyThaw(target: StepContext): undefined {
   const found = editIfInMigration(target, SlotOwnership.frozen);
   if (found === undefined) return;
   found.slot.ownership = SlotOwnership.exporting;
@@ -110,7 +112,7 @@ function thaw(target: StepTarget): undefined {
 /**
  * Transfers ownership. This is the migration's commit point: afterwards only the target can serve.
  */
-function handover(target: StepTarget, args: SlotStepArgs): 'differs' | undefined {
+function applyHandover(target: StepContext, args: SlotStepArgs): 'differs' | undefined {
   const found = editIfInMigration(target, SlotOwnership.frozen);
   // Ignore the step unless its change number and log time match the current freeze. Even with no
   // write between two freezes, the earlier freeze's log time would make expired keys visible again
@@ -131,7 +133,7 @@ function handover(target: StepTarget, args: SlotStepArgs): 'differs' | undefined
 }
 
 /** Aborts the export. If the export has not begun yet, this prevents it from beginning. */
-function endExport(target: StepTarget): undefined {
+function applyEndExport(target: StepContext): undefined {
   const found = editIfInMigration(target, SlotOwnership.exporting, SlotOwnership.frozen);
   if (found === undefined) {
     endUnstartedMigration(target);
@@ -143,7 +145,7 @@ function endExport(target: StepTarget): undefined {
 }
 
 /** Drops the data of a handed-over slot. The state keeps the new owner, to redirect clients. */
-function collect(target: StepTarget): undefined {
+function dropHandedOverData(target: StepContext): undefined {
   const found = editIfInMigration(target, SlotOwnership.handedOver);
   if (found === undefined) return;
   found.slot.ownership = SlotOwnership.absent;
@@ -151,7 +153,7 @@ function collect(target: StepTarget): undefined {
   target.state.dropData(target.slot);
 }
 
-function resumeOwnership(target: StepTarget, slot: MutableSlotState): void {
+function resumeOwnership(target: StepContext, slot: MutableSlotState): void {
   slot.ownership = SlotOwnership.owned;
   slot.migration = undefined;
   recheckExpiry(target, slot);
@@ -159,8 +161,8 @@ function resumeOwnership(target: StepTarget, slot: MutableSlotState): void {
 
 // ---- steps on the target shard
 
-function importBegin(
-  target: StepTarget,
+function applyImportBegin(
+  target: StepContext,
   { change, pins = [], lastPin = 0 }: SlotStepArgs,
 ): undefined {
   const slot = editIfNotStarted(target, SlotOwnership.absent);
@@ -173,7 +175,7 @@ function importBegin(
   slot.migration = createMigrationState(target, change);
 }
 
-function importPart(target: StepTarget, { progress, records }: ChunkPart): void {
+function importChunkPart(target: StepContext, { progress, records }: ChunkPart): void {
   const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
   if (found === undefined) return;
   const { slot, migration } = found;
@@ -194,7 +196,7 @@ function importPart(target: StepTarget, { progress, records }: ChunkPart): void 
 
 /** Imports a record. The higher change number wins, whatever the order of arrival (R70, R78). */
 function importRecord(
-  { state, slot }: StepTarget,
+  { state, slot }: StepContext,
   { kind, key, change, stored }: MigrationRecord,
 ): void {
   const old = state.get(slot, kind, key);
@@ -216,7 +218,7 @@ function importRecord(
 }
 
 function unscheduleExpiry(
-  { state, slot }: Pick<StepTarget, 'state' | 'slot'>,
+  { state, slot }: Pick<StepContext, 'state' | 'slot'>,
   kind: MigrationRecord['kind'],
   key: Uint8Array,
   stored: Uint8Array,
@@ -229,7 +231,7 @@ function unscheduleExpiry(
  * Marks the target's copy as complete. The step is sent again each time the source freezes the
  * slot, and one that belongs to an earlier freeze is ignored.
  */
-function seal(target: StepTarget, { change, logTimeMs }: SlotStepArgs): undefined {
+function markImportComplete(target: StepContext, { change, logTimeMs }: SlotStepArgs): undefined {
   const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
   if (found?.migration.copied !== true || found.migration.through !== change) return;
   const { slot, migration } = found;
@@ -239,7 +241,7 @@ function seal(target: StepTarget, { change, logTimeMs }: SlotStepArgs): undefine
   slot.migration = { ...migration, logTimeMs };
 }
 
-function activate(target: StepTarget, { epoch, change }: SlotStepArgs): undefined {
+function activateImportedSlot(target: StepContext, { epoch, change }: SlotStepArgs): undefined {
   const found = editIfInMigration(target, SlotOwnership.ready);
   if (found?.slot.change !== change) return;
   const { slot, migration } = found;
@@ -254,7 +256,7 @@ function activate(target: StepTarget, { epoch, change }: SlotStepArgs): undefine
 }
 
 /** Aborts the import. If the import has not begun yet, this prevents it from beginning. */
-function endImport(target: StepTarget): undefined {
+function applyEndImport(target: StepContext): undefined {
   const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
   if (found === undefined) {
     endUnstartedMigration(target);
@@ -271,13 +273,13 @@ function endImport(target: StepTarget): undefined {
 // ---- helpers for source and target
 
 /** Marks the migration as ended on an idle slot, so that a late begin step is ignored. */
-function endUnstartedMigration(target: StepTarget): void {
+function endUnstartedMigration(target: StepContext): void {
   const slot =
     editIfNotStarted(target, SlotOwnership.owned) ?? editIfNotStarted(target, SlotOwnership.absent);
   if (slot !== undefined) slot.lastEndedMigration = target.id;
 }
 
-function createMigrationState({ id, peer }: StepTarget, change: number): SlotMigration {
+function createMigrationState({ id, peer }: StepContext, change: number): SlotMigration {
   return {
     id,
     peer,
@@ -291,6 +293,6 @@ function createMigrationState({ id, peer }: StepTarget, change: number): SlotMig
 }
 
 /** Schedules an expiry check for a slot that starts or resumes serving: keys may be overdue. */
-function recheckExpiry({ state, slot }: StepTarget, { expiring }: MutableSlotState): void {
+function recheckExpiry({ state, slot }: StepContext, { expiring }: MutableSlotState): void {
   if (expiring) state.dueTimes.lowerTo(slot, 0);
 }

@@ -61,11 +61,11 @@ function beginPin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>):
   if (before.ownership !== SlotOwnership.owned || slot <= before.lastPin) return;
   if (before.pins.some((each) => pinsOverlap(each, { slot, key, isPrefix }))) return;
   const change = state.nextChange(home);
-  const hashSlotState = state.edit(home);
+  const hashSlotState = state.getMutableSlotState(home);
   const pin = { slot, key, isPrefix, epoch: hashSlotState.epoch, change };
   hashSlotState.pins = [...hashSlotState.pins, pin];
   hashSlotState.lastPin = slot;
-  Object.assign(state.edit(slot), {
+  Object.assign(state.getMutableSlotState(slot), {
     ...absentSlotState,
     ownership: SlotOwnership.filling,
     instance: id,
@@ -80,7 +80,7 @@ function beginPin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>):
 function activatePin(state: WorkingState, { pin, id }: Extract<PinStep, { kind: 'pinned' }>): void {
   const { ownership, migration, expiring } = state.slot(pin);
   if (ownership !== SlotOwnership.filling || migration?.copied !== true) return;
-  const edited = state.edit(pin);
+  const edited = state.getMutableSlotState(pin);
   edited.ownership = SlotOwnership.owned;
   edited.epoch = 1;
   edited.lastEndedMigration = id;
@@ -95,7 +95,7 @@ function beginUnpin(state: WorkingState, pin: Slot, home: Slot): void {
   const areBothOwned =
     now.ownership === SlotOwnership.owned && hashSlotState.ownership === SlotOwnership.owned;
   if (!areBothOwned || !hashSlotState.pins.some(({ slot }) => slot === pin)) return;
-  const edited = state.edit(pin);
+  const edited = state.getMutableSlotState(pin);
   edited.ownership = SlotOwnership.draining;
   edited.migration = createTransferState(now.lastEndedMigration);
 }
@@ -104,12 +104,12 @@ function beginUnpin(state: WorkingState, pin: Slot, home: Slot): void {
 function finishUnpin(state: WorkingState, pin: Slot, home: Slot): void {
   const { ownership, migration, change } = state.slot(pin);
   if (ownership !== SlotOwnership.draining || migration?.copied !== true) return;
-  const hashSlotState = state.edit(home);
+  const hashSlotState = state.getMutableSlotState(home);
   hashSlotState.pins = hashSlotState.pins.filter(({ slot }) => slot !== pin);
   // Future revisions must exceed every revision that the pin has assigned.
   hashSlotState.change = Math.max(hashSlotState.change, change) + 1;
   state.dropData(pin);
-  const edited = state.edit(pin);
+  const edited = state.getMutableSlotState(pin);
   edited.ownership = SlotOwnership.absent;
   edited.migration = undefined;
 }
@@ -133,13 +133,13 @@ function transferRecords(state: WorkingState, step: PinTransfer): void {
   for (const record of records) {
     if (record.kind !== KeyKind.session)
       moveRecord(state, record, isBack ? { from: pin, to: home } : { from: home, to: pin });
-    else if (isBack) mergeSession(state, record.key, { pin, home });
-    else copySession(state, record.key, { pin, home });
+    else if (isBack) mergeSessionIntoHashSlot(state, record.key, { pin, home });
+    else copySessionToPin(state, record.key, { pin, home });
   }
-  state.edit(pin).migration = { ...migration, cursor: next, copied };
+  state.getMutableSlotState(pin).migration = { ...migration, cursor: next, copied };
 }
 
-interface PinSlots {
+interface PinAndHashSlot {
   readonly pin: Slot;
   /** The hash slot from which the pin was split off. */
   readonly home: Slot;
@@ -161,7 +161,11 @@ function moveRecord(
   if (due !== undefined) state.scheduleExpiry(to, due);
 }
 
-function copySession(state: WorkingState, clientId: Uint8Array, { pin, home }: PinSlots): void {
+function copySessionToPin(
+  state: WorkingState,
+  clientId: Uint8Array,
+  { pin, home }: PinAndHashSlot,
+): void {
   const stored = state.get(home, KeyKind.session, clientId);
   if (stored === undefined) return;
   // Take the change number from the pin's counter. The hash slot's counter may be higher by now,
@@ -171,7 +175,11 @@ function copySession(state: WorkingState, clientId: Uint8Array, { pin, home }: P
   state.scheduleExpiry(pin, buildSessionExpiry(clientId, record.lastNotAfterMs));
 }
 
-function mergeSession(state: WorkingState, clientId: Uint8Array, { pin, home }: PinSlots): void {
+function mergeSessionIntoHashSlot(
+  state: WorkingState,
+  clientId: Uint8Array,
+  { pin, home }: PinAndHashSlot,
+): void {
   const stored = state.get(pin, KeyKind.session, clientId);
   if (stored === undefined) return;
   const record = decodeSessionRecord(stored);

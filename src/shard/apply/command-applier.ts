@@ -59,7 +59,7 @@ import {
  * the records needed for it. For a key, these include the session record. Earlier records may be
  * evicted at each yield.
  */
-export type Steps<T> = Generator<Uint8Array | ElementMutation, T, void>;
+export type ApplySteps<T> = Generator<Uint8Array | ElementMutation, T, void>;
 
 /** Reserves space for a value in the reply to a write. Returns false if the value does not fit. */
 type ReserveBytes = (bytes: number) => boolean;
@@ -81,7 +81,7 @@ export class CommandApplier {
   /**
    * Applies one command. `reserveResult` limits the bytes of the values that its results return.
    */
-  *apply(command: Command, reserveResult: ResultBudget): Steps<CommandResult> {
+  *apply(command: Command, reserveResult: ResultBudget): ApplySteps<CommandResult> {
     // Log time is monotonic, even if a new leader's clock is behind (rule D22).
     this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);
     const { logTimeMs } = this.state;
@@ -104,7 +104,7 @@ export class CommandApplier {
           // Yield between records, so that a long command cannot block the event loop. The first
           // record is already loaded.
           if (n > 0) yield due.key;
-          this.expire(due);
+          this.removeIfExpired(due);
         }
         return { logTimeMs, results: [] };
       case 'time':
@@ -143,10 +143,10 @@ export class CommandApplier {
       this.state.findSlot(operation.key),
       this.state,
     );
-    return refused ?? new SlotWrite(this.values, slot).applyOperation(operation);
+    return refused ?? new SlotWriteApplier(this.values, slot).applyOperation(operation);
   }
 
-  private *applyWrite(write: DecodedWrite, reserveBytes: ReserveBytes): Steps<WriteResult> {
+  private *applyWrite(write: DecodedWrite, reserveBytes: ReserveBytes): ApplySteps<WriteResult> {
     // Ownership is checked at apply time, never against a cached map (R75). A routing rejection
     // writes no session record, so the client can retry at the owner with the same session.
     const { slot, rejection: routingRejection } = resolveWriteSlot(write, this.state);
@@ -161,7 +161,7 @@ export class CommandApplier {
       return (
         routingRejection ??
         omitIfOverBudget(
-          yield* new SlotWrite(this.values, slot).applyWrite(operation, reserveBytes),
+          yield* new SlotWriteApplier(this.values, slot).applyWrite(operation, reserveBytes),
           reserveBytes,
         )
       );
@@ -177,14 +177,14 @@ export class CommandApplier {
     // Reject only after the session check: this may be the retry of a write that was applied before
     // its keys were split across slots.
     if (routingRejection !== undefined) return routingRejection;
-    const slotWrite = new SlotWrite(this.values, slot);
+    const slotWrite = new SlotWriteApplier(this.values, slot);
     const result = yield* slotWrite.applyWrite(operation, reserveBytes);
     yield key;
-    const change = slotWrite.ensureChange();
+    const change = slotWrite.ensureChangeNumber();
     const remembered = rememberResult(record, session, operationFingerprint, { result, change });
     const { clientId } = session;
     this.state.put(slot, KeyKind.session, clientId, encodeSessionRecord(remembered));
-    if (record === undefined) this.scheduleSession(slot, clientId, remembered.lastNotAfterMs);
+    if (record === undefined) this.scheduleSessionExpiry(slot, clientId, remembered.lastNotAfterMs);
     return omitIfOverBudget(result, reserveBytes);
   }
 
@@ -193,7 +193,7 @@ export class CommandApplier {
   private *applyCommit({
     readSet: read,
     writeSet: effects,
-  }: OptimisticCommit): Steps<CommitResult> {
+  }: OptimisticCommit): ApplySteps<CommitResult> {
     const { slot, rejection: routingRejection } = resolveKeysSlot(
       read.map(({ key }) => key),
       this.state,
@@ -268,7 +268,7 @@ export class CommandApplier {
   /**
    * Removes a due record after rechecking it: an overwritten key or renewed session stays (D22).
    */
-  private expire(due: DueRecord): void {
+  private removeIfExpired(due: DueRecord): void {
     const slot = due.slot as Slot;
     if (!isServing(this.state.slot(slot)) || due.dueMs > this.state.logTimeMs) return;
     if (due.kind === 'element') {
@@ -306,12 +306,12 @@ export class CommandApplier {
   private isInPinTransfer(slot: Slot, key: Uint8Array): boolean {
     return (
       this.state.findSlot(key) !== slot &&
-      getCollectionId(this.values.readStored(slot, key)) !== undefined
+      getCollectionId(this.values.readIncludingExpired(slot, key)) !== undefined
     );
   }
 
   private expireKey(slot: Slot, due: DueRecord): void {
-    const value = this.values.readStored(slot, due.key);
+    const value = this.values.readIncludingExpired(slot, due.key);
     if (value?.revision !== due.revision || value.expiresAtMs !== due.dueMs) return;
     this.state.nextChange(slot);
     this.state.remove(slot, KeyKind.value, due.key);
@@ -323,22 +323,22 @@ export class CommandApplier {
     if (stored === undefined) return;
     const { lastNotAfterMs } = decodeSessionRecord(stored);
     if (lastNotAfterMs >= this.state.logTimeMs) {
-      this.scheduleSession(slot, clientId, lastNotAfterMs);
+      this.scheduleSessionExpiry(slot, clientId, lastNotAfterMs);
       return;
     }
     this.state.nextChange(slot);
     this.state.remove(slot, KeyKind.session, clientId);
   }
 
-  private scheduleSession(slot: Slot, clientId: Uint8Array, lastNotAfterMs: number): void {
+  private scheduleSessionExpiry(slot: Slot, clientId: Uint8Array, lastNotAfterMs: number): void {
     this.state.scheduleExpiry(slot, buildSessionExpiry(clientId, lastNotAfterMs));
   }
 }
 
 /** Applies the operations of one write, which share one change number. */
-class SlotWrite {
+class SlotWriteApplier {
   private revision = 0;
-  private ordinal = 0;
+  private nextOrdinal = 0;
   private readonly values: StoredValues;
   private readonly slot: Slot;
 
@@ -351,22 +351,22 @@ class SlotWrite {
   *applyWrite(
     operation: WriteOperation | Transaction,
     reserveBytes: ReserveBytes,
-  ): Steps<WriteResult> {
+  ): ApplySteps<WriteResult> {
     return operation.kind === 'transaction'
       ? yield* this.applyTransaction(operation, reserveBytes)
       : this.applyOperation(operation);
   }
 
   /** Returns the write's change number, allocated on first use so that a no-op consumes none. */
-  ensureChange(): number {
-    if (this.revision === 0) this.revision = this.values.nextChange(this.slot);
+  ensureChangeNumber(): number {
+    if (this.revision === 0) this.revision = this.values.allocateChangeNumber(this.slot);
     return this.revision;
   }
 
   private *applyTransaction(
     { compare, then, else: otherwise }: Transaction,
     reserveBytes: ReserveBytes,
-  ): Steps<WriteResult> {
+  ): ApplySteps<WriteResult> {
     const succeeded = yield* this.evaluateCompares(compare);
     const operations = succeeded ? then : otherwise;
     // A transaction is atomic, so check for rejections before the first write.
@@ -391,7 +391,9 @@ class SlotWrite {
    * Checks whether any operation would be rejected, without writing. Only increments can be
    * rejected, and several increments of one key add up.
    */
-  private *findRejection(operations: readonly Operation[]): Steps<RejectionReason | undefined> {
+  private *findRejection(
+    operations: readonly Operation[],
+  ): ApplySteps<RejectionReason | undefined> {
     const pendingValues = new Map<string, CounterValue | undefined>();
     const counters = new Set(
       operations.filter(({ kind }) => kind === 'increment').map(({ key }) => toMapKey(key)),
@@ -420,7 +422,7 @@ class SlotWrite {
     return undefined;
   }
 
-  private *evaluateCompares(compares: readonly Compare[]): Steps<boolean> {
+  private *evaluateCompares(compares: readonly Compare[]): ApplySteps<boolean> {
     for (const compare of compares) {
       yield compare.key;
       if (!this.evaluateCompare(compare)) return false;
@@ -470,8 +472,8 @@ class SlotWrite {
     if (!conditionHolds(condition, old)) {
       return { kind: 'put', applied: false, revision: old?.revision ?? 0, previous };
     }
-    const revision = this.ensureChange();
-    this.values.writeValue(this.slot, key, { revision, ordinal: this.ordinal++, bytes, ttlMs });
+    const revision = this.ensureChangeNumber();
+    this.values.writeValue(this.slot, key, { revision, ordinal: this.nextOrdinal++, bytes, ttlMs });
     return {
       kind: 'put',
       applied: true,
@@ -489,10 +491,10 @@ class SlotWrite {
       return { kind: 'delete', applied: false, existed, revision: old?.revision ?? 0, previous };
     }
     if (existed) {
-      this.ensureChange();
+      this.ensureChangeNumber();
       this.values.removeValue(this.slot, key);
     }
-    const revision = this.values.currentChange(this.slot);
+    const revision = this.values.getChangeNumber(this.slot);
     return {
       kind: 'delete',
       applied: true,
@@ -509,9 +511,9 @@ class SlotWrite {
     const old = this.values.read(this.slot, key);
     const sum = addToCounter(old, delta);
     if (typeof sum !== 'number') return refused(sum);
-    const revision = this.ensureChange();
+    const revision = this.ensureChangeNumber();
     const bytes = Buffer.from(String(sum));
-    const ordinal = this.ordinal++;
+    const ordinal = this.nextOrdinal++;
     if (old === undefined) {
       this.values.writeValue(this.slot, key, { revision, ordinal, bytes, ttlMs });
     } else {
@@ -537,7 +539,7 @@ export function toKeyValue(key: Uint8Array, value: StoredValue): KeyValue {
 }
 
 /** Values up to this size are never omitted, because the error in their place is as large. */
-const smallBytes = 250;
+const neverOmittedBytesMax = 250;
 
 /** Returns the result, or a placeholder if its value exceeds the reply's byte budget. */
 function omitIfOverBudget<R extends WriteResult>(
@@ -546,7 +548,7 @@ function omitIfOverBudget<R extends WriteResult>(
 ): R | OmittedResult {
   if (result.kind === 'transaction') return result;
   const bytes = countValueBytes(result);
-  if (bytes <= smallBytes || reserveBytes(bytes)) return result;
+  if (bytes <= neverOmittedBytesMax || reserveBytes(bytes)) return result;
   const wasApplied = 'applied' in result && result.applied;
   return {
     kind: 'leftOut',

@@ -37,7 +37,7 @@ import type {
 } from './command.js';
 import { decodeCommits, type OptimisticCommit } from './optimistic-commit.js';
 
-const version = 1;
+const formatVersion = 1;
 const commandKind = {
   writes: 1,
   expire: 2,
@@ -118,7 +118,7 @@ export class UnknownCommand extends Error {
 
 function beginCommand(kind: number, logTimeMs: number): ByteWriter {
   const writer = new ByteWriter();
-  writer.u8(version);
+  writer.u8(formatVersion);
   writer.u8(kind);
   writer.u64(logTimeMs);
   return writer;
@@ -188,21 +188,21 @@ export function encodeExpire(due: readonly DueRecord[], logTimeMs: number): Uint
   return writer.finish();
 }
 
-export function encodeTime(logTimeMs: number): Uint8Array {
+export function encodeTimeCommand(logTimeMs: number): Uint8Array {
   return beginCommand(commandKind.time, logTimeMs).finish();
 }
 
-export function encodeJournal(logTimeMs: number): Uint8Array {
+export function encodeEnableJournalCommand(logTimeMs: number): Uint8Array {
   return beginCommand(commandKind.journal, logTimeMs).finish();
 }
 
 export function encodeBootstrap(slots: readonly SlotSpan[], logTimeMs: number): Uint8Array {
   const writer = beginCommand(commandKind.found, logTimeMs);
-  encodeSpans(writer, slots);
+  encodeSlotSpans(writer, slots);
   return writer.finish();
 }
 
-export function encodeHash(logTimeMs: number): Uint8Array {
+export function encodeHashCommand(logTimeMs: number): Uint8Array {
   return beginCommand(commandKind.hash, logTimeMs).finish();
 }
 
@@ -231,10 +231,10 @@ export function encodeCommitsCommand(
 
 /** Returns whether this is a `hash` command, reading only its first two bytes. */
 export function isHashCommand(command: Uint8Array): boolean {
-  return command[0] === version && command[1] === commandKind.hash;
+  return command[0] === formatVersion && command[1] === commandKind.hash;
 }
 
-export function encodeSpans(writer: ByteWriter, slots: readonly SlotSpan[]): void {
+export function encodeSlotSpans(writer: ByteWriter, slots: readonly SlotSpan[]): void {
   writer.u32(slots.length);
   for (const { first, last } of slots) {
     writer.u16(first);
@@ -243,7 +243,7 @@ export function encodeSpans(writer: ByteWriter, slots: readonly SlotSpan[]): voi
 }
 
 /** Decodes slot ranges. Throws RangeError if a range ends before it begins. */
-export function decodeSpans(reader: ByteReader): readonly SlotSpan[] {
+export function decodeSlotSpans(reader: ByteReader): readonly SlotSpan[] {
   return reader.list(() => {
     const [first, last] = [reader.u16(), reader.u16()];
     if (last < first) throw new RangeError(`slots from ${first} to ${last}`);
@@ -258,9 +258,9 @@ export function decodeSpans(reader: ByteReader): readonly SlotSpan[] {
 export function decodeCommand(bytes: Uint8Array): Command {
   const reader = new ByteReader(bytes);
   const found = reader.u8();
-  if (found !== version)
+  if (found !== formatVersion)
     throw new UnknownCommand(
-      `command version ${found}, this program knows ${version}: use a newer one`,
+      `command version ${found}, this program knows ${formatVersion}: use a newer one`,
     );
   const kind = reader.u8();
   const command = decodeBody(reader, kind, reader.u64());
@@ -273,13 +273,13 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
     case commandKind.writes:
       return { kind: 'writes', logTimeMs, writes: reader.list(() => decodeWrite(reader)) };
     case commandKind.expire:
-      return { kind: 'expire', logTimeMs, due: reader.list(() => decodeDue(reader)) };
+      return { kind: 'expire', logTimeMs, due: reader.list(() => decodeDueRecord(reader)) };
     case commandKind.time:
       return { kind: 'time', logTimeMs };
     case commandKind.journal:
       return { kind: 'journal', logTimeMs };
     case commandKind.found:
-      return { kind: 'found', logTimeMs, slots: decodeSpans(reader) };
+      return { kind: 'found', logTimeMs, slots: decodeSlotSpans(reader) };
     case commandKind.hash:
       return { kind: 'hash', logTimeMs };
     case commandKind.step:
@@ -324,7 +324,7 @@ function decodeSession(reader: ByteReader): Session {
   };
 }
 
-function decodeDue(reader: ByteReader): DueRecord {
+function decodeDueRecord(reader: ByteReader): DueRecord {
   const slot = reader.u16();
   const dueMs = reader.u64();
   const kind = decodeDueKind(reader.u8());

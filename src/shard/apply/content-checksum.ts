@@ -10,7 +10,7 @@
 import { crc32 } from 'node:zlib';
 import { mixHash } from '../values/mix-hash.js';
 
-const modulus = 2 ** 48;
+const checksumModulus = 2 ** 48;
 
 /** Computes the checksum of one record from its KeyKind, its key and its stored bytes. */
 export function computeRecordChecksum(kind: number, key: Uint8Array, stored: Uint8Array): number {
@@ -22,9 +22,9 @@ export function computeRecordChecksum(kind: number, key: Uint8Array, stored: Uin
 }
 
 export function addChecksum(checksum: number, record: number): number {
-  return (checksum + record) % modulus;
+  return (checksum + record) % checksumModulus;
 }
 
 export function subtractChecksum(checksum: number, record: number): number {
-  return (checksum - record + modulus) % modulus;
+  return (checksum - record + checksumModulus) % checksumModulus;
 }

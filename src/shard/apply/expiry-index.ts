@@ -77,7 +77,7 @@ export function buildGarbageExpiry(
  * Reads the earliest `count` entries of a slot's expiry index. Pass `fromMs` if no earlier entry
  * exists; otherwise the engine must skip every entry deleted since its last compaction.
  */
-export async function readFirstDue(
+export async function readEarliestExpiries(
   engine: Engine,
   prefix: Uint8Array,
   slotInstance: SlotInstance,
@@ -107,42 +107,42 @@ export async function readFirstDue(
  * time found in the index. A concurrent write lowers the bound itself once it is in the engine, so
  * its time is not lost.
  */
-export class DueTimes {
-  private readonly times = new Map<Slot, number>();
+export class NextExpiryTimes {
+  private readonly earliestMsBySlot = new Map<Slot, number>();
   /** Called whenever a slot's bound is first set or lowered. */
   onEarlierTime: (dueMs: number) => void = () => undefined;
 
   lowerTo(slot: Slot, dueMs: number): void {
-    const known = this.times.get(slot);
+    const known = this.earliestMsBySlot.get(slot);
     if (known !== undefined && dueMs >= known) return;
-    this.times.set(slot, dueMs);
+    this.earliestMsBySlot.set(slot, dueMs);
     this.onEarlierTime(dueMs);
   }
 
-  mergeFrom(other: DueTimes): void {
-    for (const [slot, dueMs] of other.times) this.lowerTo(slot, dueMs);
+  mergeFrom(other: NextExpiryTimes): void {
+    for (const [slot, dueMs] of other.earliestMsBySlot) this.lowerTo(slot, dueMs);
   }
 
   /** Removes a slot's bound and returns it, or 0 if there was none. */
   remove(slot: Slot): number {
-    const dueMs = this.times.get(slot) ?? 0;
-    this.times.delete(slot);
+    const dueMs = this.earliestMsBySlot.get(slot) ?? 0;
+    this.earliestMsBySlot.delete(slot);
     return dueMs;
   }
 
   /** Lists the slots that may have a record due at `logTimeMs`. */
   *listSlotsDueBy(logTimeMs: number): Generator<Slot> {
-    for (const [slot, dueMs] of this.times) if (dueMs <= logTimeMs) yield slot;
+    for (const [slot, dueMs] of this.earliestMsBySlot) if (dueMs <= logTimeMs) yield slot;
   }
 
   /** The lowest bound of all slots, or Infinity if no expiry is scheduled. */
   get earliestMs(): number {
     let earliest = Number.POSITIVE_INFINITY;
-    for (const dueMs of this.times.values()) if (dueMs < earliest) earliest = dueMs;
+    for (const dueMs of this.earliestMsBySlot.values()) if (dueMs < earliest) earliest = dueMs;
     return earliest;
   }
 
   clear(): void {
-    this.times.clear();
+    this.earliestMsBySlot.clear();
   }
 }

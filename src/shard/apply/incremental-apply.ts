@@ -4,7 +4,7 @@
  * example, a transaction that overwrites 1,000 values of 1 MiB loads them one by one.
  */
 import type { ResultBudget } from '../../group/state-machine.js';
-import type { CommandApplier, Steps } from './command-applier.js';
+import type { CommandApplier, ApplySteps } from './command-applier.js';
 import type { Command } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import type { Overlay } from './overlay.js';
@@ -21,7 +21,7 @@ interface ApplySources {
 export const keysPerTick = 2000;
 
 /** Applies a command whose records are all loaded. Returns a promise only if it has many keys. */
-export function applyLoaded(
+export function applyPrefetchedCommand(
   applier: CommandApplier,
   command: Command,
   {
@@ -35,7 +35,7 @@ export function applyLoaded(
 }
 
 /** Runs up to `keysPerTick` steps. Returns the result, or undefined if steps remain. */
-function runStepsForOneTick(steps: Steps<CommandResult>): CommandResult | undefined {
+function runStepsForOneTick(steps: ApplySteps<CommandResult>): CommandResult | undefined {
   for (let count = 0; count < keysPerTick; count++) {
     const step = steps.next();
     if (step.done === true) return step.value;
@@ -44,7 +44,7 @@ function runStepsForOneTick(steps: Steps<CommandResult>): CommandResult | undefi
 }
 
 async function runRemainingSteps(
-  steps: Steps<CommandResult>,
+  steps: ApplySteps<CommandResult>,
   nextTick: () => Promise<void>,
 ): Promise<CommandResult> {
   for (;;) {
@@ -91,7 +91,7 @@ async function applyPart(
   const steps = run.apply(part, reserveResult);
   let step = steps.next();
   while (step.done !== true) {
-    await load(narrowToKey(part, step.value));
+    await load(buildSingleKeyPrefetchCommand(part, step.value));
     step = steps.next();
   }
   return step.value;
@@ -108,7 +108,7 @@ function splitCommand(command: Command): readonly Command[] {
 }
 
 /** Builds a stand-in command that makes the prefetch load only `key` and the write's session. */
-function narrowToKey(part: Command, key: Uint8Array | ElementMutation): Command {
+function buildSingleKeyPrefetchCommand(part: Command, key: Uint8Array | ElementMutation): Command {
   if (part.kind === 'runs') {
     // Keep one key of the read set, because it determines the element's slot.
     if ('kind' in key)

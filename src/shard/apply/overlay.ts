@@ -55,11 +55,11 @@ export interface OverlayOptions {
 export class Overlay {
   /** Records by the hash of their id. String keys would cost a fifth of the time of a put. */
   private readonly records = new Map<number, MutableRecord>();
-  private readonly changed: MutableRecord[] = [];
+  private readonly dirtyRecords: MutableRecord[] = [];
   /** The records read since the last eviction. */
-  private read: MutableRecord[] = [];
-  private readBytes = 0;
-  private bytesLeft = bytesPerTick;
+  private readSinceEviction: MutableRecord[] = [];
+  private bytesSinceEviction = 0;
+  private bytesLeftInTick = bytesPerTick;
   private readonly options: OverlayOptions;
 
   constructor(options: OverlayOptions) {
@@ -70,11 +70,11 @@ export class Overlay {
   async load(names: readonly RecordId[]): Promise<void> {
     let isComplete = false;
     while (!isComplete) {
-      if (this.bytesLeft <= 0) {
+      if (this.bytesLeftInTick <= 0) {
         await this.options.nextTick();
-        this.bytesLeft = bytesPerTick;
+        this.bytesLeftInTick = bytesPerTick;
       }
-      isComplete = await this.loadSome(names);
+      isComplete = await this.loadWithinBudget(names);
     }
   }
 
@@ -82,13 +82,13 @@ export class Overlay {
    * Loads records with one engine read, skipping duplicates. Returns false if the byte budget ran
    * out before all were loaded.
    */
-  async loadSome(names: readonly RecordId[]): Promise<boolean> {
+  async loadWithinBudget(names: readonly RecordId[]): Promise<boolean> {
     const records = this.claimUnloaded(names);
     if (records.length === 0) return true;
     const wanted = records.map(({ engineKey }) => engineKey);
     const values = await this.options.engine.getManyWithinBytes(
       wanted,
-      Math.max(1, this.bytesLeft),
+      Math.max(1, this.bytesLeftInTick),
     );
     let isComplete = true;
     let n = 0;
@@ -100,9 +100,9 @@ export class Overlay {
         continue;
       }
       record.value = value;
-      this.bytesLeft -= value?.length ?? 0;
-      this.readBytes += value?.length ?? 0;
-      this.read.push(record);
+      this.bytesLeftInTick -= value?.length ?? 0;
+      this.bytesSinceEviction += value?.length ?? 0;
+      this.readSinceEviction.push(record);
     }
     return isComplete;
   }
@@ -111,14 +111,14 @@ export class Overlay {
    * Evicts unmodified records once they reach `keptBytesMax`. They must be loaded again for use.
    */
   evictClean(): void {
-    if (this.readBytes < this.options.keptBytesMax) return;
-    for (const record of this.read) {
+    if (this.bytesSinceEviction < this.options.keptBytesMax) return;
+    for (const record of this.readSinceEviction) {
       if (record.isChanged) continue;
       record.value = undefined;
       record.isLoaded = false;
     }
-    this.read = [];
-    this.readBytes = 0;
+    this.readSinceEviction = [];
+    this.bytesSinceEviction = 0;
   }
 
   /** Returns a loaded record. Throws if the batch did not load it first. */
@@ -132,7 +132,7 @@ export class Overlay {
   set(record: CachedRecord, value: Uint8Array | undefined, checksum?: number): void {
     // The cast is safe because this class creates every CachedRecord.
     const own = record as MutableRecord;
-    if (!own.isChanged) this.changed.push(own);
+    if (!own.isChanged) this.dirtyRecords.push(own);
     own.value = value;
     own.checksum = checksum;
     own.isLoaded = true;
@@ -146,8 +146,8 @@ export class Overlay {
 
   writeTo(batch: EngineBatch): void {
     // RocksDB inserts sorted keys faster.
-    this.changed.sort((a, b) => a.name.slot - b.name.slot);
-    for (const { engineKey, value } of this.changed) {
+    this.dirtyRecords.sort((a, b) => a.name.slot - b.name.slot);
+    for (const { engineKey, value } of this.dirtyRecords) {
       if (value === undefined) batch.delete(engineKey);
       else batch.put(engineKey, value);
     }

@@ -30,26 +30,26 @@ export class PrefetchPlanner {
    * The instance numbers of the slot copies that the batch may create on this shard. Undefined if
    * the batch has no migration or pin steps.
    */
-  private readonly instances: Map<Slot, number[]> | undefined;
+  private readonly newInstancesBySlot: Map<Slot, number[]> | undefined;
   private readonly newPins: NewPin[] = [];
-  private names: RecordId[] = [];
+  private recordIds: RecordId[] = [];
 
   constructor(states: SlotStates, batch: readonly Command[]) {
     this.states = states;
     for (const command of batch) {
       if (command.kind !== 'pin' && command.kind !== 'step') continue;
-      this.instances ??= new Map();
+      this.newInstancesBySlot ??= new Map();
       for (const [slot, instance] of listNewInstances(command))
-        this.instances.set(slot, [...(this.instances.get(slot) ?? []), instance]);
+        this.newInstancesBySlot.set(slot, [...(this.newInstancesBySlot.get(slot) ?? []), instance]);
       this.newPins.push(...listNewPins(command));
     }
   }
 
   /** Lists the records needed by `commands`, which are the whole batch or a part of it. */
   listRecords(commands: readonly Command[]): readonly RecordId[] {
-    this.names = [];
+    this.recordIds = [];
     for (const command of commands) this.addCommand(command);
-    return this.names;
+    return this.recordIds;
   }
 
   private addCommand(command: Command): void {
@@ -60,20 +60,20 @@ export class PrefetchPlanner {
     } else if (command.kind === 'pin' && command.step.kind === 'carry') {
       const { pin, hashSlot: home, instance, records } = command.step;
       for (const { kind, key } of records) {
-        this.add(home, kind, key);
-        this.names.push({ slot: pin, instance, kind, key });
+        this.addRecordId(home, kind, key);
+        this.recordIds.push({ slot: pin, instance, kind, key });
       }
     } else if (command.kind === 'expire') {
       for (const { slot, kind, key } of command.due) {
-        this.add(slot as Slot, keyKindByDueKind[kind], key);
+        this.addRecordId(slot as Slot, keyKindByDueKind[kind], key);
         if (kind === 'element')
-          this.add(slot as Slot, KeyKind.garbage, key.subarray(0, collectionIdBytes));
+          this.addRecordId(slot as Slot, KeyKind.garbage, key.subarray(0, collectionIdBytes));
       }
     } else if (command.kind === 'step' && command.step.kind === 'chunk') {
       const { id: instance, parts } = command.step;
       for (const { slot, records } of parts)
         for (const { kind, key } of records)
-          this.names.push(
+          this.recordIds.push(
             { slot, instance, kind, key },
             getTombstoneId({ slot, instance }, kind, key),
           );
@@ -84,33 +84,33 @@ export class PrefetchPlanner {
     const keys = listWriteKeys(operation);
     for (const key of keys)
       for (const slot of this.listCandidateSlots(key)) {
-        this.add(slot, KeyKind.value, key);
+        this.addRecordId(slot, KeyKind.value, key);
         if (session !== undefined && key === keys[0])
-          this.add(slot, KeyKind.session, session.clientId);
+          this.addRecordId(slot, KeyKind.session, session.clientId);
       }
   }
 
   private addCommit({ readSet: read, writeSet: effects }: OptimisticCommit): void {
     for (const { key } of read)
-      for (const slot of this.listCandidateSlots(key)) this.add(slot, KeyKind.value, key);
+      for (const slot of this.listCandidateSlots(key)) this.addRecordId(slot, KeyKind.value, key);
     const elements = effects.filter(({ kind }) => kind === 'put' || kind === 'take');
     if (elements.length === 0) return;
     const first = read[0]?.key ?? noKey;
     // Use the key's exact slot when possible. Loading every element from every candidate slot could
     // mean thousands of elements times thousands of slots.
-    const arePinsFixed = this.instances === undefined;
+    const arePinsFixed = this.newInstancesBySlot === undefined;
     for (const slot of arePinsFixed
       ? [findSlotOfKey(this.states, first)]
       : this.listCandidateSlots(first))
-      for (const { key } of elements) this.add(slot, KeyKind.element, key);
+      for (const { key } of elements) this.addRecordId(slot, KeyKind.element, key);
   }
 
-  private add(slot: Slot, kind: RecordKind, key: Uint8Array): void {
-    this.names.push({ slot, instance: this.states.slotState(slot).instance, kind, key });
+  private addRecordId(slot: Slot, kind: RecordKind, key: Uint8Array): void {
+    this.recordIds.push({ slot, instance: this.states.slotState(slot).instance, kind, key });
     // A slot that is created or imported in this batch is accessed under its new instance.
-    const incoming = this.instances?.get(slot);
+    const incoming = this.newInstancesBySlot?.get(slot);
     if (incoming !== undefined)
-      for (const instance of incoming) this.names.push({ slot, instance, kind, key });
+      for (const instance of incoming) this.recordIds.push({ slot, instance, kind, key });
   }
 
   /**

@@ -15,15 +15,15 @@ import { toMapKey } from '../values/packed.js';
 export const removalsMax = 4096;
 const keyBytesMax = 256 * KiB;
 
-class Generation {
+class CacheGeneration {
   readonly byKey = new Map<string, number>();
   readonly bySlot = new Map<Slot, number>();
   keyBytes = 0;
 }
 
 export class RecentRemovals {
-  private newer = new Generation();
-  private older = new Generation();
+  private currentGeneration = new CacheGeneration();
+  private previousGeneration = new CacheGeneration();
   private readonly evictedMaxBySlot = new Map<Slot, number>();
 
   /** Earlier removals are unknown, so each slot's current change number is their upper bound. */
@@ -32,25 +32,28 @@ export class RecentRemovals {
   }
 
   add(slot: Slot, key: Uint8Array, revision: number): void {
-    if (this.newer.byKey.size >= removalsMax || this.newer.keyBytes >= keyBytesMax) {
-      for (const [each, highest] of this.older.bySlot)
+    if (
+      this.currentGeneration.byKey.size >= removalsMax ||
+      this.currentGeneration.keyBytes >= keyBytesMax
+    ) {
+      for (const [each, highest] of this.previousGeneration.bySlot)
         raiseRevision(this.evictedMaxBySlot, each, highest);
-      this.older = this.newer;
-      this.newer = new Generation();
+      this.previousGeneration = this.currentGeneration;
+      this.currentGeneration = new CacheGeneration();
     }
-    const { byKey, bySlot } = this.newer;
+    const { byKey, bySlot } = this.currentGeneration;
     const { size } = byKey;
     raiseRevision(byKey, toSlotMapKey(slot, key), revision);
     raiseRevision(bySlot, slot, revision);
-    if (byKey.size > size) this.newer.keyBytes += key.length;
+    if (byKey.size > size) this.currentGeneration.keyBytes += key.length;
   }
 
   /** Returns an upper bound for the revision of any value that was removed from this key. */
   findRevision(slot: Slot, key: Uint8Array): number {
     const name = toSlotMapKey(slot, key);
     return (
-      this.newer.byKey.get(name) ??
-      this.older.byKey.get(name) ??
+      this.currentGeneration.byKey.get(name) ??
+      this.previousGeneration.byKey.get(name) ??
       this.evictedMaxBySlot.get(slot) ??
       0
     );

@@ -2,7 +2,7 @@
 import { KeyKind } from '../../../storage/index.js';
 import type { RecordKind } from '../migration/change-index.js';
 import type { DueRecord } from './command-codec.js';
-import { decodeElement, decodeGarbage } from '../values/element-codec.js';
+import { decodeElement, decodeGarbageMarker } from '../values/element-codec.js';
 import { buildGarbageExpiry, buildKeyExpiry, buildSessionExpiry } from './expiry-index.js';
 import { decodeSessionRecord, decodeValue } from './value-codec.js';
 
@@ -16,7 +16,7 @@ export function readChangeNumber(kind: RecordKind, stored: Uint8Array): number {
     case KeyKind.element:
       return decodeElement(stored).change;
     case KeyKind.garbage:
-      return decodeGarbage(stored).change;
+      return decodeGarbageMarker(stored).change;
   }
 }
 
@@ -43,6 +43,6 @@ export function readExpiryEntry(
     case KeyKind.element:
       return undefined;
     case KeyKind.garbage:
-      return buildGarbageExpiry(key, decodeGarbage(stored));
+      return buildGarbageExpiry(key, decodeGarbageMarker(stored));
   }
 }

@@ -3,7 +3,14 @@ import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { KeyValue, OperationResult, RejectionReason, WriteResult } from './command.js';
 import { encodeType, parseCollectionType, decodeType } from '../values/collection-type.js';
 
-const kinds = { get: 1, put: 2, delete: 3, increment: 4, transaction: 5, refused: 6 } as const;
+const resultKindCodes = {
+  get: 1,
+  put: 2,
+  delete: 3,
+  increment: 4,
+  transaction: 5,
+  refused: 6,
+} as const;
 /**
  * The rejections that can be stored; the index is the stored code. `resultForgotten` is absent
  * because it only answers retries, which write no record.
@@ -28,7 +35,7 @@ export function encodeResult(result: WriteResult): Uint8Array {
 
 function writeResult(writer: ByteWriter, result: WriteResult): void {
   if (result.kind === 'leftOut') throw new TypeError('a result without its value cannot be stored');
-  writer.u8(kinds[result.kind]);
+  writer.u8(resultKindCodes[result.kind]);
   switch (result.kind) {
     case 'get':
       writeKv(writer, result.kv);
@@ -79,35 +86,35 @@ export function decodeResult(bytes: Uint8Array): WriteResult {
 
 function readResult(reader: ByteReader): WriteResult {
   const kind = reader.u8();
-  if (kind === kinds.transaction) {
+  if (kind === resultKindCodes.transaction) {
     const [succeeded, revision] = [reader.bool(), reader.u64()];
     return {
       kind: 'transaction',
       succeeded,
       revision,
-      results: reader.list(() => readOperation(reader, reader.u8())),
+      results: reader.list(() => readOperationResult(reader, reader.u8())),
     };
   }
-  if (kind === kinds.refused) {
+  if (kind === resultKindCodes.refused) {
     const refusal = rejectionCodes[reader.u8()];
     if (refusal === undefined) throw new RangeError('unknown refusal in a session record');
     return { kind: 'refused', refusal };
   }
-  return readOperation(reader, kind);
+  return readOperationResult(reader, kind);
 }
 
-function readOperation(reader: ByteReader, kind: number): OperationResult {
+function readOperationResult(reader: ByteReader, kind: number): OperationResult {
   switch (kind) {
-    case kinds.get:
+    case resultKindCodes.get:
       return { kind: 'get', kv: readKv(reader) };
-    case kinds.put:
+    case resultKindCodes.put:
       return {
         kind: 'put',
         applied: reader.bool(),
         revision: reader.u64(),
         previous: readKv(reader),
       };
-    case kinds.delete:
+    case resultKindCodes.delete:
       return {
         kind: 'delete',
         applied: reader.bool(),
@@ -115,7 +122,7 @@ function readOperation(reader: ByteReader, kind: number): OperationResult {
         revision: reader.u64(),
         previous: readKv(reader),
       };
-    case kinds.increment:
+    case resultKindCodes.increment:
       return { kind: 'increment', value: reader.f64(), revision: reader.u64() };
     default:
       throw new RangeError(`result kind ${kind} in a session record`);

@@ -17,11 +17,11 @@ import { decodeResult, encodeResult } from './result-codec.js';
 import type { SessionEntry, SessionRecord } from './value-codec.js';
 
 /** The number of results kept per client and slot. Beyond it, the oldest are dropped. */
-const entriesMax = 1024;
+const sessionEntriesMax = 1024;
 /** A larger result is stored without its values, so a retry may get `resultForgotten`. */
 export const resultBytesMax = 4096;
 /** The maximum number of acknowledged entries that one write drops. */
-const trimMax = 256;
+const droppedEntriesPerWriteMax = 256;
 
 /** The CRC-32 and length of an encoded operation, which tell a retry from a different write. */
 export interface Fingerprint {
@@ -85,7 +85,7 @@ export function rememberResult(
  * number) so that their retries are rejected.
  */
 function enforceEntryLimit(record: SessionRecord): SessionRecord {
-  const excess = Math.max(0, record.entries.length - entriesMax);
+  const excess = Math.max(0, record.entries.length - sessionEntriesMax);
   if (excess === 0 && record.floor <= Number.MAX_SAFE_INTEGER) return record;
   const forgotten = record.entries
     .slice(0, excess)
@@ -118,7 +118,7 @@ export function mergeSessions(
 }
 
 function dropAcknowledged(entries: readonly SessionEntry[], floor: number): SessionEntry[] {
-  let left = trimMax;
+  let left = droppedEntriesPerWriteMax;
   return entries.filter(({ sequence }) => sequence >= floor || left-- <= 0);
 }
 

@@ -19,14 +19,14 @@ import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { Applied, Leadership, ResultBudget, StateMachine } from '../../group/state-machine.js';
 import type { Clock } from '../../observe/clock.js';
 import { timeSlice } from '../../observe/time-slice.js';
-import { isPin, type Segment } from '../../slots/pins.js';
+import { isPin, type HashSlotSegment } from '../../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import { CommandApplier } from './command-applier.js';
-import { decodeCommand, decodeSpans, encodeSpans, isHashCommand } from './command-codec.js';
+import { decodeCommand, decodeSlotSpans, encodeSlotSpans, isHashCommand } from './command-codec.js';
 import type { CommandResult } from './command.js';
-import { DueTimes, readFirstDue } from './expiry-index.js';
-import { applyInParts, applyLoaded, keysPerTick } from './incremental-apply.js';
+import { NextExpiryTimes, readEarliestExpiries } from './expiry-index.js';
+import { applyInParts, applyPrefetchedCommand, keysPerTick } from './incremental-apply.js';
 import { clearOrphanedData } from '../migration/orphaned-ranges.js';
 import { PrefetchPlanner } from './prefetch-planner.js';
 import { Overlay, type RecordId } from './overlay.js';
@@ -55,7 +55,7 @@ const stoppedClock: MachineClock = {
 };
 
 /** The default `nextTick`, for callers that need not yield to other work. */
-const noWait = (): Promise<void> => Promise.resolve();
+const resolveImmediately = (): Promise<void> => Promise.resolve();
 
 const unlimitedBudget: ResultBudget = () => true;
 
@@ -81,7 +81,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   readonly prefix: Uint8Array;
   readonly engine: Engine;
   readonly atEndOfTick: Clock['atEndOfTick'];
-  readonly dueTimes = new DueTimes();
+  readonly dueTimes = new NextExpiryTimes();
   /** The revisions of recently removed keys, which WATCH needs to detect changes. */
   removals = new RecentRemovals();
   /**
@@ -115,9 +115,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** The slots that are neither owned nor absent, because they are moving to or from this shard. */
   private readonly migratingSlots = new Set<Slot>();
   /** The pins (separate slots for hot keys) that are or were on this shard, by hash slot. */
-  private readonly pins = new Map<Slot, readonly Slot[]>();
+  private readonly pinsByHashSlot = new Map<Slot, readonly Slot[]>();
   /** The state of the batch that has been applied but is not yet in the engine. */
-  private working: WorkingState | undefined;
+  private unwrittenState: WorkingState | undefined;
   /** The number of times the state was loaded: once at startup and once per installed snapshot. */
   loadCount = 0;
 
@@ -151,7 +151,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   }
 
   listPins(home: Slot): readonly Slot[] {
-    return this.pins.get(home) ?? noPins;
+    return this.pinsByHashSlot.get(home) ?? noPins;
   }
 
   /** Returns the key's slot: its pin if it was split off into one, or else its hash slot. */
@@ -160,7 +160,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   }
 
   /** Returns the key range around `from` that is stored in one slot; see slot-lookup.ts. */
-  findSegment(home: Slot, from: Uint8Array): Segment {
+  findSegment(home: Slot, from: Uint8Array): HashSlotSegment {
     return findSegment(this.live, home, from);
   }
 
@@ -168,8 +168,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
    * Returns the slot's latest change number. This includes the batch being written, because readers
    * may see its data in the engine before `onWritten` runs.
    */
-  newestChange(slot: Slot): number {
-    return (this.working?.changed.get(slot) ?? this.live.slotState(slot)).change;
+  getNewestChangeNumber(slot: Slot): number {
+    return (this.unwrittenState?.changed.get(slot) ?? this.live.slotState(slot)).change;
   }
 
   /** Whether the shard has applied its bootstrap command. */
@@ -218,7 +218,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.loadCount++;
     this.slots.clear();
     this.migratingSlots.clear();
-    this.pins.clear();
+    this.pinsByHashSlot.clear();
     this.dueTimes.clear();
     const [summary, initialSlots] = await this.engine.getMany([
       this.summaryKey,
@@ -235,7 +235,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     await clearOrphanedData(this, states, pause);
     for (const [slot, { expiring, instance }] of this.slots) {
       if (!expiring) continue;
-      const [first] = await readFirstDue(this.engine, this.prefix, { slot, instance }, 1);
+      const [first] = await readEarliestExpiries(this.engine, this.prefix, { slot, instance }, 1);
       if (first !== undefined) this.dueTimes.lowerTo(slot, first.dueMs);
       await pause();
     }
@@ -245,7 +245,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   async apply(
     entries: readonly Entry[],
     batch: EngineBatch,
-    nextTick = noWait,
+    nextTick = resolveImmediately,
     getResultBudget: (command: Entry) => ResultBudget = () => unlimitedBudget,
   ): Promise<Applied<CommandResult>> {
     const commands = entries.map((entry) => decodeCommand(entry.data));
@@ -271,26 +271,26 @@ export class ShardMachine implements StateMachine<CommandResult> {
     for (const [n, command] of commands.entries()) {
       const room = budgets[n] ?? unlimitedBudget;
       if (isLoaded) {
-        const result = applyLoaded(run, command, { reserveResult: room, nextTick });
+        const result = applyPrefetchedCommand(run, command, { reserveResult: room, nextTick });
         results.push(result instanceof Promise ? await result : result);
       } else
         results.push(
           await applyInParts({ applier: run, overlay, prefetch: needed }, command, room),
         );
-      this.journal.add(state.takeEdited(), state, batch);
+      this.journal.add(state.takeEditedSlots(), state, batch);
     }
     overlay.writeTo(batch);
     this.journal.writeTo(batch);
     if (commands.length > 0) batch.put(this.summaryKey, encodeSummary(state));
     if (state.initialSlots !== undefined && state.initialSlots !== initialSlots)
       batch.put(stateMachineKey(prefix, bootstrapKeyName), encodeInitialSlots(state.initialSlots));
-    this.working = state;
+    this.unwrittenState = state;
     return { results, clears: state.listRangesToClear() };
   }
 
   /** Called once the batch is in the engine. Publishes its state together with its data (D23). */
   onWritten(): void {
-    if (this.working === undefined) return;
+    if (this.unwrittenState === undefined) return;
     const {
       logTimeMs,
       keys,
@@ -299,8 +299,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
       initialSlots,
       changed,
       dueTimes,
-    } = this.working;
-    this.working = undefined;
+    } = this.unwrittenState;
+    this.unwrittenState = undefined;
     this.summary = { logTimeMs, keys, hasLevel4Records: isNew, hasJournal };
     this.onLogTime(logTimeMs);
     this.initialSlots = initialSlots;
@@ -327,7 +327,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const own = isPin(slot) ? state.pins[0] : undefined;
     const home = own && slotOf(own.key);
     if (home !== undefined && !this.listPins(home).includes(slot))
-      this.pins.set(home, [...this.listPins(home), slot]);
+      this.pinsByHashSlot.set(home, [...this.listPins(home), slot]);
   }
 
   isHashRequest(command: Uint8Array): boolean {
@@ -354,9 +354,9 @@ async function prefetchRecords(
   keys: readonly RecordId[],
   nextTick: () => Promise<void>,
 ): Promise<boolean> {
-  if (keys.length <= keysPerTick) return overlay.loadSome(keys);
+  if (keys.length <= keysPerTick) return overlay.loadWithinBudget(keys);
   for (let at = 0; at < keys.length; at += keysPerTick) {
-    if (!(await overlay.loadSome(keys.slice(at, at + keysPerTick)))) return false;
+    if (!(await overlay.loadWithinBudget(keys.slice(at, at + keysPerTick)))) return false;
     await nextTick();
   }
   return true;
@@ -393,7 +393,7 @@ function decodeSummary(stored: Uint8Array): ShardSummary {
 function encodeInitialSlots(slots: readonly SlotSpan[]): Uint8Array {
   const writer = new ByteWriter();
   writer.u8(bootstrapVersion);
-  encodeSpans(writer, slots);
+  encodeSlotSpans(writer, slots);
   return writer.finish();
 }
 
@@ -401,5 +401,5 @@ function decodeInitialSlots(stored: Uint8Array): readonly SlotSpan[] {
   const reader = new ByteReader(stored);
   const version = reader.u8();
   if (version !== bootstrapVersion) throw new RangeError(`shard founding of version ${version}`);
-  return decodeSpans(reader);
+  return decodeSlotSpans(reader);
 }

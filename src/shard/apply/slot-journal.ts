@@ -28,7 +28,7 @@ import {
 } from '../migration/slot-state.js';
 import { SlotTable } from '../../slots/slot-table.js';
 
-const version = 1;
+const formatVersion = 1;
 /**
  * Slot states are never deleted (D30), so their keys lie outside the slots' data ranges, which may
  * be cleared.
@@ -39,7 +39,7 @@ const [slotKeyPrefix, journalKeyPrefix] = ['slot/', 'journal/'];
 /**
  * A command with fewer slots bypasses the journal, unless one of them is already in the journal.
  */
-const slotsMin = 4;
+const journaledSlotsMin = 4;
 /**
  * The journal holds at most this many states per distinct slot. With uniform writes, compaction
  * then has to write back only 1 state in 17.
@@ -69,11 +69,11 @@ export class SlotJournal {
   /** The journal's records, oldest first. */
   private readonly records: JournalRecord[] = [];
   /** Maps each slot to the number of the journal record that holds its newest state. */
-  private readonly newest = new SlotTable<number>();
+  private readonly newestRecordBySlot = new SlotTable<number>();
   /** The per-slot records to write at the end of the current batch. */
   private readonly pendingSlotRecords = new Map<Slot, Uint8Array>();
-  private states = 0;
-  private bytes = 0;
+  private stateCount = 0;
+  private totalBytes = 0;
 
   constructor(prefix: Uint8Array) {
     this.prefix = prefix;
@@ -82,7 +82,7 @@ export class SlotJournal {
   /** Reads all stored slot states. Must be called on a newly constructed journal. */
   async load(engine: Engine, nextTick: () => Promise<void>): Promise<ReadonlyMap<Slot, SlotState>> {
     const states = new Map<Slot, SlotState>();
-    await readNumbered(
+    await readNumberedRecords(
       engine,
       stateMachineKey(this.prefix, slotKeyPrefix),
       nextTick,
@@ -90,7 +90,7 @@ export class SlotJournal {
         states.set(toSlotOrPin(slot), decodeSlotState(stored));
       },
     );
-    await readNumbered(
+    await readNumberedRecords(
       engine,
       stateMachineKey(this.prefix, journalKeyPrefix),
       nextTick,
@@ -103,8 +103,8 @@ export class SlotJournal {
 
   /** Stores the states of the slots that one command changed. */
   add(slots: readonly Slot[], end: StatesAfterCommand, batch: EngineBatch): void {
-    const usesJournal = end.hasJournal && slots.length >= slotsMin;
-    if (!usesJournal && !slots.some((slot) => this.newest.get(slot) !== undefined)) {
+    const usesJournal = end.hasJournal && slots.length >= journaledSlotsMin;
+    if (!usesJournal && !slots.some((slot) => this.newestRecordBySlot.get(slot) !== undefined)) {
       for (const slot of slots)
         this.pendingSlotRecords.set(slot, encodeSlotState(end.slotState(slot)));
       return;
@@ -114,8 +114,8 @@ export class SlotJournal {
     batch.put(this.encodeJournalKey(number), stored);
     this.append({ number, slots, bytes: stored.length });
     // Compact incrementally, because writing back all slots at once would block the event loop.
-    const bytesMin = this.bytes - 2 * stored.length;
-    while (this.isOverLimit && this.bytes > bytesMin) this.compactOldest(end, batch);
+    const bytesMin = this.totalBytes - 2 * stored.length;
+    while (this.isOverLimit && this.totalBytes > bytesMin) this.compactOldest(end, batch);
   }
 
   /** Adds the pending per-slot records to `batch`. Called at the end of each batch. */
@@ -128,28 +128,29 @@ export class SlotJournal {
 
   private get isOverLimit(): boolean {
     return (
-      this.states > statesPerSlot * this.newest.size ||
+      this.stateCount > statesPerSlot * this.newestRecordBySlot.size ||
       this.records.length > recordsMax ||
-      this.bytes > bytesMax
+      this.totalBytes > bytesMax
     );
   }
 
   private append(record: JournalRecord): void {
     this.records.push(record);
-    this.states += record.slots.length;
-    this.bytes += record.bytes;
-    for (const slot of record.slots) this.newest.set(slot, record.number);
+    this.stateCount += record.slots.length;
+    this.totalBytes += record.bytes;
+    for (const slot of record.slots) this.newestRecordBySlot.set(slot, record.number);
   }
 
   private compactOldest(end: StatesAfterCommand, batch: EngineBatch): void {
     const record = this.records.shift();
-    if (record === undefined) throw new Error(`an empty slot journal counts ${this.states} states`);
-    this.states -= record.slots.length;
-    this.bytes -= record.bytes;
+    if (record === undefined)
+      throw new Error(`an empty slot journal counts ${this.stateCount} states`);
+    this.stateCount -= record.slots.length;
+    this.totalBytes -= record.bytes;
     batch.delete(this.encodeJournalKey(record.number));
     for (const slot of record.slots) {
-      if (this.newest.get(slot) !== record.number) continue;
-      this.newest.set(slot, undefined);
+      if (this.newestRecordBySlot.get(slot) !== record.number) continue;
+      this.newestRecordBySlot.set(slot, undefined);
       this.pendingSlotRecords.set(slot, encodeSlotState(end.slotState(slot)));
     }
   }
@@ -161,7 +162,7 @@ export class SlotJournal {
 
 function encodeStates(slots: readonly Slot[], end: StatesAfterCommand): Uint8Array {
   const writer = new ByteWriter(1 + slots.length * typicalStateBytes);
-  writer.u8(version);
+  writer.u8(formatVersion);
   for (const slot of slots) {
     writer.u16(slot);
     writeSlotState(writer, end.slotState(slot));
@@ -173,8 +174,8 @@ function encodeStates(slots: readonly Slot[], end: StatesAfterCommand): Uint8Arr
 function readStates(stored: Uint8Array, states: Map<Slot, SlotState>): readonly Slot[] {
   const reader = new ByteReader(stored);
   const found = reader.u8();
-  if (found !== version)
-    throw new RangeError(`slot journal of version ${found}, this program knows ${version}`);
+  if (found !== formatVersion)
+    throw new RangeError(`slot journal of version ${found}, this program knows ${formatVersion}`);
   const slots: Slot[] = [];
   while (reader.remaining > 0) {
     const slot = toSlotOrPin(reader.u16());
@@ -185,7 +186,7 @@ function readStates(stored: Uint8Array, states: Map<Slot, SlotState>): readonly 
 }
 
 /** Calls `onRecord` for each record whose key is `start` followed by a decimal number. */
-async function readNumbered(
+async function readNumberedRecords(
   engine: Engine,
   start: Uint8Array,
   nextTick: () => Promise<void>,

@@ -5,7 +5,7 @@
 import { KeyKind } from '../../../storage/index.js';
 import type { Slot } from '../../slots/slot.js';
 import { toMapKey } from '../values/packed.js';
-import { collectionIdBytes, encodeGarbage } from '../values/element-codec.js';
+import { collectionIdBytes, encodeGarbageMarker } from '../values/element-codec.js';
 import { buildGarbageExpiry, buildKeyExpiry } from './expiry-index.js';
 import type { Mutation } from './optimistic-commit.js';
 import {
@@ -24,21 +24,21 @@ export class StoredValues {
     this.state = state;
   }
 
-  nextChange(slot: Slot): number {
+  allocateChangeNumber(slot: Slot): number {
     return this.state.nextChange(slot);
   }
 
-  currentChange(slot: Slot): number {
+  getChangeNumber(slot: Slot): number {
     return this.state.slot(slot).change;
   }
 
   /** Returns the value of a key, or undefined if the key is absent or expired. */
   read(slot: Slot, key: Uint8Array): StoredValue | undefined {
-    const value = this.readStored(slot, key);
+    const value = this.readIncludingExpired(slot, key);
     return value === undefined || isExpired(value, this.state.logTimeMs) ? undefined : value;
   }
 
-  readStored(slot: Slot, key: Uint8Array): StoredValue | undefined {
+  readIncludingExpired(slot: Slot, key: Uint8Array): StoredValue | undefined {
     const stored = this.state.get(slot, KeyKind.value, key);
     return stored === undefined ? undefined : decodeValue(stored);
   }
@@ -97,8 +97,8 @@ export class StoredValues {
   markElementsAsGarbage(slot: Slot, old: StoredValue, liveCollections = noCollectionIds): void {
     const collectionId = getCollectionId(old);
     if (collectionId === undefined || liveCollections.has(toMapKey(collectionId))) return;
-    const garbage = { change: this.currentChange(slot), dueMs: this.state.logTimeMs };
-    this.state.add(slot, KeyKind.garbage, collectionId, encodeGarbage(garbage));
+    const garbage = { change: this.getChangeNumber(slot), dueMs: this.state.logTimeMs };
+    this.state.add(slot, KeyKind.garbage, collectionId, encodeGarbageMarker(garbage));
     this.state.scheduleExpiry(slot, buildGarbageExpiry(collectionId, garbage));
   }
 }

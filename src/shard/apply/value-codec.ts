@@ -15,13 +15,13 @@ import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../bytes.js';
 import { encodeType, decodeType, type CollectionType } from '../values/collection-type.js';
 import { collectionIdBytes } from '../values/element-codec.js';
 
-const version = 1;
+const valueFormatVersion = 1;
 /** Session records of version 2 include their change number. */
 const sessionVersion = 2;
 const [packedForm, expandedForm] = [1, 2];
 export const valueHeaderBytes = 24;
 const expiryOffset = 16;
-const stringCode = encodeType(undefined);
+const stringTypeCode = encodeType(undefined);
 
 export interface StoredValue {
   /** The collection type, or undefined for a string. */
@@ -43,7 +43,7 @@ function checkVersion(found: number, known: number, recordName: string): void {
 export function encodeValue(value: StoredValue): Uint8Array {
   const headerBytes = valueHeaderBytes + (value.type === undefined ? 0 : 1);
   const bytes = allocateScratch(headerBytes + value.bytes.length);
-  bytes[0] = version;
+  bytes[0] = valueFormatVersion;
   bytes[1] = encodeType(value.type);
   if (value.type !== undefined)
     bytes[valueHeaderBytes] = value.isExpanded === true ? expandedForm : packedForm;
@@ -60,7 +60,7 @@ export function encodeValue(value: StoredValue): Uint8Array {
 /** Decodes a value record. The `bytes` of the result alias `stored`. */
 export function decodeValue(stored: Uint8Array): StoredValue {
   const bytes = asBuffer(stored);
-  checkVersion(bytes[0] ?? 0, version, 'value');
+  checkVersion(bytes[0] ?? 0, valueFormatVersion, 'value');
   if (bytes.length < valueHeaderBytes)
     throw new RangeError(`value of ${bytes.length} bytes, its head has ${valueHeaderBytes}`);
   const value = {
@@ -81,7 +81,7 @@ export function decodeValue(stored: Uint8Array): StoredValue {
 /** Checks the header for a string without expiry, which has no dependent records to clean up. */
 export function isStringWithoutExpiry(stored: Uint8Array): boolean {
   for (let at = expiryOffset; at < valueHeaderBytes; at++) if (stored[at] !== 0) return false;
-  return stored[0] === version && stored[1] === stringCode;
+  return stored[0] === valueFormatVersion && stored[1] === stringTypeCode;
 }
 
 /** Returns the collection id of an expanded collection, or undefined for any other value. */

@@ -22,7 +22,7 @@ import type { SlotSpan } from '../../slots/slot-spans.js';
 import type { DueRecord } from './command-codec.js';
 import { addChecksum, computeRecordChecksum, subtractChecksum } from './content-checksum.js';
 import { decodeElement, encodeScoreKey } from '../values/element-codec.js';
-import { DueTimes, encodeExpiryKey } from './expiry-index.js';
+import { NextExpiryTimes, encodeExpiryKey } from './expiry-index.js';
 import type { CachedRecord, Overlay, RecordId } from './overlay.js';
 import type { RecentRemovals } from './recent-removals.js';
 import { decodeValue } from './value-codec.js';
@@ -91,8 +91,8 @@ export class WorkingState {
   /** Copies of the slot states that this batch modified, private until the batch is written. */
   readonly changed = new Map<Slot, MutableSlotState>();
   /** The slots that the current command has edited. */
-  private edited = new Set<Slot>();
-  readonly dueTimes = new DueTimes();
+  private editedSlots = new Set<Slot>();
+  readonly dueTimes = new NextExpiryTimes();
   /** The local copies of slots whose data this batch dropped. */
   private readonly droppedInstances: (SlotInstance & { readonly slot: Slot })[] = [];
   /** The index ranges that this batch made obsolete. */
@@ -100,7 +100,7 @@ export class WorkingState {
   private readonly overlay: Overlay;
   private readonly batch: EngineBatch;
   /** Caches the most recently edited slot, because one write reads its state a dozen times. */
-  private last: { readonly slot: Slot; readonly state: MutableSlotState } | undefined;
+  private lastEdited: { readonly slot: Slot; readonly state: MutableSlotState } | undefined;
   private readonly recentLookups: Partial<Record<RecordKind, RecentLookup>> = {};
   private readonly getStateBefore: WorkingStateOptions['getStateBefore'];
   private readonly getPinsBefore: WorkingStateOptions['getPinsBefore'];
@@ -127,7 +127,7 @@ export class WorkingState {
 
   /** Returns the slot's state, including the changes of this batch. */
   slot(slot: Slot): SlotState {
-    if (this.last?.slot === slot) return this.last.state;
+    if (this.lastEdited?.slot === slot) return this.lastEdited.state;
     return (
       this.changed.get(slot) ??
       this.getStateBefore(slot) ??
@@ -155,24 +155,24 @@ export class WorkingState {
     return findSlotOfKey(this, key);
   }
 
-  edit(slot: Slot): MutableSlotState {
-    if (this.last?.slot === slot) return this.last.state;
+  getMutableSlotState(slot: Slot): MutableSlotState {
+    if (this.lastEdited?.slot === slot) return this.lastEdited.state;
     let state = this.changed.get(slot);
     if (state === undefined) {
       state = copySlotState(this.slot(slot));
       this.changed.set(slot, state);
       if (isPin(slot) && this.getStateBefore(slot) === undefined) this.newPins.push(slot);
     }
-    this.edited.add(slot);
-    this.last = { slot, state };
+    this.editedSlots.add(slot);
+    this.lastEdited = { slot, state };
     return state;
   }
 
   /** Returns and resets the list of edited slots. Called at the end of each command. */
-  takeEdited(): readonly Slot[] {
-    const slots = [...this.edited];
-    this.edited = new Set();
-    this.last = undefined;
+  takeEditedSlots(): readonly Slot[] {
+    const slots = [...this.editedSlots];
+    this.editedSlots = new Set();
+    this.lastEdited = undefined;
     return slots;
   }
 
@@ -182,7 +182,7 @@ export class WorkingState {
 
   /** Allocates the slot's next change number. Call it before each change to the data (rule D20). */
   nextChange(slot: Slot): number {
-    return ++this.edit(slot).change;
+    return ++this.getMutableSlotState(slot).change;
   }
 
   /**
@@ -190,7 +190,7 @@ export class WorkingState {
    * so the old records are never read again.
    */
   dropData(slot: Slot): void {
-    const state = this.edit(slot);
+    const state = this.getMutableSlotState(slot);
     const { bytes, expiring, migration, change } = state;
     const indexed = migration !== undefined && (migration.hasTombstones || change > migration.from);
     // A slot that was never written has no range to clear.
@@ -229,7 +229,7 @@ export class WorkingState {
     for (const getSlotInstance of this.droppedInstances.toSorted((a, b) => a.slot - b.slot)) {
       if (!this.isAbsent(getSlotInstance.slot))
         ranges.push(instanceRange(this.prefix, getSlotInstance));
-      else if (span !== undefined && this.areAbsent(span.last, getSlotInstance.slot))
+      else if (span !== undefined && this.areSlotsBetweenAbsent(span.last, getSlotInstance.slot))
         span.last = getSlotInstance.slot;
       else {
         flushSpan();
@@ -244,7 +244,7 @@ export class WorkingState {
     return this.slot(slot).ownership === SlotOwnership.absent;
   }
 
-  private areAbsent(first: Slot, last: Slot): boolean {
+  private areSlotsBetweenAbsent(first: Slot, last: Slot): boolean {
     for (let slot = first + 1; slot < last; slot++) if (!this.isAbsent(slot as Slot)) return false;
     return true;
   }
@@ -285,7 +285,7 @@ export class WorkingState {
    */
   private addToTotals(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): number {
     const sum = computeRecordChecksum(kind, key, stored);
-    const state = this.edit(slot);
+    const state = this.getMutableSlotState(slot);
     state.bytes += key.length + stored.length;
     state.checksum = addChecksum(state.checksum, sum);
     if (kind === KeyKind.value) {
@@ -325,7 +325,7 @@ export class WorkingState {
     { value: old, checksum: sum }: CachedRecord,
   ): void {
     if (old === undefined) return;
-    const state = this.edit(slot);
+    const state = this.getMutableSlotState(slot);
     state.bytes -= key.length + old.length;
     state.checksum = subtractChecksum(state.checksum, sum ?? computeRecordChecksum(kind, key, old));
     const score = this.findScoreKey(slot, kind, key, old);
@@ -359,7 +359,7 @@ export class WorkingState {
     this.overlay.put(getTombstoneId(this.getSlotInstance(slot), kind, key), stored);
     const { migration } = this.slot(slot);
     if (migration?.hasTombstones === false)
-      this.edit(slot).migration = { ...migration, hasTombstones: true };
+      this.getMutableSlotState(slot).migration = { ...migration, hasTombstones: true };
   }
 
   // ---- expiry index
@@ -368,7 +368,7 @@ export class WorkingState {
     const key = encodeExpiryKey(this.prefix, this.getSlotInstance(slot), { ...dueTimes, slot });
     this.batch.put(key, noBytes);
     this.dueTimes.lowerTo(slot, dueTimes.dueMs);
-    if (!this.slot(slot).expiring) this.edit(slot).expiring = true;
+    if (!this.slot(slot).expiring) this.getMutableSlotState(slot).expiring = true;
   }
 
   unscheduleExpiry(slot: Slot, dueTimes: Omit<DueRecord, 'slot'>): void {

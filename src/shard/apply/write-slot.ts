@@ -24,18 +24,18 @@ export interface SlotFinder {
 
 type RejectedWrite = Extract<WriteResult, { readonly kind: 'refused' }>;
 
-interface WriteSlot {
+interface SlotResolution {
   readonly slot: Slot;
   readonly rejection: RejectedWrite | undefined;
 }
 
 /** Returns the slot of a write, with a rejection if it spans slots or is not served here. */
-export function resolveWriteSlot({ operation }: Write, finder: SlotFinder): WriteSlot {
+export function resolveWriteSlot({ operation }: Write, finder: SlotFinder): SlotResolution {
   if (operation.kind !== 'transaction') return resolveSlot(finder.findSlot(operation.key), finder);
   return resolveKeysSlot(listWriteKeys(operation), finder);
 }
 
-export function resolveKeysSlot(keys: readonly Uint8Array[], finder: SlotFinder): WriteSlot {
+export function resolveKeysSlot(keys: readonly Uint8Array[], finder: SlotFinder): SlotResolution {
   const slots = keys.map((key) => finder.findSlot(key));
   const [slot = 0 as Slot] = slots;
   if (slots.length === 0 || slots.some((each) => each !== slot))
@@ -43,7 +43,7 @@ export function resolveKeysSlot(keys: readonly Uint8Array[], finder: SlotFinder)
   return resolveSlot(slot, finder);
 }
 
-export function resolveSlot(slot: Slot, finder: SlotFinder): WriteSlot {
+export function resolveSlot(slot: Slot, finder: SlotFinder): SlotResolution {
   const refusal = findRoutingRejection(finder.slotState(slot));
   if (refusal === undefined) return { slot, rejection: undefined };
   return { slot, rejection: isPin(slot) ? { ...refused(refusal), pin: slot } : refused(refusal) };
@@ -57,7 +57,7 @@ function rejectCrossSlot(
   keys: readonly Uint8Array[],
   slots: readonly Slot[],
   finder: SlotFinder,
-): WriteSlot {
+): SlotResolution {
   const [home, ...others] = keys.map(slotOf);
   const isOneHashSlot = home !== undefined && others.every((each) => each === home);
   const routing = isOneHashSlot ? findRoutingRejection(finder.slotState(home)) : undefined;

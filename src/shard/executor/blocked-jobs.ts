@@ -45,7 +45,7 @@ interface BlockedEntry {
 
 export class BlockedJobs<J extends BlockableJob> {
   private readonly clock: Clock;
-  private readonly byKey = new Map<string, J[]>();
+  private readonly jobsByKey = new Map<string, J[]>();
   private readonly entries = new Map<J, BlockedEntry>();
 
   constructor(clock: Clock) {
@@ -59,11 +59,11 @@ export class BlockedJobs<J extends BlockableJob> {
   add(job: J, result: unknown): void {
     this.entries.set(job, { result, cancel: undefined });
     for (const name of new Set(job.blocking?.keys.map(toMapKey))) {
-      const jobs = this.byKey.get(name) ?? [];
+      const jobs = this.jobsByKey.get(name) ?? [];
       const index = jobs.findLastIndex(
         (other) => getBlockedSinceMs(other) <= getBlockedSinceMs(job),
       );
-      this.byKey.set(name, jobs.toSpliced(index + 1, 0, job));
+      this.jobsByKey.set(name, jobs.toSpliced(index + 1, 0, job));
     }
   }
 
@@ -105,16 +105,16 @@ export class BlockedJobs<J extends BlockableJob> {
     this.entries.get(job)?.cancel?.();
     if (!this.entries.delete(job)) return false;
     for (const name of new Set(job.blocking?.keys.map(toMapKey))) {
-      const remaining = (this.byKey.get(name) ?? []).filter((other) => other !== job);
-      if (remaining.length > 0) this.byKey.set(name, remaining);
-      else this.byKey.delete(name);
+      const remaining = (this.jobsByKey.get(name) ?? []).filter((other) => other !== job);
+      if (remaining.length > 0) this.jobsByKey.set(name, remaining);
+      else this.jobsByKey.delete(name);
     }
     return true;
   }
 
   /** Lists the jobs blocked on a key, in FIFO order. */
   listBlockedOn(key: Uint8Array): readonly J[] {
-    return this.byKey.size === 0 ? [] : (this.byKey.get(toMapKey(key)) ?? []);
+    return this.jobsByKey.size === 0 ? [] : (this.jobsByKey.get(toMapKey(key)) ?? []);
   }
 
   /**
@@ -123,7 +123,7 @@ export class BlockedJobs<J extends BlockableJob> {
    */
   findWakeable(keys: readonly Uint8Array[]): readonly J[] {
     const found = new Set<J>();
-    if (this.byKey.size === 0) return [];
+    if (this.jobsByKey.size === 0) return [];
     // Breadth-first search: the loop also visits the keys that it adds, and each key only once.
     const reached = new Map(keys.map((key) => [toMapKey(key), key]));
     for (const key of reached.values())

@@ -14,7 +14,7 @@ export type CommitOutcome =
   | Exclude<ProposeOutcome<CommandResult>, { readonly kind: 'applied' }>;
 
 /** The approximate size limit of one command. A larger commit is proposed alone. */
-const bytesMax = 64 * 1024;
+const commandBytesMax = 64 * 1024;
 
 interface PendingCommit {
   readonly commit: Uint8Array;
@@ -25,7 +25,7 @@ export class CommitBatcher {
   private readonly group: Pick<Group<CommandResult>, 'propose' | 'atEndOfTick'>;
   private readonly nowMs: () => number;
   private pending: PendingCommit[] = [];
-  private bytes = 0;
+  private pendingBytes = 0;
 
   /** `nowMs` returns the log time with which each command is stamped. */
   constructor(group: CommitBatcher['group'], nowMs: () => number) {
@@ -40,13 +40,13 @@ export class CommitBatcher {
     return new Promise((resolve) => {
       const encoded = encodeCommit(commit);
       const bytes = encoded.length;
-      if (this.bytes + bytes > bytesMax) this.propose();
+      if (this.pendingBytes + bytes > commandBytesMax) this.propose();
       if (this.pending.length === 0)
         this.group.atEndOfTick(() => {
           this.propose();
         });
       this.pending.push({ commit: encoded, done: resolve });
-      this.bytes += bytes;
+      this.pendingBytes += bytes;
     });
   }
 
@@ -54,7 +54,7 @@ export class CommitBatcher {
     const { pending } = this;
     if (pending.length === 0) return;
     this.pending = [];
-    this.bytes = 0;
+    this.pendingBytes = 0;
     const command = encodeCommitsCommand(
       pending.map(({ commit }) => commit),
       this.nowMs(),

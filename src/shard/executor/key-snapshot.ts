@@ -14,15 +14,15 @@ import type { Mutation, OptimisticCommit } from '../apply/optimistic-commit.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { decodeValue, type StoredValue } from '../apply/value-codec.js';
 import { checkWriteSetSize, buildWriteSet } from './write-set.js';
-import { openHistory } from './slot-history.js';
+import { createSlotHistory } from './slot-history.js';
 import type { ShardTime, TimeScale } from '../time-scale.js';
 import { decodeCollection, openCollection } from '../values/collections.js';
-import { Keyspace, type KeyEntry, type SlotHistory } from '../values/keyspace.js';
+import { TransactionKeyspace, type KeyEntry, type SlotHistory } from '../values/keyspace.js';
 import { toMapKey } from '../values/packed.js';
 import { ElementReader, type ElementSource } from '../values/stored-elements.js';
 
 /** Limits the total size of the values read, to bound memory use and event-loop delay. */
-const bytesMax = 40 * MiB;
+const snapshotBytesMax = 40 * MiB;
 
 interface SnapshotEntry {
   readonly key: Uint8Array;
@@ -43,7 +43,7 @@ export class KeySnapshot {
    * Reads collection elements. Undefined if none of the values stores its elements as separate
    * records.
    */
-  private readonly source: ElementSource | undefined;
+  private readonly elementSource: ElementSource | undefined;
 
   private constructor(
     now: ShardTime,
@@ -53,7 +53,7 @@ export class KeySnapshot {
   ) {
     this.history = history;
     this.now = now;
-    this.source = source;
+    this.elementSource = source;
     const isHidden = ({ stored }: SnapshotEntry): boolean =>
       stored !== undefined && isExpired(stored, now.logMs);
     this.values = found.map((each) =>
@@ -79,11 +79,11 @@ export class KeySnapshot {
   ): Promise<KeySnapshot> {
     const uniqueKeys = [...new Map(keys.map((key) => [toMapKey(key), key])).values()];
     const state = machine.slotState(slot);
-    const history = openHistory(machine, slot, state);
+    const history = createSlotHistory(machine, slot, state);
     const engineKeys = uniqueKeys.map((key) => machine.valueKey(slot, key, state));
     const { engine, prefix, atEndOfTick } = machine;
     const readEntries = async (): Promise<readonly SnapshotEntry[]> =>
-      (await engine.getManyWithinBytes(engineKeys, bytesMax)).map((bytes, n) => {
+      (await engine.getManyWithinBytes(engineKeys, snapshotBytesMax)).map((bytes, n) => {
         if (bytes === null) throw valuesTooLargeError();
         return { key: uniqueKeys[n] ?? noKey, stored: bytes && decodeValue(bytes) };
       });
@@ -109,18 +109,18 @@ export class KeySnapshot {
 
   /** Releases the engine snapshot. Collection elements cannot be read afterwards. */
   close(): void {
-    this.source?.view.close();
+    this.elementSource?.view.close();
   }
 
   /** Creates a fresh, mutable `TransactionKeyspace` over the snapshot's values. */
-  createKeyspace(random: () => number): Keyspace {
-    const reader = this.source && new ElementReader(this.source);
+  createKeyspace(random: () => number): TransactionKeyspace {
+    const reader = this.elementSource && new ElementReader(this.elementSource);
     const { wallMs, scale } = this.now;
     const found = this.values.map(
       ({ key, stored, expired }) =>
         [key, stored && toKeyEntry(stored, reader, scale), expired?.revision] as const,
     );
-    return new Keyspace({
+    return new TransactionKeyspace({
       nowMs: wallMs,
       found,
       random,
@@ -133,7 +133,7 @@ export class KeySnapshot {
    * Builds the read set and write set of the executed jobs, in a format that the cluster's feature
    * `level` allows. Throws KvError if the write set is too large.
    */
-  buildCommit(createKeyspace: Keyspace, level: number): OptimisticCommit {
+  buildCommit(createKeyspace: TransactionKeyspace, level: number): OptimisticCommit {
     const touched = this.values.filter(({ key }) => createKeyspace.hasTouched(key));
     // The read set must not be empty, because `apply` derives the slot from one of its keys.
     const readKeys = touched.length > 0 ? touched : this.values.slice(0, 1);
@@ -176,7 +176,7 @@ function toKeyEntry(
 
 function valuesTooLargeError(): KvError {
   return new KvError(
-    `the values of the keys have more than ${bytesMax} bytes: name fewer keys in one command`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: bytesMax },
+    `the values of the keys have more than ${snapshotBytesMax} bytes: name fewer keys in one command`,
+    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: snapshotBytesMax },
   );
 }

@@ -19,7 +19,7 @@ import { KeySnapshot } from './key-snapshot.js';
 import { crossSlotError, notServedError, writeError } from '../shard-errors.js';
 import type { ShardTime } from '../time-scale.js';
 import type { CommitOutcome } from './commit-batcher.js';
-import type { Keyspace } from '../values/keyspace.js';
+import type { TransactionKeyspace } from '../values/keyspace.js';
 import { getValueType } from '../values/value.js';
 import { waitCancelledError, BlockedJobs, type BlockingOptions } from './blocked-jobs.js';
 
@@ -31,7 +31,7 @@ export interface Job<T> {
    * Runs the job. It may be retried, and only the last run counts. If it rejects, its writes are
    * discarded.
    */
-  readonly execute: (keyspace: Keyspace) => Promise<T>;
+  readonly execute: (keyspace: TransactionKeyspace) => Promise<T>;
   /** Set for a blocking command, which waits until a value is available. */
   readonly blocking?: BlockingOptions<T> | undefined;
   /**
@@ -62,7 +62,7 @@ interface QueuedJob extends Job<unknown> {
 
 /** The state of one attempt to execute a batch of jobs on a slot. */
 interface BatchState {
-  readonly keyspace: Keyspace;
+  readonly keyspace: TransactionKeyspace;
   readonly results: Map<QueuedJob, unknown>;
   /**
    * Jobs that found no value and blocked in this attempt. They are unblocked again if it does not
@@ -81,7 +81,7 @@ interface BatchState {
   postponed: readonly QueuedJob[];
 }
 
-function createBatchState(keyspace: Keyspace): BatchState {
+function createBatchState(keyspace: TransactionKeyspace): BatchState {
   return {
     keyspace,
     results: new Map(),
@@ -121,15 +121,15 @@ export interface OptimisticExecutorOptions {
 }
 
 /** Limits the size of a batch, so that it does not block the event loop. */
-const jobsMax = 256;
-const keysMax = 10_000;
+const jobsPerBatchMax = 256;
+const keysPerBatchMax = 10_000;
 /** A batch ends once its jobs have changed this many collection elements. A job is never split. */
-const changesMax = 10_000;
+const elementChangesPerBatchMax = 10_000;
 /**
  * After this many failed attempts, the slot is locked against other writes until the batch
  * finishes.
  */
-const conflictsMax = 3;
+const conflictsBeforeLock = 3;
 
 export class OptimisticExecutor {
   private readonly options: OptimisticExecutorOptions;
@@ -225,7 +225,7 @@ export class OptimisticExecutor {
     while (queue.length > 0) {
       let remaining = dequeueBatch(queue);
       for (let attempts = 1; remaining.length > 0; attempts++) {
-        if (attempts > conflictsMax) this.lockSlot(slot);
+        if (attempts > conflictsBeforeLock) this.lockSlot(slot);
         remaining = await this.attemptBatch(slot, remaining);
       }
       const others = this.deferredWrites.get(slot) ?? [];
@@ -359,8 +359,8 @@ export class OptimisticExecutor {
     const { routingVersion } = this;
     const declaredKeys = jobs.flatMap((job) => job.keys);
     await yieldIfManyKeys(machine, declaredKeys);
-    const blockedJobs = limitBatch(this.blockedJobs.findWakeable(declaredKeys)).filter((job) =>
-      this.isInSlot(slot, job),
+    const blockedJobs = takeJobsWithinLimits(this.blockedJobs.findWakeable(declaredKeys)).filter(
+      (job) => this.isInSlot(slot, job),
     );
     const read = (keys: readonly Uint8Array[]): Promise<KeySnapshot> =>
       KeySnapshot.read(machine, { slot, keys, now: now() });
@@ -400,7 +400,7 @@ export class OptimisticExecutor {
   private async executeSkippingFailures(
     slot: Slot,
     jobs: readonly QueuedJob[],
-    createKeyspace: () => Keyspace,
+    createKeyspace: () => TransactionKeyspace,
   ): Promise<BatchState | undefined> {
     for (let remaining = jobs; remaining.length > 0;) {
       const batch = createBatchState(createKeyspace());
@@ -453,7 +453,10 @@ export class OptimisticExecutor {
           if (!(await this.executeJob(next, batch))) return next;
           if (batch.results.has(next)) ready.push(...next.keys);
         }
-      if (batch.results.size > 0 && (changes >= changesMax || batch.keyspace.isFull)) {
+      if (
+        batch.results.size > 0 &&
+        (changes >= elementChangesPerBatchMax || batch.keyspace.isFull)
+      ) {
         batch.postponed = jobs.slice(at + 1);
         break;
       }
@@ -541,15 +544,15 @@ function asError(thrown: unknown): Error {
 
 /** Removes the next batch from the queue and returns it. */
 function dequeueBatch(queue: QueuedJob[]): readonly QueuedJob[] {
-  return queue.splice(0, limitBatch(queue).length);
+  return queue.splice(0, takeJobsWithinLimits(queue).length);
 }
 
 /** Returns the longest prefix of `jobs` within the batch limits, but at least one job. */
-function limitBatch(jobs: readonly QueuedJob[]): readonly QueuedJob[] {
+function takeJobsWithinLimits(jobs: readonly QueuedJob[]): readonly QueuedJob[] {
   let [count, keys] = [0, 0];
   for (const job of jobs) {
     keys += job.keys.length;
-    if (count > 0 && (count === jobsMax || keys > keysMax)) break;
+    if (count > 0 && (count === jobsPerBatchMax || keys > keysPerBatchMax)) break;
     count++;
   }
   return jobs.slice(0, count);

@@ -85,7 +85,7 @@ export class ReadOnlyExecutor {
     const movedError = keys
       .map((key) => checkOwnershipAfterRead(machine, { key, slot, state }))
       .find(Boolean);
-    const error = gate.wasReplacedSince(loads)
+    const error = gate.wasStateReplacedSince(loads)
       ? readError('restoring')
       : (movedError ?? (lease?.isLeaseValid() === false ? readError('leaseLost') : undefined));
     if (error === undefined) return values;

@@ -8,7 +8,7 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import type { SlotState } from '../migration/slot-state.js';
 import type { SlotHistory } from '../values/keyspace.js';
 
-export function openHistory(
+export function createSlotHistory(
   { removals }: ShardMachine,
   slot: Slot,
   { epoch, lastPin, change }: SlotState,

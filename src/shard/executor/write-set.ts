@@ -6,7 +6,7 @@ import { MiB } from '../../bytes.js';
 import type { Mutation, ElementMutation } from '../apply/optimistic-commit.js';
 import { encodeMetadata } from '../values/collections.js';
 import { collectionIdBytes } from '../values/element-codec.js';
-import type { Keyspace } from '../values/keyspace.js';
+import type { TransactionKeyspace } from '../values/keyspace.js';
 import {
   changedElementsMax,
   writeSetTooLargeError,
@@ -19,14 +19,14 @@ import {
  */
 const [packedLengthMax, packedBytesMax] = [128, 2048];
 /** The size limit of a write set. A single large value may exceed it. */
-const bytesMax = 4 * MiB;
+const writeSetBytesMax = 4 * MiB;
 /**
  * The allowance for data that accompanies a single large value, such as its collection's metadata.
  */
 const overheadBytes = 1024;
 const noBytes = new Uint8Array();
 
-export function buildWriteSet(keyspace: Keyspace, level: number): readonly Mutation[] {
+export function buildWriteSet(keyspace: TransactionKeyspace, level: number): readonly Mutation[] {
   return [...keyspace.changes()].flatMap((change): readonly Mutation[] => {
     if (change.kind === 'remove') return buildRemoval(change.key, change.isTransient);
     if (change.kind === 'expiry') return [change];
@@ -73,7 +73,7 @@ function buildElementMutations(
 }
 
 /** Creates a unique collection id from the current time and 48 random bits. */
-function createCollectionId({ nowMs, random }: Keyspace): Buffer {
+function createCollectionId({ nowMs, random }: TransactionKeyspace): Buffer {
   const collectionId = Buffer.alloc(collectionIdBytes);
   collectionId.writeUIntBE(nowMs, 0, 6);
   collectionId.writeUIntBE(Math.floor(random() * 2 ** 48), 6, 6);
@@ -93,8 +93,8 @@ export function checkWriteSetSize(writeSet: readonly Mutation[], keptBytes: numb
     bytes += size;
     largest = Math.max(largest, size);
   }
-  if (bytes > bytesMax && bytes > largest + overheadBytes)
-    throw writeSetTooLargeError('bytes', bytes, bytesMax);
+  if (bytes > writeSetBytesMax && bytes > largest + overheadBytes)
+    throw writeSetTooLargeError('bytes', bytes, writeSetBytesMax);
 }
 
 function measureMutation(mutation: Mutation): number {

@@ -21,7 +21,7 @@ import { SlotOwnership, type SlotState } from './slot-state.js';
  * The highest slot number in use, including pins (extra slots for hot keys). The state machine's
  * own keys sort after it.
  */
-const lastSlot = 0xfffd;
+const highestSlotNumber = 0xfffd;
 
 export interface ReplicaStorage {
   readonly engine: Engine;
@@ -63,7 +63,7 @@ function* listOrphanedRanges(
       start = alive.end;
     }
   }
-  yield { start, end: slotRange(prefix, lastSlot).end };
+  yield { start, end: slotRange(prefix, highestSlotNumber).end };
 }
 
 function listLiveRanges(prefix: Uint8Array, slot: Slot, state: SlotState): readonly KeyRange[] {

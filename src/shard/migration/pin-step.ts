@@ -58,10 +58,10 @@ export interface PinTransfer {
   readonly records: readonly TransferredRecord[];
 }
 
-const codes = { pin: 1, pinned: 2, unpin: 3, unpinned: 4, carry: 5 } as const;
+const pinStepCodes = { pin: 1, pinned: 2, unpin: 3, unpinned: 4, carry: 5 } as const;
 
 export function encodePinStep(writer: ByteWriter, step: PinStep): void {
-  writer.u8(codes[step.kind]);
+  writer.u8(pinStepCodes[step.kind]);
   writer.u16(step.pin);
   switch (step.kind) {
     case 'pin':
@@ -100,7 +100,7 @@ export function decodePinStep(reader: ByteReader): PinStep {
   const code = reader.u8();
   const pin = reader.u16() as Slot;
   switch (code) {
-    case codes.pin:
+    case pinStepCodes.pin:
       return {
         kind: 'pin',
         pin,
@@ -108,13 +108,13 @@ export function decodePinStep(reader: ByteReader): PinStep {
         isPrefix: reader.bool(),
         key: Buffer.from(reader.lengthPrefixed()),
       };
-    case codes.pinned:
+    case pinStepCodes.pinned:
       return { kind: 'pinned', pin, id: reader.u64() };
-    case codes.unpin:
+    case pinStepCodes.unpin:
       return { kind: 'unpin', pin, hashSlot: reader.u16() as Slot };
-    case codes.unpinned:
+    case pinStepCodes.unpinned:
       return { kind: 'unpinned', pin, hashSlot: reader.u16() as Slot };
-    case codes.carry:
+    case pinStepCodes.carry:
       return decodeTransfer(reader, pin);
     default:
       throw new RangeError(`pin step ${code}: use a newer program`);

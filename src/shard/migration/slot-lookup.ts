@@ -8,7 +8,7 @@ import {
   pinCoversKey,
   findSegment as findPinSegment,
   type PinRule,
-  type Segment,
+  type HashSlotSegment,
 } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { findNewOwner, isServing, SlotOwnership, type SlotState } from './slot-state.js';
@@ -33,7 +33,7 @@ export function findSlotOfKey(states: SlotStates, key: Uint8Array): Slot {
  * Returns the segment that contains the key `from`, whether or not the key exists. A segment is a
  * contiguous key range of a hash slot that lies entirely in one pin or in none.
  */
-export function findSegment(states: SlotStates, hashSlot: Slot, from: Uint8Array): Segment {
+export function findSegment(states: SlotStates, hashSlot: Slot, from: Uint8Array): HashSlotSegment {
   return findPinSegment(hashSlot, listPinRules(states, hashSlot), from);
 }
 

@@ -15,9 +15,9 @@ import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { PinRule } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 
-const version = 4;
+const formatVersion = 4;
 /** States without pins are written in this version, so that binaries without pins can read them. */
-const pinlessVersion = 3;
+const versionWithoutPins = 3;
 
 /**
  * The ownership state machine of a slot on one shard.
@@ -184,7 +184,7 @@ export function isServing({ ownership }: SlotState): boolean {
 }
 
 /** Returns whether this shard is the source of a migration, before or after the handover. */
-export function isExport(ownership: SlotOwnership): boolean {
+export function isMigrationSource(ownership: SlotOwnership): boolean {
   return (
     ownership === SlotOwnership.exporting ||
     ownership === SlotOwnership.frozen ||
@@ -214,7 +214,7 @@ export function findNewOwner({ ownership, migration }: SlotState): number | unde
   return hasLeft ? migration?.peer : undefined;
 }
 
-const ownerships = new Set<number>(Object.values(SlotOwnership));
+const validOwnershipCodes = new Set<number>(Object.values(SlotOwnership));
 
 export function encodeSlotState(state: SlotState): Uint8Array {
   const writer = new ByteWriter();
@@ -224,7 +224,7 @@ export function encodeSlotState(state: SlotState): Uint8Array {
 
 export function writeSlotState(writer: ByteWriter, state: SlotState): void {
   const isPinless = state.lastPin === 0 && state.pins.length === 0;
-  writer.u8(isPinless ? pinlessVersion : version);
+  writer.u8(isPinless ? versionWithoutPins : formatVersion);
   writer.u8(state.ownership);
   writer.u64(state.epoch);
   writer.u64(state.instance);
@@ -285,10 +285,10 @@ export function decodeSlotState(stored: Uint8Array): SlotState {
 
 export function readSlotState(reader: ByteReader): SlotState {
   const found = reader.u8();
-  if (found !== version && found !== pinlessVersion)
-    throw new RangeError(`slot state of version ${found}, this program knows ${version}`);
+  if (found !== formatVersion && found !== versionWithoutPins)
+    throw new RangeError(`slot state of version ${found}, this program knows ${formatVersion}`);
   const ownership = reader.u8();
-  if (!ownerships.has(ownership)) throw new RangeError(`slot ownership ${ownership}`);
+  if (!validOwnershipCodes.has(ownership)) throw new RangeError(`slot ownership ${ownership}`);
   return {
     // The cast is safe because the value was validated above.
     ownership: ownership as SlotOwnership,
@@ -301,8 +301,8 @@ export function readSlotState(reader: ByteReader): SlotState {
     checksum: reader.u64(),
     lastEndedMigration: reader.u64(),
     migration: reader.bool() ? decodeMigration(reader) : undefined,
-    lastPin: found === version ? reader.u16() : 0,
-    pins: found === version ? decodePins(reader) : absentSlotState.pins,
+    lastPin: found === formatVersion ? reader.u16() : 0,
+    pins: found === formatVersion ? decodePins(reader) : absentSlotState.pins,
   };
 }
 

@@ -21,7 +21,7 @@ import type { Collection, CollectionType, CollectionValue, Values } from './valu
 const metadataBytes = collectionIdBytes + 24;
 const scoreBoundsLevel = 5;
 
-const classes = {
+const classByType = {
   hash: HashValue,
   list: ListValue,
   set: SetValue,
@@ -30,12 +30,12 @@ const classes = {
 
 export function newCollection<T extends CollectionType>(type: T): Values[T] {
   // The compiler cannot infer that `classes[type]` constructs a `Values[T]`.
-  return new classes[type]() as Values[T];
+  return new classByType[type]() as Values[T];
 }
 
 /** Decodes a packed collection. Throws RangeError for malformed bytes. */
 export function decodeCollection<T extends CollectionType>(type: T, bytes: Uint8Array): Values[T] {
-  return classes[type].decode(bytes) as Values[T];
+  return classByType[type].decode(bytes) as Values[T];
 }
 
 /** Opens an expanded collection (one record per element) from its encoded metadata. */
@@ -49,7 +49,7 @@ export function openCollection(
     Number(metadata.readBigUInt64BE(collectionIdBytes + at)),
   );
   const elements = new StoredElements(reader, metadata.subarray(0, collectionIdBytes));
-  return classes[type].open({
+  return classByType[type].open({
     elements,
     size: size ?? 0,
     byteLength: byteLength ?? 0,

@@ -15,7 +15,7 @@
 import { encodeType, decodeType, type CollectionType } from './collection-type.js';
 
 export const collectionIdBytes = 12;
-const version = 1;
+const formatVersion = 1;
 const headerBytes = 10;
 const hashBytes = 4;
 
@@ -35,7 +35,7 @@ export interface GarbageMarker {
 
 export function encodeElement({ type, change, content }: StoredElement): Uint8Array {
   const bytes = Buffer.allocUnsafe(headerBytes + content.byteLength);
-  bytes[0] = version;
+  bytes[0] = formatVersion;
   bytes[1] = encodeType(type);
   bytes.writeBigUInt64BE(BigInt(change), 2);
   bytes.set(content, headerBytes);
@@ -52,29 +52,29 @@ export function decodeElement(stored: Uint8Array): StoredElement {
 
 /** Decodes only the content of an element, which is faster than `decodeElement`. */
 export function decodeElementContent(stored: Uint8Array): Uint8Array {
-  if (stored[0] !== version || stored.byteLength < headerBytes)
+  if (stored[0] !== formatVersion || stored.byteLength < headerBytes)
     return decodeElement(stored).content;
   return stored.subarray(headerBytes);
 }
 
-export function encodeGarbage({ change, dueMs }: GarbageMarker): Uint8Array {
+export function encodeGarbageMarker({ change, dueMs }: GarbageMarker): Uint8Array {
   const bytes = Buffer.allocUnsafe(17);
-  bytes[0] = version;
+  bytes[0] = formatVersion;
   bytes.writeBigUInt64BE(BigInt(change), 1);
   bytes.writeBigUInt64BE(BigInt(dueMs), 9);
   return bytes;
 }
 
-export function decodeGarbage(stored: Uint8Array): GarbageMarker {
+export function decodeGarbageMarker(stored: Uint8Array): GarbageMarker {
   const bytes = checkRecordHeader(stored, 17, 'garbage');
   return { change: Number(bytes.readBigUInt64BE(1)), dueMs: Number(bytes.readBigUInt64BE(9)) };
 }
 
 function checkRecordHeader(stored: Uint8Array, bytesMin: number, recordName: string): Buffer {
   const bytes = Buffer.from(stored.buffer, stored.byteOffset, stored.byteLength);
-  if (bytes[0] !== version)
+  if (bytes[0] !== formatVersion)
     throw new RangeError(
-      `${recordName} of version ${bytes[0] ?? 0}, this program knows ${version}`,
+      `${recordName} of version ${bytes[0] ?? 0}, this program knows ${formatVersion}`,
     );
   if (bytes.byteLength < bytesMin)
     throw new RangeError(`${recordName} of ${bytes.byteLength} bytes`);

@@ -66,7 +66,7 @@ const storedBytesMax = 128 * MiB;
  */
 const copiedBytesMax = 512 * MiB;
 /** Once this many bytes were stored in a keyspace, no further job may share it. */
-const sharedBytesMax = 32 * MiB;
+const allJobsBytesMax = 32 * MiB;
 
 export interface KeyspaceOptions {
   /** The wall-clock time against which expiry is evaluated. */
@@ -106,25 +106,25 @@ export interface SlotHistory {
   hadValueSince(position: string, key: Uint8Array, storedRevision: number): boolean;
 }
 
-export class Keyspace {
+export class TransactionKeyspace {
   /**
    * Whether the job has read the current time or an expiry. Only the leader can answer such a job.
    */
   hasUsedTime = false;
-  private readonly timeMs: number;
+  private readonly wallClockMs: number;
   readonly random: () => number;
   private readonly readBudget: ReadBudget | undefined;
   private readonly history: SlotHistory | undefined;
   private readonly keyStates = new Map<string, KeyState>();
   /** The size of each value that the current job has stored. */
-  private readonly stored = new Map<KeyState, number>();
+  private readonly storedBytesByKey = new Map<KeyState, number>();
   private storedBytes = 0;
   private copiedBytes = 0;
-  private sharedBytes = 0;
+  private bytesStoredByAllJobs = 0;
 
   constructor({ nowMs, found, random, readBudget, history }: KeyspaceOptions) {
     this.history = history;
-    this.timeMs = nowMs;
+    this.wallClockMs = nowMs;
     this.random = random;
     this.readBudget = readBudget;
     for (const [key, entry, expiredRevision = 0] of found) {
@@ -143,20 +143,20 @@ export class Keyspace {
 
   get nowMs(): number {
     this.hasUsedTime = true;
-    return this.timeMs;
+    return this.wallClockMs;
   }
 
   /** Resets the per-job limits. Called before each job that shares the keyspace. */
   beginJob(): void {
     this.readBudget?.beginJob();
-    if (this.stored.size > 0) this.stored.clear();
+    if (this.storedBytesByKey.size > 0) this.storedBytesByKey.clear();
     this.storedBytes = 0;
     this.copiedBytes = 0;
   }
 
   /** Whether so much was read or stored that the next job should use a new keyspace. */
   get isFull(): boolean {
-    return this.readBudget?.isExhausted === true || this.sharedBytes >= sharedBytesMax;
+    return this.readBudget?.isExhausted === true || this.bytesStoredByAllJobs >= allJobsBytesMax;
   }
 
   /** Returns the sum of the modification counters of the collections at these keys. */
@@ -200,10 +200,10 @@ export class Keyspace {
   set(key: Uint8Array, value: Value, expiresAtMs = 0): void {
     const touchKey = this.touchKey(key);
     const bytes = bytesInMemory(value);
-    this.storedBytes += bytes - (this.stored.get(touchKey) ?? 0);
-    this.stored.set(touchKey, bytes);
+    this.storedBytes += bytes - (this.storedBytesByKey.get(touchKey) ?? 0);
+    this.storedBytesByKey.set(touchKey, bytes);
     this.copiedBytes += bytes;
-    this.sharedBytes += bytes;
+    this.bytesStoredByAllJobs += bytes;
     if (this.storedBytes > storedBytesMax)
       throw storedTooLargeError(this.storedBytes, storedBytesMax);
     if (this.copiedBytes > copiedBytesMax)

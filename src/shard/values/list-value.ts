@@ -45,7 +45,7 @@ export class ListValue implements CollectionValue {
   private head: Buffer[] = [];
   private tail: Buffer[] = [];
   /** The new contents of overwritten elements in `keptRange`, by sequence number. */
-  private readonly replaced = new Map<number, Buffer>();
+  private readonly overwrittenElements = new Map<number, Buffer>();
 
   static decode(bytes: Uint8Array): ListValue {
     const list = new ListValue();
@@ -77,7 +77,7 @@ export class ListValue implements CollectionValue {
     for (let sequence = storedRange.from; sequence < first; sequence++) yield toRemoval(sequence);
     for (let sequence = end; sequence < storedRange.to; sequence++) yield toRemoval(sequence);
     for (const [at, content] of head.entries()) yield { id: encodeElementId(first + at), content };
-    for (const [sequence, content] of this.replaced)
+    for (const [sequence, content] of this.overwrittenElements)
       if (sequence >= keptRange.from && sequence < keptRange.to)
         yield { id: encodeElementId(sequence), content };
     for (const [at, content] of tail.entries())
@@ -118,7 +118,7 @@ export class ListValue implements CollectionValue {
     this.byteLength += sumPackedBytes(added) - sumPackedBytes(removed);
     if (removed.length + added.length > 0) this.changes++;
     if (this.removedLength > changedElementsMax && this.size <= changedElementsMax)
-      await this.detachRange(0, this.size);
+      await this.rebuildFromRange(0, this.size);
     return removed;
   }
 
@@ -128,7 +128,7 @@ export class ListValue implements CollectionValue {
     const removed = this.size - length;
     // Rewriting a few remaining elements is cheaper than reading all the removed ones.
     const isRewriteCheaper = removed > changedElementsMax || 10 * length < removed;
-    if (isRewriteCheaper && length <= changedElementsMax) return this.detachRange(from, to);
+    if (isRewriteCheaper && length <= changedElementsMax) return this.rebuildFromRange(from, to);
     await this.splice(to, this.size - to);
     await this.splice(0, from);
   }
@@ -139,7 +139,7 @@ export class ListValue implements CollectionValue {
     for (const [n, element] of added.entries()) {
       const sequence = first + at + n;
       if (sequence < keptRange.from) head[at + n] = element;
-      else if (sequence < keptRange.to) this.replaced.set(sequence, element);
+      else if (sequence < keptRange.to) this.overwrittenElements.set(sequence, element);
       else tail[sequence - keptRange.to] = element;
     }
     return old;
@@ -153,7 +153,7 @@ export class ListValue implements CollectionValue {
     const { size, head, tail } = this;
     const isInHead = at < size - at - length;
     const [from, to] = isInHead ? [0, at + length] : [at, size];
-    const changed = countRange(this.findKeptRange(from, to));
+    const changed = getRangeLength(this.findKeptRange(from, to));
     if (changed > changedElementsMax && size - length > changedElementsMax)
       throw tooManyElementsError(changed);
     if (isInHead) await this.extendHead(to);
@@ -168,7 +168,7 @@ export class ListValue implements CollectionValue {
   private async extendHead(length: number): Promise<void> {
     const { head, tail, keptRange } = this;
     const missing = await this.slice(head.length, length);
-    const stored = Math.min(missing.length, countRange(keptRange));
+    const stored = Math.min(missing.length, getRangeLength(keptRange));
     this.keptRange = { from: keptRange.from + stored, to: keptRange.to };
     tail.splice(0, missing.length - stored);
     insertAll(head, head.length, missing);
@@ -177,7 +177,7 @@ export class ListValue implements CollectionValue {
   private async extendTail(length: number): Promise<void> {
     const { head, tail, keptRange, size } = this;
     const missing = await this.slice(size - length, size - tail.length);
-    const stored = Math.min(missing.length, countRange(keptRange));
+    const stored = Math.min(missing.length, getRangeLength(keptRange));
     this.keptRange = { from: keptRange.from, to: keptRange.to - stored };
     head.length -= missing.length - stored;
     insertAll(tail, 0, missing);
@@ -187,11 +187,11 @@ export class ListValue implements CollectionValue {
    * Replaces the list with an in-memory copy of the indexes [from, to). The old element records are
    * garbage-collected later.
    */
-  private async detachRange(from: number, to: number): Promise<void> {
+  private async rebuildFromRange(from: number, to: number): Promise<void> {
     this.tail = Array.from(await this.slice(from, to));
     this.head = [];
     this.storedRange = this.keptRange = emptyRange;
-    this.replaced.clear();
+    this.overwrittenElements.clear();
     this.stored = undefined;
     this.byteLength = sumPackedBytes(this.tail);
     this.changes++;
@@ -212,14 +212,16 @@ export class ListValue implements CollectionValue {
   private async readRange({ from, to }: SequenceRange): Promise<readonly Buffer[]> {
     const elements: Buffer[] = [];
     for (let next = from; next < to; next = from + elements.length) {
-      const page = await this.page({ from: next, to });
-      elements.push(...page.map((content, at) => this.replaced.get(next + at) ?? content));
+      const page = await this.readPage({ from: next, to });
+      elements.push(
+        ...page.map((content, at) => this.overwrittenElements.get(next + at) ?? content),
+      );
     }
     return elements;
   }
 
   /** Reads the first page of a range, which has at least one element. */
-  private async page({ from, to }: SequenceRange): Promise<readonly Buffer[]> {
+  private async readPage({ from, to }: SequenceRange): Promise<readonly Buffer[]> {
     const id = encodeElementId(from);
     if (to - from === 1) {
       const content = this.stored?.get(id);
@@ -234,7 +236,7 @@ export class ListValue implements CollectionValue {
   }
 }
 
-function countRange({ from, to }: SequenceRange): number {
+function getRangeLength({ from, to }: SequenceRange): number {
   return Math.max(0, to - from);
 }
 

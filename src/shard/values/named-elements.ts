@@ -27,12 +27,12 @@ export interface ElementScan {
 }
 
 const hashBytes = 4;
-const hashCount = 2 ** 32;
+const hashSpaceSize = 2 ** 32;
 const pageLength = 500;
 /**
  * Hashes are unevenly spaced, so a random pick chooses among this many neighbours to reduce bias.
  */
-const sampleLength = 16;
+const randomPickCandidates = 16;
 
 export abstract class NamedElements {
   /** Always 0, because only lists have a first sequence number. */
@@ -44,7 +44,7 @@ export abstract class NamedElements {
   /** The element records in the engine, or undefined if all elements are in memory. */
   readonly stored: StoredElements | undefined;
   /** The elements in memory, by name. An undefined value marks a removed element. */
-  private readonly cached = new Map<string, NamedElement | undefined>();
+  private readonly inMemoryElements = new Map<string, NamedElement | undefined>();
   /** Caches the last element read from the engine, because an update looks it up again. */
   private lastRead: { readonly key: string; readonly content: Buffer | undefined } | undefined;
 
@@ -59,17 +59,18 @@ export abstract class NamedElements {
 
   protected find(name: Buffer): NamedElement | undefined {
     const key = toMapKey(name);
-    const cached = this.cached.get(key);
-    if (cached !== undefined || this.stored === undefined || this.cached.has(key)) return cached;
+    const cached = this.inMemoryElements.get(key);
+    if (cached !== undefined || this.stored === undefined || this.inMemoryElements.has(key))
+      return cached;
     if (this.lastRead?.key !== key)
-      this.lastRead = { key, content: this.stored.get(encodeNameId(name)) };
+      this.lastRead = { key, content: this.stored.get(nameToElementId(name)) };
     const { content } = this.lastRead;
     return content && { name, content };
   }
 
   /** Returns whether the in-memory state overrides the stored record for this name. */
   protected hasChanged(name: Buffer): boolean {
-    return this.cached.has(toMapKey(name));
+    return this.inMemoryElements.has(toMapKey(name));
   }
 
   /** Inserts or replaces an element and returns whether it is new. */
@@ -94,7 +95,7 @@ export abstract class NamedElements {
 
   /** Stores `element`. `old` must be the current element of that name, if there is one. */
   protected replace(old: NamedElement | undefined, element: NamedElement): void {
-    this.cached.set(toMapKey(element.name), element);
+    this.inMemoryElements.set(toMapKey(element.name), element);
     this.byteLength +=
       this.measureElement(element) - (old === undefined ? 0 : this.measureElement(old));
     this.size += old === undefined ? 1 : 0;
@@ -102,15 +103,15 @@ export abstract class NamedElements {
   }
 
   protected remove(old: NamedElement): void {
-    if (this.stored === undefined) this.cached.delete(toMapKey(old.name));
-    else this.cached.set(toMapKey(old.name), undefined);
+    if (this.stored === undefined) this.inMemoryElements.delete(toMapKey(old.name));
+    else this.inMemoryElements.set(toMapKey(old.name), undefined);
     this.byteLength -= this.measureElement(old);
     this.size--;
     this.changes++;
   }
 
   protected listInMemory(): NamedElement[] {
-    return [...this.cached.values()].filter((element) => element !== undefined);
+    return [...this.inMemoryElements.values()].filter((element) => element !== undefined);
   }
 
   protected listAll(): Awaitable<readonly NamedElement[]> {
@@ -130,7 +131,7 @@ export abstract class NamedElements {
     const own = this.listInMemory();
     if (this.stored === undefined || position < own.length) return own[Math.floor(position)];
     const rest = (position - own.length) / (this.size - own.length);
-    return this.pickStored(this.stored, rest * hashCount);
+    return this.pickStored(this.stored, rest * hashSpaceSize);
   }
 
   private async pickStored(
@@ -140,7 +141,7 @@ export abstract class NamedElements {
     const start = encodeHashPrefix(Math.floor(position));
     // Wrap around to the start if no element follows the chosen hash.
     for (const range of [{ from: start }, { to: start }])
-      for await (const page of iteratePages(stored, range, sampleLength)) {
+      for await (const page of iteratePages(stored, range, randomPickCandidates)) {
         const found = this.filterUnchanged(page);
         if (found.length > 0) return found[Math.floor((position % 1) * found.length)];
       }
@@ -150,7 +151,7 @@ export abstract class NamedElements {
   /** Returns about `count` elements starting at `cursor`. Cursor 0 starts a new scan. */
   scan(cursor: number, count: number): Awaitable<ElementScan> {
     if (this.stored === undefined) return { elements: this.listInMemory(), next: 0 };
-    if (cursor >= hashCount) return { elements: [], next: 0 };
+    if (cursor >= hashSpaceSize) return { elements: [], next: 0 };
     return this.scanStored(this.stored, cursor, Math.min(count, pageLength));
   }
 
@@ -161,13 +162,13 @@ export abstract class NamedElements {
   ): Promise<ElementScan> {
     const first = await stored.page({ from: encodeHashPrefix(cursor), lengthMax: count });
     const last = first.at(-1);
-    const end = last === undefined ? hashCount : last.id.readUInt32BE() + 1;
+    const end = last === undefined ? hashSpaceSize : last.id.readUInt32BE() + 1;
     const elements = [...this.filterUnchanged(first)];
     if (last !== undefined) {
       // A cursor cannot split a hash value, so include all elements that share the last hash.
       const rest = {
         from: successorId(last.id),
-        to: end === hashCount ? undefined : encodeHashPrefix(end),
+        to: end === hashSpaceSize ? undefined : encodeHashPrefix(end),
       };
       for await (const page of iteratePages(stored, rest, count))
         elements.push(...this.filterUnchanged(page));
@@ -176,17 +177,17 @@ export abstract class NamedElements {
       const hash = hashName(element.name);
       if (hash >= cursor && hash < end) elements.push(element);
     }
-    return { elements, next: end % hashCount };
+    return { elements, next: end % hashSpaceSize };
   }
 
   *elementChanges(): Generator<ElementChange> {
-    for (const [key, element] of this.cached)
-      yield { id: encodeNameId(Buffer.from(key, 'latin1')), content: element?.content };
+    for (const [key, element] of this.inMemoryElements)
+      yield { id: nameToElementId(Buffer.from(key, 'latin1')), content: element?.content };
   }
 
   private filterUnchanged(page: readonly StoredElement[]): readonly NamedElement[] {
     return page
-      .map(({ id, content }) => ({ name: decodeNameId(id), content }))
+      .map(({ id, content }) => ({ name: elementIdToName(id), content }))
       .filter(({ name }) => !this.hasChanged(name));
   }
 }
@@ -212,11 +213,11 @@ function encodeHashPrefix(hash: number): ElementId {
   return id;
 }
 
-export function encodeNameId(name: Uint8Array): ElementId {
+export function nameToElementId(name: Uint8Array): ElementId {
   return Buffer.concat([encodeHashPrefix(hashName(name)), name]);
 }
 
-export function decodeNameId(id: ElementId): Buffer {
+export function elementIdToName(id: ElementId): Buffer {
   return id.subarray(hashBytes);
 }
 

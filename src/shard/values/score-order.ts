@@ -32,12 +32,12 @@ export interface Selection extends ScoreRange {
   readonly count?: number;
 }
 
-export const beforeAll: RangeBound = { score: -Infinity, isAfter: false };
-export const afterAll: RangeBound = { score: Infinity, isAfter: true };
+export const lowestBound: RangeBound = { score: -Infinity, isAfter: false };
+export const highestBound: RangeBound = { score: Infinity, isAfter: true };
 
 const scoreBytes = 8;
 
-export function compareScored(left: ScoredMember, right: ScoredMember): number {
+export function compareScoredMembers(left: ScoredMember, right: ScoredMember): number {
   if (left.score !== right.score) return left.score < right.score ? -1 : 1;
   return Buffer.compare(left.member, right.member);
 }

@@ -3,8 +3,8 @@ import type { Awaitable } from './awaitable.js';
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import {
-  beforeAll,
-  afterAll,
+  lowestBound,
+  highestBound,
   encodeBound,
   isBefore,
   type RangeBound,
@@ -26,13 +26,13 @@ const scoreBytes = 8;
 export class SortedSetValue extends NamedElements implements CollectionValue {
   readonly type = 'zset';
   /** The in-memory members, in sorted order. */
-  private readonly sorted: ScoredMember[] = [];
+  private readonly sortedMembers: ScoredMember[] = [];
   /** The stored score index, or undefined if all members are in memory. */
-  private readonly index: StoredScores | undefined;
+  private readonly scoreIndex: StoredScores | undefined;
 
   constructor(metadata?: CollectionMetadata) {
     super(metadata);
-    this.index =
+    this.scoreIndex =
       metadata &&
       new StoredScores(
         metadata.elements,
@@ -60,7 +60,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
 
   encode(): Buffer {
     const writer = new PackedWriter();
-    for (const { score, member } of this.sorted) {
+    for (const { score, member } of this.sortedMembers) {
       writer.writeScore(score);
       writer.writeElement(member);
     }
@@ -69,10 +69,14 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
 
   /** Returns the score bounds including the job's changes, or undefined if the set is empty. */
   findScoreBounds(): ScoreBounds | undefined {
-    const changed = [this.sorted[0], this.sorted.at(-1)].map(
+    const changed = [this.sortedMembers[0], this.sortedMembers.at(-1)].map(
       (each) => each && encodeScoreBound(each),
     );
-    const ids = [this.index?.findBound('first'), this.index?.findBound('last'), ...changed]
+    const ids = [
+      this.scoreIndex?.findBound('first'),
+      this.scoreIndex?.findBound('last'),
+      ...changed,
+    ]
       .filter((id) => id !== undefined)
       .sort((left, right) => Buffer.compare(left, right));
     const [first, last] = [ids[0], ids.at(-1)];
@@ -101,23 +105,23 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   }
 
   /** Counts the members in a range. */
-  count({ from = beforeAll, to = afterAll }: ScoreRange): Awaitable<number> {
-    if (isSameBound(from, beforeAll) && isSameBound(to, afterAll)) return this.size;
-    if (this.index === undefined) return this.selectInMemory({ from, to }).length;
-    return this.index.count({ from, to });
+  count({ from = lowestBound, to = highestBound }: ScoreRange): Awaitable<number> {
+    if (isSameBound(from, lowestBound) && isSameBound(to, highestBound)) return this.size;
+    if (this.scoreIndex === undefined) return this.selectInMemory({ from, to }).length;
+    return this.scoreIndex.count({ from, to });
   }
 
   /** Returns the selected members in the requested order. */
   async select(selection: Selection): Promise<readonly ScoredMember[]> {
-    if (this.index === undefined) return this.selectInMemory(selection);
+    if (this.scoreIndex === undefined) return this.selectInMemory(selection);
     const { from, to, isReversed = false, offset = 0 } = selection;
     const left = Math.max(0, this.size - offset);
     const count = Math.min(left, selection.count ?? left);
     const offsetFromEnd = left - count;
     if (from !== undefined || to !== undefined || offset <= offsetFromEnd)
-      return this.index.select({ ...selection, count });
+      return this.scoreIndex.select({ ...selection, count });
     // The selection is closer to the opposite end, so scan from there and reverse the result.
-    const found = await this.index.select({
+    const found = await this.scoreIndex.select({
       isReversed: !isReversed,
       offset: offsetFromEnd,
       count,
@@ -149,7 +153,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   protected override replace(old: NamedElement | undefined, element: NamedElement): void {
     if (old !== undefined) this.removeFromSorted(old);
     const scored = toScoredMember(element);
-    this.sorted.splice(this.findIndex(boundBefore(scored)), 0, scored);
+    this.sortedMembers.splice(this.findIndex(boundBefore(scored)), 0, scored);
     super.replace(old, element);
   }
 
@@ -160,7 +164,7 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
 
   private removeFromSorted(element: NamedElement): void {
     if (this.hasChanged(element.name))
-      this.sorted.splice(this.findIndex(boundBefore(toScoredMember(element))), 1);
+      this.sortedMembers.splice(this.findIndex(boundBefore(toScoredMember(element))), 1);
   }
 
   private findScore(member: Buffer): number | undefined {
@@ -168,21 +172,21 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   }
 
   private selectInMemory({
-    from = beforeAll,
-    to = afterAll,
+    from = lowestBound,
+    to = highestBound,
     isReversed = false,
     offset = 0,
     count = Infinity,
   }: Selection): readonly ScoredMember[] {
-    const found = this.sorted.slice(this.findIndex(from), this.findIndex(to));
+    const found = this.sortedMembers.slice(this.findIndex(from), this.findIndex(to));
     return (isReversed ? found.reverse() : found).slice(offset, offset + count);
   }
 
   private findIndex(bound: RangeBound): number {
-    let [low, high] = [0, this.sorted.length];
+    let [low, high] = [0, this.sortedMembers.length];
     while (low < high) {
       const middle = (low + high) >>> 1;
-      const each = this.sorted[middle];
+      const each = this.sortedMembers[middle];
       if (each !== undefined && isBefore(each, bound)) low = middle + 1;
       else high = middle;
     }

@@ -17,7 +17,7 @@ import { KvError } from '../../errors.js';
 import { collectionIdBytes, decodeElementContent } from './element-codec.js';
 
 /** The bytes that one job may read from expanded collections, which bounds its memory use. */
-const bytesMax = 40 * MiB;
+const readBytesPerJobMax = 40 * MiB;
 /** The estimated memory of one engine entry in addition to its bytes. */
 const entryOverheadBytes = 100;
 /** The number of entries read before yielding to the event loop. */
@@ -36,9 +36,9 @@ export interface ElementSource {
 /** Accounts for a job's element reads: enforces the byte limit and yields to the event loop. */
 export class ElementReader {
   readonly source: ElementSource;
-  private bytes = 0;
-  private entries = 0;
-  private bytesBefore = 0;
+  private currentJobBytes = 0;
+  private entriesSinceYield = 0;
+  private earlierJobsBytes = 0;
 
   constructor(source: ElementSource) {
     this.source = source;
@@ -46,8 +46,8 @@ export class ElementReader {
 
   /** Starts the accounting for the next job. */
   beginJob(): void {
-    this.bytesBefore += this.bytes;
-    this.bytes = 0;
+    this.earlierJobsBytes += this.currentJobBytes;
+    this.currentJobBytes = 0;
   }
 
   /**
@@ -55,28 +55,28 @@ export class ElementReader {
    * their results stay in memory until the batch is logged.
    */
   get isExhausted(): boolean {
-    return this.bytesBefore + this.bytes > bytesMax;
+    return this.earlierJobsBytes + this.currentJobBytes > readBytesPerJobMax;
   }
 
   /** Counts entries that are read but not retained. They cost time but no memory. */
   countSkipped(entries: number): void {
-    this.entries += entries;
+    this.entriesSinceYield += entries;
   }
 
   /** Charges a read to the job's budget. Throws KvError if the budget is exceeded. */
   chargeRead(entries: number, bytes: number): void {
     this.countSkipped(entries);
-    this.bytes += bytes + entries * entryOverheadBytes;
-    if (this.bytes > bytesMax)
+    this.currentJobBytes += bytes + entries * entryOverheadBytes;
+    if (this.currentJobBytes > readBytesPerJobMax)
       throw new KvError(
-        `the elements that are read together have more than ${bytesMax} bytes: read fewer at once, for example with SCAN`,
-        { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: bytesMax },
+        `the elements that are read together have more than ${readBytesPerJobMax} bytes: read fewer at once, for example with SCAN`,
+        { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: readBytesPerJobMax },
       );
   }
 
   yieldIfDue(): Promise<void> | undefined {
-    if (this.entries < entriesPerTick) return undefined;
-    this.entries = 0;
+    if (this.entriesSinceYield < entriesPerTick) return undefined;
+    this.entriesSinceYield = 0;
     return new Promise<void>((resolve) => {
       this.source.atEndOfTick(resolve);
     });

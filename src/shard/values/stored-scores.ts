@@ -8,9 +8,9 @@
  */
 import { prefixUpperBound } from '../../../storage/index.js';
 import {
-  beforeAll,
-  afterAll,
-  compareScored,
+  lowestBound,
+  highestBound,
+  compareScoredMembers,
   encodeBound,
   decodeScoreId,
   type RangeBound,
@@ -40,13 +40,13 @@ interface IndexScan {
 const pageLengthMin = 8;
 const pageLengthMax = 512;
 /** The estimated memory of a member until the reply is sent, in addition to its bytes. */
-const memberBytes = 64;
+const memberOverheadBytes = 64;
 /** A longer score bound is truncated, and then covers all ids with that prefix. */
 const boundBytesMax = 128;
 
 export class StoredScores {
   private readonly elements: StoredElements;
-  private readonly changed: ChangedScores;
+  private readonly changedMembers: ChangedScores;
   /**
    * The id range that can still contain stored members that the job has not changed. Scans stay
    * inside it, so that repeated pops from one end do not reread the members already removed.
@@ -60,26 +60,26 @@ export class StoredScores {
     scoreBounds: ScoreBounds | undefined,
   ) {
     this.elements = elements;
-    this.changed = changed;
+    this.changedMembers = changed;
     this.scoreBounds = scoreBounds;
     this.unchangedRange = scoreBounds
       ? { from: scoreBounds.first, to: Buffer.from(prefixUpperBound(scoreBounds.last)) }
-      : { from: encodeBound(beforeAll), to: encodeBound(afterAll) };
+      : { from: encodeBound(lowestBound), to: encodeBound(highestBound) };
   }
 
   /** Returns the first or last unchanged id of the index as a score bound, or undefined if none. */
   findBound(side: keyof ScoreBounds): ElementId | undefined {
     const bound = this.scoreBounds?.[side];
     const isUntruncated = bound !== undefined && bound.length < boundBytesMax;
-    if (isUntruncated && !this.changed.has(decodeScoreId(bound).member)) return bound;
-    const scan = { from: beforeAll, to: afterAll, isReversed: side === 'last', length: 1 };
+    if (isUntruncated && !this.changedMembers.has(decodeScoreId(bound).member)) return bound;
+    const scan = { from: lowestBound, to: highestBound, isReversed: side === 'last', length: 1 };
     for (const [next] of this.iterateUnchanged(scan))
       if (next !== undefined) return encodeScoreBound(next);
     return undefined;
   }
 
   async select(selection: Selection): Promise<readonly ScoredMember[]> {
-    const { from = beforeAll, to = afterAll, isReversed = false } = selection;
+    const { from = lowestBound, to = highestBound, isReversed = false } = selection;
     const { offset = 0, count = Infinity } = selection;
     const end = offset + count;
     const found: ScoredMember[] = [];
@@ -88,7 +88,7 @@ export class StoredScores {
       const wanted = page.slice(Math.max(0, offset - passed), Math.max(0, end - passed));
       for (const each of wanted) found.push(each);
       this.elements.chargeRetained(
-        wanted.reduce((sum, { member }) => sum + member.length + memberBytes, 0),
+        wanted.reduce((sum, { member }) => sum + member.length + memberOverheadBytes, 0),
       );
       passed += page.length;
       if (passed >= end) break;
@@ -96,8 +96,8 @@ export class StoredScores {
     return found;
   }
 
-  async count({ from = beforeAll, to = afterAll }: ScoreRange): Promise<number> {
-    let count = this.changed.select({ from, to }).length;
+  async count({ from = lowestBound, to = highestBound }: ScoreRange): Promise<number> {
+    let count = this.changedMembers.select({ from, to }).length;
     for (const page of this.iterateUnchanged({ from, to, isReversed: false, length: Infinity })) {
       count += page.length;
       await this.elements.yieldIfDue();
@@ -115,11 +115,16 @@ export class StoredScores {
       const last = page.at(-1);
       if (last === undefined) continue;
       const cut = { ...last, isAfter: !isReversed };
-      const all = [...page, ...this.changed.select({ ...unchangedRange, [far]: cut, isReversed })];
-      yield all.sort(isReversed ? (left, right) => compareScored(right, left) : compareScored);
+      const all = [
+        ...page,
+        ...this.changedMembers.select({ ...unchangedRange, [far]: cut, isReversed }),
+      ];
+      yield all.sort(
+        isReversed ? (left, right) => compareScoredMembers(right, left) : compareScoredMembers,
+      );
       unchangedRange[near] = cut;
     }
-    yield this.changed.select({ ...unchangedRange, isReversed });
+    yield this.changedMembers.select({ ...unchangedRange, isReversed });
   }
 
   /** Iterates over the members of the index that the job has not changed, page by page. */
@@ -138,7 +143,7 @@ export class StoredScores {
       const last = page.at(-1);
       if (last === undefined) return;
       range[near] = encodeBound({ ...last, isAfter: !isReversed });
-      const left = page.filter(({ member }) => !this.changed.has(member));
+      const left = page.filter(({ member }) => !this.changedMembers.has(member));
       const [next] = left;
       if (isAtEdge)
         this.unchangedRange[near] = next

@@ -30,8 +30,8 @@ const modelSchema = z.custom<ModelFactory>(
   (model) => typeof model === 'function',
   'the second argument must be a model, such as registerModel',
 );
-const limit = z.union([z.number().positive(), z.literal(Infinity)]).optional();
-const limitsSchema = z.strictObject({ statesMax: limit, msMax: limit });
+const limitSchema = z.union([z.number().positive(), z.literal(Infinity)]).optional();
+const limitsSchema = z.strictObject({ statesMax: limitSchema, msMax: limitSchema });
 
 /**
  * Checks that a single copy of each key, behaving as `model` says, could have produced this history.

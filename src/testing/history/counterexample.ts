@@ -92,16 +92,16 @@ function truncateHistoryBefore(
  * shortest window to the longest.
  */
 function findShortestFailingHistory(
-  places: readonly number[],
+  boundaries: readonly number[],
   cut: (place: number) => readonly Operation[],
   fails: FailurePredicate,
 ): readonly Operation[] | undefined {
   let low = 0;
-  let high = places.length - 1;
+  let high = boundaries.length - 1;
   let found: readonly Operation[] | undefined;
   while (low <= high) {
     const middle = (low + high) >> 1;
-    const candidate = cut(places[middle] ?? 0);
+    const candidate = cut(boundaries[middle] ?? 0);
     if (fails(candidate)) {
       found = candidate;
       high = middle - 1;
@@ -116,8 +116,8 @@ function findShortestFailingHistory(
  * The number of characters between two timestamps in the drawing, which is enough to show an
  * overlap.
  */
-const columnWidth = 3;
-const columnsMax = 90;
+const timelineColumnWidth = 3;
+const timelineWidthMax = 90;
 
 /**
  * Draws one line per operation, with a bar from its call to its return. The bars are not to scale.
@@ -125,7 +125,10 @@ const columnsMax = 90;
 export function drawTimeline(operations: readonly Operation[]): readonly string[] {
   const moments = [...new Set(operations.flatMap((one) => [one.callNs, one.returnNs]))];
   moments.sort(compareAscending);
-  const width = Math.max(1, Math.min(columnWidth, Math.floor(columnsMax / moments.length)));
+  const width = Math.max(
+    1,
+    Math.min(timelineColumnWidth, Math.floor(timelineWidthMax / moments.length)),
+  );
   const column = new Map(moments.map((ns, n) => [ns, n * width]));
   const texts = operations.map(describeOperation);
   const longest = Math.max(0, ...texts.map((line) => line.length));

@@ -5,36 +5,36 @@
 import type { Operation, Verdict } from './history.js';
 
 /** A verdict shows only the first anomalies, because one bug usually causes many. */
-const findingsMax = 5;
+const reportedFindingsMax = 5;
 
 /** Collects the anomalies and undecided cases that one history checker finds. */
 export class Findings {
   readonly lines: string[] = [];
-  private count = 0;
+  private anomalyCount = 0;
   private undecidedCount = 0;
 
-  get hasFound(): boolean {
-    return this.count > 0;
+  get hasAnomalies(): boolean {
+    return this.anomalyCount > 0;
   }
 
   /** Records one anomaly, described by these lines. */
-  found(lines: readonly string[]): void {
-    this.count++;
-    if (this.count <= findingsMax) this.lines.push(...lines);
+  addAnomaly(lines: readonly string[]): void {
+    this.anomalyCount++;
+    if (this.anomalyCount <= reportedFindingsMax) this.lines.push(...lines);
   }
 
-  undecided(line: string): void {
+  addUndecided(line: string): void {
     this.undecidedCount++;
-    if (this.undecidedCount <= findingsMax) this.lines.push(`undecided: ${line}`);
+    if (this.undecidedCount <= reportedFindingsMax) this.lines.push(`undecided: ${line}`);
   }
 
   get valid(): true | false | 'unknown' {
-    if (this.count > 0) return false;
+    if (this.anomalyCount > 0) return false;
     return this.undecidedCount > 0 ? 'unknown' : true;
   }
 
   get details(): readonly string[] {
-    const more = this.count - findingsMax;
+    const more = this.anomalyCount - reportedFindingsMax;
     return more > 0 ? [...this.lines, `and ${more} more`] : this.lines;
   }
 }
@@ -69,7 +69,7 @@ export function groupByKey(
   return keys;
 }
 
-const valueLengthMax = 72;
+const printedValueLengthMax = 72;
 
 /** Formats an operation for a report, for example `client 3 cas 4 -> 5: true`. */
 export function describeOperation(operation: Operation): string {
@@ -84,5 +84,5 @@ export function describeOperation(operation: Operation): string {
 /** Formats a value as JSON. Of a long value it keeps the end, because that is where lists grow. */
 function abbreviateValue(value: unknown): string {
   const text = JSON.stringify(value);
-  return text.length <= valueLengthMax ? text : `..${text.slice(-valueLengthMax)}`;
+  return text.length <= printedValueLengthMax ? text : `..${text.slice(-printedValueLengthMax)}`;
 }

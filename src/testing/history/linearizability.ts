@@ -13,7 +13,7 @@
 import type { Operation, Verdict } from './history.js';
 import { explainViolation, type FailurePredicate } from './counterexample.js';
 import { groupByKey, buildVerdict } from './findings.js';
-import type { Model, ModelFactory, State } from './models.js';
+import type { Model, ModelFactory, ModelState } from './models.js';
 
 export interface SearchLimits {
   /**
@@ -28,7 +28,7 @@ export interface SearchLimits {
   readonly msMax?: number | undefined;
 }
 
-export type Decision = 'linearizable' | 'notLinearizable' | 'undecided';
+export type LinearizabilityDecision = 'linearizable' | 'notLinearizable' | 'undecided';
 
 const defaultLimits = { statesMax: 1_000_000, msMax: 10_000 };
 /** The time limit for each of the few dozen searches that shrink a counterexample. */
@@ -46,13 +46,13 @@ export function checkLinearizability(
   return buildVerdict('linearizability', operations, (report) => {
     for (const [key, ofKey] of groupByKey(operations)) {
       const decision = decideLinearizability(ofKey, modelOf, limits);
-      if (decision === 'undecided') report.undecided(`key ${key}: the search reached its limit`);
+      if (decision === 'undecided') report.addUndecided(`key ${key}: the search reached its limit`);
       if (decision === 'notLinearizable') {
         const fails: FailurePredicate = (some) =>
           decideLinearizability(some, modelOf, { ...limits, msMax: shrinkStepMsMax }) ===
           'notLinearizable';
-        const lines = report.hasFound ? [] : explainViolation(ofKey, fails);
-        report.found([`key ${key}: not linearizable`, ...lines]);
+        const lines = report.hasAnomalies ? [] : explainViolation(ofKey, fails);
+        report.addAnomaly([`key ${key}: not linearizable`, ...lines]);
       }
     }
   });
@@ -63,7 +63,7 @@ export function decideLinearizability(
   operations: readonly Operation[],
   modelOf: ModelFactory,
   limits: SearchLimits = {},
-): Decision {
+): LinearizabilityDecision {
   const possible = operations.filter(
     ({ status, op }) => status === 'ok' || (status === 'info' && op !== 'read'),
   );
@@ -138,7 +138,7 @@ function isReadOnlyOperation({ op, output, status }: Operation): boolean {
 interface SearchStep {
   /** The index of the linearized operation. */
   readonly n: number;
-  readonly before: State;
+  readonly before: ModelState;
   /** True for a read-only operation, for which backtracking need not try an alternative. */
   readonly isForced: boolean;
 }
@@ -164,24 +164,24 @@ class LinearizationSearch {
    * and 0 for the head.
    */
   private readonly events: Int32Array;
-  private readonly callAt: Int32Array;
-  private readonly returnAt: Int32Array;
+  private readonly callPositions: Int32Array;
+  private readonly returnPositions: Int32Array;
   /** The indexes of the operations with an unknown outcome, sorted by call time. */
-  private readonly optional: readonly number[];
+  private readonly optionalIndexes: readonly number[];
   /** Assigns the same number to operations that have the same effect and result. */
-  private readonly kinds: Int32Array;
+  private readonly equivalenceClasses: Int32Array;
   /**
    * For each operation with an unknown outcome, the index of the previous equivalent one, or -1.
    * The earlier one can always replace the later one, so the search tries them only in order.
    */
-  private readonly twin: Int32Array;
+  private readonly previousEquivalent: Int32Array;
   /** A bit set in which bit n is 1 if operation n has been linearized. */
-  private readonly taken: Uint16Array;
-  private readonly visited = new Set<string>();
+  private readonly linearizedBits: Uint16Array;
+  private readonly visitedStates = new Set<string>();
   private readonly path: SearchStep[] = [];
-  private state: State;
+  private state: ModelState;
   /** The number of successful operations that have not been linearized yet. */
-  private owed: number;
+  private requiredRemainingCount: number;
 
   constructor(
     operations: readonly Operation[],
@@ -193,23 +193,23 @@ class LinearizationSearch {
     this.limits = limits;
     this.state = model.initial;
     const count = this.operations.length;
-    this.callAt = new Int32Array(count);
-    this.returnAt = new Int32Array(count);
-    this.taken = new Uint16Array((count + 15) >> 4);
-    this.optional = [...this.operations.keys()].filter((n) => !this.isOwed(n));
-    this.owed = count - this.optional.length;
-    this.kinds = this.kindsOf(this.operations);
-    this.twin = this.twins();
-    this.events = this.eventsInOrder();
+    this.callPositions = new Int32Array(count);
+    this.returnPositions = new Int32Array(count);
+    this.linearizedBits = new Uint16Array((count + 15) >> 4);
+    this.optionalIndexes = [...this.operations.keys()].filter((n) => !this.isRequired(n));
+    this.requiredRemainingCount = count - this.optionalIndexes.length;
+    this.equivalenceClasses = this.assignEquivalenceClasses(this.operations);
+    this.previousEquivalent = this.findPreviousEquivalents();
+    this.events = this.buildSortedEvents();
     this.next = Int32Array.from(this.events, (_, at) => at + 1);
     this.previous = Int32Array.from(this.events, (_, at) => at - 1);
   }
 
-  private isOwed(n: number): boolean {
+  private isRequired(n: number): boolean {
     return this.operations[n]?.status === 'ok';
   }
 
-  private kindsOf(operations: readonly Operation[]): Int32Array {
+  private assignEquivalenceClasses(operations: readonly Operation[]): Int32Array {
     const numbers = new Map<string, number>();
     return Int32Array.from(operations, (operation) => {
       const answer = operation.status === 'ok' ? JSON.stringify(operation.output) : '';
@@ -220,11 +220,11 @@ class LinearizationSearch {
     });
   }
 
-  private twins(): Int32Array {
+  private findPreviousEquivalents(): Int32Array {
     const twin = new Int32Array(this.operations.length).fill(-1);
     const last = new Map<number, number>();
-    for (const n of this.optional) {
-      const kind = this.kinds[n] ?? 0;
+    for (const n of this.optionalIndexes) {
+      const kind = this.equivalenceClasses[n] ?? 0;
       twin[n] = last.get(kind) ?? -1;
       last.set(kind, n);
     }
@@ -235,7 +235,7 @@ class LinearizationSearch {
    * Sorts the events by time. At equal times calls come before returns, because those operations
    * may have overlapped.
    */
-  private eventsInOrder(): Int32Array {
+  private buildSortedEvents(): Int32Array {
     const times = this.operations.flatMap(({ callNs, returnNs, status }, n) =>
       status === 'ok'
         ? [
@@ -247,27 +247,27 @@ class LinearizationSearch {
     times.sort((a, b) => a.at - b.at || a.rank - b.rank);
     const events = Int32Array.from([0, ...times.map(({ event }) => event)]);
     events.forEach((event, at) => {
-      if (event > 0) this.callAt[event - 1] = at;
-      if (event < 0) this.returnAt[-event - 1] = at;
+      if (event > 0) this.callPositions[event - 1] = at;
+      if (event < 0) this.returnPositions[-event - 1] = at;
     });
     return events;
   }
 
-  run(): Decision {
+  run(): LinearizabilityDecision {
     const { limits } = this;
     const began = performance.now();
     /** The operation that was undone last. The search resumes with the candidate after it. */
     let after = -1;
-    for (let steps = 1; this.owed > 0; steps++) {
-      if (this.visited.size > limits.statesMax) return 'undecided';
+    for (let steps = 1; this.requiredRemainingCount > 0; steps++) {
+      if (this.visitedStates.size > limits.statesMax) return 'undecided';
       if ((steps & 255) === 0 && performance.now() - began > limits.msMax) return 'undecided';
-      if (this.takeOneAfter(after)) {
+      if (this.linearizeNextCandidate(after)) {
         after = -1;
         continue;
       }
       // No candidate fits before the earliest pending return, so backtrack.
-      let last = this.putBack();
-      while (last?.isForced === true) last = this.putBack();
+      let last = this.undoLastStep();
+      while (last?.isForced === true) last = this.undoLastStep();
       if (last === undefined) return 'notLinearizable';
       after = last.n;
     }
@@ -278,18 +278,19 @@ class LinearizationSearch {
    * Linearizes the first candidate after `after` that fits. Successful operations are tried before
    * those with an unknown outcome.
    */
-  private takeOneAfter(after: number): boolean {
-    let at = this.next[after >= 0 && this.isOwed(after) ? (this.callAt[after] ?? 0) : 0] ?? 0;
+  private linearizeNextCandidate(after: number): boolean {
+    let at =
+      this.next[after >= 0 && this.isRequired(after) ? (this.callPositions[after] ?? 0) : 0] ?? 0;
     while ((this.events[at] ?? 0) > 0) {
-      if ((after < 0 || this.isOwed(after)) && this.tryToTake((this.events[at] ?? 0) - 1))
+      if ((after < 0 || this.isRequired(after)) && this.tryToLinearize((this.events[at] ?? 0) - 1))
         return true;
       at = this.next[at] ?? 0;
     }
     const returning = this.operations[-(this.events[at] ?? 0) - 1];
-    for (const n of this.optional) {
-      if (after >= 0 && !this.isOwed(after) && n <= after) continue;
+    for (const n of this.optionalIndexes) {
+      if (after >= 0 && !this.isRequired(after) && n <= after) continue;
       if ((this.operations[n]?.callNs ?? 0) > (returning?.returnNs ?? 0)) break;
-      if (!this.isTaken(n) && this.tryToTake(n)) return true;
+      if (!this.isLinearized(n) && this.tryToLinearize(n)) return true;
     }
     return false;
   }
@@ -298,31 +299,31 @@ class LinearizationSearch {
    * Linearizes operation n. Returns false if the model rejects it, or if the resulting search state
    * was already visited.
    */
-  private tryToTake(n: number): boolean {
+  private tryToLinearize(n: number): boolean {
     const operation = this.operations[n];
-    const twin = this.twin[n] ?? -1;
-    if (operation === undefined || (twin >= 0 && !this.isTaken(twin))) return false;
+    const twin = this.previousEquivalent[n] ?? -1;
+    if (operation === undefined || (twin >= 0 && !this.isLinearized(twin))) return false;
     const { state: before } = this;
     const after = this.model.step(before, operation);
     if (after === undefined) return false;
-    const isOwed = this.isOwed(n);
+    const isOwed = this.isRequired(n);
     if (after === before && !isOwed) return false;
-    if (this.makesLastIdle(operation, after)) return false;
-    if (isOwed && this.hasUrgentTwin(n)) return false;
-    this.flip(n);
+    if (this.isLastStepRedundant(operation, after)) return false;
+    if (isOwed && this.hasEarlierEquivalent(n)) return false;
+    this.toggleLinearized(n);
     // After an operation with an unknown outcome, `isLastStepRedundant` prunes by the previous
     // model state, so the memo key must include that state.
     const origin = isOwed ? '' : `<${before}`;
-    const place = `${String.fromCharCode(...this.taken)}${after}${origin}`;
-    if (this.visited.has(place)) {
-      this.flip(n);
+    const place = `${String.fromCharCode(...this.linearizedBits)}${after}${origin}`;
+    if (this.visitedStates.has(place)) {
+      this.toggleLinearized(n);
       return false;
     }
-    this.visited.add(place);
+    this.visitedStates.add(place);
     if (isOwed) {
-      this.unlink(this.callAt[n] ?? 0);
-      this.unlink(this.returnAt[n] ?? 0);
-      this.owed--;
+      this.unlinkEvent(this.callPositions[n] ?? 0);
+      this.unlinkEvent(this.returnPositions[n] ?? 0);
+      this.requiredRemainingCount--;
     }
     this.path.push({ n, before, isForced: isReadOnlyOperation(operation) });
     this.state = after;
@@ -334,9 +335,9 @@ class LinearizationSearch {
    * does not need. Such a path is pruned, because omitting that step, or placing it after a read,
    * explains the same results.
    */
-  private makesLastIdle(operation: Operation, after: State): boolean {
+  private isLastStepRedundant(operation: Operation, after: ModelState): boolean {
     const last = this.path.at(-1);
-    if (last === undefined || this.isOwed(last.n)) return false;
+    if (last === undefined || this.isRequired(last.n)) return false;
     const without = this.model.step(last.before, operation);
     return without !== undefined && (isReadOnlyOperation(operation) || without === after);
   }
@@ -345,38 +346,41 @@ class LinearizationSearch {
    * Returns whether an equivalent candidate returns earlier than operation n, and so should be
    * linearized first.
    */
-  private hasUrgentTwin(n: number): boolean {
-    const returnAt = this.returnAt[n] ?? 0;
+  private hasEarlierEquivalent(n: number): boolean {
+    const returnAt = this.returnPositions[n] ?? 0;
     for (let at = this.next[0] ?? 0; (this.events[at] ?? 0) > 0; at = this.next[at] ?? 0) {
       const other = (this.events[at] ?? 0) - 1;
-      if (this.kinds[other] === this.kinds[n] && (this.returnAt[other] ?? 0) < returnAt)
+      if (
+        this.equivalenceClasses[other] === this.equivalenceClasses[n] &&
+        (this.returnPositions[other] ?? 0) < returnAt
+      )
         return true;
     }
     return false;
   }
 
-  private putBack(): SearchStep | undefined {
+  private undoLastStep(): SearchStep | undefined {
     const last = this.path.pop();
     if (last === undefined) return undefined;
-    this.flip(last.n);
+    this.toggleLinearized(last.n);
     this.state = last.before;
-    if (this.isOwed(last.n)) {
-      this.owed++;
-      this.relink(this.returnAt[last.n] ?? 0);
-      this.relink(this.callAt[last.n] ?? 0);
+    if (this.isRequired(last.n)) {
+      this.requiredRemainingCount++;
+      this.relinkEvent(this.returnPositions[last.n] ?? 0);
+      this.relinkEvent(this.callPositions[last.n] ?? 0);
     }
     return last;
   }
 
-  private isTaken(n: number): boolean {
-    return (((this.taken[n >> 4] ?? 0) >> (n & 15)) & 1) === 1;
+  private isLinearized(n: number): boolean {
+    return (((this.linearizedBits[n >> 4] ?? 0) >> (n & 15)) & 1) === 1;
   }
 
-  private flip(n: number): void {
-    this.taken[n >> 4] = (this.taken[n >> 4] ?? 0) ^ (1 << (n & 15));
+  private toggleLinearized(n: number): void {
+    this.linearizedBits[n >> 4] = (this.linearizedBits[n >> 4] ?? 0) ^ (1 << (n & 15));
   }
 
-  private unlink(at: number): void {
+  private unlinkEvent(at: number): void {
     const previous = this.previous[at] ?? 0;
     const next = this.next[at] ?? 0;
     this.next[previous] = next;
@@ -387,7 +391,7 @@ class LinearizationSearch {
    * Reinserts an event. Calls must come in the reverse order of `unlinkEvent`, so that both
    * neighbours are in the list again.
    */
-  private relink(at: number): void {
+  private relinkEvent(at: number): void {
     const previous = this.previous[at] ?? 0;
     const next = this.next[at] ?? 0;
     this.next[previous] = at;

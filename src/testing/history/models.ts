@@ -8,15 +8,15 @@
 import type { Operation } from './history.js';
 
 /** A model state is a primitive value, so that the search can compare and memoize it. */
-export type State = string | number;
+export type ModelState = string | number;
 
 export interface Model {
-  readonly initial: State;
+  readonly initial: ModelState;
   /**
    * Returns the state after `operation`, or undefined if its result is impossible in `state`. An
    * `info` operation has no result, so any result is accepted.
    */
-  step(state: State, operation: Operation): State | undefined;
+  step(state: ModelState, operation: Operation): ModelState | undefined;
   /**
    * True if a write whose value was never observed can still affect the result of another
    * operation.

@@ -24,7 +24,7 @@ export type ProxyRequest =
 /**
  * The node id that stands for a process outside the cluster. Faults never affect its connections.
  */
-const client = 0;
+const externalClientId = 0;
 
 const nodesByPid = new Map<number, number>();
 const streams = new Set<LinkStream>();
@@ -48,7 +48,7 @@ class LinkStream extends Transform {
   override _transform(chunk: Buffer, _encoding: BufferEncoding, done: TransformCallback): void {
     this.held = { chunk, done };
     if (this.isCut() || this.isThrottled()) delayedChunks++;
-    this.schedule();
+    this.scheduleHeldChunk();
   }
 
   override _destroy(error: Error | null, done: (error: Error | null) => void): void {
@@ -58,7 +58,7 @@ class LinkStream extends Transform {
   }
 
   /** Decides when the held chunk is forwarded. Called again whenever the faults change. */
-  schedule(): void {
+  scheduleHeldChunk(): void {
     clearTimeout(this.timer);
     const { held } = this;
     if (held === undefined || this.isCut()) return;
@@ -76,17 +76,17 @@ class LinkStream extends Transform {
   }
 
   private isThrottled(): boolean {
-    return this.link.to !== client && throttled.nodes.includes(this.link.from);
+    return this.link.to !== externalClientId && throttled.nodes.includes(this.link.from);
   }
 }
 
 function findCallingNode({ remotePort = 0, localPort = 0 }: Socket): number {
-  if (nodesByPid.size === 0) return client;
+  if (nodesByPid.size === 0) return externalClientId;
   const pid = findSocketOwner([...nodesByPid.keys()], remotePort, localPort);
-  return pid === undefined ? client : (nodesByPid.get(pid) ?? client);
+  return pid === undefined ? externalClientId : (nodesByPid.get(pid) ?? externalClientId);
 }
 
-function relay(incoming: Socket, node: number, targetPort: number): void {
+function relayConnection(incoming: Socket, node: number, targetPort: number): void {
   const caller = findCallingNode(incoming);
   const outgoing = connect(targetPort, host);
   const requests = new LinkStream({ from: caller, to: node });
@@ -102,9 +102,9 @@ function relay(incoming: Socket, node: number, targetPort: number): void {
 }
 
 /** Returns the port of the new proxy. */
-async function listen(node: number, targetPort: number): Promise<number> {
+async function startProxy(node: number, targetPort: number): Promise<number> {
   const server = createServer((incoming) => {
-    relay(incoming, node, targetPort);
+    relayConnection(incoming, node, targetPort);
   });
   await once(server.listen(0, host), 'listening');
   return (server.address() as AddressInfo).port;
@@ -114,7 +114,7 @@ async function listen(node: number, targetPort: number): Promise<number> {
 async function handleRequest(request: ProxyRequest): Promise<number> {
   switch (request.kind) {
     case 'listen':
-      return listen(request.node, request.targetPort);
+      return startProxy(request.node, request.targetPort);
     case 'register':
       for (const [pid, node] of nodesByPid) if (node === request.node) nodesByPid.delete(pid);
       nodesByPid.set(request.pid, request.node);
@@ -128,7 +128,7 @@ async function handleRequest(request: ProxyRequest): Promise<number> {
       throttled = request;
       break;
   }
-  for (const stream of streams) stream.schedule();
+  for (const stream of streams) stream.scheduleHeldChunk();
   return delayedChunks;
 }
 

@@ -2,7 +2,7 @@
 import { readdirSync, readFileSync, readlinkSync } from 'node:fs';
 
 /** The kernel's socket table can skip a row when it changes during a read. */
-const tableReadsMax = 3;
+const socketTableReadsMax = 3;
 
 /** Returns the one of `pids` that owns the socket from `sourcePort` to `targetPort`, if any does. */
 export function findSocketOwner(
@@ -10,7 +10,7 @@ export function findSocketOwner(
   sourcePort: number,
   targetPort: number,
 ): number | undefined {
-  for (let reads = 0; reads < tableReadsMax; reads++) {
+  for (let reads = 0; reads < socketTableReadsMax; reads++) {
     const inode = findSocketInode(sourcePort, targetPort);
     if (inode !== undefined) return pids.find((pid) => ownsSocket(pid, inode));
   }
@@ -30,14 +30,14 @@ function findSocketInode(sourcePort: number, targetPort: number): string | undef
 }
 
 function ownsSocket(pid: number, inode: string): boolean {
-  const descriptors = unlessGone(() => readdirSync(`/proc/${pid}/fd`)) ?? [];
+  const descriptors = tryReadProc(() => readdirSync(`/proc/${pid}/fd`)) ?? [];
   return descriptors.some(
-    (fd) => unlessGone(() => readlinkSync(`/proc/${pid}/fd/${fd}`)) === `socket:[${inode}]`,
+    (fd) => tryReadProc(() => readlinkSync(`/proc/${pid}/fd/${fd}`)) === `socket:[${inode}]`,
   );
 }
 
 /** Returns undefined if the read fails, which happens when the process exits or closes the descriptor. */
-function unlessGone<T>(read: () => T): T | undefined {
+function tryReadProc<T>(read: () => T): T | undefined {
   try {
     return read();
   } catch {

@@ -96,7 +96,7 @@ export class EchoService {
     return {
       onData: (bytes) => {
         parts.push(Buffer.from(bytes));
-        if (kind !== 'hoard') stream.consumed(bytes.length);
+        if (kind !== 'hoard') stream.markConsumed(bytes.length);
       },
       onEnd: () => {
         this.ended.push(stream.id);

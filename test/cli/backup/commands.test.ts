@@ -43,7 +43,7 @@ describe('the backup commands', function () {
       quorate.expect(argv`backup show ${folder} x`, 2, /no backup 'x': see quorate backup list/),
       quorate.expect(argv`backup list ${directory}`, 2, /no complete backup: write one with/),
     ]);
-    const killed = await new BackupRepository(new DirectoryStore(folder)).begin();
+    const killed = await new BackupRepository(new DirectoryStore(folder)).beginBackup();
     const remedy = new RegExp(`if no backup is running, remove backups/${killed}.begun first`);
     await quorate.expect(argv`backup prune ${folder} --keep 1`, 0, remedy);
     const [pack = ''] = readdirSync(join(folder, 'data'));

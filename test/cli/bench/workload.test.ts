@@ -114,11 +114,11 @@ describe('the workloads of quorate bench', () => {
     fc.assert(
       fc.property(fc.array(fc.boolean(), { minLength: 1 }), fc.nat(), (written, seed) => {
         const sequence = new InsertSequence(7);
-        const open = written.map(() => sequence.begin());
+        const open = written.map(() => sequence.beginInsert());
         const ended = new Set<number>();
         for (let n = 0; open.length > 0; n++) {
           const [record = 0] = open.splice((seed + n * 7919) % open.length, 1);
-          sequence.end(record, written[record - 7] ?? false);
+          sequence.finishInsert(record, written[record - 7] ?? false);
           ended.add(record);
           let expected = 7;
           while (ended.has(expected)) expected += 1;

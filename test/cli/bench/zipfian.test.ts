@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import {
-  scramble,
+  hashRankToRecord,
   ScrambledZipfian,
   theta,
-  zeta,
+  computeZeta,
   Zipfian,
 } from '../../../src/cli/bench/zipfian.js';
 import { cases } from '../../support/cases.js';
@@ -33,12 +33,12 @@ describe('the zipfian generator of quorate bench', () => {
       fc.property(fc.integer({ min: 1, max: 20_000 }), (items) => {
         let sum = 0;
         for (let k = 1; k <= items; k++) sum += k ** -theta;
-        expect(zeta(items)).to.be.closeTo(sum, 1e-9);
+        expect(computeZeta(items)).to.be.closeTo(sum, 1e-9);
       }),
       { numRuns: cases(50) },
     );
     // The expected value is YCSB's constant ScrambledZipfianGenerator.ZETAN.
-    expect(zeta(1e10)).to.be.closeTo(26.46902820178302, 1e-6);
+    expect(computeZeta(1e10)).to.be.closeTo(26.46902820178302, 1e-6);
   });
 
   it('draws the first two ranks with their exact Zipfian frequency, and the others approximately', () => {
@@ -47,13 +47,19 @@ describe('the zipfian generator of quorate bench', () => {
       fc.property(fc.integer({ min: 3, max: 1_000_000 }), (items) => {
         const ranks = new Zipfian(items, createEvenSequence(draws));
         const counts = countDraws(() => ranks.next(), draws);
-        expect((counts.get(0) ?? 0) / draws).to.be.closeTo(1 / zeta(items), 2 / draws);
-        expect((counts.get(1) ?? 0) / draws).to.be.closeTo(2 ** -theta / zeta(items), 2 / draws);
+        expect((counts.get(0) ?? 0) / draws).to.be.closeTo(1 / computeZeta(items), 2 / draws);
+        expect((counts.get(1) ?? 0) / draws).to.be.closeTo(
+          2 ** -theta / computeZeta(items),
+          2 / draws,
+        );
         // Gray's algorithm uses a continuous approximation for all ranks after the first two.
         for (const first of [3, 10, 100, 10_000].filter((each) => each < items)) {
           let drawn = 0;
           for (const [rank, count] of counts) if (rank < first) drawn += count;
-          expect(drawn / draws, `below ${first}`).to.be.closeTo(zeta(first) / zeta(items), 0.03);
+          expect(drawn / draws, `below ${first}`).to.be.closeTo(
+            computeZeta(first) / computeZeta(items),
+            0.03,
+          );
         }
         for (const rank of counts.keys()) expect(rank).to.be.within(0, items - 1);
       }),
@@ -98,7 +104,7 @@ describe('the zipfian generator of quorate bench', () => {
     // The hash of eight zero bytes is 0xa8c7f832281a39c5, which is negative as a signed number.
     const zeros = 2n ** 64n - 0xa8c7f832281a39c5n;
     for (const records of [1, 1000, 999_983])
-      expect(scramble(0, records)).to.equal(Number(zeros % BigInt(records)));
+      expect(hashRankToRecord(0, records)).to.equal(Number(zeros % BigInt(records)));
   });
 
   it('spreads the frequent items over all records', () => {
@@ -106,8 +112,11 @@ describe('the zipfian generator of quorate bench', () => {
     const scrambled = new ScrambledZipfian(records, createEvenSequence(draws));
     const counts = countDraws(() => scrambled.next(), draws);
     const hottest = [...counts].sort(([, a], [, b]) => b - a)[0] ?? [0, 0];
-    expect(hottest[0]).to.equal(scramble(0, records));
-    expect(hottest[1] / draws).to.be.within(1 / zeta(1e10), 1 / zeta(1e10) + 5 / records);
+    expect(hottest[0]).to.equal(hashRankToRecord(0, records));
+    expect(hottest[1] / draws).to.be.within(
+      1 / computeZeta(1e10),
+      1 / computeZeta(1e10) + 5 / records,
+    );
     expect(counts.size).to.equal(records);
   });
 });

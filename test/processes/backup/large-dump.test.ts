@@ -3,7 +3,12 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
-import { truncateToLastCompleteKey, dump, load, parseLine } from '../../../src/cli/kv/load-dump.js';
+import {
+  truncateToLastCompleteKey,
+  writeDump,
+  loadDump,
+  parseDumpLine,
+} from '../../../src/cli/kv/load-dump.js';
 import type { QuorateClient } from '../../../src/client/index.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { withCluster } from '../support/fixture.js';
@@ -31,7 +36,7 @@ async function dumped(client: QuorateClient, afterKey?: Uint8Array): Promise<str
     text += added;
     return Promise.resolve();
   };
-  await dump(client, write, { prefix: new Uint8Array(), afterKey });
+  await writeDump(client, write, { prefix: new Uint8Array(), afterKey });
   return text;
 }
 
@@ -54,7 +59,7 @@ describe('dump and load of large Redis collections', function () {
       const lines = text.trimEnd().split('\n');
       expect(Math.max(...lines.map((line) => line.length))).to.be.below(100_000);
 
-      const items = lines.map((line, at) => parseLine(line, at + 1));
+      const items = lines.map((line, at) => parseDumpLine(line, at + 1));
       const cutAt = items.findIndex(({ part }) => part?.number === 5);
       const { key = new Uint8Array() } = items[cutAt] ?? {};
       const begun = `${lines.slice(0, cutAt).join('\n')}\n`;
@@ -64,9 +69,9 @@ describe('dump and load of large Redis collections', function () {
       expect(readFileSync(file, 'utf8') + rest).to.equal(text);
 
       expect(await target.ask('DEL hash list set zset text small')).to.equal(6);
-      const { lastKey } = await load(client, input(begun));
+      const { lastKey } = await loadDump(client, input(begun));
       expect(await target.ask(`EXISTS ${Buffer.from(key).toString()}`)).to.equal(0);
-      const { records } = await load(client, input(text), { after: lastKey });
+      const { records } = await loadDump(client, input(text), { after: lastKey });
       expect(records).to.be.within(1, 6);
       expect(await target.askAll(['DBSIZE', 'LRANGE list 11000 11001'])).to.deep.equal([
         6,
@@ -74,7 +79,9 @@ describe('dump and load of large Redis collections', function () {
       ]);
       expect(await dumped(client)).to.equal(text);
 
-      const alone = await load(client, input(lines[cutAt] ?? '')).catch((error: unknown) => error);
+      const alone = await loadDump(client, input(lines[cutAt] ?? '')).catch(
+        (error: unknown) => error,
+      );
       expect(alone)
         .to.have.property('message')
         .that.matches(/: part 5 does not follow part 4$/);

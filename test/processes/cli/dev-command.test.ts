@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { findFreeBasePort } from '../../../src/cli/local/demo-steps.js';
 import { freePorts } from '../../../src/testing/ports.js';
-import { isSecure } from '../../../src/cli/local/secure.js';
+import { wasCreatedSecure } from '../../../src/cli/local/secure.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { argv, quorate, QuorateCommand } from '../support/quorate-command.js';
 
@@ -86,7 +86,7 @@ describe('quorate dev (runs a local development cluster)', function () {
     expect((await tried)?.stdout).to.match(/leader[^]*\nOK\n[^]*ready/);
     expect(out).to.match(/its token, shown only now: qt-\w+-\w+\n/);
     // The directory is marked as secure, so the next start does not need --secure.
-    expect(isSecure(directory)).to.equal(true);
+    expect(wasCreatedSecure(directory)).to.equal(true);
   });
 
   it("prints each node's non-cluster Redis port, and takes the first node's port from an environment variable", async () => {

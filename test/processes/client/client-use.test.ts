@@ -8,7 +8,11 @@ import { freePorts } from '../../../src/testing/ports.js';
 import { Attempts, attemptMsMax } from '../../../src/client/attempts.js';
 import { Connections } from '../../../src/client/connections.js';
 import { QuorateClient } from '../../../src/client/index.js';
-import { PipelineSender, UnarySender, type Sender } from '../../../src/client/batching/senders.js';
+import {
+  PipelineSender,
+  UnarySender,
+  type BatchSender,
+} from '../../../src/client/batching/senders.js';
 import { noReplyError } from '../../../src/client/unary-call.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
@@ -74,7 +78,9 @@ describe('a client of a three-node cluster', function () {
     const operations = [{ put: { key: bytes('slow'), value: Buffer.alloc(1_000_000, 'v') } }];
     // The senders make a single attempt, so they cannot bypass the slow link by connecting to the
     // leader directly.
-    const upload = async (Kind: new (connections: Connections) => Sender): Promise<unknown> => {
+    const upload = async (
+      Kind: new (connections: Connections) => BatchSender,
+    ): Promise<unknown> => {
       const target = cluster.node(1).clientAddress;
       const line = await Line.open({ target, upBytesPerSecond: 180_000 });
       const connections = new Connections(() => '', {});

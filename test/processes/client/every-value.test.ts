@@ -6,7 +6,12 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import { encodeBulkStrings, type DumpItem } from '../../../src/backup/dump-item.js';
-import { dump, formatLine, load, parseLine } from '../../../src/cli/kv/load-dump.js';
+import {
+  writeDump,
+  formatDumpLine,
+  loadDump,
+  parseDumpLine,
+} from '../../../src/cli/kv/load-dump.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { QuorateClient } from '../../../src/client/index.js';
@@ -31,13 +36,13 @@ function makeExtremes(prefix: string): readonly DumpItem[] {
 
 function expectSame(found: readonly DumpItem[], wanted: readonly DumpItem[]): void {
   const sortLines = (items: readonly DumpItem[]): readonly string[] =>
-    items.map(({ key, value }) => formatLine({ key, value })).sort();
+    items.map(({ key, value }) => formatDumpLine({ key, value })).sort();
   expect(sortLines(found)).to.deep.equal(sortLines(wanted));
 }
 
 const parseLines = (text: string): readonly DumpItem[] =>
-  text.split('\n').flatMap((line, at) => (line === '' ? [] : [parseLine(line, at + 1)]));
-const formatLines = (items: readonly DumpItem[]): string => items.map(formatLine).join('\n');
+  text.split('\n').flatMap((line, at) => (line === '' ? [] : [parseDumpLine(line, at + 1)]));
+const formatLines = (items: readonly DumpItem[]): string => items.map(formatDumpLine).join('\n');
 
 describe('edge-case values (empty, binary or of maximum size)', function () {
   this.timeout(120_000);
@@ -65,12 +70,12 @@ describe('edge-case values (empty, binary or of maximum size)', function () {
   }
 
   const loadItems = (items: readonly DumpItem[]): Promise<unknown> =>
-    load(client, Readable.from([bytes(formatLines(items))]));
+    loadDump(client, Readable.from([bytes(formatLines(items))]));
 
   async function dumpItems(prefix: string): Promise<readonly DumpItem[]> {
     let text = '';
     const write = (lines: string): Promise<void> => Promise.resolve(void (text += lines));
-    await dump(client, write, { prefix: bytes(prefix) });
+    await writeDump(client, write, { prefix: bytes(prefix) });
     return parseLines(text);
   }
 
@@ -139,7 +144,7 @@ describe('edge-case values (empty, binary or of maximum size)', function () {
 
     const [first] = await dumpItems('resumed');
     const begun = { key: first?.key ?? bytes(''), value: bytes('from the first run') };
-    writeFileSync(`${file}.partial`, `${formatLine(begun)}\n{"ke`);
+    writeFileSync(`${file}.partial`, `${formatDumpLine(begun)}\n{"ke`);
     await run(...args, '--resume');
     const rest = items.filter(({ key }) => Buffer.compare(key, begun.key) !== 0);
     expectSame(parseLines(readFileSync(file, 'utf8')), [begun, ...rest]);

@@ -3,7 +3,7 @@ import { appendFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { findUp } from '../../../src/config/find-up.js';
-import { dump, load } from '../../../src/cli/kv/load-dump.js';
+import { writeDump, loadDump } from '../../../src/cli/kv/load-dump.js';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
 import {
   bytes,
@@ -165,11 +165,11 @@ describe('a cluster of real processes', function () {
   it('loads the sample records and dumps them unchanged', async () => {
     await withCluster({}, async ({ client, directory }) => {
       const sample = findUp('test/data/packages-1000.jsonl');
-      const { records } = await load(client, createReadStream(sample));
+      const { records } = await loadDump(client, createReadStream(sample));
       expect(records).to.equal(1000);
       const file = join(directory, 'dump.jsonl');
       const write = (lines: string): Promise<void> => appendFile(file, lines);
-      expect(await dump(client, write, { prefix: new Uint8Array() })).to.equal(1000);
+      expect(await writeDump(client, write, { prefix: new Uint8Array() })).to.equal(1000);
       const normalized = (path: string): string[] =>
         readFileSync(path, 'utf8')
           .trimEnd()

@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { expect } from 'chai';
-import { createCa, createNode } from '../../../src/auth/issue.js';
+import { createCa, createNodeCertificate } from '../../../src/auth/issue.js';
 import { bootstrapPermissions } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
@@ -48,7 +48,7 @@ describe('a standard gRPC client', function () {
         const [ca, tls] = [join(directory, 'ca'), join(directory, 'tls')];
         if (isSecure) {
           await createCa({ directory: ca });
-          await createNode({ ca, directory: tls });
+          await createNodeCertificate({ ca, directory: tls });
         }
         const flags = { http2, ...(isSecure && { tls }) };
         cluster = await LocalCluster.start({ nodes: 1, shards: 1, directory, basePort: 0, flags });

@@ -218,14 +218,14 @@ describe('quorate redis import', function () {
           () => undefined,
         );
         await from.ask('SET a 1', 'RPUSH b 1', 'SET c 1', 'SADD d 1');
-        expect(await run.copy(false)).to.include({ copied: 4, equal: 0, problems: 0 });
+        expect(await run.runCopyPass(false)).to.include({ copied: 4, equal: 0, problems: 0 });
         await from.ask('SET a 2', 'RPUSH b 2', 'DEL c', `PEXPIREAT d ${inTenYears}`);
-        const last = await run.copy(true);
+        const last = await run.runCopyPass(true);
         expect(last).to.include({ copied: 3, equal: 0, problems: 0 });
-        await run.findExtraKeys(last);
+        await run.handleTargetOnlyKeys(last);
         expect(last.extra.examples.map(({ key }) => String(key))).to.deep.equal(['c']);
         expect(await target.execute('EXISTS', 'c')).to.equal(0);
-        expect(await run.copy(true)).to.include({ copied: 0, equal: 3, problems: 0 });
+        expect(await run.runCopyPass(true)).to.include({ copied: 0, equal: 3, problems: 0 });
 
         await from.ask(
           fill(6000, `'rpush','b',i`),
@@ -233,8 +233,8 @@ describe('quorate redis import', function () {
           fill(6000, `'sadd','f','m'..i`),
           fill(6000, `'zadd','g',i,'m'..i`),
         );
-        expect(await run.copy(true)).to.include({ copied: 4, equal: 2, problems: 0 });
-        expect(await run.copy(true)).to.include({ copied: 0, equal: 6, problems: 0 });
+        expect(await run.runCopyPass(true)).to.include({ copied: 4, equal: 2, problems: 0 });
+        expect(await run.runCopyPass(true)).to.include({ copied: 0, equal: 6, problems: 0 });
         await from.ask(
           'LSET b 5000 x',
           'HSET e f6000 x',
@@ -242,7 +242,7 @@ describe('quorate redis import', function () {
           'SADD f n',
           'ZADD g 7 m6000',
         );
-        expect(await run.copy(true)).to.include({ copied: 4, equal: 2, problems: 0 });
+        expect(await run.runCopyPass(true)).to.include({ copied: 4, equal: 2, problems: 0 });
         expect(await target.execute('DBSIZE')).to.equal(6);
         source.close();
         target.close();

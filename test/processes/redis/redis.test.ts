@@ -1,6 +1,6 @@
 import { Readable } from 'node:stream';
 import { expect } from 'chai';
-import { dump, load } from '../../../src/cli/kv/load-dump.js';
+import { writeDump, loadDump } from '../../../src/cli/kv/load-dump.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import { bytes, text, withCluster, type Fixture } from '../support/fixture.js';
 
@@ -153,9 +153,9 @@ describe('Redis clients of a cluster', function () {
         lines.push(text);
         return Promise.resolve();
       };
-      expect(await dump(client, write, { prefix: new Uint8Array() })).to.equal(5);
+      expect(await writeDump(client, write, { prefix: new Uint8Array() })).to.equal(5);
       expect(await first.ask('DEL h l z s t')).to.equal(5);
-      const { records } = await load(client, Readable.from([Buffer.from(lines.join(''))]));
+      const { records } = await loadDump(client, Readable.from([Buffer.from(lines.join(''))]));
       expect(records).to.equal(5);
       expect(await first.askAll(reads)).to.deep.equal(before);
       expect(await first.ask('TTL h')).to.be.within(50, 100);

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { buildCommit } from '../../../scripts/build-commit.js';
-import { ownProgram } from '../../../src/testing/local-cluster.js';
+import { defaultServerEntryPoint } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import { Certificates } from '../../auth/certificates.js';
@@ -51,7 +51,7 @@ describe('a running cluster without TLS', function () {
     // The first build of a release takes a minute.
     this.timeout(900_000);
     const released = buildCommit('1475a8e');
-    program = typeof released === 'string' ? ownProgram : released.server;
+    program = typeof released === 'string' ? defaultServerEntryPoint : released.server;
     old = await Certificates.make();
     next = await Certificates.make();
     const both = [old, next]
@@ -102,9 +102,9 @@ describe('a running cluster without TLS', function () {
         await goesOn();
         const quorate = new QuorateCommand(endpoints);
         const backup = argv`backup create ${join(directory, 'backup')}`;
-        if (program !== ownProgram)
+        if (program !== defaultServerEntryPoint)
           await quorate.expect(backup, 3, /a version without backup support/);
-        cluster.program = ownProgram;
+        cluster.program = defaultServerEntryPoint;
         await restartAll({ tls: old.anyNode, 'tls-mode': 'prefer' });
         expect((await statuses()).map(({ tls }) => tls)).to.deep.equal(Array(3).fill('prefer'));
         client = secure;
@@ -120,7 +120,7 @@ describe('a running cluster without TLS', function () {
         expect((await statuses()).map(({ tls }) => tls)).to.deep.equal(Array(3).fill('require'));
         const tls = argv`--tls ${next.anyNode}`;
         await quorate.expect(argv`${backup} ${tls}`, 0, /is complete/);
-        if (program !== ownProgram)
+        if (program !== defaultServerEntryPoint)
           await quorate.expect(
             argv`auth role set all --read '' ${tls}`,
             1,

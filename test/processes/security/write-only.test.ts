@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import { addToken } from '../../../src/cli/security/auth-steps.js';
-import { load } from '../../../src/cli/kv/load-dump.js';
+import { loadDump } from '../../../src/cli/kv/load-dump.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { enableAccessControl, createCertificates } from '../../../src/cli/local/secure.js';
 import { QuorateClient } from '../../../src/client/index.js';
@@ -80,7 +80,7 @@ describe('a user with only write permission', function () {
 
   it('loads keys with a TTL', async () => {
     const line = { key: 'in/3', value: '', expires_at_ms: Date.now() + 3_600_000 };
-    const { records } = await load(writer, Readable.from([bytes(JSON.stringify(line))]));
+    const { records } = await loadDump(writer, Readable.from([bytes(JSON.stringify(line))]));
     expect(records).to.equal(1);
   });
 });

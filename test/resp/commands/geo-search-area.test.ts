@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { findCoveringScoreSpans } from '../../../src/resp/commands/geo/search-area.js';
 import {
   measureDistanceIfInside,
-  type Shape,
+  type SearchShape,
 } from '../../../src/resp/commands/geo/search-options.js';
 import {
   latitudeRange,
@@ -22,7 +22,7 @@ const lengths = fc.oneof(
   fc.double({ min: -3, max: 8, noNaN: true }).map((power) => 10 ** power),
   fc.constantFrom(0, 20_015_000, Infinity),
 );
-const shapes: fc.Arbitrary<Shape> = fc.oneof(
+const shapes: fc.Arbitrary<SearchShape> = fc.oneof(
   fc.record({ kind: fc.constant('circle' as const), radiusM: lengths }),
   fc.record({ kind: fc.constant('box' as const), widthM: lengths, heightM: lengths }),
 );
@@ -30,7 +30,7 @@ const shapes: fc.Arbitrary<Shape> = fc.oneof(
 /** Returns a location near the boundary of the search shape. */
 function nearEdge(
   center: GeoPoint,
-  shape: Shape,
+  shape: SearchShape,
   [across, up]: readonly [number, number],
 ): GeoPoint {
   const [width, height] =

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
-import { Keyspace } from '../../../src/shard/values/keyspace.js';
+import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { ListValue } from '../../../src/shard/values/list-value.js';
 import { StoredCollection } from '../../shard/values/stored-collection.js';
 import type { RedisValue } from '../../support/redis-client.js';
@@ -138,7 +138,7 @@ describe('Redis commands on lists', () => {
       const command = line.split(' ').map((word) => Buffer.from(word));
       const { job: work } = buildJobRequest({ commands: [command], version: 2 }, defaultLimits);
       const found = [[Buffer.from('l'), { value: list.value, expiresAtMs: 0 }]] as const;
-      await work.execute(new Keyspace({ nowMs: 1, random: () => 0, found }));
+      await work.execute(new TransactionKeyspace({ nowMs: 1, random: () => 0, found }));
       expect(await list.store(), line).to.equal(records);
     }
     expect(list.value.size).to.equal(0);

@@ -11,7 +11,7 @@ import {
 } from '../../../src/resp/connection/resp-listener.js';
 import type { Store, RedisJobRequest } from '../../../src/resp/execution/store.js';
 import type { WriteOperation } from '../../../src/shard/apply/command.js';
-import { Keyspace } from '../../../src/shard/values/keyspace.js';
+import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { waitUntil } from '../../api/client-port.js';
@@ -63,7 +63,7 @@ class HeldStore {
         value === undefined ? value : { value: Buffer.from(value), expiresAtMs: 0 },
       ] as const;
     });
-    const keyspace = new Keyspace({ nowMs: 1, random: () => 0, found });
+    const keyspace = new TransactionKeyspace({ nowMs: 1, random: () => 0, found });
     const replies = await work.execute(keyspace);
     for (const change of keyspace.changes())
       if (change.kind === 'store' && Buffer.isBuffer(change.entry.value))

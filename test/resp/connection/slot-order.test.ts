@@ -1,24 +1,24 @@
 import { expect } from 'chai';
-import { SlotOrder } from '../../../src/resp/connection/slot-order.js';
+import { PerSlotCommandOrder } from '../../../src/resp/connection/slot-order.js';
 import { slot, type Slot } from '../../../src/slots/slot.js';
 
 describe('per-slot command ordering', () => {
   const [a, b, c] = [slot(1), slot(2), slot(3)];
 
   it('makes a command wait only for the previous command on each of its slots', async () => {
-    const order = new SlotOrder();
+    const order = new PerSlotCommandOrder();
     const free: Slot[] = [];
-    const first = order.begin([a, b]);
+    const first = order.beginCommand([a, b]);
     expect(order.findPredecessors([a])).to.have.length(1);
-    const second = order.begin([b]);
+    const second = order.beginCommand([b]);
     expect(order.findPredecessors([c])).to.have.length(0);
     const ended: number[] = [];
     for (const [n, end] of order.findPredecessors([a, b]).entries())
       void end.then(() => ended.push(n));
-    order.end(first, (each) => free.push(each));
+    order.endCommand(first, (each) => free.push(each));
     await new Promise(setImmediate);
     expect([ended, free, order.findPredecessors().length]).to.deep.equal([[0], [a], 1]);
-    order.end(second, (each) => free.push(each));
+    order.endCommand(second, (each) => free.push(each));
     await new Promise(setImmediate);
     expect([ended, free, order.findPredecessors().length]).to.deep.equal([[0, 1], [a, b], 0]);
   });

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { removalsMax } from '../../../src/shard/apply/recent-removals.js';
 import type { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
-import { openHistory } from '../../../src/shard/executor/slot-history.js';
+import { createSlotHistory } from '../../../src/shard/executor/slot-history.js';
 import type { SlotHistory } from '../../../src/shard/values/keyspace.js';
 import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, remove, write } from '../../shard/support/command-texts.js';
@@ -111,7 +111,7 @@ describe('Redis WATCH of a missing key', () => {
 
 function historyOf({ machine }: { readonly machine: ShardMachine }): SlotHistory {
   const slot = machine.findSlot(bytes(lock));
-  return openHistory(machine, slot, machine.slotState(slot));
+  return createSlotHistory(machine, slot, machine.slotState(slot));
 }
 
 describe('the history of deleted keys, which tells WATCH whether a missing key existed meanwhile', function () {

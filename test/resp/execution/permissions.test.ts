@@ -9,7 +9,7 @@ import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import type { RedisJobRequest } from '../../../src/resp/execution/store.js';
-import { Keyspace } from '../../../src/shard/values/keyspace.js';
+import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { RedisClient } from '../../support/redis-client.js';
@@ -182,7 +182,13 @@ describe('the permissions that Redis commands require', () => {
 });
 
 const work = ({ job: { execute: act, keys } }: RedisJobRequest): ReturnType<typeof act> =>
-  act(new Keyspace({ nowMs: 1, random: () => 0, found: keys.map((key) => [key, undefined]) }));
+  act(
+    new TransactionKeyspace({
+      nowMs: 1,
+      random: () => 0,
+      found: keys.map((key) => [key, undefined]),
+    }),
+  );
 
 describe('a Redis client with access control enabled', () => {
   const state = { rights: rightsOf(users) };

@@ -3,7 +3,7 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
 import { decodeReply } from '../../../src/resp/protocol/reply-reader.js';
 import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
-import { Keyspace } from '../../../src/shard/values/keyspace.js';
+import { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 
 const key = Buffer.from('k');
 const wordsOf = (line: string): Buffer[] => line.split(' ').map((word) => Buffer.from(word));
@@ -12,7 +12,7 @@ const wordsOf = (line: string): Buffer[] => line.split(' ').map((word) => Buffer
 async function replies(value: Buffer, ...lines: readonly string[]): Promise<readonly Reply[]> {
   const work = buildJobRequest({ commands: lines.map(wordsOf), version: 2 }, defaultLimits);
   const found = [[key, { value, expiresAtMs: 0 }]] as const;
-  return work.job.execute(new Keyspace({ nowMs: 1, random: () => 0, found }));
+  return work.job.execute(new TransactionKeyspace({ nowMs: 1, random: () => 0, found }));
 }
 
 async function messageOf(work: Promise<unknown>): Promise<string> {

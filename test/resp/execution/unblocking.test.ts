@@ -1,8 +1,8 @@
 import { once } from 'node:events';
 import { expect } from 'chai';
 import type { KvError } from '../../../src/errors.js';
-import { ForwardedWaits } from '../../../src/resp/execution/forwarded-waits.js';
-import type { Keyspace } from '../../../src/shard/values/keyspace.js';
+import { ForwardedBlockingCommands } from '../../../src/resp/execution/forwarded-waits.js';
+import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { bytes, put, write } from '../../shard/support/command-texts.js';
 import { Call } from '../../shard/support/served-shard.js';
 import type { RedisClient } from '../../support/redis-client.js';
@@ -29,7 +29,7 @@ describe('a blocking Redis command such as BLPOP', () => {
   /** Runs a blocking pop of `l` on the shard. `during` is called after each read of the list. */
   function pop(signal: AbortSignal | undefined, during: () => void): Promise<string> {
     const keys = [bytes('l')];
-    const act = async (keyspace: Keyspace): Promise<Buffer | undefined> => {
+    const act = async (keyspace: TransactionKeyspace): Promise<Buffer | undefined> => {
       const taken = await keyspace.find(bytes('l'), 'list')?.splice(0, 1);
       during();
       return taken?.[0];
@@ -103,23 +103,23 @@ describe('a blocking Redis command such as BLPOP', () => {
   });
 
   it('D66: that is forwarded to another node is cancelled there, even if the cancellation arrives before the command', () => {
-    const waits = new ForwardedWaits();
+    const waits = new ForwardedBlockingCommands();
     const controllers = ['early', 'late', 'never'].map((id) => {
       const controller = new AbortController();
-      if (id === 'early') waits.end(bytes(id));
+      if (id === 'early') waits.abortWait(bytes(id));
       waits.add(bytes(id), controller, { ended: false });
       return controller;
     });
-    waits.end(bytes('late'));
+    waits.abortWait(bytes('late'));
     expect(controllers.map(({ signal }) => signal.aborted)).to.deep.equal([true, true, false]);
   });
 
   it('that was forwarded from another node is no longer tracked after its RPC ended without a reply', () => {
-    const waits = new ForwardedWaits();
+    const waits = new ForwardedBlockingCommands();
     const forgotten = new AbortController();
     waits.add(bytes('old'), forgotten, { ended: true });
     waits.add(bytes('new'), new AbortController(), { ended: false });
-    waits.end(bytes('old'));
+    waits.abortWait(bytes('old'));
     expect(forgotten.signal.aborted).to.equal(false);
   });
 });

@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { KvError } from '../../../src/errors.js';
-import { runLua, type LuaHost } from '../../../src/resp/scripts/lua.js';
+import { runLua, type HostCallHandler } from '../../../src/resp/scripts/lua.js';
 import type { LuaValue } from '../../../src/resp/scripts/lua-values.js';
 
-const noCalls: LuaHost = () => Promise.reject(new Error('the script should call nothing'));
+const noCalls: HostCallHandler = () => Promise.reject(new Error('the script should call nothing'));
 
 /** Resolves to the value of the script, or to the text of its error. */
 async function run(source: string, host = noCalls): Promise<LuaValue> {

@@ -13,7 +13,11 @@ import {
 import type { CollectionValue } from '../../../src/shard/values/collection-value.js';
 import { decodeCollection } from '../../../src/shard/values/collections.js';
 import { HashValue } from '../../../src/shard/values/hash-value.js';
-import { Keyspace, WrongTypeError, type KeyEntry } from '../../../src/shard/values/keyspace.js';
+import {
+  TransactionKeyspace,
+  WrongTypeError,
+  type KeyEntry,
+} from '../../../src/shard/values/keyspace.js';
 import { ListValue } from '../../../src/shard/values/list-value.js';
 import { SetValue } from '../../../src/shard/values/set-value.js';
 import { SortedSetValue } from '../../../src/shard/values/sorted-set-value.js';
@@ -58,7 +62,7 @@ export class MemoryRedis {
       return error(`ERR wrong number of arguments for '${name}' command`);
     try {
       const keys = extractKeys(command, words).map((key) => key.toString('latin1'));
-      const keyspace = new Keyspace({
+      const keyspace = new TransactionKeyspace({
         nowMs: this.nowMs,
         found: keys.map((key) => [Buffer.from(key, 'latin1'), this.find(key)]),
         // The golden-ratio sequence is evenly distributed and deterministic.
@@ -86,7 +90,7 @@ export class MemoryRedis {
     return { ...held, value: stored.value as Value };
   }
 
-  private async keep(keyspace: Keyspace): Promise<void> {
+  private async keep(keyspace: TransactionKeyspace): Promise<void> {
     const before = [...this.stored.values()];
     for (const change of keyspace.changes()) {
       const key = Buffer.from(change.key).toString('latin1');

@@ -1,21 +1,21 @@
 import { expect } from 'chai';
 import type { KvError } from '../../../src/errors.js';
-import type { Keyspace } from '../../../src/shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, text, write } from '../support/command-texts.js';
 import { Call, ServedShard } from '../support/served-shard.js';
 
-type Act<T> = (keyspace: Keyspace) => T | Promise<T>;
+type Act<T> = (keyspace: TransactionKeyspace) => T | Promise<T>;
 
 function perform<T>(served: ServedShard, keys: readonly string[], act: Act<T>): Promise<T> {
   const work = {
     keys: keys.map(bytes),
-    execute: (keyspace: Keyspace) => Promise.resolve(act(keyspace)),
+    execute: (keyspace: TransactionKeyspace) => Promise.resolve(act(keyspace)),
   };
   return served.shard.execute(work, new Call<T>());
 }
 
-const stringOf = (keyspace: Keyspace, key: string): string =>
+const stringOf = (keyspace: TransactionKeyspace, key: string): string =>
   keyspace.find(bytes(key), 'string')?.toString('latin1') ?? '';
 
 /** Appends a letter to a string, and returns the previous value. */
@@ -224,7 +224,7 @@ describe('the optimistic executor of jobs (Redis commands that run on the leader
   it('marks a blocking pop as possibly applied once it has an element, before its commit reaches the log', async () => {
     const served = ServedShard.leading();
     const call = new Call<Buffer | undefined>();
-    const list = (keyspace: Keyspace) => keyspace.getOrCreate(bytes('l'), 'list');
+    const list = (keyspace: TransactionKeyspace) => keyspace.getOrCreate(bytes('l'), 'list');
     const taken = served.shard.execute(
       {
         keys: [bytes('l')],

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { MiB } from '../../../src/bytes.js';
-import type { Keyspace } from '../../../src/shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { bytes } from '../support/command-texts.js';
 import { Call, ServedShard } from '../support/served-shard.js';
 
@@ -9,7 +9,7 @@ const large = Buffer.alloc(MiB);
 /** Stores the large value under each key in turn. Resolves to 'done' or to the error's message. */
 function store(served: ServedShard, names: readonly string[]): Promise<string> {
   const keys = names.map(bytes);
-  const act = (keyspace: Keyspace): Promise<string> => {
+  const act = (keyspace: TransactionKeyspace): Promise<string> => {
     for (const key of keys) keyspace.set(key, large);
     return Promise.resolve('done');
   };

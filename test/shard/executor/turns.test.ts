@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { Keyspace } from '../../../src/shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { bytes } from '../support/command-texts.js';
 import { Replica, WholeShard, entryOf } from '../support/replica.js';
 import { Call, ServedShard } from '../support/served-shard.js';
@@ -18,7 +18,7 @@ describe('a Redis command on ten thousand keys', () => {
     const keys = Array.from({ length: 10_000 }, (_, n) => bytes(`{1}${n}`));
     const stored = {
       keys,
-      execute: (keyspace: Keyspace) => {
+      execute: (keyspace: TransactionKeyspace) => {
         for (const key of keys) keyspace.set(key, Buffer.from('x'));
         return Promise.resolve();
       },

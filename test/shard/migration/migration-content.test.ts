@@ -4,7 +4,7 @@ import { slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 import {
   encodeExpire,
   encodeMigrationStep,
-  encodeTime,
+  encodeTimeCommand,
 } from '../../../src/shard/apply/command-codec.js';
 import type { Write } from '../../../src/shard/apply/command.js';
 import {
@@ -455,7 +455,7 @@ describe('the copy of a migrating slot on the target shard', () => {
   it("D22: never moves the target's log time backwards", async () => {
     const two = new TwoShards([slot]);
     await two.source.one(write(put('{s}a', 'v')));
-    await two.target.apply([encodeTime(5000)]);
+    await two.target.apply([encodeTimeCommand(5000)]);
     await two.migrate();
     expect(two.target.machine.logTimeMs).to.equal(5000);
   });

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KeyKind, MemoryEngine } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { encodeTime } from '../../../src/shard/apply/command-codec.js';
+import { encodeTimeCommand } from '../../../src/shard/apply/command-codec.js';
 import {
   emptyStepArgs,
   sourceSteps,
@@ -71,7 +71,7 @@ const abort: readonly Stage[] = [
 
 async function filled(): Promise<TwoShards> {
   const two = new TwoShards([slot]);
-  await two.target.apply([encodeTime(1000)]);
+  await two.target.apply([encodeTimeCommand(1000)]);
   for (let n = 0; n < 10; n++)
     await two.source.one(write(put(`{s}${n}`, `value ${n}`), session(2, n)));
   return two;

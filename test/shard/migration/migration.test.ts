@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KeyKind, slotKey } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { encodeExpire, encodeTime } from '../../../src/shard/apply/command-codec.js';
+import { encodeExpire, encodeTimeCommand } from '../../../src/shard/apply/command-codec.js';
 import { emptyStepArgs } from '../../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../../src/shard/migration/slot-state.js';
 import { bytes, increment, put, remove, session, write } from '../support/command-texts.js';
@@ -223,7 +223,7 @@ describe('a slot that migrates between shards (copy, freeze writes at the source
     await two.seal();
     const early = reportOf(slot, two.stateAt(two.target));
     await two.say(two.source, 'thaw');
-    await two.source.apply([encodeTime(1200)]);
+    await two.source.apply([encodeTimeCommand(1200)]);
     expect(await two.source.get('{s}short')).to.equal(undefined);
     await two.freeze(1200);
     // The report from the first freeze has the same records, but an earlier log time.

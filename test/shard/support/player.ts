@@ -5,7 +5,7 @@
 import {
   encodeExpire,
   encodeCommitsCommand,
-  encodeTime,
+  encodeTimeCommand,
   encodeWrites,
   type DueRecord,
 } from '../../../src/shard/apply/command-codec.js';
@@ -108,7 +108,7 @@ export function encode(played: Played): Uint8Array {
     case 'expire':
       return encodeExpire(played.due, played.logTimeMs);
     case 'time':
-      return encodeTime(played.logTimeMs);
+      return encodeTimeCommand(played.logTimeMs);
     case 'run':
       return encodeCommitsCommand([encodeCommit(played.run)], played.logTimeMs);
   }

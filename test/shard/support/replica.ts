@@ -26,7 +26,7 @@ import type {
 } from '../../../src/shard/apply/command.js';
 import { toKeyValue } from '../../../src/shard/apply/command-applier.js';
 import { isExpired } from '../../../src/shard/apply/stored-values.js';
-import { readFirstDue } from '../../../src/shard/apply/expiry-index.js';
+import { readEarliestExpiries } from '../../../src/shard/apply/expiry-index.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { encodeSlotState, type SlotState } from '../../../src/shard/migration/slot-state.js';
 import { decodeValue } from '../../../src/shard/apply/value-codec.js';
@@ -148,7 +148,7 @@ export class Replica {
 
   dueOf(slot: Slot): Promise<readonly DueRecord[]> {
     const { instance } = this.machine.slotState(slot);
-    return readFirstDue(this.engine, this.prefix, { slot, instance }, 10_000);
+    return readEarliestExpiries(this.engine, this.prefix, { slot, instance }, 10_000);
   }
 
   /** Counts the records of one kind in a key's slot. */

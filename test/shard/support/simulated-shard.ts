@@ -8,7 +8,7 @@ import type { Slot } from '../../../src/slots/slot.js';
 import type { CommandResult } from '../../../src/shard/apply/command.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { isServing, type SlotState } from '../../../src/shard/migration/slot-state.js';
-import { readFirstDue } from '../../../src/shard/apply/expiry-index.js';
+import { readEarliestExpiries } from '../../../src/shard/apply/expiry-index.js';
 import type { SimRandom } from '../../sim/random.js';
 import { entryOf, Replica, type MakeMachine } from './replica.js';
 
@@ -56,7 +56,7 @@ export class SimulatedShard {
       machine.dueTimes.remove(slot);
       if (!isServing(machine.slotState(slot))) continue;
       const { instance } = machine.slotState(slot);
-      const [next] = await readFirstDue(engine, prefix, { slot, instance }, 1);
+      const [next] = await readEarliestExpiries(engine, prefix, { slot, instance }, 1);
       if (next !== undefined) machine.dueTimes.lowerTo(slot, next.dueMs);
     }
   }

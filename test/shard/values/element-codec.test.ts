@@ -3,9 +3,9 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import {
   decodeElement,
-  decodeGarbage,
+  decodeGarbageMarker,
   encodeElement,
-  encodeGarbage,
+  encodeGarbageMarker,
   decodeSortableScore,
   encodeSortableScore,
 } from '../../../src/shard/values/element-codec.js';
@@ -27,7 +27,7 @@ describe('the stored records of collection elements', () => {
     const element = { type: 'hash', change: 2 ** 52, content: Buffer.from('value') } as const;
     const stored = encodeElement(element);
     expect(decodeElement(stored)).to.deep.equal(element);
-    expect(decodeGarbage(encodeGarbage({ change: 7, dueMs: 9 }))).to.deep.equal({
+    expect(decodeGarbageMarker(encodeGarbageMarker({ change: 7, dueMs: 9 }))).to.deep.equal({
       change: 7,
       dueMs: 9,
     });

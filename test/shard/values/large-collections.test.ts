@@ -4,7 +4,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { KeyKind, kindRange } from '../../../storage/index.js';
-import type { Keyspace } from '../../../src/shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { cases } from '../../support/cases.js';
 import { bytes, put, remove, write } from '../support/command-texts.js';
@@ -57,7 +57,7 @@ const numbers = (from: number, count: number): readonly Buffer[] =>
   Array.from({ length: count }, (_, n) => Buffer.from(`m${from + n}`));
 
 /** Executes several steps as one job, as MULTI does. */
-async function act(keyspace: Keyspace, steps: readonly Step[]): Promise<void> {
+async function act(keyspace: TransactionKeyspace, steps: readonly Step[]): Promise<void> {
   for (const each of steps) {
     if (each.kind === 'pass') continue;
     const key = bytes(each.key);
@@ -107,7 +107,10 @@ class Model {
   }
 }
 
-function perform<T>(served: ServedShard, work: (keyspace: Keyspace) => Promise<T>): Promise<T> {
+function perform<T>(
+  served: ServedShard,
+  work: (keyspace: TransactionKeyspace) => Promise<T>,
+): Promise<T> {
   return served.shard.execute({ keys: names.map(bytes), execute: work }, new Call<T>());
 }
 

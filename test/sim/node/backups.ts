@@ -4,7 +4,7 @@
  * write must contain all earlier writes of its chain.
  */
 import { ByteReader } from '../../../src/bytes.js';
-import { takeCut, type ClusterAccess } from '../../../src/backup/cut.js';
+import { takeClusterSnapshot, type ClusterAccess } from '../../../src/backup/cut.js';
 import type { Cut } from '../../../src/backup/slot-source.js';
 import { Unhealthy } from '../../../src/cli/output.js';
 import { KvError } from '../../../src/errors.js';
@@ -123,7 +123,7 @@ export class Backups implements Script {
     this.world.links.slow(place, far, this.random.pick([30, 100, 300]) ?? 1);
     let cut: Cut;
     try {
-      cut = await takeCut(this.clusterCalls());
+      cut = await takeClusterSnapshot(this.clusterCalls());
     } catch (error) {
       if (!(error instanceof Unhealthy)) throw error;
       this.tally.refused++;

@@ -16,7 +16,7 @@ import { identityHeader } from '../auth-interceptor.js';
 import type { GrpcServer } from './grpc-server.js';
 import { LoopbackSession } from './loopback-session.js';
 import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
-import { errorResponseFields } from '../unary-call.js';
+import { buildErrorResponseHeaders } from '../unary-call.js';
 import { respondWithHeadersOnly } from '../unary-endpoint.js';
 
 const unavailableTrailers = {
@@ -72,7 +72,7 @@ export interface GrpcEndpointOptions extends Pick<GrpcServer, 'server' | 'public
 export class GrpcEndpoint {
   private readonly options: GrpcEndpointOptions;
   /** The session that currently accepts new streams, for each grpc-js server. */
-  private readonly current = new Map<Server, LoopbackSession>();
+  private readonly currentSessions = new Map<Server, LoopbackSession>();
   /** All open sessions, including replaced ones that are still finishing their streams. */
   private readonly sessions = new Set<LoopbackSession>();
 
@@ -111,7 +111,7 @@ export class GrpcEndpoint {
       this.cancel(upstream);
       if (stream.closed || stream.destroyed) return;
       if (stream.headersSent) stream.close(constants.NGHTTP2_ENHANCE_YOUR_CALM);
-      else respondWithHeadersOnly(stream, { ':status': 200, ...errorResponseFields(error) });
+      else respondWithHeadersOnly(stream, { ':status': 200, ...buildErrorResponseHeaders(error) });
     });
     stream.on('close', () => {
       request.close();
@@ -166,7 +166,7 @@ export class GrpcEndpoint {
 
   private getSession(server: Server): LoopbackSession {
     const { publicServer, dataDirectory, streamsMax = sessionStreamsMax } = this.options;
-    const current = this.current.get(server);
+    const current = this.currentSessions.get(server);
     if (current !== undefined && current.streams >= streamsMax) current.client.close();
     if (current?.acceptsCalls === true) return current;
     try {
@@ -177,7 +177,7 @@ export class GrpcEndpoint {
         onClosed: () => this.sessions.delete(session),
       });
       this.sessions.add(session);
-      this.current.set(server, session);
+      this.currentSessions.set(server, session);
       return session;
     } catch (cause) {
       throw new KvError(messageOf(cause), { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
@@ -191,7 +191,7 @@ function relayRequest(
   request: RelayedRequest,
 ): void {
   stream.on('data', (chunk: Buffer) => {
-    if (!request.admit(chunk) || !upstream.writable) return;
+    if (!request.admitChunk(chunk) || !upstream.writable) return;
     // Copy the chunk: it aliases the whole socket read buffer, which an unauthenticated caller must
     // not be able to keep alive.
     if (request.isPublic) upstream.write(copyBytes(chunk));

@@ -95,9 +95,9 @@ export function createGrpcServer(options: GrpcServerOptions): GrpcServer {
     'grpc.max_receive_message_length': getMessageBytesMax(options.limits),
     'grpc.max_send_message_length': -1,
   });
-  server.addService(withRawUnaryMethods(serviceDefinition('KV')), kvImplementation(options));
+  server.addService(withRawUnaryMethods(serviceDefinition('KV')), createKvImplementation(options));
   for (const service of ['Admin', 'Backup'] as const)
-    server.addService(serviceDefinition(service), adminImplementation(options));
+    server.addService(serviceDefinition(service), createAdminImplementation(options));
   server.addService(withRawReplies(serviceDefinition('Topology')), {
     Watch: (call: ServerWritableStream<WatchRequest, Uint8Array>) => {
       const sink = new StreamSink<Uint8Array>(call, options);
@@ -135,7 +135,7 @@ function withRawUnaryMethods(definition: ServiceDefinition): ServiceDefinition {
   const raw = Object.entries(definition).map(
     ([name, method]): [string, MethodDefinition<object, object>] =>
       method.requestStream || method.responseStream
-        ? [name, name === 'Pipeline' ? withExactIds(method) : method]
+        ? [name, name === 'Pipeline' ? withLosslessBatchIds(method) : method]
         : [
             name,
             {
@@ -151,7 +151,9 @@ function withRawUnaryMethods(definition: ServiceDefinition): ServiceDefinition {
 /**
  * Changes the Pipeline method's codecs so that batch ids above 2^53 are echoed without rounding.
  */
-function withExactIds(method: MethodDefinition<object, object>): MethodDefinition<object, object> {
+function withLosslessBatchIds(
+  method: MethodDefinition<object, object>,
+): MethodDefinition<object, object> {
   return {
     ...method,
     requestDeserialize: decodeBatch,
@@ -176,7 +178,7 @@ function asBuffer(bytes: object): Buffer {
   throw new TypeError('a reply that should be encoded is not bytes');
 }
 
-function kvImplementation(options: GrpcServerOptions): UntypedServiceImplementation {
+function createKvImplementation(options: GrpcServerOptions): UntypedServiceImplementation {
   const { streamMethods } = options;
   const implementation: UntypedServiceImplementation = {
     Scan: (call: ServerWritableStream<ScanRequest, ScanReply>) => {
@@ -189,12 +191,12 @@ function kvImplementation(options: GrpcServerOptions): UntypedServiceImplementat
     },
   };
   for (const [path, method] of options.unaryMethods) {
-    implementation[path.slice(path.lastIndexOf('/') + 1)] = unaryHandler(options, method);
+    implementation[path.slice(path.lastIndexOf('/') + 1)] = createUnaryHandler(options, method);
   }
   return implementation;
 }
 
-function unaryHandler(
+function createUnaryHandler(
   options: GrpcServerOptions,
   method: UnaryMethod,
 ): handleUnaryCall<Uint8Array, Uint8Array> {
@@ -217,7 +219,7 @@ function unaryHandler(
   };
 }
 
-type Callback = Parameters<handleUnaryCall<Uint8Array, Uint8Array>>[1];
+type UnaryCallback = Parameters<handleUnaryCall<Uint8Array, Uint8Array>>[1];
 
 class GrpcCall implements CallContext, DeadlineWaiter {
   readonly deadlineMs: number;
@@ -226,12 +228,12 @@ class GrpcCall implements CallContext, DeadlineWaiter {
   ended = false;
   mayHaveApplied = false;
   private readonly deadlines: Deadlines;
-  private readonly callback: Callback;
+  private readonly callback: UnaryCallback;
 
   constructor(
     call: ServerUnaryCall<Uint8Array, Uint8Array>,
     options: GrpcServerOptions,
-    callback: Callback,
+    callback: UnaryCallback,
   ) {
     const { clock, limits, deadlines } = options;
     const deadline = call.getDeadline();
@@ -279,7 +281,7 @@ const auditedMethods: ReadonlySet<string> = new Set([
   'TransferLeader',
 ]);
 
-function adminImplementation(options: GrpcServerOptions): UntypedServiceImplementation {
+function createAdminImplementation(options: GrpcServerOptions): UntypedServiceImplementation {
   const implementation: UntypedServiceImplementation = {};
   const { adminMethods, accessControl, onChange } = options;
   for (const [name, method] of Object.entries(adminMethods)) {
@@ -319,7 +321,7 @@ class StreamSink<T extends object> implements ReplySink<T> {
   private readonly clock: Clock;
   private readonly unreadTimeoutMs: number;
   /** The number of replies that the stream has written so far. */
-  private taken = 0;
+  private repliesWritten = 0;
 
   constructor(stream: ReplyStream<T>, options: GrpcServerOptions, unreadTimeoutMs = unreadMsMax) {
     this.unreadTimeoutMs = unreadTimeoutMs;
@@ -336,24 +338,24 @@ class StreamSink<T extends object> implements ReplySink<T> {
   }
 
   send(reply: T): Promise<void> {
-    if (this.ended || this.stream.write(reply, this.onWritten)) return Promise.resolve();
-    return this.waitForReader((settle) => this.stream.once('drain', settle));
+    if (this.ended || this.stream.write(reply, this.onReplyWritten)) return Promise.resolve();
+    return this.waitForClientToRead((settle) => this.stream.once('drain', settle));
   }
 
-  private readonly onWritten = (): void => {
-    this.taken += 1;
+  private readonly onReplyWritten = (): void => {
+    this.repliesWritten += 1;
   };
 
   flush(reply: T): Promise<void> {
     if (this.ended) return Promise.resolve();
-    return this.waitForReader((settle) => this.stream.write(reply, settle));
+    return this.waitForClientToRead((settle) => this.stream.write(reply, settle));
   }
 
   /**
    * Waits until the stream has capacity again. Rejects only after a full timeout in which no reply
    * was written, so a slow client that keeps reading is not cut off.
    */
-  private waitForReader(begin: (settle: () => void) => void): Promise<void> {
+  private waitForClientToRead(begin: (settle: () => void) => void): Promise<void> {
     return new Promise((resolve, reject) => {
       const settle = (): void => {
         this.deadlines.remove(readTimeout);
@@ -361,12 +363,12 @@ class StreamSink<T extends object> implements ReplySink<T> {
         this.stream.removeListener('cancelled', settle);
         resolve();
       };
-      let { taken } = this;
+      let { repliesWritten: taken } = this;
       const readTimeout = {
         deadlineMs: this.clock.monotonicMs() + this.unreadTimeoutMs,
         expire: () => {
-          if (this.taken > taken) {
-            taken = this.taken;
+          if (this.repliesWritten > taken) {
+            taken = this.repliesWritten;
             readTimeout.deadlineMs = this.clock.monotonicMs() + this.unreadTimeoutMs;
             this.deadlines.add(readTimeout);
             return;

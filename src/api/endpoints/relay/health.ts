@@ -14,7 +14,7 @@ import { truncateMessage } from '../../../wire/status.js';
  * The path of health.proto in the grpc-health-check package. The package's code is not imported,
  * because it would load another copy of protobufjs.
  */
-export const healthFile = join(
+export const healthProtoPath = join(
   createRequire(import.meta.url).resolve('grpc-health-check'),
   '../../../proto/health/v1/health.proto',
 );
@@ -46,12 +46,12 @@ export interface ReplicaState {
 
 export class Health {
   /** Maps the id of each local shard to whether its replica can serve. */
-  private readonly shards = new Map<number, boolean>();
+  private readonly isServingByShard = new Map<number, boolean>();
   private readonly statuses = new Map<string, ServingStatus>();
   private readonly watchers = new Set<WatchCall>();
 
   addTo(server: Server): void {
-    server.addService(loadServiceDefinition(healthFile, 'grpc.health.v1.Health'), {
+    server.addService(loadServiceDefinition(healthProtoPath, 'grpc.health.v1.Health'), {
       Check: (
         { request }: ServerUnaryCall<HealthRequest, HealthReply>,
         callback: sendUnaryData<HealthReply>,
@@ -83,17 +83,18 @@ export class Health {
    * status of the node as a whole.
    */
   update(serving: boolean, replicas: readonly ReplicaState[]): void {
-    for (const name of nodeServices) this.set(name, toServingStatus(serving));
+    for (const name of nodeServices) this.setStatus(name, toServingStatus(serving));
     for (const { id, isRestoring, leaderNode } of replicas)
       this.setShard(id, !isRestoring && leaderNode !== undefined);
-    if (this.shards.size <= replicas.length) return;
+    if (this.isServingByShard.size <= replicas.length) return;
     const present = new Set(replicas.map(({ id }) => id));
-    for (const id of this.shards.keys()) if (!present.has(id)) this.setShard(id, undefined);
+    for (const id of this.isServingByShard.keys())
+      if (!present.has(id)) this.setShard(id, undefined);
   }
 
   /** Sets every service to NOT_SERVING, because the node is about to stop. */
   markNotServing(): void {
-    for (const name of this.statuses.keys()) this.set(name, ServingStatus.notServing);
+    for (const name of this.statuses.keys()) this.setStatus(name, ServingStatus.notServing);
   }
 
   /**
@@ -110,14 +111,14 @@ export class Health {
    * has changed.
    */
   private setShard(id: number, serves: boolean | undefined): void {
-    if (this.shards.get(id) === serves) return;
-    if (serves === undefined) this.shards.delete(id);
-    else this.shards.set(id, serves);
-    this.set(`shard/${id}`, serves === undefined ? undefined : toServingStatus(serves));
+    if (this.isServingByShard.get(id) === serves) return;
+    if (serves === undefined) this.isServingByShard.delete(id);
+    else this.isServingByShard.set(id, serves);
+    this.setStatus(`shard/${id}`, serves === undefined ? undefined : toServingStatus(serves));
   }
 
   /** Sets a service's status and notifies its watchers. An undefined status removes the service. */
-  private set(name: string, serves: ServingStatus | undefined): void {
+  private setStatus(name: string, serves: ServingStatus | undefined): void {
     if (this.statuses.get(name) === serves) return;
     if (serves === undefined) this.statuses.delete(name);
     else this.statuses.set(name, serves);

@@ -31,9 +31,9 @@ export class LoopbackSession {
   /** The number of open streams, including cancelled ones that have not closed yet. */
   openStreams = 0;
   /** The server-side ends of the open streams, by stream id. */
-  private readonly serverEnds = new Map<number | undefined, ServerHttp2Stream>();
+  private readonly serverStreams = new Map<number | undefined, ServerHttp2Stream>();
   /** The ids of streams that were cancelled before they reached the server. */
-  private readonly cancelled = new Set<number | undefined>();
+  private readonly cancelledStreamIds = new Set<number | undefined>();
 
   /** Connects the session. Throws if no Unix socket can be created. */
   constructor({ server, windowBytes, directories, onClosed }: LoopbackSessionOptions) {
@@ -85,19 +85,19 @@ export class LoopbackSession {
       });
       return;
     }
-    const serverEnd = this.serverEnds.get(id);
+    const serverEnd = this.serverStreams.get(id);
     if (serverEnd !== undefined) serverEnd.close(constants.NGHTTP2_CANCEL);
     else {
-      this.cancelled.add(id);
-      stream.once('close', () => this.cancelled.delete(id));
+      this.cancelledStreamIds.add(id);
+      stream.once('close', () => this.cancelledStreamIds.delete(id));
     }
   }
 
   private onServerStream(stream: ServerHttp2Stream): void {
     const { id } = stream;
-    this.serverEnds.set(id, stream);
-    stream.once('close', () => this.serverEnds.delete(id));
-    if (this.cancelled.has(id)) stream.close(constants.NGHTTP2_CANCEL);
+    this.serverStreams.set(id, stream);
+    stream.once('close', () => this.serverStreams.delete(id));
+    if (this.cancelledStreamIds.has(id)) stream.close(constants.NGHTTP2_CANCEL);
   }
 }
 

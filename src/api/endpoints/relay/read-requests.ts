@@ -2,7 +2,7 @@
 import type { Readable } from 'node:stream';
 import { KvError } from '../../../errors.js';
 
-const events = ['readable', 'end', 'close'] as const;
+const wakeUpEvents = ['readable', 'end', 'close'] as const;
 
 /**
  * Yields the requests of a call, and never destroys it. Node's own stream iterator destroys the
@@ -25,9 +25,9 @@ export async function* readRequests<T>(call: Readable): AsyncGenerator<T, void> 
 function waitForEvent(call: Readable): Promise<void> {
   return new Promise((resolve) => {
     const wake = (): void => {
-      for (const event of events) call.off(event, wake);
+      for (const event of wakeUpEvents) call.off(event, wake);
       resolve();
     };
-    for (const event of events) call.on(event, wake);
+    for (const event of wakeUpEvents) call.on(event, wake);
   });
 }

@@ -6,11 +6,11 @@ import type { MethodDefinition, Server, ServerDuplexStream } from '@grpc/grpc-js
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { protoFiles, protoDirectory } from '../../../../proto/definitions.js';
-import { healthFile } from './health.js';
+import { healthProtoPath } from './health.js';
 import { readRequests } from './read-requests.js';
 
 /** The supported versions of the reflection protocol, which use identical messages. */
-const versions = ['v1', 'v1alpha'] as const;
+const reflectionVersions = ['v1', 'v1alpha'] as const;
 
 /** Maps an encoded reflection request to its encoded reply. */
 type ReflectionHandler = (request: Buffer) => Buffer;
@@ -27,7 +27,7 @@ export function addReflection(
       // thousand times larger than its request.
       await new Promise((resolve) => call.write(answer(request), resolve));
   };
-  for (const version of versions) {
+  for (const version of reflectionVersions) {
     const path = `/grpc.reflection.${version}.ServerReflection/ServerReflectionInfo`;
     server.addService(
       { ServerReflectionInfo: { path, ...rawBidiMethod } },
@@ -103,8 +103,8 @@ function renameMapEntries(message: MessageDescriptor): void {
 function listProtoFiles(): string[] {
   const { resolve } = createRequire(import.meta.url);
   const library = resolve('@grpc/reflection');
-  const own = versions.map((version) =>
+  const own = reflectionVersions.map((version) =>
     join(library, `../../proto/grpc/reflection/${version}/reflection.proto`),
   );
-  return [...protoFiles, healthFile, ...own];
+  return [...protoFiles, healthProtoPath, ...own];
 }

@@ -44,13 +44,13 @@ export class RelayedRequest implements Evictable {
   readonly isPublic: boolean;
   deadlineMs = 0;
   private readonly options: RelayedRequestOptions;
-  private readonly reject: (error: KvError) => void;
+  private readonly rejectCall: (error: KvError) => void;
   private isClosed = false;
-  private bytes = 0;
+  private requestBytes = 0;
   /** The bytes of the current message received so far, including its length prefix. */
   private messageBytes = 0;
   /** The length of the current message, as given in its prefix. */
-  private announced = 0;
+  private announcedLength = 0;
 
   /**
    * The `reject` callback must end the gRPC call. It is invoked at most once, and never from this
@@ -58,7 +58,7 @@ export class RelayedRequest implements Evictable {
    */
   constructor(options: RelayedRequestOptions, reject: (error: KvError) => void) {
     this.options = options;
-    this.reject = reject;
+    this.rejectCall = reject;
     this.isPublic = isPublicRpc(options.path);
     if (this.isPublic) this.renewDeadline();
     if (options.isAnonymous) options.budget.addAnonymous(this);
@@ -68,19 +68,22 @@ export class RelayedRequest implements Evictable {
    * Accounts for a chunk of the request. Returns false if the call has ended, in which case the
    * chunk must be dropped.
    */
-  admit(chunk: Buffer): boolean {
+  admitChunk(chunk: Buffer): boolean {
     if (this.isClosed) return false;
     const messages = this.countMessages(chunk);
-    this.bytes += chunk.length;
+    this.requestBytes += chunk.length;
     if (!this.isPublic) {
       // A Pipeline stream counts against the memory budget only with its incomplete message. Other
       // calls count in full, because grpc-js buffers the whole request until it ends.
-      this.options.budget.hold(this, this.isPipeline ? this.messageBytes : this.bytes);
+      this.options.budget.setHeldBytes(
+        this,
+        this.isPipeline ? this.messageBytes : this.requestBytes,
+      );
       return !this.isClosed;
     }
-    this.bytes += (messages + 1) * overheadBytes;
-    if (this.bytes > publicCallBytesMax)
-      this.evict(tooLargeError('the request of this call', this.bytes, publicCallBytesMax));
+    this.requestBytes += (messages + 1) * overheadBytes;
+    if (this.requestBytes > publicCallBytesMax)
+      this.evict(tooLargeError('the request of this call', this.requestBytes, publicCallBytesMax));
     else if (messages > 0) this.renewDeadline();
     return !this.isClosed;
   }
@@ -104,7 +107,7 @@ export class RelayedRequest implements Evictable {
 
   evict(error: KvError): void {
     this.close();
-    this.reject(this.isPipeline ? asPipelineError(error) : error);
+    this.rejectCall(this.isPipeline ? asPipelineError(error) : error);
   }
 
   expire(): void {
@@ -132,15 +135,15 @@ export class RelayedRequest implements Evictable {
       const isPrefix = this.messageBytes < framePrefixBytes;
       // Skip the first prefix byte, which is the compression flag. The other four are the length.
       if (isPrefix && this.messageBytes > 0)
-        this.announced = this.announced * 256 + chunk.readUInt8(at);
-      const missing = framePrefixBytes + this.announced - this.messageBytes;
+        this.announcedLength = this.announcedLength * 256 + chunk.readUInt8(at);
+      const missing = framePrefixBytes + this.announcedLength - this.messageBytes;
       const taken = isPrefix ? 1 : Math.min(missing, chunk.length - at);
       at += taken;
       this.messageBytes += taken;
       if (taken < missing) continue;
       messages += 1;
       this.messageBytes = 0;
-      this.announced = 0;
+      this.announcedLength = 0;
     }
     return messages;
   }

@@ -11,7 +11,7 @@ import { copyBytes } from '../../../bytes.js';
 import type { KvError } from '../../../errors.js';
 import type { GrpcEndpoint } from './grpc-endpoint.js';
 import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
-import { errorResponseFields } from '../unary-call.js';
+import { buildErrorResponseHeaders } from '../unary-call.js';
 
 /**
  * The relay stops reading from grpc-js while more than this many response bytes wait for the
@@ -36,14 +36,14 @@ export class StreamRelay implements StreamConsumer {
   private readonly upstream: ClientHttp2Stream;
   private readonly endpoint: GrpcEndpoint;
   private readonly request: RelayedRequest;
-  private readonly fragments: FragmentBudget;
+  private readonly fragmentBudget: FragmentBudget;
   private readonly onStatus: (status: string | undefined) => void;
   /** The cost that this relay has charged to the connection's fragment budget. */
   private chargedBytes = 0;
   private headersSent = false;
   /** True once the whole response body has been relayed. */
   private bodyEnded = false;
-  private isSettled = false;
+  private isStatusReported = false;
   private trailers: IncomingHttpHeaders | undefined;
 
   /**
@@ -64,26 +64,26 @@ export class StreamRelay implements StreamConsumer {
     this.request = new RelayedRequest(options.limits, (error) => {
       this.reject(error);
     });
-    this.fragments = options.fragments;
+    this.fragmentBudget = options.fragments;
     this.onStatus = options.onStatus;
-    this.listen();
+    this.registerStreamHandlers();
   }
 
   onData(bytes: Buffer): void {
-    if (!this.request.admit(bytes) || this.upstream.destroyed || this.upstream.writableEnded) {
-      this.stream.consumed(bytes.length);
+    if (!this.request.admitChunk(bytes) || this.upstream.destroyed || this.upstream.writableEnded) {
+      this.stream.markConsumed(bytes.length);
       return;
     }
-    const cost = this.fragments.charge(bytes.length);
+    const cost = this.fragmentBudget.charge(bytes.length);
     this.chargedBytes += cost;
     const { length } = bytes;
     const shouldCopy = this.upstream.writableLength > 0 && length < smallChunkBytesMax;
     this.upstream.write(shouldCopy ? copyBytes(bytes) : bytes, () => {
       this.releaseFragments(cost);
-      this.stream.consumed(length);
+      this.stream.markConsumed(length);
     });
     // Reset the stream if tiny fragments arrive faster than grpc-js consumes them.
-    if (!this.fragments.isExceeded) return;
+    if (!this.fragmentBudget.isExceeded) return;
     this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
     this.onAborted();
   }
@@ -98,14 +98,14 @@ export class StreamRelay implements StreamConsumer {
     // Release the budget now. The upstream stream may take several ticks to close, and other calls
     // must not be rejected meanwhile.
     this.releaseFragments(this.chargedBytes);
-    this.settle(undefined);
+    this.reportStatusOnce(undefined);
   }
 
   /**
    * Cancels the upstream stream if the response finished before the request did, because the
    * request will then never end.
    */
-  onSent(): void {
+  onResponseSent(): void {
     this.request.close();
     if (!this.upstream.writableFinished) this.onAborted();
   }
@@ -115,25 +115,25 @@ export class StreamRelay implements StreamConsumer {
    * instead, because the status would queue behind replies that the client may never read.
    */
   private reject(error: KvError): void {
-    if (this.headersSent || this.isSettled) this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
-    else this.finish({ ':status': '200', ...errorResponseFields(error) });
+    if (this.headersSent || this.isStatusReported) this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
+    else this.finishResponse({ ':status': '200', ...buildErrorResponseHeaders(error) });
     this.onAborted();
   }
 
   private releaseFragments(cost: number): void {
     const given = Math.min(cost, this.chargedBytes);
     this.chargedBytes -= given;
-    this.fragments.release(given);
+    this.fragmentBudget.release(given);
   }
 
-  private listen(): void {
+  private registerStreamHandlers(): void {
     const { upstream, stream } = this;
     upstream.on('response', (headers, flags) => {
       this.onResponse(headers, (flags & constants.NGHTTP2_FLAG_END_STREAM) !== 0);
     });
     upstream.on('trailers', (trailers) => {
       this.trailers = trailers;
-      if (this.bodyEnded) this.finish(trailers);
+      if (this.bodyEnded) this.finishResponse(trailers);
     });
     upstream.on('error', () => {
       // Nothing to do here, because a 'close' event always follows.
@@ -147,10 +147,10 @@ export class StreamRelay implements StreamConsumer {
   }
 
   private onResponse(headers: IncomingHttpHeaders, isTrailersOnly: boolean): void {
-    if (this.isSettled) return;
+    if (this.isStatusReported) return;
     this.headersSent = true;
     if (isTrailersOnly) {
-      this.finish(headers);
+      this.finishResponse(headers);
       return;
     }
     this.stream.sendHeaders(encodeHeaderBlock(toHeaderFields(headers)));
@@ -160,7 +160,7 @@ export class StreamRelay implements StreamConsumer {
     });
     this.upstream.on('end', () => {
       this.bodyEnded = true;
-      if (this.trailers !== undefined) this.finish(this.trailers);
+      if (this.trailers !== undefined) this.finishResponse(this.trailers);
     });
   }
 
@@ -169,26 +169,26 @@ export class StreamRelay implements StreamConsumer {
    * has either shut down or rejected the request for having too many header fields.
    */
   private onUpstreamClosed(): void {
-    if (this.isSettled) return;
+    if (this.isStatusReported) return;
     const { rstCode } = this.upstream;
     if (!this.headersSent && rstCode !== ErrorCode.ENHANCE_YOUR_CALM)
-      this.finish(shuttingDownHeaders);
+      this.finishResponse(shuttingDownHeaders);
     else {
       this.stream.reset(rstCode === 0 ? ErrorCode.INTERNAL_ERROR : rstCode);
       this.onAborted();
     }
   }
 
-  private finish(last: IncomingHttpHeaders): void {
-    if (this.isSettled) return;
+  private finishResponse(last: IncomingHttpHeaders): void {
+    if (this.isStatusReported) return;
     this.stream.end(encodeHeaderBlock(toHeaderFields(last)));
     const status = last['grpc-status'];
-    this.settle(typeof status === 'string' ? status : undefined);
+    this.reportStatusOnce(typeof status === 'string' ? status : undefined);
   }
 
-  private settle(status: string | undefined): void {
-    if (this.isSettled) return;
-    this.isSettled = true;
+  private reportStatusOnce(status: string | undefined): void {
+    if (this.isStatusReported) return;
+    this.isStatusReported = true;
     this.onStatus(status);
   }
 }

@@ -1,7 +1,7 @@
 /**
  * BITFIELD and BITFIELD_RO, which treat a string as an array of integers of arbitrary bit width.
  */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { parseLongArg, parseLong, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand } from '../../command.js';
 import { array, integer, nil, type Reply } from '../../protocol/reply.js';
@@ -11,7 +11,7 @@ import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
 
 const define = createCommandBuilder('bitmap');
 
-interface Field {
+interface IntegerField {
   readonly isSigned: boolean;
   readonly bits: number;
   /** The offset of the field's first bit in the string. */
@@ -19,20 +19,20 @@ interface Field {
 }
 
 /** The overflow policy, which decides what happens to a number that does not fit its field. */
-type Overflow = 'WRAP' | 'SAT' | 'FAIL';
+type OverflowPolicy = 'WRAP' | 'SAT' | 'FAIL';
 
 interface FieldOperation {
   readonly kind: 'GET' | 'SET' | 'INCRBY';
-  readonly field: Field;
+  readonly field: IntegerField;
   readonly operand: bigint;
-  readonly overflow: Overflow;
+  readonly overflow: OverflowPolicy;
 }
 
 const operationArities = { GET: 3, SET: 4, INCRBY: 4, OVERFLOW: 2 } as const;
 
 function parseOperations(args: readonly Buffer[]): readonly FieldOperation[] {
   const operations: FieldOperation[] = [];
-  let overflow: Overflow = 'WRAP';
+  let overflow: OverflowPolicy = 'WRAP';
   for (let index = 0; index < args.length;) {
     const kind = toUpperCase(args[index]);
     if (!isOperationName(kind) || index + operationArities[kind] > args.length)
@@ -52,13 +52,13 @@ function isOperationName(name: string): name is keyof typeof operationArities {
   return Object.hasOwn(operationArities, name);
 }
 
-function parseOverflow(arg: Buffer | undefined): Overflow {
+function parseOverflow(arg: Buffer | undefined): OverflowPolicy {
   const name = toUpperCase(arg);
   if (name === 'WRAP' || name === 'SAT' || name === 'FAIL') return name;
   throw new CommandError('ERR Invalid OVERFLOW type specified');
 }
 
-function parseField(type: Buffer | undefined, offsetArg: Buffer | undefined): Field {
+function parseField(type: Buffer | undefined, offsetArg: Buffer | undefined): IntegerField {
   const text = type?.toString('latin1') ?? '';
   const bits = Number(parseLong(text.slice(1)) ?? 0);
   const isSigned = text.startsWith('i');
@@ -69,13 +69,13 @@ function parseField(type: Buffer | undefined, offsetArg: Buffer | undefined): Fi
   return { isSigned, bits, bitOffset: parseBitOffset(offsetArg, bits) };
 }
 
-function readField(value: Buffer, { isSigned, bits, bitOffset: at }: Field): bigint {
+function readField(value: Buffer, { isSigned, bits, bitOffset: at }: IntegerField): bigint {
   let number = 0n;
   for (let bit = at; bit < at + bits; bit++) number = number * 2n + BigInt(readBit(value, bit));
   return isSigned ? BigInt.asIntN(bits, number) : number;
 }
 
-function writeField(value: Buffer, { bits, bitOffset: at }: Field, number: bigint): void {
+function writeField(value: Buffer, { bits, bitOffset: at }: IntegerField, number: bigint): void {
   let rest = BigInt.asUintN(bits, number);
   for (let bit = at + bits - 1; bit >= at; bit--, rest /= 2n)
     writeBit(value, bit, rest % 2n === 1n ? 1 : 0);
@@ -85,7 +85,11 @@ function writeField(value: Buffer, { bits, bitOffset: at }: Field, number: bigin
  * Applies the overflow policy to a number. Returns undefined if the number does not fit and the
  * policy is FAIL.
  */
-function applyOverflow(number: bigint, field: Field, overflow: Overflow): bigint | undefined {
+function applyOverflow(
+  number: bigint,
+  field: IntegerField,
+  overflow: OverflowPolicy,
+): bigint | undefined {
   const { isSigned, bits } = field;
   const span = 2n ** BigInt(bits);
   const [min, max] = isSigned ? [-span / 2n, span / 2n - 1n] : [0n, span - 1n];
@@ -107,7 +111,10 @@ function applyOperation(value: Buffer, { kind, field, operand, overflow }: Field
   return integer(kind === 'SET' ? old : result);
 }
 
-function bitfield([key = emptyBuffer, ...args]: readonly Buffer[], keyspace: Keyspace): Reply {
+function bitfield(
+  [key = emptyBuffer, ...args]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Reply {
   const operations = parseOperations(args);
   const written = operations.filter(({ kind }) => kind !== 'GET').map(({ field }) => field);
   const old = keyspace.find(key, 'string') ?? emptyBuffer;
@@ -120,7 +127,7 @@ function bitfield([key = emptyBuffer, ...args]: readonly Buffer[], keyspace: Key
   return array(replies);
 }
 
-function bitfieldRo(args: readonly Buffer[], keyspace: Keyspace): Reply {
+function bitfieldRo(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
   if (parseOperations(args.slice(1)).some(({ kind }) => kind !== 'GET'))
     throw new CommandError('ERR BITFIELD_RO only supports the GET subcommand');
   return bitfield(args, keyspace);

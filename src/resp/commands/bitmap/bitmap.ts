@@ -2,7 +2,7 @@
  * The bitmap commands, which address single bits of a string. Bit 0 is the most significant bit of
  * the first byte.
  */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
@@ -15,7 +15,10 @@ const define = createCommandBuilder('bitmap');
 
 const invalidBitError = 'ERR bit is not an integer or out of range';
 
-function setbit([key = emptyBuffer, offsetArg, arg]: readonly Buffer[], keyspace: Keyspace): Reply {
+function setbit(
+  [key = emptyBuffer, offsetArg, arg]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Reply {
   const offset = parseBitOffset(offsetArg);
   const bit = parseIntegerArg(arg, invalidBitError);
   if (bit !== 0 && bit !== 1) throw new CommandError(invalidBitError);
@@ -50,7 +53,7 @@ function toBitRange(value: Buffer, first: number, last: number, unit: string): B
   };
 }
 
-function parseUnit(arg: Buffer | undefined): string {
+function parseRangeUnit(arg: Buffer | undefined): string {
   const unit = arg === undefined ? 'BYTE' : toUpperCase(arg);
   if (unit !== 'BYTE' && unit !== 'BIT') throw new CommandError(syntaxError);
   return unit;
@@ -71,14 +74,17 @@ function countOnes(value: Buffer, { from, to }: BitRange): number {
   return ones;
 }
 
-function bitcount([key = emptyBuffer, ...range]: readonly Buffer[], keyspace: Keyspace): Reply {
+function bitcount(
+  [key = emptyBuffer, ...range]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Reply {
   const value = keyspace.find(key, 'string');
   if (value === undefined) return integer(0);
   if (range.length === 0) return integer(countOnes(value, toBitRange(value, 0, -1, 'BYTE')));
   if (range.length === 1 || range.length > 3) throw new CommandError(syntaxError);
   const [first, last] = [parseIntegerArg(range[0]), parseIntegerArg(range[1])];
   if (first < 0 && last < 0 && first > last) return integer(0);
-  return integer(countOnes(value, toBitRange(value, first, last, parseUnit(range[2]))));
+  return integer(countOnes(value, toBitRange(value, first, last, parseRangeUnit(range[2]))));
 }
 
 /**
@@ -95,14 +101,17 @@ function findFirstBit(value: Buffer, bit: number, { from, to }: BitRange): numbe
   return undefined;
 }
 
-function bitpos([key = emptyBuffer, arg, ...range]: readonly Buffer[], keyspace: Keyspace): Reply {
+function bitpos(
+  [key = emptyBuffer, arg, ...range]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Reply {
   const bit = parseIntegerArg(arg);
   if (bit !== 0 && bit !== 1) throw new CommandError('ERR The bit argument must be 1 or 0.');
   const value = keyspace.find(key, 'string');
   if (value === undefined) return integer(-bit);
   if (range.length > 3) throw new CommandError(syntaxError);
   const first = range[0] === undefined ? 0 : parseIntegerArg(range[0]);
-  const unit = parseUnit(range[2]);
+  const unit = parseRangeUnit(range[2]);
   const last = range[1] === undefined ? -1 : parseIntegerArg(range[1]);
   const bits = toBitRange(value, first, last, unit);
   // Unless the client gave an end offset, the string is treated as if zero bits followed it.
@@ -110,15 +119,18 @@ function bitpos([key = emptyBuffer, arg, ...range]: readonly Buffer[], keyspace:
   return integer(findFirstBit(value, bit, bits) ?? (isOpenEnded ? bits.to : -1));
 }
 
-const operations: Readonly<Record<string, (left: number, right: number) => number>> = {
+const bitwiseOperations: Readonly<Record<string, (left: number, right: number) => number>> = {
   AND: (left, right) => left & right,
   OR: (left, right) => left | right,
   XOR: (left, right) => left ^ right,
   NOT: (left) => ~left,
 };
 
-function bitop([name, to = emptyBuffer, ...from]: readonly Buffer[], keyspace: Keyspace): Reply {
-  const operation = operations[toUpperCase(name)];
+function bitop(
+  [name, to = emptyBuffer, ...from]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Reply {
+  const operation = bitwiseOperations[toUpperCase(name)];
   if (operation === undefined) throw new CommandError(syntaxError);
   if (toUpperCase(name) === 'NOT' && from.length > 1)
     throw new CommandError('ERR BITOP NOT must be called with a single source key.');

@@ -6,7 +6,7 @@
  */
 import { crc32 } from 'node:zlib';
 import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import { getValueType, type Collection, type Value } from '../../../shard/values/value.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
@@ -68,7 +68,7 @@ async function rebuildCollection(value: Collection): Promise<Collection> {
   return sorted;
 }
 
-async function restore(args: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): Promise<Reply> {
   const [key = emptyBuffer, ttl, payload = emptyBuffer, ...options] = args;
   const optionNames = new Set<string>();
   for (let index = 0; index < options.length; index++) {

@@ -1,5 +1,5 @@
 /** The commands that set and read the expiry of keys, such as EXPIRE, PERSIST and TTL. */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
@@ -12,7 +12,7 @@ const define = createCommandBuilder('generic');
  * For each option of EXPIRE, decides whether the new expiry time applies. `old` is 0 if the key has
  * no expiry.
  */
-const conditions: Readonly<Record<string, (expiresAtMs: number, old: number) => boolean>> = {
+const expireConditions: Readonly<Record<string, (expiresAtMs: number, old: number) => boolean>> = {
   NX: (_, old) => old === 0,
   XX: (_, old) => old !== 0,
   GT: (expiresAtMs, old) => old !== 0 && expiresAtMs > old,
@@ -21,7 +21,7 @@ const conditions: Readonly<Record<string, (expiresAtMs: number, old: number) => 
 
 function parseConditions(args: readonly Buffer[]): readonly string[] {
   const conditionNames = args.map(toUpperCase);
-  const index = conditionNames.findIndex((name) => !Object.hasOwn(conditions, name));
+  const index = conditionNames.findIndex((name) => !Object.hasOwn(expireConditions, name));
   if (index >= 0)
     throw new CommandError(`ERR Unsupported option ${args[index]?.toString('latin1') ?? ''}`);
   const has = (name: string): boolean => conditionNames.includes(name);
@@ -39,12 +39,13 @@ const createExpireHandler =
     const expiresAtMs = parseExpiryTime(time, { form, nowMs: keyspace.nowMs, command });
     if (keyspace.get(key) === undefined) return integer(0);
     const old = keyspace.getExpiry(key);
-    if (!conditionNames.every((name) => conditions[name]?.(expiresAtMs, old))) return integer(0);
+    if (!conditionNames.every((name) => expireConditions[name]?.(expiresAtMs, old)))
+      return integer(0);
     keyspace.setExpiry(key, expiresAtMs);
     return integer(1);
   };
 
-function persist([key = emptyBuffer]: readonly Buffer[], keyspace: Keyspace): Reply {
+function persist([key = emptyBuffer]: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
   if (keyspace.getExpiry(key) === 0) return integer(0);
   keyspace.setExpiry(key, 0);
   return integer(1);
@@ -55,7 +56,7 @@ function persist([key = emptyBuffer]: readonly Buffer[], keyspace: Keyspace): Re
  * for a missing key.
  */
 const createTtlHandler =
-  (unitMs: number, getOriginMs: (keyspace: Keyspace) => number): SlotHandler =>
+  (unitMs: number, getOriginMs: (keyspace: TransactionKeyspace) => number): SlotHandler =>
   ([key = emptyBuffer], keyspace) => {
     if (keyspace.get(key) === undefined) return integer(-2);
     const expiresAtMs = keyspace.getExpiry(key);

@@ -1,6 +1,6 @@
 /** The generic commands, which work on keys of any type, such as DEL, EXISTS, RENAME and TYPE. */
 import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Value } from '../../../shard/values/value.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import {
@@ -22,11 +22,11 @@ import { sortCommands } from './sort.js';
 const define = createCommandBuilder('generic');
 
 /** Counts the keys that exist. As in Redis, a key that is named twice counts twice. */
-function exists(args: readonly Buffer[], keyspace: Keyspace): Reply {
+function existsCommand(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
   return integer(args.filter((key) => keyspace.get(key) !== undefined).length);
 }
 
-function del(args: readonly Buffer[], keyspace: Keyspace): Reply {
+function del(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
   return integer(args.filter((key) => keyspace.delete(key)).length);
 }
 
@@ -36,7 +36,7 @@ function del(args: readonly Buffer[], keyspace: Keyspace): Reply {
  */
 function renameKey(
   [from = emptyBuffer, to = emptyBuffer]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
   onlyIfAbsent: boolean,
 ): boolean {
   const value = keyspace.get(from);
@@ -62,7 +62,7 @@ function parseReplaceOption(options: readonly Buffer[]): boolean {
 
 async function copy(
   [from = emptyBuffer, to = emptyBuffer, ...options]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const shouldReplace = parseReplaceOption(options);
   if (from.equals(to)) throw new CommandError('ERR source and destination objects are the same');
@@ -81,7 +81,7 @@ async function cloneValue(value: Value): Promise<Value> {
   return decodeCollection(value.type, (await loadIntoMemory(value)).encode());
 }
 
-const type: SlotHandler = ([key = emptyBuffer], keyspace) => {
+const typeCommand: SlotHandler = ([key = emptyBuffer], keyspace) => {
   const value = keyspace.get(key);
   return { kind: 'status', text: value === undefined ? 'none' : getValueType(value) };
 };
@@ -100,9 +100,9 @@ const sumReplies: ReplyMerger = (parts) =>
 
 export const genericCommands: readonly Command[] = [
   ...expiryCommands,
-  define.read('type', 2, type),
-  define.read('exists', -2, exists, { keys: allKeys, mergeReplies: sumReplies }),
-  define.read('touch', -2, exists, { keys: allKeys, mergeReplies: sumReplies }),
+  define.read('type', 2, typeCommand),
+  define.read('exists', -2, existsCommand, { keys: allKeys, mergeReplies: sumReplies }),
+  define.read('touch', -2, existsCommand, { keys: allKeys, mergeReplies: sumReplies }),
   define.write('del', -2, del, {
     keys: allKeys,
     permission: 'write',

@@ -1,5 +1,5 @@
 /** OBJECT, which reports the internal encoding that Redis would use for a value. */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { Value } from '../../../shard/values/value.js';
 import { parseLong, toUpperCase, arityError } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand } from '../../command.js';
@@ -27,23 +27,24 @@ const helpLines = [
  * one element.
  */
 const [hashSizeMax, setSizeMax, sortedSetSizeMax, elementBytesMax] = [512, 512, 128, 64];
-const embeddedBytesMax = 44;
+const embstrBytesMax = 44;
 
 const isInteger = (bytes: Buffer): boolean =>
   bytes.byteLength <= 20 && parseLong(bytes.toString('latin1')) !== undefined;
-const isShort = ({ byteLength }: Buffer): boolean => byteLength <= elementBytesMax;
+const fitsInListpack = ({ byteLength }: Buffer): boolean => byteLength <= elementBytesMax;
 
 async function findRedisEncoding(value: Value): Promise<string> {
   if (Buffer.isBuffer(value)) {
     if (isInteger(value)) return 'int';
-    return value.byteLength <= embeddedBytesMax ? 'embstr' : 'raw';
+    return value.byteLength <= embstrBytesMax ? 'embstr' : 'raw';
   }
   switch (value.type) {
     case 'list':
       return 'quicklist';
     case 'hash': {
       const isSmall =
-        value.size <= hashSizeMax && (await value.entries()).every((field) => field.every(isShort));
+        value.size <= hashSizeMax &&
+        (await value.entries()).every((field) => field.every(fitsInListpack));
       return isSmall ? 'listpack' : 'hashtable';
     }
     case 'set': {
@@ -53,7 +54,7 @@ async function findRedisEncoding(value: Value): Promise<string> {
     case 'zset': {
       const isSmall =
         value.size <= sortedSetSizeMax &&
-        (await value.select({})).every(({ member }) => isShort(member));
+        (await value.select({})).every(({ member }) => fitsInListpack(member));
       return isSmall ? 'listpack' : 'skiplist';
     }
   }
@@ -70,7 +71,7 @@ const subcommandHandlers: Readonly<Record<string, (value: Value) => Reply | Prom
   },
 };
 
-function object(args: readonly Buffer[], keyspace: Keyspace): Reply | Promise<Reply> {
+function object(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply | Promise<Reply> {
   const [arg, key = emptyBuffer] = args;
   const name = toUpperCase(arg);
   const handler = subcommandHandlers[name];

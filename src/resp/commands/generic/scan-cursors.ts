@@ -12,8 +12,8 @@ import { encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';
 import { slot, slotCount, type Slot } from '../../../slots/slot.js';
 import { countSlots, formatSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 
-const hashBits = 38;
-const hashRange = 2 ** hashBits;
+const cursorHashBits = 38;
+const cursorsPerSlot = 2 ** cursorHashBits;
 const rememberedCursorsMax = 10_000;
 
 /** The storage cursor at which a scan resumes, and the slots that the scan covers. */
@@ -45,7 +45,7 @@ export class ScanCursors {
 
 /** Returns the hash slot that a cursor encodes, or undefined if the cursor is out of range. */
 export function decodeCursorSlot(cursor: number): Slot | undefined {
-  const slotIndex = Math.floor(cursor / hashRange);
+  const slotIndex = Math.floor(cursor / cursorsPerSlot);
   return slotIndex < slotCount ? slot(slotIndex) : undefined;
 }
 
@@ -58,8 +58,8 @@ export function createCursorEncoder(
 ): (position: ScanPosition) => number {
   const salt = countSlots(slots) === slotCount ? '' : sha1(formatSpans(slots));
   return (position) => {
-    const hash = sha1(salt, position.from).readUIntBE(0, 5) % hashRange;
-    return position.slot * hashRange + Math.max(1, hash);
+    const hash = sha1(salt, position.from).readUIntBE(0, 5) % cursorsPerSlot;
+    return position.slot * cursorsPerSlot + Math.max(1, hash);
   };
 }
 

@@ -13,9 +13,9 @@ import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
 
-const countMax = 10_000;
+const keysPerPageMax = 10_000;
 /** KEYS returns all matches in one reply, so their number is limited. */
-const keysMax = 100_000;
+const keysInReplyMax = 100_000;
 /** RANDOMKEY reads this many consecutive keys, and picks one of them at random. */
 const randomKeyCandidates = 32;
 const emptyBytes = new Uint8Array();
@@ -27,7 +27,7 @@ async function scan(args: readonly Buffer[], context: CommandContext): Promise<R
   const { glob, count, type } = parseScanOptions(options, true);
   const { scanCursors: cursors } = context;
   const { cursor, slots } = await resolveCursor(number, glob.prefix, context);
-  const lengthMax = Math.min(count, countMax);
+  const lengthMax = Math.min(count, keysPerPageMax);
   const page = await readKeyPage(context, { slots, prefix: glob.prefix, cursor, lengthMax });
   const nextPosition = page.done ? undefined : decodeCursor(page.cursor);
   const next = nextPosition === undefined ? 0 : cursors.issueCursor(nextPosition, slots);
@@ -58,7 +58,7 @@ async function resolveCursor(
   const toCursorNumber = createCursorEncoder(slots);
   if (toCursorNumber({ slot, from: emptyBytes }) === number) return { cursor: slotStart, slots };
   for (let cursor: Uint8Array | undefined = slotStart; cursor !== undefined;) {
-    const page = await store.scan({ prefix, slot, cursor, lengthMax: countMax });
+    const page = await store.scan({ prefix, slot, cursor, lengthMax: keysPerPageMax });
     const found = page.kvs
       .map(({ key }) => ({ slot, from: keySuccessor(key) }))
       .find((position) => toCursorNumber(position) === number);
@@ -71,11 +71,14 @@ async function resolveCursor(
 async function keys([pattern]: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const glob = compileGlob(pattern ?? Buffer.alloc(0));
   const found: Uint8Array[] = [];
-  for await (const page of scanKeyPages(context, { prefix: glob.prefix, lengthMax: countMax })) {
+  for await (const page of scanKeyPages(context, {
+    prefix: glob.prefix,
+    lengthMax: keysPerPageMax,
+  })) {
     for (const key of page) if (glob.matches(key)) found.push(key);
-    if (found.length > keysMax)
+    if (found.length > keysInReplyMax)
       throw new CommandError(
-        `ERR more than ${keysMax} keys match: use SCAN, which answers in pages`,
+        `ERR more than ${keysInReplyMax} keys match: use SCAN, which answers in pages`,
       );
   }
   return array(found.map(bulk));

@@ -3,7 +3,7 @@
  * refer to other keys are rejected.
  */
 import { newCollection } from '../../../shard/values/collections.js';
-import { WrongTypeError, type Keyspace } from '../../../shard/values/keyspace.js';
+import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Value } from '../../../shard/values/value.js';
 import {
   parseFloatArg,
@@ -30,14 +30,14 @@ const optionArities: Readonly<Record<string, number>> = {
   GET: 2,
 };
 
-interface Option {
+interface ParsedOption {
   /** The option's name in upper case, or '' if the option is unknown or incomplete. */
   readonly name: string;
   readonly values: readonly Buffer[];
 }
 
-function splitOptions(args: readonly Buffer[]): readonly Option[] {
-  const options: Option[] = [];
+function splitOptions(args: readonly Buffer[]): readonly ParsedOption[] {
+  const options: ParsedOption[] = [];
   for (let index = 0; index < args.length;) {
     const name = toUpperCase(args[index]);
     const length = optionArities[name] ?? Infinity;
@@ -77,7 +77,7 @@ function parseSortOptions(args: readonly Buffer[]): SortOptions {
     if ((name === 'BY' || name === 'GET') && refersToOtherKeys)
       throw new CommandError(`ERR ${name} option of SORT denied in cluster mode.`);
   }
-  const findLastOption = (...names: readonly string[]): Option | undefined =>
+  const findLastOption = (...names: readonly string[]): ParsedOption | undefined =>
     options.findLast(({ name }) => names.includes(name));
   const [offset, count] = findLastOption('LIMIT')?.values ?? [];
   return {
@@ -94,7 +94,7 @@ function parseSortOptions(args: readonly Buffer[]): SortOptions {
 async function loadSortedElements(
   key: Buffer,
   order: SortOptions,
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<readonly Buffer[]> {
   const value = keyspace.get(key);
   if (value === undefined) return [];
@@ -137,18 +137,18 @@ function sortElements(
  * Limits the size of SORT's result, which repeated GET options would otherwise multiply without
  * bound.
  */
-const elementsMax = 1_000_000;
+const resultElementsMax = 1_000_000;
 
 async function sort(
   [key = emptyBuffer, ...args]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const order = parseSortOptions(args);
   const { offset, count, copies, store } = order;
   const all = await loadSortedElements(key, order, keyspace);
   const selected = all.slice(offset, count < 0 ? undefined : offset + count);
-  if (selected.length * copies > elementsMax)
-    throw new CommandError(`ERR SORT has more than ${elementsMax} elements: use LIMIT`);
+  if (selected.length * copies > resultElementsMax)
+    throw new CommandError(`ERR SORT has more than ${resultElementsMax} elements: use LIMIT`);
   const elements = selected.flatMap((element) => Array.from({ length: copies }, () => element));
   if (store === undefined) return array(elements.map(bulk));
   const list = newCollection('list');
@@ -157,7 +157,7 @@ async function sort(
   return integer(elements.length);
 }
 
-function sortRo(args: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+function sortRo(args: readonly Buffer[], keyspace: TransactionKeyspace): Promise<Reply> {
   if (parseSortOptions(args.slice(1)).store !== undefined) throw new CommandError(syntaxError);
   return sort(args, keyspace);
 }

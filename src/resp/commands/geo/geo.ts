@@ -2,7 +2,7 @@
  * The geospatial commands. A geospatial index is a sorted set whose scores are the geohashes of its
  * members' coordinates.
  */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { RangeBound, ScoredMember } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
@@ -21,7 +21,7 @@ import {
   parsePoint,
   parseDistanceUnit,
   type GeoSearch,
-  type Shape,
+  type SearchShape,
   type StoreMode,
 } from './search-options.js';
 import {
@@ -38,7 +38,7 @@ import { zadd } from '../zset/members.js';
 const define = createCommandBuilder('geo');
 
 /** A search reads this many members at a time. */
-const pageLength = 500;
+const membersPerPage = 500;
 
 interface GeoMatch extends ScoredMember {
   readonly point: GeoPoint;
@@ -67,7 +67,7 @@ const geoadd: SlotHandler = (args, keyspace) => {
 
 async function findMemberPoints(
   [key = emptyBuffer, ...members]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<readonly (GeoPoint | undefined)[]> {
   const set = keyspace.find(key, 'zset');
   const points: (GeoPoint | undefined)[] = [];
@@ -103,7 +103,7 @@ const geodist: SlotHandler = async (
 async function resolveCenter(
   from: GeoPoint | Buffer,
   key: Buffer,
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<GeoPoint> {
   if (!Buffer.isBuffer(from)) return from;
   const [point] = await findMemberPoints([key, from], keyspace);
@@ -114,7 +114,7 @@ async function resolveCenter(
 /** Yields, page by page, all members inside the search area and some members near it. */
 async function* scanCandidates(
   set: SortedSetValue,
-  shape: Shape,
+  shape: SearchShape,
   center: GeoPoint,
 ): AsyncGenerator<readonly ScoredMember[]> {
   for (const [from, to] of findCoveringScoreSpans(shape, center)) {
@@ -124,7 +124,7 @@ async function* scanCandidates(
       const page: readonly ScoredMember[] = await set.select({
         from: next,
         to: end,
-        count: pageLength,
+        count: membersPerPage,
       });
       yield page;
       const last = page.at(-1);
@@ -136,7 +136,7 @@ async function* scanCandidates(
 async function findMatches(
   key: Buffer,
   search: GeoSearch,
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<GeoMatch[]> {
   const { from, shape, unitM, isAny, count = Infinity } = search;
   const set = keyspace.find(key, 'zset');
@@ -173,7 +173,7 @@ function matchReply(
   ]);
 }
 
-interface SearchVariant {
+interface SearchCommandVariant {
   /** The command's name, for error messages. */
   readonly name: string;
   readonly storeMode: StoreMode;
@@ -183,8 +183,8 @@ interface SearchVariant {
 
 async function executeSearch(
   [key = emptyBuffer, ...args]: readonly Buffer[],
-  keyspace: Keyspace,
-  { name, storeMode, target: ownTarget }: SearchVariant,
+  keyspace: TransactionKeyspace,
+  { name, storeMode, target: ownTarget }: SearchCommandVariant,
 ): Promise<Reply> {
   // As in Redis, a wrong type is reported before an invalid option.
   keyspace.find(key, 'zset');

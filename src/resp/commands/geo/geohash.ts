@@ -9,11 +9,11 @@ export interface GeoPoint {
   readonly latitude: number;
 }
 
-export type Range = readonly [min: number, max: number];
+export type AxisRange = readonly [min: number, max: number];
 
-export const longitudeRange: Range = [-180, 180];
+export const longitudeRange: AxisRange = [-180, 180];
 /** The latitude limits of the Web Mercator projection, which Redis uses too. */
-export const latitudeRange: Range = [-85.05112878, 85.05112878];
+export const latitudeRange: AxisRange = [-85.05112878, 85.05112878];
 const bitsPerAxis = 26;
 /** The number of grid cells along each axis. */
 export const cellsPerAxis = 2 ** bitsPerAxis;
@@ -24,13 +24,13 @@ export function encodeGeohash(
   { longitude, latitude }: GeoPoint,
   latitudeLimits = latitudeRange,
 ): number {
-  return interleaveCell(
+  return interleaveCellBits(
     toCellIndex(longitude, longitudeRange),
     toCellIndex(latitude, latitudeLimits),
   );
 }
 
-export function interleaveCell(x: number, y: number): number {
+export function interleaveCellBits(x: number, y: number): number {
   let score = 0;
   // The maximum coordinate maps to the cell index 2^26, so the loop covers one bit more than
   // `bitsPerAxis`.
@@ -73,11 +73,11 @@ export const toRadians = (degrees: number): number => degrees * (Math.PI / 180);
 
 const getBit = (value: number, bit: number): number => Math.floor(value / 2 ** bit) % 2;
 
-export function toCellIndex(value: number, [min, max]: Range): number {
+export function toCellIndex(value: number, [min, max]: AxisRange): number {
   return Math.floor(((value - min) / (max - min)) * cellsPerAxis);
 }
 
-function toCellCenter(cell: number, [min, max]: Range): number {
+function toCellCenter(cell: number, [min, max]: AxisRange): number {
   const edge = (index: number): number => min + (index / cellsPerAxis) * (max - min);
   return Math.min(max, Math.max(min, (edge(cell) + edge(cell + 1)) / 2));
 }

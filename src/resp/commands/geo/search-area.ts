@@ -2,7 +2,7 @@
  * Covers the area of a geospatial search with geohash cells. The points of one cell have
  * consecutive scores, so a search needs to read only a few score ranges.
  */
-import type { Shape } from './search-options.js';
+import type { SearchShape } from './search-options.js';
 import {
   toCellIndex,
   cellsPerAxis,
@@ -10,9 +10,9 @@ import {
   latitudeRange,
   longitudeRange,
   toRadians,
-  interleaveCell,
+  interleaveCellBits,
   type GeoPoint,
-  type Range,
+  type AxisRange,
 } from './geohash.js';
 
 /** A range of scores. `from` is inclusive and `to` is exclusive. */
@@ -27,12 +27,12 @@ const cellsPerSideMax = 4;
 /**
  * Returns sorted score ranges that contain every point inside the shape, and some points near it.
  */
-export function findCoveringScoreSpans(shape: Shape, center: GeoPoint): readonly ScoreSpan[] {
+export function findCoveringScoreSpans(shape: SearchShape, center: GeoPoint): readonly ScoreSpan[] {
   const { latitudeDelta, longitudeDelta } = measureExtent(shape, center);
   const { longitude, latitude } = center;
   const rows = toCellRanges([latitude - latitudeDelta, latitude + latitudeDelta], latitudeRange);
   const spans = [-360, 0, 360]
-    .map((wrapOffset): Range => [
+    .map((wrapOffset): AxisRange => [
       longitude - longitudeDelta + wrapOffset,
       longitude + longitudeDelta + wrapOffset,
     ])
@@ -47,7 +47,7 @@ export function findCoveringScoreSpans(shape: Shape, center: GeoPoint): readonly
  * longitude.
  */
 function measureExtent(
-  shape: Shape,
+  shape: SearchShape,
   { latitude }: GeoPoint,
 ): { latitudeDelta: number; longitudeDelta: number } {
   const [height, width] =
@@ -73,10 +73,10 @@ function measureExtent(
  * Returns the first and last cell of a coordinate range, widened by one cell on each side to allow
  * for rounding errors.
  */
-function toCellRanges([min, max]: Range, axisRange: Range): readonly Range[] {
+function toCellRanges([min, max]: AxisRange, axisRange: AxisRange): readonly AxisRange[] {
   const first = toCellIndex(Math.max(min, axisRange[0]), axisRange) - 1;
   const last = toCellIndex(Math.min(max, axisRange[1]), axisRange) + 1;
-  const inside: Range = [Math.max(first, 0), Math.min(last, cellsPerAxis - 1)];
+  const inside: AxisRange = [Math.max(first, 0), Math.min(last, cellsPerAxis - 1)];
   // Cell indexes beyond the grid decode to the grid's edge, so a range that touches the edge must
   // include those cells. GEOADD produces such indexes only for points exactly on the edge.
   return last < cellsPerAxis ? [inside] : [inside, [cellsPerAxis, 2 * cellsPerAxis - 1]];
@@ -86,7 +86,10 @@ function toCellRanges([min, max]: Range, axisRange: Range): readonly Range[] {
  * Doubles the cell size until a few cells cover the given columns and rows, and returns the score
  * ranges of these cells.
  */
-function coverWithScoreSpans([left, right]: Range, [bottom, top]: Range): readonly ScoreSpan[] {
+function coverWithScoreSpans(
+  [left, right]: AxisRange,
+  [bottom, top]: AxisRange,
+): readonly ScoreSpan[] {
   // The cell size starts at 2, because the highest scores exceed 2^53 and cannot represent a step
   // of 1.
   let cellSize = 2;
@@ -96,7 +99,7 @@ function coverWithScoreSpans([left, right]: Range, [bottom, top]: Range): readon
   const spans: ScoreSpan[] = [];
   for (let x = left - (left % cellSize); x <= right; x += cellSize)
     for (let y = bottom - (bottom % cellSize); y <= top; y += cellSize) {
-      const from = interleaveCell(x, y);
+      const from = interleaveCellBits(x, y);
       spans.push([from, from + cellSize ** 2]);
     }
   return spans;

@@ -8,14 +8,14 @@ import {
 import { CommandError } from '../../command.js';
 import { haversineDistanceM, latitudeRange, longitudeRange, type GeoPoint } from './geohash.js';
 
-export type Shape =
+export type SearchShape =
   | { readonly kind: 'circle'; readonly radiusM: number }
   | { readonly kind: 'box'; readonly widthM: number; readonly heightM: number };
 
 export interface GeoSearch {
   /** The center of the search: either coordinates, or the name of a member. */
   from: GeoPoint | Buffer | undefined;
-  shape: Shape | undefined;
+  shape: SearchShape | undefined;
   /** The unit of the distances in the reply, in meters. */
   unitM: number;
   /** The COUNT option, which limits the number of matches. */
@@ -60,7 +60,7 @@ export function parsePoint(longitudeArg?: Buffer, latitudeArg?: Buffer): GeoPoin
  * shape.
  */
 export function measureDistanceIfInside(
-  shape: Shape,
+  shape: SearchShape,
   center: GeoPoint,
   point: GeoPoint,
 ): number | undefined {
@@ -128,7 +128,7 @@ function readOption(
  * Parses the sizes of a search area: one size is the radius of a circle, and two are the width and
  * height of a box.
  */
-function parseShape([first, second]: readonly Buffer[], unit: Buffer): Shape {
+function parseShape([first, second]: readonly Buffer[], unit: Buffer): SearchShape {
   if (second === undefined) {
     const radius = parseFloatArg(first, 'ERR need numeric radius');
     if (radius < 0) throw new CommandError('ERR radius cannot be negative');

@@ -2,7 +2,7 @@
  * The HyperLogLog commands PFADD, PFCOUNT and PFMERGE, which estimate the number of distinct
  * elements.
  */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, ok, type Reply } from '../../protocol/reply.js';
 import { HyperLogLog } from './sketch.js';
@@ -11,7 +11,7 @@ import { setKeepingExpiry } from '../support/strings.js';
 
 const define = createCommandBuilder('hyperloglog');
 
-function findSketch(key: Buffer, keyspace: Keyspace): HyperLogLog | undefined {
+function findSketch(key: Buffer, keyspace: TransactionKeyspace): HyperLogLog | undefined {
   const value = keyspace.find(key, 'string');
   if (value === undefined) return undefined;
   const found = decodeSketch(value);
@@ -30,7 +30,10 @@ function decodeSketch(value: Buffer): HyperLogLog | undefined {
   }
 }
 
-function pfadd([key = emptyBuffer, ...elements]: readonly Buffer[], keyspace: Keyspace): Reply {
+function pfadd(
+  [key = emptyBuffer, ...elements]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Reply {
   const old = findSketch(key, keyspace);
   const sketch = old ?? new HyperLogLog();
   const changes = elements.filter((element) => sketch.add(element)).length;
@@ -39,7 +42,7 @@ function pfadd([key = emptyBuffer, ...elements]: readonly Buffer[], keyspace: Ke
   return integer(1);
 }
 
-function mergeSketches(args: readonly Buffer[], keyspace: Keyspace): HyperLogLog {
+function mergeSketches(args: readonly Buffer[], keyspace: TransactionKeyspace): HyperLogLog {
   const union = new HyperLogLog();
   for (const sketch of args.map((key) => findSketch(key, keyspace)))
     if (sketch !== undefined) union.merge(sketch);

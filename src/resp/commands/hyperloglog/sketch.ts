@@ -6,16 +6,16 @@
  * dense and sparse encodings match those of Redis, so values can be copied from Redis.
  */
 const registerCount = 16_384;
-const indexBits = 14n;
+const registerIndexBits = 14n;
 /** The number of hash bits in which a run of zeros is counted. */
-const runBits = 50;
+const zeroRunBitsMax = 50;
 const headerBytes = 16;
-const denseBytes = headerBytes + (registerCount * 6) / 8;
+const denseEncodingBytes = headerBytes + (registerCount * 6) / 8;
 /** Beyond this size, the sparse encoding costs more time than its saving of space is worth. */
 const sparseBytesMax = 3_000;
 /** The largest register value that the sparse encoding can hold. */
 const sparseValueMax = 32;
-const magic = 'HYLL';
+const headerMagic = 'HYLL';
 
 export class HyperLogLog {
   /**
@@ -34,9 +34,9 @@ export class HyperLogLog {
    */
   static decode(bytes: Buffer): HyperLogLog | undefined {
     const encoding = bytes[4];
-    if (bytes.byteLength < headerBytes || bytes.toString('latin1', 0, 4) !== magic)
+    if (bytes.byteLength < headerBytes || bytes.toString('latin1', 0, 4) !== headerMagic)
       return undefined;
-    if (encoding === 0 && bytes.byteLength === denseBytes)
+    if (encoding === 0 && bytes.byteLength === denseEncodingBytes)
       return new HyperLogLog(decodeDense(bytes.subarray(headerBytes)));
     return encoding === 1 ? new HyperLogLog(decodeSparse(bytes.subarray(headerBytes))) : undefined;
   }
@@ -44,7 +44,7 @@ export class HyperLogLog {
   encode(): Buffer {
     const sparse = encodeSparse(this.registers);
     const header = Buffer.alloc(headerBytes);
-    header.write(magic);
+    header.write(headerMagic);
     header[4] = sparse === undefined ? 0 : 1;
     // The last 8 bytes of the header cache the cardinality. Setting their top bit marks the cache
     // as invalid.
@@ -57,7 +57,12 @@ export class HyperLogLog {
     const hash = murmur64(element);
     const index = Number(hash % BigInt(registerCount));
     let run = 1;
-    for (let rest = hash >> indexBits; run <= runBits && rest % 2n === 0n; rest /= 2n) run++;
+    for (
+      let rest = hash >> registerIndexBits;
+      run <= zeroRunBitsMax && rest % 2n === 0n;
+      rest /= 2n
+    )
+      run++;
     return this.raiseRegister(index, run);
   }
 
@@ -70,11 +75,11 @@ export class HyperLogLog {
    * estimation algorithms").
    */
   count(): number {
-    const histogram = new Array<number>(runBits + 2).fill(0);
+    const histogram = new Array<number>(zeroRunBitsMax + 2).fill(0);
     for (const run of this.registers) histogram[run] = (histogram[run] ?? 0) + 1;
     const fraction = (run: number): number => (histogram[run] ?? 0) / registerCount;
-    let sum = registerCount * tau(1 - fraction(runBits + 1));
-    for (let run = runBits; run >= 1; run--) sum = (sum + (histogram[run] ?? 0)) / 2;
+    let sum = registerCount * tau(1 - fraction(zeroRunBitsMax + 1));
+    for (let run = zeroRunBitsMax; run >= 1; run--) sum = (sum + (histogram[run] ?? 0)) / 2;
     sum += registerCount * sigma(fraction(0));
     // The estimate is capped, because a client can forge registers that represent any number of
     // elements.
@@ -123,7 +128,7 @@ function decodeDense(bytes: Buffer): Uint8Array {
 }
 
 function encodeDense(registers: Uint8Array): Buffer {
-  const bytes = Buffer.alloc(denseBytes - headerBytes);
+  const bytes = Buffer.alloc(denseEncodingBytes - headerBytes);
   for (const [index, run] of registers.entries()) {
     const [at, shift] = [Math.floor((index * 6) / 8), (index * 6) % 8];
     const bits = run << shift;

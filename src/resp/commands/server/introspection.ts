@@ -18,13 +18,13 @@ type CommandTable = ReadonlyMap<string, Command>;
 
 /** Defines COMMAND. The table is passed as a function because it contains this command itself. */
 export function createIntrospectionCommand(getTable: () => CommandTable): NodeCommand {
-  return define.node('command', -1, (args) => command(args, getTable()), {
+  return define.node('command', -1, (args) => handleCommandQuery(args, getTable()), {
     flags: [],
     permission: 'user',
   });
 }
 
-function command([subcommand, ...args]: readonly Buffer[], table: CommandTable): Reply {
+function handleCommandQuery([subcommand, ...args]: readonly Buffer[], table: CommandTable): Reply {
   switch (subcommand?.toString('latin1').toUpperCase()) {
     case undefined:
       return array([...table.values()].map(describeCommand));

@@ -5,11 +5,11 @@
  */
 import type { Clock } from '../../../observe/clock.js';
 
-const waitMsMax = 500;
+const countTimeoutMs = 500;
 
 export class KeyCount {
   private readonly clock: Clock;
-  private readonly count: () => Promise<number>;
+  private readonly countKeys: () => Promise<number>;
   private lastKnownCount: number | undefined;
   /**
    * Resolves when the count in flight finishes or times out. Concurrent callers share this promise.
@@ -18,7 +18,7 @@ export class KeyCount {
 
   constructor(clock: Clock, count: () => Promise<number>) {
     this.clock = clock;
-    this.count = count;
+    this.countKeys = count;
   }
 
   /** Refreshes and returns the key count. Resolves to undefined if no count has succeeded yet. */
@@ -29,13 +29,13 @@ export class KeyCount {
 
   private refresh(): Promise<void> {
     return new Promise((resolve) => {
-      const cancel = this.clock.after(waitMsMax, resolve);
+      const cancel = this.clock.after(countTimeoutMs, resolve);
       const end = (keys: number | undefined): void => {
         cancel();
         [this.lastKnownCount, this.countInFlight] = [keys, undefined];
         resolve();
       };
-      this.count().then(end, () => {
+      this.countKeys().then(end, () => {
         end(this.lastKnownCount);
       });
     });

@@ -9,7 +9,7 @@ const define = createCommandBuilder('server');
 /** The size of a record's header, which holds the revision and the expiry time. */
 const recordHeaderBytes = 24;
 
-const memory: SlotHandler = ([subcommand, key, ...samples], keyspace) => {
+const memoryUsage: SlotHandler = ([subcommand, key, ...samples], keyspace) => {
   if (toUpperCase(subcommand) !== 'USAGE')
     throw new CommandError(
       `ERR unknown subcommand '${subcommand?.toString('latin1').slice(0, 128) ?? ''}'. Try MEMORY USAGE.`,
@@ -21,4 +21,6 @@ const memory: SlotHandler = ([subcommand, key, ...samples], keyspace) => {
   return value === undefined ? nil : integer(recordHeaderBytes + key.byteLength + value.byteLength);
 };
 
-export const memoryCommand: SlotCommand = define.read('memory', -2, memory, { keys: [2, 2, 1] });
+export const memoryCommand: SlotCommand = define.read('memory', -2, memoryUsage, {
+  keys: [2, 2, 1],
+});

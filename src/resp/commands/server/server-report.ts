@@ -6,13 +6,13 @@ import { bulk, type Reply } from '../../protocol/reply.js';
 /** The Redis version that Quorate reports to clients, and whose behaviour it follows. */
 export const redisVersion = '7.0.15';
 
-const allSectionsNames = ['all', 'everything'];
+const allSectionsKeywords = ['all', 'everything'];
 /** INFO includes this long section only on request. */
 const optionalSection = 'commandstats';
 
 export function info(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
   const wanted = args.map((arg) => arg.toString('latin1').toLowerCase());
-  const isAll = allSectionsNames.some((name) => wanted.includes(name));
+  const isAll = allSectionsKeywords.some((name) => wanted.includes(name));
   const isDefault = wanted.length === 0 || wanted.includes('default');
   const isWanted = (section: string): boolean =>
     isAll || wanted.includes(section) || (isDefault && section !== optionalSection);

@@ -1,7 +1,7 @@
 /** The server commands, such as CONFIG, DBSIZE, FLUSHALL and TIME. */
 import { toKvError } from '../../../wire/status.js';
 import {
-  isFlushMode,
+  areValidFlushArgs,
   syntaxError,
   unknownSubcommandError,
   toUpperCase,
@@ -66,7 +66,7 @@ function config(
  */
 async function flushall(args: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const { store, isFlushEnabled: mayFlush } = context;
-  if (!isFlushMode(args)) throw new CommandError(syntaxError);
+  if (!areValidFlushArgs(args)) throw new CommandError(syntaxError);
   if (!mayFlush)
     throw new CommandError(
       'ERR this command deletes all keys, and is off: start each node with --redis-flush true',

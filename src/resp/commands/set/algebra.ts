@@ -1,6 +1,6 @@
 /** The set commands that compute intersections, unions and differences. */
 import { newCollection } from '../../../shard/values/collections.js';
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import {
   parseCountArg,
@@ -73,7 +73,7 @@ function createStoreHandler(operation: SetOperation): SlotHandler {
   };
 }
 
-async function sintercard(args: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+async function sintercard(args: readonly Buffer[], keyspace: TransactionKeyspace): Promise<Reply> {
   const count = parseCountArg(args[0], 1, 'ERR numkeys should be greater than 0');
   if (count >= args.length)
     throw new CommandError("ERR Number of keys can't be greater than number of args");

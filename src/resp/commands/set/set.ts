@@ -1,5 +1,5 @@
 /** The set commands, such as SADD, SMEMBERS and SPOP. */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { parseCountArg, parseIntegerArg, syntaxError } from '../../protocol/arguments.js';
 import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../command.js';
@@ -14,7 +14,7 @@ const define = createCommandBuilder('set');
 
 async function sadd(
   [key = emptyBuffer, ...members]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const set = keyspace.getOrCreate(key, 'set');
   let added = 0;
@@ -22,7 +22,10 @@ async function sadd(
   return integer(added);
 }
 
-async function srem([key, ...members]: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+async function srem(
+  [key, ...members]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Promise<Reply> {
   const set = findSetOrEmpty(keyspace, key);
   let removed = 0;
   for (const member of members) if (await set.delete(member)) removed++;
@@ -32,7 +35,7 @@ async function srem([key, ...members]: readonly Buffer[], keyspace: Keyspace): P
 /** Returns the reply 1 for each given member that is in the set, and 0 for each that is not. */
 async function checkMemberships(
   [key, ...members]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<readonly Reply[]> {
   const set = findSetOrEmpty(keyspace, key);
   const replies: Reply[] = [];
@@ -42,7 +45,7 @@ async function checkMemberships(
 
 async function smove(
   [from = emptyBuffer, to = emptyBuffer, member = emptyBuffer]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const source = keyspace.find(from, 'set');
   if (source === undefined) return integer(0);
@@ -58,7 +61,7 @@ async function smove(
 
 async function srandmember(
   [key, arg, ...rest]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   if (rest.length > 0) throw new CommandError(syntaxError);
   const { random } = keyspace;
@@ -79,7 +82,10 @@ function toSampleSource(set: SetValue): SampleSource<Buffer> {
   };
 }
 
-async function spop([key, arg, ...rest]: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+async function spop(
+  [key, arg, ...rest]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Promise<Reply> {
   if (rest.length > 0) throw new CommandError(syntaxError);
   if (arg === undefined) {
     const set = findSetOrEmpty(keyspace, key);

@@ -1,5 +1,5 @@
 /** The counter commands, such as INCR, which treat a string as a number. */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { fitsInLong, parseLongArg, notFloatError, parseLong } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { bulk, integer, type Reply } from '../../protocol/reply.js';
@@ -9,7 +9,7 @@ import { setKeepingExpiry } from '../support/strings.js';
 
 const define = createCommandBuilder('string');
 
-function incrementBy(key: Buffer, increment: bigint, keyspace: Keyspace): Reply {
+function incrementBy(key: Buffer, increment: bigint, keyspace: TransactionKeyspace): Reply {
   const old = keyspace.find(key, 'string');
   const sum = (old === undefined ? 0n : parseLongArg(old)) + increment;
   if (!fitsInLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
@@ -17,7 +17,7 @@ function incrementBy(key: Buffer, increment: bigint, keyspace: Keyspace): Reply 
   return integer(sum);
 }
 
-function decrementBy(key: Buffer, arg: Buffer | undefined, keyspace: Keyspace): Reply {
+function decrementBy(key: Buffer, arg: Buffer | undefined, keyspace: TransactionKeyspace): Reply {
   const decrement = parseLongArg(arg);
   if (!fitsInLong(-decrement)) throw new CommandError('ERR decrement would overflow');
   return incrementBy(key, -decrement, keyspace);
@@ -29,7 +29,10 @@ function parseLongDouble(arg: Buffer | undefined): LongDouble {
   return value;
 }
 
-function incrbyfloat([key = emptyBuffer, increment]: readonly Buffer[], keyspace: Keyspace): Reply {
+function incrbyfloat(
+  [key = emptyBuffer, increment]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Reply {
   const sum = parseLongDouble(keyspace.find(key, 'string')).plus(parseLongDouble(increment));
   if (sum === undefined) throw new CommandError('ERR increment would produce NaN or Infinity');
   const value = Buffer.from(String(sum));
@@ -41,7 +44,7 @@ function incrbyfloat([key = emptyBuffer, increment]: readonly Buffer[], keyspace
  * Creates a function that converts a command to the Raft log's increment operation, which bypasses
  * the command's handler. `sign` is 1 for INCR and INCRBY, and -1 for DECR and DECRBY.
  */
-function createIncrementConverter(sign: 1 | -1): SlotCommand['toWriteOperation'] {
+function createIncrementFastPath(sign: 1 | -1): SlotCommand['toWriteOperation'] {
   return (argv) => {
     const key = argv[1];
     const amount = argv[2];
@@ -64,9 +67,9 @@ const decrby: SlotHandler = ([key = emptyBuffer, decrement], keyspace) =>
   decrementBy(key, decrement, keyspace);
 
 export const counterCommands: readonly SlotCommand[] = [
-  define.write('incr', 2, incr, { toWriteOperation: createIncrementConverter(1) }),
-  define.write('decr', 2, decr, { toWriteOperation: createIncrementConverter(-1) }),
-  define.write('incrby', 3, incrby, { toWriteOperation: createIncrementConverter(1) }),
-  define.write('decrby', 3, decrby, { toWriteOperation: createIncrementConverter(-1) }),
+  define.write('incr', 2, incr, { toWriteOperation: createIncrementFastPath(1) }),
+  define.write('decr', 2, decr, { toWriteOperation: createIncrementFastPath(-1) }),
+  define.write('incrby', 3, incrby, { toWriteOperation: createIncrementFastPath(1) }),
+  define.write('decrby', 3, decrby, { toWriteOperation: createIncrementFastPath(-1) }),
   define.write('incrbyfloat', 3, incrbyfloat),
 ];

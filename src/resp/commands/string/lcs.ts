@@ -1,5 +1,5 @@
 /** LCS, which finds the longest common subsequence of two strings by dynamic programming. */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, firstTwoKeys, type SlotCommand } from '../../command.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
@@ -14,14 +14,14 @@ const define = createCommandBuilder('string');
 const tableCellsMax = 2 ** 24;
 
 /** A run of bytes that both strings contain, with its offset in each string. */
-interface Match {
+interface CommonRun {
   readonly firstOffset: number;
   readonly secondOffset: number;
   readonly length: number;
 }
 
 /** Returns the runs that make up the longest common subsequence, from the last to the first. */
-function findMatches(firstString: Buffer, secondString: Buffer): readonly Match[] {
+function findMatches(firstString: Buffer, secondString: Buffer): readonly CommonRun[] {
   const width = secondString.byteLength + 1;
   if ((firstString.byteLength + 1) * width > tableCellsMax)
     throw new CommandError(
@@ -37,7 +37,7 @@ function findMatches(firstString: Buffer, secondString: Buffer): readonly Match[
         firstString[i - 1] === secondString[j - 1]
           ? lengthAt(i - 1, j - 1) + 1
           : Math.max(lengthAt(i - 1, j), lengthAt(i, j - 1));
-  const matches: Match[] = [];
+  const matches: CommonRun[] = [];
   for (let [i, j] = [firstString.byteLength, secondString.byteLength]; i > 0 && j > 0;) {
     let length = 0;
     while (i > 0 && j > 0 && firstString[i - 1] === secondString[j - 1])
@@ -71,7 +71,7 @@ function parseLcsOptions(args: readonly Buffer[]): LcsOptions {
   return { names, lengthMin };
 }
 
-function getStringOrEmpty(key: Buffer, keyspace: Keyspace): Buffer {
+function getStringOrEmpty(key: Buffer, keyspace: TransactionKeyspace): Buffer {
   const value = keyspace.get(key) ?? emptyBuffer;
   if (Buffer.isBuffer(value)) return value;
   throw new CommandError('ERR The specified keys must contain string values');
@@ -79,7 +79,7 @@ function getStringOrEmpty(key: Buffer, keyspace: Keyspace): Buffer {
 
 function lcs(
   [first = emptyBuffer, second = emptyBuffer, ...args]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Reply {
   const [firstString, secondString] = [
     getStringOrEmpty(first, keyspace),

@@ -1,6 +1,6 @@
 /** The string commands, such as GET, SET, MGET and APPEND. */
 import type { WriteOperation } from '../../../shard/apply/command.js';
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { parseIntegerArg, syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
 import {
   allKeys,
@@ -26,14 +26,14 @@ const exclusiveOptionGroups = [
   ['KEEPTTL', 'PERSIST', ...expiryOptions],
 ];
 
-const alternatingKeys = [1, -1, 2] as const;
+const keyValuePairPositions = [1, -1, 2] as const;
 
 const stringReply = (value: Buffer | undefined): Reply => (value === undefined ? nil : bulk(value));
 
 /** Maps each given option to its argument, or to undefined if the option takes none. */
-type Options = ReadonlyMap<string, Buffer | undefined>;
+type OptionArguments = ReadonlyMap<string, Buffer | undefined>;
 
-function parseOptions(args: readonly Buffer[], flags: readonly string[]): Options {
+function parseOptions(args: readonly Buffer[], flags: readonly string[]): OptionArguments {
   const options = new Map<string, Buffer | undefined>();
   for (let index = 0; index < args.length; index++) {
     const name = toUpperCase(args[index]);
@@ -48,9 +48,9 @@ function parseOptions(args: readonly Buffer[], flags: readonly string[]): Option
 
 /** Returns the expiry time that the options specify, or undefined if they specify none. */
 function parseExpiryOption(
-  options: Options,
+  options: OptionArguments,
   command: string,
-  { nowMs }: Keyspace,
+  { nowMs }: TransactionKeyspace,
 ): number | undefined {
   for (const form of ['EX', 'PX', 'EXAT', 'PXAT'] as const)
     if (options.has(form))
@@ -60,7 +60,7 @@ function parseExpiryOption(
 
 function set(
   [key = emptyBuffer, value = emptyBuffer, ...args]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Reply {
   const options = parseOptions(args, ['NX', 'XX', 'GET', 'KEEPTTL']);
   const expiresAtMs = parseExpiryOption(options, 'set', keyspace);
@@ -74,7 +74,12 @@ function set(
 }
 
 /** Stores a string with an expiry time. An expiry time in the past deletes the key. */
-function setWithExpiry(keyspace: Keyspace, key: Buffer, value: Buffer, expiresAtMs = 0): void {
+function setWithExpiry(
+  keyspace: TransactionKeyspace,
+  key: Buffer,
+  value: Buffer,
+  expiresAtMs = 0,
+): void {
   keyspace.set(key, value);
   keyspace.setExpiry(key, expiresAtMs);
 }
@@ -91,7 +96,10 @@ const createSetexHandler =
     return ok;
   };
 
-function getex([key = emptyBuffer, ...args]: readonly Buffer[], keyspace: Keyspace): Reply {
+function getex(
+  [key = emptyBuffer, ...args]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Reply {
   const options = parseOptions(args, ['PERSIST']);
   const value = keyspace.find(key, 'string');
   if (value === undefined) return nil;
@@ -102,7 +110,7 @@ function getex([key = emptyBuffer, ...args]: readonly Buffer[], keyspace: Keyspa
 
 function setrange(
   [key = emptyBuffer, offsetArg, bytes = emptyBuffer]: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Reply {
   const offset = parseIntegerArg(offsetArg);
   if (offset < 0) throw new CommandError('ERR offset is out of range');
@@ -116,7 +124,10 @@ function setrange(
 }
 
 /** Returns the bytes in an inclusive range. Negative offsets count from the end. */
-function getrange([key = emptyBuffer, from, to]: readonly Buffer[], keyspace: Keyspace): Reply {
+function getrange(
+  [key = emptyBuffer, from, to]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+): Reply {
   const [first, last] = [parseIntegerArg(from), parseIntegerArg(to)];
   const value = keyspace.find(key, 'string') ?? emptyBuffer;
   if (first < 0 && last < 0 && first > last) return bulk(emptyBuffer);
@@ -129,7 +140,11 @@ function getrange([key = emptyBuffer, from, to]: readonly Buffer[], keyspace: Ke
  * Sets all key-value pairs. Returns false, and sets none, if `onlyIfAbsent` is set and any of the
  * keys exists.
  */
-function setAll(args: readonly Buffer[], keyspace: Keyspace, onlyIfAbsent: boolean): boolean {
+function setAll(
+  args: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+  onlyIfAbsent: boolean,
+): boolean {
   if (args.length % 2 === 1) throw arityError(onlyIfAbsent ? 'msetnx' : 'mset');
   const isKey = (_: Buffer, index: number): boolean => index % 2 === 0;
   if (onlyIfAbsent && args.filter(isKey).some((key) => keyspace.get(key) !== undefined))
@@ -180,14 +195,14 @@ const append: SlotHandler = ([key = emptyBuffer, bytes = emptyBuffer], keyspace)
   return integer(value.byteLength);
 };
 
-const unconditional = { kind: 'none' } as const;
+const noWriteCondition = { kind: 'none' } as const;
 
 /** Converts a SET without options, or an MSET of one key, to a put operation of the log. */
 function toPutOperation(argv: Argv): WriteOperation | undefined {
   const key = argv[1];
   const value = argv[2];
   if (key === undefined || value === undefined || argv.length !== 3) return undefined;
-  return { kind: 'put', key, value, ttlMs: 0, condition: unconditional, returnPrevious: false };
+  return { kind: 'put', key, value, ttlMs: 0, condition: noWriteCondition, returnPrevious: false };
 }
 
 const mergeMgetReplies: ReplyMerger = (parts) => {
@@ -212,9 +227,9 @@ export const stringCommands: readonly SlotCommand[] = [
   define.write('setex', 4, createSetexHandler('setex', 'EX'), { permission: 'write' }),
   define.write('psetex', 4, createSetexHandler('psetex', 'PX'), { permission: 'write' }),
   define.write('setnx', 3, setnx),
-  define.write('msetnx', -3, msetnx, { keys: alternatingKeys }),
+  define.write('msetnx', -3, msetnx, { keys: keyValuePairPositions }),
   define.write('mset', -3, mset, {
-    keys: alternatingKeys,
+    keys: keyValuePairPositions,
     permission: 'write',
     toWriteOperation: toPutOperation,
     mergeReplies: () => ok,

@@ -10,17 +10,17 @@ import { parseScanOptions } from './scan-options.js';
 import { emptyBuffer } from './command-builder.js';
 
 /** An element's name, which MATCH tests, followed by its value or score if it has one. */
-type Element = readonly [name: Uint8Array, ...rest: Uint8Array[]];
+type ScannedElement = readonly [name: Uint8Array, ...rest: Uint8Array[]];
 
-interface Page {
-  readonly elements: readonly Element[];
+interface ElementPage {
+  readonly elements: readonly ScannedElement[];
   /** The cursor of the next page, or 0 if the scan is complete. */
   readonly next: number;
 }
 
 export function createElementScanHandler<T extends CollectionType>(
   type: T,
-  readPage: (collection: Values[T], cursor: number, count: number) => Awaitable<Page>,
+  readPage: (collection: Values[T], cursor: number, count: number) => Awaitable<ElementPage>,
 ): SlotHandler {
   return async ([key = emptyBuffer, cursor, ...options], keyspace) => {
     if (!/^([+-]?\d{1,20})?$/.test(cursor?.toString('latin1') ?? ''))
@@ -34,5 +34,5 @@ export function createElementScanHandler<T extends CollectionType>(
   };
 }
 
-const pageReply = ({ elements, next }: Page): ReturnType<typeof array> =>
+const pageReply = ({ elements, next }: ElementPage): ReturnType<typeof array> =>
   array([bulk(String(next)), array(elements.flat().map(bulk))]);

@@ -36,7 +36,7 @@ export async function readKeyPage(
   { store }: ScanContext,
   { slots, prefix = emptyBytes, cursor, lengthMax }: KeyScan,
 ): Promise<Pick<ScanPage, 'kvs' | 'cursor' | 'done'>> {
-  const position = cursor === undefined ? firstPosition : decodeCursor(cursor);
+  const position = cursor === undefined ? scanStartPosition : decodeCursor(cursor);
   const span = slots.find(({ last }) => last >= position.slot);
   if (span === undefined) return { kvs: [], cursor: emptyBytes, done: true };
   const start =
@@ -44,7 +44,7 @@ export async function readKeyPage(
   return store.scan({ prefix, slot: undefined, lengthMax, cursor: encodeCursor(start) });
 }
 
-const firstPosition = { slot: slotNumber(0), from: emptyBytes };
+const scanStartPosition = { slot: slotNumber(0), from: emptyBytes };
 
 export async function* scanKeyPages(
   context: ScanContext,

@@ -3,7 +3,7 @@ import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/argume
 import { CommandError } from '../../command.js';
 import { Glob } from '../../protocol/glob.js';
 
-const countDefault = 10;
+const defaultScanCount = 10;
 /** A pattern may be as long as the longest key. */
 const patternBytesMax = 4096;
 const matchAllGlob = new Glob(Buffer.from('*'));
@@ -32,7 +32,7 @@ export function checkPatternLength(pattern: Buffer): void {
 }
 
 export function parseScanOptions(args: readonly Buffer[], allowsType: boolean): ScanOptions {
-  let [glob, count, type] = [matchAllGlob, countDefault, undefined as string | undefined];
+  let [glob, count, type] = [matchAllGlob, defaultScanCount, undefined as string | undefined];
   for (let index = 0; index < args.length; index += 2) {
     const [name, value] = [toUpperCase(args[index]), args[index + 1]];
     if (value === undefined) throw new CommandError(syntaxError);

@@ -1,7 +1,7 @@
 /** Helpers that turn members with scores into a reply or into a new sorted set. */
-import { compareScored, type ScoredMember } from '../../../shard/values/score-order.js';
+import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { array, bulk, double, integer, type Reply } from '../../protocol/reply.js';
 
 export function scoredMembersReply(members: readonly ScoredMember[], withScores: boolean): Reply {
@@ -18,13 +18,14 @@ export function toMemberScorePair({ member, score }: ScoredMember): readonly [Re
  * empty result deletes the key.
  */
 export async function storeSortedSet(
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
   key: Buffer,
   members: readonly ScoredMember[],
 ): Promise<Reply> {
   const set = new SortedSetValue();
   // The members are inserted in sorted order, so that each insertion is an append.
-  for (const { member, score } of members.toSorted(compareScored)) await set.set(member, score);
+  for (const { member, score } of members.toSorted(compareScoredMembers))
+    await set.set(member, score);
   if (set.size > 0) keyspace.set(key, set);
   else keyspace.delete(key);
   return integer(set.size);

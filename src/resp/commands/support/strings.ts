@@ -1,5 +1,5 @@
 /** Helpers that the string, bitmap and HyperLogLog commands share. */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { CommandError } from '../../command.js';
 
 /**
@@ -15,7 +15,7 @@ export function checkStringLength(bytes: number): void {
 }
 
 /** Stores a string at the key, and keeps the key's expiry time. */
-export function setKeepingExpiry(keyspace: Keyspace, key: Buffer, value: Buffer): void {
+export function setKeepingExpiry(keyspace: TransactionKeyspace, key: Buffer, value: Buffer): void {
   keyspace.set(key, value, keyspace.getExpiry(key));
 }
 

@@ -2,8 +2,8 @@
  * The sorted-set commands that compute unions, intersections and differences. A plain set may be an
  * input, and its members then have the score 1.
  */
-import { WrongTypeError, type Keyspace } from '../../../shard/values/keyspace.js';
-import { compareScored, type ScoredMember } from '../../../shard/values/score-order.js';
+import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import {
@@ -31,19 +31,19 @@ interface WeightedInput {
 }
 
 /** Combines two scores of the same member, as the AGGREGATE option specifies. */
-type Aggregate = (left: number, right: number) => number;
+type ScoreAggregator = (left: number, right: number) => number;
 
-interface Options {
+interface CombineOptions {
   weights: readonly number[];
-  aggregate: Aggregate;
+  aggregate: ScoreAggregator;
   withScores: boolean;
   /** The LIMIT option of ZINTERCARD: the intersection stops after this many members. */
   countMax: number;
 }
 
-type Combine = (
+type CombineInputs = (
   sources: readonly WeightedInput[],
-  options: Options,
+  options: CombineOptions,
 ) => Promise<readonly ScoredMember[]>;
 
 /**
@@ -52,9 +52,9 @@ type Combine = (
  */
 const nanToZero = (score: number): number => (Number.isNaN(score) ? 0 : score);
 
-const sum: Aggregate = (left, right) => nanToZero(left + right);
-const aggregates: ReadonlyMap<string, Aggregate> = new Map([
-  ['SUM', sum],
+const sumScores: ScoreAggregator = (left, right) => nanToZero(left + right);
+const aggregatorsByName: ReadonlyMap<string, ScoreAggregator> = new Map([
+  ['SUM', sumScores],
   ['MIN', (left, right) => (right < left ? right : left)],
   ['MAX', (left, right) => (right > left ? right : left)],
 ]);
@@ -86,7 +86,7 @@ async function findWeightedScore(
 const sortBySize = (sources: readonly WeightedInput[]): WeightedInput[] =>
   sources.toSorted((left, right) => left.value.size - right.value.size);
 
-const unite: Combine = async (sources, { aggregate }) => {
+const computeUnion: CombineInputs = async (sources, { aggregate }) => {
   const all = new Map<string, ScoredMember>();
   for (const source of sortBySize(sources))
     for (const { member, score } of await listWeightedMembers(source)) {
@@ -100,7 +100,7 @@ const unite: Combine = async (sources, { aggregate }) => {
   return [...all.values()];
 };
 
-const intersect: Combine = async (sources, { aggregate, countMax }) => {
+const computeIntersection: CombineInputs = async (sources, { aggregate, countMax }) => {
   const [smallest, ...others] = sortBySize(sources);
   const common: ScoredMember[] = [];
   for (const { member, score } of smallest === undefined
@@ -118,7 +118,7 @@ const intersect: Combine = async (sources, { aggregate, countMax }) => {
   return common;
 };
 
-const subtract: Combine = async ([first, ...others]) => {
+const computeDifference: CombineInputs = async ([first, ...others]) => {
   const remaining: ScoredMember[] = [];
   for (const scored of first === undefined ? [] : await listWeightedMembers(first)) {
     let isKept = true;
@@ -133,7 +133,7 @@ const subtract: Combine = async ([first, ...others]) => {
 function parseInputKeys(
   name: string,
   args: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): WeightedInput['value'][] {
   const count = parseIntegerArg(args[0]);
   if (count < 1) throw new CommandError(`ERR at least 1 input key is needed for '${name}' command`);
@@ -154,11 +154,16 @@ function parseOptions(
   args: readonly Buffer[],
   allowedNames: readonly string[],
   inputCount: number,
-): Options {
-  const options: Options = { weights: [], aggregate: sum, withScores: false, countMax: Infinity };
+): CombineOptions {
+  const options: CombineOptions = {
+    weights: [],
+    aggregate: sumScores,
+    withScores: false,
+    countMax: Infinity,
+  };
   for (let index = 0; index < args.length; index++) {
     const name = toUpperCase(args[index]);
-    const aggregate = aggregates.get(toUpperCase(args[index + 1]));
+    const aggregate = aggregatorsByName.get(toUpperCase(args[index + 1]));
     if (!allowedNames.includes(name)) throw new CommandError(syntaxError);
     if (name === 'WITHSCORES') options.withScores = true;
     else if (name === 'WEIGHTS' && index + inputCount < args.length) {
@@ -175,17 +180,17 @@ function parseOptions(
   return options;
 }
 
-interface Operation {
+interface AlgebraOperation {
   readonly name: string;
-  readonly combine: Combine;
+  readonly combine: CombineInputs;
   /** The names of the options that the command accepts, such as WEIGHTS. */
   readonly options: readonly string[];
 }
 
 async function executeOperation(
-  { name, combine, options: names }: Operation,
+  { name, combine, options: names }: AlgebraOperation,
   args: readonly Buffer[],
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<{ members: readonly ScoredMember[]; withScores: boolean }> {
   const values = parseInputKeys(name, args, keyspace);
   const options = parseOptions(args.slice(values.length + 1), names, values.length);
@@ -196,20 +201,20 @@ async function executeOperation(
 /** Creates the handler of ZUNION, ZINTER or ZDIFF. */
 function createReplyHandler(
   name: string,
-  combine: Combine,
+  combine: CombineInputs,
   options: readonly string[],
 ): SlotHandler {
   const operation = { name, combine, options: [...options, 'WITHSCORES'] };
   return async (args, keyspace) => {
     const { members, withScores } = await executeOperation(operation, args, keyspace);
-    return scoredMembersReply(members.toSorted(compareScored), withScores);
+    return scoredMembersReply(members.toSorted(compareScoredMembers), withScores);
   };
 }
 
 /** Creates the handler of ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE. */
 function createStoreHandler(
   name: string,
-  combine: Combine,
+  combine: CombineInputs,
   options: readonly string[],
 ): SlotHandler {
   return async ([target = emptyBuffer, ...args], keyspace) => {
@@ -219,7 +224,7 @@ function createStoreHandler(
 }
 
 const zintercard: SlotHandler = async (args, keyspace) => {
-  const operation = { name: 'zintercard', combine: intersect, options: ['LIMIT'] };
+  const operation = { name: 'zintercard', combine: computeIntersection, options: ['LIMIT'] };
   return integer((await executeOperation(operation, args, keyspace)).members.length);
 };
 
@@ -231,26 +236,36 @@ const storeOptions: CommandOptions<SlotCommand> = {
 };
 
 export const sortedSetAlgebraCommands: readonly SlotCommand[] = [
-  define.read('zunion', -3, createReplyHandler('zunion', unite, scoringOptionNames), readOptions),
+  define.read(
+    'zunion',
+    -3,
+    createReplyHandler('zunion', computeUnion, scoringOptionNames),
+    readOptions,
+  ),
   define.write(
     'zunionstore',
     -4,
-    createStoreHandler('zunionstore', unite, scoringOptionNames),
+    createStoreHandler('zunionstore', computeUnion, scoringOptionNames),
     storeOptions,
   ),
   define.read(
     'zinter',
     -3,
-    createReplyHandler('zinter', intersect, scoringOptionNames),
+    createReplyHandler('zinter', computeIntersection, scoringOptionNames),
     readOptions,
   ),
   define.write(
     'zinterstore',
     -4,
-    createStoreHandler('zinterstore', intersect, scoringOptionNames),
+    createStoreHandler('zinterstore', computeIntersection, scoringOptionNames),
     storeOptions,
   ),
-  define.read('zdiff', -3, createReplyHandler('zdiff', subtract, []), readOptions),
-  define.write('zdiffstore', -4, createStoreHandler('zdiffstore', subtract, []), storeOptions),
+  define.read('zdiff', -3, createReplyHandler('zdiff', computeDifference, []), readOptions),
+  define.write(
+    'zdiffstore',
+    -4,
+    createStoreHandler('zdiffstore', computeDifference, []),
+    storeOptions,
+  ),
   define.read('zintercard', -3, zintercard, readOptions),
 ];

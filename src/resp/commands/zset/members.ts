@@ -2,7 +2,7 @@
  * The sorted-set commands that address members by name, at random, or at either end, such as ZADD,
  * ZRANDMEMBER and ZPOPMIN.
  */
-import type { Keyspace } from '../../../shard/values/keyspace.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ScoredMember } from '../../../shard/values/score-order.js';
 import { toScoredMember, type SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import {
@@ -174,7 +174,7 @@ function parseMultiPop(args: readonly Buffer[]): PopRequest {
  */
 async function popFromFirstKey(
   { keys: names, end, count }: PopRequest,
-  keyspace: Keyspace,
+  keyspace: TransactionKeyspace,
 ): Promise<readonly [key: Reply, members: readonly (readonly Reply[])[]] | undefined> {
   for (const key of names) {
     const set = keyspace.find(key, 'zset');
@@ -185,7 +185,7 @@ async function popFromFirstKey(
 }
 
 /** Executes a parsed ZMPOP or BZMPOP, and builds its reply. */
-async function executeMultiPop(request: PopRequest, keyspace: Keyspace): Promise<Reply> {
+async function executeMultiPop(request: PopRequest, keyspace: TransactionKeyspace): Promise<Reply> {
   const popped = await popFromFirstKey(request, keyspace);
   return popped === undefined ? nilArray : array([popped[0], array(popped[1].map(array))]);
 }

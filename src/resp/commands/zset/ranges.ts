@@ -4,8 +4,8 @@
  */
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import {
-  beforeAll,
-  afterAll,
+  lowestBound,
+  highestBound,
   isBefore,
   type RangeBound,
   type ScoredMember,
@@ -26,10 +26,10 @@ import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js
 
 const define = createCommandBuilder('sorted-set');
 
-type Order = 'rank' | 'score' | 'lex';
+type RangeKind = 'rank' | 'score' | 'lex';
 
 interface RangeOptions {
-  order?: Order;
+  order?: RangeKind;
   isReversed?: boolean;
   withScores?: boolean;
   offset?: number;
@@ -89,8 +89,8 @@ function parseScoreBound(arg: Buffer, isUpperBound: boolean): RangeBound {
  */
 function parseLexBound(arg: Buffer, isUpperBound: boolean): LexBound {
   const text = arg.toString('latin1');
-  if (text === '-') return () => beforeAll;
-  if (text === '+') return () => afterAll;
+  if (text === '-') return () => lowestBound;
+  if (text === '+') return () => highestBound;
   const isExclusive = arg[0] === exclusiveMarker;
   if (!isExclusive && arg[0] !== inclusiveMarker)
     throw new CommandError('ERR min or max not valid string range item');
@@ -143,7 +143,7 @@ function resolveLexRange(all: readonly ScoredMember[], from: LexBound, to: LexBo
   const first = all.findIndex((member) => !isBefore(member, from(member.score)));
   const rest = first < 0 ? [] : all.slice(first);
   const boundBefore = (scored: ScoredMember | undefined): RangeBound =>
-    scored === undefined ? afterAll : { ...scored, isAfter: false };
+    scored === undefined ? highestBound : { ...scored, isAfter: false };
   const firstAfter = rest.find((member) => !isBefore(member, to(member.score)));
   return { from: boundBefore(rest[0]), to: boundBefore(firstAfter) };
 }
@@ -175,7 +175,7 @@ const zrangestore: SlotHandler = async (
 };
 
 const createCountHandler =
-  (order: Order): SlotHandler =>
+  (order: RangeKind): SlotHandler =>
   async ([key = emptyBuffer, ...bounds], keyspace) => {
     const range = parseRange(bounds, { order });
     const set = keyspace.find(key, 'zset');
@@ -183,7 +183,7 @@ const createCountHandler =
   };
 
 const createRemoveHandler =
-  (order: Order): SlotHandler =>
+  (order: RangeKind): SlotHandler =>
   async ([key = emptyBuffer, ...bounds], keyspace) => {
     const range = parseRange(bounds, { order });
     const set = keyspace.find(key, 'zset');

@@ -73,7 +73,7 @@ function recording(consumer: StreamConsumer, events: string[]): StreamConsumer {
       consumer.onEnd();
     },
     onAborted: () => events.push('gone'),
-    onSent: () => events.push('sent'),
+    onResponseSent: () => events.push('sent'),
   };
 }
 

@@ -148,7 +148,7 @@ export class ClientCalls {
       const endpoint = together?.endpoint ?? routes.pickLeaderEndpoint(slot);
       try {
         if (together !== undefined) return await together.ask();
-        const redirect = attempts.redirect && slot !== undefined;
+        const redirect = attempts.wantsRedirect && slot !== undefined;
         const own = wantLogTime ? { wantLogTime } : {};
         const header = { mapVersion: routes.mapVersion, redirect, ...own };
         const left = Math.min(deadline - world.timeline.now, attemptMsMax);

@@ -249,10 +249,10 @@ export class NodeClient {
   ): Promise<R | undefined> {
     const { coverage, timeline } = this.world;
     const untilMs = timeline.now + bounds.withinMs;
-    let session: ReturnType<SessionTracker['begin']> | undefined;
+    let session: ReturnType<SessionTracker['beginWrite']> | undefined;
     try {
       while (!this.book.knowsLogTime) await this.askTime(request.key, untilMs - timeline.now);
-      session = this.book.begin();
+      session = this.book.beginWrite();
       const withinMs = untilMs - timeline.now;
       const sent = { ...request, session };
       const reply = await this.call(called, sent, false, { ...bounds, withinMs });
@@ -269,7 +269,7 @@ export class NodeClient {
       rethrow(error, bounds);
       return undefined;
     } finally {
-      if (session !== undefined) this.book.end(session);
+      if (session !== undefined) this.book.endWrite(session);
     }
   }
 
