@@ -550,7 +550,7 @@ export class RawNode {
       restoring: replica.needsSnapshot || replica.restoring !== undefined,
       quiet: this.isQuiet,
       progress: role.kind === 'leader' ? role.replication.copyProgress() : [],
-      dropped: { ...replica.dropped },
+      dropped: { ...replica.droppedMessageCounts },
     };
   }
 }

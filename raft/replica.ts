@@ -98,7 +98,7 @@ export class Replica {
    * The number of dropped messages for each reason. The reasons are the few constants passed to
    * `countDropped`.
    */
-  readonly dropped: Record<string, number> = {};
+  readonly droppedMessageCounts: Record<string, number> = {};
   /** The hard state of the last persist batch. It is durable, or will be before any later batch. */
   private hardState: HardState;
 
@@ -247,7 +247,7 @@ export class Replica {
 
   /** Counts a message that is ignored for the given reason. */
   countDropped(reason: string): void {
-    this.dropped[reason] = (this.dropped[reason] ?? 0) + 1;
+    this.droppedMessageCounts[reason] = (this.droppedMessageCounts[reason] ?? 0) + 1;
   }
 
   /** Queues a message that does not depend on the local disk, to be sent immediately. */

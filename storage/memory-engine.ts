@@ -71,14 +71,14 @@ class SortedMap {
 
   /** Merges the added keys into the sorted list and drops deleted keys. */
   private sortKeys(): void {
-    const { sortedKeys: keys, values } = this;
+    const { sortedKeys, values } = this;
     const added = this.unsortedKeys.sort(compareStrings);
     const merged: string[] = [];
     const addIfLive = (text: string): void => {
       if (merged[merged.length - 1] !== text && values.has(text)) merged.push(text);
     };
     let next = 0;
-    for (const key of keys) {
+    for (const key of sortedKeys) {
       for (; next < added.length && (added[next] ?? key) < key; next++)
         addIfLive(added[next] ?? key);
       addIfLive(key);

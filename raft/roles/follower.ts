@@ -261,10 +261,11 @@ export class Follower {
    * the wait.
    */
   get shouldDeferApply(): boolean {
-    const { log, commitThrottle: pace } = this.replica;
+    const { log, commitThrottle } = this.replica;
     const count = log.applicableIndex - log.applyingIndex;
     const isWriting = log.persistedIndex < log.lastIndex;
-    const isDue = pace.allowsImmediateCommit && !(isWriting && pace.waitsForLogWrite);
+    const isDue =
+      commitThrottle.allowsImmediateCommit && !(isWriting && commitThrottle.waitsForLogWrite);
     if (isDue || this.quiet || count > deferredApplyLimits.entries) return false;
     const bytesMax = isWriting ? deferredApplyLimits.bytesWhileWriting : deferredApplyLimits.bytes;
     const entries = log.entries(log.applyingIndex + 1, log.applicableIndex, bytesMax);

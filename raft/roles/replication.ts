@@ -85,8 +85,8 @@ export class Replication {
 
   /** True if the commit index has advanced and should be announced now. */
   private get hasCommitToAnnounce(): boolean {
-    const { log, commitThrottle: pace } = this.replica;
-    return this.announcedCommitIndex < log.commitIndex && pace.allowsImmediateCommit;
+    const { log, commitThrottle } = this.replica;
+    return this.announcedCommitIndex < log.commitIndex && commitThrottle.allowsImmediateCommit;
   }
 
   /** True if `flush` would send a message now. The cost is O(members). */
@@ -105,7 +105,7 @@ export class Replication {
    * parallel with it (thesis §10.2.1).
    */
   flush(): void {
-    const { log, commitThrottle: pace } = this.replica;
+    const { log, commitThrottle } = this.replica;
     const { hasCommitToAnnounce } = this;
     for (const peer of this.peers) {
       let hasSentEntries = false;
@@ -119,7 +119,7 @@ export class Replication {
         this.sendAppend(peer, peer.next - 1);
     }
     if (!hasCommitToAnnounce) return;
-    pace.recordCommit();
+    commitThrottle.recordCommit();
     this.announcedCommitIndex = log.commitIndex;
   }
 

@@ -25,7 +25,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'applied-index-behind-the-batch',
     breaks: 'The applied index is written after the data (R40)',
     file: 'src/group/applier.ts',
-    find: 'putAppliedMarker(batch, prefix, last);\n    // The state cannot have changed: the next batch and snapshot installs wait for this one.\n    await engine.write(batch, { sync: false });',
+    find: 'putAppliedMarker(batch, prefix, last);\n    // The engine cannot have changed during the await above, because the next batch and snapshot\n    // installs wait for this batch.\n    await engine.write(batch, { sync: false });',
     replace:
       'await engine.write(batch, { sync: false });\n    const late = engine.batch();\n    putAppliedMarker(late, prefix, last);\n    await engine.write(late, { sync: false });',
     checks: [groupRecoveryTests],

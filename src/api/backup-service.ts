@@ -174,13 +174,13 @@ function parseSlot(number: number): Slot {
 
 /** Converts a slot's state to the message that describes the slot in a backup view. */
 function toSlotInView([slot, state]: readonly [Slot, SlotState]): SlotInView {
-  const { ownership, epoch, change, checksum: sum, migration, pins } = state;
+  const { ownership, epoch, change, checksum, migration, pins } = state;
   const isHandedOver = ownership === SlotOwnership.handedOver;
   return {
     slot,
     epoch,
     change,
-    sum,
+    sum: checksum,
     owned: isServing(state) || dataOwningStates.has(ownership),
     handedTo: isHandedOver ? (migration?.peer ?? 0) : 0,
     pins: pins.map((pin) => ({ slot: pin.slot, key: pin.key, prefix: pin.isPrefix })),

@@ -64,22 +64,22 @@ export class BatchPipeline {
   }
 
   private async serveBatches(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
-    const { replyBudget, batchesInFlight: inFlight } = this;
+    const { replyBudget, batchesInFlight } = this;
     for await (const request of requests) {
       const mayBeLarge = request.operations?.some(returnsValue) === true;
       while (
-        inFlight.size > 0 &&
-        (inFlight.size >= batchesInFlightMax || !replyBudget.hasCapacity(mayBeLarge))
+        batchesInFlight.size > 0 &&
+        (batchesInFlight.size >= batchesInFlightMax || !replyBudget.hasCapacity(mayBeLarge))
       )
-        await Promise.race(inFlight);
+        await Promise.race(batchesInFlight);
       // Start no more work if the client has disconnected or stopped reading.
       if (this.sink.ended) break;
       const work = this.serveBatch(request, mayBeLarge)
         .catch(this.onStreamError)
-        .finally(() => inFlight.delete(work));
-      inFlight.add(work);
+        .finally(() => batchesInFlight.delete(work));
+      batchesInFlight.add(work);
     }
-    await Promise.all(inFlight);
+    await Promise.all(batchesInFlight);
   }
 
   private async serveBatch(request: BatchRequest & ExactId, mayBeLarge: boolean): Promise<void> {

@@ -405,11 +405,11 @@ class BatchExecution {
     subBatch: readonly RoutedOperation<ReadOperation>[],
     result: ReadResult,
   ): void {
-    const { values, positionsAt, logTimeMs, keyErrors: refused } = result;
+    const { values, positionsAt, logTimeMs, keyErrors } = result;
     this.logTimeMs = Math.max(this.logTimeMs, logTimeMs);
     const misrouted: RoutedOperation<ReadOperation>[] = [];
     for (const [n, routed] of subBatch.entries()) {
-      const error = refused.get(n);
+      const error = keyErrors.get(n);
       if (error === undefined) {
         const header = this.buildResultHeader(routed.index, () => positionsAt(n));
         this.setResult(routed.index, toResultMessage({ kind: 'get', kv: values[n] }, header));

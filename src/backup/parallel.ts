@@ -8,7 +8,7 @@
 export async function runWorkers<T>(
   workers: number,
   items: Iterable<T>,
-  worker: (takeItems: Iterable<T>) => Promise<void>,
+  worker: (items: Iterable<T>) => Promise<void>,
 ): Promise<void> {
   const iterator = items[Symbol.iterator]();
   const failures: unknown[] = [];

@@ -210,9 +210,9 @@ export class ShardImport {
     steps: readonly MigrationStep[],
   ): Promise<readonly SlotState[]> {
     const { client, shardId } = this.options;
-    const encoded = steps.map((executeSteps) => {
+    const encoded = steps.map((step) => {
       const writer = new ByteWriter();
-      encodeStep(writer, executeSteps);
+      encodeStep(writer, step);
       return writer.finish();
     });
     const slots = hashSlots.map(({ slot }) => slot);

@@ -54,7 +54,7 @@ export class LogTimeFetcher {
     try {
       while (!this.sessions.knowsLogTime) {
         if (Date.now() >= context.deadline) throw this.lastError ?? logTimeDeadlineError();
-        this.pendingFetch ??= this.fetchWithNextKey(context.deadline);
+        this.pendingFetch ??= this.fetchLogTimeOfNextShard(context.deadline);
         const failure = await this.raceDeadline(this.pendingFetch, context);
         if (failure !== undefined && isFatalFailure(failure, key)) throw failure.error;
       }
@@ -67,7 +67,7 @@ export class LogTimeFetcher {
    * Makes one attempt to fetch the log time. The waiting keys are tried in round-robin order, so a
    * shard without a leader delays only its own writes.
    */
-  private async fetchWithNextKey(deadline: number): Promise<FetchFailure | undefined> {
+  private async fetchLogTimeOfNextShard(deadline: number): Promise<FetchFailure | undefined> {
     const keys = [...this.keysOfWaitingWrites.values()];
     const key = keys[this.nextKeyIndex++ % keys.length] ?? new Uint8Array();
     try {

@@ -160,12 +160,10 @@ export function callUnary<Request extends object, Reply extends object>(
     const timer = setTimeout(() => {
       abandon(noReplyError(endpoint));
     }, remainingMs);
-    const cancelSilenceTimeout = connection.startInactivityTimer(
-      timeoutMs + unreachableGraceMs,
-      () => {
-        abandon(noReplyError(endpoint, { unreachable: true }));
-      },
-    );
+    const silenceMsMax = timeoutMs + unreachableGraceMs;
+    const cancelSilenceTimeout = connection.startInactivityTimer(silenceMsMax, () => {
+      abandon(noReplyError(endpoint, { unreachable: true }));
+    });
     const stop = (): void => {
       clearTimeout(timer);
       cancelSilenceTimeout();

@@ -46,11 +46,11 @@ export class TopologyCacheWriter {
   }
 
   private writePending(): void {
-    const { unsavedTopology: pending } = this;
+    const { unsavedTopology } = this;
     this.cancelCooldown = undefined;
-    if (pending === undefined) return;
+    if (unsavedTopology === undefined) return;
     this.unsavedTopology = undefined;
-    this.write(pending);
+    this.write(unsavedTopology);
     this.cancelCooldown = this.clock.after(writeIntervalMs, () => {
       this.writePending();
     });

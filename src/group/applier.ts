@@ -59,14 +59,14 @@ export class Applier<R> {
   apply(entries: readonly Entry[]): void {
     if (entries.length === 0) return;
     // The previous batch may still be writing its checkpoint.
-    const applyBatch =
+    const batch =
       this.batchInFlight === undefined
         ? this.applySplitAtHashRequests(entries)
         : this.batchInFlight.then(() => this.applySplitAtHashRequests(entries));
-    this.batchInFlight = applyBatch;
+    this.batchInFlight = batch;
     this.driver.runInBackground(
-      applyBatch.then(() => {
-        if (this.batchInFlight === applyBatch) this.batchInFlight = undefined;
+      batch.then(() => {
+        if (this.batchInFlight === batch) this.batchInFlight = undefined;
       }),
     );
   }

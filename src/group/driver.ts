@@ -339,9 +339,11 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.ticker.onMessage();
     this.replicaNodes.recordReplicaNode(message.from, from);
     this.node.step(message, generation);
-    const { lostAcknowledgedIndex: forgottenIndex } = this.node;
-    if (forgottenIndex > 0)
-      this.reportFatal(new DiskOutdated({ group: this.id, replica: this.replica }, forgottenIndex));
+    const { lostAcknowledgedIndex } = this.node;
+    if (lostAcknowledgedIndex > 0)
+      this.reportFatal(
+        new DiskOutdated({ group: this.id, replica: this.replica }, lostAcknowledgedIndex),
+      );
     this.handleOutdatedGeneration();
     this.dependencies.wake();
   }

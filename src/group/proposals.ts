@@ -20,7 +20,7 @@ interface PendingProposal<R> {
 
 /** A result size budget that allows values of any size. */
 const unlimitedBudget: ResultBudget = () => true;
-/** A result size budget that allows no values, for entries whose result nobody waits for. */
+/** A result size budget that allows no values, for entries that no local request waits for. */
 const emptyBudget: ResultBudget = () => false;
 
 export class Proposals<R> {

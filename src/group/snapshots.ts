@@ -84,23 +84,23 @@ export class Snapshots<R> {
 
   /** Installs the offered snapshot in the background, after the Raft core has accepted it. */
   restore(snapshot: SnapshotMeta): void {
-    const { offeredSnapshot: incoming } = this;
+    const { offeredSnapshot } = this;
     this.offeredSnapshot = undefined;
-    if (incoming?.header.snapshot.index !== snapshot.index) {
+    if (offeredSnapshot?.header.snapshot.index !== snapshot.index) {
       // The snapshot message arrived without its data stream, so there is nothing to install.
       this.driver.node.restored(snapshot, false);
       return;
     }
     this.driver.onInstalling();
-    this.installInFlight = installSnapshot(this.driver, snapshot, incoming)
+    this.installInFlight = installSnapshot(this.driver, snapshot, offeredSnapshot)
       .then((ok) => {
         this.installInFlight = undefined;
         if (this.driver.closed) {
-          incoming.finish({ ok: false, reason: 'the replica is closed' });
+          offeredSnapshot.finish({ ok: false, reason: 'the replica is closed' });
           return;
         }
         this.onInstalled(snapshot, ok);
-        incoming.finish(ok ? { ok } : { ok, reason: 'the install failed' });
+        offeredSnapshot.finish(ok ? { ok } : { ok, reason: 'the install failed' });
       })
       .catch((error: unknown) => {
         this.driver.reportFatal(error);

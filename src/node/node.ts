@@ -90,8 +90,13 @@ export class QuorateNode {
     });
     this.topologyFeed = this.createTopologyFeed();
     this.topologyService = this.createTopologyService();
-    const { status, topologyFeed: feed, topologyService: topologies, leaderCalls } = this;
-    this.services = new ClientServices({ components, feed, topologies, leaderCalls });
+    const { status, topologyFeed, topologyService, leaderCalls } = this;
+    this.services = new ClientServices({
+      components,
+      feed: topologyFeed,
+      topologies: topologyService,
+      leaderCalls,
+    });
     const { services } = this;
     this.clientPort = createPort({
       components,

@@ -327,17 +327,17 @@ export class Metrics {
         name: `shard_${name}`,
         help,
         labels: ['shard'],
-        read: this.createPerShardReader(({ stats: figures }, labels, add) => {
-          add(labels, figures[stat] ?? 0);
+        read: this.createPerShardReader(({ stats }, labels, add) => {
+          add(labels, stats[stat] ?? 0);
         }),
       });
     this.addCounterFamily({
       name: 'shard_proposals_total',
       help: 'Finished proposals by outcome: applied, refused (never appended), overwritten or unknown',
       labels: ['shard', 'outcome'],
-      read: this.createPerShardReader(({ stats: figures }, labels, add) => {
+      read: this.createPerShardReader(({ stats }, labels, add) => {
         for (const [stat, outcome] of proposalOutcomes)
-          add({ ...labels, outcome }, figures[stat] ?? 0);
+          add({ ...labels, outcome }, stats[stat] ?? 0);
       }),
     });
   }

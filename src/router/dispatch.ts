@@ -180,7 +180,7 @@ export interface JobRequest<T> extends RoutedRequest {
   /** True if the job may need more disk space. */
   readonly growsData: boolean;
   /** Builds the equivalent request for forwarding to the leader. */
-  readonly buildForwarded: (buildForwardingContext: ForwardingContext) => ForwardedRequest<T>;
+  readonly buildForwarded: (context: ForwardingContext) => ForwardedRequest<T>;
 }
 
 export type Done<T> = (error: KvError | undefined, result: T | undefined) => void;
@@ -325,7 +325,7 @@ export class Dispatch {
 
   /** Converts apply results to outcomes, turning rejected writes into errors. */
   private toWriteResults(written: AppliedWrites, { writes, call }: WriteRequest): WriteResults {
-    const { results, logTimeMs, getPositions: positionsOf } = written;
+    const { results, logTimeMs, getPositions } = written;
     const outcomes = results.map((result, n): WriteOutcome => {
       if (result.kind !== 'refused') return toWriteOutcome(result, call.replyBudget);
       const { refusal, pin, remembered } = result;
@@ -339,7 +339,7 @@ export class Dispatch {
           : toRejectionError(refusal, pin, remembered);
       return { kind: 'failed', error };
     });
-    return { results: outcomes, logTimeMs, getPositions: positionsOf };
+    return { results: outcomes, logTimeMs, getPositions };
   }
 
   /** Reads keys on any replica, or on the leader if the request asks for log time. */
@@ -401,18 +401,18 @@ export class Dispatch {
 
   /** Executes a read-only job on any replica, and any other job on the leader. */
   execute<T>(request: JobRequest<T>, done: Done<T>): void {
-    const { job: work, isRead, growsData, call } = request;
+    const { job, isRead, growsData, call } = request;
     const buildForwarded = (): ForwardedRequest<T> =>
       request.buildForwarded(this.buildForwardingContext(request));
     this.executeWithRetry(request, done, (route, respond) => {
-      if (work.blocking?.signal?.aborted === true) respond(waitCancelledError(), undefined);
+      if (job.blocking?.signal?.aborted === true) respond(waitCancelledError(), undefined);
       else if (route.kind === 'remote' || (!isRead && !route.shard.isLeader))
         this.forwardByRoute(route, request, buildForwarded, respond);
       else if (growsData && this.options.isDiskFull(route.shard.id))
         respond(diskFullError(), undefined);
       else {
         const { shard } = route;
-        (isRead ? shard.executeReadOnly(work) : shard.execute(work, call)).then(
+        (isRead ? shard.executeReadOnly(job) : shard.execute(job, call)).then(
           (result) => {
             respond(undefined, result);
           },
@@ -469,9 +469,9 @@ export class Dispatch {
       done(isVisibleToCaller(error, request) ? error : noLeaderError(error), undefined);
       return;
     }
-    const findHintedSlot = this.findHintedSlot(request.destination.hashSlot, error.fields);
+    const hintedSlot = this.findHintedSlot(request.destination.hashSlot, error.fields);
     clock.after(retryDelayMs, () => {
-      if (!request.call.ended) this.attempt(attempts, findHintedSlot ?? request.destination.slot());
+      if (!request.call.ended) this.attempt(attempts, hintedSlot ?? request.destination.slot());
     });
   }
 
@@ -512,13 +512,13 @@ export class Dispatch {
     const call = changesData(routed)
       ? routed.call
       : { deadlineMs, forwarded, ended, mayHaveApplied: false };
-    const { path, encodeRequest: request, decodeReply: result, blocking } = buildForwarded();
-    const sent = { address, path, request: request(), call, blocking };
+    const { path, encodeRequest, decodeReply, blocking } = buildForwarded();
+    const sent = { address, path, request: encodeRequest(), call, blocking };
     this.options.forwarder.forward(sent, (error, reply) => {
       if (error !== undefined) this.learnOwner(destination.hashSlot, error.fields);
       let read: T | undefined;
       try {
-        read = reply && result(reply);
+        read = reply && decodeReply(reply);
       } catch (cause) {
         done(unreadableReplyError(cause), undefined);
         return;

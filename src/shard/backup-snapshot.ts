@@ -128,7 +128,7 @@ export class BackupSnapshot {
    * first record.
    */
   read(slot: Slot, after: Uint8Array): BackupPart {
-    const { engineSnapshot: view, prefix } = this;
+    const { engineSnapshot, prefix } = this;
     const { instance, keys } = this.states.get(slot) ?? absentSlotState;
     const slotInstance = { slot, instance };
     const all = backupKinds.map((kind) => kindRange(prefix, slotInstance, kind));
@@ -142,7 +142,7 @@ export class BackupSnapshot {
     for (const { start, end } of ranges) {
       for (let from = start; ; from = getKeyAfterCursor(prefix, slotInstance, next)) {
         const lengthMax = Math.min(entriesPerPage, Math.max(1, length));
-        const records = view.page({ start: from, end, lengthMax }).map(toMigrationRecord);
+        const records = engineSnapshot.page({ start: from, end, lengthMax }).map(toMigrationRecord);
         const last = records.at(-1);
         if (last === undefined) break;
         for (const record of records) encodeRecord(writer, record);

@@ -29,8 +29,8 @@ const timerDelayMsMax = 3_600_000;
 const batchLengthMin = 500;
 const batchLengthMax = 16_000;
 /**
- * Limits the key bytes per entry; the last record may exceed it. Keys can be long, because they
- * include set members.
+ * Limits the total size of the keys in one batch of removals; the last key may exceed it. The key
+ * of a set member can be long, because it contains the member.
  */
 const batchBytesMax = 512 * 1024;
 const timeSliceMsMax = 50;
@@ -148,8 +148,8 @@ export class ExpirySweep {
     this.nextSweepAtMs = Number.POSITIVE_INFINITY;
     // A sweep in progress schedules the next one when it finishes.
     if (!this.leading || this.isSweeping) return;
-    const { group, machine, proposeBootstrap: found, nowMs, onFatal } = this.options;
-    if (group.isLeader && !machine.isInitialized) found();
+    const { group, machine, proposeBootstrap, nowMs, onFatal } = this.options;
+    if (group.isLeader && !machine.isInitialized) proposeBootstrap();
     const logTimeMs = nowMs();
     const slots = [...machine.dueTimes.listSlotsDueBy(logTimeMs)];
     if (!group.isLeader || slots.length === 0) {

@@ -150,7 +150,7 @@ export class ShardReads {
   private async answerReadyReads(): Promise<void> {
     if (this.readyReads.length === 0) return;
     this.dependencies.load.rotateWindow();
-    const { loadCount: loads } = this.machine;
+    const { loadCount } = this.machine;
     let reads: readonly ActiveRead[] = this.readyReads.map((read) => this.startRead(read));
     this.readyReads = [];
     try {
@@ -158,7 +158,7 @@ export class ShardReads {
         await this.fetchValues(listPendingLookups(reads));
         // A slot may have migrated during the lookup, so ownership and the lease are checked again
         // (rules D23, R30). A snapshot install may also have left only part of the state.
-        const replaced = this.gate.wasStateReplacedSince(loads);
+        const replaced = this.gate.wasStateReplacedSince(loadCount);
         const logTimeMs = this.dependencies.nowMs();
         const left: ActiveRead[] = [];
         for (const read of reads) {

@@ -121,9 +121,9 @@ export class ShardScans {
         return;
       }
       this.readPage(request, position, lease).then(
-        (readPage) => {
-          if (readPage instanceof KvError) done(readPage, undefined);
-          else done(undefined, readPage);
+        (page) => {
+          if (page instanceof KvError) done(page, undefined);
+          else done(undefined, page);
         },
         (failure: unknown) => {
           // The node stopped while the scan was paused.
@@ -144,7 +144,7 @@ export class ShardScans {
   ): Promise<ScanPage | KvError> {
     const kvs: KeyValue[] = [];
     const positions: SlotPosition[] = [];
-    const { loadCount: loads } = this.machine;
+    const { loadCount } = this.machine;
     const untilMs = this.clock.monotonicMs() + pageMsMax;
     let { slot: home, from } = start;
     let [bytes, leftOut] = [0, 0];
@@ -198,17 +198,11 @@ export class ShardScans {
       const isLate = state.keys > 0 && this.clock.monotonicMs() >= untilMs;
       if (isFull || isLate || slotsVisited >= slotsPerPageMax) end = { slot: home, from };
     }
-    if (this.gate.wasStateReplacedSince(loads)) return readError('restoring');
+    if (this.gate.wasStateReplacedSince(loadCount)) return readError('restoring');
     if (lease?.isLeaseValid() === false) return readError('leaseLost');
-    return {
-      kvs,
-      cursor:
-        end === undefined ? new Uint8Array() : encodeCursor(normalizeScanPosition(end, request)),
-      done: end === undefined,
-      positions,
-      leftOut,
-      logTimeMs: this.dependencies.nowMs(),
-    };
+    const cursor = end ? encodeCursor(normalizeScanPosition(end, request)) : new Uint8Array();
+    const logTimeMs = this.dependencies.nowMs();
+    return { kvs, cursor, done: end === undefined, positions, leftOut, logTimeMs };
   }
 
   private async scanSegment(
@@ -239,10 +233,10 @@ export class ShardScans {
     });
     try {
       for (;;) {
-        const readPage = await iterator.next();
+        const page = await iterator.next();
         await this.pause();
-        if (readPage.length === 0) return { kvs, leftOut, bytes, done: true, last, expiredAtMs };
-        for (const { key, value: stored } of readPage) {
+        if (page.length === 0) return { kvs, leftOut, bytes, done: true, last, expiredAtMs };
+        for (const { key, value: stored } of page) {
           const { userKey } = decodeSlotKey(key);
           last = userKey;
           bytes += key.length + stored.length;

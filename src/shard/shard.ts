@@ -205,12 +205,12 @@ export class Shard {
     };
   }
 
-  private onLeadershipChange({ leading, readClocks, proposeFirstCommand: open }: Leadership): void {
+  private onLeadershipChange({ leading, readClocks, proposeFirstCommand }: Leadership): void {
     const { machine } = this;
     if (leading) {
       this.logTime.startLeading(machine.logTimeMs, readClocks);
       // Log the time first, so that no read sees keys that expired while there was no leader (D22).
-      open?.(encodeTimeCommand(this.logTime.now(machine.logTimeMs)));
+      proposeFirstCommand?.(encodeTimeCommand(this.logTime.now(machine.logTimeMs)));
     }
     this.leading = leading;
     if (leading) this.leadershipCount++;
@@ -353,8 +353,8 @@ export class Shard {
     }
     this.maybeEnableJournal(writes.length);
     call.mayHaveApplied = true;
-    const { replyBudget: room = { bytesMax: Infinity, bytes: 0 } } = call;
-    this.writeBatcher.add(stamped, room, (outcome) => {
+    const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
+    this.writeBatcher.add(stamped, replyBudget, (outcome) => {
       if (outcome.kind === 'applied') {
         done(undefined, this.toAppliedWrites(outcome));
         return;
@@ -408,10 +408,10 @@ export class Shard {
     const results: WriteResult[] = [];
     let isServed = false;
     for (const write of writes) {
-      const { slot, rejection: refused } = resolveWriteSlot(write, this.machine.live);
+      const { slot, rejection } = resolveWriteSlot(write, this.machine.live);
       this.slotLoad.count(slot);
-      if (refused === undefined || refused.refusal === 'tooManySlots') isServed = true;
-      else results.push(refused);
+      if (rejection === undefined || rejection.refusal === 'tooManySlots') isServed = true;
+      else results.push(rejection);
     }
     return isServed ? undefined : results;
   }
@@ -420,15 +420,15 @@ export class Shard {
    * Proposes a migration step, and resolves when it is applied; an outdated step has no effect. The
    * result's `mismatchedSlots` lists the slots that were not handed over. Rejects with KvError.
    */
-  proposeMigrationStep(proposeMigrationStep: MigrationStep): Promise<CommandResult> {
-    return this.proposeCommand((logTimeMs) => encodeMigrationStep(proposeMigrationStep, logTimeMs));
+  proposeMigrationStep(step: MigrationStep): Promise<CommandResult> {
+    return this.proposeCommand((logTimeMs) => encodeMigrationStep(step, logTimeMs));
   }
 
   /**
    * Proposes a step that moves keys to or from a pin (pin-step.ts), like `proposeMigrationStep`.
    */
-  proposePinStep(proposeMigrationStep: PinStep): Promise<CommandResult> {
-    return this.proposeCommand((logTimeMs) => encodePinCommand(proposeMigrationStep, logTimeMs));
+  proposePinStep(step: PinStep): Promise<CommandResult> {
+    return this.proposeCommand((logTimeMs) => encodePinCommand(step, logTimeMs));
   }
 
   private proposeCommand(encode: (logTimeMs: number) => Uint8Array): Promise<CommandResult> {
@@ -546,10 +546,10 @@ export class Shard {
   read(
     keys: readonly Uint8Array[],
     level: ReadLevel,
-    { replyBudget: room }: ShardCall,
+    { replyBudget }: ShardCall,
     done: ReadCallback,
   ): void {
-    this.reads.read({ keys, level, budget: room, done });
+    this.reads.read({ keys, level, budget: replyBudget, done });
   }
 
   scan(request: ScanPageRequest, _call: ShardCall, done: ScanCallback): void {

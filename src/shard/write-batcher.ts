@@ -35,7 +35,7 @@ const commandBytesMax = 64 * 1024;
  */
 const commandGrowthFactorMax = 4;
 /**
- * A command with this many writes does not grow past `commandBytesMax`, because applying many
+ * The growth factor applies only to commands with fewer writes than this, because applying many
  * writes blocks the event loop, however small they are.
  */
 const growableWriteCountMax = 1000;

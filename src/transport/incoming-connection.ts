@@ -180,23 +180,23 @@ export class IncomingConnection {
     }
   }
 
-  private onFrame({ kind, body: rest }: Frame): void {
+  private onFrame({ kind, body }: Frame): void {
     if (this.isRejected) return;
     if (this.peer === undefined) {
       if (kind !== FrameKind.hello) throw new MalformedMessage('the first frame is not a hello');
-      this.onHello(rest);
+      this.onHello(body);
     } else if (kind === FrameKind.messages && this.purpose === 'raft') {
-      this.onMessages(this.peer, rest);
+      this.onMessages(this.peer, body);
     } else if (kind === FrameKind.ping) {
-      this.onPing(rest);
+      this.onPing(body);
     } else if (
       kind === FrameKind.snapshotHead &&
       this.purpose === 'snapshot' &&
       this.snapshotChunks === undefined
     ) {
-      this.onSnapshotHeader(this.peer, rest);
+      this.onSnapshotHeader(this.peer, body);
     } else if (kind === FrameKind.snapshotChunk && this.snapshotChunks !== undefined) {
-      this.snapshotChunks.push(rest);
+      this.snapshotChunks.push(body);
     } else {
       throw new MalformedMessage(`unexpected frame kind ${kind}`);
     }

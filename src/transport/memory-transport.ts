@@ -224,8 +224,8 @@ export class MemoryTransport implements Transport {
 
   /** Decodes a frame from the network and delivers its messages. */
   onFrame(from: NodeId, bytes: Buffer): void {
-    this.parser.push(bytes, ({ body: rest }) => {
-      const reader = new ByteReader(rest);
+    this.parser.push(bytes, ({ body }) => {
+      const reader = new ByteReader(body);
       const messages: GroupMessage[] = [];
       while (reader.remaining > 0) messages.push(decodeMessage(reader));
       this.counts.messagesIn += messages.length;

@@ -196,8 +196,10 @@ export class OutgoingConnection {
 
   /** The peer's current wall-clock time, or undefined while disconnected. */
   get wallMs(): number | undefined {
-    const { peerClockOffsetMs: clockBaseMs, options } = this;
-    return clockBaseMs === undefined ? undefined : clockBaseMs + options.clock.monotonicMs();
+    const { peerClockOffsetMs, options } = this;
+    return peerClockOffsetMs === undefined
+      ? undefined
+      : peerClockOffsetMs + options.clock.monotonicMs();
   }
 
   /** Closes the connection if the peer's binary does not support the new cluster level. */
@@ -266,9 +268,9 @@ export class OutgoingConnection {
     }
   }
 
-  private onFrame(socket: Socket, { kind, body: rest }: Frame): void {
-    if (kind === FrameKind.hello && !this.connected) this.onHelloReply(socket, rest);
-    else if (kind === FrameKind.pong && this.connected) this.onPong(rest);
+  private onFrame(socket: Socket, { kind, body }: Frame): void {
+    if (kind === FrameKind.hello && !this.connected) this.onHelloReply(socket, body);
+    else if (kind === FrameKind.pong && this.connected) this.onPong(body);
     else if (!socket.destroyed) throw new MalformedMessage(`unexpected frame kind ${kind}`);
   }
 

@@ -110,14 +110,14 @@ export class SnapshotSender {
     }
   }
 
-  private onFrame({ kind, body: rest }: Frame): void {
+  private onFrame({ kind, body }: Frame): void {
     if (kind === FrameKind.hello) {
-      const reply = decodeOrReject('hello reply', () => helloReplyCodec.decode(rest));
+      const reply = decodeOrReject('hello reply', () => helloReplyCodec.decode(body));
       const rejection = validateHelloReply(reply, this.options.node, this.options);
       if (rejection === undefined) this.resolveHandshake();
       else this.settleResult({ ok: false, reason: `${rejection.code}: ${rejection.message}` });
     } else if (kind === FrameKind.verdict) {
-      const reader = new ByteReader(rest);
+      const reader = new ByteReader(body);
       this.settleResult(
         decodeOrReject('verdict', () => ({ ok: reader.bool(), reason: reader.text() })),
       );

@@ -171,12 +171,21 @@ export class FrameRuns {
   private ensureCapacity(): void {
     const capacity = this.firstIndexes.length;
     const size = this.startRow > capacity / 2 ? capacity : capacity * 2;
-    const { startRow: start, endRow: end } = this;
-    this.firstIndexes = copyInto(new Float64Array(size), this.firstIndexes.subarray(start, end));
-    this.segmentIds = copyInto(new Uint32Array(size), this.segmentIds.subarray(start, end));
-    this.frameOffsets = copyInto(new Uint32Array(size), this.frameOffsets.subarray(start, end));
-    this.frameLengths = copyInto(new Uint32Array(size), this.frameLengths.subarray(start, end));
-    this.endRow -= start;
+    const { startRow, endRow } = this;
+    this.firstIndexes = copyInto(
+      new Float64Array(size),
+      this.firstIndexes.subarray(startRow, endRow),
+    );
+    this.segmentIds = copyInto(new Uint32Array(size), this.segmentIds.subarray(startRow, endRow));
+    this.frameOffsets = copyInto(
+      new Uint32Array(size),
+      this.frameOffsets.subarray(startRow, endRow),
+    );
+    this.frameLengths = copyInto(
+      new Uint32Array(size),
+      this.frameLengths.subarray(startRow, endRow),
+    );
+    this.endRow -= startRow;
     this.startRow = 0;
   }
 }

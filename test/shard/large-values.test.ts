@@ -70,7 +70,7 @@ describe('applying writes that overwrite or delete large values', () => {
     expect(results).to.have.nested.property(`[0].results[${count - 1}].existed`, true);
   });
 
-  it('yields within a single transaction that needs all previous values', async () => {
+  it('yields to the event loop within one transaction that reads many large values', async () => {
     const world = await filled();
     const deletes = transaction(
       [],

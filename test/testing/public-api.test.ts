@@ -47,7 +47,7 @@ describe('HistoryRecorder', () => {
     expect(statuses).to.deep.equal(['info', 'fail', 'fail', 'fail']);
   });
 
-  it('records the error of another client library as unknown, and rethrows it', async () => {
+  it('records an unknown outcome if an operation throws a plain Error, and rethrows the error', async () => {
     const recorder = new HistoryRecorder();
     const recorded = recorder.record(write('a'), () => Promise.reject(new Error('reset')));
     expect(await rejection(recorded)).to.equal('Error: reset');

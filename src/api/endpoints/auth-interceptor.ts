@@ -147,8 +147,8 @@ export class AuthInterceptor {
    * them. This applies only to health and reflection calls.
    */
   isAnonymous({ path, authorization }: IncomingCall): boolean {
-    const { caller, environment: terms } = this;
-    if (caller === undefined || terms.accessControl?.isEnabled !== true || !isPublicRpc(path))
+    const { caller, environment } = this;
+    if (caller === undefined || environment.accessControl?.isEnabled !== true || !isPublicRpc(path))
       return false;
     return !caller.isAuthenticated(authorization);
   }

@@ -216,8 +216,8 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
       const { bytes, isCompressed } = parseUnaryBody(body);
       if (!isCompressed) this.start(bytes);
       else {
-        const { encoding, requestBytesMax: bytesMax } = this;
-        decompress({ bytes, encoding, bytesMax }, (error, message) => {
+        const { encoding, requestBytesMax } = this;
+        decompress({ bytes, encoding, bytesMax: requestBytesMax }, (error, message) => {
           if (error !== undefined) this.fail(error);
           else if (!this.ended) this.start(message);
         });

@@ -76,19 +76,19 @@ export class FrameReader {
   private continuePartialFrame(chunk: Buffer, from: number): number {
     let at = from;
     while (this.partialFrame !== undefined && at < chunk.length) {
-      const { partialFrame: partial } = this;
-      const taken = chunk.copy(partial, this.partialFrameBytesRead, at);
+      const { partialFrame } = this;
+      const taken = chunk.copy(partialFrame, this.partialFrameBytesRead, at);
       at += taken;
       this.partialFrameBytesRead += taken;
-      if (this.partialFrameBytesRead < partial.length) break;
-      const head = readFrameHeader(partial, 0);
+      if (this.partialFrameBytesRead < partialFrame.length) break;
+      const head = readFrameHeader(partialFrame, 0);
       const bytes = frameHeaderBytes + head.length;
-      if (partial.length === bytes) {
+      if (partialFrame.length === bytes) {
         this.partialFrame = undefined;
-        this.onFrame(head, partial.subarray(frameHeaderBytes));
+        this.onFrame(head, partialFrame.subarray(frameHeaderBytes));
       } else {
         this.partialFrame = Buffer.allocUnsafe(bytes);
-        partial.copy(this.partialFrame);
+        partialFrame.copy(this.partialFrame);
       }
     }
     return at;

@@ -147,12 +147,12 @@ export class FrameSender {
     if (socket.writableNeedDrain || !socket.writable) return;
     for (const frame of this.controlFrames) appendFrame(slab, frame);
     this.controlFrames = [];
-    const { streamQueue: queue } = this;
+    const { streamQueue } = this;
     this.streamQueue = [];
     // Streams that have had their turn are requeued behind those that have not.
     const requeued: ServerStream[] = [];
     let more = false;
-    for (const stream of queue) {
+    for (const stream of streamQueue) {
       stream.queued = false;
       if (stream.closed) continue;
       const isTurn = slab.bytes < writeBytesMax;

@@ -152,7 +152,7 @@ export class S3Store implements BackupStore {
    * execute a request twice.
    */
   private async sendWithRetries<T>(request: S3Request, accept: (reply: S3Reply) => T): Promise<T> {
-    const { retryEnvironment: host } = this;
+    const { retryEnvironment } = this;
     const action = request.query === undefined ? request.method : 'LIST';
     let firstFailureMs: number | undefined;
     for (let backoffMs = firstBackoffMs; ; backoffMs = Math.min(2 * backoffMs, backoffMsMax))
@@ -162,8 +162,8 @@ export class S3Store implements BackupStore {
         if (!(error instanceof S3Failure)) throw error;
         const text = `${this.name}: ${action} ${request.path || '/'}: ${error.message}`;
         if (!error.isTransient) throw new Error(text, { cause: error });
-        firstFailureMs ??= host.monotonicMs();
-        const failingMs = host.monotonicMs() - firstFailureMs;
+        firstFailureMs ??= retryEnvironment.monotonicMs();
+        const failingMs = retryEnvironment.monotonicMs() - firstFailureMs;
         if (
           failingMs >=
           (this.hasServiceReplied && !this.hasExhaustedRetries ? retryMsMax : shortRetryMsMax)
@@ -173,8 +173,8 @@ export class S3Store implements BackupStore {
             cause: error,
           });
         }
-        host.warn(`warning: ${text} (next attempt in ${backoffMs / 1000} s)`);
-        await host.pause(backoffMs);
+        retryEnvironment.warn(`warning: ${text} (next attempt in ${backoffMs / 1000} s)`);
+        await retryEnvironment.pause(backoffMs);
       }
   }
 

@@ -125,8 +125,8 @@ function printGroups(overview: ClusterOverview): void {
 
 /** Formats a group's table row: name, slots, leader, nodes, available replicas, lag and keys. */
 export function formatGroupRow(group: GroupOverview, slots: string): string[] {
-  const { id, name, leader, nodes, availableNodes: present, replication, problem } = group;
-  const replicaCount = `${present.length} of ${replication}`;
+  const { id, name, leader, nodes, availableNodes, replication, problem } = group;
+  const replicaCount = `${availableNodes.length} of ${replication}`;
   return [
     name,
     id === 0 ? '' : slots === '' ? 'none' : slots,

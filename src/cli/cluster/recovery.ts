@@ -112,13 +112,10 @@ export async function runPlan(
     );
   if (new Set(listings.map(({ nodeId }) => nodeId)).size < listings.length)
     throw new UsageError('two lists come from the same node');
-  const {
-    createGeneration: freshGeneration,
-    planRecovery,
-    generationRandomBound: randomBound,
-  } = await import('../../group/recovery-plan.js');
+  const { createGeneration, planRecovery, generationRandomBound } =
+    await import('../../group/recovery-plan.js');
   const { force = false, giveUpUnusable = false } = flags;
-  const generation = freshGeneration(Date.now(), randomInt(randomBound));
+  const generation = createGeneration(Date.now(), randomInt(generationRandomBound));
   const { recoveries, alive, hopeless, passedOver } = planRecovery(
     listings.flatMap(({ replicas }) => replicas),
     { force, giveUpUnusable, generation },

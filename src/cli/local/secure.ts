@@ -31,16 +31,13 @@ export function wasCreatedSecure(directory: string): boolean {
  */
 export async function createCertificates(directory: string): Promise<LocalCertificates> {
   // The X.509 libraries are imported lazily to keep startup fast.
-  const {
-    createCa,
-    createNodeCertificate: createNode,
-    createUserCertificate: createUser,
-  } = await import('../../auth/issue.js');
+  const { createCa, createNodeCertificate, createUserCertificate } =
+    await import('../../auth/issue.js');
   const at = (name: string): string => join(resolveCertificateDirectory(directory), name);
   const [ca, node, ofUser] = [at('ca'), at('node'), at(adminUserName)];
   if (!existsSync(ca)) await createCa({ directory: ca });
-  await createNode({ directory: node, ca, hosts: ['localhost', host], force: true });
-  await createUser({ directory: ofUser, ca, name: adminUserName, force: true });
+  await createNodeCertificate({ directory: node, ca, hosts: ['localhost', host], force: true });
+  await createUserCertificate({ directory: ofUser, ca, name: adminUserName, force: true });
   return { node, user: ofUser };
 }
 

@@ -141,19 +141,19 @@ export class Batcher {
   };
 
   private selectQueue(operation: Operation): BatchQueue {
-    const { sendAlone: alone, bytes, attempts, anyReplica } = operation;
-    const { routes, batchSender: together, unarySender: unary } = this.options;
+    const { sendAlone, bytes, attempts, anyReplica } = operation;
+    const { routes, batchSender, unarySender: unary } = this.options;
     const slot = this.findSlot(operation);
     const endpoint = anyReplica
       ? routes.pickReplicaEndpoint(slot)
       : routes.pickLeaderEndpoint(slot);
     const redirect = attempts.wantsRedirect && slot !== undefined && !anyReplica;
-    const single = alone || bytes > batchBytesMax;
+    const single = sendAlone || bytes > batchBytesMax;
     const shard = slot === undefined ? undefined : routes.findShard(slot);
     const name = `${endpoint} ${redirect ? 'redirect' : 'forward'} ${single ? 'alone' : (shard ?? '')}`;
     let queue = this.queues.get(name);
     if (queue === undefined) {
-      const sender = single ? unary : together;
+      const sender = single ? unary : batchSender;
       const lengthMax = single ? 1 : batchLengthMax;
       queue = { endpoint, redirect, sender, lengthMax, operations: [] };
       this.queues.set(name, queue);
@@ -161,8 +161,8 @@ export class Batcher {
     return queue;
   }
 
-  private findSlot({ slotHint: hint, key }: Operation): Slot | undefined {
-    return hint ?? (key && this.options.routes.findSlot(key));
+  private findSlot({ slotHint, key }: Operation): Slot | undefined {
+    return slotHint ?? (key && this.options.routes.findSlot(key));
   }
 
   /**

@@ -104,9 +104,9 @@ export class Operation {
     const text = this.inFlight
       ? 'no answer within the deadline'
       : 'the deadline passed before it could be sent';
-    const { lastFailure: last } = this.attempts;
+    const { lastFailure } = this.attempts;
     const where = this.inFlight ? `${this.endpoint}: ` : '';
-    const message = `${where}${text}${last === undefined ? '' : `; before that: ${last.message}`}`;
+    const message = `${where}${text}${lastFailure === undefined ? '' : `; before that: ${lastFailure.message}`}`;
     this.fail(new KvError(message, { code: 'KV_DEADLINE', outcome: this.outcome }));
   };
 

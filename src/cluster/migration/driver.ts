@@ -83,7 +83,7 @@ export class MigrationDriver {
   }
 
   get stats(): MigrationStats {
-    const { bytesSent: bytes, recordsSent: records, stallReason } = this;
+    const { bytesSent, recordsSent, stallReason } = this;
     const freezes = this.freezeTimer.recentDurationsMs;
     const { shard, id, spec } = this.options;
     const left = [...iterateSlots(spec()?.slots ?? [])]
@@ -94,8 +94,8 @@ export class MigrationDriver {
       slotsLeft: left.length,
       keysLeft: sumField(left, 'keys'),
       bytesLeft: sumField(left, 'bytes'),
-      bytes,
-      records,
+      bytes: bytesSent,
+      records: recordsSent,
       lag,
       freezes,
       stallReason,
@@ -388,8 +388,12 @@ export class MigrationDriver {
       const logTimeMs = migration?.logTimeMs ?? 0;
       return { ...emptyStepArgs, slot, change, keys, checksum, logTimeMs };
     });
-    const { mismatchedSlots: differing = [] } = await this.proposeAtSource(spec, 'handover', terms);
-    if (differing.length > 0) await this.reportCopyMismatch(spec, differing);
+    const { mismatchedSlots: mismatchedSlots = [] } = await this.proposeAtSource(
+      spec,
+      'handover',
+      terms,
+    );
+    if (mismatchedSlots.length > 0) await this.reportCopyMismatch(spec, mismatchedSlots);
     return true;
   }
 
@@ -498,8 +502,8 @@ export class MigrationDriver {
     const { shard, id, clock } = this.options;
     const here = [...iterateSlots(spec.slots)];
     const unfinished = here.filter((slot) => {
-      const { ownership, lastEndedMigration: ended } = shard.slotState(slot);
-      return ended < id && ownership !== SlotOwnership.absent;
+      const { ownership, lastEndedMigration } = shard.slotState(slot);
+      return lastEndedMigration < id && ownership !== SlotOwnership.absent;
     });
     for (const some of splitIntoSteps(unfinished))
       await this.proposeAtSource(spec, 'endExport', toEmptyStepArgs(some));
@@ -508,8 +512,8 @@ export class MigrationDriver {
     // first.
     if (this.listSlotsInState(SlotOwnership.handedOver).length > 0) return true;
     const leftAtSource = here.filter((slot) => {
-      const { ownership, lastEndedMigration: ended, migration } = shard.slotState(slot);
-      return ended >= id && ownership === SlotOwnership.owned && migration?.id !== id;
+      const { ownership, lastEndedMigration, migration } = shard.slotState(slot);
+      return lastEndedMigration >= id && ownership === SlotOwnership.owned && migration?.id !== id;
     });
     for (const some of splitIntoSteps(leftAtSource))
       await this.proposeAtTarget(spec, [this.buildStep('endImport', toEmptyStepArgs(some))], some);

@@ -32,14 +32,14 @@ const noLeaderError = error(
 export function findRedirect(
   command: Command,
   argv: readonly Buffer[],
-  { cluster, store, client: caller }: CommandContext,
+  { cluster, store, client }: CommandContext,
 ): Reply | Promise<Reply | undefined> | undefined {
   const keys = cluster === undefined ? [] : extractKeys(command, argv);
   const [first] = keys;
   if (cluster === undefined || first === undefined) return undefined;
   const hashSlot = slotOf(first);
   if (keys.some((key) => slotOf(key) !== hashSlot)) return crossSlotError;
-  const isReplicaRead = caller.readsReplicas && command.flags.includes('readonly');
+  const isReplicaRead = client.readsReplicas && command.flags.includes('readonly');
   const findRoute = (): Route => {
     // The slot is looked up on every attempt, because a pin (a dedicated slot for one key or
     // prefix) can be created or removed during the wait. A command is routed to a pin only if that
@@ -53,7 +53,7 @@ export function findRedirect(
       : routeToSlot(cluster, hashSlot, slot);
   };
   const route = findRoute();
-  if (route === 'nowhere') return waitForLeader(findRoute, cluster.clock, caller);
+  if (route === 'nowhere') return waitForLeader(findRoute, cluster.clock, client);
   return route === 'here' ? undefined : route;
 }
 

@@ -13,26 +13,26 @@ import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('connection');
 
-function hello(args: readonly Buffer[], { client: caller, cluster }: CommandContext): Reply {
+function hello(args: readonly Buffer[], { client, cluster }: CommandContext): Reply {
   const [version, ...options] = args.map((arg) => arg.toString('latin1').toUpperCase());
   if (version !== undefined && version !== '2' && version !== '3')
     return error('NOPROTO unsupported protocol version');
   for (let index = 0; index < options.length; index++) {
     if (options[index] === 'SETNAME' && index + 1 < options.length)
-      caller.name = args[++index + 1]?.toString('utf8') ?? '';
+      client.name = args[++index + 1]?.toString('utf8') ?? '';
     else if (options[index] === 'AUTH' && index + 2 < options.length) {
-      const reply = auth(args.slice(index + 2, index + 4), { client: caller });
+      const reply = auth(args.slice(index + 2, index + 4), { client });
       if (reply.kind === 'error') return reply;
       index += 2;
     } else throw new CommandError('ERR syntax error in HELLO');
   }
-  if (!isAuthenticated(caller)) return error(helloNeedsAuthError);
-  if (version !== undefined) caller.version = version === '3' ? 3 : 2;
+  if (!isAuthenticated(client)) return error(helloNeedsAuthError);
+  if (version !== undefined) client.version = version === '3' ? 3 : 2;
   const fields: Readonly<Record<string, Reply>> = {
     server: bulk('redis'),
     version: bulk(redisVersion),
-    proto: integer(caller.version),
-    id: integer(caller.id),
+    proto: integer(client.version),
+    id: integer(client.id),
     mode: bulk(cluster === undefined ? 'standalone' : 'cluster'),
     role: bulk('master'),
     modules: array([]),
@@ -95,19 +95,19 @@ async function clientUnblock(
 }
 
 function clientCommand(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
-  const { client: caller } = context;
+  const { client } = context;
   const [subcommand = '', clientName = Buffer.alloc(0)] = args;
   switch (subcommand.toString('latin1').toUpperCase()) {
     case 'ID':
-      return integer(caller.id);
+      return integer(client.id);
     case 'GETNAME':
-      return caller.name === '' ? nil : bulk(caller.name);
+      return client.name === '' ? nil : bulk(client.name);
     case 'SETNAME':
       if (/[^!-~]/.test(clientName.toString('latin1')))
         throw new CommandError(
           'ERR Client names cannot contain spaces, newlines or special characters.',
         );
-      caller.name = clientName.toString('latin1');
+      client.name = clientName.toString('latin1');
       return ok;
     case 'SETINFO':
     case 'NO-EVICT':
@@ -116,7 +116,7 @@ function clientCommand(args: readonly Buffer[], context: CommandContext): Reply 
     case 'UNBLOCK':
       return clientUnblock(args.slice(1), context);
     case 'INFO':
-      return bulk(formatClientInfo(caller));
+      return bulk(formatClientInfo(client));
     default:
       throw new CommandError(
         `ERR unknown subcommand '${subcommand.toString('latin1').slice(0, 128)}'. Try CLIENT ID, GETNAME, SETNAME, UNBLOCK or INFO.`,
@@ -127,9 +127,9 @@ function clientCommand(args: readonly Buffer[], context: CommandContext): Reply 
 const formatClientInfo = ({ id, name, version }: ClientState): string =>
   `id=${id} name=${name} db=0 resp=${version}`;
 
-function ping(args: readonly Buffer[], { client: caller }: CommandContext): Reply {
+function ping(args: readonly Buffer[], { client }: CommandContext): Reply {
   const reply = pingInScript(args);
-  const isSubscribed = caller.version === 2 && caller.subscriptions.isActive;
+  const isSubscribed = client.version === 2 && client.subscriptions.isActive;
   return isSubscribed ? array([bulk('pong'), bulk(args[0] ?? '')]) : reply;
 }
 
@@ -145,18 +145,18 @@ const select: NodeHandler = ([database]) =>
     ? ok
     : error('ERR DB index is out of range: there is only 0');
 
-const quit: NodeHandler = (_, { client: caller }) => {
-  caller.isClosing = true;
+const quit: NodeHandler = (_, { client }) => {
+  client.isClosing = true;
   return ok;
 };
 
-const reset: NodeHandler = (_, { client: caller }) => {
-  caller.transaction.reset();
-  caller.subscriptions.unsubscribeAll();
-  caller.version = 2;
-  caller.name = '';
-  caller.readsReplicas = false;
-  caller.login.logOut();
+const reset: NodeHandler = (_, { client }) => {
+  client.transaction.reset();
+  client.subscriptions.unsubscribeAll();
+  client.version = 2;
+  client.name = '';
+  client.readsReplicas = false;
+  client.login.logOut();
   return { kind: 'status', text: 'RESET' };
 };
 

@@ -19,26 +19,23 @@ import {
 const define = createCommandBuilder('pubsub');
 
 function createSubscribeHandler(kind: SubscriptionKind): NodeHandler {
-  return (names, { client: caller }) => {
+  return (names, { client }) => {
     if (kind === 'pattern') names.forEach(checkPatternLength);
     return {
       kind: 'several',
-      replies: names.map((name) => caller.subscriptions.subscribe(kind, name)),
+      replies: names.map((name) => client.subscriptions.subscribe(kind, name)),
     };
   };
 }
 
 function createUnsubscribeHandler(kind: SubscriptionKind): NodeHandler {
-  return (names, { client: caller }) => ({
+  return (names, { client }) => ({
     kind: 'several',
-    replies: caller.subscriptions.unsubscribe(kind, names),
+    replies: client.subscriptions.unsubscribe(kind, names),
   });
 }
 
-function pubsub(
-  [subcommand, ...names]: readonly Buffer[],
-  { broker: messages }: CommandContext,
-): Reply {
+function pubsub([subcommand, ...names]: readonly Buffer[], { broker }: CommandContext): Reply {
   const name = toUpperCase(subcommand);
   const kind = name.startsWith('SHARD') ? 'shard' : 'channel';
   switch (name) {
@@ -47,7 +44,7 @@ function pubsub(
       if (names.length > 1) throw arityError(`pubsub|${name.toLowerCase()}`);
       const glob = compileGlob(names[0] ?? Buffer.from('*'));
       return array(
-        messages
+        broker
           .listTopics(kind)
           .filter((channel) => glob.matches(channel))
           .map(bulk),
@@ -58,11 +55,11 @@ function pubsub(
       return array(
         names.flatMap((channel) => [
           bulk(channel),
-          integer(messages.countSubscribers(kind, channel)),
+          integer(broker.countSubscribers(kind, channel)),
         ]),
       );
     case 'NUMPAT':
-      return integer(messages.listTopics('pattern').length);
+      return integer(broker.listTopics('pattern').length);
     default:
       throw new CommandError(
         `ERR unknown subcommand '${subcommand?.toString('latin1').slice(0, 128) ?? ''}'. Try PUBSUB CHANNELS, NUMSUB or NUMPAT.`,
@@ -79,15 +76,11 @@ function findPubSubPrefixes([subcommand, ...names]: readonly Buffer[]): readonly
     : [emptyBuffer];
 }
 
-const publish: NodeHandler = (
-  [channel = emptyBuffer, payload = emptyBuffer],
-  { broker: messages },
-) => integer(messages.publish({ channel, payload, isSharded: false }));
+const publish: NodeHandler = ([channel = emptyBuffer, payload = emptyBuffer], { broker }) =>
+  integer(broker.publish({ channel, payload, isSharded: false }));
 
-const spublish: NodeHandler = (
-  [channel = emptyBuffer, payload = emptyBuffer],
-  { broker: messages },
-) => integer(messages.publish({ channel, payload, isSharded: true }));
+const spublish: NodeHandler = ([channel = emptyBuffer, payload = emptyBuffer], { broker }) =>
+  integer(broker.publish({ channel, payload, isSharded: true }));
 
 const unsubscribeOptions: CommandOptions<NodeCommand> = {
   flags: [],

@@ -5,19 +5,19 @@ import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('transactions');
 
-const multi: NodeHandler = (_, { client: caller }) => caller.transaction.begin();
+const multi: NodeHandler = (_, { client }) => client.transaction.begin();
 
 /** Handles an EXEC without MULTI. Inside MULTI, the connection's `Transaction` intercepts EXEC. */
 const exec: NodeHandler = () => error('ERR EXEC without MULTI');
 
-const discard: NodeHandler = (_, { client: caller }) => caller.transaction.discard();
+const discard: NodeHandler = (_, { client }) => client.transaction.discard();
 
 /** Returns the revision of each key. EXEC repeats this command to find out whether a watched key has changed. */
 const watch: SlotHandler = (keys, keyspace) =>
   array(keys.map((key) => integer(keyspace.getRevision(key))));
 
-const unwatch: NodeHandler = (_, { client: caller }) => {
-  caller.transaction.unwatch();
+const unwatch: NodeHandler = (_, { client }) => {
+  client.transaction.unwatch();
   return ok;
 };
 

@@ -81,7 +81,7 @@ async function executeBatch(
   entries: readonly BatchedCommand[],
   context: CommandContext,
 ): Promise<boolean> {
-  const { store, client: caller } = context;
+  const { store, client } = context;
   // The redirect check uses a write command if the batch has one, because the whole batch must then
   // go to the leader.
   const routingEntry = entries.find(({ command }) => command.flags.includes('write')) ?? entries[0];
@@ -97,7 +97,7 @@ async function executeBatch(
   }
   const commands = entries.map(({ argv }) => argv);
   try {
-    const replies = await executeSlotJob({ commands, version: caller.version }, store);
+    const replies = await executeSlotJob({ commands, version: client.version }, store);
     for (const [index, { resolve }] of entries.entries())
       resolve(replies[index] ?? error('ERR internal error: no reply'));
   } catch (cause) {

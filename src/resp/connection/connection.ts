@@ -235,15 +235,15 @@ export class RespConnection implements ClientState {
    * blocked, or if an element arrived first.
    */
   unblock(reply: Reply): Promise<boolean> {
-    const { blockedCommand: blocked } = this;
-    if (blocked === undefined || blocked.abortController.signal.aborted)
+    const { blockedCommand } = this;
+    if (blockedCommand === undefined || blockedCommand.abortController.signal.aborted)
       return Promise.resolve(false);
     this.unblockReply = reply;
     return new Promise((resolve) => {
-      blocked.onReply = (given) => {
+      blockedCommand.onReply = (given) => {
         resolve(given === reply);
       };
-      blocked.abortController.abort();
+      blockedCommand.abortController.abort();
     });
   }
 

@@ -39,11 +39,11 @@ export class Login {
    * the client is not authenticated or its token was revoked.
    */
   getPermissions(): UserPermissions | undefined {
-    const { accessControl: control } = this;
-    if (control?.isEnabled !== true) return undefined;
+    const { accessControl } = this;
+    if (accessControl?.isEnabled !== true) return undefined;
     this.hasCertificateExpired = false;
     try {
-      return this.getCaller(control).access(this.token);
+      return this.getCaller(accessControl).access(this.token);
     } catch (error) {
       this.hasCertificateExpired = error instanceof CertificateExpired;
       throw error;
@@ -52,8 +52,10 @@ export class Login {
 
   /** Returns whether the client has valid credentials, or needs none. */
   get isAuthenticated(): boolean {
-    const { accessControl: control } = this;
-    return control?.isEnabled !== true || this.getCaller(control).isAuthenticated(this.token);
+    const { accessControl } = this;
+    return (
+      accessControl?.isEnabled !== true || this.getCaller(accessControl).isAuthenticated(this.token)
+    );
   }
 
   private getCaller(control: AccessControl): Caller {

@@ -73,8 +73,7 @@ export class RespListener {
         Stats: { total_connections_received: id, ...sections['Stats'] },
         Clients: {
           connected_clients: this.open.size,
-          blocked_clients: [...this.open.values()].filter(({ isBlocked: isWaiting }) => isWaiting)
-            .length,
+          blocked_clients: [...this.open.values()].filter(({ isBlocked }) => isBlocked).length,
         },
       };
     };

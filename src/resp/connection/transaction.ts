@@ -206,7 +206,7 @@ export class Transaction implements TransactionState {
 
   private prepareExec(
     queued: readonly QueuedCommand[],
-    { client: caller }: CommandContext,
+    { client }: CommandContext,
   ): TransactionDecision {
     const { watches, mustAbort } = this;
     this.reset();
@@ -217,7 +217,7 @@ export class Transaction implements TransactionState {
       };
     // Permissions are checked again, because they may have changed since the commands were queued.
     for (const { command, argv } of queued) {
-      const denial = findPermissionDenial(command, argv, caller);
+      const denial = findPermissionDenial(command, argv, client);
       if (denial !== undefined) return { kind: 'reply', reply: execAbortReply(denial) };
     }
     const run = (_: Argv, context: CommandContext): Promise<Reply> =>
@@ -243,10 +243,10 @@ async function readWatchedRevisions(
   { command, argv }: QueuedCommand,
   context: CommandContext,
 ): Promise<readonly [Reply, string]> {
-  const { store, client: caller } = context;
+  const { store, client } = context;
   let position = '';
   const run = async (): Promise<Reply> => {
-    const job = { commands: [argv], version: caller.version, wantPosition: true };
+    const job = { commands: [argv], version: client.version, wantPosition: true };
     const [reply, second = nil] = await executeSlotJob(job, store);
     const positionReply = decodeReply(second);
     if (positionReply.kind === 'bulk') position = Buffer.from(positionReply.value).toString();
@@ -266,7 +266,7 @@ async function executeTransaction(
   watches: readonly WatchRecord[],
   context: CommandContext,
 ): Promise<Reply> {
-  const { store, client: caller } = context;
+  const { store, client } = context;
   const expected = watches.flatMap(({ reply }) => reply ?? []);
   // A WATCH has failed, and the client pipelined EXEC without waiting for that error. The
   // transaction must abort.
@@ -274,7 +274,7 @@ async function executeTransaction(
   const watchedAt = watches.map(({ position }) => position);
   const slotCommands = queued.filter(({ command }) => command.kind === 'slot');
   const commands = [...watches, ...slotCommands].map(({ argv }) => argv);
-  const job = { commands, expected, watchedAt, version: caller.version };
+  const job = { commands, expected, watchedAt, version: client.version };
   const replies = commands.length === 0 ? [] : await executeSlotJob(job, store);
   if (replies.length < commands.length) return nilArray;
   const repliesByCommand = new Map(

@@ -33,11 +33,11 @@ function parseTimeoutOrZero(arg: Buffer | undefined): number {
 export async function executeBlockingCommand(
   blocking: BlockingSpec,
   argv: Argv,
-  { store, client: caller }: CommandContext,
+  { store, client }: CommandContext,
 ): Promise<Reply> {
   const startedMs = store.monotonicMs();
   const timeoutMs = parseTimeoutOrZero(argv.at(blocking.timeoutIndex));
-  const signal = caller.unblockSignal;
+  const signal = client.unblockSignal;
   const isUnblocked = (): boolean => signal?.aborted === true;
   for (let hasFailed = false; !isUnblocked();) {
     const waitedMs = Math.floor(store.monotonicMs() - startedMs);
@@ -46,7 +46,7 @@ export async function executeBlockingCommand(
       ? undefined
       : { ms: Math.min(pollTimeoutMs, timeoutMs - waitedMs), waitedMs, signal };
     try {
-      const job = { commands: [argv], version: caller.version, wait };
+      const job = { commands: [argv], version: client.version, wait };
       const [reply = nilArray] = await executeSlotJob(job, store);
       if (!isNil(reply)) return reply;
       if (hasTimedOut) return nilArray;
@@ -60,5 +60,5 @@ export async function executeBlockingCommand(
       hasFailed = true;
     }
   }
-  return caller.unblockReply;
+  return client.unblockReply;
 }

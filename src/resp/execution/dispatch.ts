@@ -108,11 +108,8 @@ function executeInSlot(
   else executeWriteOperation(operation, argv, context, done);
 }
 
-async function executeOnLeader(
-  argv: Argv,
-  { store, client: caller }: CommandContext,
-): Promise<Reply> {
-  const [reply] = await executeSlotJob({ commands: [argv], version: caller.version }, store);
+async function executeOnLeader(argv: Argv, { store, client }: CommandContext): Promise<Reply> {
+  const [reply] = await executeSlotJob({ commands: [argv], version: client.version }, store);
   return reply ?? error('ERR internal error: no reply');
 }
 

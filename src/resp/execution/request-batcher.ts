@@ -43,9 +43,9 @@ export class RequestBatcher<Q, A> {
   add(request: Q, done: PendingRequest<Q, A>['done']): void {
     if (this.pendingRequests.push({ request, done }) > 1) return;
     this.options.atEndOfTick(() => {
-      const { pendingRequests: pending } = this;
+      const { pendingRequests } = this;
       this.pendingRequests = [];
-      for (const batch of this.splitIntoBatches(pending)) void this.sendBatch(batch);
+      for (const batch of this.splitIntoBatches(pendingRequests)) void this.sendBatch(batch);
     });
   }
 

@@ -191,10 +191,10 @@ export class Store {
    */
   executeJob(request: RedisJobRequest): Promise<readonly Reply[]> {
     const { dispatch, limits, clock } = this.options;
-    const { keys, execute: act, blocking } = request.job;
+    const { keys, execute, blocking } = request.job;
     const [first] = keys;
     if (first === undefined)
-      return act(
+      return execute(
         new TransactionKeyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }),
       );
     for (const key of keys) checkKey(key, limits);

@@ -131,10 +131,10 @@ export class CommandReader {
 
   /** Returns the size of the incomplete command, as far as the client has declared or sent it. */
   get partialCommandSize(): CommandSize {
-    const { remainingArgCount: missingArgs, argv, declaredCommandBytes: size, chargedBytes } = this;
+    const { remainingArgCount, argv, declaredCommandBytes, chargedBytes } = this;
     return {
-      count: argv.length + missingArgs,
-      bytes: Math.max(missingArgs > 0 ? size : 0, chargedBytes),
+      count: argv.length + remainingArgCount,
+      bytes: Math.max(remainingArgCount > 0 ? declaredCommandBytes : 0, chargedBytes),
     };
   }
 
@@ -175,22 +175,22 @@ export class CommandReader {
    * incomplete.
    */
   private readLine(): number | undefined {
-    const { buffer: bytes, offset } = this;
-    if (offset === bytes.length) return undefined;
+    const { buffer, offset } = this;
+    if (offset === buffer.length) return undefined;
     // Most lines hold a short number, so a loop finds their end faster than the native `indexOf`.
-    const loopEnd = Math.min(offset + lengthDigitsMax, bytes.length - 1);
+    const loopEnd = Math.min(offset + lengthDigitsMax, buffer.length - 1);
     let end = offset;
-    while (end < loopEnd && bytes[end] !== newline) end++;
-    if (bytes[end] !== newline) end = bytes.indexOf(newline, end);
+    while (end < loopEnd && buffer[end] !== newline) end++;
+    if (buffer[end] !== newline) end = buffer.indexOf(newline, end);
     if (end < 0) {
-      if (bytes.length - offset > lineBytesMax)
+      if (buffer.length - offset > lineBytesMax)
         throw new ProtocolError(
           this.remainingArgCount > 0 ? 'too big bulk count string' : 'too big inline request',
         );
       return undefined;
     }
     this.offset = end + 1;
-    return end > offset && bytes[end - 1] === carriageReturn ? end - 1 : end;
+    return end > offset && buffer[end - 1] === carriageReturn ? end - 1 : end;
   }
 
   private parseFirstLine(start: number, stop: number): ParsedCommand | 'more' {
@@ -251,13 +251,13 @@ export class CommandReader {
   }
 
   private readArgument(length: number): ParsedCommand | 'more' | undefined {
-    const { buffer: bytes, offset } = this;
-    if (bytes.length - offset < length + 2) return undefined;
+    const { buffer, offset } = this;
+    if (buffer.length - offset < length + 2) return undefined;
     // The argument is copied, because a view of a short key would keep the socket's whole chunk in
     // memory.
     const arg = Buffer.allocUnsafe(length);
-    if (length > loopCopyBytesMax) arg.set(bytes.subarray(offset, offset + length));
-    else for (let n = 0; n < length; n++) arg[n] = bytes[offset + n] ?? 0;
+    if (length > loopCopyBytesMax) arg.set(buffer.subarray(offset, offset + length));
+    else for (let n = 0; n < length; n++) arg[n] = buffer[offset + n] ?? 0;
     this.argv.push(arg);
     this.offset += length + 2;
     this.currentArgumentBytes = undefined;

@@ -39,11 +39,11 @@ export class Glob {
    * the last star.
    */
   matches(text: Uint8Array): boolean {
-    const { matchers: parts } = this;
+    const { matchers } = this;
     let [offset, part] = [0, 0];
     let [starPart, starOffset] = [-1, 0];
     while (offset < text.byteLength) {
-      const current = parts[part];
+      const current = matchers[part];
       if (current === '*') {
         [starPart, starOffset] = [part, offset];
         part++;
@@ -55,8 +55,8 @@ export class Glob {
         offset = ++starOffset;
       } else return false;
     }
-    while (parts[part] === '*') part++;
-    return part === parts.length;
+    while (matchers[part] === '*') part++;
+    return part === matchers.length;
   }
 }
 

@@ -23,8 +23,8 @@ class ReplyReader {
   }
 
   readReply(): Reply {
-    const readLine = this.readLine();
-    const [kind, rest] = [readLine.charAt(0), readLine.slice(1)];
+    const line = this.readLine();
+    const [kind, rest] = [line.charAt(0), line.slice(1)];
     if (kind === '_' || ((kind === '$' || kind === '*') && rest === '-1')) return nil;
     if (kind === '+') return { kind: 'status', text: rest };
     if (kind === '-') return error(rest);
@@ -40,8 +40,8 @@ class ReplyReader {
   private readLine(): string {
     const end = this.bytes.indexOf(lineEnd, this.offset);
     if (end < 0) throw new RangeError('a reply ends within a line');
-    const readLine = this.bytes.toString('utf8', this.offset, end);
+    const line = this.bytes.toString('utf8', this.offset, end);
     this.offset = end + lineEnd.length;
-    return readLine;
+    return line;
   }
 }

@@ -210,10 +210,10 @@ export class LuaMachine {
    * added, so Lua's error messages stay the same.
    */
   wrap(path: string, body: (state: number, original: CFunction) => number): void {
-    const { module, functionTable: functions } = this;
+    const { module, functionTable } = this;
     const field = this.evaluateAndRetain(`return ${path}`) + structLayout.closure.function;
     module._lua_settop(this.mainState, -2);
-    const original = functions.get(this.readUint32(field));
+    const original = functionTable.get(this.readUint32(field));
     const f: CFunction = (state) => {
       try {
         return body(state, original);
@@ -226,8 +226,11 @@ export class LuaMachine {
         return 0;
       }
     };
-    const index = functions.grow(1);
-    functions.set(index, new WebAssembly.Instance(functionAdapterModule, { e: { f } }).exports.f);
+    const index = functionTable.grow(1);
+    functionTable.set(
+      index,
+      new WebAssembly.Instance(functionAdapterModule, { e: { f } }).exports.f,
+    );
     module.HEAPU32[field >> 2] = index;
   }
 

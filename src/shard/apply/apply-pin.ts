@@ -115,26 +115,21 @@ function finishUnpin(state: WorkingState, pin: Slot, home: Slot): void {
 }
 
 function transferRecords(state: WorkingState, step: PinTransfer): void {
-  const {
-    pin,
-    hashSlot: home,
-    isUnpinning: isBack,
-    instance,
-    after,
-    next,
-    end: copied,
-    records,
-  } = step;
+  const { pin, hashSlot, isUnpinning, instance, after, next, end: copied, records } = step;
   const { ownership, migration, instance: own } = state.slot(pin);
-  const wanted = isBack ? SlotOwnership.draining : SlotOwnership.filling;
+  const wanted = isUnpinning ? SlotOwnership.draining : SlotOwnership.filling;
   if (ownership !== wanted || migration === undefined || own !== instance) return;
   // Accept only the step that continues at the cursor, so duplicate and late steps are ignored.
   if (migration.copied || Buffer.compare(migration.cursor, after) !== 0) return;
   for (const record of records) {
     if (record.kind !== KeyKind.session)
-      moveRecord(state, record, isBack ? { from: pin, to: home } : { from: home, to: pin });
-    else if (isBack) mergeSessionIntoHashSlot(state, record.key, { pin, home });
-    else copySessionToPin(state, record.key, { pin, home });
+      moveRecord(
+        state,
+        record,
+        isUnpinning ? { from: pin, to: hashSlot } : { from: hashSlot, to: pin },
+      );
+    else if (isUnpinning) mergeSessionIntoHashSlot(state, record.key, { pin, home: hashSlot });
+    else copySessionToPin(state, record.key, { pin, home: hashSlot });
   }
   state.getMutableSlotState(pin).migration = { ...migration, cursor: next, copied };
 }

@@ -130,7 +130,7 @@ export class CommandApplier {
       case 'runs': {
         this.state.hasLevel4Records = true;
         const runs: CommitResult[] = [];
-        for (const applyCommit of command.commits) runs.push(yield* this.applyCommit(applyCommit));
+        for (const commit of command.commits) runs.push(yield* this.applyCommit(commit));
         return { logTimeMs, results: [], commitResults: runs };
       }
     }
@@ -139,11 +139,8 @@ export class CommandApplier {
   // ---- single writes
 
   private applyOperation(operation: WriteOperation): WriteResult {
-    const { slot, rejection: refused } = resolveSlot(
-      this.state.findSlot(operation.key),
-      this.state,
-    );
-    return refused ?? new SlotWriteApplier(this.values, slot).applyOperation(operation);
+    const { slot, rejection } = resolveSlot(this.state.findSlot(operation.key), this.state);
+    return rejection ?? new SlotWriteApplier(this.values, slot).applyOperation(operation);
   }
 
   private *applyWrite(write: DecodedWrite, reserveBytes: ReserveBytes): ApplySteps<WriteResult> {
@@ -190,12 +187,9 @@ export class CommandApplier {
 
   // ---- optimistic commits
 
-  private *applyCommit({
-    readSet: read,
-    writeSet: effects,
-  }: OptimisticCommit): ApplySteps<CommitResult> {
+  private *applyCommit({ readSet, writeSet }: OptimisticCommit): ApplySteps<CommitResult> {
     const { slot, rejection: routingRejection } = resolveKeysSlot(
-      read.map(({ key }) => key),
+      readSet.map(({ key }) => key),
       this.state,
     );
     if (routingRejection !== undefined) {
@@ -204,14 +198,14 @@ export class CommandApplier {
       // leader executed the job, so treat it as a conflict.
       return refusal === 'wrongShard' || refusal === 'moving' ? refusal : 'changed';
     }
-    for (const { key, revision } of read) {
+    for (const { key, revision } of readSet) {
       yield key;
       if ((this.values.read(slot, key)?.revision ?? 0) !== revision) return 'changed';
     }
-    if (effects.length === 0) return 'applied';
+    if (writeSet.length === 0) return 'applied';
     const revision = this.state.nextChange(slot);
-    const liveCollections = listCollectionIds(effects);
-    for (const [n, mutation] of effects.entries()) {
+    const liveCollections = listCollectionIds(writeSet);
+    for (const [n, mutation] of writeSet.entries()) {
       if (mutation.kind === 'put' || mutation.kind === 'take') {
         yield mutation;
         this.applyElementMutation(slot, mutation, revision);

@@ -79,7 +79,7 @@ export async function applyInParts(
 }
 
 async function applyPart(
-  { applier: run, overlay, prefetch }: ApplySources,
+  { applier, overlay, prefetch }: ApplySources,
   part: Command,
   reserveResult: ResultBudget,
 ): Promise<CommandResult> {
@@ -88,7 +88,7 @@ async function applyPart(
     await overlay.load(prefetch.listRecords([command]));
   };
   if (part.kind !== 'writes' && part.kind !== 'runs') await load(part);
-  const steps = run.apply(part, reserveResult);
+  const steps = applier.apply(part, reserveResult);
   let step = steps.next();
   while (step.done !== true) {
     await load(buildSingleKeyPrefetchCommand(part, step.value));

@@ -57,15 +57,15 @@ const mutationCodes = { store: 1, expiry: 2, remove: 3, put: 4, take: 5 } as con
 const expandedFlag = 128;
 
 /** Encodes a commit. Throws RangeError for data that no replica could decode from the log. */
-export function encodeCommit({ readSet: read, writeSet: effects }: OptimisticCommit): Uint8Array {
+export function encodeCommit({ readSet, writeSet }: OptimisticCommit): Uint8Array {
   const writer = new ByteWriter();
-  writer.u32(read.length);
-  for (const { key, revision } of read) {
+  writer.u32(readSet.length);
+  for (const { key, revision } of readSet) {
     writer.lengthPrefixed(key);
     writer.u64(revision);
   }
-  writer.u32(effects.length);
-  for (const mutation of effects) encodeMutation(writer, mutation);
+  writer.u32(writeSet.length);
+  for (const mutation of writeSet) encodeMutation(writer, mutation);
   return writer.finish();
 }
 

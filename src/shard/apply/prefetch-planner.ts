@@ -58,9 +58,9 @@ export class PrefetchPlanner {
     } else if (command.kind === 'runs') {
       for (const commit of command.commits) this.addCommit(commit);
     } else if (command.kind === 'pin' && command.step.kind === 'carry') {
-      const { pin, hashSlot: home, instance, records } = command.step;
+      const { pin, hashSlot, instance, records } = command.step;
       for (const { kind, key } of records) {
-        this.addRecordId(home, kind, key);
+        this.addRecordId(hashSlot, kind, key);
         this.recordIds.push({ slot: pin, instance, kind, key });
       }
     } else if (command.kind === 'expire') {
@@ -90,12 +90,12 @@ export class PrefetchPlanner {
       }
   }
 
-  private addCommit({ readSet: read, writeSet: effects }: OptimisticCommit): void {
-    for (const { key } of read)
+  private addCommit({ readSet, writeSet }: OptimisticCommit): void {
+    for (const { key } of readSet)
       for (const slot of this.listCandidateSlots(key)) this.addRecordId(slot, KeyKind.value, key);
-    const elements = effects.filter(({ kind }) => kind === 'put' || kind === 'take');
+    const elements = writeSet.filter(({ kind }) => kind === 'put' || kind === 'take');
     if (elements.length === 0) return;
-    const first = read[0]?.key ?? noKey;
+    const first = readSet[0]?.key ?? noKey;
     // Use the key's exact slot when possible. Loading every element from every candidate slot could
     // mean thousands of elements times thousands of slots.
     const arePinsFixed = this.newInstancesBySlot === undefined;

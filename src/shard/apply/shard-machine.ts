@@ -291,17 +291,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** Called once the batch is in the engine. Publishes its state together with its data (D23). */
   onWritten(): void {
     if (this.unwrittenState === undefined) return;
-    const {
-      logTimeMs,
-      keys,
-      hasLevel4Records: isNew,
-      hasJournal,
-      initialSlots,
-      changed,
-      dueTimes,
-    } = this.unwrittenState;
+    const { logTimeMs, keys, hasLevel4Records, hasJournal, initialSlots, changed, dueTimes } =
+      this.unwrittenState;
     this.unwrittenState = undefined;
-    this.summary = { logTimeMs, keys, hasLevel4Records: isNew, hasJournal };
+    this.summary = { logTimeMs, keys, hasLevel4Records, hasJournal };
     this.onLogTime(logTimeMs);
     this.initialSlots = initialSlots;
     let hasMoved = false;
@@ -366,11 +359,11 @@ async function prefetchRecords(
 function encodeSummary({
   logTimeMs,
   keys,
-  hasLevel4Records: isNew,
+  hasLevel4Records,
   hasJournal,
 }: ShardSummary): Uint8Array {
   const writer = new ByteWriter();
-  writer.u8(summaryVersions[hasJournal ? 2 : isNew ? 1 : 0]);
+  writer.u8(summaryVersions[hasJournal ? 2 : hasLevel4Records ? 1 : 0]);
   writer.u64(logTimeMs);
   writer.u64(keys);
   return writer.finish();

@@ -226,14 +226,13 @@ export class WorkingState {
       ranges.push({ start, end: slotRange(this.prefix, span.last).end });
       span = undefined;
     };
-    for (const getSlotInstance of this.droppedInstances.toSorted((a, b) => a.slot - b.slot)) {
-      if (!this.isAbsent(getSlotInstance.slot))
-        ranges.push(instanceRange(this.prefix, getSlotInstance));
-      else if (span !== undefined && this.areSlotsBetweenAbsent(span.last, getSlotInstance.slot))
-        span.last = getSlotInstance.slot;
+    for (const instance of this.droppedInstances.toSorted((a, b) => a.slot - b.slot)) {
+      if (!this.isAbsent(instance.slot)) ranges.push(instanceRange(this.prefix, instance));
+      else if (span !== undefined && this.areSlotsBetweenAbsent(span.last, instance.slot))
+        span.last = instance.slot;
       else {
         flushSpan();
-        span = { first: getSlotInstance.slot, last: getSlotInstance.slot };
+        span = { first: instance.slot, last: instance.slot };
       }
     }
     flushSpan();
@@ -322,12 +321,15 @@ export class WorkingState {
     slot: Slot,
     kind: RecordKind,
     key: Uint8Array,
-    { value: old, checksum: sum }: CachedRecord,
+    { value: old, checksum }: CachedRecord,
   ): void {
     if (old === undefined) return;
     const state = this.getMutableSlotState(slot);
     state.bytes -= key.length + old.length;
-    state.checksum = subtractChecksum(state.checksum, sum ?? computeRecordChecksum(kind, key, old));
+    state.checksum = subtractChecksum(
+      state.checksum,
+      checksum ?? computeRecordChecksum(kind, key, old),
+    );
     const score = this.findScoreKey(slot, kind, key, old);
     if (score !== undefined) this.batch.delete(score);
     if (kind !== KeyKind.value) return;
@@ -345,7 +347,7 @@ export class WorkingState {
     this.batch.put(encodeChangeKey(this.prefix, this.getSlotInstance(slot), entry), noBytes);
   }
 
-  // ---- tombstones, which stop a late chunk from restoring a record that the source removed (R78)
+  // ---- Tombstones. In a migration, they stop a delayed chunk from restoring a deleted record (R78)
 
   /** Returns the number of the change that removed the record, or 0 if it has no tombstone. */
   readTombstone(slot: Slot, kind: RecordKind, key: Uint8Array): number {

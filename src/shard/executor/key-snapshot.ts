@@ -133,12 +133,12 @@ export class KeySnapshot {
    * Builds the read set and write set of the executed jobs, in a format that the cluster's feature
    * `level` allows. Throws KvError if the write set is too large.
    */
-  buildCommit(createKeyspace: TransactionKeyspace, level: number): OptimisticCommit {
-    const touched = this.values.filter(({ key }) => createKeyspace.hasTouched(key));
+  buildCommit(keyspace: TransactionKeyspace, level: number): OptimisticCommit {
+    const touched = this.values.filter(({ key }) => keyspace.hasTouched(key));
     // The read set must not be empty, because `apply` derives the slot from one of its keys.
     const readKeys = touched.length > 0 ? touched : this.values.slice(0, 1);
     const read = readKeys.map(({ key, stored }) => ({ key, revision: stored?.revision ?? 0 }));
-    const effects = buildWriteSet(createKeyspace, level).map((mutation) =>
+    const effects = buildWriteSet(keyspace, level).map((mutation) =>
       withLogExpiry(mutation, this.now.scale),
     );
     const expiring = new Set(effects.flatMap(({ kind, key }) => (kind === 'expiry' ? [key] : [])));

@@ -35,7 +35,7 @@ export class ReadOnlyExecutor {
    * Executes a read-only job. Rejects with KvError, or with the error of `job.execute`. On a
    * follower, a job that uses the current time fails with KV_NOT_LEADER (rule D72).
    */
-  async execute<T>({ keys, execute: act }: Job<T>): Promise<T> {
+  async execute<T>({ keys, execute }: Job<T>): Promise<T> {
     const { machine, random, now, commitLogTime } = this.options;
     for (;;) {
       await yieldIfManyKeys(machine, keys);
@@ -48,7 +48,7 @@ export class ReadOnlyExecutor {
         await yieldIfManyKeys(machine, keys);
         if (values.expiredAtMs <= machine.logTimeMs) {
           const keyspace = values.createKeyspace(random);
-          const result = await act(keyspace);
+          const result = await execute(keyspace);
           if (time === undefined && keyspace.hasUsedTime) throw needsLeaderError();
           return result;
         }
@@ -79,13 +79,13 @@ export class ReadOnlyExecutor {
     if (routingError !== undefined) throw routingError;
     const slot = machine.findSlot(keys[0] ?? new Uint8Array());
     const state = machine.live.slotState(slot);
-    const { loadCount: loads } = machine;
+    const { loadCount } = machine;
     const values = await KeySnapshot.read(machine, { slot, keys, now });
     // The slot may have migrated during the read, or keys may have been pinned (D23).
     const movedError = keys
       .map((key) => checkOwnershipAfterRead(machine, { key, slot, state }))
       .find(Boolean);
-    const error = gate.wasStateReplacedSince(loads)
+    const error = gate.wasStateReplacedSince(loadCount)
       ? readError('restoring')
       : (movedError ?? (lease?.isLeaseValid() === false ? readError('leaseLost') : undefined));
     if (error === undefined) return values;

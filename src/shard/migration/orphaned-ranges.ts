@@ -37,7 +37,8 @@ export async function clearOrphanedData(
   const known = [...slots].toSorted(([a], [b]) => a - b);
   if (
     known.every(
-      ([, { lastEndedMigration: ended, migration }]) => ended === 0 && migration === undefined,
+      ([, { lastEndedMigration, migration }]) =>
+        lastEndedMigration === 0 && migration === undefined,
     )
   )
     return;

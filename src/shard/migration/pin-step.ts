@@ -22,7 +22,10 @@ export interface TransferredRecord {
 }
 
 export type PinStep =
-  /** Creates the pin, with `id` as its instance number. The hash slot stops serving these keys. */
+  /**
+   * Creates the pin, a slot of its own for the keys that match the step's rule. Its records are
+   * stored under `id`, and the hash slot stops serving the matching keys.
+   */
   | {
       readonly kind: 'pin';
       readonly pin: Slot;

@@ -198,17 +198,17 @@ export class TransactionKeyspace {
 
   /** Replaces the key's value and expiry. Throws KvError if the job has stored too much. */
   set(key: Uint8Array, value: Value, expiresAtMs = 0): void {
-    const touchKey = this.touchKey(key);
+    const entry = this.touchKey(key);
     const bytes = bytesInMemory(value);
-    this.storedBytes += bytes - (this.storedBytesByKey.get(touchKey) ?? 0);
-    this.storedBytesByKey.set(touchKey, bytes);
+    this.storedBytes += bytes - (this.storedBytesByKey.get(entry) ?? 0);
+    this.storedBytesByKey.set(entry, bytes);
     this.copiedBytes += bytes;
     this.bytesStoredByAllJobs += bytes;
     if (this.storedBytes > storedBytesMax)
       throw storedTooLargeError(this.storedBytes, storedBytesMax);
     if (this.copiedBytes > copiedBytesMax)
       throw storedTooLargeError(this.copiedBytes, copiedBytesMax);
-    touchKey.entry = { value, expiresAtMs: clampExpiry(expiresAtMs) };
+    entry.entry = { value, expiresAtMs: clampExpiry(expiresAtMs) };
   }
 
   /** Deletes a key and returns whether it existed. */
@@ -220,8 +220,8 @@ export class TransactionKeyspace {
 
   /** Returns the key's revision: 0 if it is absent, or -1 if it has an uncommitted change here. */
   getRevision(key: Uint8Array): number {
-    const touchKey = this.touchKey(key);
-    return computeChange(touchKey) === undefined ? (touchKey.before?.revision ?? 0) : -1;
+    const entry = this.touchKey(key);
+    return computeChange(entry) === undefined ? (entry.before?.revision ?? 0) : -1;
   }
 
   /** A token for the slot's current version, to be passed to `hadValueSince` later. */
@@ -244,12 +244,12 @@ export class TransactionKeyspace {
 
   /** Sets the key's expiry time. A time in the past deletes the key, and 0 removes the expiry. */
   setExpiry(key: Uint8Array, expiresAtMs: number): void {
-    const touchKey = this.touchKey(key);
-    if (touchKey.entry === undefined) return;
+    const entry = this.touchKey(key);
+    if (entry.entry === undefined) return;
     const hasExpired = expiresAtMs !== 0 && expiresAtMs <= this.nowMs;
-    touchKey.entry = hasExpired
+    entry.entry = hasExpired
       ? undefined
-      : { ...touchKey.entry, expiresAtMs: clampExpiry(expiresAtMs) };
+      : { ...entry.entry, expiresAtMs: clampExpiry(expiresAtMs) };
   }
 
   /** Returns the size of the longest string that the job has stored, or 0 if there is none. */
@@ -263,8 +263,8 @@ export class TransactionKeyspace {
 
   /** Lists the net change of each modified key. */
   *changes(): Generator<KeyChange> {
-    for (const touchKey of this.keyStates.values()) {
-      const change = computeChange(touchKey);
+    for (const entry of this.keyStates.values()) {
+      const change = computeChange(entry);
       if (change !== undefined) yield change;
     }
   }
@@ -280,12 +280,12 @@ export class TransactionKeyspace {
   }
 
   private touchKey(key: Uint8Array): KeyState {
-    const touchKey = this.keyStates.get(toMapKey(key));
-    if (touchKey === undefined)
+    const entry = this.keyStates.get(toMapKey(key));
+    if (entry === undefined)
       throw new RangeError('a key was asked for that the command did not name');
-    touchKey.isTouched = true;
-    touchKey.hadValue ||= hasBeenFilled(touchKey.entry);
-    return touchKey;
+    entry.isTouched = true;
+    entry.hadValue ||= hasBeenFilled(entry.entry);
+    return entry;
   }
 }
 

@@ -48,9 +48,9 @@ export class PackedReader {
       throw new RangeError(
         `an element of ${length} bytes, ${this.bytes.byteLength - this.offset} left`,
       );
-    const readElement = this.bytes.subarray(this.offset, end);
+    const element = this.bytes.subarray(this.offset, end);
     this.offset = end;
-    return readElement;
+    return element;
   }
 
   readScore(): number {

@@ -118,9 +118,9 @@ export class StoredElements {
 
   /** Reads one element. A caller that reads many must await `yieldIfDue` before each. */
   get(id: ElementId): Buffer | undefined {
-    const { view, prefix, slotInstance: place } = this.reader.source;
+    const { view, prefix, slotInstance } = this.reader.source;
     const stored = view.get(
-      slotKey(prefix, place, KeyKind.element, Buffer.concat([this.collectionId, id])),
+      slotKey(prefix, slotInstance, KeyKind.element, Buffer.concat([this.collectionId, id])),
     );
     this.reader.chargeRead(1, stored?.byteLength ?? 0);
     return stored && toBuffer(decodeElementContent(stored));
@@ -152,9 +152,9 @@ export class StoredElements {
     kind: typeof KeyKind.element | typeof KeyKind.score,
     { from, to, reverse = false, lengthMax }: ElementRange,
   ): readonly StoredElement[] {
-    const { view, prefix, slotInstance: place } = this.reader.source;
+    const { view, prefix, slotInstance } = this.reader.source;
     const prefixRange = (id: Uint8Array): ReturnType<typeof kindRange> =>
-      kindRange(prefix, place, kind, Buffer.concat([this.collectionId, id]));
+      kindRange(prefix, slotInstance, kind, Buffer.concat([this.collectionId, id]));
     const all = prefixRange(new Uint8Array());
     const start = from === undefined ? all.start : prefixRange(from).start;
     const end = to === undefined ? all.end : prefixRange(to).start;

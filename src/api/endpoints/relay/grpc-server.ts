@@ -363,12 +363,12 @@ class StreamSink<T extends object> implements ReplySink<T> {
         this.stream.removeListener('cancelled', settle);
         resolve();
       };
-      let { repliesWritten: taken } = this;
+      let { repliesWritten } = this;
       const readTimeout = {
         deadlineMs: this.clock.monotonicMs() + this.unreadTimeoutMs,
         expire: () => {
-          if (this.repliesWritten > taken) {
-            taken = this.repliesWritten;
+          if (this.repliesWritten > repliesWritten) {
+            repliesWritten = this.repliesWritten;
             readTimeout.deadlineMs = this.clock.monotonicMs() + this.unreadTimeoutMs;
             this.deadlines.add(readTimeout);
             return;

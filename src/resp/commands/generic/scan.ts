@@ -25,12 +25,12 @@ async function scan(args: readonly Buffer[], context: CommandContext): Promise<R
   const text = Buffer.from(cursorArg).toString('latin1');
   const number = /^\d{1,16}$/.test(text) ? Number(text) : -1;
   const { glob, count, type } = parseScanOptions(options, true);
-  const { scanCursors: cursors } = context;
+  const { scanCursors } = context;
   const { cursor, slots } = await resolveCursor(number, glob.prefix, context);
   const lengthMax = Math.min(count, keysPerPageMax);
   const page = await readKeyPage(context, { slots, prefix: glob.prefix, cursor, lengthMax });
   const nextPosition = page.done ? undefined : decodeCursor(page.cursor);
-  const next = nextPosition === undefined ? 0 : cursors.issueCursor(nextPosition, slots);
+  const next = nextPosition === undefined ? 0 : scanCursors.issueCursor(nextPosition, slots);
   const found = page.kvs.filter(
     (kv) => glob.matches(kv.key) && (type === undefined || type === (kv.type || 'string')),
   );
@@ -48,10 +48,10 @@ async function resolveCursor(
   context: CommandContext,
 ): Promise<ScanState> {
   if (number === 0) return { cursor: undefined, slots: listSlotsToScan(context) };
-  const { store, scanCursors: cursors } = context;
+  const { store, scanCursors } = context;
   const slot = number < 0 ? undefined : decodeCursorSlot(number);
   if (slot === undefined) throw new CommandError('ERR invalid cursor');
-  const remembered = cursors.find(number);
+  const remembered = scanCursors.find(number);
   if (remembered !== undefined) return remembered;
   const slotStart = encodeCursor({ slot, from: emptyBytes });
   const slots = listSlotsToScan(context);

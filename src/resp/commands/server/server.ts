@@ -31,10 +31,7 @@ const define = createCommandBuilder('server');
 /** FLUSHALL deletes this many keys concurrently. */
 const flushBatchLength = 1000;
 
-function config(
-  args: readonly Buffer[],
-  { parameters, resetStats: resetCounts }: CommandContext,
-): Reply {
+function config(args: readonly Buffer[], { parameters, resetStats }: CommandContext): Reply {
   const [subcommand, ...rest] = args;
   const texts = rest.map((arg) => arg.toString('latin1'));
   switch (toUpperCase(subcommand)) {
@@ -53,7 +50,7 @@ function config(
       return problem === undefined ? ok : error(problem);
     }
     case 'RESETSTAT':
-      resetCounts?.();
+      resetStats?.();
       return ok;
     default:
       throw unknownSubcommandError(subcommand, 'CONFIG GET, SET or RESETSTAT');
@@ -65,9 +62,9 @@ function config(
  * keys written meanwhile may survive.
  */
 async function flushall(args: readonly Buffer[], context: CommandContext): Promise<Reply> {
-  const { store, isFlushEnabled: mayFlush } = context;
+  const { store, isFlushEnabled } = context;
   if (!areValidFlushArgs(args)) throw new CommandError(syntaxError);
-  if (!mayFlush)
+  if (!isFlushEnabled)
     throw new CommandError(
       'ERR this command deletes all keys, and is off: start each node with --redis-flush true',
     );
@@ -90,8 +87,8 @@ async function flushall(args: readonly Buffer[], context: CommandContext): Promi
   return ok;
 }
 
-function acl([subcommand]: readonly Buffer[], { client: caller }: CommandContext): Reply {
-  if (toUpperCase(subcommand) === 'WHOAMI') return bulk(caller.login.userName);
+function acl([subcommand]: readonly Buffer[], { client }: CommandContext): Reply {
+  if (toUpperCase(subcommand) === 'WHOAMI') return bulk(client.login.userName);
   throw new CommandError(
     'ERR unknown subcommand. Try ACL WHOAMI; `quorate auth` changes users and rights.',
   );
