@@ -8,7 +8,7 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/endpoints/relay/loopback-session.ts',
     find: 'serverEnd.close(constants.NGHTTP2_CANCEL);',
     replace: 'stream.close(constants.NGHTTP2_CANCEL);',
-    checks: [tests('api/relayed-calls')],
+    checks: [tests('api/endpoints/relayed-calls')],
   },
   {
     name: 'unfinished-requests-without-limit',
@@ -16,7 +16,7 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/endpoints/request-budget.ts',
     find: 'if (bytes <= uncountedBytesMax) return;',
     replace: 'if (bytes <= this.bytesMax) return;',
-    checks: [tests('api/request-budget')],
+    checks: [tests('api/endpoints/request-budget')],
   },
   {
     name: 'anonymous-calls-without-limit',
@@ -24,6 +24,6 @@ export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/endpoints/request-budget.ts',
     find: 'if (this.anonymousCalls.size <= anonymousCallsMax) return;',
     replace: 'if (this.anonymousCalls.size <= this.bytesMax) return;',
-    checks: [tests('api/request-budget')],
+    checks: [tests('api/endpoints/request-budget')],
   },
 ];

@@ -8,7 +8,7 @@ const migrationStepTests = tests('shard/migration/migration');
 const sessionCopyTests = tests('shard/migration/migration-content', 'R76|R70');
 const slotCopyTests = tests('shard/migration/migration-content', 'copy of a migrating slot');
 const migrationPropertyTests = tests('shard/migration/migration.property');
-const consistentCutTests = tests('cluster/moments');
+const consistentCutTests = tests('cluster/backup-snapshot');
 const pinPropertyTests = tests('shard/migration/pins.property');
 const migrationReadTests = tests('shard/migration/migration-reads');
 
@@ -553,7 +553,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/cluster/balancing.ts',
     find: 'if (replicasPerWeight(donor, -0.5) <= replicasPerWeight(receiver, 0.5)) break;',
     replace: 'if (replicasPerWeight(donor, 0) < replicasPerWeight(receiver, 0)) break;',
-    checks: [tests('cluster/spreading')],
+    checks: [tests('cluster/controller/balancing')],
   },
   {
     name: 'scan-hides-by-the-clock',

@@ -1,7 +1,7 @@
 /** Mutants of the code that delivers topology changes to nodes and clients. */
 import { tests, type Mutant } from './mutant.js';
 
-const topologyChangeTests = tests('api/topology-changes');
+const topologyChangeTests = tests('api/topology/topology-changes');
 
 export const topologyMutants: readonly Omit<Mutant, 'section'>[] = [
   {

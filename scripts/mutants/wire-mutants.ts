@@ -1,7 +1,7 @@
 /** Mutants of gRPC request and reply handling on the client port. */
 import { tests, type Mutant } from './mutant.js';
 
-const replyFlowTests = tests('api/reply-flow');
+const replyFlowTests = tests('api/endpoints/reply-flow');
 const batchReplyTests = tests('api/batch-answers');
 const authorizationTests = tests('api/rights');
 
@@ -20,7 +20,7 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/endpoints/fragment-budget.ts',
     find: 'length < fragmentOverheadBytes ? length + fragmentOverheadBytes : 0',
     replace: 'length + fragmentOverheadBytes',
-    checks: [tests('api/endpoints-alike')],
+    checks: [tests('api/endpoints/endpoints-alike')],
   },
   {
     name: 'header-table-over-its-limit',

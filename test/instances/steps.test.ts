@@ -6,7 +6,7 @@ import {
   type InstanceStep,
 } from '../../src/instances/steps.js';
 import { findNode, type Topology } from '../../src/meta/topology/topology.js';
-import { down, drain, replace } from '../cluster/decision-cases.js';
+import { down, drain, replace } from '../cluster/controller/decision-cases.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 
 const labelsOf = (instance: number, host = 'a'): Record<string, string> => ({

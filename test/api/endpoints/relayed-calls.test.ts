@@ -5,11 +5,11 @@ import { constants, type ClientHttp2Session } from 'node:http2';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { createSocketPair } from '../../src/api/endpoints/relay/socket-pair.js';
-import { scanUnreadMsMax, type StreamMethods } from '../../src/api/endpoints/stream-methods.js';
-import { KiB } from '../../src/bytes.js';
-import { statusToError } from '../../src/wire/status.js';
-import { ManualClock } from '../support/manual-clock.js';
+import { createSocketPair } from '../../../src/api/endpoints/relay/socket-pair.js';
+import { scanUnreadMsMax, type StreamMethods } from '../../../src/api/endpoints/stream-methods.js';
+import { KiB } from '../../../src/bytes.js';
+import { statusToError } from '../../../src/wire/status.js';
+import { ManualClock } from '../../support/manual-clock.js';
 import {
   connectTo,
   endpointKinds,
@@ -18,7 +18,7 @@ import {
   RawCall,
   waitUntil,
   type TestPort,
-} from './client-port.js';
+} from '../client-port.js';
 
 const scanPath = '/quorate.v1.KV/Scan';
 const empty = framed(Buffer.alloc(0));

@@ -4,11 +4,11 @@
 import { once } from 'node:events';
 import { constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import { expect } from 'chai';
-import { createCodec } from '../../proto/definitions.js';
-import type { BatchRequest } from '../../proto/messages.js';
-import type { StreamMethods } from '../../src/api/endpoints/stream-methods.js';
-import type { UnaryMethod } from '../../src/router/unary.js';
-import { ManualClock } from '../support/manual-clock.js';
+import { createCodec } from '../../../proto/definitions.js';
+import type { BatchRequest } from '../../../proto/messages.js';
+import type { StreamMethods } from '../../../src/api/endpoints/stream-methods.js';
+import type { UnaryMethod } from '../../../src/router/unary.js';
+import { ManualClock } from '../../support/manual-clock.js';
 import {
   connectTo,
   endpointKinds,
@@ -17,7 +17,7 @@ import {
   RawCall,
   waitUntil,
   type TestPort,
-} from './client-port.js';
+} from '../client-port.js';
 
 const put = '/quorate.v1.KV/Put';
 const pipeline = '/quorate.v1.KV/Pipeline';

@@ -1,14 +1,14 @@
 import { expect } from 'chai';
-import { ClientListener } from '../../src/api/endpoints/client-listener.js';
-import { Deadlines } from '../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../src/api/endpoints/relay/grpc-endpoint.js';
-import { createGrpcServer } from '../../src/api/endpoints/relay/grpc-server.js';
-import { ErrorCode, FrameType } from '../../src/api/http2/frames.js';
-import { LeanListener } from '../../src/api/endpoints/lean-listener.js';
-import { defaultLimits } from '../../src/config/limits.js';
-import { systemClock } from '../../src/observe/clock.js';
-import { data, END, frame, hello, RawPeer, requestBlock, WHOLE } from './http2/raw-peer.js';
-import { string } from './http2/hpack-writer.js';
+import { ClientListener } from '../../../src/api/endpoints/client-listener.js';
+import { Deadlines } from '../../../src/router/deadlines.js';
+import { GrpcEndpoint } from '../../../src/api/endpoints/relay/grpc-endpoint.js';
+import { createGrpcServer } from '../../../src/api/endpoints/relay/grpc-server.js';
+import { ErrorCode, FrameType } from '../../../src/api/http2/frames.js';
+import { LeanListener } from '../../../src/api/endpoints/lean-listener.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { systemClock } from '../../../src/observe/clock.js';
+import { data, END, frame, hello, RawPeer, requestBlock, WHOLE } from '../http2/raw-peer.js';
+import { string } from '../http2/hpack-writer.js';
 
 const path = '/quorate.v1.Admin/Status';
 const host = [':authority', 'localhost'] as const;

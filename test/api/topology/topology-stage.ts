@@ -2,14 +2,14 @@
  * Test support: a node that serves its topology and a node that follows it. All messages are
  * encoded and decoded.
  */
-import { createCodec } from '../../proto/definitions.js';
-import type { TopologyReply, WatchEvent, WatchRequest } from '../../proto/messages.js';
-import { buildTopologyUpdate } from '../../src/api/admin-service.js';
-import { TopologyFeed } from '../../src/api/topology-feed.js';
-import { TopologyService } from '../../src/api/topology-service.js';
-import { ClusterView } from '../../src/cluster/cluster-view.js';
-import type { Topology } from '../../src/meta/topology/topology.js';
-import { ManualClock } from '../support/manual-clock.js';
+import { createCodec } from '../../../proto/definitions.js';
+import type { TopologyReply, WatchEvent, WatchRequest } from '../../../proto/messages.js';
+import { buildTopologyUpdate } from '../../../src/api/admin-service.js';
+import { TopologyFeed } from '../../../src/api/topology-feed.js';
+import { TopologyService } from '../../../src/api/topology-service.js';
+import { ClusterView } from '../../../src/cluster/cluster-view.js';
+import type { Topology } from '../../../src/meta/topology/topology.js';
+import { ManualClock } from '../../support/manual-clock.js';
 
 const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 const replyCodec = createCodec<TopologyReply>('quorate.v1.TopologyReply');

@@ -4,24 +4,24 @@
  * state machine rules.
  */
 import { expect } from 'chai';
-import { nodeId, replicaId, type GroupId, type NodeId } from '../../raft/index.js';
+import { nodeId, replicaId, type GroupId, type NodeId } from '../../../raft/index.js';
 import {
   decide,
   listGroupsNeedingReports,
   type MembershipReport,
   type DecisionInput,
-} from '../../src/cluster/decisions.js';
-import type { ConnectionState } from '../../src/cluster/failure-detection.js';
-import type { MetaCommand } from '../../src/meta/commands/schema.js';
+} from '../../../src/cluster/decisions.js';
+import type { ConnectionState } from '../../../src/cluster/failure-detection.js';
+import type { MetaCommand } from '../../../src/meta/commands/schema.js';
 import {
   metadataGroup,
   findNode,
   emptyTopology,
   type ShardRecord,
   type Topology,
-} from '../../src/meta/topology/topology.js';
-import { after, apply, firstNode, initOf } from '../meta/clusters.js';
-import { TopologyCheck } from '../meta/topology-check.js';
+} from '../../../src/meta/topology/topology.js';
+import { after, apply, firstNode, initOf } from '../../meta/clusters.js';
+import { TopologyCheck } from '../../meta/topology-check.js';
 
 export const nodeCount = 8;
 export const tickMs = 1_000;

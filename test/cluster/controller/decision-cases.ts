@@ -1,11 +1,15 @@
 /** Helpers that describe cluster states and the expected controller decisions concisely. */
 import { expect } from 'chai';
-import { nodeId, replicaId } from '../../raft/index.js';
-import { decide, type MembershipReport, type DecisionInput } from '../../src/cluster/decisions.js';
-import type { ConnectionState } from '../../src/cluster/failure-detection.js';
-import type { CommandOf, MetaCommand } from '../../src/meta/commands/schema.js';
-import { metadataGroup, findShard, type Topology } from '../../src/meta/topology/topology.js';
-import { after, clusterOf, joinOf } from '../meta/clusters.js';
+import { nodeId, replicaId } from '../../../raft/index.js';
+import {
+  decide,
+  type MembershipReport,
+  type DecisionInput,
+} from '../../../src/cluster/decisions.js';
+import type { ConnectionState } from '../../../src/cluster/failure-detection.js';
+import type { CommandOf, MetaCommand } from '../../../src/meta/commands/schema.js';
+import { metadataGroup, findShard, type Topology } from '../../../src/meta/topology/topology.js';
+import { after, clusterOf, joinOf } from '../../meta/clusters.js';
 
 export const nowMs = 10_000_000;
 export const wallMs = 5_000;

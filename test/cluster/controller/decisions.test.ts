@@ -1,9 +1,9 @@
 import { expect } from 'chai';
-import { groupId, nodeId } from '../../raft/index.js';
-import { decide, listGroupsNeedingReports } from '../../src/cluster/decisions.js';
-import type { MetaCommand } from '../../src/meta/commands/schema.js';
-import { findShard } from '../../src/meta/topology/topology.js';
-import { after, clusterOf, joinOf } from '../meta/clusters.js';
+import { groupId, nodeId } from '../../../raft/index.js';
+import { decide, listGroupsNeedingReports } from '../../../src/cluster/decisions.js';
+import type { MetaCommand } from '../../../src/meta/commands/schema.js';
+import { findShard } from '../../../src/meta/topology/topology.js';
+import { after, clusterOf, joinOf } from '../../meta/clusters.js';
 import {
   replaceAfterMs,
   situationOf,

@@ -1,8 +1,8 @@
 import type { ClientHttp2Session } from 'node:http2';
 import { expect } from 'chai';
-import type { UnaryMethod } from '../../src/router/unary.js';
-import { ManualClock } from '../support/manual-clock.js';
-import { connectTo, endpointKinds, framed, openPort, RawCall, waitUntil } from './client-port.js';
+import type { UnaryMethod } from '../../../src/router/unary.js';
+import { ManualClock } from '../../support/manual-clock.js';
+import { connectTo, endpointKinds, framed, openPort, RawCall, waitUntil } from '../client-port.js';
 
 const largeBytes = 20 * 1024;
 const unreadBytesMax = 256 * 1024;

@@ -1,9 +1,9 @@
 import { expect } from 'chai';
-import { decide, listGroupsNeedingReports } from '../../src/cluster/decisions.js';
-import { listShardsMovingWithinHost } from '../../src/cluster/instance-balancing.js';
-import { nextReplicaMove } from '../../src/cluster/balancing.js';
-import type { Topology } from '../../src/meta/topology/topology.js';
-import { after, clusterOf, joinOf } from '../meta/clusters.js';
+import { decide, listGroupsNeedingReports } from '../../../src/cluster/decisions.js';
+import { listShardsMovingWithinHost } from '../../../src/cluster/instance-balancing.js';
+import { nextReplicaMove } from '../../../src/cluster/balancing.js';
+import type { Topology } from '../../../src/meta/topology/topology.js';
+import { after, clusterOf, joinOf } from '../../meta/clusters.js';
 import { decided, drain, replace, setting, situationOf } from './decision-cases.js';
 
 /** Creates a cluster of three hosts whose additional instances have newly joined. */

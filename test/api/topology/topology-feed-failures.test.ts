@@ -1,13 +1,13 @@
 import { expect } from 'chai';
-import { nodeId, replicaId } from '../../raft/index.js';
-import type { TopologyReply } from '../../proto/messages.js';
-import { buildTopologyReply } from '../../src/api/admin-service.js';
-import { TopologyFeed } from '../../src/api/topology-feed.js';
-import { ClusterView } from '../../src/cluster/cluster-view.js';
-import type { Topology } from '../../src/meta/topology/topology.js';
-import { FakeNode, type Watcher } from '../client/support/fake-node.js';
-import { clusterOf } from '../meta/clusters.js';
-import { ManualClock } from '../support/manual-clock.js';
+import { nodeId, replicaId } from '../../../raft/index.js';
+import type { TopologyReply } from '../../../proto/messages.js';
+import { buildTopologyReply } from '../../../src/api/admin-service.js';
+import { TopologyFeed } from '../../../src/api/topology-feed.js';
+import { ClusterView } from '../../../src/cluster/cluster-view.js';
+import type { Topology } from '../../../src/meta/topology/topology.js';
+import { FakeNode, type Watcher } from '../../client/support/fake-node.js';
+import { clusterOf } from '../../meta/clusters.js';
+import { ManualClock } from '../../support/manual-clock.js';
 
 /** A fake node's response: it returns a topology, or throws if the node is unreachable. */
 type Answer = (knownVersion: number) => TopologyReply;

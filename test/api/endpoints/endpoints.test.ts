@@ -3,17 +3,17 @@ import { createServer } from 'node:net';
 import { once } from 'node:events';
 import { Client, credentials, Metadata, status, type ServiceError } from '@grpc/grpc-js';
 import { expect } from 'chai';
-import { ClientListener, listen } from '../../src/api/endpoints/client-listener.js';
-import { Deadlines } from '../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../src/api/endpoints/relay/grpc-endpoint.js';
-import { createGrpcServer } from '../../src/api/endpoints/relay/grpc-server.js';
-import type { StreamMethods } from '../../src/api/endpoints/stream-methods.js';
-import { LeanListener } from '../../src/api/endpoints/lean-listener.js';
-import { defaultLimits, type ApiLimits } from '../../src/config/limits.js';
-import type { CallContext, UnaryMethod } from '../../src/router/unary.js';
-import { KvError } from '../../src/errors.js';
-import { systemClock } from '../../src/observe/clock.js';
-import { createCodec } from '../../proto/definitions.js';
+import { ClientListener, listen } from '../../../src/api/endpoints/client-listener.js';
+import { Deadlines } from '../../../src/router/deadlines.js';
+import { GrpcEndpoint } from '../../../src/api/endpoints/relay/grpc-endpoint.js';
+import { createGrpcServer } from '../../../src/api/endpoints/relay/grpc-server.js';
+import type { StreamMethods } from '../../../src/api/endpoints/stream-methods.js';
+import { LeanListener } from '../../../src/api/endpoints/lean-listener.js';
+import { defaultLimits, type ApiLimits } from '../../../src/config/limits.js';
+import type { CallContext, UnaryMethod } from '../../../src/router/unary.js';
+import { KvError } from '../../../src/errors.js';
+import { systemClock } from '../../../src/observe/clock.js';
+import { createCodec } from '../../../proto/definitions.js';
 import type {
   BatchReply,
   BatchRequest,
@@ -21,8 +21,8 @@ import type {
   GetRequest,
   ScanReply,
   ScanRequest,
-} from '../../proto/messages.js';
-import { kvErrorOf } from '../support/service-error.js';
+} from '../../../proto/messages.js';
+import { kvErrorOf } from '../../support/service-error.js';
 
 const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
 const getReply = createCodec<GetReply>('quorate.v1.GetReply');

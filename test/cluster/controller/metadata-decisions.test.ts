@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import type { MetaCommand } from '../../src/meta/commands/schema.js';
-import { after, clusterOf, joinOf } from '../meta/clusters.js';
+import type { MetaCommand } from '../../../src/meta/commands/schema.js';
+import { after, clusterOf, joinOf } from '../../meta/clusters.js';
 import {
   replaceAfterMs,
   decided,

@@ -2,14 +2,14 @@
 import { gzipSync } from 'node:zlib';
 import { Client, credentials, Metadata, status, type ServiceError } from '@grpc/grpc-js';
 import { expect } from 'chai';
-import { createCodec } from '../../proto/definitions.js';
-import type { PutReply, PutRequest } from '../../proto/messages.js';
-import { BatchPipeline } from '../../src/api/batch-pipeline.js';
-import { Deadlines } from '../../src/router/deadlines.js';
-import { defaultLimits } from '../../src/config/limits.js';
-import type { UnaryMethod } from '../../src/router/unary.js';
-import { KvError } from '../../src/errors.js';
-import { systemClock } from '../../src/observe/clock.js';
+import { createCodec } from '../../../proto/definitions.js';
+import type { PutReply, PutRequest } from '../../../proto/messages.js';
+import { BatchPipeline } from '../../../src/api/batch-pipeline.js';
+import { Deadlines } from '../../../src/router/deadlines.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import type { UnaryMethod } from '../../../src/router/unary.js';
+import { KvError } from '../../../src/errors.js';
+import { systemClock } from '../../../src/observe/clock.js';
 import {
   connectTo,
   endpointKinds,
@@ -17,8 +17,8 @@ import {
   openPort,
   RawCall,
   type TestPort,
-} from './client-port.js';
-import { data, frame, hello, RawPeer, requestBlock, WHOLE } from './http2/raw-peer.js';
+} from '../client-port.js';
+import { data, frame, hello, RawPeer, requestBlock, WHOLE } from '../http2/raw-peer.js';
 
 const requests = createCodec<PutRequest>('quorate.v1.PutRequest');
 const replies = createCodec<PutReply>('quorate.v1.PutReply');

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { MessageQueue } from '../../src/api/endpoints/message-queue.js';
-import { frameMessage } from '../../src/wire/grpc-frame.js';
+import { MessageQueue } from '../../../src/api/endpoints/message-queue.js';
+import { frameMessage } from '../../../src/wire/grpc-frame.js';
 
 describe('the queue that splits the body of a streaming gRPC request into messages', () => {
   it('yields the sent messages, however the body is chunked and whenever they are consumed', () => {

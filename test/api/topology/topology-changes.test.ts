@@ -1,11 +1,11 @@
 import { expect } from 'chai';
-import { deltasMax } from '../../src/api/topology-history.js';
-import { QuorateClient } from '../../src/client/index.js';
-import { digestTopology } from '../../src/meta/topology/patch.js';
-import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
-import { bytes, until } from '../client/support/fake-cluster.js';
-import { FakeNode } from '../client/support/fake-node.js';
-import { after, clusterOf, firstNode, initOf } from '../meta/clusters.js';
+import { deltasMax } from '../../../src/api/topology-history.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import { digestTopology } from '../../../src/meta/topology/patch.js';
+import { emptyTopology, type Topology } from '../../../src/meta/topology/topology.js';
+import { bytes, until } from '../../client/support/fake-cluster.js';
+import { FakeNode } from '../../client/support/fake-node.js';
+import { after, clusterOf, firstNode, initOf } from '../../meta/clusters.js';
 import { Follower, Source, turn } from './topology-stage.js';
 
 const weighed = (topology: Topology, weight: number, node = 1): Topology =>

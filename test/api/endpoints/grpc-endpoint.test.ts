@@ -1,8 +1,8 @@
 import { readFileSync } from 'node:fs';
 import { Server } from '@grpc/grpc-js';
 import { expect } from 'chai';
-import { GrpcEndpoint } from '../../src/api/endpoints/relay/grpc-endpoint.js';
-import { connectTo, endpointKinds, framed, openPort, RawCall, waitUntil } from './client-port.js';
+import { GrpcEndpoint } from '../../../src/api/endpoints/relay/grpc-endpoint.js';
+import { connectTo, endpointKinds, framed, openPort, RawCall, waitUntil } from '../client-port.js';
 
 const origin = { identity: '', isUser: false };
 

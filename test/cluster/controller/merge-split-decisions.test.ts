@@ -1,8 +1,8 @@
 import { expect } from 'chai';
-import { decide } from '../../src/cluster/decisions.js';
-import type { MetaCommand } from '../../src/meta/commands/schema.js';
-import type { Topology } from '../../src/meta/topology/topology.js';
-import { after, clusterOf } from '../meta/clusters.js';
+import { decide } from '../../../src/cluster/decisions.js';
+import type { MetaCommand } from '../../../src/meta/commands/schema.js';
+import type { Topology } from '../../../src/meta/topology/topology.js';
+import { after, clusterOf } from '../../meta/clusters.js';
 import { situationOf } from './decision-cases.js';
 
 const nowMs = 1;

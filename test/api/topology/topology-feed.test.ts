@@ -1,11 +1,11 @@
 import { expect } from 'chai';
-import type { TopologyReply } from '../../proto/messages.js';
-import { buildTopologyReply } from '../../src/api/admin-service.js';
-import { TopologyFeed } from '../../src/api/topology-feed.js';
-import { ClusterView } from '../../src/cluster/cluster-view.js';
-import type { Topology } from '../../src/meta/topology/topology.js';
-import { clusterOf, directoryOf } from '../meta/clusters.js';
-import { ManualClock } from '../support/manual-clock.js';
+import type { TopologyReply } from '../../../proto/messages.js';
+import { buildTopologyReply } from '../../../src/api/admin-service.js';
+import { TopologyFeed } from '../../../src/api/topology-feed.js';
+import { ClusterView } from '../../../src/cluster/cluster-view.js';
+import type { Topology } from '../../../src/meta/topology/topology.js';
+import { clusterOf, directoryOf } from '../../meta/clusters.js';
+import { ManualClock } from '../../support/manual-clock.js';
 
 const known = clusterOf(3, { shards: 1 });
 const newer: Topology = { ...known, version: known.version + 1_000_000, generation: 7 };

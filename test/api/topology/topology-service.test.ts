@@ -1,11 +1,11 @@
 import { expect } from 'chai';
-import { createCodec } from '../../proto/definitions.js';
-import type { WatchEvent } from '../../proto/messages.js';
-import type { ReplySink } from '../../src/api/endpoints/stream-methods.js';
-import { TopologyService, type KnownLeader } from '../../src/api/topology-service.js';
-import { KvError } from '../../src/errors.js';
-import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
-import type { Clock } from '../../src/observe/clock.js';
+import { createCodec } from '../../../proto/definitions.js';
+import type { WatchEvent } from '../../../proto/messages.js';
+import type { ReplySink } from '../../../src/api/endpoints/stream-methods.js';
+import { TopologyService, type KnownLeader } from '../../../src/api/topology-service.js';
+import { KvError } from '../../../src/errors.js';
+import { emptyTopology, type Topology } from '../../../src/meta/topology/topology.js';
+import type { Clock } from '../../../src/observe/clock.js';
 
 const codec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 

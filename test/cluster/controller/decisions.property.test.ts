@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { cases, isFullSize } from '../support/cases.js';
+import { cases, isFullSize } from '../../support/cases.js';
 import {
   DecisionWorld,
   delayMax,

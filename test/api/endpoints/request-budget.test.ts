@@ -9,20 +9,20 @@ import { expect } from 'chai';
 import {
   congestionCheckIntervalMs,
   AuthInterceptor,
-} from '../../src/api/endpoints/auth-interceptor.js';
-import { publicStreamsMax } from '../../src/api/endpoints/relay/grpc-endpoint.js';
-import { publicRequestTimeoutMs } from '../../src/api/endpoints/relay/relayed-request.js';
+} from '../../../src/api/endpoints/auth-interceptor.js';
+import { publicStreamsMax } from '../../../src/api/endpoints/relay/grpc-endpoint.js';
+import { publicRequestTimeoutMs } from '../../../src/api/endpoints/relay/relayed-request.js';
 import {
   anonymousCallsMax,
   rejectionDelayMsMax,
   stalledAfterMs,
-} from '../../src/api/endpoints/request-budget.js';
-import { KiB } from '../../src/bytes.js';
-import { defaultLimits } from '../../src/config/limits.js';
-import { Deadlines } from '../../src/router/deadlines.js';
-import { rpc } from '../../src/wire/rpc.js';
-import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
-import { ManualClock } from '../support/manual-clock.js';
+} from '../../../src/api/endpoints/request-budget.js';
+import { KiB } from '../../../src/bytes.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { Deadlines } from '../../../src/router/deadlines.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
+import { ManualClock } from '../../support/manual-clock.js';
 import {
   connectTo,
   endpointKinds,
@@ -31,7 +31,7 @@ import {
   RawCall,
   waitUntil,
   type TestPort,
-} from './client-port.js';
+} from '../client-port.js';
 
 const check = '/grpc.health.v1.Health/Check';
 const watch = '/grpc.health.v1.Health/Watch';

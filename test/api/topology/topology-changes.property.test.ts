@@ -1,19 +1,19 @@
 import { deepStrictEqual } from 'node:assert';
 import { expect } from 'chai';
 import fc from 'fast-check';
-import type { WatchEvent } from '../../proto/messages.js';
-import { buildRoutingReply } from '../../src/api/admin-service.js';
-import { Routes } from '../../src/client/routing/routes.js';
-import type { MetaCommand } from '../../src/meta/commands/schema.js';
-import { applyEdits, diffLists } from '../../src/meta/topology/list-edits.js';
-import { decodePinKey } from '../../src/meta/topology/pins.js';
-import { digestTopology } from '../../src/meta/topology/patch.js';
-import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology/storage-format.js';
-import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
-import { findSlotRange } from '../../src/slots/slot-map.js';
-import { toSlotOrPin } from '../../src/slots/slot.js';
-import { after, apply, directoryOf } from '../meta/clusters.js';
-import { command, first, migrating, pinning } from '../meta/random-commands.js';
+import type { WatchEvent } from '../../../proto/messages.js';
+import { buildRoutingReply } from '../../../src/api/admin-service.js';
+import { Routes } from '../../../src/client/routing/routes.js';
+import type { MetaCommand } from '../../../src/meta/commands/schema.js';
+import { applyEdits, diffLists } from '../../../src/meta/topology/list-edits.js';
+import { decodePinKey } from '../../../src/meta/topology/pins.js';
+import { digestTopology } from '../../../src/meta/topology/patch.js';
+import { diffTopologyRecords, decodeTopology } from '../../../src/meta/topology/storage-format.js';
+import { emptyTopology, type Topology } from '../../../src/meta/topology/topology.js';
+import { findSlotRange } from '../../../src/slots/slot-map.js';
+import { toSlotOrPin } from '../../../src/slots/slot.js';
+import { after, apply, directoryOf } from '../../meta/clusters.js';
+import { command, first, migrating, pinning } from '../../meta/random-commands.js';
 import { Follower, Source } from './topology-stage.js';
 
 const moving = fc

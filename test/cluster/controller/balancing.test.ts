@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { planLeaderMoves, nextReplicaMove } from '../../src/cluster/balancing.js';
-import { nodeId, replicaId } from '../../raft/index.js';
-import type { ShardRecord, Topology } from '../../src/meta/topology/topology.js';
-import { after, clusterOf, joinOf } from '../meta/clusters.js';
+import { planLeaderMoves, nextReplicaMove } from '../../../src/cluster/balancing.js';
+import { nodeId, replicaId } from '../../../raft/index.js';
+import type { ShardRecord, Topology } from '../../../src/meta/topology/topology.js';
+import { after, clusterOf, joinOf } from '../../meta/clusters.js';
 import { brief, decided, down, drain, setting, up, type World } from './decision-cases.js';
 
 /** Returns the number of replicas on each node, ordered by node id. */

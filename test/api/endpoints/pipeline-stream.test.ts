@@ -3,10 +3,10 @@ import { once } from 'node:events';
 import type { ClientHttp2Session } from 'node:http2';
 import { gzipSync } from 'node:zlib';
 import { expect } from 'chai';
-import { unreadMsMax, type StreamMethods } from '../../src/api/endpoints/stream-methods.js';
-import { MiB } from '../../src/bytes.js';
-import { rpc } from '../../src/wire/rpc.js';
-import { ManualClock } from '../support/manual-clock.js';
+import { unreadMsMax, type StreamMethods } from '../../../src/api/endpoints/stream-methods.js';
+import { MiB } from '../../../src/bytes.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { ManualClock } from '../../support/manual-clock.js';
 import {
   connectTo,
   endpointKinds,
@@ -15,7 +15,7 @@ import {
   RawCall,
   waitUntil,
   type TestPort,
-} from './client-port.js';
+} from '../client-port.js';
 
 const key = Buffer.of(1);
 const batchOf = (id: number, valueBytes = 0): Buffer =>
