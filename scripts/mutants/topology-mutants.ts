@@ -26,6 +26,6 @@ export const topologyMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/client/routing/routes.ts',
     find: 'if (moved.size === 0) return;',
     replace: 'if (moved.size >= 0) return;',
-    checks: [tests('api/topology-changes.property')],
+    checks: [tests('api/topology/topology-changes.property')],
   },
 ];
