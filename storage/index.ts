@@ -7,6 +7,7 @@ export * from './keys.js';
 export * from './memory-engine.js';
 export * from './replica-markers.js';
 export * from './rocks-engine.js';
+export { EngineLocked, fileLimitRemedy } from './rocks-errors.js';
 export * from './snapshot-stream.js';
 export * from './key-hash.js';
 export * from './scratch.js';

@@ -1,34 +1,30 @@
 /**
- * The state engine on RocksDB. This is the only file that uses the native binding.
+ * The state engine on RocksDB. Only the `rocks-*` files use the native binding.
  *
  * The asynchronous interface is implemented with the binding's synchronous calls. An unsynced put costs 4 us
  * and a read 8 us, while an asynchronous read costs 45 us of CPU and, on a corrupt file, throws an uncaught
  * exception and never settles. This class also adds two guarantees that the binding lacks: `close` first
  * closes open iterators, and a failed write breaks the engine permanently.
  */
-import { join } from 'node:path';
 import rocksdb from 'rocksdb';
 import type { RocksBatch, RocksIterator, RocksLevel } from 'rocksdb';
 import {
   EngineClosed,
-  EngineFailure,
   type Engine,
+  type EngineFailure,
   type EngineBatch,
   type EngineIterator,
   type EngineSnapshot,
   type IterateOptions,
   type KeyRange,
-  type Pair,
-  type SnapshotPageOptions,
 } from './engine.js';
-import { findLockHolder } from './lock-holder.js';
 import { OperationList } from './operation-list.js';
 import { RecordCache } from './record-cache.js';
+import { createOpenError, createOperationError } from './rocks-errors.js';
+import { RocksEngineIterator, RocksSnapshot } from './rocks-iterators.js';
+import { toBindingOptions, type RocksEngineOptions } from './rocks-options.js';
 
 const noOptions = {};
-const emptyValue = new Uint8Array();
-/** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
-const pageLengthMax = 1000;
 /**
  * RocksDB flushes once this many memtables are full. The value is the binding's
  * `min_write_buffer_number_to_merge`.
@@ -58,20 +54,6 @@ const reusableBatchBytesMax = 1024 * 1024;
 /** The result of a key lookup: the value, undefined if the key is absent, or null if it was not read. */
 type LookupResult = Uint8Array | undefined | null;
 
-export interface RocksEngineOptions {
-  /** The directory of the database. It is created if missing. */
-  readonly directory: string;
-  /** The memory for memtables and block cache, half for each. It must be at least 8 MiB. */
-  readonly memoryBytesMax: number;
-  /** The size of the record cache, in addition to `memoryBytesMax`. Undefined disables the cache. */
-  readonly recordCacheBytes?: number;
-}
-
-/** Thrown when another running process has locked the engine's directory. */
-export class EngineLocked extends Error {
-  override readonly name = 'EngineLocked';
-}
-
 export class RocksEngine implements Engine {
   private readonly db: RocksLevel;
   private readonly directory: string;
@@ -96,25 +78,8 @@ export class RocksEngine implements Engine {
    * EngineFailure for any other failure. Both errors name the directory.
    */
   static async open(options: RocksEngineOptions): Promise<RocksEngine> {
-    const { directory, memoryBytesMax } = options;
-    const db = new rocksdb.RocksLevel(directory, {
-      createIfMissing: true,
-      keyEncoding: 'buffer',
-      valueEncoding: 'buffer',
-      // RocksDB may keep six memtables, each a quarter of this budget. A third of our memory as the
-      // budget therefore limits them to half of our memory.
-      memtableMemoryBudget: Math.floor(memoryBytesMax / 3),
-      // The binding stores the size in 32 bits, so 4 GiB would wrap to 0 and disable the cache.
-      cacheSize: Math.min(Math.floor(memoryBytesMax / 2), 2 ** 32 - 1),
-      cacheIndexAndFilterBlocks: true,
-      compaction: 'level',
-      compression: true,
-      // WAL compression is on by default but 1.4 times slower, and the WAL is too short-lived to need it.
-      walCompression: false,
-      // Enables bloom filters and a hash index in blocks, which make point reads 20 % faster.
-      optimize: 'point-lookup',
-      parallelism: 2,
-    });
+    const { directory } = options;
+    const db = new rocksdb.RocksLevel(directory, toBindingOptions(options));
     try {
       await db.open();
     } catch (error) {
@@ -405,184 +370,12 @@ export class RocksEngine implements Engine {
   }
 
   private fail(operation: string, cause: unknown): EngineFailure {
-    const text = describeError(cause);
-    const remedy = isTooManyOpenFilesError(text)
-      ? fileLimitRemedy
-      : 'if the files are damaged, remove the data directory and add the node as a new one: the other replicas have the data';
-    this.failure ??= new EngineFailure(
-      `state engine in ${this.directory}: ${operation} failed: ${text}. The node stops; ${remedy}`,
-      { cause },
-    );
+    this.failure ??= createOperationError(this.directory, operation, cause);
     return this.failure;
   }
 
   private assertUsable(): void {
     if (this.closed) throw new EngineClosed(`state engine in ${this.directory} is closed`);
     if (this.failure !== undefined) throw this.failure;
-  }
-}
-
-const isTooManyOpenFilesError = (text: string): boolean => text.includes('Too many open files');
-
-/**
- * The remedy for "too many open files". RocksDB keeps every SST file open, and creates fewer,
- * larger files if it has more memory.
- */
-export const fileLimitRemedy =
-  'allow this process more open files (systemd: LimitNOFILE, shell: ulimit -n), or give it a larger ' +
-  '--engine-memory-mib, with which tables are larger and fewer';
-
-function describeError(error: unknown): string {
-  if (!(error instanceof Error)) return String(error);
-  return error.cause instanceof Error ? `${error.message}: ${error.cause.message}` : error.message;
-}
-
-function createOpenError(directory: string, error: unknown): Error {
-  const text = describeError(error);
-  if (/\block (file|hold)\b/i.test(text)) {
-    const pid = findLockHolder(join(directory, 'LOCK'));
-    const holder = pid === undefined ? 'another process' : `another process (pid ${pid})`;
-    return new EngineLocked(
-      `data directory: ${directory} is in use by ${holder}: stop the node that runs there, or ` +
-        'give this one a directory of its own (--data-directory)',
-      { cause: error },
-    );
-  }
-  let remedy = '';
-  if (/no space left|quota exceeded/i.test(text))
-    remedy = '. The disk (or quota) is full: free space there, then start the node again';
-  else if (isTooManyOpenFilesError(text)) remedy = `: ${fileLimitRemedy}`;
-  return new EngineFailure(`state engine in ${directory} cannot be opened: ${text}${remedy}`, {
-    cause: error,
-  });
-}
-
-function rowsToPairs(rows: readonly (Uint8Array | undefined)[]): readonly Pair[] {
-  const pairs: Pair[] = [];
-  for (let n = 0; n + 1 < rows.length; n += 2) {
-    const key = rows[n];
-    if (key !== undefined) pairs.push({ key, value: rows[n + 1] ?? emptyValue });
-  }
-  return pairs;
-}
-
-/**
- * An engine snapshot that reads the live database until the next write, and only then pins native iterators.
- * This is faster, because opening an iterator over many deleted keys scans all their tombstones.
- */
-class RocksSnapshot implements EngineSnapshot {
-  private isClosed = false;
-  private pinnedIterators: readonly [forward: RocksIterator, reverse: RocksIterator] | undefined;
-  private readonly engine: RocksEngine;
-  private readonly range: KeyRange;
-  private readonly fillsCache: boolean;
-
-  constructor(engine: RocksEngine, range: KeyRange, fillsCache: boolean) {
-    this.engine = engine;
-    this.range = range;
-    this.fillsCache = fillsCache;
-  }
-
-  /** Pins the current state with two native iterators, because the database is about to change. */
-  pin(): void {
-    const { engine, range, fillsCache } = this;
-    this.pinnedIterators ??= [
-      engine.openNativeIterator(range, false, fillsCache),
-      engine.openNativeIterator(range, true, fillsCache),
-    ];
-  }
-
-  get(key: Uint8Array): Uint8Array | undefined {
-    const { pinnedIterators, range } = this;
-    if (Buffer.compare(key, range.start) < 0 || Buffer.compare(key, range.end) >= 0)
-      return undefined;
-    return this.runRead(() => {
-      if (pinnedIterators === undefined) return this.engine.getSync(key);
-      const [first] = seekAndReadPage(pinnedIterators[0], key, 1);
-      return first !== undefined && Buffer.compare(first.key, key) === 0 ? first.value : undefined;
-    });
-  }
-
-  page({ start, end, reverse = false, lengthMax }: SnapshotPageOptions): readonly Pair[] {
-    const found = this.runRead(() => {
-      // A reverse read may include the exclusive end key, so read one extra pair.
-      const length = lengthMax + (reverse ? 1 : 0);
-      if (this.pinnedIterators !== undefined)
-        return seekAndReadPage(
-          this.pinnedIterators[reverse ? 1 : 0],
-          reverse ? end : start,
-          length,
-        );
-      const iterator = this.engine.openNativeIterator({ start, end }, reverse, this.fillsCache);
-      try {
-        return rowsToPairs(iterator._nextvSync(length, noOptions).rows);
-      } finally {
-        this.engine.closeNativeIterator(iterator);
-      }
-    });
-    return found
-      .filter(({ key }) => Buffer.compare(key, end) < 0 && Buffer.compare(key, start) >= 0)
-      .slice(0, lengthMax);
-  }
-
-  close(): void {
-    if (this.isClosed) return;
-    this.isClosed = true;
-    for (const iterator of this.pinnedIterators ?? []) this.engine.closeNativeIterator(iterator);
-    this.engine.unregisterSnapshot(this);
-  }
-
-  private runRead<T>(read: () => T): T {
-    // Check for a closed snapshot here, because an exception from the binding would fail the whole
-    // engine permanently.
-    if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
-    return this.engine.runSync('read', read);
-  }
-}
-
-function seekAndReadPage(
-  iterator: RocksIterator,
-  from: Uint8Array,
-  length: number,
-): readonly Pair[] {
-  iterator._seekSync(from);
-  return rowsToPairs(iterator._nextvSync(length, noOptions).rows);
-}
-
-class RocksEngineIterator implements EngineIterator {
-  private finished = false;
-  private closing: Promise<void> | undefined;
-  private readonly nativeIterator: RocksIterator;
-  private readonly options: IterateOptions;
-  private readonly engine: RocksEngine;
-
-  constructor(nativeIterator: RocksIterator, options: IterateOptions, engine: RocksEngine) {
-    this.nativeIterator = nativeIterator;
-    this.options = options;
-    this.engine = engine;
-  }
-
-  next(): Promise<readonly Pair[]> {
-    // Check for a closed iterator here, because an exception from the binding would fail the whole
-    // engine permanently.
-    if (this.closing !== undefined)
-      return Promise.reject(new EngineClosed('the iterator is closed'));
-    return this.engine.runAsPromise('iterate', () => {
-      if (this.finished) return [];
-      const size = Math.min(this.options.pageLengthMax ?? pageLengthMax, pageLengthMax);
-      const { rows, finished } = this.nativeIterator._nextvSync(size, noOptions);
-      this.finished = finished;
-      // The caller would mistake an empty page for the end of the range.
-      if (rows.length === 0 && !finished)
-        throw new Error('the iterator returned an empty page before its end');
-      return rowsToPairs(rows);
-    });
-  }
-
-  close(): Promise<void> {
-    this.closing ??= this.nativeIterator.close().finally(() => {
-      this.engine.unregisterIterator(this);
-    });
-    return this.closing;
   }
 }

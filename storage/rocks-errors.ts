@@ -1,0 +1,59 @@
+/** Turns the errors of the RocksDB binding into errors that name the directory and a remedy. */
+import { join } from 'node:path';
+import { EngineFailure } from './engine.js';
+import { findLockHolder } from './lock-holder.js';
+
+/** Thrown when another running process has locked the engine's directory. */
+export class EngineLocked extends Error {
+  override readonly name = 'EngineLocked';
+}
+
+const isTooManyOpenFilesError = (text: string): boolean => text.includes('Too many open files');
+
+/**
+ * The remedy for "too many open files". RocksDB keeps every SST file open, and creates fewer,
+ * larger files if it has more memory.
+ */
+export const fileLimitRemedy =
+  'allow this process more open files (systemd: LimitNOFILE, shell: ulimit -n), or give it a larger ' +
+  '--engine-memory-mib, with which tables are larger and fewer';
+
+function describeError(error: unknown): string {
+  if (!(error instanceof Error)) return String(error);
+  return error.cause instanceof Error ? `${error.message}: ${error.cause.message}` : error.message;
+}
+
+export function createOpenError(directory: string, error: unknown): Error {
+  const text = describeError(error);
+  if (/\block (file|hold)\b/i.test(text)) {
+    const pid = findLockHolder(join(directory, 'LOCK'));
+    const holder = pid === undefined ? 'another process' : `another process (pid ${pid})`;
+    return new EngineLocked(
+      `data directory: ${directory} is in use by ${holder}: stop the node that runs there, or ` +
+        'give this one a directory of its own (--data-directory)',
+      { cause: error },
+    );
+  }
+  let remedy = '';
+  if (/no space left|quota exceeded/i.test(text))
+    remedy = '. The disk (or quota) is full: free space there, then start the node again';
+  else if (isTooManyOpenFilesError(text)) remedy = `: ${fileLimitRemedy}`;
+  return new EngineFailure(`state engine in ${directory} cannot be opened: ${text}${remedy}`, {
+    cause: error,
+  });
+}
+
+export function createOperationError(
+  directory: string,
+  operation: string,
+  cause: unknown,
+): EngineFailure {
+  const text = describeError(cause);
+  const remedy = isTooManyOpenFilesError(text)
+    ? fileLimitRemedy
+    : 'if the files are damaged, remove the data directory and add the node as a new one: the other replicas have the data';
+  return new EngineFailure(
+    `state engine in ${directory}: ${operation} failed: ${text}. The node stops; ${remedy}`,
+    { cause },
+  );
+}

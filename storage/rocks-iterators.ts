@@ -1,0 +1,157 @@
+/** The iterators and engine snapshots of the RocksDB engine. */
+import type { RocksIterator } from 'rocksdb';
+import {
+  EngineClosed,
+  type EngineIterator,
+  type EngineSnapshot,
+  type IterateOptions,
+  type KeyRange,
+  type Pair,
+  type SnapshotPageOptions,
+} from './engine.js';
+
+const noOptions = {};
+const emptyValue = new Uint8Array();
+/** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
+const pageLengthMax = 1000;
+
+/** The calls of the engine that its iterators and snapshots use. */
+interface IteratorOwner {
+  openNativeIterator(range: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator;
+  closeNativeIterator(iterator: RocksIterator): void;
+  getSync(key: Uint8Array): Uint8Array | undefined;
+  runSync<T>(operation: string, call: () => T): T;
+  runAsPromise<T>(operation: string, call: () => T): Promise<T>;
+  unregisterIterator(iterator: RocksEngineIterator): void;
+  unregisterSnapshot(view: RocksSnapshot): void;
+}
+
+export function rowsToPairs(rows: readonly (Uint8Array | undefined)[]): readonly Pair[] {
+  const pairs: Pair[] = [];
+  for (let n = 0; n + 1 < rows.length; n += 2) {
+    const key = rows[n];
+    if (key !== undefined) pairs.push({ key, value: rows[n + 1] ?? emptyValue });
+  }
+  return pairs;
+}
+
+/**
+ * An engine snapshot that reads the live database until the next write, and only then pins native iterators.
+ * This is faster, because opening an iterator over many deleted keys scans all their tombstones.
+ */
+export class RocksSnapshot implements EngineSnapshot {
+  private isClosed = false;
+  private pinnedIterators: readonly [forward: RocksIterator, reverse: RocksIterator] | undefined;
+  private readonly engine: IteratorOwner;
+  private readonly range: KeyRange;
+  private readonly fillsCache: boolean;
+
+  constructor(engine: IteratorOwner, range: KeyRange, fillsCache: boolean) {
+    this.engine = engine;
+    this.range = range;
+    this.fillsCache = fillsCache;
+  }
+
+  /** Pins the current state with two native iterators, because the database is about to change. */
+  pin(): void {
+    const { engine, range, fillsCache } = this;
+    this.pinnedIterators ??= [
+      engine.openNativeIterator(range, false, fillsCache),
+      engine.openNativeIterator(range, true, fillsCache),
+    ];
+  }
+
+  get(key: Uint8Array): Uint8Array | undefined {
+    const { pinnedIterators, range } = this;
+    if (Buffer.compare(key, range.start) < 0 || Buffer.compare(key, range.end) >= 0)
+      return undefined;
+    return this.runRead(() => {
+      if (pinnedIterators === undefined) return this.engine.getSync(key);
+      const [first] = seekAndReadPage(pinnedIterators[0], key, 1);
+      return first !== undefined && Buffer.compare(first.key, key) === 0 ? first.value : undefined;
+    });
+  }
+
+  page({ start, end, reverse = false, lengthMax }: SnapshotPageOptions): readonly Pair[] {
+    const found = this.runRead(() => {
+      // A reverse read may include the exclusive end key, so read one extra pair.
+      const length = lengthMax + (reverse ? 1 : 0);
+      if (this.pinnedIterators !== undefined)
+        return seekAndReadPage(
+          this.pinnedIterators[reverse ? 1 : 0],
+          reverse ? end : start,
+          length,
+        );
+      const iterator = this.engine.openNativeIterator({ start, end }, reverse, this.fillsCache);
+      try {
+        return rowsToPairs(iterator._nextvSync(length, noOptions).rows);
+      } finally {
+        this.engine.closeNativeIterator(iterator);
+      }
+    });
+    return found
+      .filter(({ key }) => Buffer.compare(key, end) < 0 && Buffer.compare(key, start) >= 0)
+      .slice(0, lengthMax);
+  }
+
+  close(): void {
+    if (this.isClosed) return;
+    this.isClosed = true;
+    for (const iterator of this.pinnedIterators ?? []) this.engine.closeNativeIterator(iterator);
+    this.engine.unregisterSnapshot(this);
+  }
+
+  private runRead<T>(read: () => T): T {
+    // Check for a closed snapshot here, because an exception from the binding would fail the whole
+    // engine permanently.
+    if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
+    return this.engine.runSync('read', read);
+  }
+}
+
+function seekAndReadPage(
+  iterator: RocksIterator,
+  from: Uint8Array,
+  length: number,
+): readonly Pair[] {
+  iterator._seekSync(from);
+  return rowsToPairs(iterator._nextvSync(length, noOptions).rows);
+}
+
+export class RocksEngineIterator implements EngineIterator {
+  private finished = false;
+  private closing: Promise<void> | undefined;
+  private readonly nativeIterator: RocksIterator;
+  private readonly options: IterateOptions;
+  private readonly engine: IteratorOwner;
+
+  constructor(nativeIterator: RocksIterator, options: IterateOptions, engine: IteratorOwner) {
+    this.nativeIterator = nativeIterator;
+    this.options = options;
+    this.engine = engine;
+  }
+
+  next(): Promise<readonly Pair[]> {
+    // Check for a closed iterator here, because an exception from the binding would fail the whole
+    // engine permanently.
+    if (this.closing !== undefined)
+      return Promise.reject(new EngineClosed('the iterator is closed'));
+    return this.engine.runAsPromise('iterate', () => {
+      if (this.finished) return [];
+      const size = Math.min(this.options.pageLengthMax ?? pageLengthMax, pageLengthMax);
+      const { rows, finished } = this.nativeIterator._nextvSync(size, noOptions);
+      this.finished = finished;
+      // The caller would mistake an empty page for the end of the range.
+      if (rows.length === 0 && !finished)
+        throw new Error('the iterator returned an empty page before its end');
+      return rowsToPairs(rows);
+    });
+  }
+
+  close(): Promise<void> {
+    this.closing ??= this.nativeIterator.close().finally(() => {
+      this.engine.unregisterIterator(this);
+    });
+    return this.closing;
+  }
+}
