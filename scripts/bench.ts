@@ -15,30 +15,30 @@ import { printTable } from '../src/cli/output.js';
 import { QuorateClient } from '../src/client/index.js';
 import { buildCommit } from './build-commit.js';
 import { projectRoot } from './project-root.js';
-import { measureBackups } from './bench/backups.js';
-import { measureCatchUp } from './bench/catch-up.js';
-import { measureDurability } from './bench/durability.js';
-import { measureGrowth } from './bench/growth.js';
-import { measureIdleGroups } from './bench/idle-groups.js';
-import { generateLoad } from './bench/load.js';
+import { measureBackups } from './bench/scenarios/backups.js';
+import { measureCatchUp } from './bench/scenarios/catch-up.js';
+import { measureDurability } from './bench/scenarios/durability.js';
+import { measureGrowth } from './bench/scenarios/growth.js';
+import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
+import { generateLoad } from './bench/load/load-process.js';
 import { median } from './bench/median.js';
-import { measureMigrations } from './bench/migrations.js';
-import { compareWithEtcd } from './bench/race.js';
-import { compareWithRedis } from './bench/race-redis.js';
+import { measureMigrations } from './bench/scenarios/migrations.js';
+import { compareWithEtcd } from './bench/compare/single-key-workloads.js';
+import { compareWithRedis } from './bench/compare/redis.js';
 import {
   compareWithCommit,
   compareHttp2Implementations,
   compareAuthorization,
   compareTls,
-} from './bench/race-variants.js';
-import { measureReadLevels } from './bench/read-levels.js';
-import { measureScale } from './bench/scale-cluster.js';
-import { measureTopologies } from './bench/scale-topology.js';
-import { measureShardCounts } from './bench/shard-counts.js';
+} from './bench/compare/variants.js';
+import { measureReadLevels } from './bench/scenarios/read-levels.js';
+import { measureScale } from './bench/scenarios/scale-cluster.js';
+import { measureTopologies } from './bench/scenarios/scale-topology.js';
+import { measureShardCounts } from './bench/scenarios/shard-counts.js';
 import { readCpuSeconds, readRssMiB } from './bench/process-figures.js';
 import { warmUpSeconds } from './bench/warm-up.js';
-import type { LoadResult, LoadSpec } from './bench/load-generator.js';
-import { tracePut } from './bench/trace.js';
+import type { LoadResult, LoadSpec } from './bench/load/load-generator.js';
+import { tracePut } from './bench/scenarios/trace.js';
 
 const execFileAsync = promisify(execFile);
 const benchmarkShardId = 1;

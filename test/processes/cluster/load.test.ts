@@ -2,12 +2,12 @@ import { expect } from 'chai';
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import type { LoadResult, LoadSpec } from '../../../scripts/bench/load-generator.js';
+import type { LoadResult, LoadSpec } from '../../../scripts/bench/load/load-generator.js';
 import { withCluster } from '../support/fixture.js';
 
 const run = promisify(execFile);
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
-const generator = join(import.meta.dirname, `../../../scripts/bench/load-generator.${extension}`);
+const generator = join(import.meta.dirname, `../../../scripts/bench/load/load-generator.${extension}`);
 
 /** The load is a fixed number of operations, so that a slow machine runs the same test. */
 const operationsMax = 5000;

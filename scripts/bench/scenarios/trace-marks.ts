@@ -5,11 +5,11 @@
  */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { RawNode, type Message } from '../../raft/index.js';
-import { FrameReader } from '../../src/api/http2/frame-reader.js';
-import { ServerStream } from '../../src/api/http2/server-stream.js';
-import { Driver } from '../../src/group/driver.js';
-import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
+import { RawNode, type Message } from '../../../raft/index.js';
+import { FrameReader } from '../../../src/api/http2/frame-reader.js';
+import { ServerStream } from '../../../src/api/http2/server-stream.js';
+import { Driver } from '../../../src/group/driver.js';
+import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 
 export interface StepTimestamp {
   readonly step: 'read' | 'proposed' | 'entry' | 'synced' | 'acknowledged' | 'applying' | 'replied';

@@ -3,18 +3,18 @@
  * migration, how long slots are frozen (unavailable) for the handover, and copy speed without load.
  * It also runs standalone:
  *
- * `node dist/scripts/bench/migrations.js --turns 3 --mib 64`
+ * `node dist/scripts/bench/scenarios/migrations.js --turns 3 --mib 64`
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
-import type { MigrationInfo } from '../../proto/messages.js';
-import { MiB } from '../../src/bytes.js';
-import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { QuorateClient } from '../../src/client/index.js';
-import { median } from './median.js';
+import type { MigrationInfo } from '../../../proto/messages.js';
+import { MiB } from '../../../src/bytes.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import { median } from '../median.js';
 
 export interface MigrationBenchOptions {
   /** Number of migrations under load. The median is reported. */

@@ -3,7 +3,7 @@
  * point-in-time view of all shards), throughput during the copy, and restore speed. It also runs
  * standalone:
  *
- * `node dist/scripts/bench/backups.js --turns 50`
+ * `node dist/scripts/bench/scenarios/backups.js --turns 50`
  */
 import { randomBytes } from 'node:crypto';
 import { mkdtempSync, rmSync } from 'node:fs';
@@ -11,17 +11,17 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
-import { KiB, MiB } from '../../src/bytes.js';
-import { createClusterAccess } from '../../src/cli/backup/cluster-calls.js';
-import { takeClusterSnapshot } from '../../src/backup/cut.js';
-import { BackupRepository } from '../../src/backup/repository.js';
-import { DirectoryStore } from '../../src/backup/stores/store.js';
-import { restoreBackup } from '../../src/backup/restore.js';
-import { writeBackup } from '../../src/backup/write-backup.js';
-import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { QuorateClient } from '../../src/client/index.js';
+import { KiB, MiB } from '../../../src/bytes.js';
+import { createClusterAccess } from '../../../src/cli/backup/cluster-calls.js';
+import { takeClusterSnapshot } from '../../../src/backup/cut.js';
+import { BackupRepository } from '../../../src/backup/repository.js';
+import { DirectoryStore } from '../../../src/backup/stores/store.js';
+import { restoreBackup } from '../../../src/backup/restore.js';
+import { writeBackup } from '../../../src/backup/write-backup.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { QuorateClient } from '../../../src/client/index.js';
 import { BackgroundLoad } from './migrations.js';
-import { median } from './median.js';
+import { median } from '../median.js';
 
 const warmUpMs = 3000;
 const baselineMeasurementMs = 5000;

@@ -2,11 +2,11 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { printTable } from '../../src/cli/output.js';
-import { generateLoad } from './load.js';
-import { median } from './median.js';
-import { warmUpSeconds } from './warm-up.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { printTable } from '../../../src/cli/output.js';
+import { generateLoad } from '../load/load-process.js';
+import { median } from '../median.js';
+import { warmUpSeconds } from '../warm-up.js';
 
 export interface ShardCountOptions {
   readonly seconds: number;

@@ -7,14 +7,14 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { KiB } from '../../src/bytes.js';
-import { KvError } from '../../src/errors.js';
-import { writeDump } from '../../src/cli/kv/load-dump.js';
-import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { printTable } from '../../src/cli/output.js';
-import { QuorateClient } from '../../src/client/index.js';
-import { median } from './median.js';
-import { readRssMiB } from './process-figures.js';
+import { KiB } from '../../../src/bytes.js';
+import { KvError } from '../../../src/errors.js';
+import { writeDump } from '../../../src/cli/kv/load-dump.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { printTable } from '../../../src/cli/output.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import { median } from '../median.js';
+import { readRssMiB } from '../process-figures.js';
 
 const sizeFactor = 10;
 /**

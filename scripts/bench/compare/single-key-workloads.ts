@@ -7,16 +7,16 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { printTable } from '../../src/cli/output.js';
-import { runRpcLoad, type RpcLoad } from './h2load.js';
-import { median } from './median.js';
-import { requirePrograms } from './packages.js';
-import { readCpuSeconds } from './process-figures.js';
-import { generateLoad } from './load.js';
-import { startEtcd } from './raced-etcd.js';
-import { startQuorate } from './raced-quorate.js';
-import type { ComparedStore } from './raced-store.js';
-import { warmUpCpuSeconds, warmUpSeconds } from './warm-up.js';
+import { printTable } from '../../../src/cli/output.js';
+import { runRpcLoad, type RpcLoad } from '../load/h2load.js';
+import { median } from '../median.js';
+import { requirePrograms } from '../required-programs.js';
+import { readCpuSeconds } from '../process-figures.js';
+import { generateLoad } from '../load/load-process.js';
+import { startEtcd } from '../stores/etcd-cluster.js';
+import { startQuorate } from '../stores/quorate-cluster.js';
+import type { ComparedStore } from '../stores/compared-store.js';
+import { warmUpCpuSeconds, warmUpSeconds } from '../warm-up.js';
 
 export interface ComparisonOptions {
   /** Number of rounds per case. The median is reported. */

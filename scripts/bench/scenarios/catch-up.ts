@@ -6,12 +6,12 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Ballast, ballastValueBytes } from '../../jepsen/ballast.js';
-import type { GroupStatusMessage } from '../../proto/messages.js';
-import { KiB, MiB } from '../../src/bytes.js';
-import { LocalCluster, type LocalNode } from '../../src/testing/local-cluster.js';
-import { printTable } from '../../src/cli/output.js';
-import { QuorateClient } from '../../src/client/index.js';
+import { Ballast, ballastValueBytes } from '../../../jepsen/ballast.js';
+import type { GroupStatusMessage } from '../../../proto/messages.js';
+import { KiB, MiB } from '../../../src/bytes.js';
+import { LocalCluster, type LocalNode } from '../../../src/testing/local-cluster.js';
+import { printTable } from '../../../src/cli/output.js';
+import { QuorateClient } from '../../../src/client/index.js';
 
 const benchmarkShardId = 1;
 const fullScaleDataMib = 1024;

@@ -8,14 +8,14 @@
 import { connect, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import { once } from 'node:events';
 import { build, type Histogram } from 'hdr-histogram-js';
-import { createCodec } from '../../proto/definitions.js';
+import { createCodec } from '../../../proto/definitions.js';
 import type {
   BatchReply,
   BatchRequest,
   GetRequest,
   OperationMessage,
   PutRequest,
-} from '../../proto/messages.js';
+} from '../../../proto/messages.js';
 
 export interface LoadSpec {
   readonly endpoints: readonly string[];

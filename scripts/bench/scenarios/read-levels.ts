@@ -5,13 +5,13 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { ReadLevel } from '../../proto/messages.js';
-import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { printTable } from '../../src/cli/output.js';
-import { QuorateClient, SessionToken } from '../../src/client/index.js';
-import { generateLoad } from './load.js';
-import { median } from './median.js';
-import { readCpuSeconds } from './process-figures.js';
+import { ReadLevel } from '../../../proto/messages.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { printTable } from '../../../src/cli/output.js';
+import { QuorateClient, SessionToken } from '../../../src/client/index.js';
+import { generateLoad } from '../load/load-process.js';
+import { median } from '../median.js';
+import { readCpuSeconds } from '../process-figures.js';
 
 export interface ReadLevelOptions {
   readonly seconds: number;

@@ -5,21 +5,21 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { printTable } from '../../src/cli/output.js';
-import { median } from './median.js';
-import { requirePrograms } from './packages.js';
-import { readCpuSeconds } from './process-figures.js';
-import type { ComparisonOptions } from './race.js';
-import { startLedis, startRedis } from './raced-redis.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { printTable } from '../../../src/cli/output.js';
+import { median } from '../median.js';
+import { requirePrograms } from '../required-programs.js';
+import { readCpuSeconds } from '../process-figures.js';
+import type { ComparisonOptions } from './single-key-workloads.js';
+import { startLedis, startRedis } from '../stores/redis-server.js';
 import {
   clearCollections,
   runRedisBenchmark,
   type RedisStats,
   type RedisTest,
   type RespServer,
-} from './redis-load.js';
-import { warmUpSeconds } from './warm-up.js';
+} from '../load/redis-benchmark.js';
+import { warmUpSeconds } from '../warm-up.js';
 
 export interface RedisComparisonOptions extends ComparisonOptions {
   /** Path of ledis-server, or undefined to leave LedisDB out. */

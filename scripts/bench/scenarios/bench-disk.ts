@@ -6,7 +6,7 @@
  * - `sync-each`: each operation's bytes are written and synced separately, without group commit.
  */
 import * as fs from 'node:fs/promises';
-import { realDisk, type Disk, type DiskFile } from '../../storage/index.js';
+import { realDisk, type Disk, type DiskFile } from '../../../storage/index.js';
 
 type BenchDiskMode = 'memory' | 'no-sync' | 'sync-each';
 

@@ -5,11 +5,11 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { extname, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
-import { printTable } from '../../src/cli/output.js';
-import { median } from './median.js';
-import { requirePrograms } from './packages.js';
-import { measureCase, comparisonCases, warmUp } from './race.js';
-import { startQuorate } from './raced-quorate.js';
+import { printTable } from '../../../src/cli/output.js';
+import { median } from '../median.js';
+import { requirePrograms } from '../required-programs.js';
+import { measureCase, comparisonCases, warmUp } from '../compare/single-key-workloads.js';
+import { startQuorate } from '../stores/quorate-cluster.js';
 import type { StepTimestamp } from './trace-marks.js';
 
 interface NodeStepTimestamp extends StepTimestamp {

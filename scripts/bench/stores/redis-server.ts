@@ -8,9 +8,9 @@ import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { readCpuSeconds } from './process-figures.js';
-import { freePortBlock } from '../../src/testing/ports.js';
-import type { RespServer } from './redis-load.js';
+import { readCpuSeconds } from '../process-figures.js';
+import { freePortBlock } from '../../../src/testing/ports.js';
+import type { RespServer } from '../load/redis-benchmark.js';
 
 const execFileAsync = promisify(execFile);
 const startTimeoutMs = 10_000;

@@ -8,10 +8,10 @@
  * The load and checks are those of the etcd comparison. Both clusters run at once and alternate
  * short rounds, so background load affects them equally.
  */
-import { printTable } from '../../src/cli/output.js';
-import type { CommitBuild } from '../build-commit.js';
-import { median } from './median.js';
-import { requirePrograms } from './packages.js';
+import { printTable } from '../../../src/cli/output.js';
+import type { CommitBuild } from '../../build-commit.js';
+import { median } from '../median.js';
+import { requirePrograms } from '../required-programs.js';
 import {
   measureCase,
   measureBatches,
@@ -22,15 +22,19 @@ import {
   formatRatios,
   warmUp,
   withStore,
-} from './race.js';
-import type { ComparisonCase, ComparisonOptions, RoundMeasurement } from './race.js';
+} from './single-key-workloads.js';
+import type {
+  ComparisonCase,
+  ComparisonOptions,
+  RoundMeasurement,
+} from './single-key-workloads.js';
 import {
   startWithNodeHttp2,
   startQuorate,
   startWithAuthorization,
   startWithTls,
-} from './raced-quorate.js';
-import type { ComparedStore } from './raced-store.js';
+} from '../stores/quorate-cluster.js';
+import type { ComparedStore } from '../stores/compared-store.js';
 
 interface Variant {
   readonly name: string;

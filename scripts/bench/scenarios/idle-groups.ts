@@ -3,15 +3,15 @@
  * time and memory of each of three nodes once all groups have stopped sending heartbeats. It also
  * runs standalone:
  *
- * `node dist/scripts/bench/idle-groups.js --groups 1000 --seconds 30`
+ * `node dist/scripts/bench/scenarios/idle-groups.js --groups 1000 --seconds 30`
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
-import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { readCpuSeconds, readRssMiB } from './process-figures.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { readCpuSeconds, readRssMiB } from '../process-figures.js';
 
 export interface IdleOptions {
   /** Number of shards (Raft groups), each replicated on all three nodes. */

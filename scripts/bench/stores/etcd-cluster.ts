@@ -8,8 +8,8 @@ import { mkdirSync, openSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import protobuf from 'protobufjs';
-import { freePorts } from '../../src/testing/ports.js';
-import type { ComparedStore } from './raced-store.js';
+import { freePorts } from '../../../src/testing/ports.js';
+import type { ComparedStore } from './compared-store.js';
 
 const host = '127.0.0.1';
 const startTimeoutMs = 30_000;

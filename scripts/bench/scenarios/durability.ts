@@ -7,11 +7,11 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { extname, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
-import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { printTable } from '../../src/cli/output.js';
-import { measureRaftLog } from '../../storage/raft-log/measure.js';
-import { generateLoad } from './load.js';
-import { median } from './median.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { printTable } from '../../../src/cli/output.js';
+import { measureRaftLog } from '../../../storage/raft-log/measure.js';
+import { generateLoad } from '../load/load-process.js';
+import { median } from '../median.js';
 
 export interface DurabilityOptions {
   readonly seconds: number;

@@ -5,25 +5,25 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { printTable } from '../../src/cli/output.js';
+import { printTable } from '../../../src/cli/output.js';
 import {
   decide,
   listGroupsNeedingReports,
   type DecisionInput,
-} from '../../src/cluster/decisions.js';
-import { writeTopologyCache } from '../../src/cluster/topology-cache.js';
-import { applyCommand } from '../../src/meta/commands/apply-command.js';
-import type { MetaCommand } from '../../src/meta/commands/schema.js';
-import { digestTopology } from '../../src/meta/topology/patch.js';
-import { diffTopologyRecords } from '../../src/meta/topology/storage-format.js';
+} from '../../../src/cluster/decisions.js';
+import { writeTopologyCache } from '../../../src/cluster/topology-cache.js';
+import { applyCommand } from '../../../src/meta/commands/apply-command.js';
+import type { MetaCommand } from '../../../src/meta/commands/schema.js';
+import { digestTopology } from '../../../src/meta/topology/patch.js';
+import { diffTopologyRecords } from '../../../src/meta/topology/storage-format.js';
 import {
   emptyTopology,
   type NodeRecord,
   type ShardRecord,
   type Topology,
-} from '../../src/meta/topology/topology.js';
-import { slotCount } from '../../src/slots/slot.js';
-import { groupId, nodeId, replicaId } from '../../raft/index.js';
+} from '../../../src/meta/topology/topology.js';
+import { slotCount } from '../../../src/slots/slot.js';
+import { groupId, nodeId, replicaId } from '../../../raft/index.js';
 import { changeCostColumns, measureChangeCosts } from './scale-changes.js';
 
 const clusterSizes = [

@@ -2,18 +2,18 @@
  * Measures the cost of one topology change for the sender, a node and a client, sent incrementally
  * or in full.
  */
-import { createCodec } from '../../proto/definitions.js';
-import type { WatchEvent } from '../../proto/messages.js';
-import { buildRoutingReply, buildTopologyReply } from '../../src/api/admin-service.js';
-import { TopologyHistory } from '../../src/api/topology-history.js';
-import { Routes } from '../../src/client/routing/routes.js';
-import { ClusterView } from '../../src/cluster/cluster-view.js';
-import { withShard } from '../../src/meta/commands/effect.js';
-import { digestTopology, applyPatch } from '../../src/meta/topology/patch.js';
-import { parseTopology, type Topology } from '../../src/meta/topology/topology.js';
-import { overlayRanges } from '../../src/slots/slot-map.js';
-import { slot } from '../../src/slots/slot.js';
-import { median } from './median.js';
+import { createCodec } from '../../../proto/definitions.js';
+import type { WatchEvent } from '../../../proto/messages.js';
+import { buildRoutingReply, buildTopologyReply } from '../../../src/api/admin-service.js';
+import { TopologyHistory } from '../../../src/api/topology-history.js';
+import { Routes } from '../../../src/client/routing/routes.js';
+import { ClusterView } from '../../../src/cluster/cluster-view.js';
+import { withShard } from '../../../src/meta/commands/effect.js';
+import { digestTopology, applyPatch } from '../../../src/meta/topology/patch.js';
+import { parseTopology, type Topology } from '../../../src/meta/topology/topology.js';
+import { overlayRanges } from '../../../src/slots/slot-map.js';
+import { slot } from '../../../src/slots/slot.js';
+import { median } from '../median.js';
 
 export const changeCostColumns = [
   'sent as',

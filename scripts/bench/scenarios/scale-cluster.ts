@@ -6,11 +6,11 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { MiB } from '../../src/bytes.js';
-import { LocalCluster } from '../../src/testing/local-cluster.js';
-import { QuorateClient } from '../../src/client/index.js';
-import { generateLoad } from './load.js';
-import { readCpuSeconds } from './process-figures.js';
+import { MiB } from '../../../src/bytes.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import { generateLoad } from '../load/load-process.js';
+import { readCpuSeconds } from '../process-figures.js';
 
 export interface ScaleOptions {
   /** Number of shards, each replicated on all three nodes. */

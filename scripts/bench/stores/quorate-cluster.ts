@@ -1,12 +1,12 @@
 /** Starts Quorate clusters for the comparison benchmarks. */
 import { join } from 'node:path';
-import { createCodec } from '../../proto/definitions.js';
-import type { GetRequest, PutRequest } from '../../proto/messages.js';
-import { createCa, createNodeCertificate } from '../../src/auth/issue.js';
-import { bootstrapPermissions } from '../../src/cli/security/auth-steps.js';
-import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
-import { QuorateClient } from '../../src/client/index.js';
-import type { ComparedStore } from './raced-store.js';
+import { createCodec } from '../../../proto/definitions.js';
+import type { GetRequest, PutRequest } from '../../../proto/messages.js';
+import { createCa, createNodeCertificate } from '../../../src/auth/issue.js';
+import { bootstrapPermissions } from '../../../src/cli/security/auth-steps.js';
+import { LocalCluster, type LocalClusterOptions } from '../../../src/testing/local-cluster.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import type { ComparedStore } from './compared-store.js';
 
 const putRequestCodec = createCodec<PutRequest>('quorate.v1.PutRequest');
 const getRequestCodec = createCodec<GetRequest>('quorate.v1.GetRequest');
