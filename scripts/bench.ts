@@ -23,14 +23,14 @@ import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
 import { generateLoad } from './bench/load/load-process.js';
 import { median } from './bench/median.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
-import { compareWithEtcd } from './bench/compare/single-key-workloads.js';
 import { compareWithRedis } from './bench/compare/redis.js';
 import {
   compareWithCommit,
+  compareWithEtcd,
   compareHttp2Implementations,
   compareAuthorization,
   compareTls,
-} from './bench/compare/variants.js';
+} from './bench/compare/grpc-comparisons.js';
 import { measureReadLevels } from './bench/scenarios/read-levels.js';
 import { measureScale } from './bench/scenarios/scale-cluster.js';
 import { measureTopologies } from './bench/scenarios/scale-topology.js';
@@ -62,7 +62,7 @@ interface BenchOptions {
   readonly seconds: number;
   /** Number of rounds per case. The median is reported. */
   readonly turns: number;
-  /** Number of keys loaded for the memory and restart measurements. */
+  /** Number of keys loaded for the comparisons, and for the memory and restart measurements. */
   readonly keys: number;
   /** Number of times that the failover benchmark kills the leader. */
   readonly kills: number;
@@ -70,7 +70,7 @@ interface BenchOptions {
   readonly groups: number;
   /** A benchmark name, or a substring that selects load cases by name. */
   readonly only: string | undefined;
-  /** Factor applied to the request counts of a comparison, or to the data size of `catch-up`. */
+  /** Factor for the keys and durations of a comparison, or for the data size of `catch-up`. */
   readonly scale: number;
   /** Path of ledis-server, to include LedisDB in the Redis comparison. */
   readonly ledis: string | undefined;
@@ -293,20 +293,20 @@ async function main(): Promise<void> {
   const program: Command = new Command('bench')
     .option('--seconds <n>', 'duration of each turn', '5')
     .option('--turns <n>', 'turns of each case', '3')
-    .option('--keys <n>', 'number of keys for the figures of memory and restart', '1000000')
+    .option('--keys <n>', 'number of keys for --vs, and for the figures of memory and restart', '1000000')
     .option('--kills <n>', 'number of leader kills', '20')
     .option('--groups <n>', 'idle groups on each of three nodes', '1000')
     .option(
       '--only <text>',
-      `only load cases whose name contains this, or one of ${Object.keys(allBenchmarks).join(', ')}`,
+      `only load cases whose name contains this (with --vs, a comma-separated list), or one of ${Object.keys(allBenchmarks).join(', ')}`,
     )
     .option(
-      '--vs <rival>',
-      'race another store (etcd, redis), the two HTTP/2 endpoints (lean), a cluster with TLS (tls) or with rights (rights), or the build of a commit',
+      '--vs <other>',
+      'compare with another store (etcd, redis), the two HTTP/2 endpoints (lean), a cluster with TLS (tls) or with rights (rights), or the build of a commit',
     )
     .option(
       '--scale <share>',
-      'share of the usual calls of a race, or of the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs, or for the 1 GiB of catch-up',
       '1',
     )
     .option('--ledis <path>', 'ledis-server, which takes part in --vs redis')
@@ -329,13 +329,13 @@ async function main(): Promise<void> {
     `${new Date().toISOString().slice(0, 10)}, ${cpus().length} x ${cpus()[0]?.model ?? ''}, Node ${process.version}, commit ${commit.trim()}`,
   );
   console.log(`npm run bench -- ${process.argv.slice(2).join(' ')}\n`);
-  const rival = flags['vs'];
-  if (rival !== undefined) {
-    const race = comparisons[rival];
-    if (race !== undefined) return race(options);
-    const build = buildCommit(rival);
+  const other = flags['vs'];
+  if (other !== undefined) {
+    const compare = comparisons[other];
+    if (compare !== undefined) return compare(options);
+    const build = buildCommit(other);
     if (typeof build === 'string') program.error(`error: --vs: ${build}`);
-    return compareWithCommit(rival, build, options);
+    return compareWithCommit(other, build, options);
   }
   const only = options.only === undefined ? undefined : allBenchmarks[options.only];
   if (only !== undefined) return only(options);

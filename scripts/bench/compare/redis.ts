@@ -10,7 +10,7 @@ import { printTable } from '../../../src/cli/output.js';
 import { median } from '../median.js';
 import { requirePrograms } from '../required-programs.js';
 import { readCpuSeconds } from '../process-figures.js';
-import type { ComparisonOptions } from './single-key-workloads.js';
+import type { ComparisonOptions } from './rounds.js';
 import { startLedis, startRedis } from '../stores/redis-server.js';
 import {
   clearCollections,

@@ -1,12 +1,14 @@
 /**
  * Generates unary gRPC load with h2load (Debian package nghttp2-client), a low-overhead C program
- * that is used for every compared store. It repeats one request body and sees only HTTP status
+ * for the single-key cases. It repeats one request body and sees only HTTP status
  * codes, so the caller must verify the effects.
  */
 import { execFile } from 'node:child_process';
-import { readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
+import { frameMessage } from './unary-load.js';
 
 const execFileAsync = promisify(execFile);
 const h2loadTimeoutMs = 300_000;
@@ -26,8 +28,6 @@ export interface RpcLoad {
   readonly connections: number;
   /** Requests in flight on each connection. */
   readonly streams: number;
-  /** Directory for temporary files. */
-  readonly directory: string;
 }
 
 export interface RpcStats {
@@ -39,22 +39,14 @@ export interface RpcStats {
   readonly replyBytes: number;
 }
 
-/** Adds the gRPC message prefix: the compression flag (off) and the length. */
-function frameMessage(message: Uint8Array): Buffer {
-  const frame = Buffer.alloc(5 + message.byteLength);
-  frame.writeUInt32BE(message.byteLength, 1);
-  frame.set(message, 5);
-  return frame;
-}
-
 interface H2loadResult {
   readonly seconds: number;
   readonly replyBytes: number;
   readonly latenciesUs: readonly number[];
 }
 
-async function runH2loadProcess(load: RpcLoad, at: number): Promise<H2loadResult> {
-  const { addresses, hasTls, token, path, bodies, directory, streams } = load;
+async function runH2loadProcess(load: RpcLoad, at: number, directory: string): Promise<H2loadResult> {
+  const { addresses, hasTls, token, path, bodies, streams } = load;
   const address = addresses[at % addresses.length] ?? '';
   const calls = load.calls / bodies.length;
   const connections = Math.max(1, Math.round(load.connections / bodies.length));
@@ -92,13 +84,17 @@ async function runH2loadProcess(load: RpcLoad, at: number): Promise<H2loadResult
     .split('\n')
     .filter((line) => line !== '')
     .map((line) => Number(line.split('\t')[2]));
-  rmSync(log);
   return { seconds, replyBytes, latenciesUs };
 }
 
 /** Runs the load. Rejects if any RPC gets an HTTP status other than 200. */
 export async function runRpcLoad(load: RpcLoad): Promise<RpcStats> {
-  const parts = await Promise.all(load.bodies.map((_, at) => runH2loadProcess(load, at)));
+  const directory = mkdtempSync(join(tmpdir(), 'quorate-h2load-'));
+  const parts = await Promise.all(
+    load.bodies.map((_, at) => runH2loadProcess(load, at, directory)),
+  ).finally(() => {
+    rmSync(directory, { recursive: true, force: true });
+  });
   const sorted = parts.flatMap(({ latenciesUs }) => latenciesUs).sort((a, b) => a - b);
   const percentile = (share: number): number =>
     sorted[Math.min(sorted.length - 1, Math.floor(share * sorted.length))] ?? Number.NaN;

@@ -8,7 +8,8 @@ import { pathToFileURL } from 'node:url';
 import { printTable } from '../../../src/cli/output.js';
 import { median } from '../median.js';
 import { requirePrograms } from '../required-programs.js';
-import { measureCase, comparisonCases, warmUp } from '../compare/single-key-workloads.js';
+import { warmUp } from '../compare/rounds.js';
+import { buildSingleKeyWorkload } from '../compare/single-key-table.js';
 import { startQuorate } from '../stores/quorate-cluster.js';
 import type { StepTimestamp } from './trace-marks.js';
 
@@ -27,6 +28,8 @@ interface PutStep extends Omit<NodeStepTimestamp, 'atUs'> {
   readonly isBeside?: true;
 }
 
+const tracedSeconds = 6;
+
 const putSteps: readonly PutStep[] = [
   { step: 'proposed', atLeader: true, text: 'the leader proposes it' },
   { step: 'entry', atLeader: false, text: 'a follower has the entry' },
@@ -42,14 +45,13 @@ const putSteps: readonly PutStep[] = [
 async function recordStepTimestamps(directory: string): Promise<readonly NodeStepTimestamp[]> {
   const program = join(import.meta.dirname, `trace-marks${extname(import.meta.filename)}`);
   const store = await startQuorate(directory, {
-    execArguments: [...process.execArgv, '--import', pathToFileURL(program).href],
+    execArguments: ['--import', pathToFileURL(program).href],
     environment: { BENCH_TRACE: directory },
   });
   try {
-    for (const one of comparisonCases.filter(({ name }) => name === 'put 1 x 1')) {
-      await warmUp(store, one, directory);
-      await measureCase(store, one, directory);
-    }
+    const workload = buildSingleKeyWorkload({ operation: 'put', connections: 1, streams: 1 });
+    await warmUp(store, workload, 1);
+    await workload.run(store, tracedSeconds);
   } finally {
     await store.stop();
   }

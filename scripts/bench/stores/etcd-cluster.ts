@@ -1,20 +1,28 @@
 /**
- * Runs etcd from Debian's etcd-server package for comparison, with its default settings and fsync
- * on.
+ * Runs etcd from Debian's etcd-server package for comparison, with fsync on. All settings but the
+ * storage quota have their defaults.
  */
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdirSync, openSync } from 'node:fs';
+import { connect, type ClientHttp2Session } from 'node:http2';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import protobuf from 'protobufjs';
 import { freePorts } from '../../../src/testing/ports.js';
+import { buildKey, deriveValue } from '../load/key-space.js';
+import { frameMessage } from '../load/unary-load.js';
 import type { ComparedStore } from './compared-store.js';
 
 const host = '127.0.0.1';
 const startTimeoutMs = 30_000;
 const stopTimeoutMs = 10_000;
 const pollIntervalMs = 50;
+/** The default quota of 2 GiB is too small for a long run, because etcd keeps every revision. */
+const storageQuotaBytes = 8 * 2 ** 30;
+/** This is etcd's default limit for the operations of a transaction. */
+const putsPerTransaction = 128;
+const transactionsInFlight = 16;
 
 const { Writer } = protobuf;
 
@@ -27,8 +35,8 @@ interface EtcdMember {
 }
 
 /** Encodes the fields of mvccpb.KeyValue, RangeRequest and PutRequest that are used here. */
-function encodeKeyValue(key: string, value?: Uint8Array): Uint8Array {
-  const writer = Writer.create().uint32(10).bytes(Buffer.from(key));
+function encodeKeyValue(key: Uint8Array, value?: Uint8Array): Uint8Array {
+  const writer = Writer.create().uint32(10).bytes(key);
   return (value === undefined ? writer : writer.uint32(18).bytes(value)).finish();
 }
 
@@ -64,6 +72,8 @@ async function startMembers(directory: string): Promise<EtcdMember[]> {
         `n${n}`,
         '--data-dir',
         data,
+        '--quota-backend-bytes',
+        String(storageQuotaBytes),
         '--logger',
         'zap',
         '--log-level',
@@ -134,6 +144,43 @@ async function stopMembers(members: readonly EtcdMember[]): Promise<void> {
   );
 }
 
+/** Writes the keys with numbers from `first` up to `end` in one transaction. */
+async function putKeyRange(session: ClientHttp2Session, first: number, end: number): Promise<void> {
+  // The tags are those of TxnRequest.success and RequestOp.request_put.
+  const writer = Writer.create();
+  for (let n = first; n < end; n++)
+    writer.uint32(18).fork().uint32(18).bytes(encodeKeyValue(buildKey(n), deriveValue(n))).ldelim();
+  const stream = session.request({
+    ':method': 'POST',
+    ':path': '/etcdserverpb.KV/Txn',
+    'content-type': 'application/grpc',
+    te: 'trailers',
+  });
+  let status: unknown;
+  for (const event of ['response', 'trailers'])
+    stream.on(event, (headers: Record<string, unknown>) => (status = headers['grpc-status']));
+  await once(stream.end(frameMessage(writer.finish())).resume(), 'close');
+  if (status !== '0') throw new Error(`etcd answers a transaction with status ${String(status)}`);
+}
+
+async function loadKeys(address: string, count: number): Promise<void> {
+  const session = connect(`http://${address}`);
+  let next = 0;
+  const sendTransactions = async (): Promise<void> => {
+    while (next < count) {
+      const first = next;
+      next = Math.min(count, first + putsPerTransaction);
+      await putKeyRange(session, first, next);
+    }
+  };
+  try {
+    await once(session, 'connect');
+    await Promise.all(Array.from({ length: transactionsInFlight }, sendTransactions));
+  } finally {
+    session.destroy();
+  }
+}
+
 export async function startEtcd(directory: string): Promise<ComparedStore> {
   const members = await startMembers(directory);
   let addresses: readonly string[];
@@ -144,19 +191,25 @@ export async function startEtcd(directory: string): Promise<ComparedStore> {
     throw error;
   }
   const [leader = ''] = addresses;
+  // etcd's global revision increases by one with each put to any key.
+  const fetchRevision = async (): Promise<number> => {
+    const { header } = await postJson(leader, '/kv/range', { key: encodeBase64('no such key') });
+    return Number((header as { readonly revision?: string }).revision);
+  };
   return {
-    name: 'etcd',
     pids: members.map(({ process: child }) => child.pid ?? 0),
     addresses,
     putPath: '/etcdserverpb.KV/Put',
     getPath: '/etcdserverpb.KV/Range',
     encodePutRequest: encodeKeyValue,
     encodeGetRequest: (key) => encodeKeyValue(key),
-    // etcd's global revision increases by one with each put to any key.
-    countAppliedPuts: async () => {
-      const { header } = await postJson(leader, '/kv/range', { key: encodeBase64('no such key') });
-      return Number((header as { readonly revision?: string }).revision);
+    loadKeys: (count) => loadKeys(leader, count),
+    findFollower: async () => {
+      const [, address = ''] = await listAddressesLeaderFirst(members);
+      return { address, forwardsKey: () => true };
     },
+    countAppliedPuts: fetchRevision,
+    countInserts: fetchRevision,
     stop: () => stopMembers(members),
   };
 }

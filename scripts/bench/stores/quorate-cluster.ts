@@ -1,28 +1,64 @@
 /** Starts Quorate clusters for the comparison benchmarks. */
 import { join } from 'node:path';
+import { pathToFileURL } from 'node:url';
 import { createCodec } from '../../../proto/definitions.js';
 import type { GetRequest, PutRequest } from '../../../proto/messages.js';
 import { createCa, createNodeCertificate } from '../../../src/auth/issue.js';
 import { bootstrapPermissions } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster, type LocalClusterOptions } from '../../../src/testing/local-cluster.js';
-import { QuorateClient } from '../../../src/client/index.js';
-import type { ComparedStore } from './compared-store.js';
+import { QuorateClient, slotOf } from '../../../src/client/index.js';
+import { enumerateKeys } from '../load/key-space.js';
+import { runLibraryLoad } from '../load/library-load.js';
+import { buildProbeOptions, takeLoopDelay } from '../loop-delay.js';
+import type { ComparedStore, ComparedSystem, Follower } from './compared-store.js';
 
 const putRequestCodec = createCodec<PutRequest>('quorate.v1.PutRequest');
 const getRequestCodec = createCodec<GetRequest>('quorate.v1.GetRequest');
 
-/**
- * Starts a cluster that serves clients with the built-in `node:http2` module instead of Quorate's
- * own HTTP/2 implementation.
- */
-export function startWithNodeHttp2(directory: string): Promise<ComparedStore> {
-  return startQuorate(directory, { flags: { http2: 'node' } });
+const loadingPutsInFlight = 2048;
+
+type ClusterOptions = Pick<
+  LocalClusterOptions,
+  'flags' | 'program' | 'execArguments' | 'environment' | 'shards' | 'redis'
+>;
+
+export interface QuorateOptions extends ClusterOptions {
+  /** The entry point of the client library. Default: the library of this build. */
+  readonly library?: string;
+  /** If true, requests need an auth token. This requires TLS. */
+  readonly withRights?: boolean;
+}
+
+/** Starts three nodes with the probe for event loop delay. */
+export async function startProbedCluster(
+  directory: string,
+  { flags, execArguments = [], environment, ...options }: ClusterOptions,
+): Promise<{ readonly cluster: LocalCluster; readonly system: ComparedSystem }> {
+  const probe = buildProbeOptions(directory);
+  const cluster = await LocalCluster.start({
+    ...options,
+    nodes: 3,
+    directory: join(directory, 'quorate'),
+    basePort: 0,
+    flags: { 'log-level': 'warn', ...flags },
+    execArguments: [...probe.execArguments, ...execArguments],
+    environment: { ...probe.environment, ...environment },
+  });
+  const pids = cluster.ids.map((node) => cluster.pid(node) ?? 0);
+  return {
+    cluster,
+    system: {
+      pids,
+      takeLoopDelay: () => takeLoopDelay(directory, pids),
+      stop: () => cluster.stop(),
+    },
+  };
 }
 
 /** Starts a cluster with TLS on all ports. */
 export async function startWithTls(
   directory: string,
-  options: { readonly withRights?: boolean } = {},
+  options: QuorateOptions = {},
 ): Promise<ComparedStore> {
   const [ca, tls] = [join(directory, 'ca'), join(directory, 'node')];
   await createCa({ directory: ca });
@@ -30,55 +66,74 @@ export async function startWithTls(
   return startQuorate(directory, { ...options, flags: { tls } });
 }
 
-/** Starts a cluster with TLS and authorization, so requests carry an auth token. */
-export function startWithAuthorization(directory: string): Promise<ComparedStore> {
-  return startWithTls(directory, { withRights: true });
+async function importClientClass(library: string | undefined): Promise<typeof QuorateClient> {
+  if (library === undefined) return QuorateClient;
+  // Every release exports this class, with the methods that the benchmarks call.
+  const exports = (await import(pathToFileURL(library).href)) as {
+    readonly QuorateClient: typeof QuorateClient;
+  };
+  return exports.QuorateClient;
+}
+
+/** Picks a node that does not lead the first shard. */
+async function findFollower(cluster: LocalCluster, client: QuorateClient): Promise<Follower> {
+  const [leaders, { slots }] = await Promise.all([cluster.leaders(), client.topology()]);
+  const node = cluster.ids.find((id) => id !== leaders.get(1)) ?? 1;
+  const ledRanges = slots.filter(({ shardId }) => leaders.get(shardId) === node);
+  return {
+    address: cluster.node(node).clientAddress,
+    forwardsKey: (key) => {
+      const slot = slotOf(key);
+      return !ledRanges.some(({ first, last }) => first <= slot && slot <= last);
+    },
+  };
+}
+
+/** Sums the keys of all shards. The replica with the most keys has applied every acknowledged put. */
+async function countKeys(cluster: LocalCluster): Promise<number> {
+  const counts = new Map<number, number>();
+  for (const { groups } of await cluster.statuses())
+    for (const { kind, groupId, keys } of groups)
+      if (kind === 'shard') counts.set(groupId, Math.max(keys, counts.get(groupId) ?? 0));
+  return [...counts.values()].reduce((sum, keys) => sum + keys, 0);
 }
 
 export async function startQuorate(
   directory: string,
-  {
-    flags,
-    withRights = false,
-    ...options
-  }: Pick<LocalClusterOptions, 'flags' | 'program' | 'execArguments' | 'environment'> & {
-    readonly withRights?: boolean;
-  } = {},
+  { library, withRights = false, ...options }: QuorateOptions = {},
 ): Promise<ComparedStore> {
-  const cluster = await LocalCluster.start({
-    ...options,
-    nodes: 3,
-    directory: join(directory, 'quorate'),
-    basePort: 0,
-    flags: { 'log-level': 'warn', ...flags },
-  });
-  const { tls } = flags ?? {};
-  const client = new QuorateClient({
-    endpoints: cluster.endpoints,
-    ...(tls !== undefined && { tls }),
-  });
+  const Client = await importClientClass(library);
+  const { cluster, system } = await startProbedCluster(directory, options);
+  const { tls } = options.flags ?? {};
+  const client = new Client({ endpoints: cluster.endpoints, ...(tls !== undefined && { tls }) });
   const leader = (await cluster.leader(1)) ?? 1;
-  const made = withRights ? await bootstrapPermissions(client, 'racer') : undefined;
+  const user = withRights ? await bootstrapPermissions(client, 'bench') : undefined;
   const others = cluster.nodes.filter(({ node }) => node !== leader);
   return {
-    name: 'Quorate',
+    ...system,
     hasTls: tls !== undefined,
-    token: made?.token,
-    pids: cluster.nodes.map(({ node }) => cluster.pid(node) ?? 0),
+    token: user?.token,
+    library: client,
     addresses: [cluster.node(leader), ...others].map(({ clientAddress }) => clientAddress),
     putPath: '/quorate.v1.KV/Put',
     getPath: '/quorate.v1.KV/Get',
-    encodePutRequest: (key, value) => putRequestCodec.encode({ key: Buffer.from(key), value }),
-    encodeGetRequest: (key) => getRequestCodec.encode({ key: Buffer.from(key) }),
+    encodePutRequest: (key, value) => putRequestCodec.encode({ key, value }),
+    encodeGetRequest: (key) => getRequestCodec.encode({ key }),
+    loadKeys: async (count) => {
+      const nextKey = enumerateKeys(count);
+      await runLibraryLoad(client, { operation: 'put', inFlight: loadingPutsInFlight, nextKey });
+    },
+    findFollower: () => findFollower(cluster, client),
     // Revisions are counted per slot, and each benchmark key is in a different slot. So the sum of
     // the keys' revisions grows by one with each put.
     countAppliedPuts: async (keys) => {
-      const found = await Promise.all(keys.map((key) => client.get({ key: Buffer.from(key) })));
+      const found = await Promise.all(keys.map((key) => client.get({ key })));
       return found.reduce((sum, { kv }) => sum + Number(kv?.revision ?? 0), 0);
     },
+    countInserts: () => countKeys(cluster),
     stop: async () => {
       client.close();
-      await cluster.stop();
+      await system.stop();
     },
   };
 }

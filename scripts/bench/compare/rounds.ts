@@ -1,0 +1,172 @@
+/**
+ * Runs workloads against systems that take turns, so that a change in the machine's speed affects
+ * them equally. Only the ratio within a round is meaningful.
+ */
+import type { LoadStats } from '../load/load-stats.js';
+import { sumCpuSeconds, waitUntilIdle } from '../process-figures.js';
+import type { ComparedSystem } from '../stores/compared-store.js';
+import { warmUpCpuSeconds, warmUpSeconds } from '../warm-up.js';
+
+export interface ComparisonOptions {
+  /** Number of rounds per case. The median is reported. */
+  readonly turns: number;
+  /** Duration of a round before scaling. */
+  readonly seconds: number;
+  /** Number of keys that the main tables load, before scaling. */
+  readonly keys: number;
+  /** Factor for the key count, and for the duration of rounds and warm-up. */
+  readonly scale: number;
+  /** Selects cases; see `selectWorkloads`. */
+  readonly only: string | undefined;
+}
+
+/** Bounds for the ratio of Quorate's figure to the other system's. */
+export interface Target {
+  /** A rate must reach the bounds, and a p99 latency must not exceed them. */
+  readonly figure: 'rate' | 'p99';
+  readonly required: number;
+  readonly goal: number;
+}
+
+export interface Workload<System> {
+  readonly name: string;
+  readonly target?: Target | undefined;
+  /** Workloads with the same code path share one full warm-up. */
+  readonly codePath: string;
+  /** Runs the load for about the given time, and rejects unless it has had its effects. */
+  run(system: System, seconds: number): Promise<LoadStats>;
+}
+
+export interface RoundMeasurement extends LoadStats {
+  /** Throughput in operations per second. */
+  readonly perSecond: number;
+  /** CPU time per operation in microseconds, summed over all nodes. */
+  readonly cpuUs: number;
+  /** The worst node's p99.9 event loop delay, or NaN for a system other than Quorate. */
+  readonly loopDelayMs: number;
+}
+
+const referenceKeyCount = 1_000_000;
+const keyCountMin = 1000;
+const referenceTurns = 3;
+const runSecondsMin = 1;
+/** Compaction that outlasts this wait runs on during the other system's round. */
+const backgroundWorkTimeoutMs = 20_000;
+
+export const scaleKeyCount = ({ keys, scale }: ComparisonOptions): number =>
+  Math.max(keyCountMin, Math.round(keys * scale));
+
+const scaleSeconds = (seconds: number, scale: number): number =>
+  Math.max(runSecondsMin, seconds * scale);
+
+/** Describes the size of a run, and warns if it is too small for published figures. */
+export function describeRun(options: ComparisonOptions): string {
+  const { turns, seconds, scale } = options;
+  const keys = scaleKeyCount(options);
+  const size =
+    `${turns} rounds of ${scaleSeconds(seconds, scale)} s, ` +
+    `${scaleSeconds(warmUpSeconds, scale)} s of warm-up, ` +
+    `${keys.toLocaleString('en')} keys in the main table.`;
+  return keys < referenceKeyCount || scale < 1 || turns < referenceTurns
+    ? `SHORTENED RUN: ${size} Few keys fit in the caches, and a short warm-up slows Quorate.`
+    : size;
+}
+
+/**
+ * Selects workloads by a comma-separated list. A term that is the whole name of one of `all`
+ * selects only that workload. Any other term selects every name that contains it.
+ */
+export function selectWorkloads<Named extends { readonly name: string }>(
+  all: readonly Named[],
+  only: string | undefined,
+): readonly Named[] {
+  if (only === undefined) return all;
+  const selected = only.split(',').flatMap((text) => {
+    const term = text.trim();
+    const exact = all.filter(({ name }) => name === term);
+    const found = exact.length > 0 ? exact : all.filter(({ name }) => name.includes(term));
+    if (found.length === 0)
+      throw new Error(`--only: no case matches '${term}': ${all.map((w) => w.name).join(', ')}`);
+    return found;
+  });
+  return all.filter((workload) => selected.includes(workload));
+}
+
+/**
+ * Adapts a generator that takes a request count, such as h2load, to runs of a given duration. The
+ * count follows from the rate of the previous run against the same system.
+ */
+export function runByDuration<System extends object>(
+  firstCallCount: number,
+  runCalls: (system: System, calls: number) => Promise<LoadStats>,
+): Workload<System>['run'] {
+  const rates = new WeakMap<System, number>();
+  return async (system, seconds) => {
+    const rate = rates.get(system);
+    const stats = await runCalls(system, rate === undefined ? firstCallCount : rate * seconds);
+    rates.set(system, stats.operations / stats.seconds);
+    return stats;
+  };
+}
+
+const warmCodePaths = new WeakMap<ComparedSystem, Set<string>>();
+
+/** Warms up in full for a code path that is new to the system, and briefly otherwise. */
+export async function warmUp<System extends ComparedSystem>(
+  system: System,
+  workload: Workload<System>,
+  scale: number,
+): Promise<void> {
+  const paths = warmCodePaths.get(system) ?? new Set();
+  const share = paths.has(workload.codePath) ? 0 : scale;
+  warmCodePaths.set(system, paths.add(workload.codePath));
+  const endMs = performance.now() + scaleSeconds(warmUpSeconds, share) * 1000;
+  // Only Quorate compiles its code while it runs, and so needs a minimum of CPU time.
+  const cpuSeconds = system.takeLoopDelay === undefined ? 0 : warmUpCpuSeconds * share;
+  const endCpuSeconds = sumCpuSeconds(system.pids) + cpuSeconds;
+  while (performance.now() < endMs || sumCpuSeconds(system.pids) < endCpuSeconds)
+    await workload.run(system, runSecondsMin);
+  await waitUntilIdle(system.pids, backgroundWorkTimeoutMs);
+}
+
+/** Measures one round. Its CPU time includes the background work that it leaves behind. */
+async function measureRound<System extends ComparedSystem>(
+  system: System,
+  workload: Workload<System>,
+  seconds: number,
+): Promise<RoundMeasurement> {
+  await system.takeLoopDelay?.();
+  const cpuBefore = sumCpuSeconds(system.pids);
+  const stats = await workload.run(system, seconds);
+  const loopDelay = await system.takeLoopDelay?.();
+  await waitUntilIdle(system.pids, backgroundWorkTimeoutMs);
+  return {
+    ...stats,
+    perSecond: stats.operations / stats.seconds,
+    cpuUs: ((sumCpuSeconds(system.pids) - cpuBefore) * 1e6) / stats.operations,
+    loopDelayMs: loopDelay?.p999Ms ?? NaN,
+  };
+}
+
+/** The rounds of one workload. Equal positions in the two lists belong to the same round. */
+export interface WorkloadResult {
+  readonly name: string;
+  readonly target: Target | undefined;
+  readonly base: readonly RoundMeasurement[];
+  readonly measured: readonly RoundMeasurement[];
+}
+
+/** Runs a workload in alternating rounds. The system that starts a round alternates as well. */
+export async function runAlternatingRounds<System extends ComparedSystem>(
+  systems: Readonly<Record<'base' | 'measured', System>>,
+  workload: Workload<System>,
+  { turns, seconds, scale }: ComparisonOptions,
+): Promise<WorkloadResult> {
+  const sides = ['base', 'measured'] as const;
+  const rounds: Record<'base' | 'measured', RoundMeasurement[]> = { base: [], measured: [] };
+  for (const side of sides) await warmUp(systems[side], workload, scale);
+  for (let turn = 0; turn < turns; turn++)
+    for (const side of turn % 2 === 0 ? sides : sides.toReversed())
+      rounds[side].push(await measureRound(systems[side], workload, scaleSeconds(seconds, scale)));
+  return { name: workload.name, target: workload.target, ...rounds };
+}
