@@ -23,7 +23,7 @@ import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
 import { generateLoad } from './bench/load/load-process.js';
 import { median } from './bench/median.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
-import { compareWithRedis } from './bench/compare/redis.js';
+import { compareWithRedis } from './bench/compare/redis-comparison.js';
 import {
   compareWithCommit,
   compareWithEtcd,

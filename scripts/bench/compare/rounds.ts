@@ -33,6 +33,8 @@ export interface Workload<System> {
   readonly target?: Target | undefined;
   /** Workloads with the same code path share one full warm-up. */
   readonly codePath: string;
+  /** Restores the data that a run of this duration needs. This is not measured. */
+  reset?(system: System, seconds: number): Promise<void>;
   /** Runs the load for about the given time, and rejects unless it has had its effects. */
   run(system: System, seconds: number): Promise<LoadStats>;
 }
@@ -124,8 +126,10 @@ export async function warmUp<System extends ComparedSystem>(
   // Only Quorate compiles its code while it runs, and so needs a minimum of CPU time.
   const cpuSeconds = system.takeLoopDelay === undefined ? 0 : warmUpCpuSeconds * share;
   const endCpuSeconds = sumCpuSeconds(system.pids) + cpuSeconds;
-  while (performance.now() < endMs || sumCpuSeconds(system.pids) < endCpuSeconds)
+  while (performance.now() < endMs || sumCpuSeconds(system.pids) < endCpuSeconds) {
+    await workload.reset?.(system, runSecondsMin);
     await workload.run(system, runSecondsMin);
+  }
   await waitUntilIdle(system.pids, backgroundWorkTimeoutMs);
 }
 
@@ -135,6 +139,7 @@ async function measureRound<System extends ComparedSystem>(
   workload: Workload<System>,
   seconds: number,
 ): Promise<RoundMeasurement> {
+  await workload.reset?.(system, seconds);
   await system.takeLoopDelay?.();
   const cpuBefore = sumCpuSeconds(system.pids);
   const stats = await workload.run(system, seconds);

@@ -24,8 +24,8 @@ export interface Competitor<System> {
 export interface ComparisonTable<System> {
   readonly title: string;
   readonly shards: number;
-  /** Loads the data that the selected workloads need. */
-  readonly prepare?: (system: System, selected: readonly Workload<System>[]) => Promise<void>;
+  /** Loads the data that the workloads need. */
+  readonly prepare?: (system: System) => Promise<void>;
   readonly workloads: readonly Workload<System>[];
 }
 
@@ -86,7 +86,7 @@ async function runTable<System extends ComparedSystem>(
       .join(', ');
   await waitUntilIdle(systems.measured.pids, startupWorkTimeoutMs);
   console.log(`Idle memory of all nodes: ${formatMemory()} MB (at most ${idleMemoryLimitMb}).`);
-  for (const system of both) await prepare?.(system, workloads);
+  for (const system of both) await prepare?.(system);
   const rows: string[][] = [];
   for (const workload of workloads) {
     const result = await runAlternatingRounds(systems, workload, options);

@@ -5,7 +5,7 @@
 import { randomFillSync } from 'node:crypto';
 import { MiB } from '../../../src/bytes.js';
 
-export const keyBytes = 16;
+const keyBytes = 16;
 export const valueBytes = 256;
 
 const keyPrefix = Buffer.from('key-0000');

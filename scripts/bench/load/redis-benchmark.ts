@@ -4,92 +4,71 @@
  */
 import { execFile } from 'node:child_process';
 import { promisify } from 'node:util';
+import type { ComparedSystem } from '../stores/compared-store.js';
+import { valueBytes } from './key-space.js';
+import type { LoadStats } from './load-stats.js';
 
 const execFileAsync = promisify(execFile);
 const benchmarkTimeoutMs = 300_000;
+const redisConnections = 50;
 
-export interface RespServer {
+export interface RespServer extends ComparedSystem {
+  /** The port for clients that do not speak the Redis Cluster protocol. */
   readonly port: number;
-  /** Returns the total CPU seconds of the server's processes. */
-  cpuSeconds(): number;
+  /** The port for Redis Cluster clients, if the server has one. */
+  readonly clusterPort?: number;
   /**
    * Returns how often the server has executed the command, or undefined if it keeps no such
    * counter.
    */
   readCommandCount(command: string): Promise<number | undefined>;
-  stop(): Promise<void>;
 }
 
 export interface RedisTest {
-  /** The test's name in redis-benchmark. */
+  /** The test's name in redis-benchmark: a command, with a suffix such as `_100` for some. */
   readonly name: string;
-  /** The Redis command that the test sends. */
-  readonly command: string;
   /** Total number of requests to send. */
   readonly calls: number;
-  /** Number of keys, or of elements in the one collection that the test uses. */
-  readonly names: number;
+  /** Range of the random number in each key, or in each element if the test uses one collection. */
+  readonly keyRange: number;
   /** Pipeline depth: the number of requests in flight on each connection. */
   readonly depth: number;
-}
-
-export interface RedisStats {
-  /** Throughput in requests per second. */
-  readonly perSecond: number;
-  /** Server CPU time per request, in microseconds. */
-  readonly cpuUs: number;
-}
-
-export const redisConnections = 50;
-export const redisValueBytes = 256;
-
-/** Deletes the collections that redis-benchmark created. */
-export async function clearCollections({ port }: RespServer): Promise<void> {
-  await execFileAsync('redis-cli', [
-    '-p',
-    String(port),
-    'del',
-    'mylist',
-    'myset',
-    'myhash',
-    'myzset',
-  ]);
+  /** If true, the test runs in cluster mode against a server that has a cluster port. */
+  readonly prefersCluster: boolean;
 }
 
 /** Runs one test. Rejects if the server counted fewer commands than the clients sent. */
-export async function runRedisBenchmark(
-  server: RespServer,
-  { name, command, calls, names, depth }: RedisTest,
-): Promise<RedisStats> {
-  const [before, cpuBefore] = [await server.readCommandCount(command), server.cpuSeconds()];
+export async function runRedisBenchmark(server: RespServer, test: RedisTest): Promise<LoadStats> {
+  const { name, keyRange, depth, prefersCluster } = test;
+  const [command = ''] = name.split('_');
+  const calls = Math.ceil(test.calls / depth) * depth;
+  const clusterPort = prefersCluster ? server.clusterPort : undefined;
+  const flags = {
+    p: clusterPort ?? server.port,
+    t: name,
+    n: calls,
+    r: keyRange,
+    c: redisConnections,
+    P: depth,
+    d: valueBytes,
+  };
+  const before = await server.readCommandCount(command);
   const { stdout } = await execFileAsync(
     'redis-benchmark',
     [
-      '-p',
-      String(server.port),
-      '-t',
-      name,
-      '-n',
-      String(calls),
-      '-r',
-      String(names),
+      ...Object.entries(flags).flatMap(([flag, value]) => [`-${flag}`, String(value)]),
+      ...(clusterPort === undefined ? [] : ['--cluster']),
       '--csv',
-      '-c',
-      String(redisConnections),
-      '-P',
-      String(depth),
-      '-d',
-      String(redisValueBytes),
     ],
     { timeout: benchmarkTimeoutMs },
   );
-  const cpuUs = ((server.cpuSeconds() - cpuBefore) * 1e6) / calls;
-  const done =
+  const counted =
     before === undefined ? calls : ((await server.readCommandCount(command)) ?? 0) - before;
-  if (done < calls) throw new Error(`the server counted ${done} of ${calls} ${command}`);
-  // The CSV columns are "test", "rps", "avg" and so on.
-  const line = stdout.split('\n').find((each) => each.startsWith(`"${name.toUpperCase()}`));
-  const perSecond = Number(line?.split('","')[1]?.replaceAll('"', ''));
+  if (counted < calls) throw new Error(`the server counted ${counted} of ${calls} ${command}`);
+  // The CSV columns are the test, its rate, and its latency in ms: mean, min, p50, p95, p99, max.
+  const line = stdout.split('\n').find((each) => each.startsWith(`"${name.toUpperCase()}`)) ?? '';
+  const [, perSecond = NaN, , , p50Ms = NaN, , p99Ms = NaN] = line.split('","').map(Number);
   if (!(perSecond > 0)) throw new Error(`redis-benchmark printed no rate of ${name}: ${stdout}`);
-  return { perSecond, cpuUs };
+  const seconds = calls / perSecond;
+  return { operations: calls, failures: 0, seconds, p50Us: p50Ms * 1000, p99Us: p99Ms * 1000 };
 }

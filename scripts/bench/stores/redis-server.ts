@@ -1,6 +1,6 @@
 /**
- * Starts Redis-compatible servers for comparison. Each is one unreplicated process that syncs every
- * write before it replies.
+ * Starts Redis-compatible servers for comparison. Apart from Quorate, each is one unreplicated
+ * process that syncs every write before it replies.
  */
 import { execFile, spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
@@ -8,13 +8,27 @@ import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { readCpuSeconds } from '../process-figures.js';
-import { freePortBlock } from '../../../src/testing/ports.js';
+import { freePortBlock, parsePort } from '../../../src/testing/ports.js';
+import { sumMetric } from '../node-metrics.js';
 import type { RespServer } from '../load/redis-benchmark.js';
+import { startProbedCluster } from './quorate-cluster.js';
 
 const execFileAsync = promisify(execFile);
 const startTimeoutMs = 10_000;
 const pollIntervalMs = 50;
+
+/** Starts three Quorate nodes. Clients connect to the node that leads the first shard. */
+export async function startQuorateRedis(directory: string, shards: number): Promise<RespServer> {
+  const { cluster, system } = await startProbedCluster(directory, { shards, redis: true });
+  const { redisAddress = '', redisPlainAddress = '' } = cluster.node((await cluster.leader(1)) ?? 1);
+  return {
+    ...system,
+    port: parsePort(redisPlainAddress),
+    clusterPort: parsePort(redisAddress),
+    readCommandCount: (command) =>
+      sumMetric(cluster, `quorate_redis_commands_total{command="${command}",error=""}`),
+  };
+}
 
 /** Starts Debian's redis-server. */
 export async function startRedis(directory: string): Promise<RespServer> {
@@ -58,10 +72,12 @@ export async function startLedis(program: string, directory: string): Promise<Re
 
 class RespServerProcess implements RespServer {
   readonly port: number;
+  readonly pids: readonly number[];
   private readonly child: ChildProcess;
 
   private constructor(port: number, child: ChildProcess) {
     this.port = port;
+    this.pids = [child.pid ?? 0];
     this.child = child;
   }
 
@@ -98,10 +114,6 @@ class RespServerProcess implements RespServer {
     const { stdout } = await this.runRedisCli('info', 'commandstats');
     if (!stdout.includes('cmdstat_')) return undefined;
     return Number(new RegExp(`cmdstat_${command}:calls=(\\d+)`).exec(stdout)?.[1] ?? 0);
-  }
-
-  cpuSeconds(): number {
-    return readCpuSeconds(this.child.pid);
   }
 
   async stop(): Promise<void> {

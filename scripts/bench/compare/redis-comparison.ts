@@ -1,0 +1,161 @@
+/**
+ * `npm run bench -- --vs redis` runs redis-benchmark in alternating rounds against redis-server and
+ * three Quorate nodes. With `--ledis`, it repeats the comparison with LedisDB.
+ */
+import { deriveValue } from '../load/key-space.js';
+import type { LoadStats } from '../load/load-stats.js';
+import { runRedisBenchmark, type RedisTest, type RespServer } from '../load/redis-benchmark.js';
+import { setKeys, withRedisClient } from '../load/redis-keys.js';
+import { requirePrograms } from '../required-programs.js';
+import { startLedis, startQuorateRedis, startRedis } from '../stores/redis-server.js';
+import {
+  runByDuration,
+  scaleKeyCount,
+  type ComparisonOptions,
+  type Target,
+  type Workload,
+} from './rounds.js';
+import { runComparison, type ComparisonTable } from './tables.js';
+
+export interface RedisComparisonOptions extends ComparisonOptions {
+  /** Path of ledis-server, or undefined to leave LedisDB out. */
+  readonly ledis: string | undefined;
+}
+
+const pipelineDepths = [1, 16];
+/** Number of requests in a workload's first run, whose rate is not yet known. */
+const firstCallCount = 4000;
+/** redis-benchmark ends each key with a random number of this many digits. */
+const keyDigits = 12;
+
+/** The targets against Redis, by case name. */
+const targets: Readonly<Record<string, Target>> = {
+  'plain: SET': { figure: 'rate', required: 0.2, goal: 0.3 },
+  'plain: SET -P 16': { figure: 'rate', required: 0.1, goal: 0.2 },
+};
+
+const formatCaseName = (table: string, test: string, depth: number): string =>
+  `${table}: ${test.toUpperCase()}${depth === 1 ? '' : ` -P ${depth}`}`;
+
+/**
+ * Returns what redis-benchmark puts before the random number in its keys. In cluster mode that
+ * includes a hash tag, whose choice depends on its version, so this runs it until no new tag appears.
+ */
+async function discoverKeyPrefixes(server: RespServer): Promise<readonly string[]> {
+  let keys: readonly string[] = [];
+  for (let calls = firstCallCount, known = -1; keys.length > known; calls *= 2) {
+    known = keys.length;
+    const test = { name: 'set', calls, keyRange: 1, depth: 1, prefersCluster: true };
+    await runRedisBenchmark(server, test);
+    keys = await withRedisClient(server.port, (client) => client.keys('key:*'));
+  }
+  console.log(`In cluster mode, redis-benchmark uses ${keys.length} hash slots.`);
+  return keys.map((key) => key.slice(0, -keyDigits));
+}
+
+/** Builds a table of SET and GET. Every key that they can pick exists, so no GET misses. */
+function buildStringTable(
+  label: string,
+  { title, shards, keyCount }: { title: string; shards: number; keyCount: number },
+): ComparisonTable<RespServer> {
+  const prefersCluster = label === 'cluster';
+  const keyRanges = new WeakMap<RespServer, number>();
+  const runTest = (server: RespServer, test: Pick<RedisTest, 'name' | 'calls' | 'depth'>): Promise<LoadStats> =>
+    runRedisBenchmark(server, { ...test, prefersCluster, keyRange: keyRanges.get(server) ?? 1 });
+  return {
+    title: `${keyCount.toLocaleString('en')} keys, ${title}`,
+    shards,
+    prepare: async (server) => {
+      const hasTags = prefersCluster && server.clusterPort !== undefined;
+      const prefixes = hasTags ? await discoverKeyPrefixes(server) : ['key:'];
+      const keyRange = Math.ceil(keyCount / prefixes.length);
+      keyRanges.set(server, keyRange);
+      await setKeys(server.port, keyRange * prefixes.length, (n) => {
+        const digits = String(Math.floor(n / prefixes.length)).padStart(keyDigits, '0');
+        return [`${prefixes[n % prefixes.length]}${digits}`, deriveValue(n)];
+      });
+      await runTest(server, { name: 'set', calls: firstCallCount, depth: 1 });
+      await verifyKeyCount(server, keyRange * prefixes.length);
+    },
+    workloads: ['set', 'get'].flatMap((test) =>
+      pipelineDepths.map((depth): Workload<RespServer> => {
+        const name = formatCaseName(label, test, depth);
+        return {
+          name,
+          target: targets[name],
+          codePath: test,
+          run: runByDuration(firstCallCount, (server, calls) =>
+            runTest(server, { name: test, calls, depth }),
+          ),
+        };
+      }),
+    ),
+  };
+}
+
+/** redis-benchmark does not check replies. If its SETs add no key, then its GETs find theirs. */
+async function verifyKeyCount(server: RespServer, loaded: number): Promise<void> {
+  // LedisDB has neither command counters nor DBSIZE.
+  if ((await server.readCommandCount('set')) === undefined) return;
+  const stored = await withRedisClient(server.port, (client) => client.dbsize());
+  if (stored !== loaded)
+    throw new Error(`${loaded} keys were loaded, but after redis-benchmark there are ${stored}`);
+}
+
+const microKeyCount = 100_000;
+const otherTests = ['incr', 'lpush', 'rpop', 'sadd', 'hset', 'zadd', 'mset', 'lrange_100'];
+/** These tests send the same number of requests to both servers, so their collections are equal. */
+const otherCallsPerSecond = 10_000;
+
+function buildOtherWorkload(name: string, depth: number): Workload<RespServer> {
+  const buildTest = (seconds: number): RedisTest => ({
+    name,
+    calls: seconds * otherCallsPerSecond * (name === 'lrange_100' ? 0.1 : 1),
+    keyRange: microKeyCount,
+    depth,
+    prefersCluster: false,
+  });
+  return {
+    name: formatCaseName('micro', name, depth),
+    codePath: 'set',
+    reset: async (server, seconds) => {
+      const collections = ['mylist', 'myset', 'myhash', 'myzset'];
+      await withRedisClient(server.port, (client) => client.del(collections));
+      if (name === 'rpop')
+        await runRedisBenchmark(server, { ...buildTest(seconds), name: 'lpush', depth: 16 });
+    },
+    run: (server, seconds) => runRedisBenchmark(server, buildTest(seconds)),
+  };
+}
+
+function buildTables(keyCount: number): readonly ComparisonTable<RespServer>[] {
+  const micro = buildStringTable('micro', {
+    title: 'one shard, connections only to the leader (a microbenchmark)',
+    shards: 1,
+    keyCount: Math.min(keyCount, microKeyCount),
+  });
+  const others = otherTests.flatMap((name) =>
+    pipelineDepths.map((depth) => buildOtherWorkload(name, depth)),
+  );
+  return [
+    buildStringTable('plain', { title: '4 shards, plain port of one node', shards: 4, keyCount }),
+    buildStringTable('cluster', { title: '4 shards, cluster port', shards: 4, keyCount }),
+    { ...micro, workloads: [...micro.workloads, ...others] },
+  ];
+}
+
+export async function compareWithRedis(options: RedisComparisonOptions): Promise<void> {
+  requirePrograms({
+    'redis-server': 'redis-server',
+    'redis-benchmark': 'redis-tools',
+    'redis-cli': 'redis-tools',
+  });
+  const { ledis } = options;
+  const measured = { name: 'Quorate', start: startQuorateRedis };
+  const tables = buildTables(scaleKeyCount(options));
+  console.log('Three replicas of Quorate on shared cores are compared with one process.');
+  await runComparison({ base: { name: 'Redis', start: startRedis }, measured, tables }, options);
+  if (ledis === undefined) return;
+  const base = { name: 'LedisDB', start: (directory: string) => startLedis(ledis, directory) };
+  await runComparison({ base, measured, tables }, options);
+}

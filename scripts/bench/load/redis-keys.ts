@@ -1,0 +1,40 @@
+/** Writes string keys through a plain Redis port. */
+import { Redis } from 'ioredis';
+
+const pipelinesInFlight = 4;
+const commandsPerPipeline = 256;
+
+/** Runs `use` with a connection that fails instead of reconnecting, and closes it afterwards. */
+export async function withRedisClient<Result>(
+  port: number,
+  use: (client: Redis) => Promise<Result>,
+): Promise<Result> {
+  const options = { lazyConnect: true, enableReadyCheck: false, retryStrategy: () => null };
+  const client = new Redis(port, '127.0.0.1', { ...options, protocol: 2 });
+  try {
+    await client.connect();
+    return await use(client);
+  } finally {
+    client.disconnect();
+  }
+}
+
+/** Sends a SET for each number below `count`. Rejects if one fails. */
+export async function setKeys(
+  port: number,
+  count: number,
+  buildPair: (n: number) => readonly [key: string | Buffer, value: Buffer],
+): Promise<void> {
+  let next = 0;
+  const sendPipelines = async (client: Redis): Promise<void> => {
+    while (next < count) {
+      const pipeline = client.pipeline();
+      for (const end = Math.min(count, next + commandsPerPipeline); next < end; next++)
+        pipeline.set(...buildPair(next));
+      for (const [error] of (await pipeline.exec()) ?? []) if (error !== null) throw error;
+    }
+  };
+  await Promise.all(
+    Array.from({ length: pipelinesInFlight }, () => withRedisClient(port, sendPipelines)),
+  );
+}
