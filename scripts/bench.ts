@@ -293,7 +293,11 @@ async function main(): Promise<void> {
   const program: Command = new Command('bench')
     .option('--seconds <n>', 'duration of each turn', '5')
     .option('--turns <n>', 'turns of each case', '3')
-    .option('--keys <n>', 'number of keys for --vs, and for the figures of memory and restart', '1000000')
+    .option(
+      '--keys <n>',
+      'number of keys for --vs, and for the figures of memory and restart',
+      '1000000',
+    )
     .option('--kills <n>', 'number of leader kills', '20')
     .option('--groups <n>', 'idle groups on each of three nodes', '1000')
     .option(

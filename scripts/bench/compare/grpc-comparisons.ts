@@ -20,7 +20,10 @@ function defineVariant(
 }
 
 function buildAllTables(options: ComparisonOptions): readonly ComparisonTable<ComparedStore>[] {
-  return [...buildManyKeyTables(scaleKeyCount(options)), buildSingleKeyTable({ withBatches: true })];
+  return [
+    ...buildManyKeyTables(scaleKeyCount(options)),
+    buildSingleKeyTable({ withBatches: true }),
+  ];
 }
 
 export function compareWithEtcd(options: ComparisonOptions): Promise<void> {

@@ -134,14 +134,12 @@ export function buildManyKeyTables(keyCount: number): readonly ComparisonTable<C
       title: `${keyCount.toLocaleString('en')} keys, ${shards} shards, connections to all nodes`,
       shards,
       prepare: (store) => store.loadKeys(keyCount),
-      workloads: cases.map(
-        (loadCase): Workload<ComparedStore> => ({
-          name: prefix + formatCaseName(loadCase),
-          target: loadCase.target,
-          codePath: nameCodePath(loadCase),
-          run: (store, seconds) => load.run(store, loadCase, seconds),
-        }),
-      ),
+      workloads: cases.map((loadCase): Workload<ComparedStore> => ({
+        name: prefix + formatCaseName(loadCase),
+        target: loadCase.target,
+        codePath: nameCodePath(loadCase),
+        run: (store, seconds) => load.run(store, loadCase, seconds),
+      })),
     };
   });
 }

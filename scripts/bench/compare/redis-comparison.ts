@@ -60,7 +60,10 @@ function buildStringTable(
 ): ComparisonTable<RespServer> {
   const prefersCluster = label === 'cluster';
   const keyRanges = new WeakMap<RespServer, number>();
-  const runTest = (server: RespServer, test: Pick<RedisTest, 'name' | 'calls' | 'depth'>): Promise<LoadStats> =>
+  const runTest = (
+    server: RespServer,
+    test: Pick<RedisTest, 'name' | 'calls' | 'depth'>,
+  ): Promise<LoadStats> =>
     runRedisBenchmark(server, { ...test, prefersCluster, keyRange: keyRanges.get(server) ?? 1 });
   return {
     title: `${keyCount.toLocaleString('en')} keys, ${title}`,

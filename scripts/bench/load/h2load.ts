@@ -45,7 +45,11 @@ interface H2loadResult {
   readonly latenciesUs: readonly number[];
 }
 
-async function runH2loadProcess(load: RpcLoad, at: number, directory: string): Promise<H2loadResult> {
+async function runH2loadProcess(
+  load: RpcLoad,
+  at: number,
+  directory: string,
+): Promise<H2loadResult> {
   const { addresses, hasTls, token, path, bodies, streams } = load;
   const address = addresses[at % addresses.length] ?? '';
   const calls = load.calls / bodies.length;

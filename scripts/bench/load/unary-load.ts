@@ -204,7 +204,8 @@ class LoadConnection {
       if (type === frameTypes.data) {
         const payload = bytes.subarray(start + frameHeaderBytes, end);
         call.reply = call.reply === undefined ? payload : Buffer.concat([call.reply, payload]);
-      } else if (type === frameTypes.reset) this.finishCall(streamId, { ...call, reply: undefined });
+      } else if (type === frameTypes.reset)
+        this.finishCall(streamId, { ...call, reply: undefined });
       else if (type === frameTypes.headers && flags & frameFlags.endStream)
         this.finishCall(streamId, call);
     } else if (type === frameTypes.goAway) {

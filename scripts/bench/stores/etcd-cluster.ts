@@ -149,7 +149,12 @@ async function putKeyRange(session: ClientHttp2Session, first: number, end: numb
   // The tags are those of TxnRequest.success and RequestOp.request_put.
   const writer = Writer.create();
   for (let n = first; n < end; n++)
-    writer.uint32(18).fork().uint32(18).bytes(encodeKeyValue(buildKey(n), deriveValue(n))).ldelim();
+    writer
+      .uint32(18)
+      .fork()
+      .uint32(18)
+      .bytes(encodeKeyValue(buildKey(n), deriveValue(n)))
+      .ldelim();
   const stream = session.request({
     ':method': 'POST',
     ':path': '/etcdserverpb.KV/Txn',

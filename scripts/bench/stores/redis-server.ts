@@ -20,7 +20,9 @@ const pollIntervalMs = 50;
 /** Starts three Quorate nodes. Clients connect to the node that leads the first shard. */
 export async function startQuorateRedis(directory: string, shards: number): Promise<RespServer> {
   const { cluster, system } = await startProbedCluster(directory, { shards, redis: true });
-  const { redisAddress = '', redisPlainAddress = '' } = cluster.node((await cluster.leader(1)) ?? 1);
+  const { redisAddress = '', redisPlainAddress = '' } = cluster.node(
+    (await cluster.leader(1)) ?? 1,
+  );
   return {
     ...system,
     port: parsePort(redisPlainAddress),

@@ -7,7 +7,10 @@ import { withCluster } from '../support/fixture.js';
 
 const run = promisify(execFile);
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
-const generator = join(import.meta.dirname, `../../../scripts/bench/load/load-generator.${extension}`);
+const generator = join(
+  import.meta.dirname,
+  `../../../scripts/bench/load/load-generator.${extension}`,
+);
 
 /** The load is a fixed number of operations, so that a slow machine runs the same test. */
 const operationsMax = 5000;
