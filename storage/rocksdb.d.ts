@@ -12,6 +12,8 @@ declare module 'rocksdb' {
     /** The size of the block cache in bytes. */
     readonly cacheSize: number;
     readonly cacheIndexAndFilterBlocks: boolean;
+    /** The uncompressed size of a data block in bytes. */
+    readonly blockSize: number;
     readonly compaction: 'level' | 'universal';
     readonly compression: boolean;
     readonly walCompression: boolean;

@@ -8,6 +8,7 @@ import { parse as parseToml, TomlError } from 'smol-toml';
 import { z } from 'zod';
 import { MiB } from '../bytes.js';
 import { formatAddress, parseAddress, type Address } from './address.js';
+import { detectResources, resolveSizingOptions, type Resources, type SizingOptions } from './resources.js';
 
 /**
  * A bootstrap member of the cluster, from --initial-cluster. Every bootstrap member gets the same
@@ -270,12 +271,15 @@ const configSchema = z
       .default(64)
       .describe('size of a Raft log segment file, in MiB; values above 2048 act as 2048'),
     engineMemoryMib: integerOption(8, 1024 * 1024)
-      .default(128)
-      .describe('memory for the memtables and block cache of RocksDB, in MiB'),
+      .optional()
+      .describe("memory for the memtables and block cache of RocksDB, in MiB (default: a 16th of the node's memory, from 128 to 768)"),
+    engineThreads: integerOption(2, 64)
+      .optional()
+      .describe("number of threads for the flushes and compactions of RocksDB (default: the node's cores, from 2 to 8)"),
     diskReserveMib: integerOption(0, 1024 * 1024)
-      .default(256)
+      .optional()
       .describe(
-        'free disk space below which the node transfers its leaderships and rejects writes, in MiB',
+        'free disk space below which the node transfers its leaderships and rejects writes, in MiB (default: --engine-memory-mib, from 256 to 768)',
       ),
     logKeptMib: integerOption(1, 1024 * 1024)
       .default(32)
@@ -344,7 +348,7 @@ const configSchema = z
   });
 
 /** The validated options of a node. */
-export type Config = Readonly<z.output<typeof configSchema>>;
+export type Config = Readonly<z.output<typeof configSchema>> & SizingOptions;
 
 /** The names of all options, in the order in which `--help` lists them. */
 export const optionNames: readonly (keyof Config)[] = Object.freeze(
@@ -426,9 +430,9 @@ export function findUnknownVariables(environment: ConfigSources['environment']):
 
 /**
  * Reads, merges and validates all configuration sources. Throws ConfigInvalid with every problem
- * found.
+ * found. Some defaults follow the cores and memory of `machine`.
  */
-export function loadConfig(sources: ConfigSources): Config {
+export function loadConfig(sources: ConfigSources, machine: Resources = detectResources()): Config {
   const problems: string[] = [];
   const origins = new Map<string, string>();
   const merged: Record<string, unknown> = {};
@@ -446,7 +450,7 @@ export function loadConfig(sources: ConfigSources): Config {
   }
   for (const [name, value] of Object.entries(sources.flags)) setOption(name, value, `flag ${name}`);
   const checked = configSchema.safeParse(merged);
-  if (checked.success && problems.length === 0) return Object.freeze(checked.data);
+  if (checked.success && problems.length === 0) return Object.freeze({ ...checked.data, ...resolveSizingOptions(checked.data, machine) });
   // If the file could not be read, do not report missing options, because the file may define them.
   const wasFileRead = problems.length === 0;
   for (const issue of checked.error?.issues ?? []) {

@@ -3,15 +3,11 @@
  * until a stop signal arrives.
  */
 import { ConfigInvalid, type Config } from '../config/config.js';
+import { countFittingInstances, detectResources, resolveInstanceCount } from '../config/resources.js';
 import { stopSignals } from './channel.js';
 import { listStoredInstances } from './directories.js';
 import { validateLayout, listInstancePorts } from './layout.js';
-import {
-  checkPortsFree,
-  countFittingInstances,
-  detectResources,
-  resolveInstanceCount,
-} from './resources.js';
+import { checkPortsFree } from './free-ports.js';
 import { Supervisor, type SupervisorOptions } from './supervisor.js';
 
 export type InstancePlan = Pick<SupervisorOptions, 'count' | 'instances'>;

@@ -9,6 +9,8 @@ import type { MembershipReport } from '../cluster/decisions.js';
 import type { MigrationStats } from '../cluster/migration/spec.js';
 import { formatAddress } from '../config/address.js';
 import { listCatchUpWarnings } from './catch-up-warnings.js';
+import { detectResources, divideResources } from '../config/resources.js';
+import { listIndexMemoryWarnings } from './index-memory.js';
 import { collectPeerAddresses } from './infrastructure.js';
 import { findClockRange } from '../group/clock-range.js';
 import type { HostedGroup } from '../group/host.js';
@@ -35,11 +37,14 @@ export class NodeStatus {
   private readonly components: NodeComponents;
   private readonly listMigrationStats: MigrationStatsSource;
   private readonly startedMs: number;
+  /** This node's share of the machine's memory. */
+  private readonly memoryMib: number;
 
   constructor(components: NodeComponents, listMigrationStats: MigrationStatsSource) {
     this.components = components;
     this.listMigrationStats = listMigrationStats;
     this.startedMs = components.clock.monotonicMs();
+    this.memoryMib = divideResources(components.config, detectResources()).memoryMib;
   }
 
   /** Returns the reason why this node cannot serve requests now, or undefined if it is ready. */
@@ -172,6 +177,7 @@ export class NodeStatus {
         ...tls.warnings,
         ...(isOpen ? [permissionsOffWarning] : []),
         ...listCatchUpWarnings(infrastructure.host),
+        ...listIndexMemoryWarnings(infrastructure.engine.statistics(), this.memoryMib),
         ...this.listClockWarnings(),
       ],
     };

@@ -92,7 +92,7 @@ class LockingMemoryEngine extends MemoryEngine {
 }
 
 export const realPlatform: Platform = {
-  async openEngine({ engine, dataDirectory, engineMemoryMib, clusterId, nodeId }) {
+  async openEngine({ engine, dataDirectory, engineMemoryMib, engineThreads, clusterId, nodeId }) {
     makeDataDirectory(dataDirectory);
     // Check ownership before taking the lock: if another node is running in the directory, this
     // gives the clearer error.
@@ -106,7 +106,7 @@ export const realPlatform: Platform = {
     }
     const memoryBytesMax = engineMemoryMib * MiB;
     const recordCacheBytes = recordCacheMib(engineMemoryMib) * MiB;
-    return RocksEngine.open({ directory, memoryBytesMax, recordCacheBytes });
+    return RocksEngine.open({ directory, memoryBytesMax, recordCacheBytes, backgroundThreads: engineThreads });
   },
   openIdentity({ clusterId, nodeId, dataDirectory: directory, join: addresses }, hasData) {
     return addresses.length === 0

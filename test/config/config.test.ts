@@ -10,6 +10,7 @@ import {
   findUnknownVariables,
   type ConfigSources,
 } from '../../src/config/config.js';
+import { resolveInstanceCount } from '../../src/config/resources.js';
 
 const required = {
   clusterId: 'c1',
@@ -62,6 +63,41 @@ describe('the server configuration', () => {
     expect(config.logLevel).to.equal('warn');
     expect(config.segmentMib).to.equal(64);
     expect(Object.isFrozen(config)).to.equal(true);
+  });
+
+  describe('the defaults that follow the machine', () => {
+    const size = (cores: number, memoryMib: number, flags = {}): readonly number[] => {
+      const config = loadConfig(sources({ flags: { ...required, ...flags } }), { cores, memoryMib });
+      return [config.engineMemoryMib, config.engineThreads, config.diskReserveMib];
+    };
+
+    it('scales engine memory, engine threads and disk reserve within fixed bounds', () => {
+      expect(size(1, 512)).to.deep.equal([128, 2, 256]);
+      expect(size(4, 8192)).to.deep.equal([512, 4, 512]);
+      expect(size(96, 1e6)).to.deep.equal([768, 8, 768]);
+    });
+
+    it('divides the machine among its instances', () => {
+      expect(size(16, 16_384, { instances: '4' })).to.deep.equal([256, 4, 256]);
+      expect(size(16, 65_536, { instances: 'auto' })).to.deep.equal([256, 2, 256]);
+    });
+
+    it('keeps the options that the user gave', () => {
+      const flags = { engineMemoryMib: '4096', engineThreads: '12', diskReserveMib: '0' };
+      expect(size(1, 512, flags)).to.deep.equal([4096, 12, 0]);
+      expect(size(96, 1e6, { engineMemoryMib: '8' })).to.deep.equal([8, 8, 256]);
+    });
+
+    it('never takes so much engine memory that "--instances auto" starts fewer instances', () => {
+      for (const cores of [1, 2, 7, 64, 192])
+        for (let memoryMib = 100; memoryMib < 1e6; memoryMib = Math.ceil(memoryMib * 1.3)) {
+          const machine = { cores, memoryMib };
+          const config = loadConfig(sources({ flags: { ...required, instances: 'auto' } }), machine);
+          expect(resolveInstanceCount(config, machine)).to.equal(
+            resolveInstanceCount({ instances: 'auto' }, machine),
+          );
+        }
+    });
   });
 
   it('reports all invalid options of a file at once, each with what is allowed and what was given', () => {

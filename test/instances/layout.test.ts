@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { loadConfig, type Config } from '../../src/config/config.js';
 import { instanceConfig, validateLayout, listInstancePorts } from '../../src/instances/layout.js';
-import { parseCpuQuota, resolveInstanceCount } from '../../src/instances/resources.js';
+import { parseCpuQuota, resolveInstanceCount } from '../../src/config/resources.js';
 
 function hostWith(flags: Record<string, unknown> = {}): Config {
   const cluster = 'initialCluster' in flags ? { nodeId: 1 } : { join: 'other:7400' };
@@ -71,7 +71,7 @@ describe('the configuration of instances (several node processes on one host)', 
 
   it('derives the "auto" count from cores, memory and the container quota', () => {
     const auto = (cores: number, memoryMib: number): number =>
-      resolveInstanceCount(hostWith({ instances: 'auto' }), { cores, memoryMib });
+      resolveInstanceCount({ instances: 'auto' }, { cores, memoryMib });
     expect([auto(16, 65_536), auto(16, 2048), auto(16, 100), auto(192, 1e6)]).to.deep.equal([
       16, 3, 1, 64,
     ]);

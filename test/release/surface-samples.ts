@@ -27,6 +27,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     leasePercent: 50,
     segmentMib: 32,
     engineMemoryMib: 64,
+    engineThreads: 3,
     diskReserveMib: 100,
     logKeptMib: 16,
     keyBytesMax: 2048,

@@ -22,11 +22,10 @@ import {
 } from './secure.js';
 import { parseInteger } from '../options.js';
 import { formatBytes } from '../output.js';
+import { detectResources, resolveSizingOptions } from '../../config/resources.js';
 import { messageOf } from '../../errors.js';
 
 const nodeExitPollIntervalMs = 500;
-/** The default of the server option --disk-reserve-mib. */
-const diskReserveBytes = 256 * 2 ** 20;
 
 interface DevFlags {
   readonly nodes: string;
@@ -165,6 +164,7 @@ export function suggestStartupFix(
       'Perhaps `quorate dev` already runs here: use that one, or start a second one with ' +
       '--data and --port'
     );
+  const diskReserveBytes = resolveSizingOptions({}, detectResources()).diskReserveMib * 2 ** 20;
   return freeBytes < diskReserveBytes
     ? `Only ${formatBytes(freeBytes)} are free in ${directory}, and nodes reject writes below ` +
         `${formatBytes(diskReserveBytes)}: free some space, or choose another directory with --data`

@@ -46,7 +46,8 @@ describe('a node with 1,024 file descriptors and 1 GiB of memory, flooded by ano
       basePort: 0,
       redis: true,
       directory: join(certificates.directory, 'cluster'),
-      flags: { tls: certificates.anyNode, 'segment-mib': '1' },
+      // A node would choose this engine memory in a container of 1 GiB, but does not see `prlimit`.
+      flags: { tls: certificates.anyNode, 'segment-mib': '1', 'engine-memory-mib': '128' },
       execArguments: ['--import', `data:text/javascript,${encodeURIComponent(setLimits)}`],
     });
     node = cluster.node(1);

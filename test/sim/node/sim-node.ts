@@ -352,6 +352,7 @@ export class SimNode {
       leasePercent,
       segmentMib: plan.segmentKib / KiB,
       engineMemoryMib: 8,
+      engineThreads: 2,
       diskReserveMib: 256,
       logKeptMib: plan.logKeptKib / KiB,
       keyBytesMax: 4 * KiB,

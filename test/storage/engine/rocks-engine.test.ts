@@ -224,6 +224,8 @@ describe('the storage engine on RocksDB', function () {
     const used =
       (statistics['cur-size-all-mem-tables'] ?? NaN) + (statistics['block-cache-usage'] ?? NaN);
     expect(used).to.be.below(2 * memoryBytesMax);
+    // Indexes and filters are outside the block cache, and take less than 5 MiB per GiB.
+    expect(statistics['estimate-table-readers-mem']).to.be.within(200_000, 1_000_000);
     await engine.close();
   });
 
