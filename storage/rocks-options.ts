@@ -12,7 +12,10 @@ export interface RocksEngineOptions {
   readonly backgroundThreads?: number;
 }
 
-export function toBindingOptions({ memoryBytesMax, backgroundThreads = 2 }: RocksEngineOptions): RocksOptions {
+export function toBindingOptions({
+  memoryBytesMax,
+  backgroundThreads = 2,
+}: RocksEngineOptions): RocksOptions {
   return {
     createIfMissing: true,
     keyEncoding: 'buffer',

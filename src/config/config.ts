@@ -8,7 +8,12 @@ import { parse as parseToml, TomlError } from 'smol-toml';
 import { z } from 'zod';
 import { MiB } from '../bytes.js';
 import { formatAddress, parseAddress, type Address } from './address.js';
-import { detectResources, resolveSizingOptions, type Resources, type SizingOptions } from './resources.js';
+import {
+  detectResources,
+  resolveSizingOptions,
+  type Resources,
+  type SizingOptions,
+} from './resources.js';
 
 /**
  * A bootstrap member of the cluster, from --initial-cluster. Every bootstrap member gets the same
@@ -272,10 +277,14 @@ const configSchema = z
       .describe('size of a Raft log segment file, in MiB; values above 2048 act as 2048'),
     engineMemoryMib: integerOption(8, 1024 * 1024)
       .optional()
-      .describe("memory for the memtables and block cache of RocksDB, in MiB (default: a 16th of the node's memory, from 128 to 768)"),
+      .describe(
+        "memory for the memtables and block cache of RocksDB, in MiB (default: a 16th of the node's memory, from 128 to 768)",
+      ),
     engineThreads: integerOption(2, 64)
       .optional()
-      .describe("number of threads for the flushes and compactions of RocksDB (default: the node's cores, from 2 to 8)"),
+      .describe(
+        "number of threads for the flushes and compactions of RocksDB (default: the node's cores, from 2 to 8)",
+      ),
     diskReserveMib: integerOption(0, 1024 * 1024)
       .optional()
       .describe(
@@ -450,7 +459,8 @@ export function loadConfig(sources: ConfigSources, machine: Resources = detectRe
   }
   for (const [name, value] of Object.entries(sources.flags)) setOption(name, value, `flag ${name}`);
   const checked = configSchema.safeParse(merged);
-  if (checked.success && problems.length === 0) return Object.freeze({ ...checked.data, ...resolveSizingOptions(checked.data, machine) });
+  if (checked.success && problems.length === 0)
+    return Object.freeze({ ...checked.data, ...resolveSizingOptions(checked.data, machine) });
   // If the file could not be read, do not report missing options, because the file may define them.
   const wasFileRead = problems.length === 0;
   for (const issue of checked.error?.issues ?? []) {

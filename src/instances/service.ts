@@ -3,7 +3,11 @@
  * until a stop signal arrives.
  */
 import { ConfigInvalid, type Config } from '../config/config.js';
-import { countFittingInstances, detectResources, resolveInstanceCount } from '../config/resources.js';
+import {
+  countFittingInstances,
+  detectResources,
+  resolveInstanceCount,
+} from '../config/resources.js';
 import { stopSignals } from './channel.js';
 import { listStoredInstances } from './directories.js';
 import { validateLayout, listInstancePorts } from './layout.js';

@@ -16,6 +16,6 @@ export function listIndexMemoryWarnings(
   if (indexMib <= nodeMemoryMib * indexMemoryFractionMax) return [];
   return [
     `the indexes and filters of the state engine take ${indexMib} of this node's ${nodeMemoryMib} MiB of memory, ` +
-    'and grow with its data: add memory, or add nodes'
+      'and grow with its data: add memory, or add nodes',
   ];
 }

@@ -106,7 +106,12 @@ export const realPlatform: Platform = {
     }
     const memoryBytesMax = engineMemoryMib * MiB;
     const recordCacheBytes = recordCacheMib(engineMemoryMib) * MiB;
-    return RocksEngine.open({ directory, memoryBytesMax, recordCacheBytes, backgroundThreads: engineThreads });
+    return RocksEngine.open({
+      directory,
+      memoryBytesMax,
+      recordCacheBytes,
+      backgroundThreads: engineThreads,
+    });
   },
   openIdentity({ clusterId, nodeId, dataDirectory: directory, join: addresses }, hasData) {
     return addresses.length === 0

@@ -67,7 +67,10 @@ describe('the server configuration', () => {
 
   describe('the defaults that follow the machine', () => {
     const size = (cores: number, memoryMib: number, flags = {}): readonly number[] => {
-      const config = loadConfig(sources({ flags: { ...required, ...flags } }), { cores, memoryMib });
+      const config = loadConfig(sources({ flags: { ...required, ...flags } }), {
+        cores,
+        memoryMib,
+      });
       return [config.engineMemoryMib, config.engineThreads, config.diskReserveMib];
     };
 
@@ -92,7 +95,10 @@ describe('the server configuration', () => {
       for (const cores of [1, 2, 7, 64, 192])
         for (let memoryMib = 100; memoryMib < 1e6; memoryMib = Math.ceil(memoryMib * 1.3)) {
           const machine = { cores, memoryMib };
-          const config = loadConfig(sources({ flags: { ...required, instances: 'auto' } }), machine);
+          const config = loadConfig(
+            sources({ flags: { ...required, instances: 'auto' } }),
+            machine,
+          );
           expect(resolveInstanceCount(config, machine)).to.equal(
             resolveInstanceCount({ instances: 'auto' }, machine),
           );
