@@ -17,7 +17,7 @@ import type { CommandResult } from './apply/command.js';
 import { readEarliestExpiries } from './apply/expiry-index.js';
 import { GarbageCollector } from './garbage-collector.js';
 import type { ShardMachine } from './apply/shard-machine.js';
-import { isServing } from './migration/slot-state.js';
+import { isInPinTransfer, isServing } from './migration/slot-state.js';
 
 const sweepIntervalMs = 100;
 /** The maximum timer delay. A Node.js timer longer than 2^31 ms would fire at once. */
@@ -27,12 +27,15 @@ const timerDelayMsMax = 3_600_000;
  * removal keeps up with many writers.
  */
 const batchLengthMin = 500;
-const batchLengthMax = 16_000;
+/** A batch is one engine write, which blocks the event loop. */
+const batchLengthMax = 8000;
 /**
  * Limits the total size of the keys in one batch of removals; the last key may exceed it. The key
  * of a set member can be long, because it contains the member.
  */
 const batchBytesMax = 512 * 1024;
+/** Limits the index entries read from one slot at a time, which takes a few milliseconds. */
+const entriesPerReadMax = 2000;
 const timeSliceMsMax = 50;
 
 export interface ExpirySweepOptions {
@@ -50,6 +53,8 @@ export interface ExpirySweepOptions {
 /** The expired records for one log entry, and the entry's remaining capacity. */
 class ExpiryBatch {
   readonly due: DueRecord[] = [];
+  /** True if a slot has more expired records than one read of its index returned. */
+  hasUnreadRecords = false;
   lengthLeft: number;
   bytesLeft = batchBytesMax;
 
@@ -185,7 +190,7 @@ export class ExpirySweep {
 
   /** Removes one batch, and resolves with whether the next one should follow at once. */
   private async expireBatch(slots: readonly Slot[], logTimeMs: number): Promise<boolean> {
-    const { group, clock } = this.options;
+    const { machine, clock } = this.options;
     const batch = new ExpiryBatch(this.batchLength);
     const pause = createAdaptiveTimeSlice(clock);
     for (const slot of slots) {
@@ -195,56 +200,74 @@ export class ExpirySweep {
       await this.collectExpiredRecords(slot, batch, { logTimeMs, pause });
       await pause();
     }
-    if (this.isStopped()) return false;
     this.oldestDueMs = batch.due.reduce((ms, { dueMs }) => Math.min(ms, dueMs), Infinity);
-    if (batch.due.length === 0) return batch.isFull;
+    if (batch.due.length > 0 && !(await this.proposeRemoval(batch.due, logTimeMs))) {
+      // The records may still be in the index, so the next sweep must find them again.
+      for (const { slot, dueMs } of batch.due) machine.dueTimes.lowerTo(slot as Slot, dueMs);
+      return false;
+    }
+    const hasBacklog = batch.isFull || batch.hasUnreadRecords;
+    if (!hasBacklog) this.oldestDueMs = Number.POSITIVE_INFINITY;
+    return hasBacklog;
+  }
+
+  /** Resolves with true if the log entry that removes the records was applied. */
+  private async proposeRemoval(due: readonly DueRecord[], logTimeMs: number): Promise<boolean> {
+    if (this.isStopped()) return false;
     const outcome = await new Promise<ProposeOutcome<CommandResult>>((resolve) => {
-      group.propose(encodeExpire(batch.due, logTimeMs), resolve);
+      this.options.group.propose(encodeExpire(due, logTimeMs), resolve);
     });
-    // No retry is needed here: the next sweep finds the remaining records again.
     this.logRejection(outcome);
-    if (outcome.kind !== 'applied') return false;
-    if (!batch.isFull) this.oldestDueMs = Number.POSITIVE_INFINITY;
-    return batch.isFull;
+    return outcome.kind === 'applied';
   }
 
   private isStopped(): boolean {
     return this.closed || !this.options.group.isLeader;
   }
 
-  /** Adds one slot's expired records to the batch, until the batch is full. */
+  /**
+   * Adds one slot's expired records to the batch, until the batch is full. The slot's next expiry
+   * becomes that of the first record left out, so each record costs at most one seek.
+   */
   private async collectExpiredRecords(
     slot: Slot,
     batch: ExpiryBatch,
     { logTimeMs, pause }: { readonly logTimeMs: number; readonly pause: Pause },
   ): Promise<void> {
     const { machine } = this.options;
+    const state = machine.live.slotState(slot);
+    // While keys move to or from a pin, `apply` does not remove expired collections. Proposing them
+    // anyway would fill batch after batch with the same records.
+    if (state.pins.some((pin) => isInPinTransfer(machine.live.slotState(pin.slot)))) return;
     const fromMs = machine.dueTimes.remove(slot);
-    const state = machine.slotState(slot);
     // Skip a slot that is not served here; its next owner sweeps it.
     if (!isServing(state)) return;
     const slotInstance = { slot, instance: state.instance };
-    const found = await readEarliestExpiries(
-      machine.engine,
-      machine.prefix,
-      slotInstance,
-      batch.lengthLeft,
+    // One more entry than may be taken is read, to learn when the slot is due next.
+    const takenMax = Math.min(batch.lengthLeft, entriesPerReadMax);
+    const found = await readEarliestExpiries(machine.engine, machine.prefix, slotInstance, {
+      countMax: takenMax + 1,
       fromMs,
-    );
-    const [first] = found;
-    // The sweep must visit this slot again, because its expired records stay in the expiry index
-    // until the log entry that removes them is applied.
-    if (first !== undefined) machine.dueTimes.lowerTo(slot, first.dueMs);
+      dueByMs: logTimeMs,
+      isStopped: () => this.isStopped(),
+    });
     // Count a slot without expired records against the batch limit too, so that checking thousands
     // of such slots cannot delay the batch.
-    if (first === undefined || first.dueMs > logTimeMs) batch.lengthLeft--;
-    for (const each of found) {
-      if (each.dueMs > logTimeMs || batch.isFull || this.isStopped()) return;
+    if ((found[0]?.dueMs ?? Infinity) > logTimeMs) batch.lengthLeft--;
+    for (const [n, each] of found.entries()) {
+      if (each.dueMs > logTimeMs || n === takenMax || batch.isFull || this.isStopped()) {
+        machine.dueTimes.lowerTo(slot, each.dueMs);
+        batch.hasUnreadRecords ||= each.dueMs <= logTimeMs;
+        return;
+      }
       if (each.kind !== 'garbage') batch.add(each);
       else {
+        // A deleted collection may need many batches.
+        machine.dueTimes.lowerTo(slot, each.dueMs);
         const limits = { count: batch.lengthLeft, bytes: batch.bytesLeft };
-        for (const record of await this.garbageCollector.listRemovable(each, slotInstance, limits))
-          batch.add(record);
+        const records = await this.garbageCollector.listRemovable(each, slotInstance, limits);
+        for (const record of records) batch.add(record);
+        batch.hasUnreadRecords ||= records.at(-1)?.kind === 'element';
         await pause();
       }
     }

@@ -28,8 +28,9 @@ interface BatchLimits {
 export class GarbageCollector {
   private readonly source: { readonly engine: Engine; readonly prefix: Uint8Array };
   /**
-   * The last element listed for each collection. Resuming there avoids scanning over the elements
-   * already deleted.
+   * The first element that each collection still had at its last scan. All earlier elements are
+   * gone, even if that scan's batch was never applied. Resuming there skips each deleted element
+   * only once.
    */
   private readonly resumeKeyByCollection = new Map<string, Uint8Array>();
 
@@ -46,24 +47,24 @@ export class GarbageCollector {
     slotInstance: SlotInstance,
     limits: BatchLimits,
   ): Promise<readonly DueRecord[]> {
-    const name = toMapKey(garbage.key);
-    const after = this.resumeKeyByCollection.get(name);
-    this.resumeKeyByCollection.delete(name);
+    const { resumeKeyByCollection } = this;
+    const name = `${slotInstance.slot} ${slotInstance.instance} ${toMapKey(garbage.key)}`;
+    const from = resumeKeyByCollection.get(name);
+    resumeKeyByCollection.delete(name);
     const { elements, isComplete } = await this.readElementKeys(garbage, slotInstance, {
-      after,
+      from,
       ...limits,
     });
-    const last = elements.at(-1);
-    if (!isComplete && last !== undefined) {
-      if (this.resumeKeyByCollection.size < resumeKeysMax)
-        this.resumeKeyByCollection.set(name, last.key);
+    const [first] = elements;
+    if (!isComplete && first !== undefined) {
+      // Evict the oldest key, because its collection may have left this shard.
+      const [oldest] = resumeKeyByCollection.keys();
+      if (oldest !== undefined && resumeKeyByCollection.size >= resumeKeysMax)
+        resumeKeyByCollection.delete(oldest);
+      resumeKeyByCollection.set(name, Buffer.from(first.key));
       return elements;
     }
-    // Earlier batches may not have been applied, so only a scan from the first element proves that
-    // none remain.
-    if (after !== undefined || !(await this.hasGarbageMarker(garbage, slotInstance)))
-      return elements;
-    return [...elements, garbage];
+    return (await this.hasGarbageMarker(garbage, slotInstance)) ? [...elements, garbage] : elements;
   }
 
   /**
@@ -80,12 +81,12 @@ export class GarbageCollector {
   private async readElementKeys(
     garbage: DueRecord,
     slotInstance: SlotInstance,
-    { after, count, bytes }: BatchLimits & { readonly after: Uint8Array | undefined },
+    { from, count, bytes }: BatchLimits & { readonly from: Uint8Array | undefined },
   ): Promise<{ readonly elements: readonly DueRecord[]; readonly isComplete: boolean }> {
     const { engine, prefix } = this.source;
     const { start, end } = kindRange(prefix, slotInstance, KeyKind.element, garbage.key);
     const iterator = engine.iterate({
-      start: after === undefined ? start : slotKey(prefix, slotInstance, KeyKind.element, after),
+      start: from === undefined ? start : slotKey(prefix, slotInstance, KeyKind.element, from),
       end,
       pageBytesMax: bytes,
       pageLengthMax: count,

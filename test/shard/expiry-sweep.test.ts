@@ -1,9 +1,11 @@
 import { expect } from 'chai';
 import { decodeCommand } from '../../src/shard/apply/command-codec.js';
-import { slotOf } from '../../src/slots/slot.js';
-import { decodeSlotKey, MemoryEngine } from '../../storage/index.js';
-import { bytes, put, remove, write } from './support/command-texts.js';
-import { birth, create } from './support/expanded.js';
+import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
+import { decodeSlotKey, KeyKind, MemoryEngine } from '../../storage/index.js';
+import { bytes, put, remove, session, write } from './support/command-texts.js';
+import { birth, create, perform, storeExpanded } from './support/expanded.js';
+import { HookedEngine } from './support/hooked-engine.js';
+import { carryOf, pinAt, sayOfPin } from './support/pinning.js';
 import { Replica } from './support/replica.js';
 import { ServedShard } from './support/served-shard.js';
 
@@ -110,5 +112,111 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
     await served.pass(5000);
     expect(starts).to.deep.equal([BigInt(dueMs)]);
     expect(served.replica.machine.keys).to.equal(0);
+  });
+
+  it('seeks once per slot with expired keys or sessions', async () => {
+    const engine = new HookedEngine();
+    const served = new ServedShard(Replica.fresh(engine));
+    served.group.lead();
+    const keys = Array.from({ length: 300 }, (_, n) => `k${n}`);
+    const notAfterMs = served.clock.wallMs() + 99;
+    await served.written(
+      ...keys.map((key, n) => write(put(key, 'v', { ttlMs: 100 }), session(1, n, { notAfterMs }))),
+    );
+    for (let n = 0; n < 5; n++) await served.pass(100);
+    expect(served.replica.machine.keys).to.equal(0);
+    expect(engine.iterators).to.equal(new Set(keys.map((key) => slotOf(bytes(key)))).size);
+    expect(await served.replica.count('k0', KeyKind.session)).to.equal(0);
+  });
+
+  it('reads only a few of the index entries that are not due yet', async () => {
+    const engine = new MemoryEngine();
+    const served = await withKeys(['{s}soon'], engine);
+    const later = Array.from({ length: 400 }, (_, n) => put(`{s}${n}`, 'v', { ttlMs: 60_000 }));
+    await served.written(...later.map((each) => write(each)));
+    const iterate = engine.iterate.bind(engine);
+    let entries = 0;
+    engine.iterate = (options) => {
+      const iterator = iterate(options);
+      return {
+        next: () => iterator.next().then((page) => ((entries += page.length), page)),
+        close: () => iterator.close(),
+      };
+    };
+    for (let n = 0; n < 3; n++) await served.pass(100);
+    expect(served.replica.machine.keys).to.equal(later.length);
+    expect(entries).to.be.at.most(4);
+  });
+
+  it('never returns to the first element of a deleted collection, where only tombstones are left', async () => {
+    const engine = new MemoryEngine();
+    const replica = Replica.fresh(engine);
+    const elements = Array.from({ length: 4000 }, (_, n) => [`m${1000 + n}`, ''] as const);
+    await create(replica, 's', { type: 'set', of: birth(1), elements });
+    await replica.one(write(remove('s')));
+    const iterate = engine.iterate.bind(engine);
+    const starts: Uint8Array[] = [];
+    engine.iterate = (options) => {
+      const { kind } = decodeSlotKey(Buffer.concat([options.start, Buffer.from([0, 1])]));
+      if (kind === KeyKind.element) starts.push(Buffer.from(options.start));
+      return iterate(options);
+    };
+    const served = new ServedShard(replica);
+    served.group.lead();
+    await sweepAtOnce(served);
+    expect(starts.length).to.be.within(3, 5);
+    expect(starts).to.deep.equal(starts.toSorted((a, b) => Buffer.compare(a, b)));
+    expect(await replica.count('s', KeyKind.element)).to.equal(0);
+    expect(await replica.count('s', KeyKind.garbage)).to.equal(0);
+  });
+
+  describe('with expired collections and a pin', () => {
+    const pin = { slot: toSlotOrPin(16_384), key: bytes('{s}'), isPrefix: true };
+    const keys = Array.from({ length: 600 }, (_, n) => `{s}${n}`);
+    let replica: Replica;
+    let served: ServedShard;
+
+    beforeEach(async () => {
+      replica = Replica.fresh();
+      served = new ServedShard(replica);
+      const stores = keys.map((key, n) =>
+        storeExpanded(key, 'set', { of: birth(n + 1), expiresAtMs: 2000 }),
+      );
+      await perform(replica, keys, stores);
+    });
+
+    async function finishTransfer(): Promise<void> {
+      const state = replica.machine.slotState(pin.slot);
+      await sayOfPin(replica, await carryOf(pin, replica, state, keys.length));
+      if (replica.machine.slotState(pin.slot).migration?.copied === false) await finishTransfer();
+    }
+
+    async function expectSweptSoon(): Promise<void> {
+      await served.pass(100);
+      await sweepAtOnce(served);
+      expect(replica.machine.keys).to.equal(0);
+    }
+
+    it('proposes nothing while they enter the pin, and removes them afterwards', async () => {
+      await sayOfPin(replica, { kind: 'pin', pin: pin.slot, id: 1, key: pin.key, isPrefix: true });
+      served.group.lead();
+      await sweepAtOnce(served);
+      expect(lengthsOfEntries(served)).to.deep.equal([]);
+      await finishTransfer();
+      await sayOfPin(replica, { kind: 'pinned', pin: pin.slot, id: 1 });
+      await expectSweptSoon();
+    });
+
+    it('removes them after they have left the pin', async () => {
+      await pinAt(replica, pin, 1);
+      const ends = { pin: pin.slot, hashSlot: slotOf(pin.key) };
+      await sayOfPin(replica, { kind: 'unpin', ...ends });
+      await finishTransfer();
+      served.group.lead();
+      await sweepAtOnce(served);
+      expect(lengthsOfEntries(served)).to.deep.equal([]);
+      await sayOfPin(replica, { kind: 'unpinned', ...ends });
+      await expectSweptSoon();
+    });
   });
 });

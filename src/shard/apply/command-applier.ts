@@ -270,7 +270,11 @@ export class CommandApplier {
       return;
     }
     const isKey = due.kind === 'key';
-    if (isKey && this.isInPinTransfer(slot, due.key)) return;
+    if (isKey && this.isInPinTransfer(slot, due.key)) {
+      // The sweep assumes that its records were removed, so it must be told to come back.
+      this.state.dueTimes.lowerTo(slot, due.dueMs);
+      return;
+    }
     this.state.unscheduleExpiry(slot, due);
     if (isKey) this.expireKey(slot, due);
     else if (due.kind === 'session') this.expireSession(slot, due.key);

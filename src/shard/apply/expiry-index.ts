@@ -21,6 +21,8 @@ import type { StoredValue } from './value-codec.js';
 import { readU64 } from '../../bytes.js';
 
 const headerBytes = 17;
+/** The index is read in small pages, because a slot usually has few entries that are due. */
+const pageLength = 4;
 
 export function encodeExpiryKey(
   prefix: Uint8Array,
@@ -73,28 +75,46 @@ export function buildGarbageExpiry(
   return { dueMs, kind: 'garbage', revision: 0, key: collectionId };
 }
 
-/**
- * Reads the earliest `count` entries of a slot's expiry index. Pass `fromMs` if no earlier entry
- * exists; otherwise the engine must skip every entry deleted since its last compaction.
- */
+/** Selects the entries that `readEarliestExpiries` returns. */
+export interface ExpiryQuery {
+  readonly countMax: number;
+  /**
+   * A time before which no entry exists. Without it, the engine must skip every entry deleted since
+   * its last compaction.
+   */
+  readonly fromMs?: number;
+  /** The result ends with the first entry that is due after this time. */
+  readonly dueByMs?: number;
+  /** Ends the result early once it returns true, because the engine may be closing. */
+  readonly isStopped?: () => boolean;
+}
+
+/** Reads the earliest entries of a slot's expiry index. */
 export async function readEarliestExpiries(
   engine: Engine,
   prefix: Uint8Array,
   slotInstance: SlotInstance,
-  count: number,
-  fromMs = 0,
+  { countMax, fromMs = 0, dueByMs = Number.POSITIVE_INFINITY, isStopped }: ExpiryQuery,
 ): Promise<readonly DueRecord[]> {
-  const from = Buffer.alloc(8);
+  const from = Buffer.allocUnsafe(8);
   from.writeBigUInt64BE(BigInt(fromMs));
   const iterator = engine.iterate({
     start: kindRange(prefix, slotInstance, KeyKind.expiry, from).start,
     end: kindRange(prefix, slotInstance, KeyKind.expiry).end,
     pageBytesMax: 1024 * 1024,
-    pageLengthMax: count,
+    pageLengthMax: Math.min(countMax, pageLength),
     keysOnly: true,
   });
   try {
-    return (await iterator.next()).map(({ key }) => decodeExpiryKey(key));
+    const found: DueRecord[] = [];
+    for (let page = await iterator.next(); page.length > 0; page = await iterator.next()) {
+      for (const { key } of page) {
+        const entry = decodeExpiryKey(key);
+        if (found.push(entry) >= countMax || entry.dueMs > dueByMs) return found;
+      }
+      if (isStopped?.() === true) break;
+    }
+    return found;
   } finally {
     await iterator.close();
   }

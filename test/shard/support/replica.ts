@@ -148,7 +148,7 @@ export class Replica {
 
   dueOf(slot: Slot): Promise<readonly DueRecord[]> {
     const { instance } = this.machine.slotState(slot);
-    return readEarliestExpiries(this.engine, this.prefix, { slot, instance }, 10_000);
+    return readEarliestExpiries(this.engine, this.prefix, { slot, instance }, { countMax: 10_000 });
   }
 
   /** Counts the records of one kind in a key's slot. */
