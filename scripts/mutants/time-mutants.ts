@@ -74,6 +74,22 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('shard/expiry-sweep', 'size of a log entry')],
   },
   {
+    name: 'sweep-forgets-a-lost-entry',
+    breaks: 'Expired keys stay forever if the entry that removes them is not applied',
+    file: 'src/shard/expiry-sweep.ts',
+    find: 'machine.dueTimes.lowerTo(slot as Slot, dueMs);',
+    replace: 'void [machine, slot, dueMs];',
+    checks: [tests('shard/expiry-sweep', 'keep being rejected')],
+  },
+  {
+    name: 'set-ttl-in-log-time',
+    breaks: 'SET with a TTL expires late while log time is ahead (D71)',
+    file: 'src/resp/execution/dispatch.ts',
+    find: 'operation.ttlMs > 0 &&',
+    replace: 'operation.ttlMs < 0 &&',
+    checks: [tests('resp/execution/fast-paths', 'D71')],
+  },
+  {
     name: 'new-member-beyond-the-edges',
     breaks: 'A new lowest member of a sorted set is outside the bounds stored in its header',
     file: 'src/shard/values/sorted-set-value.ts',

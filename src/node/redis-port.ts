@@ -86,6 +86,7 @@ export class RedisPorts {
         limits,
         clock,
         deadlines,
+        isOnWallClock: (slot) => services.isOnWallClock(slot),
         atEndOfTick: host.beforePass.bind(host),
       }),
       broker: services.messages,

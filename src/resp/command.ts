@@ -60,7 +60,7 @@ export interface CommandContext {
   /** Reads and writes keys on whichever shard owns them. */
   readonly store: Pick<
     Store,
-    'slotOf' | 'limits' | 'read' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
+    'slotOf' | 'isOnWallClock' | 'limits' | 'read' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
   >;
   readonly broker: PubSubBroker;
   /** The SCAN cursors that this node remembers, shared by all connections. */

@@ -3,7 +3,7 @@
  *
  * - On the cluster port, a command whose slot another node leads is redirected with MOVED or ASK.
  * - A node command, such as PING, executes on this node.
- * - GET, plain SET and the counters take a fast path: one read or one log operation, batched with those of other clients.
+ * - GET, unconditional SET and the counters take a fast path: one read or one log operation, batched with those of other clients.
  * - Any other slot command, such as HSET, becomes a job for the leader of its slot.
  * - On the plain port, a multi-key command such as MGET is split by slot, and the replies are merged.
  *
@@ -104,8 +104,17 @@ function executeInSlot(
     return;
   }
   const operation = command.toWriteOperation?.(argv);
-  if (operation === undefined) forwardResult(executeOnLeader(argv, context), done);
+  if (operation === undefined || needsTimeConversion(operation, context))
+    forwardResult(executeOnLeader(argv, context), done);
   else executeWriteOperation(operation, argv, context, done);
+}
+
+/**
+ * Returns true for a put with a TTL, unless its shard's log time is known to equal wall-clock time.
+ * A put counts its TTL in log time, and only a job converts between the two (D71).
+ */
+function needsTimeConversion(operation: WriteOperation, { store }: CommandContext): boolean {
+  return operation.kind === 'put' && operation.ttlMs > 0 && !store.isOnWallClock(operation.key);
 }
 
 async function executeOnLeader(argv: Argv, { store, client }: CommandContext): Promise<Reply> {

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { decodeCommand } from '../../../src/shard/apply/command-codec.js';
 import { ShardRedis } from '../support/shard-redis.js';
 
 describe('simple Redis writes such as SET and INCR (the fast path)', () => {
@@ -29,6 +30,32 @@ describe('simple Redis writes such as SET and INCR (the fast path)', () => {
       ['1', '2', '3'],
     ]);
     expect(redis.served.group.proposed.length - length).to.equal(1);
+  });
+
+  const expiringSets = ['SET a v EX 100', 'SET b v px 100000', 'SETEX c 100 v', 'PSETEX d 100000 v'];
+  const ttlReads = ['PTTL a', 'PTTL b', 'PTTL c', 'PTTL d'];
+
+  it('include SET with a TTL, which needs no job', async () => {
+    const client = redis.client();
+    expect(await client.askAll(expiringSets)).to.deep.equal(['OK', 'OK', 'OK', 'OK']);
+    const kinds = redis.served.group.proposed.map((each) => decodeCommand(each).kind);
+    expect(kinds).to.deep.equal(['writes']);
+    expect(await client.askAll(ttlReads)).to.deep.equal(ttlReads.map(() => 100_000));
+    expect(await client.askAll(['SET e v EX 0', 'SETEX e 01 v', 'SET e v NX 1'])).to.deep.equal([
+      "-ERR invalid expire time in 'set' command",
+      '-ERR value is not an integer or out of range',
+      '-ERR syntax error',
+    ]);
+  });
+
+  it('D71: exclude SET with a TTL while log time is ahead', async () => {
+    const { served } = redis;
+    served.group.setClocks(served.clock.wallMs() - 3_600_000);
+    await served.pass(1000);
+    expect(served.shard.timeSample?.aheadMs).to.equal(3_600_000);
+    const client = redis.client();
+    await client.askAll(expiringSets);
+    expect(await client.askAll(ttlReads)).to.deep.equal(ttlReads.map(() => 100_000));
   });
 
   it('increment and decrement counters with the 64-bit range and the errors of Redis', async () => {

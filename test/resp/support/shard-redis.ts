@@ -59,6 +59,7 @@ export class ShardRedis {
           limits: defaultLimits,
           clock,
           deadlines,
+          isOnWallClock: () => shard.timeSample?.aheadMs === 0,
           atEndOfTick: clock.atEndOfTick.bind(clock),
         }),
         scanCursors: new ScanCursors(),

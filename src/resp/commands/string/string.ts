@@ -197,13 +197,46 @@ const append: SlotHandler = ([key = emptyBuffer, bytes = emptyBuffer], keyspace)
 
 const noWriteCondition = { kind: 'none' } as const;
 
+/** Matches a TTL that is valid in any unit. The command's handler deals with all others. */
+const plainTtlPattern = /^[1-9]\d{0,11}$/;
+const msPerUnit: ReadonlyMap<string, number> = new Map([
+  ['EX', 1000],
+  ['PX', 1],
+]);
+
+function buildPut(key = emptyBuffer, value = emptyBuffer, ttlMs = 0): WriteOperation {
+  return { kind: 'put', key, value, ttlMs, condition: noWriteCondition, returnPrevious: false };
+}
+
+/** Builds a put with a TTL in `unit`. Returns undefined for an unusual unit or number. */
+function buildExpiringPut(
+  key: Buffer | undefined,
+  value: Buffer | undefined,
+  unit: string,
+  ttl = emptyBuffer,
+): WriteOperation | undefined {
+  const factor = msPerUnit.get(unit);
+  const digits = ttl.toString('latin1', 0, 16);
+  if (factor === undefined || !plainTtlPattern.test(digits)) return undefined;
+  return buildPut(key, value, Number(digits) * factor);
+}
+
 /** Converts a SET without options, or an MSET of one key, to a put operation of the log. */
 function toPutOperation(argv: Argv): WriteOperation | undefined {
-  const key = argv[1];
-  const value = argv[2];
-  if (key === undefined || value === undefined || argv.length !== 3) return undefined;
-  return { kind: 'put', key, value, ttlMs: 0, condition: noWriteCondition, returnPrevious: false };
+  return argv.length === 3 ? buildPut(argv[1], argv[2]) : undefined;
 }
+
+/** Converts a SET without options, or with only EX or PX, to a put operation of the log. */
+function toSetOperation(argv: Argv): WriteOperation | undefined {
+  if (argv.length !== 5) return toPutOperation(argv);
+  return buildExpiringPut(argv[1], argv[2], toUpperCase(argv[3]), argv[4]);
+}
+
+const defineSetex = (name: string, form: ExpiryFormat): SlotCommand =>
+  define.write(name, 4, createSetexHandler(name, form), {
+    permission: 'write',
+    toWriteOperation: (argv) => buildExpiringPut(argv[1], argv[3], form, argv[2]),
+  });
 
 const mergeMgetReplies: ReplyMerger = (parts) => {
   const items: Reply[] = [];
@@ -222,10 +255,10 @@ export const stringCommands: readonly SlotCommand[] = [
   define.write('set', -3, set, {
     permission: 'write',
     revealingOptionsIndex: 3,
-    toWriteOperation: toPutOperation,
+    toWriteOperation: toSetOperation,
   }),
-  define.write('setex', 4, createSetexHandler('setex', 'EX'), { permission: 'write' }),
-  define.write('psetex', 4, createSetexHandler('psetex', 'PX'), { permission: 'write' }),
+  defineSetex('setex', 'EX'),
+  defineSetex('psetex', 'PX'),
   define.write('setnx', 3, setnx),
   define.write('msetnx', -3, msetnx, { keys: keyValuePairPositions }),
   define.write('mset', -3, mset, {
