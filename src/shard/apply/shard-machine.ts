@@ -235,7 +235,12 @@ export class ShardMachine implements StateMachine<CommandResult> {
     await clearOrphanedData(this, states, pause);
     for (const [slot, { expiring, instance }] of this.slots) {
       if (!expiring) continue;
-      const [first] = await readEarliestExpiries(this.engine, this.prefix, { slot, instance }, { countMax: 1 });
+      const [first] = await readEarliestExpiries(
+        this.engine,
+        this.prefix,
+        { slot, instance },
+        { countMax: 1 },
+      );
       if (first !== undefined) this.dueTimes.lowerTo(slot, first.dueMs);
       await pause();
     }

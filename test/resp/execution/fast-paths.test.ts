@@ -32,7 +32,12 @@ describe('simple Redis writes such as SET and INCR (the fast path)', () => {
     expect(redis.served.group.proposed.length - length).to.equal(1);
   });
 
-  const expiringSets = ['SET a v EX 100', 'SET b v px 100000', 'SETEX c 100 v', 'PSETEX d 100000 v'];
+  const expiringSets = [
+    'SET a v EX 100',
+    'SET b v px 100000',
+    'SETEX c 100 v',
+    'PSETEX d 100000 v',
+  ];
   const ttlReads = ['PTTL a', 'PTTL b', 'PTTL c', 'PTTL d'];
 
   it('include SET with a TTL, which needs no job', async () => {

@@ -56,7 +56,12 @@ export class SimulatedShard {
       machine.dueTimes.remove(slot);
       if (!isServing(machine.slotState(slot))) continue;
       const { instance } = machine.slotState(slot);
-      const [next] = await readEarliestExpiries(engine, prefix, { slot, instance }, { countMax: 1 });
+      const [next] = await readEarliestExpiries(
+        engine,
+        prefix,
+        { slot, instance },
+        { countMax: 1 },
+      );
       if (next !== undefined) machine.dueTimes.lowerTo(slot, next.dueMs);
     }
   }
