@@ -15,6 +15,7 @@ import type { PubSubBroker } from './pubsub/broker.js';
 import type { Login } from './connection/login.js';
 import type { ConfigParameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
+import type { Slot } from '../slots/slot.js';
 import type { Store } from './execution/store.js';
 
 /** One section of the INFO reply, which maps field names to values. */
@@ -60,7 +61,7 @@ export interface CommandContext {
   /** Reads and writes keys on whichever shard owns them. */
   readonly store: Pick<
     Store,
-    'slotOf' | 'isOnWallClock' | 'limits' | 'read' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
+    'slotOf' | 'limits' | 'read' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
   >;
   readonly broker: PubSubBroker;
   /** The SCAN cursors that this node remembers, shared by all connections. */
@@ -95,6 +96,8 @@ export interface CommandContext {
   readonly parameters: ConfigParameters;
   /** Authenticates users. If this field is absent, no permissions are checked. */
   readonly accessControl?: AccessControl | undefined;
+  /** Returns true if this node leads the slot's shard, and its log time equals wall-clock time. */
+  readonly isOnWallClock?: (slot: Slot) => boolean;
   /** True if FLUSHALL and FLUSHDB are enabled. */
   readonly isFlushEnabled: boolean;
   /** Counts the keys of all shards. Rejects with KvError. */

@@ -113,8 +113,9 @@ function executeInSlot(
  * Returns true for a put with a TTL, unless its shard's log time is known to equal wall-clock time.
  * A put counts its TTL in log time, and only a job converts between the two (D71).
  */
-function needsTimeConversion(operation: WriteOperation, { store }: CommandContext): boolean {
-  return operation.kind === 'put' && operation.ttlMs > 0 && !store.isOnWallClock(operation.key);
+function needsTimeConversion(operation: WriteOperation, context: CommandContext): boolean {
+  if (operation.kind !== 'put' || operation.ttlMs === 0) return false;
+  return context.isOnWallClock?.(context.store.slotOf(operation.key)) !== true;
 }
 
 async function executeOnLeader(argv: Argv, { store, client }: CommandContext): Promise<Reply> {

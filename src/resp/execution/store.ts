@@ -27,8 +27,6 @@ export interface StoreOptions {
   readonly deadlines: Deadlines;
   /** Calls `run` after all input of the current event-loop tick has been read. */
   readonly atEndOfTick: (run: () => void) => void;
-  /** Returns true if this node leads the slot's shard, and its log time is not ahead. */
-  readonly isOnWallClock: (slot: Slot) => boolean;
 }
 
 export interface KeyPageRequest {
@@ -94,11 +92,6 @@ export class Store {
    */
   slotOf(key: Uint8Array): Slot {
     return this.options.dispatch.findSlot(key);
-  }
-
-  /** Returns true if the log time of the key's shard is known to equal wall-clock time. */
-  isOnWallClock(key: Uint8Array): boolean {
-    return this.options.isOnWallClock(this.slotOf(key));
   }
 
   /**
