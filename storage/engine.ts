@@ -68,6 +68,52 @@ export interface EngineSnapshot {
   close(): void;
 }
 
+/** Tells a worker thread where to find a value: the URL of a module and the name of its export. */
+export interface ExportAddress {
+  readonly module: string;
+  readonly name: string;
+}
+
+/** Reads the data as it was at one point in time. */
+export interface RangeReader {
+  /** Yields the pairs of `range` in key order. The caller may stop early. */
+  read(range: KeyRange): Iterable<Pair>;
+}
+
+/**
+ * The data access of a job. Its writes form one atomic, unsynced batch, which is written when the
+ * job returns and dropped if it throws. `read` does not see them.
+ */
+export interface JobStore extends RangeReader {
+  put(key: Uint8Array, value: Uint8Array): void;
+  delete(key: Uint8Array): void;
+}
+
+/** A function that the engine runs next to its data, if possible in a worker thread; see engine-job.ts. */
+export interface EngineJob<I, O> extends ExportAddress {
+  run(store: JobStore, input: I): O;
+}
+
+export interface JobOptions {
+  /** The job sees only keys in this range. */
+  readonly range: KeyRange;
+  /** An estimate of the bytes that the job reads or writes. It decides whether a thread is used. */
+  readonly bytes: number;
+}
+
+/** A job that reads a scan in steps. */
+export interface ScanJob<I, O> extends ExportAddress {
+  /** Called once per scan. Returns the function for a step, whose closure keeps the job's state. */
+  start(reader: RangeReader): (input: I) => O;
+}
+
+/** A point-in-time view of a key range for long-running reads. The caller must close it. */
+export interface EngineScan {
+  /** Runs one step of `job`. Steps run in call order, and reject with `EngineClosed` after `close()`. */
+  run<I, O>(job: ScanJob<I, O>, input: I): Promise<O>;
+  close(): Promise<void>;
+}
+
 export interface Engine {
   /** Reads the values of `keys` atomically and in order. A missing key yields undefined. */
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]>;
@@ -82,6 +128,16 @@ export interface Engine {
   iterate(options: IterateOptions): EngineIterator;
   /** Opens a snapshot of `range`. Pass `fillsCache: false` for a one-time scan, to spare the block cache. */
   openSnapshot(range: KeyRange, options?: { readonly fillsCache?: boolean }): EngineSnapshot;
+  /**
+   * Opens a scan of `range`. The scan's point in time lies between this call and its result, so the caller
+   * must keep the range unchanged until then.
+   */
+  openScan(range: KeyRange): Promise<EngineScan>;
+  /**
+   * Runs a job, and resolves once its writes are visible to all reads. Until then, the caller must
+   * neither read nor change the keys that the job writes. An exception of the job does not break the engine.
+   */
+  runJob<I, O>(job: EngineJob<I, O>, input: I, options: JobOptions): Promise<O>;
   /** Creates an empty write batch. */
   batch(): EngineBatch;
   /** Writes a batch atomically. With `sync`, this and all earlier writes are durable on return. */

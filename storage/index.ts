@@ -5,6 +5,7 @@ export * from './raft-log/disk.js';
 export * from './raft-log/failure.js';
 export * from './keys.js';
 export * from './memory-engine.js';
+export * from './packed-chunk.js';
 export * from './replica-markers.js';
 export * from './rocks-engine.js';
 export { EngineLocked, fileLimitRemedy } from './rocks-errors.js';

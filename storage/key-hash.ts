@@ -1,8 +1,14 @@
 /** Hashes keys for in-memory hash tables. The hash is never stored and determines no order. */
 import { randomInt } from 'node:crypto';
+import { getEnvironmentData, setEnvironmentData } from 'node:worker_threads';
 
-/** The seed is random per process, so that clients cannot craft colliding keys. */
-const hashSeed = randomInt(2 ** 31);
+const seedName = 'quorate key hash seed';
+/**
+ * The seed is random per process, so that clients cannot craft colliding keys. Worker threads
+ * inherit it, because they report the keys that they have written by their hashes.
+ */
+const hashSeed = (getEnvironmentData(seedName) as number | undefined) ?? randomInt(2 ** 31);
+setEnvironmentData(seedName, hashSeed);
 
 /** Returns a 30-bit hash of `key`, which V8 stores as a small integer without allocation. */
 export function hashKey(key: Uint8Array): number {

@@ -42,7 +42,7 @@ export type KeyKind = (typeof KeyKind)[keyof typeof KeyKind];
  */
 const stateMachineSlot = 0xfffe;
 const replicaMarkerSlot = 0xffff;
-const replicaPrefixBytes = 8;
+export const replicaPrefixBytes = 8;
 const keyHeaderBytes = replicaPrefixBytes + 2 + 8 + 1;
 const escapeByte = 0x00;
 const escapedZeroByte = 0xff;
@@ -267,4 +267,9 @@ export function prefixUpperBound(prefix: Uint8Array): Uint8Array {
     return end.subarray(0, at + 1);
   }
   throw new RangeError('a prefix of only FF bytes has no upper bound');
+}
+
+/** Returns the smallest key that sorts after `key`. */
+export function getNextKey(key: Uint8Array): Uint8Array {
+  return Buffer.concat([key, Buffer.of(0)]);
 }

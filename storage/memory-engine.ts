@@ -8,12 +8,17 @@ import {
   type Engine,
   type EngineBatch,
   type EngineIterator,
+  type EngineJob,
+  type EngineScan,
   type EngineSnapshot,
   type IterateOptions,
+  type JobOptions,
+  type JobStore,
   type KeyRange,
   type Pair,
   type SnapshotPageOptions,
 } from './engine.js';
+import { createArrayScan } from './engine-job.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 
 /** Converts a key to a string with the same sort order; latin1 maps each byte to one code unit. */
@@ -182,6 +187,36 @@ export class MemoryEngine implements Engine {
     });
     this.snapshots.add(view);
     return view;
+  }
+
+  async openScan(range: KeyRange): Promise<EngineScan> {
+    this.assertUsable();
+    return Promise.resolve(
+      createArrayScan(this.currentState.range(range), () => {
+        this.assertUsable();
+      }),
+    );
+  }
+
+  async runJob<I, O>(job: EngineJob<I, O>, input: I, { range }: JobOptions): Promise<O> {
+    this.assertUsable();
+    const batch = new OperationList();
+    const store: JobStore = {
+      read: ({ start, end }) =>
+        this.currentState.range({
+          start: Buffer.compare(start, range.start) > 0 ? start : range.start,
+          end: Buffer.compare(end, range.end) < 0 ? end : range.end,
+        }),
+      put: (key, value) => {
+        batch.put(key, value);
+      },
+      delete: (key) => {
+        batch.delete(key);
+      },
+    };
+    const result = job.run(store, input);
+    if (batch.length > 0) await this.write(batch, { sync: false });
+    return result;
   }
 
   batch(): EngineBatch {

@@ -82,6 +82,13 @@ export class RecordCache {
     else this.hashTable[entry + 1] = this.append(key, value);
   }
 
+  /** Removes every key whose `hashKey` is `hash`. Called for the keys that a job has written. */
+  forget(hash: number): void {
+    const first = this.findBucket(hash);
+    for (let entry = first; entry < first + numbersPerBucket; entry += 2)
+      if (this.hashTable[entry] === hash) this.hashTable[entry + 1] = 0;
+  }
+
   clear(): void {
     this.oldestPosition = this.nextPosition;
   }

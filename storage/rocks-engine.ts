@@ -14,14 +14,18 @@ import {
   type EngineFailure,
   type EngineBatch,
   type EngineIterator,
+  type EngineJob,
+  type EngineScan,
   type EngineSnapshot,
   type IterateOptions,
+  type JobOptions,
   type KeyRange,
 } from './engine.js';
 import { OperationList } from './operation-list.js';
 import { RecordCache } from './record-cache.js';
 import { createOpenError, createOperationError } from './rocks-errors.js';
 import { RocksEngineIterator, RocksSnapshot } from './rocks-iterators.js';
+import { RocksJobs } from './rocks-jobs.js';
 import { toBindingOptions, type RocksEngineOptions } from './rocks-options.js';
 
 const noOptions = {};
@@ -60,6 +64,7 @@ export class RocksEngine implements Engine {
   private readonly iterators = new Set<RocksEngineIterator>();
   private readonly snapshots = new Set<RocksSnapshot>();
   private readonly cache: RecordCache | undefined;
+  private readonly jobs: RocksJobs;
   /** The native batch, which is reused because creating one costs more than a small write. */
   private nativeBatch: RocksBatch | undefined;
   private failure: EngineFailure | undefined;
@@ -71,6 +76,15 @@ export class RocksEngine implements Engine {
     this.db = db;
     this.cache = recordCacheBytes === undefined ? undefined : new RecordCache(recordCacheBytes);
     this.directory = directory;
+    this.jobs = new RocksJobs(db, {
+      assertUsable: () => {
+        this.assertUsable();
+      },
+      fail: (operation, cause) => this.fail(operation, cause),
+      onWritten: (keyHashes) => {
+        for (const hash of keyHashes) this.cache?.forget(hash);
+      },
+    });
   }
 
   /**
@@ -216,6 +230,16 @@ export class RocksEngine implements Engine {
     return value === null ? (this.readFromDatabase([key], noOptions)[0] ?? undefined) : value;
   }
 
+  openScan(range: KeyRange): Promise<EngineScan> {
+    return this.jobs.openScan(range);
+  }
+
+  async runJob<I, O>(job: EngineJob<I, O>, input: I, options: JobOptions): Promise<O> {
+    this.assertUsable();
+    this.pinSnapshots();
+    return this.jobs.run(job, input, options);
+  }
+
   batch(): EngineBatch {
     return new OperationList();
   }
@@ -308,6 +332,7 @@ export class RocksEngine implements Engine {
       ...Object.fromEntries(
         names.map((name) => [name, Number(this.db.getProperty(`rocksdb.${name}`))]),
       ),
+      'bulk-worker-threads': this.jobs.threadCount,
       'record-cache-hits': this.cache?.hits ?? 0,
       'record-cache-misses': this.cache?.misses ?? 0,
     };
@@ -319,6 +344,7 @@ export class RocksEngine implements Engine {
     // Close all iterators first, because the binding's close can wait for them indefinitely.
     for (const view of this.snapshots) view.close();
     await Promise.all([...this.iterators].map((iterator) => iterator.close()));
+    await this.jobs.close();
     await this.db.close();
   }
 

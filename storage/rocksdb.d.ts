@@ -1,5 +1,5 @@
 /**
- * The part of the RocksDB binding (@nxtedition/rocksdb 12.2.12) that rocks-engine.ts uses. The
+ * The part of the RocksDB binding (@nxtedition/rocksdb 12.2.12) that the engine uses. The
  * package ships no types. Methods with an underscore are its synchronous or raw forms.
  */
 declare module 'rocksdb' {
@@ -46,6 +46,10 @@ declare module 'rocksdb' {
 
   export class RocksLevel {
     constructor(directory: string, options: RocksOptions);
+    /** Attaches to a database that another thread has opened. Closing it would close it for all threads. */
+    static open(handle: bigint, options: object): Promise<RocksLevel>;
+    /** The address of the native database, which other threads pass to `RocksLevel.open`. */
+    readonly handle: bigint;
     open(): Promise<void>;
     close(): Promise<void>;
     batch(): RocksBatch;

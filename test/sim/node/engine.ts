@@ -6,8 +6,11 @@ import type {
   Engine,
   EngineBatch,
   EngineIterator,
+  EngineJob,
+  EngineScan,
   EngineSnapshot,
   IterateOptions,
+  JobOptions,
   KeyRange,
   MemoryEngine,
 } from '../../../storage/index.js';
@@ -61,6 +64,19 @@ export class LivedEngine implements Engine {
     };
   }
 
+  /** Like a worker thread, the simulator opens the scan some time after the call. */
+  async openScan(range: KeyRange): Promise<EngineScan> {
+    const scan = await this.runWithPauses(() => this.inner.openScan(range));
+    return {
+      run: (job, input) => this.runWithPauses(() => scan.run(job, input)),
+      close: () => scan.close(),
+    };
+  }
+
+  runJob<I, O>(job: EngineJob<I, O>, input: I, options: JobOptions): Promise<O> {
+    return this.runWithPauses(() => this.inner.runJob(job, input, options));
+  }
+
   batch(): EngineBatch {
     return this.inner.batch();
   }
@@ -71,12 +87,8 @@ export class LivedEngine implements Engine {
     await this.pause();
   }
 
-  async clear(range: KeyRange): Promise<void> {
-    if (this.life.isOver) return never();
-    await this.pause();
-    if (this.life.isOver) return never();
-    await this.inner.clear(range);
-    await this.pause();
+  clear(range: KeyRange): Promise<void> {
+    return this.runWithPauses(() => this.inner.clear(range));
   }
 
   reclaimSpace(): Promise<void> {
@@ -93,6 +105,16 @@ export class LivedEngine implements Engine {
 
   close(): Promise<void> {
     return Promise.resolve();
+  }
+
+  /** Lets virtual time pass before and after `work`, so that the process can die on either side. */
+  private async runWithPauses<T>(work: () => Promise<T>): Promise<T> {
+    if (this.life.isOver) return never();
+    await this.pause();
+    if (this.life.isOver) return never();
+    const result = await work();
+    await this.pause();
+    return result;
   }
 
   private pause(): Promise<void> {

@@ -1,0 +1,87 @@
+/**
+ * Jobs are synchronous functions that the engine runs next to its data, so that bulk work does not
+ * occupy the event loop. RocksDB runs a large job in a worker thread, which imports the job's
+ * module. Small jobs, and all jobs of the memory engine, run on the calling thread.
+ *
+ *     export const countKeys: EngineJob<KeyRange, number> = {
+ *       module: import.meta.url,
+ *       name: 'countKeys',
+ *       run: (store, range) => [...store.read(range)].length,
+ *     };
+ *
+ * Inputs and results may cross threads by structured cloning. They must therefore be plain data, a
+ * Buffer may arrive as a Uint8Array, and an exception may lose its class.
+ */
+import {
+  EngineClosed,
+  type EngineScan,
+  type ExportAddress,
+  type Pair,
+  type RangeReader,
+  type ScanJob,
+} from './engine.js';
+
+/** Keeps the state of the jobs of one scan, on the thread that reads the data. */
+export class ScanSteps {
+  private readonly steps = new Map<ExportAddress, unknown>();
+  private readonly reader: RangeReader;
+
+  constructor(reader: RangeReader) {
+    this.reader = reader;
+  }
+
+  run<I, O>(job: ScanJob<I, O>, input: I): O {
+    if (!this.steps.has(job)) this.steps.set(job, job.start(this.reader));
+    return (this.steps.get(job) as (input: I) => O)(input);
+  }
+}
+
+/** The modules that `importExport` has loaded. Even a repeated `import()` costs more than a read. */
+const importedModules = new Map<string, Readonly<Record<string, unknown>>>();
+
+/** Imports the value at an address. The caller vouches for its type. */
+export async function importExport<T>({ module, name }: ExportAddress): Promise<T> {
+  if (!importedModules.has(module))
+    importedModules.set(module, (await import(module)) as Record<string, unknown>);
+  const value = importedModules.get(module)?.[name] as T | undefined;
+  if (value === undefined) throw new TypeError(`${module} does not export ${name}`);
+  return value;
+}
+
+/** Returns the position of the first of the sorted `pairs` whose key is not below `key`. */
+export function findFirstAtOrAfter(pairs: readonly Pair[], key: Uint8Array): number {
+  let [low, high] = [0, pairs.length];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (Buffer.compare(pairs[middle]?.key ?? key, key) < 0) low = middle + 1;
+    else high = middle;
+  }
+  return low;
+}
+
+/** Returns a reader of pairs that are in memory and sorted by key. */
+function createArrayReader(pairs: readonly Pair[]): RangeReader {
+  return {
+    read: ({ start, end }) =>
+      pairs.slice(findFirstAtOrAfter(pairs, start), findFirstAtOrAfter(pairs, end)),
+  };
+}
+
+/**
+ * Returns a scan of pairs that are in memory and sorted by key, which runs its jobs on the calling
+ * thread. `assertUsable` throws if the engine is closed or has failed.
+ */
+export function createArrayScan(pairs: readonly Pair[], assertUsable: () => void): EngineScan {
+  let steps: ScanSteps | undefined = new ScanSteps(createArrayReader(pairs));
+  return {
+    run: async (job, input) => {
+      assertUsable();
+      if (steps === undefined) throw new EngineClosed('the scan is closed');
+      return Promise.resolve(steps.run(job, input));
+    },
+    close: () => {
+      steps = undefined;
+      return Promise.resolve();
+    },
+  };
+}

@@ -1,0 +1,142 @@
+/**
+ * The jobs and scans of the RocksDB engine. Large ones run in worker threads, and small ones on the
+ * calling thread, because starting a thread costs more than they do.
+ */
+import { availableParallelism } from 'node:os';
+import type { RocksLevel } from 'rocksdb';
+import { createArrayScan } from './engine-job.js';
+import {
+  EngineClosed,
+  EngineFailure,
+  type EngineJob,
+  type EngineScan,
+  type JobOptions,
+  type KeyRange,
+  type Pair,
+  type ScanJob,
+} from './engine.js';
+import {
+  catchBindingError,
+  closeScanInThread,
+  executeJob,
+  openScanInThread,
+  runJobInThread,
+  stepScanInThread,
+  type JobOutcome,
+} from './rocks-job-runner.js';
+import { RocksRangeReader } from './rocks-range-reader.js';
+import { WorkerPool } from './worker-pool.js';
+
+/** A smaller job runs on the calling thread. */
+const threadJobBytesMin = 64 * 1024;
+/** A range within both limits is scanned from memory. Reading that much takes a few milliseconds. */
+const [smallRangeBytesMax, smallRangePairsMax] = [256 * 1024, 2048];
+const threadsMax = 4;
+
+/** What the jobs need from their engine. */
+export interface JobHost {
+  /** Throws if the engine is closed or has failed. */
+  assertUsable(): void;
+  /** Breaks the engine, and returns the error to throw. */
+  fail(operation: string, cause: unknown): EngineFailure;
+  /** Called with the `hashKey` of each key that a job has written, before the job resolves. */
+  onWritten(keyHashes: Uint32Array): void;
+}
+
+export class RocksJobs {
+  private readonly db: RocksLevel;
+  private readonly host: JobHost;
+  private readonly pool: WorkerPool;
+  private scansOpened = 0;
+
+  constructor(db: RocksLevel, host: JobHost) {
+    this.db = db;
+    this.host = host;
+    this.pool = new WorkerPool({
+      handle: db.handle,
+      sizeMax: Math.min(threadsMax, availableParallelism()),
+      // The thread may have written keys that the record cache still holds, so the engine cannot go on.
+      onDeath: (cause) => host.fail('a worker thread', cause),
+    });
+  }
+
+  get threadCount(): number {
+    return this.pool.threadCount;
+  }
+
+  async run<I, O>(job: EngineJob<I, O>, input: I, { range, bytes }: JobOptions): Promise<O> {
+    const { module, name } = job;
+    const { output, keyHashes } = this.unwrap(
+      bytes < threadJobBytesMin
+        ? catchBindingError(() => executeJob(this.db, job, { input, range }))
+        : await this.pool.call(runJobInThread, { job: { module, name }, input, range }),
+    );
+    if (keyHashes.length > 0) this.host.onWritten(keyHashes);
+    return output as O;
+  }
+
+  async openScan(range: KeyRange): Promise<EngineScan> {
+    this.host.assertUsable();
+    const pairs = this.unwrap(catchBindingError(() => this.readIfSmall(range)));
+    if (pairs === undefined) return this.openThreadScan(range);
+    return createArrayScan(pairs, () => {
+      this.host.assertUsable();
+    });
+  }
+
+  /** Resolves when all threads have ended, which also closes their scans. */
+  close(): Promise<void> {
+    return this.pool.close();
+  }
+
+  private readIfSmall(range: KeyRange): readonly Pair[] | undefined {
+    const reader = new RocksRangeReader(this.db, range);
+    try {
+      const pairs: Pair[] = [];
+      let bytes = 0;
+      for (const pair of reader.read(range)) {
+        bytes += pair.key.length + pair.value.length;
+        if (pairs.push(pair) > smallRangePairsMax || bytes > smallRangeBytesMax) return undefined;
+      }
+      return pairs;
+    } finally {
+      reader.close();
+    }
+  }
+
+  private async openThreadScan(range: KeyRange): Promise<EngineScan> {
+    const id = ++this.scansOpened;
+    const lease = this.pool.lease();
+    let closing: Promise<void> | undefined;
+    const close = async (): Promise<void> => {
+      try {
+        await lease.call(closeScanInThread, id);
+      } catch (error) {
+        // The scan has ended with its thread, and the engine already reports why.
+        if (!(error instanceof EngineClosed || error instanceof EngineFailure)) throw error;
+      } finally {
+        lease.release();
+      }
+    };
+    try {
+      this.unwrap(await lease.call(openScanInThread, { id, range }));
+    } catch (error) {
+      lease.release();
+      throw error;
+    }
+    return {
+      run: async <I, O>({ module, name }: ScanJob<I, O>, input: I): Promise<O> => {
+        this.host.assertUsable();
+        if (closing !== undefined) throw new EngineClosed('the scan is closed');
+        const call = { id, job: { module, name }, input };
+        return this.unwrap(await lease.call(stepScanInThread, call)) as O;
+      },
+      close: () => (closing ??= close()),
+    };
+  }
+
+  private unwrap<O>(outcome: JobOutcome<O>): O {
+    if (outcome.kind === 'done') return outcome.result;
+    throw this.host.fail('bulk work', outcome.cause);
+  }
+}

@@ -1,0 +1,180 @@
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect } from 'chai';
+import fc from 'fast-check';
+import rocksdb from 'rocksdb';
+import {
+  EngineClosed,
+  EngineFailure,
+  MemoryEngine,
+  RocksEngine,
+  type Engine,
+} from '../../../storage/index.js';
+import { toBindingOptions } from '../../../storage/rocks-options.js';
+import { WorkerPool } from '../../../storage/worker-pool.js';
+import { until } from '../../transport/fixture.js';
+import { bytes, everything, get, list, put } from './engine-contract.js';
+import { countSteps, exitJob, getThreadId, listJob, listScan, writeJob } from './sample-jobs.js';
+
+const MiB = 1 << 20;
+const small = { range: everything, bytes: 0 };
+const large = { range: everything, bytes: MiB };
+const all = { ...everything, lengthMax: Infinity };
+const toKey = (n: number): string => `k${String(n).padStart(5, '0')}`;
+const catchError = (promise: Promise<unknown>): Promise<unknown> =>
+  promise.catch((error: unknown) => error);
+
+/** Stores `count` keys with even numbers. A scan of 3,000 is large enough for a thread. */
+const fill = (engine: Engine, count: number): Promise<void> =>
+  put(engine, Object.fromEntries(Array.from({ length: count }, (_, n) => [toKey(2 * n), `${n}`])));
+
+describe('engine jobs and scans', function () {
+  this.timeout(30_000);
+  let base = '';
+  let directories = 0;
+  const engines: Engine[] = [];
+  const createOptions = () => ({
+    directory: join(base, `${directories++}`),
+    memoryBytesMax: 8 * MiB,
+    recordCacheBytes: MiB,
+  });
+  const openRocks = async (options = createOptions()): Promise<Engine> => {
+    const engine = await RocksEngine.open(options);
+    engines.push(engine);
+    return engine;
+  };
+  const openMemory = (): Promise<Engine> => Promise.resolve(new MemoryEngine());
+
+  before(() => {
+    base = mkdtempSync(join(tmpdir(), 'quorate jobs-'));
+  });
+  afterEach(() => Promise.all(engines.splice(0).map((engine) => engine.close())));
+  after(() => {
+    rmSync(base, { recursive: true, force: true });
+  });
+
+  for (const [name, open, options, count] of [
+    ['in memory', openMemory, small, 300],
+    ['on RocksDB, on the calling thread', openRocks, small, 300],
+    ['on RocksDB, in a worker thread', openRocks, large, 3000],
+  ] as const) {
+    describe(name, () => {
+      it('reads any sequence of ranges like an iterator, within the bounds of the scan or job', async () => {
+        const engine = await open();
+        await fill(engine, count);
+        const range = { start: bytes(toKey(10)), end: bytes(toKey(2 * count - 10)) };
+        const visible = await list(engine, range);
+        const scan = await engine.openScan(range);
+        // Most ranges start close to the previous one, where the reader avoids a seek.
+        const step = fc.oneof(fc.integer({ min: -3, max: 40 }), fc.nat(2 * count));
+        const reads = fc.array(fc.tuple(step, fc.nat(200), fc.integer({ min: 1, max: 70 })));
+        await fc.assert(
+          fc.asyncProperty(reads, async (plan) => {
+            let at = 0;
+            const requests = plan.map(([distance, width, lengthMax]) => {
+              at = Math.abs(at + distance) % (2 * count + 20);
+              return { start: bytes(toKey(at)), end: bytes(toKey(at + width)), lengthMax };
+            });
+            const expected = requests.map(({ start, end, lengthMax }) => {
+              const [from, to] = [String(start), String(end)];
+              return visible.filter((pair) => pair >= from && pair < to).slice(0, lengthMax);
+            });
+            const scanned = await Promise.all(requests.map((each) => scan.run(listScan, each)));
+            expect(scanned).to.deep.equal(expected);
+            const read = await engine.runJob(listJob, requests, { ...options, range });
+            expect(read).to.deep.equal(expected);
+          }),
+          { numRuns: 60 },
+        );
+        expect(await scan.run(listScan, all)).to.deep.equal(visible);
+      });
+
+      it('hides later writes from a scan, keeps its state between steps, and rejects steps once it is closed', async () => {
+        const engine = await open();
+        await fill(engine, count);
+        const before = await list(engine);
+        const scan = await engine.openScan(everything);
+        await engine.clear(everything);
+        await put(engine, { a: '1' });
+        expect(await scan.run(listScan, all)).to.deep.equal(before);
+        await scan.run(countSteps, undefined);
+        const { steps, threadId } = await scan.run(countSteps, undefined);
+        expect([steps, threadId > 0]).to.deep.equal([2, options === large]);
+        await scan.close();
+        expect(await catchError(scan.run(listScan, all))).to.be.instanceOf(EngineClosed);
+        expect(await get(engine, 'a')).to.equal('1');
+      });
+
+      it('shows the writes of a job to reads of cached keys, but not to an earlier engine snapshot', async () => {
+        const engine = await open();
+        await put(engine, { a: 'old', b: 'old' });
+        const read = () => Promise.all(['a', 'b', 'c'].map((key) => get(engine, key)));
+        expect(await read()).to.deep.equal(['old', 'old', undefined]);
+        const snapshot = engine.openSnapshot(everything);
+        const threadId = await engine.runJob(writeJob, { a: 'new', b: null, c: 'new' }, options);
+        expect(await read()).to.deep.equal(['new', undefined, 'new']);
+        expect(snapshot.get(bytes('c'))).to.equal(undefined);
+        expect(threadId > 0).to.equal(options === large);
+      });
+
+      it('writes nothing of a job that throws, and stays usable', async () => {
+        const engine = await open();
+        const error = await catchError(engine.runJob(writeJob, { a: '1', throw: '' }, options));
+        expect(String(error)).to.equal('Error: the job gave up');
+        await engine.runJob(writeJob, { b: '2' }, options);
+        expect(await list(engine)).to.deep.equal(['b=2']);
+      });
+    });
+  }
+
+  it('breaks the engine when a worker thread dies', async () => {
+    const engine = await openRocks();
+    await fill(engine, 3000);
+    const scan = await engine.openScan(everything);
+    const error = await catchError(engine.runJob(exitJob, undefined, large));
+    expect(error).to.be.instanceOf(EngineFailure);
+    expect(String(error)).to.match(/a worker thread failed: the thread exited with code 7/);
+    expect(await catchError(get(engine, 'a'))).to.equal(error);
+    expect(await catchError(scan.run(listScan, all))).to.equal(error);
+    await scan.close();
+  });
+
+  it('closes with an open scan, after the jobs in flight and its threads have ended', async () => {
+    const options = createOptions();
+    const engine = await openRocks(options);
+    await fill(engine, 3000);
+    const scan = await engine.openScan(everything);
+    const job = engine.runJob(writeJob, { a: '1' }, large);
+    await engine.close();
+    expect(await job).to.be.above(0);
+    expect(await catchError(scan.run(listScan, all))).to.be.instanceOf(EngineClosed);
+    await scan.close();
+    expect(await get(await openRocks(options), 'a')).to.equal('1');
+  });
+
+  it('starts threads on demand up to the limit, and ends those that are idle and not leased', async () => {
+    const options = createOptions();
+    const db = new rocksdb.RocksLevel(options.directory, toBindingOptions(options));
+    await db.open();
+    const deaths: Error[] = [];
+    const onDeath = (cause: Error): Error => (deaths.push(cause), cause);
+    const pool = new WorkerPool({ handle: db.handle, sizeMax: 2, idleMsMax: 20, onDeath });
+    try {
+      expect(pool.threadCount).to.equal(0);
+      const lease = pool.lease();
+      const leasedId = await lease.call(getThreadId, undefined);
+      const ids = await Promise.all([1, 2, 3, 4].map(() => pool.call(getThreadId, undefined)));
+      expect(new Set(ids).size).to.equal(2);
+      await until('the idle thread ends', () => pool.threadCount === 1);
+      expect(await lease.call(getThreadId, undefined)).to.equal(leasedId);
+      lease.release();
+      await until('the released thread ends', () => pool.threadCount === 0);
+      expect(await pool.call(getThreadId, undefined)).to.not.be.oneOf(ids);
+      expect(deaths).to.deep.equal([]);
+    } finally {
+      await pool.close();
+      await db.close();
+    }
+  });
+});
