@@ -49,7 +49,7 @@ export function unpackChunk(bytes: Uint8Array, prefix: Uint8Array): Pair[] | und
   const findFieldEnd = (at: number): number =>
     at + lengthBytes <= chunk.length ? at + lengthBytes + chunk.readUInt32BE(at) : Infinity;
   const pairs: Pair[] = [];
-  for (let at = 0; at < chunk.length; ) {
+  for (let at = 0; at < chunk.length;) {
     const keyEnd = findFieldEnd(at);
     const valueEnd = findFieldEnd(keyEnd);
     if (valueEnd > chunk.length) return undefined;
