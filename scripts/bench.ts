@@ -9,7 +9,7 @@ import { cpus, tmpdir } from 'node:os';
 import { extname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
-import { Command } from 'commander';
+import { Command, InvalidArgumentError } from 'commander';
 import { LocalCluster } from '../src/testing/local-cluster.js';
 import { printTable } from '../src/cli/output.js';
 import { QuorateClient } from '../src/client/index.js';
@@ -21,6 +21,7 @@ import { measureDurability } from './bench/scenarios/durability.js';
 import { measureGrowth } from './bench/scenarios/growth.js';
 import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
 import { generateLoad } from './bench/load/load-process.js';
+import { largeDataStepNames, measureLargeData } from './bench/large/large-data.js';
 import { median } from './bench/median.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
 import { compareWithRedis } from './bench/compare/redis-comparison.js';
@@ -74,6 +75,14 @@ interface BenchOptions {
   readonly scale: number;
   /** Path of ledis-server, to include LedisDB in the Redis comparison. */
   readonly ledis: string | undefined;
+  /** The data size of `large`. */
+  readonly mib: number;
+  /** The engine memory of the nodes of `large`, or undefined for the server's default. */
+  readonly engineMemoryMib: number | undefined;
+  /** The steps of `large`, or undefined for all. */
+  readonly steps: readonly string[] | undefined;
+  /** The store, variant or commit to compare with. */
+  readonly vs: string | undefined;
 }
 
 /** Benchmarks that start their own cluster or need none. `--only` accepts these names too. */
@@ -93,13 +102,14 @@ const defaultBenchmarks: Readonly<Record<string, (options: BenchOptions) => Prom
 };
 
 /**
- * All benchmarks that `--only` accepts. The two added here are not part of a default run, because
- * `trace` needs h2load and `catch-up` takes minutes.
+ * All benchmarks that `--only` accepts. Those added here are not part of a default run, because
+ * `trace` needs h2load and the others take minutes.
  */
 const allBenchmarks: typeof defaultBenchmarks = {
   ...defaultBenchmarks,
   trace: tracePut,
   'catch-up': measureCatchUp,
+  large: (options) => measureLargeData({ ...options, program: undefined }),
 };
 
 /** The comparisons that `--vs` accepts, besides a commit name. */
@@ -289,17 +299,23 @@ async function measureSimulator(): Promise<void> {
   );
 }
 
-async function main(): Promise<void> {
-  const program: Command = new Command('bench')
-    .option('--seconds <n>', 'duration of each turn', '5')
-    .option('--turns <n>', 'turns of each case', '3')
-    .option(
-      '--keys <n>',
-      'number of keys for --vs, and for the figures of memory and restart',
-      '1000000',
-    )
-    .option('--kills <n>', 'number of leader kills', '20')
-    .option('--groups <n>', 'idle groups on each of three nodes', '1000')
+function parsePositiveNumber(text: string): number {
+  if (!(Number(text) > 0)) throw new InvalidArgumentError('It must be a positive number.');
+  return Number(text);
+}
+
+function parseCount(text: string): number {
+  if (!/^[1-9]\d*$/.test(text)) throw new InvalidArgumentError('It must be a positive integer.');
+  return Number(text);
+}
+
+function defineProgram(): Command {
+  return new Command('bench')
+    .option('--seconds <n>', 'duration of each round', parsePositiveNumber, 5)
+    .option('--turns <n>', 'rounds of each case', parseCount, 3)
+    .option('--keys <n>', 'keys for --vs, and for the figures of memory and restart', parseCount, 1e6)
+    .option('--kills <n>', 'number of leader kills', parseCount, 20)
+    .option('--groups <n>', 'idle groups on each of three nodes', parseCount, 1000)
     .option(
       '--only <text>',
       `only load cases whose name contains this (with --vs, a comma-separated list), or one of ${Object.keys(allBenchmarks).join(', ')}`,
@@ -311,21 +327,22 @@ async function main(): Promise<void> {
     .option(
       '--scale <share>',
       'factor for the keys, rounds and warm-up of --vs, or for the 1 GiB of catch-up',
-      '1',
+      parsePositiveNumber,
+      1,
     )
     .option('--ledis <path>', 'ledis-server, which takes part in --vs redis')
-    .parse();
-  const flags = program.opts<Record<string, string>>();
-  const options: BenchOptions = {
-    seconds: Number(flags['seconds']),
-    turns: Number(flags['turns']),
-    keys: Number(flags['keys']),
-    kills: Number(flags['kills']),
-    groups: Number(flags['groups']),
-    only: flags['only'],
-    scale: Number(flags['scale']),
-    ledis: flags['ledis'],
-  };
+    .option('--mib <n>', 'data size of --only large', parseCount, 1024)
+    .option('--engine-memory-mib <n>', 'engine memory of the nodes of --only large', parseCount)
+    .option(
+      '--steps <list>',
+      `steps of --only large, among ${largeDataStepNames.join(', ')}`,
+      (list) => list.split(','),
+    );
+}
+
+async function main(): Promise<void> {
+  const program: Command = defineProgram().parse();
+  const options = program.opts<BenchOptions>();
   const { stdout: commit } = await execFileAsync('git', ['rev-parse', '--short', 'HEAD'], {
     cwd: projectRoot,
   });
@@ -333,13 +350,16 @@ async function main(): Promise<void> {
     `${new Date().toISOString().slice(0, 10)}, ${cpus().length} x ${cpus()[0]?.model ?? ''}, Node ${process.version}, commit ${commit.trim()}`,
   );
   console.log(`npm run bench -- ${process.argv.slice(2).join(' ')}\n`);
-  const other = flags['vs'];
+  const other = options.vs;
   if (other !== undefined) {
     const compare = comparisons[other];
     if (compare !== undefined) return compare(options);
     const build = buildCommit(other);
     if (typeof build === 'string') program.error(`error: --vs: ${build}`);
-    return compareWithCommit(other, build, options);
+    if (options.only !== 'large') return compareWithCommit(other, build, options);
+    console.log(`Commit ${other}:`);
+    await measureLargeData({ ...options, program: build.server });
+    console.log('\nThis build:');
   }
   const only = options.only === undefined ? undefined : allBenchmarks[options.only];
   if (only !== undefined) return only(options);

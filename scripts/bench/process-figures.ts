@@ -1,14 +1,53 @@
 /** Reads the CPU time and memory of a process from /proc. Works only on Linux. */
-import { readFileSync } from 'node:fs';
+import { readdirSync, readFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 /** Clock ticks per second in /proc/PID/stat. This is 100 on every Linux that Node.js supports. */
 const ticksPerSecond = 100;
 
+/** Positions of the user time in a `stat` file, after the name. The system time follows each. */
+const statFields = { own: 11, children: 13 };
+
+function parseCpuSeconds(stat: string, field: number): number {
+  const fields = stat.slice(stat.lastIndexOf(') ') + 2).split(' ');
+  return (Number(fields[field]) + Number(fields[field + 1])) / ticksPerSecond;
+}
+
 /** Returns the user and system CPU time of all threads of a process. */
 export function readCpuSeconds(pid: number | undefined): number {
-  const fields = readFileSync(`/proc/${pid}/stat`, 'utf8').split(') ')[1]?.split(' ') ?? [];
-  return (Number(fields[11]) + Number(fields[12])) / ticksPerSecond;
+  return parseCpuSeconds(readFileSync(`/proc/${pid}/stat`, 'utf8'), statFields.own);
+}
+
+/** Returns the CPU time of this process's children that have exited. */
+export function readChildCpuSeconds(): number {
+  return parseCpuSeconds(readFileSync('/proc/self/stat', 'utf8'), statFields.children);
+}
+
+/** Returns the `stat` file of a thread, or undefined if the thread has ended. */
+function readThreadStat(pid: number, thread: string): string | undefined {
+  try {
+    return readFileSync(`/proc/${pid}/task/${thread}/stat`, 'utf8');
+  } catch (error) {
+    if (error instanceof Error && /^(ENOENT|ESRCH)/.test(error.message)) return undefined;
+    throw error;
+  }
+}
+
+/** Returns the CPU time of the running threads that `isCounted` selects. */
+export function readThreadCpuSeconds(
+  pids: readonly number[],
+  isCounted: (thread: { readonly name: string; readonly isMain: boolean }) => boolean,
+): number {
+  let seconds = 0;
+  for (const pid of pids)
+    for (const thread of readdirSync(`/proc/${pid}/task`)) {
+      const stat = readThreadStat(pid, thread);
+      if (stat === undefined) continue;
+      const name = stat.slice(stat.indexOf('(') + 1, stat.lastIndexOf(')'));
+      if (isCounted({ name, isMain: Number(thread) === pid }))
+        seconds += parseCpuSeconds(stat, statFields.own);
+    }
+  return seconds;
 }
 
 export function readRssMiB(pid: number | undefined): number {

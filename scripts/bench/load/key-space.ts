@@ -7,6 +7,7 @@ import { MiB } from '../../../src/bytes.js';
 
 const keyBytes = 16;
 export const valueBytes = 256;
+export const largeValueBytes = 1024;
 
 const keyPrefix = Buffer.from('key-0000');
 const hexDigits = Buffer.from('0123456789abcdef');
@@ -33,10 +34,13 @@ export function buildKey(keyNumber: number): Buffer {
   return key;
 }
 
-/** Returns the value of a key. The result aliases the pool and must not be modified. */
-export function deriveValue(keyNumber: number): Buffer {
-  const offset = scatterNumber(keyNumber) % (valuePool.length - valueBytes);
-  return valuePool.subarray(offset, offset + valueBytes);
+/**
+ * Returns the value of a key. A long value begins with the short one. The result aliases the pool
+ * and must not be modified.
+ */
+export function deriveValue(keyNumber: number, bytes = valueBytes): Buffer {
+  const offset = scatterNumber(keyNumber) % (valuePool.length - largeValueBytes);
+  return valuePool.subarray(offset, offset + bytes);
 }
 
 /** Supplies the key number of a load's next operation, or undefined to end the load. */

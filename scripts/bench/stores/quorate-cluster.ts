@@ -15,6 +15,13 @@ import type { ComparedStore, ComparedSystem, Follower } from './compared-store.j
 const putRequestCodec = createCodec<PutRequest>('quorate.v1.PutRequest');
 const getRequestCodec = createCodec<GetRequest>('quorate.v1.GetRequest');
 
+export const quorateMethods = {
+  putPath: '/quorate.v1.KV/Put',
+  getPath: '/quorate.v1.KV/Get',
+  encodePutRequest: (key, value) => putRequestCodec.encode({ key, value }),
+  encodeGetRequest: (key) => getRequestCodec.encode({ key }),
+} satisfies Partial<ComparedStore>;
+
 const loadingPutsInFlight = 2048;
 
 type ClusterOptions = Pick<
@@ -115,10 +122,7 @@ export async function startQuorate(
     token: user?.token,
     library: client,
     addresses: [cluster.node(leader), ...others].map(({ clientAddress }) => clientAddress),
-    putPath: '/quorate.v1.KV/Put',
-    getPath: '/quorate.v1.KV/Get',
-    encodePutRequest: (key, value) => putRequestCodec.encode({ key, value }),
-    encodeGetRequest: (key) => getRequestCodec.encode({ key }),
+    ...quorateMethods,
     loadKeys: async (count) => {
       const nextKey = enumerateKeys(count);
       await runLibraryLoad(client, { operation: 'put', inFlight: loadingPutsInFlight, nextKey });
