@@ -6,6 +6,7 @@ import type { GetRequest, PutRequest } from '../../../proto/messages.js';
 import { createCa, createNodeCertificate } from '../../../src/auth/issue.js';
 import { bootstrapPermissions } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster, type LocalClusterOptions } from '../../../src/testing/local-cluster.js';
+import { timeoutMsMax } from '../../../src/client/client-options.js';
 import { QuorateClient, slotOf } from '../../../src/client/index.js';
 import { enumerateKeys } from '../load/key-space.js';
 import { runLibraryLoad } from '../load/library-load.js';
@@ -22,7 +23,7 @@ export const quorateMethods = {
   encodeGetRequest: (key) => getRequestCodec.encode({ key }),
 } satisfies Partial<ComparedStore>;
 
-const loadingPutsInFlight = 2048;
+const loadingPutsInFlight = 1024;
 
 type ClusterOptions = Pick<
   LocalClusterOptions,
@@ -112,7 +113,12 @@ export async function startQuorate(
   const Client = await importClientClass(library);
   const { cluster, system } = await startProbedCluster(directory, options);
   const { tls } = options.flags ?? {};
-  const client = new Client({ endpoints: cluster.endpoints, ...(tls !== undefined && { tls }) });
+  // The other load generators set no deadline, so that queueing shows as latency, not as failure.
+  const client = new Client({
+    endpoints: cluster.endpoints,
+    timeoutMs: timeoutMsMax,
+    ...(tls !== undefined && { tls }),
+  });
   const leader = (await cluster.leader(1)) ?? 1;
   const user = withRights ? await bootstrapPermissions(client, 'bench') : undefined;
   const others = cluster.nodes.filter(({ node }) => node !== leader);
