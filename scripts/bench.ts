@@ -313,7 +313,12 @@ function defineProgram(): Command {
   return new Command('bench')
     .option('--seconds <n>', 'duration of each round', parsePositiveNumber, 5)
     .option('--turns <n>', 'rounds of each case', parseCount, 3)
-    .option('--keys <n>', 'keys for --vs, and for the figures of memory and restart', parseCount, 1e6)
+    .option(
+      '--keys <n>',
+      'keys for --vs, and for the figures of memory and restart',
+      parseCount,
+      1e6,
+    )
     .option('--kills <n>', 'number of leader kills', parseCount, 20)
     .option('--groups <n>', 'idle groups on each of three nodes', parseCount, 1000)
     .option(

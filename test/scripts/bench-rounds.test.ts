@@ -9,7 +9,8 @@ import { formatRow } from '../../scripts/bench/compare/tables.js';
 
 describe('the selection of benchmark cases', () => {
   const all = ['put 64 x 1', 'put 64 x 16', 'get 64 x 1'].map((name) => ({ name }));
-  const selectNames = (only: string): string[] => selectWorkloads(all, only).map(({ name }) => name);
+  const selectNames = (only: string): string[] =>
+    selectWorkloads(all, only).map(({ name }) => name);
 
   it('selects one case by its whole name, and several by a part', () => {
     expect(selectNames('put 64 x 1')).to.deep.equal(['put 64 x 1']);

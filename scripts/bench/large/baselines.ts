@@ -45,7 +45,7 @@ function iterateAll(db: RocksLevel, mib: number): void {
   const encodings = { keyEncoding: 'buffer', valueEncoding: 'buffer' };
   const iterator = db.iterator({ ...encodings, highWaterMarkBytes: MiB, fillCache: false });
   let records = 0;
-  for (let isFinished = false; !isFinished; ) {
+  for (let isFinished = false; !isFinished;) {
     const { rows, finished } = iterator._nextvSync(recordsPerMib, {});
     records += rows.length / 2;
     isFinished = finished;

@@ -194,9 +194,13 @@ function selectSteps(names: readonly string[] = largeDataStepNames): readonly St
 export async function measureLargeData(options: LargeDataOptions): Promise<void> {
   const { mib, engineMemoryMib = 'default' } = options;
   const steps = selectSteps(options.steps);
-  console.log(`${mib} MiB in values of 1 KiB, one replica, --engine-memory-mib ${engineMemoryMib}.`);
+  console.log(
+    `${mib} MiB in values of 1 KiB, one replica, --engine-memory-mib ${engineMemoryMib}.`,
+  );
   if (mib < reliableMibMin)
-    console.log(`SHORTENED RUN: below ${reliableMibMin} MiB, fixed costs and caches distort the figures.`);
+    console.log(
+      `SHORTENED RUN: below ${reliableMibMin} MiB, fixed costs and caches distort the figures.`,
+    );
   const directory = mkdtempSync(join(tmpdir(), 'quorate-bench-'));
   const backupDirectory = join(directory, 'backup');
   const keyCount = (mib * MiB) / largeValueBytes;

@@ -63,7 +63,8 @@ export class MeteredCluster {
     { program = defaultServerEntryPoint, engineMemoryMib }: MeteredClusterOptions,
     clusterId: string,
   ): Promise<MeteredCluster> {
-    const memory = engineMemoryMib === undefined ? {} : { 'engine-memory-mib': `${engineMemoryMib}` };
+    const memory =
+      engineMemoryMib === undefined ? {} : { 'engine-memory-mib': `${engineMemoryMib}` };
     const local = await LocalCluster.prepare({
       ...buildProbeOptions(directory),
       nodes: 1,

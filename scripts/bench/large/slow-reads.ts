@@ -31,7 +31,9 @@ export async function measureSlowReads(
   await cluster.restart(flags, buildPreloadEnvironment(directory, 'slow-disk'));
   // Each key is read once, so the record cache cannot answer. Consecutive numbers lie far apart.
   const unreadKeys = enumerateKeys(keyCount);
-  const measureClients = async (connections: number): Promise<Record<'rate' | 'stallMs', number>> => {
+  const measureClients = async (
+    connections: number,
+  ): Promise<Record<'rate' | 'stallMs', number>> => {
     let rate = NaN;
     const { stallMs } = await cluster.measure(async () => {
       const { operations, failures, seconds } = await runUnaryLoad({
