@@ -51,6 +51,14 @@ export interface ReadViewRequest {
   after: Uint8Array;
 }
 
+/** Requests what has changed in some slots since an earlier backup. */
+export interface ReadChangesRequest {
+  viewId: string;
+  slots: number[];
+  after: Uint8Array;
+  since: number[];
+}
+
 export interface ReadViewReply {
   parts: SlotPart[];
 }

@@ -71,6 +71,7 @@ const importRules: readonly ImportRule[] = [
       'src/wire',
       'proto',
       'storage',
+      'src/shard/backup-records.ts',
       'src/shard/migration',
       'src/shard/values',
       'src/shard/apply',

@@ -5,6 +5,7 @@
 import type {
   OpenViewReply,
   OpenViewRequest,
+  ReadChangesRequest,
   ReadViewReply,
   ReadViewRequest,
   ReleaseViewReply,
@@ -15,6 +16,7 @@ import { MiB } from '../bytes.js';
 import { invalid, KvError, messageOf } from '../errors.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import { timeSlice } from '../observe/time-slice.js';
+import { encodeChangeList } from '../shard/backup-records.js';
 import type { BackupSnapshot } from '../shard/backup-snapshot.js';
 import { isServing, SlotOwnership, type SlotState } from '../shard/migration/slot-state.js';
 import type { Shard } from '../shard/shard.js';
@@ -91,6 +93,7 @@ export class BackupService {
       Open: (request) => this.openView(request as OpenViewRequest),
       Release: (request) => this.releaseWriteBarrier(request as ViewRequest),
       Read: (request) => this.readView(request as ReadViewRequest),
+      ReadChanges: (request) => this.readChanges(request as ReadChangesRequest),
       Close: async (request) => {
         const view = this.views.get((request as ViewRequest).viewId);
         if (view !== undefined) this.closeView(view);
@@ -140,6 +143,18 @@ export class BackupService {
       this.touchView(viewId);
     }
     return { parts };
+  }
+
+  private async readChanges(request: ReadChangesRequest): Promise<ReadViewReply> {
+    const { slots, after, since } = request;
+    if (since.length !== slots.length) throw invalid('since must have one entry for each slot');
+    const { parts } = await this.readView(request);
+    return {
+      parts: parts.map((part, n) => {
+        const isOnlyPart = part.end && (n > 0 || after.byteLength === 0);
+        return { ...part, records: encodeChangeList(part.records, since[n] ?? 0, isOnlyPart) };
+      }),
+    };
   }
 
   private touchView(id: string): OpenView {

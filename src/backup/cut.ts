@@ -32,6 +32,7 @@ export interface ClusterAccess {
    */
   findLeaders(): Promise<{
     readonly clusterId: string;
+    readonly clusterLevel: number;
     readonly leaders: ReadonlyMap<number, string>;
   }>;
   /** Sends one RPC to one node. Rejects with KvError. */
@@ -50,6 +51,8 @@ export interface ClusterAccess {
   random(): number;
 }
 
+/** The cluster level from which nodes serve change lists, and backups may have increments. */
+const incrementsLevel = 5;
 const attemptsMax = 3;
 const backoffMsMax = 1000;
 /**
@@ -90,7 +93,7 @@ export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = fal
     let failure: Error = createSnapshotError('slots have migrated to a new shard', perShard);
     let foundLeaders = false;
     try {
-      const { clusterId, leaders } = await cluster.findLeaders();
+      const { clusterId, clusterLevel, leaders } = await cluster.findLeaders();
       foundLeaders = true;
       const takenMs = cluster.wallMs();
       snapshots.push(...(await openSnapshots(cluster, leaders, perShard)));
@@ -103,6 +106,9 @@ export async function takeClusterSnapshot(cluster: ClusterAccess, perShard = fal
           isConsistent: !perShard,
           heldMs: Math.max(...snapshots.map((snapshot) => snapshot.heldMs)),
           ...createSlotSources(cluster, snapshots, slots),
+          ...(clusterLevel >= incrementsLevel && {
+            requestChanges: createChangeRequester(cluster, slots),
+          }),
         };
       if (slots !== undefined)
         failure = new Unhealthy(
@@ -201,7 +207,7 @@ function createSlotSources(
       .map(({ metadata }) => metadata);
     const numbers = savedSlots.map(({ slot }) => slot);
     const reader = new SnapshotReader(numbers, (slotNumbers, after) =>
-      readSnapshot(cluster, snapshot, { slots: [...slotNumbers], after }),
+      readSnapshot(cluster, snapshot, rpc.readView, { slots: [...slotNumbers], after }),
     );
     return savedSlots.map((metadata): SlotSource => ({
       metadata,
@@ -215,7 +221,7 @@ function createSlotSources(
     for (const snapshot of snapshots)
       // A failed keep-alive is ignored: if the snapshot is gone, the next read of one of its slots
       // reports the error.
-      readSnapshot(cluster, snapshot, { slots: [], after: new Uint8Array() }).catch(
+      readSnapshot(cluster, snapshot, rpc.readView, { slots: [], after: new Uint8Array() }).catch(
         () => undefined,
       );
   });
@@ -228,16 +234,40 @@ function createSlotSources(
   };
 }
 
+function createChangeRequester(
+  cluster: ClusterAccess,
+  slots: readonly ChosenSlot<OpenSnapshot>[],
+): NonNullable<Cut['requestChanges']> {
+  const sinceBySlot = new Map<number, number>();
+  const readers = new Map<number, SnapshotReader>();
+  for (const snapshot of new Set(slots.map((slot) => slot.snapshot))) {
+    const reader = new SnapshotReader([], (numbers, after) => {
+      const since = numbers.map((slot) => sinceBySlot.get(slot) ?? 0);
+      return readSnapshot(cluster, snapshot, rpc.readChanges, { slots: [...numbers], after, since });
+    });
+    for (const slot of slots)
+      if (slot.snapshot === snapshot) readers.set(slot.metadata.slot, reader);
+  }
+  return (slot, since) => {
+    const reader = readers.get(slot);
+    if (reader === undefined) throw new Error(`slot ${slot} is not in the cut`);
+    sinceBySlot.set(slot, since);
+    reader.add(slot);
+    return reader.readChunks(slot);
+  };
+}
+
 /** Reads from a snapshot, and retries after transient errors such as a lost reply. */
-async function readSnapshot(
+async function readSnapshot<Q extends ReadViewRequest>(
   cluster: ClusterAccess,
   { address, id, shard }: OpenSnapshot,
-  request: Omit<ReadViewRequest, 'viewId'>,
+  method: RpcMethod<Q, ReadViewReply>,
+  request: Omit<Q, 'viewId'>,
 ): Promise<ReadViewReply> {
   for (let attempt = 1; ; attempt++)
     try {
-      const fullRequest = { ...request, viewId: id };
-      return await cluster.callNode(address, rpc.readView, fullRequest, {
+      const fullRequest = { ...request, viewId: id } as Q;
+      return await cluster.callNode(address, method, fullRequest, {
         timeoutMs: readTimeoutMs,
       });
     } catch (error) {

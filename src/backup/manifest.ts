@@ -2,13 +2,18 @@
  * A backup's manifest lists its slots, and the packs (data files) that hold their records. It is a
  * JSON file with the fields `format`, `backup`, and `sha256`, the checksum of the JSON text of
  * `backup`. Later versions must read every format that an earlier version has written.
+ *
+ * A backup with a `base` has format 2, in which slots may have increments. Its `slots` is
+ * compressed, because several MiB of JSON would outweigh a small increment. In both formats, a
+ * manifest lists every pack that the backup needs, so it never depends on another manifest.
  */
 import { createHash } from 'node:crypto';
+import { gunzipSync, gzipSync } from 'node:zlib';
 import { z } from 'zod';
 import { slotOf } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 
-const manifestFormatVersion = 1;
+const [plainFormat, incrementalFormat] = [1, 2];
 
 const nonNegativeInt = z.number().int().nonnegative();
 const packSchema = z.object({ sha256: z.string().regex(/^[0-9a-f]{64}$/), bytes: nonNegativeInt });
@@ -37,16 +42,30 @@ const slotSchema = z.object({
   bytes: nonNegativeInt,
   /** The checksum of the slot's backed-up records. */
   sum: nonNegativeInt,
-  /** The locations of the slot's records in the pack files. */
+  /** The locations of the slot's last whole copy in the pack files. */
   places: z.array(extentSchema),
+  /** The locations of each increment since that copy, oldest first. */
+  increments: z.array(z.array(extentSchema)).exactOptional(),
+  /** The size of the records that those increments have replaced or deleted. */
+  obsoleteBytes: nonNegativeInt.exactOptional(),
 });
 const backupSchema = z.object({
   id: z.string(),
   clusterId: z.string(),
   takenMs: nonNegativeInt,
   isConsistent: z.boolean(),
+  /** The backup that this one was compared with. It may have been pruned since. */
+  base: z.string().exactOptional(),
   packs: z.array(packSchema),
   slots: z.array(slotSchema),
+});
+const compressedBackupSchema = backupSchema.extend({ slots: z.string() });
+const slotColumnsSchema = z.record(z.string(), z.array(z.unknown()));
+/** A slot whose offsets are relative to the end of the previous extent in the same pack. */
+const relativeExtentsSchema = z.array(z.tuple([nonNegativeInt, z.number().int(), nonNegativeInt]));
+const relativeSlotSchema = slotSchema.extend({
+  places: relativeExtentsSchema,
+  increments: z.array(relativeExtentsSchema).exactOptional(),
 });
 const manifestFileSchema = z.object({
   format: nonNegativeInt,
@@ -61,12 +80,63 @@ export type Pack = z.output<typeof packSchema>;
 /** A byte range in a pack file: [pack index, byte offset, byte length]. */
 export type Extent = z.output<typeof extentSchema>;
 
+/** The locations of a slot's whole copy and of its increments. */
+export interface SlotChain {
+  readonly places: readonly Extent[];
+  readonly increments?: readonly (readonly Extent[])[];
+}
+
+/** Lists the extents of a slot's whole copy, and then those of its increments. */
+export function listExtents({ places, increments = [] }: SlotChain): readonly Extent[] {
+  return [...places, ...increments.flat()];
+}
+
+/** Returns a copy of a slot with each extent converted, in the order of `listExtents`. */
+export function mapExtents(slot: ManifestSlot, convert: (extent: Extent) => Extent): ManifestSlot {
+  const places = slot.places.map(convert);
+  const increments = slot.increments?.map((increment) => increment.map(convert));
+  return increments === undefined ? { ...slot, places } : { ...slot, places, increments };
+}
+
 export function encodeManifest(manifest: Manifest): string {
-  return JSON.stringify({
-    format: manifestFormatVersion,
-    sha256: hashJson(manifest),
-    backup: manifest,
-  });
+  const [format, backup] =
+    manifest.base === undefined
+      ? [plainFormat, manifest]
+      : [incrementalFormat, { ...manifest, slots: compressSlots(manifest.slots) }];
+  return JSON.stringify({ format, sha256: hashJson(backup), backup });
+}
+
+/**
+ * Encodes slots as base64 of gzip of JSON. The JSON has one array for each field, and its offsets
+ * are relative and so mostly 0, because similar values compress better.
+ */
+function compressSlots(slots: readonly ManifestSlot[]): string {
+  const packEnds = new Map<number, number>();
+  const rows = slots.map((slot) =>
+    mapExtents(slot, ([pack, from, length]) => {
+      const gap = from - (packEnds.get(pack) ?? 0);
+      packEnds.set(pack, from + length);
+      return [pack, gap, length];
+    }),
+  );
+  const fields = slotSchema.keyof().options;
+  const columns = fields.map((field) => [field, rows.map((row) => row[field] ?? null)]);
+  return gzipSync(JSON.stringify(Object.fromEntries(columns))).toString('base64');
+}
+
+function decompressSlots(text: string): ManifestSlot[] {
+  const json = gunzipSync(Buffer.from(text, 'base64')).toString();
+  const rows: Record<string, unknown>[] = [];
+  for (const [field, column] of Object.entries(slotColumnsSchema.parse(JSON.parse(json))))
+    for (const [n, value] of column.entries()) if (value !== null) (rows[n] ??= {})[field] = value;
+  const packEnds = new Map<number, number>();
+  return Array.from(rows, (row) =>
+    mapExtents(relativeSlotSchema.parse(row), ([pack, gap, length]) => {
+      const from = (packEnds.get(pack) ?? 0) + gap;
+      packEnds.set(pack, from + length);
+      return [pack, from, length];
+    }),
+  );
 }
 
 /**
@@ -80,15 +150,19 @@ export function decodeManifest(text: string, name: string): Manifest {
   } catch {
     throw createDamagedManifestError(name);
   }
-  if (file.format > manifestFormatVersion)
+  if (file.format > incrementalFormat)
     throw new UsageError(
-      `backup ${name} has format ${file.format}, and this version reads formats up to ${manifestFormatVersion}: ` +
+      `backup ${name} has format ${file.format}, and this version reads formats up to ${incrementalFormat}: ` +
         'use the version that wrote it, or a newer one',
     );
-  const backup = backupSchema.safeParse(file.backup);
-  if (hashJson(file.backup) !== file.sha256 || !backup.success)
+  if (hashJson(file.backup) !== file.sha256) throw createDamagedManifestError(name);
+  try {
+    if (file.format < incrementalFormat) return backupSchema.parse(file.backup);
+    const backup = compressedBackupSchema.parse(file.backup);
+    return { ...backup, slots: decompressSlots(backup.slots) };
+  } catch {
     throw createDamagedManifestError(name);
-  return backup.data;
+  }
 }
 
 function hashJson(backup: unknown): string {

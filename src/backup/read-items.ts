@@ -13,8 +13,8 @@ import { Unhealthy } from '../command-errors.js';
 import { encodeBulkStrings, type DumpItem } from './dump-item.js';
 import type { BackupRepository } from './repository.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
-import { PackReader } from './packs.js';
 import { decodeRecords, type BackupRecord } from './records.js';
+import { SlotReader } from './slot-reader.js';
 
 /**
  * An element's key consists of the collection id, a 4-byte hash of the element's name, and the name
@@ -42,10 +42,10 @@ export async function* readDumpItems(
   prefix: Uint8Array,
 ): AsyncGenerator<DumpItem> {
   const slots = manifest.slots.filter((each) => mayContainPrefix(each, prefix));
-  const reader = new PackReader(repository.store, { packs: manifest.packs, slots });
+  const reader = new SlotReader(repository.store, manifest.packs, slots);
   for (const slot of slots) {
     const items = new SlotDumpConverter(prefix, slot.logTimeMs);
-    for await (const block of reader.read(slot.places))
+    for await (const block of reader.read(slot))
       for (const record of decodeRecords(block)) yield* items.convertRecord(record);
     items.finish();
   }

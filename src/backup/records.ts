@@ -4,9 +4,11 @@
  */
 import { KeyKind } from '../../storage/index.js';
 import { ByteReader } from '../bytes.js';
-import { addChecksum, computeRecordChecksum } from '../shard/apply/content-checksum.js';
+import { addChecksum } from '../shard/apply/content-checksum.js';
+import { RecordCounter, RecordCursor, type RecordTotals } from '../shard/backup-records.js';
 import { decodeRecord, type MigrationRecord } from '../shard/migration/migration-step.js';
 
+export type { RecordTotals };
 export type BackupRecord = MigrationRecord & { readonly stored: Uint8Array };
 
 /**
@@ -15,22 +17,11 @@ export type BackupRecord = MigrationRecord & { readonly stored: Uint8Array };
  */
 export function* decodeRecords(chunk: Uint8Array): Generator<BackupRecord> {
   for (const reader = new ByteReader(chunk); reader.remaining > 0;) {
-    const { stored, ...record } = decodeRecord(reader);
-    if (stored === undefined || record.kind === KeyKind.session)
+    const { kind, key, change, stored } = decodeRecord(reader);
+    if (stored === undefined || kind === KeyKind.session)
       throw new RangeError('a backup must not contain session records or tombstones');
-    yield { ...record, stored };
+    yield { kind, key, change, stored };
   }
-}
-
-/**
- * The key count, size and checksum of a slot's records. A shard tracks the same numbers
- * (slot-state.ts).
- */
-export interface RecordTotals {
-  readonly keys: number;
-  readonly bytes: number;
-  /** The sum of the records' checksums. */
-  readonly sum: number;
 }
 
 export const emptyTotals: RecordTotals = { keys: 0, bytes: 0, sum: 0 };
@@ -39,12 +30,12 @@ export function addTotals(a: RecordTotals, b: RecordTotals): RecordTotals {
   return { keys: a.keys + b.keys, bytes: a.bytes + b.bytes, sum: addChecksum(a.sum, b.sum) };
 }
 
+export function areTotalsEqual(a: RecordTotals, b: RecordTotals): boolean {
+  return a.keys === b.keys && a.bytes === b.bytes && a.sum === b.sum;
+}
+
 export function computeTotals(chunk: Uint8Array): RecordTotals {
-  let [keys, bytes, sum] = [0, 0, 0];
-  for (const { kind, key, stored } of decodeRecords(chunk)) {
-    if (kind === KeyKind.value) keys++;
-    bytes += key.byteLength + stored.byteLength;
-    sum = addChecksum(sum, computeRecordChecksum(kind, key, stored));
-  }
-  return { keys, bytes, sum };
+  const totals = new RecordCounter();
+  for (const record = new RecordCursor(chunk); record.advance();) totals.add(record);
+  return totals;
 }

@@ -134,7 +134,7 @@ function groupByHashSlot({ slots }: Manifest): readonly HashSlotData[] {
       change: highest(({ change }) => change),
       logTimeMs: highest(({ logTimeMs }) => logTimeMs),
       totals: parts.reduce(addTotals, emptyTotals),
-      places: parts.flatMap(({ places }) => places),
+      chains: parts,
     };
   });
 }

@@ -17,9 +17,9 @@ import { decodeSlotState, SlotOwnership, type SlotState } from '../shard/migrati
 import type { Slot } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
-import type { Manifest, Extent } from './manifest.js';
-import { PackReader } from './packs.js';
+import type { Manifest, SlotChain } from './manifest.js';
 import { decodeRecords, type RecordTotals, type BackupRecord } from './records.js';
+import { SlotReader } from './slot-reader.js';
 
 /** The backed-up data of a hash slot, including its keys that were pinned to slots of their own. */
 export interface HashSlotData {
@@ -32,8 +32,8 @@ export interface HashSlotData {
   /** The shard's replicated clock at the time of the backup, in Unix milliseconds. */
   readonly logTimeMs: number;
   readonly totals: RecordTotals;
-  /** The locations of the slot's records in the backup's pack files. */
-  readonly places: readonly Extent[];
+  /** The locations of the records of the hash slot and of each of its pins. */
+  readonly chains: readonly SlotChain[];
 }
 
 export interface ImportOptions {
@@ -76,7 +76,8 @@ export class ShardImport {
    */
   async run(hashSlots: readonly HashSlotData[]): Promise<void> {
     const { repository, manifest } = this.options;
-    const reader = new PackReader(repository.store, { packs: manifest.packs, slots: hashSlots });
+    const chains = hashSlots.flatMap((hashSlot) => hashSlot.chains);
+    const reader = new SlotReader(repository.store, manifest.packs, chains);
     for (const batch of splitIntoBatches(hashSlots)) {
       const states = await this.executeSteps(batch, [
         buildMigrationStep('importBegin', batch.map(buildSlotStepArgs)),
@@ -110,7 +111,7 @@ export class ShardImport {
 
   private async importSlots(
     hashSlots: readonly PendingImport[],
-    reader: PackReader,
+    reader: SlotReader,
   ): Promise<void> {
     let [parts, bytes]: [ChunkPart[], number] = [[], 0];
     for (const hashSlot of hashSlots) {
@@ -153,8 +154,8 @@ export class ShardImport {
    * already sent.
    */
   private async *readChunkParts(
-    { slot, places, sent, copied }: PendingImport,
-    reader: PackReader,
+    { slot, chains, sent, copied }: PendingImport,
+    reader: SlotReader,
   ): AsyncGenerator<ChunkPart> {
     if (copied) return;
     let [recordsToSkip, after] = [sent, sent];
@@ -169,7 +170,7 @@ export class ShardImport {
       after = next;
       return { slot, progress, records };
     };
-    for await (const block of reader.read(places)) {
+    for await (const block of reader.readAll(chains)) {
       let [records, bytes]: [BackupRecord[], number] = [[], 0];
       for (const record of decodeRecords(block)) {
         if (recordsToSkip > 0) {

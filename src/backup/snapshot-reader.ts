@@ -33,6 +33,11 @@ export class SnapshotReader {
     this.readSlotParts = read;
   }
 
+  /** Adds a slot that will be read after all earlier ones. */
+  add(slot: number): void {
+    this.unfetchedSlots.add(slot);
+  }
+
   skip(slot: number): void {
     this.unfetchedSlots.delete(slot);
   }

@@ -2,57 +2,96 @@
  * Verifies that a backup can be restored, by reading its packs and comparing each slot with the
  * manifest.
  */
+import { crc32 } from 'node:zlib';
 import { Unhealthy } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
-import { groupBy, type Manifest, type ManifestSlot } from './manifest.js';
+import { groupBy, type Extent, type Manifest, type ManifestSlot, type Pack } from './manifest.js';
 import { decompressBlocks, packDirectory, readAndVerifyPack, requirePacks } from './packs.js';
-import { addTotals, computeTotals, emptyTotals, type RecordTotals } from './records.js';
+import { addTotals, areTotalsEqual, computeTotals, emptyTotals } from './records.js';
+import type { RecordTotals } from './records.js';
+import { SlotReader } from './slot-reader.js';
+import type { BackupStore } from './stores/store.js';
 
 /**
  * Verifies all slots of a backup. Rejects with an Unhealthy error that names what is missing or
  * damaged.
  */
-export function verifyBackup(
-  repository: BackupRepository,
-  manifest: Manifest,
-  onProgress?: (slots: number) => void,
-): Promise<void> {
-  return verifySlots(repository, manifest, manifest.slots, onProgress);
-}
-
-/**
- * Verifies the given slots, reading each of their packs once. For the other packs it checks only
- * existence and size.
- */
-export async function verifySlots(
+export async function verifyBackup(
   { store }: BackupRepository,
   manifest: Manifest,
-  slots: readonly ManifestSlot[],
   onProgress: (slots: number) => void = () => undefined,
 ): Promise<void> {
-  requirePacks(await store.list(packDirectory), manifest.packs);
-  const places = slots.flatMap((slot) => slot.places.map((place) => ({ slot, place })));
-  const byPack = groupBy(places, ({ place: [pack] }) => pack);
+  const { packs, slots } = manifest;
+  requirePacks(await store.list(packDirectory), packs);
   const found = new Map<ManifestSlot, RecordTotals>();
-  for (const [index, { sha256 }] of manifest.packs.entries()) {
-    const packExtents = byPack.get(index);
-    if (packExtents === undefined) continue;
-    const pack = await readAndVerifyPack(store, sha256);
-    for (const { slot, place } of packExtents) {
-      const [, from, length] = place;
-      for await (const block of decompressBlocks(pack.subarray(from, from + length), sha256))
-        found.set(slot, addTotals(found.get(slot) ?? emptyTotals, computeTotals(block)));
-    }
+  const countBlock = (slot: ManifestSlot, block: Buffer): void => {
+    found.set(slot, addTotals(found.get(slot) ?? emptyTotals, computeTotals(block)));
     onProgress(found.size);
-  }
+  };
+  const copies = slots.filter(({ increments }) => increments === undefined);
+  await readPacks(store, [...packs.entries()], copies, countBlock);
+  // A chain spans several packs, so it is read again, and merged as a restore would merge it.
+  const chains = slots.filter(({ increments }) => increments !== undefined);
+  const reader = new SlotReader(store, packs, chains);
+  for (const slot of chains) for await (const block of reader.read(slot)) countBlock(slot, block);
   for (const slot of slots) {
     const content = found.get(slot) ?? emptyTotals;
-    const { keys, bytes, sum } = slot;
-    if (content.keys !== keys || content.bytes !== bytes || content.sum !== sum)
+    if (!areTotalsEqual(content, slot))
       throw new Unhealthy(
-        `slot ${slot.slot} of backup ${manifest.id} has ${content.keys} keys, and should have ${keys} with the same ` +
+        `slot ${slot.slot} of backup ${manifest.id} has ${content.keys} keys, and should have ${slot.keys} with the same ` +
           'content: use another backup, and check the disk that holds the backups',
       );
   }
   onProgress(slots.length);
+}
+
+/** A whole copy or an increment that a new backup has written. */
+export interface WrittenRun {
+  readonly slot: number;
+  readonly places: readonly Extent[];
+  /** The CRC-32 of the records before compression. */
+  readonly crc: number;
+}
+
+/**
+ * Verifies that the new packs of a backup return what was written. For the packs that it shares
+ * with its base, checks only existence and size.
+ */
+export async function verifyWrittenRuns(
+  { store }: BackupRepository,
+  { id, packs }: Manifest,
+  runs: readonly WrittenRun[],
+): Promise<void> {
+  requirePacks(await store.list(packDirectory), packs);
+  const written = new Set(runs.flatMap(({ places }) => places.map(([pack]) => pack)));
+  const newPacks = [...packs.entries()].filter(([index]) => written.has(index));
+  const found = new Map<WrittenRun, number>();
+  await readPacks(store, newPacks, runs, (run, block) => {
+    found.set(run, crc32(block, found.get(run) ?? 0));
+  });
+  const damaged = runs.find((run) => (found.get(run) ?? 0) !== run.crc);
+  if (damaged !== undefined)
+    throw new Unhealthy(
+      `slot ${damaged.slot} of backup ${id} differs from what was written: check the disk that holds the backups, ` +
+        'and repeat the backup',
+    );
+}
+
+/** Reads and verifies each pack once, and passes the blocks of `runs` in it to `onBlock`. */
+async function readPacks<Run extends Pick<WrittenRun, 'places'>>(
+  store: BackupStore,
+  packsByIndex: readonly (readonly [number, Pack])[],
+  runs: readonly Run[],
+  onBlock: (run: Run, block: Buffer) => void,
+): Promise<void> {
+  const extents = runs.flatMap((run) => run.places.map((extent) => ({ run, extent })));
+  const byPack = groupBy(extents, ({ extent: [pack] }) => pack);
+  for (const [index, { sha256 }] of packsByIndex) {
+    const pack = await readAndVerifyPack(store, sha256);
+    for (const { run, extent } of byPack.get(index) ?? []) {
+      const [, from, length] = extent;
+      for await (const block of decompressBlocks(pack.subarray(from, from + length), sha256))
+        onBlock(run, block);
+    }
+  }
 }

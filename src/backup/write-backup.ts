@@ -4,12 +4,16 @@
  */
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { crc32 } from 'node:zlib';
 import { messageOf } from '../errors.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
+import { decodeChangeList } from '../shard/backup-records.js';
+import { BaseMismatch, canExtendChain, IncrementBuilder } from './increment.js';
 import type { BackupRepository } from './repository.js';
 import {
   groupBy,
   findHashSlot,
+  mapExtents,
   type Manifest,
   type Pack,
   type Extent,
@@ -19,15 +23,18 @@ import { runWorkers } from './parallel.js';
 import { PackWriter, type PackSizes } from './packs.js';
 import { addTotals, computeTotals, emptyTotals } from './records.js';
 import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';
-import { verifySlots } from './verify.js';
+import { SlotReader } from './slot-reader.js';
+import { verifyWrittenRuns, type WrittenRun } from './verify.js';
 import { shellQuote } from '../config/shell-quote.js';
 
 /** The number of slots that are copied concurrently. Each writer fills its own pack file. */
 const writersMax = 4;
+/** A writer extends this many neighbouring chains at a time, so that it can prefetch their data. */
+const chainsPerBatch = 256;
 
 export interface WriteOptions {
   /**
-   * The base of an incremental backup, by name or 'latest'. Slots unchanged since then are not
+   * The base of an incremental backup, by name or 'latest'. Only what has changed since then is
    * copied. Without it, the backup is a full one.
    */
   readonly since?: string | undefined;
@@ -49,8 +56,10 @@ export interface WriteOptions {
  */
 export interface WrittenBackup {
   readonly manifest: Manifest;
-  /** The slots whose data this backup wrote itself. */
+  /** The slots for which this backup wrote a whole copy or an increment. */
   readonly copied: readonly ManifestSlot[];
+  /** The compressed size of the records that this backup wrote. */
+  readonly writtenBytes: number;
 }
 
 /**
@@ -65,9 +74,9 @@ export async function writeBackup(
   let id: string | undefined;
   try {
     id = await repository.beginBackup();
-    const run = new BackupWriter(repository, id, cut, options);
+    const backupId = id;
     const work = readBaseManifest(repository, cut.clusterId, options.since).then((base) =>
-      run.run(base),
+      new BackupWriter(repository, { id: backupId, base }, cut, options).run(),
     );
     const written = await Promise.race([work, rejectOnAbort(options.signal)]);
     await repository.commit(written.manifest);
@@ -104,106 +113,214 @@ async function readBaseManifest(
   return since === undefined ? undefined : manifest;
 }
 
+/** A changed slot whose chain gets another increment. */
+interface ChainExtension {
+  readonly source: SlotSource;
+  /** The slot in the base backup. */
+  readonly previous: ManifestSlot;
+  readonly changeLists: AsyncIterable<Uint8Array>;
+}
+
 class BackupWriter {
   private readonly repository: BackupRepository;
   private readonly backupId: string;
+  private readonly base: Manifest | undefined;
   private readonly clusterSnapshot: Cut;
   private readonly options: WriteOptions;
   private readonly packs: Pack[] = [];
+  /** Maps the index of a pack in the base backup to its index in `packs`. */
+  private readonly sharedPackIndexes = new Map<number, number>();
   private readonly slots: ManifestSlot[] = [];
   private readonly copiedSlots: ManifestSlot[] = [];
+  private readonly writtenRuns: WrittenRun[] = [];
   private readonly startedMs = performance.now();
   private bytesRead = 0;
 
-  constructor(repository: BackupRepository, id: string, cut: Cut, options: WriteOptions) {
+  constructor(
+    repository: BackupRepository,
+    { id, base }: { readonly id: string; readonly base: Manifest | undefined },
+    cut: Cut,
+    options: WriteOptions,
+  ) {
     this.repository = repository;
     this.backupId = id;
+    this.base = base;
     this.clusterSnapshot = cut;
     this.options = options;
   }
 
-  async run(base: Manifest | undefined): Promise<WrittenBackup> {
-    const { clusterId, takenMs, isConsistent } = this.clusterSnapshot;
+  async run(): Promise<WrittenBackup> {
+    const { base } = this;
+    const { clusterId, takenMs, isConsistent, requestChanges } = this.clusterSnapshot;
     // Slots are copied in ascending order, because the snapshot reader prefetches in that order.
-    const changed = this.reuseUnchangedSlots(base).toSorted(
-      (a, b) => a.metadata.slot - b.metadata.slot,
-    );
-    await runWorkers(writersMax, changed, (sources) => this.copySlots(sources));
-    const slots = this.slots.toSorted((a, b) => a.slot - b.slot);
+    const changed = this.reuseUnchangedSlots().toSorted((a, b) => a.metadata.slot - b.metadata.slot);
+    const { copies, extensions } = this.planChangedSlots(changed);
+    await this.runWriters(copies, (source, writer) => this.copySlot(source, writer));
+    const batches = groupBy(extensions, ({ previous }) => Math.floor(previous.slot / chainsPerBatch));
+    await this.runWriters(batches.values(), (batch, writer) => this.extendChains(batch, writer));
     const manifest = {
       id: this.backupId,
       clusterId,
       takenMs,
       isConsistent,
+      // Below cluster level 5 the manifest names no base, which keeps it in format 1.
+      ...(base !== undefined && requestChanges !== undefined && { base: base.id }),
       packs: this.packs,
-      slots,
+      slots: this.slots.toSorted((a, b) => a.slot - b.slot),
     };
-    await verifySlots(this.repository, manifest, this.copiedSlots);
-    return { manifest, copied: this.copiedSlots };
+    await verifyWrittenRuns(this.repository, manifest, this.writtenRuns);
+    const extents = this.writtenRuns.flatMap(({ places }) => places);
+    const writtenBytes = extents.reduce((sum, [, , length]) => sum + length, 0);
+    return { manifest, copied: this.copiedSlots, writtenBytes };
   }
 
   /**
-   * Reuses the base backup's data for the slots that have not changed since, and returns the slots
-   * that must be copied.
+   * Reuses the base backup's data for the slots that have not changed since, and returns the other
+   * slots.
    */
-  private reuseUnchangedSlots(base: Manifest | undefined): readonly SlotSource[] {
-    const old = groupBy(base?.slots ?? [], findHashSlot);
-    const groups = groupBy(this.clusterSnapshot.sources, ({ metadata }) =>
-      findHashSlot(toManifestEntry(metadata)),
-    );
-    const indexes = new Map<number, number>();
+  private reuseUnchangedSlots(): readonly SlotSource[] {
+    const { sources: allSources, requestChanges } = this.clusterSnapshot;
+    const old = groupBy(this.base?.slots ?? [], findHashSlot);
+    const groups = groupBy(allSources, ({ metadata }) => findHashSlot(toManifestEntry(metadata)));
     return [...groups].flatMap(([hashSlot, sources]) => {
       const previous = old.get(hashSlot) ?? [];
       const isSame =
         previous.length === sources.length &&
         sources.every(({ metadata }) => previous.some((each) => isUnchanged(each, metadata)));
-      if (!isSame || base === undefined) return sources;
+      const fitsFormat =
+        requestChanges !== undefined || previous.every((slot) => slot.increments === undefined);
+      if (!isSame || !fitsFormat) return sources;
       for (const source of sources) source.skip?.();
-      for (const slot of previous) {
-        const places = slot.places.map(([pack, ...rest]): Extent => {
-          const index = indexes.get(pack) ?? this.packs.push(getPack(base, pack)) - 1;
-          indexes.set(pack, index);
-          return [index, ...rest];
-        });
-        this.slots.push({ ...slot, places });
-      }
+      for (const slot of previous) this.slots.push(this.shareData(slot));
       return [];
     });
   }
 
-  /** Copies slots sequentially into this worker's packs. */
-  private async copySlots(sources: Iterable<SlotSource>): Promise<void> {
-    const writer = new PackWriter(this.repository.store, this.packs, this.options.sizes);
-    for (const source of sources) {
-      let content = emptyTotals;
-      const places = await writer.write(this.throttle(source.readChunks()), (chunk) => {
-        content = addTotals(content, computeTotals(chunk));
-      });
-      const slot = { ...toManifestEntry(source.metadata), ...content, places: [...places] };
-      this.slots.push(slot);
-      this.copiedSlots.push(slot);
-      this.options.onProgress?.({ slots: this.slots.length, bytes: this.bytesRead });
-    }
-    await writer.flushPack();
+  /** Adds the packs of a slot of the base to this backup, and returns the slot with their indexes. */
+  private shareData(slot: ManifestSlot): ManifestSlot {
+    return mapExtents(slot, ([baseIndex, from, length]) => {
+      const pack = this.base?.packs[baseIndex];
+      if (pack === undefined)
+        throw new Unhealthy(`backup ${this.base?.id ?? ''} does not list pack ${baseIndex}`);
+      const index = this.sharedPackIndexes.get(baseIndex) ?? this.packs.push(pack) - 1;
+      this.sharedPackIndexes.set(baseIndex, index);
+      return [index, from, length];
+    });
   }
 
-  private async *throttle(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  /** Divides the changed slots into those that are copied whole, and those that get an increment. */
+  private planChangedSlots(changed: readonly SlotSource[]): {
+    readonly copies: readonly SlotSource[];
+    readonly extensions: readonly ChainExtension[];
+  } {
+    const { requestChanges } = this.clusterSnapshot;
+    const baseSlots = new Map(this.base?.slots.map((slot) => [slot.slot, slot]));
+    const [copies, extensions]: [SlotSource[], ChainExtension[]] = [[], []];
+    for (const source of changed) {
+      const previous = baseSlots.get(source.metadata.slot);
+      if (requestChanges === undefined || previous === undefined || !canExtendChain(previous)) {
+        copies.push(source);
+        continue;
+      }
+      source.skip?.();
+      const changeLists = requestChanges(previous.slot, previous.change);
+      extensions.push({ source, previous, changeLists });
+    }
+    return { copies, extensions };
+  }
+
+  /** Distributes items over concurrent writers, each of which fills its own packs. */
+  private runWriters<T>(
+    items: Iterable<T>,
+    write: (item: T, writer: PackWriter) => Promise<void>,
+  ): Promise<void> {
+    return runWorkers(writersMax, items, async (ownItems) => {
+      const writer = new PackWriter(this.repository.store, this.packs, this.options.sizes);
+      for (const item of ownItems) await write(item, writer);
+      await writer.flushPack();
+    });
+  }
+
+  private async copySlot(source: SlotSource, writer: PackWriter): Promise<void> {
+    let totals = emptyTotals;
+    const chunks = this.throttle(source.readChunks(), (chunk) => {
+      totals = addTotals(totals, computeTotals(chunk));
+      return chunk.byteLength;
+    });
+    const places = await this.writeRun(source, writer, chunks);
+    this.addSlot({ ...toManifestEntry(source.metadata), ...totals, places }, true);
+  }
+
+  private async extendChains(batch: readonly ChainExtension[], writer: PackWriter): Promise<void> {
+    const chains = batch.map(({ previous }) => previous);
+    const reader = new SlotReader(this.repository.store, this.base?.packs ?? [], chains);
+    for (const extension of batch)
+      try {
+        await this.extendChain(extension, reader, writer);
+      } catch (error) {
+        if (!(error instanceof BaseMismatch)) throw error;
+        await this.copySlot(extension.source, writer);
+      }
+  }
+
+  private async extendChain(
+    { source, previous, changeLists }: ChainExtension,
+    reader: SlotReader,
+    writer: PackWriter,
+  ): Promise<void> {
+    const builder = new IncrementBuilder(reader.read(previous));
+    // The rate limit protects the node, so it counts what the node has read, and not what it sent.
+    const lists = this.throttle(changeLists, (list) => decodeChangeList(list).totals.bytes);
+    const places = await this.writeRun(source, writer, builder.build(lists));
+    const entry = { ...toManifestEntry(source.metadata), ...builder.totals };
+    if (builder.isWholeSlot) {
+      this.addSlot({ ...entry, places }, true);
+      return;
+    }
+    const slot = { ...this.shareData(previous), ...entry };
+    // The increment is empty if only session records have changed, or if the slot has migrated.
+    if (places.length > 0) {
+      slot.increments = [...(slot.increments ?? []), places];
+      slot.obsoleteBytes = (slot.obsoleteBytes ?? 0) + builder.obsoleteBytes;
+    }
+    this.addSlot(slot, places.length > 0);
+  }
+
+  /** Writes a whole copy or an increment of a slot, and returns its locations. */
+  private async writeRun(
+    { metadata: { slot } }: SlotSource,
+    writer: PackWriter,
+    chunks: AsyncIterable<Uint8Array>,
+  ): Promise<Extent[]> {
+    let crc = 0;
+    const places = await writer.write(chunks, (chunk) => {
+      if (chunk.byteLength > 0) crc = crc32(chunk, crc);
+    });
+    this.writtenRuns.push({ slot, places, crc });
+    return [...places];
+  }
+
+  private addSlot(slot: ManifestSlot, isCopied: boolean): void {
+    this.slots.push(slot);
+    if (isCopied) this.copiedSlots.push(slot);
+    this.options.onProgress?.({ slots: this.slots.length, bytes: this.bytesRead });
+  }
+
+  /** Applies the rate limit. `countBytes` is called once for each chunk, and returns its cost. */
+  private async *throttle(
+    chunks: AsyncIterable<Uint8Array>,
+    countBytes: (chunk: Uint8Array) => number,
+  ): AsyncGenerator<Uint8Array> {
     const { bytesPerSecond, signal } = this.options;
     for await (const chunk of chunks) {
       signal?.throwIfAborted();
-      this.bytesRead += chunk.byteLength;
+      this.bytesRead += countBytes(chunk);
       yield chunk;
       if (bytesPerSecond === undefined) continue;
       const dueMs = (1000 * this.bytesRead) / bytesPerSecond;
       await sleep(Math.max(0, this.startedMs + dueMs - performance.now()));
     }
   }
-}
-
-function getPack({ packs, id }: Manifest, index: number): Pack {
-  const pack = packs[index];
-  if (pack === undefined) throw new Unhealthy(`backup ${id} does not list pack ${index}`);
-  return pack;
 }
 
 function toManifestEntry({

@@ -49,5 +49,6 @@ export const rpc = {
   openView: lookupRpcMethod<backup.OpenViewRequest, backup.OpenViewReply>('Backup/Open'),
   releaseView: lookupRpcMethod<backup.ViewRequest, backup.ReleaseViewReply>('Backup/Release'),
   readView: lookupRpcMethod<backup.ReadViewRequest, backup.ReadViewReply>('Backup/Read'),
+  readChanges: lookupRpcMethod<backup.ReadChangesRequest, backup.ReadViewReply>('Backup/ReadChanges'),
   closeView: lookupRpcMethod<backup.ViewRequest, backup.CloseViewReply>('Backup/Close'),
 } as const;

@@ -112,6 +112,7 @@ class FakeCluster implements ClusterAccess {
     this.attempts++;
     return Promise.resolve({
       clusterId: 'c',
+      clusterLevel: 5,
       leaders: new Map([
         [1, 'a'],
         [2, 'b'],

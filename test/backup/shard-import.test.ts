@@ -46,7 +46,7 @@ describe('the import of a slot from a backup', () => {
       repository,
       createFakeCut([{ slot, chunks: [records] }]),
     );
-    const homes = manifest.slots.map((each): HashSlotData => ({ ...each, slot, totals: each }));
+    const homes = manifest.slots.map((each): HashSlotData => ({ ...each, slot, totals: each, chains: [each] }));
     const target = new Target();
     const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
     // Each attempt gets two replies, which is too few to import the slot in one go.
@@ -80,6 +80,7 @@ describe('the import of a slot from a backup', () => {
       const homes = manifest.slots.map((each): HashSlotData => ({
         ...each,
         slot,
+        chains: [each],
         totals: { ...each, [field]: each[field] + 1 },
       }));
       const target = new Target();

@@ -40,6 +40,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Backup/Open': 'backup',
   'Backup/Release': 'backup',
   'Backup/Read': 'backup',
+  'Backup/ReadChanges': 'backup',
   'Backup/Close': 'backup',
 };
 

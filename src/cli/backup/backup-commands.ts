@@ -37,7 +37,7 @@ function addCreateCommand(backup: Command): void {
     .description('back up a running cluster, and verify the backup')
     .option(
       '--since <backup>',
-      'incremental backup: copy only the slots changed since this backup (a name, or latest)',
+      'incremental backup: copy only what has changed since this backup (a name, or latest)',
     )
     .option('--rate <bytes>', 'maximum bytes read per second, e.g. 20MiB (default: none)')
     .option('--per-shard', 'snapshot each shard independently instead of taking a consistent cut')

@@ -4,6 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
+import { decodeClusterLevel } from '../../config/level.js';
 import { fetchClusterOverview } from '../cluster/cluster-overview.js';
 import { Unhealthy } from '../output.js';
 import type { ClusterAccess } from '../../backup/cut.js';
@@ -33,5 +34,5 @@ async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess
     if (address === undefined) throw new Unhealthy(`${name}: ${problem}`);
     leaders.set(id, address);
   }
-  return { clusterId: topology.clusterId, leaders };
+  return { clusterId: topology.clusterId, clusterLevel: decodeClusterLevel(topology.level), leaders };
 }

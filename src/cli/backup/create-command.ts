@@ -41,20 +41,23 @@ export async function runCreate(path: string, flags: CreateFlags): Promise<void>
       await cut.close();
     }
   };
-  const { manifest, copied } = await withAbortOnSignal((signal) =>
+  const { manifest, copied, writtenBytes } = await withAbortOnSignal((signal) =>
     withClient(flags, (client) => write(client, signal)),
   );
   const summary = summarizeBackup(manifest);
   if (metricsFile !== undefined) await writeMetricsFile(metricsFile, summary);
+  const increments = copied.filter((slot) => slot.increments !== undefined).length;
   if (flags.output === 'json') {
-    printJson({ ...summary, slots: manifest.slots.length, slotsCopied: copied.length, heldMs });
+    const slots = { slots: manifest.slots.length, slotsCopied: copied.length };
+    printJson({ ...summary, ...slots, slotsIncremental: increments, writtenBytes, heldMs });
     return;
   }
   const { backup, clusterId, keys, bytes } = summary;
   console.log(
     `backup ${backup} of cluster '${clusterId}' is complete: ${formatCount(keys)} keys, ${formatBytes(bytes)}; ` +
-      `${formatCount(copied.length)} of ${formatCount(manifest.slots.length)} slots were copied; writes waited for ` +
-      `${heldMs} ms`,
+      `${formatCount(copied.length)} of ${formatCount(manifest.slots.length)} slots were copied` +
+      `${increments > 0 ? `, ${formatCount(increments)} of them as increments` : ''}; ` +
+      `${formatBytes(writtenBytes)} written; writes waited for ${heldMs} ms`,
   );
 }
 

@@ -63,7 +63,7 @@ export async function runList(path: string, { output }: OutputFlag): Promise<voi
     return;
   }
   printTable(
-    ['backup', 'taken', 'cluster', 'keys', 'data', 'files', 'moment'],
+    ['backup', 'taken', 'cluster', 'keys', 'data', 'files', 'moment', 'increments'],
     all.map((each) => [
       each.backup,
       each.taken,
@@ -72,6 +72,7 @@ export async function runList(path: string, { output }: OutputFlag): Promise<voi
       formatBytes(each.bytes),
       formatBytes(each.fileBytes),
       each.isConsistent ? 'one' : 'one per shard',
+      String(each.increments),
     ]),
   );
 }
@@ -87,8 +88,10 @@ interface BackupSummary {
   readonly keys: number;
   /** The uncompressed size of the keys and values. */
   readonly bytes: number;
-  /** The size of the backup's compressed data files. */
+  /** The size of the backup's compressed data files, including those that it shares. */
   readonly fileBytes: number;
+  /** The number of increments in the longest chain of any slot. */
+  readonly increments: number;
 }
 
 export function summarizeBackup({
@@ -107,6 +110,7 @@ export function summarizeBackup({
     keys: sumBy(slots, ({ keys }) => keys),
     bytes: sumBy(slots, ({ bytes }) => bytes),
     fileBytes: sumBy(packs, ({ bytes }) => bytes),
+    increments: slots.reduce((most, slot) => Math.max(most, slot.increments?.length ?? 0), 0),
   };
 }
 
@@ -123,7 +127,7 @@ export async function runShow(
   const summary = summarizeBackup(manifest);
   const pins = manifest.slots.flatMap(describePin);
   if (output === 'json') {
-    const slots = manifest.slots.map(({ places: _, ...slot }) => slot);
+    const slots = manifest.slots.map(({ places: _, increments = [], ...slot }) => ({ ...slot, increments: increments.length }));
     printJson({ ...summary, pins, slots });
     return;
   }

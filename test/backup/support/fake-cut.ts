@@ -3,6 +3,7 @@ import { KeyKind } from '../../../storage/index.js';
 import { ByteWriter } from '../../../src/bytes.js';
 import { computeTotals } from '../../../src/backup/records.js';
 import type { Cut, SlotMetadata } from '../../../src/backup/slot-source.js';
+import { encodeChangeList } from '../../../src/shard/backup-records.js';
 import { encodeRecord, type MigrationRecord } from '../../../src/shard/migration/migration-step.js';
 import { encodeValue } from '../../../src/shard/apply/value-codec.js';
 
@@ -35,6 +36,24 @@ export function createFakeCut(slots: readonly FakeSlot[], clusterId = 'made'): C
       },
     })),
     close: () => Promise.resolve(),
+  };
+}
+
+/** Creates the cut of a cluster at level 5. `onSent` receives each change list that is read. */
+export function createFakeCutWithChanges(
+  slots: readonly FakeSlot[],
+  onSent: (list: Uint8Array) => unknown = () => undefined,
+): Cut {
+  return {
+    ...createFakeCut(slots),
+    requestChanges: async function* (slot, since) {
+      const { chunks = [] } = slots.find((each) => each.slot === slot) ?? {};
+      for (const records of chunks.length === 0 ? [[]] : chunks) {
+        const list = encodeChangeList(encodeRecords(records), since, chunks.length <= 1);
+        onSent(list);
+        yield await Promise.resolve(list);
+      }
+    },
   };
 }
 

@@ -29,6 +29,15 @@ const collections: readonly (readonly [key: string, write: string, question: str
   ['short', `SET short x PXAT ${inTenYears}`, 'PEXPIRETIME short'],
 ];
 
+/** Commands that change a few records of five slots between two backups. */
+const changes = [
+  'DEL {key-3}deleted',
+  'LPOP llist',
+  'HSET lhash 998 changed',
+  'SREM lset 5 500',
+  'ZREM lzset 7',
+];
+
 async function answers(client: QuorateClient): Promise<readonly string[]> {
   const all = collections.map(([key, , question]) =>
     client.command(bytes(key), question.split(' ')),
@@ -46,16 +55,22 @@ describe('a backup', function () {
       await Promise.all(puts);
       await client.put({ key: bytes('big'), value: Buffer.alloc(1_000_000, 'x') });
       for (const [key, write] of collections) await client.command(bytes(key), write.split(' '));
-      const before = await answers(client);
+      await client.put({ key: bytes('{key-3}deleted'), value: bytes('x') });
       const last = await client.put({ key: bytes('key-0'), value: bytes('last') });
       const quorate = new QuorateCommand(cluster.endpoints);
       await quorate.expect('slot pin key-1 --shard 2 --wait', 0, /pin/);
       const folder = new BackupRepository(new DirectoryStore(join(directory, 'backup')));
       const metrics = join(directory, 'backup.prom');
       const create = argv`backup create ${folder.store.name} --since latest --metrics-file ${metrics}`;
-      await quorate.expect(create, 0, /is complete: 310 keys/);
+      await quorate.expect(create, 0, /is complete: 311 keys/);
       await client.put({ key: bytes('key-2'), value: bytes('of key-2') });
-      await quorate.expect(create, 0, /: 310 keys, .*; 1 of \d+ slots were copied/);
+      await quorate.expect(create, 0, /: 311 keys, .*; 1 of \d+ slots were copied;/);
+      for (const change of changes) {
+        const words = change.split(' ');
+        await client.command(bytes(words[1] ?? ''), words);
+      }
+      const before = await answers(client);
+      await quorate.expect(create, 0, /: 310 keys, .* copied, 5 of them as increments/);
       expect(readFileSync(metrics, 'utf8')).to.match(
         /^quorate_backup_keys\{cluster="local"\} 310$/m,
       );

@@ -1,14 +1,19 @@
 /**
  * A node simulator script that checks that backups are consistent cuts. Each chain of writes sends
  * its next write to another shard after the previous one is acknowledged. A backup that contains a
- * write must contain all earlier writes of its chain.
+ * write must contain all earlier writes of its chain. Each cut is also stored as an incremental
+ * backup, which must then hold exactly the records of the cut.
  */
 import { ByteReader } from '../../../src/bytes.js';
 import { takeClusterSnapshot, type ClusterAccess } from '../../../src/backup/cut.js';
-import type { Cut } from '../../../src/backup/slot-source.js';
+import { BackupRepository } from '../../../src/backup/repository.js';
+import { SlotReader } from '../../../src/backup/slot-reader.js';
+import type { Cut, SlotSource } from '../../../src/backup/slot-source.js';
+import { writeBackup } from '../../../src/backup/write-backup.js';
 import { Unhealthy } from '../../../src/cli/output.js';
 import { KvError } from '../../../src/errors.js';
 import { KeyKind } from '../../../storage/index.js';
+import { MemoryStore } from '../../backup/support/memory-store.js';
 import { SimRandom } from '../random.js';
 import { ClientCalls, put } from './clients/client-calls.js';
 import type { NodeOperator } from './node-operator.js';
@@ -67,6 +72,8 @@ export interface BackupTally {
   writes: number;
   /** The total number of pins in all backups. */
   pins: number;
+  /** The total number of slots that were stored as increments. */
+  increments: number;
 }
 
 export class Backups implements Script {
@@ -76,6 +83,7 @@ export class Backups implements Script {
   private readonly wanted: number;
   private readonly random: SimRandom;
   private readonly calls: ClientCalls;
+  private readonly repository = new BackupRepository(new MemoryStore());
   private isOver = false;
 
   constructor(world: NodeWorld, operator: NodeOperator, tally: BackupTally, wanted: number) {
@@ -133,7 +141,9 @@ export class Backups implements Script {
       this.world.links.slow(place, far, 1);
     }
     try {
-      const keys = await keysOf(cut);
+      const fetched = await fetchSlots(cut);
+      const keys = await keysOf(fetched);
+      await this.storeIncrement(fetched);
       this.tally.taken++;
       this.tally.pins += cut.sources.filter(
         ({ metadata: saved }) => saved.pin !== undefined,
@@ -141,10 +151,21 @@ export class Backups implements Script {
       for (let chain = 0; chain < chains; chain++) requireChain(chain, keys);
     } catch (error) {
       // The backup may fail because a node was killed while it was being read.
-      if (!(error instanceof Unhealthy)) throw error;
+      if (!(error instanceof Unhealthy && error.cause instanceof KvError)) throw error;
       this.world.trace.line(`backup broke off: ${error.message}`);
     } finally {
       await cut.close();
+    }
+  }
+
+  private async storeIncrement(cut: Cut): Promise<void> {
+    const { manifest, copied } = await writeBackup(this.repository, cut, { since: 'latest' });
+    this.tally.increments += copied.filter(({ increments }) => increments !== undefined).length;
+    const reader = new SlotReader(this.repository.store, manifest.packs, manifest.slots);
+    for (const [n, source] of cut.sources.entries()) {
+      const stored = await joinChunks(reader.readAll(manifest.slots.slice(n, n + 1)));
+      if (!stored.equals(await joinChunks(source.readChunks())))
+        throw new Error(`an incremental backup differs from slot ${source.metadata.slot}`);
     }
   }
 
@@ -159,7 +180,7 @@ export class Backups implements Script {
       },
       sleep: (ms) => calls.pause(ms),
       startInterval: (ms, run) => calls.life.every(ms, run),
-      wallMs: () => calls.life.wallMs(),
+      wallMs: () => Math.floor(calls.life.wallMs()),
       random: () => random.between(0, 1),
     };
   }
@@ -173,8 +194,29 @@ export class Backups implements Script {
       if (node === undefined) throw new Unhealthy(`shard ${id} has no leader`);
       leaders.set(id, addressOf(node.place));
     }
-    return { clusterId: 'sim', leaders };
+    return { clusterId: 'sim', clusterLevel: this.operator.topology.level, leaders };
   }
+}
+
+async function joinChunks(chunks: AsyncIterable<Uint8Array>): Promise<Buffer> {
+  const all: Uint8Array[] = [];
+  for await (const chunk of chunks) all.push(chunk);
+  return Buffer.concat(all);
+}
+
+/** Reads all slots once, and returns a cut that serves whole slots from memory. */
+async function fetchSlots(cut: Cut): Promise<Cut> {
+  const sources: SlotSource[] = [];
+  for (const source of cut.sources) {
+    const records = await joinChunks(source.readChunks());
+    sources.push({
+      metadata: source.metadata,
+      readChunks: async function* () {
+        yield await Promise.resolve(records);
+      },
+    });
+  }
+  return { ...cut, sources };
 }
 
 async function keysOf({ sources }: Cut): Promise<ReadonlySet<string>> {

@@ -1,0 +1,116 @@
+/**
+ * Derives the increment of a slot: its changed records, and a tombstone for each deleted one. The
+ * node's change lists (src/shard/backup-records.ts) and the slot's records in the base backup have
+ * the same order, so one pass over both finds the deleted records. The size of an increment
+ * therefore depends only on the changes.
+ *
+ * Invariant: an increment is stored only if base plus increment have the count, size and checksum
+ * of the slot on the node (D89). Change numbers alone prove nothing: a forced recovery repeats
+ * them, and a key that moves to or from a pin keeps its old one.
+ */
+import { ByteWriter } from '../bytes.js';
+import {
+  decodeChangeList,
+  RecordCounter,
+  RecordCursor,
+  toFingerprint,
+} from '../shard/backup-records.js';
+import type { ManifestSlot } from './manifest.js';
+import { addTotals, areTotalsEqual, emptyTotals } from './records.js';
+import { mergedBlockBytes, RecordStream } from './slot-reader.js';
+
+/** The slots with the shortest chains are copied whole after this many increments. */
+const shortestChainLimit = 16;
+/** The limit rises by one for each so many slots, from 16 to 31. */
+const slotsPerChainLimit = 1024;
+
+/**
+ * Returns false if a slot must be copied whole, because its chain has become too long, or holds
+ * more obsolete data than live data (D90). The limit differs between slots, so that one backup
+ * renews only a sixteenth of the chains. Neighbours share a limit, because they share packs.
+ */
+export function canExtendChain(base: ManifestSlot): boolean {
+  const { slot, bytes, increments = [], obsoleteBytes = 0 } = base;
+  const stagger = Math.floor(slot / slotsPerChainLimit) % shortestChainLimit;
+  return increments.length < shortestChainLimit + stagger && obsoleteBytes <= bytes;
+}
+
+/** Thrown if the base backup and the changes do not add up to the slot on the node. */
+export class BaseMismatch extends Error {
+  override readonly name = 'BaseMismatch';
+}
+
+export class IncrementBuilder {
+  /** The totals of the slot on the node. This field and the next two are set by `build`. */
+  totals = emptyTotals;
+  /** True if no record of the base is left, so that the result is a whole copy of the slot. */
+  isWholeSlot = false;
+  /** The size of the base's records that were replaced or deleted. */
+  obsoleteBytes = 0;
+  private readonly base: RecordStream;
+  /** The totals of base plus increment. */
+  private readonly merged = new RecordCounter();
+  private readonly output = new ByteWriter();
+
+  constructor(baseRecords: AsyncIterable<Uint8Array>) {
+    this.base = new RecordStream(baseRecords);
+  }
+
+  /** Yields the increment in chunks of whole records. May reject with BaseMismatch at any point. */
+  async *build(changeLists: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+    const { base, output } = this;
+    let isFirst = true;
+    for await (const list of changeLists) {
+      const { isWholeSlot, totals, entries } = decodeChangeList(list);
+      if (isFirst && !isWholeSlot) await base.loadBlock();
+      isFirst = false;
+      this.totals = addTotals(this.totals, totals);
+      this.isWholeSlot = isWholeSlot;
+      yield* this.applyEntries(new RecordCursor(entries));
+    }
+    while (base.record !== undefined) {
+      this.deleteRecord(base.record);
+      if (!base.advance()) await base.loadBlock();
+      if (output.size >= mergedBlockBytes) yield output.finish();
+    }
+    if (!areTotalsEqual(this.merged, this.totals)) throw new BaseMismatch();
+    yield output.finish();
+  }
+
+  /** Consumes the base's records up to the last entry of one change list. */
+  private async *applyEntries(entry: RecordCursor): AsyncGenerator<Uint8Array> {
+    const { base, output } = this;
+    for (;;) {
+      const fingerprint = entry.takeFingerprint();
+      if (fingerprint === undefined && !entry.advance()) return;
+      for (let isDone = false; !isDone;) {
+        const old = base.record;
+        if (fingerprint !== undefined) isDone = this.keepOrDelete(old, fingerprint);
+        else if (old === undefined || old.compare(entry) > 0) break;
+        else if (old.compare(entry) < 0) this.deleteRecord(old);
+        else this.obsoleteBytes += old.bytes;
+        if (!base.advance()) await base.loadBlock();
+        if (output.size >= mergedBlockBytes) yield output.finish();
+      }
+      if (fingerprint !== undefined) continue;
+      this.merged.add(entry);
+      entry.copyTo(output);
+      if (output.size >= mergedBlockBytes) yield output.finish();
+    }
+  }
+
+  /** Keeps a record of the base and returns true if it has the fingerprint, or else deletes it. */
+  private keepOrDelete(old: RecordCursor | undefined, fingerprint: number): boolean {
+    if (old === undefined) throw new BaseMismatch();
+    const checksum = old.computeChecksum();
+    const isKept = toFingerprint(checksum) === fingerprint;
+    if (isKept) this.merged.add(old, checksum);
+    else this.deleteRecord(old);
+    return isKept;
+  }
+
+  private deleteRecord(old: RecordCursor): void {
+    old.writeTombstone(this.output);
+    this.obsoleteBytes += old.bytes;
+  }
+}
