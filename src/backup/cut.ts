@@ -243,7 +243,11 @@ function createChangeRequester(
   for (const snapshot of new Set(slots.map((slot) => slot.snapshot))) {
     const reader = new SnapshotReader([], (numbers, after) => {
       const since = numbers.map((slot) => sinceBySlot.get(slot) ?? 0);
-      return readSnapshot(cluster, snapshot, rpc.readChanges, { slots: [...numbers], after, since });
+      return readSnapshot(cluster, snapshot, rpc.readChanges, {
+        slots: [...numbers],
+        after,
+        since,
+      });
     });
     for (const slot of slots)
       if (slot.snapshot === snapshot) readers.set(slot.metadata.slot, reader);

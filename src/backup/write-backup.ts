@@ -153,10 +153,14 @@ class BackupWriter {
     const { base } = this;
     const { clusterId, takenMs, isConsistent, requestChanges } = this.clusterSnapshot;
     // Slots are copied in ascending order, because the snapshot reader prefetches in that order.
-    const changed = this.reuseUnchangedSlots().toSorted((a, b) => a.metadata.slot - b.metadata.slot);
+    const changed = this.reuseUnchangedSlots().toSorted(
+      (a, b) => a.metadata.slot - b.metadata.slot,
+    );
     const { copies, extensions } = this.planChangedSlots(changed);
     await this.runWriters(copies, (source, writer) => this.copySlot(source, writer));
-    const batches = groupBy(extensions, ({ previous }) => Math.floor(previous.slot / chainsPerBatch));
+    const batches = groupBy(extensions, ({ previous }) =>
+      Math.floor(previous.slot / chainsPerBatch),
+    );
     await this.runWriters(batches.values(), (batch, writer) => this.extendChains(batch, writer));
     const manifest = {
       id: this.backupId,

@@ -45,7 +45,13 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     StepMigration: 'operate',
     Join: 'node',
   },
-  Backup: { Open: 'backup', Release: 'backup', Read: 'backup', ReadChanges: 'backup', Close: 'backup' },
+  Backup: {
+    Open: 'backup',
+    Release: 'backup',
+    Read: 'backup',
+    ReadChanges: 'backup',
+    Close: 'backup',
+  },
 };
 
 export const rpcPermissions: ReadonlyMap<string, RpcPermission> = new Map(

@@ -49,6 +49,8 @@ export const rpc = {
   openView: lookupRpcMethod<backup.OpenViewRequest, backup.OpenViewReply>('Backup/Open'),
   releaseView: lookupRpcMethod<backup.ViewRequest, backup.ReleaseViewReply>('Backup/Release'),
   readView: lookupRpcMethod<backup.ReadViewRequest, backup.ReadViewReply>('Backup/Read'),
-  readChanges: lookupRpcMethod<backup.ReadChangesRequest, backup.ReadViewReply>('Backup/ReadChanges'),
+  readChanges: lookupRpcMethod<backup.ReadChangesRequest, backup.ReadViewReply>(
+    'Backup/ReadChanges',
+  ),
   closeView: lookupRpcMethod<backup.ViewRequest, backup.CloseViewReply>('Backup/Close'),
 } as const;

@@ -32,7 +32,12 @@ class SlotModel {
   }
 
   /** Writes a record. With `change`, it keeps an old number, as a key that returns from a pin. */
-  put(key: string, value: string, kind: MigrationRecord['kind'] = KeyKind.value, change?: number): void {
+  put(
+    key: string,
+    value: string,
+    kind: MigrationRecord['kind'] = KeyKind.value,
+    change?: number,
+  ): void {
     const record = createStringRecord(key, value, change ?? ++this.change);
     this.records.set(`${kind}/${key}`, { ...record, kind });
   }
@@ -117,28 +122,32 @@ describe('an incremental backup at cluster level 5', () => {
     });
     const nights = fc.array(fc.array(step, { maxLength: 15 }), { minLength: 2, maxLength: 8 });
     let longestChain = 0;
-    const property = fc.asyncProperty(nights, fc.integer({ min: 1, max: 30 }), async (all, size) => {
-      reset();
-      const slots = [createFilledSlot(1, 4), createFilledSlot(2, 0)] as const;
-      const expected = new Map<string, readonly string[]>();
-      for (const steps of all) {
-        for (const { action, slot, key, kind, value } of steps) {
-          const model = slots[slot] ?? slots[0];
-          if (action === 'put') model.put(key, value, kind);
-          else if (action === 'delete') model.delete(key, kind);
-          else if (action === 'carry') model.put(key, value, kind, 0);
-          else if (action === 'rewind') model.change = Math.floor(model.change / 2);
-          else model.records.clear();
+    const property = fc.asyncProperty(
+      nights,
+      fc.integer({ min: 1, max: 30 }),
+      async (all, size) => {
+        reset();
+        const slots = [createFilledSlot(1, 4), createFilledSlot(2, 0)] as const;
+        const expected = new Map<string, readonly string[]>();
+        for (const steps of all) {
+          for (const { action, slot, key, kind, value } of steps) {
+            const model = slots[slot] ?? slots[0];
+            if (action === 'put') model.put(key, value, kind);
+            else if (action === 'delete') model.delete(key, kind);
+            else if (action === 'carry') model.put(key, value, kind, 0);
+            else if (action === 'rewind') model.change = Math.floor(model.change / 2);
+            else model.records.clear();
+          }
+          const { manifest } = await create(slots, size);
+          expect(await expectLatest(slots)).to.deep.equal(manifest);
+          expected.set(manifest.id, encodeSlots(slots));
+          longestChain = Math.max(longestChain, manifest.slots[0]?.increments?.length ?? 0);
+          await pruneBackups(repository, 2);
+          for (const name of await repository.listCompleteBackups())
+            expect(await readSlots(await repository.read(name))).to.deep.equal(expected.get(name));
         }
-        const { manifest } = await create(slots, size);
-        expect(await expectLatest(slots)).to.deep.equal(manifest);
-        expected.set(manifest.id, encodeSlots(slots));
-        longestChain = Math.max(longestChain, manifest.slots[0]?.increments?.length ?? 0);
-        await pruneBackups(repository, 2);
-        for (const name of await repository.listCompleteBackups())
-          expect(await readSlots(await repository.read(name))).to.deep.equal(expected.get(name));
-      }
-    });
+      },
+    );
     await fc.assert(property, { numRuns: 100 });
     expect(longestChain).to.be.at.least(3);
   }).timeout(20_000);
@@ -256,7 +265,10 @@ describe('an incremental backup at cluster level 5', () => {
     model.delete('user:1:3');
     const { manifest } = await create([model]);
     const slots = manifest.slots.map((slot) => ({ ...slot, increments: [] }));
-    await rejects(verifyBackup(repository, { ...manifest, slots }), /has 10 keys, and should have 9/);
+    await rejects(
+      verifyBackup(repository, { ...manifest, slots }),
+      /has 10 keys, and should have 9/,
+    );
     store.files.get(`data/${first.packs[0]?.sha256 ?? ''}`)?.fill(0, 40, 50);
     await rejects(verifyBackup(repository, manifest), /pack \w+ is damaged/);
     model.put('a', 'b');

@@ -46,7 +46,12 @@ describe('the import of a slot from a backup', () => {
       repository,
       createFakeCut([{ slot, chunks: [records] }]),
     );
-    const homes = manifest.slots.map((each): HashSlotData => ({ ...each, slot, totals: each, chains: [each] }));
+    const homes = manifest.slots.map((each): HashSlotData => ({
+      ...each,
+      slot,
+      totals: each,
+      chains: [each],
+    }));
     const target = new Target();
     const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
     // Each attempt gets two replies, which is too few to import the slot in one go.

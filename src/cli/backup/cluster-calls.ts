@@ -34,5 +34,9 @@ async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess
     if (address === undefined) throw new Unhealthy(`${name}: ${problem}`);
     leaders.set(id, address);
   }
-  return { clusterId: topology.clusterId, clusterLevel: decodeClusterLevel(topology.level), leaders };
+  return {
+    clusterId: topology.clusterId,
+    clusterLevel: decodeClusterLevel(topology.level),
+    leaders,
+  };
 }

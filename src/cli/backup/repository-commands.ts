@@ -127,7 +127,10 @@ export async function runShow(
   const summary = summarizeBackup(manifest);
   const pins = manifest.slots.flatMap(describePin);
   if (output === 'json') {
-    const slots = manifest.slots.map(({ places: _, increments = [], ...slot }) => ({ ...slot, increments: increments.length }));
+    const slots = manifest.slots.map(({ places: _, increments = [], ...slot }) => ({
+      ...slot,
+      increments: increments.length,
+    }));
     printJson({ ...summary, pins, slots });
     return;
   }
