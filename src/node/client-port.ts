@@ -148,7 +148,11 @@ export class ClientPort {
   async close(): Promise<void> {
     this.pipelines.stop(pipelineDrainTimeoutMs);
     this.grpc?.health.close();
-    await Promise.all([this.listener?.close(drainTimeoutMs), this.redis.close()]);
+    await Promise.all([
+      this.listener?.close(drainTimeoutMs),
+      this.options.services.peerEndpoint.drain(drainTimeoutMs),
+      this.redis.close(),
+    ]);
     await this.httpEndpoint?.close();
     this.eventLoopDelay.close();
   }

@@ -7,6 +7,8 @@ import { BatchService } from '../api/batch-service.js';
 import { Deadlines } from '../router/deadlines.js';
 import { Dispatch, type OwnerHint, type Route } from '../router/dispatch.js';
 import type { StreamMethods } from '../api/endpoints/stream-methods.js';
+import { toMethodLabel } from '../api/endpoints/client-listener.js';
+import { PeerEndpoint } from '../api/endpoints/peer-endpoint.js';
 import { KvService } from '../api/kv-service.js';
 import { defaultLimits, stepBytesMax, type ApiLimits } from '../config/limits.js';
 import { ScanService } from '../api/scan-service.js';
@@ -43,6 +45,8 @@ export class ClientServices {
   readonly dispatch: Dispatch;
   /** The pub/sub broker, which relays messages between the Redis clients of all nodes. */
   readonly messages: PubSubBroker;
+  /** Serves the requests that other nodes forward on their peer connections. */
+  readonly peerEndpoint: PeerEndpoint;
   private readonly options: ClientServicesOptions;
 
   constructor(options: ClientServicesOptions) {
@@ -78,6 +82,22 @@ export class ClientServices {
       pipeline: (requests, sink) => batches.pipeline(requests, sink),
       watch: (request, sink) => topologies.watch(request, sink),
     };
+    this.peerEndpoint = this.createPeerEndpoint();
+  }
+
+  private createPeerEndpoint(): PeerEndpoint {
+    const { clock, infrastructure } = this.options.components;
+    const { transport, peerForwarder, meters } = infrastructure;
+    const endpoint = new PeerEndpoint({
+      environment: { limits: this.limits, clock, deadlines: this.deadlines },
+      unaryMethods: this.unaryMethods,
+      onCall: (path) => meters.startRpc(toMethodLabel(path)),
+    });
+    transport.callHandlers = {
+      onOutgoing: (node, channel) => peerForwarder.attach(node, channel),
+      onIncoming: (channel) => endpoint.attach(channel),
+    };
+    return endpoint;
   }
 
   private listPeerClientAddresses(): readonly string[] {
@@ -120,7 +140,7 @@ export class ClientServices {
     const { config, clock, infrastructure, view, shards, findClientAddress } = components;
     return new Dispatch({
       clock,
-      forwarder: infrastructure.forwarder,
+      forwarder: infrastructure.peerForwarder,
       findRoute: (slot) => this.findRoute(slot),
       findSlot: (key) => view.findKeySlot(key),
       findScanStart: (page) => {

@@ -9,6 +9,7 @@ import { ConnectionBudget } from '../auth/connection-budget.js';
 import { DenialLog } from '../auth/denial-log.js';
 import { KiB, MiB } from '../bytes.js';
 import type { RpcForwarder } from '../router/forwarder.js';
+import { PeerForwarder } from '../router/peer-forwarder.js';
 import { fetchTopology, joinCluster, type JoinResult } from './join.js';
 import { stepBytesMax } from '../config/limits.js';
 import { NodeLink } from '../router/node-link.js';
@@ -53,7 +54,10 @@ export interface NodeInfrastructure {
   readonly transport: PeerTransport;
   /** Runs all Raft groups of this node. */
   readonly host: Host;
+  /** Sends RPCs to the client ports of other nodes. */
   readonly forwarder: RpcForwarder;
+  /** Forwards the requests of clients, on the peer connections where it can. */
+  readonly peerForwarder: PeerForwarder;
   /** The client for admin RPCs to other nodes. */
   readonly link: NodeLink;
   /** The counters and histograms behind `/metrics`. */
@@ -262,8 +266,9 @@ export async function openInfrastructure(
       onFatal(error);
     },
   });
-  const node = own.nodeId;
-  const core = { node, identity, engine, raftLog, transport, host };
+  const atEndOfTick = host.beforePass.bind(host);
+  const peerForwarder = new PeerForwarder({ clock, fallback: forwarder, atEndOfTick });
+  const core = { node: own.nodeId, identity, engine, raftLog, transport, host, peerForwarder };
   return { ...core, forwarder, link, meters, topology, platform, tls, budget };
 }
 
@@ -296,7 +301,7 @@ function buildRaftSettings(config: Config): RaftSettings {
  * infrastructure.
  */
 export function createMetricsSource(
-  { host, transport, raftLog, engine, forwarder, budget }: NodeInfrastructure,
+  { host, transport, raftLog, engine, forwarder, peerForwarder, budget }: NodeInfrastructure,
   rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues' | 'shardTimes'>,
 ): MetricsSource {
   return {
@@ -307,6 +312,6 @@ export function createMetricsSource(
     transport: () => transport.statistics(),
     raftLog: () => ({ ...raftLog.statistics() }),
     engine: () => engine.statistics(),
-    forwarded: () => forwarder.forwarded,
+    forwarded: () => forwarder.forwarded + peerForwarder.forwarded,
   };
 }

@@ -29,7 +29,7 @@ import { recordCacheMib } from '../config/limits.js';
 export type PeerTransport = Transport &
   Pick<
     TcpTransport,
-    'updatePeers' | 'queues' | 'isDiskFull' | 'isDiskFullAt' | 'redisAddress' | 'ledShards'
+    'updatePeers' | 'queues' | 'callHandlers' | 'isDiskFull' | 'isDiskFullAt' | 'redisAddress' | 'ledShards'
   >;
 
 export type NodeIdentity = Pick<

@@ -1,5 +1,6 @@
 /** Builds the errors that `Dispatch` returns when it cannot deliver a request. */
 import { KvError, messageOf } from '../errors.js';
+import { GrpcStatus, toGrpcStatus } from '../wire/status.js';
 
 /**
  * Builds the error for an undecodable reply to a forwarded request. The outcome is unknown, because
@@ -41,4 +42,10 @@ export function notLeaderError(node: number | undefined, address: string | undef
     leaderNode: node,
     leaderAddress: address,
   });
+}
+
+/** Returns true if the leader rejected a write because of the key's value or the write's session. */
+export function isRejectedWrite({ code }: KvError): boolean {
+  const status = toGrpcStatus(code);
+  return status === GrpcStatus.FAILED_PRECONDITION || status === GrpcStatus.OUT_OF_RANGE;
 }

@@ -16,11 +16,12 @@ import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';
 import { listTransactionKeys } from './convert.js';
 import {
   diskFullError,
+  isRejectedWrite,
   noLeaderError,
   notLeaderError,
   unreadableReplyError,
 } from './dispatch-errors.js';
-import type { RpcForwarder } from './forwarder.js';
+import type { PeerForwarder } from './peer-forwarder.js';
 import type { Level } from './read-level.js';
 import { toKvError } from '../wire/status.js';
 import type { CallContext } from './unary.js';
@@ -89,7 +90,7 @@ export type Route =
 
 export interface DispatchOptions {
   readonly clock: Clock;
-  readonly forwarder: Pick<RpcForwarder, 'forward'>;
+  readonly forwarder: Pick<PeerForwarder, 'forward'>;
   /** Returns a slot's route. All slots of one shard share the same `shard` object. */
   readonly findRoute: (slot: Slot) => Route;
   /** Returns a key's dedicated slot if it is known to be pinned, or else its hash slot. */
@@ -490,7 +491,8 @@ export class Dispatch {
     this.forwardToNode(node, request, buildForwarded, (error, result) => {
       const { leaderNode = 0 } = error?.fields ?? {};
       if (error?.code === 'KV_NOT_LEADER' && leaderNode > 0) shard.learnLeader(leaderNode);
-      else if (error !== undefined && node !== undefined) shard.avoid(node);
+      else if (error !== undefined && node !== undefined && !isRejectedWrite(error))
+        shard.avoid(node);
       done(error, result);
     });
   }
@@ -504,7 +506,7 @@ export class Dispatch {
     const { redirect, destination } = routed;
     const { deadlineMs, forwarded, ended } = routed.call;
     const address = node === undefined ? undefined : this.options.findAddress(node);
-    if (address === undefined || redirect || forwarded) {
+    if (node === undefined || address === undefined || redirect || forwarded) {
       done(notLeaderError(node, address), undefined);
       return;
     }
@@ -513,7 +515,7 @@ export class Dispatch {
       ? routed.call
       : { deadlineMs, forwarded, ended, mayHaveApplied: false };
     const { path, encodeRequest, decodeReply, blocking } = buildForwarded();
-    const sent = { address, path, request: encodeRequest(), call, blocking };
+    const sent = { node, address, path, request: encodeRequest(), call, blocking };
     this.options.forwarder.forward(sent, (error, reply) => {
       if (error !== undefined) this.learnOwner(destination.hashSlot, error.fields);
       let read: T | undefined;

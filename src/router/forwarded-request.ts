@@ -2,15 +2,17 @@
  * Encodes requests for forwarding to another node, and decodes the replies. Encoding is lazy, so
  * requests that are executed locally never pay for it.
  */
+import type { RpcMethod } from '../../proto/definitions.js';
 import {
   ReadLevel,
   type OperationMessage,
+  type PutReply,
   type ReplyHeader,
   type RequestHeader,
   type SessionMessage,
 } from '../../proto/messages.js';
 import type { KvError } from '../errors.js';
-import type { KeyValue, Transaction, Write } from '../shard/apply/command.js';
+import type { KeyValue, Transaction, Write, WriteOperation } from '../shard/apply/command.js';
 import type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
 import type { SlotPosition } from '../shard/slot-position.js';
 import { noKey, slotOf } from '../slots/slot.js';
@@ -50,10 +52,12 @@ export function buildForwardedWrites(
   writes: readonly Write[],
   context: ForwardingContext,
 ): ForwardedRequest<WriteResults> {
-  const header = buildHeader(context);
   const [first] = writes;
-  if (writes.length === 1 && first?.operation.kind === 'transaction')
-    return buildForwardedTransaction(first.operation, first.session, context);
+  if (writes.length === 1 && first !== undefined)
+    return first.operation.kind === 'transaction'
+      ? buildForwardedTransaction(first.operation, first.session, context)
+      : buildForwardedWrite(first.operation, first.session, context);
+  const header = buildHeader(context);
   return {
     path: rpc.batch.path,
     encodeRequest: () =>
@@ -67,6 +71,34 @@ export function buildForwardedWrites(
     },
   };
 }
+
+/** Forwards a single write with its own RPC, which costs the leader less than a batch. */
+function buildForwardedWrite(
+  operation: WriteOperation,
+  session: SessionMessage | undefined,
+  context: ForwardingContext,
+): ForwardedRequest<WriteResults> {
+  const { kind } = operation;
+  const { path, request, reply } = writeRpcs[kind];
+  return {
+    path,
+    encodeRequest: () => {
+      const message = toOperationMessage(operation, session)[kind] ?? {};
+      return request.encode(Object.assign(message, { header: buildHeader(context) }));
+    },
+    decodeReply: (bytes) => {
+      const message = reply.decode(bytes);
+      const { logTimeMs, getPositions } = readReplyMetadata(message.header, context);
+      // Every reply of a node has a header. An empty message would decode as "not applied".
+      const outcome = parseOutcome(message.header ? { [kind]: message } : undefined);
+      return { logTimeMs, getPositions, results: [outcome] };
+    },
+  };
+}
+
+const writeRpcs: Readonly<
+  Record<WriteOperation['kind'], RpcMethod<object, Pick<PutReply, 'header'>>>
+> = rpc;
 
 function buildForwardedTransaction(
   { compare, then, else: otherwise }: Transaction,

@@ -93,33 +93,18 @@ export class Forwarder implements RpcForwarder {
   }
 
   forward(request: ForwardRequest, done: UnaryDone): void {
-    if (request.blocking === undefined) this.send(this.connections, request, done);
-    else this.sendBlocking(request, request.blocking, done);
-  }
-
-  private sendBlocking(
-    request: ForwardRequest,
-    { signal, encodeUnblockRequest }: BlockingControl,
-    done: UnaryDone,
-  ): void {
+    if (request.blocking === undefined) {
+      this.send(this.connections, request, done);
+      return;
+    }
     const pool = this.findFreePool();
-    const end = (): void => {
-      const { deadlineMs } = request.call;
-      const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
-      // Ignore errors of the unblock request, which a leader on version 0.2.0 rejects. The blocked
-      // RPC then times out and reports the outcome.
-      this.send(
-        this.connections,
-        { ...request, request: encodeUnblockRequest(), call },
-        () => undefined,
-      );
-    };
+    const onReply = sendUnblockOnAbort(request, done, (unblock, ignore) => {
+      this.send(this.connections, unblock, ignore);
+    });
     pool.calls++;
-    signal.addEventListener('abort', end);
     this.send(pool.connections, request, (error, reply) => {
       pool.calls--;
-      signal.removeEventListener('abort', end);
-      done(error, reply);
+      onReply(error, reply);
     });
   }
 
@@ -180,6 +165,31 @@ export class Forwarder implements RpcForwarder {
   }
 }
 
+/**
+ * Sends the request to unblock if the client of a blocking command stops waiting. Returns the callback
+ * for the command's own reply, which is `done` itself if the command does not block.
+ */
+export function sendUnblockOnAbort(
+  request: ForwardRequest,
+  done: UnaryDone,
+  send: RpcForwarder['forward'],
+): UnaryDone {
+  const { blocking } = request;
+  if (blocking === undefined) return done;
+  const unblock = (): void => {
+    const { deadlineMs } = request.call;
+    const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+    // Ignore errors of the unblock request, which a leader on version 0.2.0 rejects. The blocked
+    // RPC then times out and reports the outcome.
+    send({ ...request, request: blocking.encodeUnblockRequest(), call }, () => undefined);
+  };
+  blocking.signal.addEventListener('abort', unblock);
+  return (error, reply) => {
+    blocking.signal.removeEventListener('abort', unblock);
+    done(error, reply);
+  };
+}
+
 /** Converts the end of a forwarded RPC to an error, or returns undefined if it succeeded. */
 function toForwardingError(end: CallEnd, address: string, reply: unknown): KvError | undefined {
   if (end.kind === 'broken')
@@ -202,7 +212,7 @@ function toForwardingError(end: CallEnd, address: string, reply: unknown): KvErr
 const certificateRejectedText =
   'it does not accept the certificate of the node that asks it: see whether that has expired (quorate cluster status)';
 
-function connectionLostError(address: string, cause: Error): KvError {
+export function connectionLostError(address: string, cause: Error): KvError {
   const text = `connection to the leader at ${address} broke while a request was under way`;
   return new KvError(`${text}: ${cause.message}`, {
     code: 'KV_UNKNOWN_OUTCOME',
@@ -211,7 +221,7 @@ function connectionLostError(address: string, cause: Error): KvError {
   });
 }
 
-function unreachableError(address: string, cause: unknown): KvError {
+export function unreachableError(address: string, cause: unknown): KvError {
   const detail = messageOf(cause);
   return new KvError(`cannot reach the leader at ${address}: ${detail}`, {
     code: 'KV_UNAVAILABLE',

@@ -18,6 +18,8 @@ export const FrameKind = {
   snapshotHead: 4,
   snapshotChunk: 5,
   verdict: 6,
+  /** Forwarded requests or their replies (call-channel.ts). */
+  calls: 7,
 } as const;
 export type FrameKind = (typeof FrameKind)[keyof typeof FrameKind];
 

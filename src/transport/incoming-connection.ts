@@ -8,6 +8,7 @@ import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
+import { callChannelLevel, CallChannel, type CallHandlers } from './call-channel.js';
 import {
   FrameKind,
   FrameParser,
@@ -56,6 +57,7 @@ export interface IncomingOptions extends KnownPeers {
   /** Returns true if the node is a member of this cluster. */
   readonly isKnown: (node: number) => boolean;
   readonly receiver: TransportReceiver;
+  readonly callHandlers: CallHandlers | undefined;
   readonly clock: Clock;
   readonly log: Log;
   readonly handshakeMsMax: number;
@@ -89,6 +91,8 @@ export class IncomingConnection {
   /** What the connection carries: "raft" or "snapshot". It is empty before the handshake. */
   private purpose = '';
   private snapshotChunks: ChunkQueue | undefined;
+  private calls: CallChannel | undefined;
+  private unsentPongBytes = 0;
   private isRejected = false;
   private checksWithoutData = 0;
   private readonly parser = new FrameParser(smallFrameBytesMax);
@@ -114,6 +118,7 @@ export class IncomingConnection {
     });
     socket.on('close', () => {
       cancel();
+      this.calls?.close();
       this.snapshotChunks?.fail('the connection broke');
     });
   }
@@ -187,6 +192,8 @@ export class IncomingConnection {
       this.onHello(body);
     } else if (kind === FrameKind.messages && this.purpose === 'raft') {
       this.onMessages(this.peer, body);
+    } else if (kind === FrameKind.calls && this.calls !== undefined) {
+      this.calls.onFrame(body);
     } else if (kind === FrameKind.ping) {
       this.onPing(body);
     } else if (
@@ -241,6 +248,29 @@ export class IncomingConnection {
     this.purpose = hello.purpose;
     this.options.onAccepted(this);
     this.socket.write(frame);
+    if (this.purpose === 'raft' && this.peerClusterLevel >= callChannelLevel) this.openCallChannel();
+  }
+
+  private openCallChannel(): void {
+    const { callHandlers, count } = this.options;
+    if (callHandlers === undefined) return;
+    let isFlushScheduled = false;
+    const scheduleFlush = (): void => {
+      if (isFlushScheduled) return;
+      isFlushScheduled = true;
+      // This runs after all microtasks, so the replies of several shards share one write.
+      process.nextTick(() => {
+        isFlushScheduled = false;
+        this.calls?.flush();
+      });
+    };
+    const write = (frame: Buffer, onSent: () => void): void => {
+      count('bytesOut', frame.length);
+      this.socket.write(frame, onSent);
+    };
+    this.calls = new CallChannel({ write, scheduleFlush }, (channel) =>
+      callHandlers.onIncoming(channel),
+    );
   }
 
   private onMessages(peer: NodeId, rest: Buffer): void {
@@ -254,7 +284,7 @@ export class IncomingConnection {
 
   private onPing(rest: Buffer): void {
     if (rest.length !== pingBytes) throw new MalformedMessage('a ping of the wrong length');
-    if (this.socket.writableLength > unsentPongBytesMax)
+    if (this.unsentPongBytes > unsentPongBytesMax)
       throw new MalformedMessage('the peer does not read the replies to its pings');
     const writer = new ByteWriter();
     writer.raw(rest);
@@ -262,7 +292,11 @@ export class IncomingConnection {
     writer.bool(this.options.isDiskFull());
     writer.text(this.options.redisAddress());
     for (const shard of this.options.ledShards().slice(0, ledShardsMax)) writer.u32(shard);
-    this.socket.write(encodeFrame(FrameKind.pong, writer.view()));
+    const pong = encodeFrame(FrameKind.pong, writer.view());
+    this.unsentPongBytes += pong.length;
+    this.socket.write(pong, () => {
+      this.unsentPongBytes -= pong.length;
+    });
   }
 
   private onSnapshotHeader(peer: NodeId, rest: Buffer): void {

@@ -12,7 +12,9 @@ import { parseAddress, type Address } from '../config/address.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
 import { explainTlsFailure } from '../wire/tls-problem.js';
+import { callChannelLevel, CallChannel, type CallHandlers } from './call-channel.js';
 import {
+  frameBytesMax,
   FrameKind,
   FrameParser,
   encodeFrame,
@@ -71,6 +73,9 @@ export interface OutgoingOptions extends KnownPeers {
   /** Called when the connection is established or lost. */
   readonly onConnection: (connected: boolean) => void;
   /** A metrics hook, called with the size of each frame sent. */
+  readonly callHandlers: CallHandlers | undefined;
+  /** Arranges a call of `flush` after the current synchronous code. */
+  readonly scheduleFlush: () => void;
   readonly onFrame?: ((bytes: number) => void) | undefined;
 }
 
@@ -113,6 +118,7 @@ export class OutgoingConnection {
   private parser = new FrameParser(smallFrameBytesMax);
   private readonly pendingFrame = new FrameWriter();
   private pendingMessageCount = 0;
+  private calls: CallChannel | undefined;
   private backoffMs: number;
   /**
    * The peer's wall-clock time minus our monotonic time. Using the monotonic clock makes the offset
@@ -144,8 +150,17 @@ export class OutgoingConnection {
     return true;
   }
 
-  /** Sends the queued messages as one frame in one write. */
+  /** Sends the queued Raft messages, and then the queued requests, in one write. */
   flush(): void {
+    const { socket, calls } = this;
+    const hasTwoFrames = calls?.hasQueuedRecords === true && !this.pendingFrame.isEmpty;
+    if (hasTwoFrames) socket?.cork();
+    this.flushMessages();
+    calls?.flush();
+    if (hasTwoFrames) socket?.uncork();
+  }
+
+  private flushMessages(): void {
     if (this.pendingFrame.isEmpty) return;
     const { limits, count } = this.options;
     const frame = this.pendingFrame.end();
@@ -251,6 +266,7 @@ export class OutgoingConnection {
 
   private onData(socket: Socket, chunk: Buffer): void {
     this.unansweredPings = 0;
+    this.options.count('bytesIn', chunk.length);
     try {
       this.parser.push(chunk, (frame) => {
         this.onFrame(socket, frame);
@@ -271,6 +287,7 @@ export class OutgoingConnection {
   private onFrame(socket: Socket, { kind, body }: Frame): void {
     if (kind === FrameKind.hello && !this.connected) this.onHelloReply(socket, body);
     else if (kind === FrameKind.pong && this.connected) this.onPong(body);
+    else if (kind === FrameKind.calls && this.calls !== undefined) this.calls.onFrame(body);
     else if (!socket.destroyed) throw new MalformedMessage(`unexpected frame kind ${kind}`);
   }
 
@@ -298,9 +315,23 @@ export class OutgoingConnection {
     this.lastLoggedProblem = '';
     this.backoffMs = this.options.limits.reconnectMsMin;
     this.socketBytesAtLastPing = { queued: 0, taken: 0 };
+    if (this.level >= callChannelLevel) this.openCallChannel(socket);
     log('info', { peer: node }, 'connected to peer');
     this.options.onConnection(true);
     this.checkLiveness();
+  }
+
+  private openCallChannel(socket: Socket): void {
+    const { node, callHandlers, scheduleFlush, count } = this.options;
+    if (callHandlers === undefined) return;
+    this.parser.payloadBytesMax = frameBytesMax;
+    const write = (frame: Buffer, onSent: () => void): void => {
+      count('bytesOut', frame.length);
+      socket.write(frame, onSent);
+    };
+    this.calls = new CallChannel({ write, scheduleFlush }, (channel) =>
+      callHandlers.onOutgoing(node, channel),
+    );
   }
 
   private onPong(rest: Buffer): void {
@@ -331,6 +362,8 @@ export class OutgoingConnection {
     this.redisAddress = undefined;
     this.ledShards = [];
     this.socket = undefined;
+    this.calls?.close();
+    this.calls = undefined;
     if (this.closed) return;
     if (wasConnected) {
       log('warn', { peer: node }, 'connection to peer lost');

@@ -10,6 +10,7 @@ import type { ConnectionBudget } from '../auth/connection-budget.js';
 import { baseClusterLevel } from '../config/level.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
+import type { CallHandlers } from './call-channel.js';
 import type { DirectoryRegistry, OwnIdentity } from './handshake.js';
 import { IncomingConnection, type IncomingOptions } from './incoming-connection.js';
 import {
@@ -97,6 +98,8 @@ export class TcpTransport implements Transport {
   redisAddress = '';
   /** Returns the shards that this node leads. Pongs report them, so that other nodes can redirect clients. */
   ledShards: () => readonly number[] = () => [];
+  /** The handlers of forwarded requests. Set them before `start`. */
+  callHandlers: CallHandlers | undefined;
   private peerAddresses: ReadonlyMap<NodeId, PeerAddress>;
   /** The cluster level (the data format version in use), as far as this node knows it. */
   private clusterLevel = baseClusterLevel;
@@ -164,6 +167,10 @@ export class TcpTransport implements Transport {
       this.incrementCounter('messagesDropped');
       return;
     }
+    this.scheduleFlush();
+  }
+
+  private readonly scheduleFlush = (): void => {
     if (this.flushScheduled) return;
     this.flushScheduled = true;
     // Flush in a microtask. If the flush waited for the end of the event-loop tick, replies to
@@ -172,7 +179,7 @@ export class TcpTransport implements Transport {
       this.flushScheduled = false;
       for (const connection of this.outgoing.values()) connection.flush();
     });
-  }
+  };
 
   async sendSnapshot(
     to: NodeId,
@@ -256,6 +263,8 @@ export class TcpTransport implements Transport {
       log,
       limits: this.limits,
       onConnection,
+      callHandlers: this.callHandlers,
+      scheduleFlush: this.scheduleFlush,
       count: (name, by) => {
         this.incrementCounter(name, by);
       },
@@ -276,6 +285,7 @@ export class TcpTransport implements Transport {
       registry,
       levelMin: () => this.clusterLevel,
       receiver,
+      callHandlers: this.callHandlers,
       clock,
       log,
       handshakeMsMax,

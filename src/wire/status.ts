@@ -97,6 +97,15 @@ export function toGrpcStatus(code: ErrorCode): number {
   return Object.hasOwn(grpcStatusByCode, code) ? grpcStatusByCode[code] : GrpcStatus.UNKNOWN;
 }
 
+const statusNames = new Map<number, string>(
+  Object.entries(GrpcStatus).map(([name, status]) => [status, name]),
+);
+
+/** Returns the name of an error code's gRPC status, such as UNAVAILABLE, for metrics. */
+export function toGrpcStatusName(code: ErrorCode): string {
+  return statusNames.get(toGrpcStatus(code)) ?? 'UNKNOWN';
+}
+
 /**
  * The size limit of an error message. Clients may limit trailers to 8 KiB, and the trailers contain
  * the message three times.
@@ -135,10 +144,24 @@ export function toErrorDetail(error: KvError): ErrorDetail {
   };
 }
 
+/** Encodes an error as an ErrorDetail message. */
+export function encodeError(error: KvError): Uint8Array {
+  return detailCodec.encode(toErrorDetail(error));
+}
+
+/** Decodes an ErrorDetail message. A malformed one becomes an error with an unknown outcome. */
+export function decodeError(bytes: Uint8Array): KvError {
+  try {
+    return detailToError(detailCodec.decode(bytes));
+  } catch (malformed) {
+    return toKvError(malformed);
+  }
+}
+
 export function toStatusTrailers(error: KvError): StatusTrailers {
   const message = truncateMessage(error.message);
   const code = toGrpcStatus(error.code);
-  const value = detailCodec.encode(toErrorDetail(error));
+  const value = encodeError(error);
   const details = statusCodec.encode({
     code,
     message,

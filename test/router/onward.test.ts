@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
+import type { Codec } from '../../proto/definitions.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import type { KeyValue, Write } from '../../src/shard/apply/command.js';
 import { encodeWrites } from '../../src/shard/apply/command-codec.js';
@@ -12,7 +13,7 @@ import {
 } from '../../src/router/convert.js';
 import { buildForwardedWrites } from '../../src/router/forwarded-request.js';
 import { toWriteOutcome, type WriteOutcome } from '../../src/router/outcomes.js';
-import { isWrite } from '../../src/wire/operations.js';
+import { isWrite, writeKinds, type WriteBody } from '../../src/wire/operations.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { anyResult, anyWrite } from '../shard/support/arbitraries.js';
 
@@ -54,6 +55,9 @@ function readThere(path: string, bytes: Uint8Array): Write[] {
     const operation = parseTransaction(request, defaultLimits);
     return [{ operation, session: parseSession(request.session) }];
   }
+  const kind = writeKinds.find((each) => rpc[each].path === path);
+  if (kind !== undefined)
+    return [parseWrite({ kind, request: rpc[kind].request.decode(bytes) } as WriteBody, defaultLimits)];
   expect(path).to.equal(rpc.batch.path);
   return (rpc.batch.request.decode(bytes).operations ?? []).map((message) => {
     const body = requireOperationBody(message);
@@ -78,8 +82,11 @@ describe('a write that is forwarded to another node', () => {
   it('R50: has the same bytes in the Raft log as if sent directly, so that a retry by either route is recognised as a duplicate', () => {
     fc.assert(
       fc.property(sendable, (write) => {
-        const { path, encodeRequest: request } = buildForwardedWrites([write], terms);
-        expect(logged(readThere(path, request()))).to.equal(logged([write]));
+        const isBatchable = write.operation.kind !== 'transaction';
+        for (const writes of isBatchable ? [[write], [write, write]] : [[write]]) {
+          const { path, encodeRequest } = buildForwardedWrites(writes, terms);
+          expect(logged(readThere(path, encodeRequest()))).to.equal(logged(writes));
+        }
       }),
     );
   });
@@ -89,31 +96,34 @@ describe('a write that is forwarded to another node', () => {
       fc.property(anyResult, (brought) => {
         if (brought.kind === 'refused') return;
         const result = toWriteOutcome(brought, undefined);
-        const reply =
-          result.kind === 'transaction'
-            ? rpc.txn.reply.encode({
-                ...result,
-                results: result.results.map((each) => toResultMessage(each, undefined)),
-              })
-            : rpc.batch.reply.encode({ results: [toResultMessage(result, undefined)] });
         if (result.kind === 'get' || result.kind === 'failed') return;
-        const onward = buildForwardedWrites(
-          [{ operation: examples[result.kind], session: undefined }],
-          terms,
-        );
-        const [found] = onward.decodeReply(reply).results;
-        expect(plain(found)).to.deep.equal(plain(result));
+        const write = { operation: examples[result.kind], session: undefined };
+        const expectResult = (writes: readonly Write[], reply: Uint8Array): void => {
+          const [found] = buildForwardedWrites(writes, terms).decodeReply(reply).results;
+          expect(plain(found)).to.deep.equal(plain(result));
+        };
+        if (result.kind === 'transaction') {
+          const results = result.results.map((each) => toResultMessage(each, undefined));
+          expectResult([write], rpc.txn.reply.encode({ ...result, results }));
+          return;
+        }
+        const message = toResultMessage(result, { mapVersion: 3, logTimeMs: 1 });
+        const codec: Codec<object> = rpc[result.kind].reply;
+        expectResult([write], codec.encode(message[result.kind] ?? {}));
+        expectResult([write, write], rpc.batch.reply.encode({ results: [message, message] }));
       }),
     );
   });
 
   it('fails with an unknown outcome if the reply has no result, or the result of a different kind of operation', () => {
-    const onward = buildForwardedWrites(
-      [{ operation: examples.increment, session: undefined }],
-      terms,
-    );
-    for (const results of [[], [{ get: { found: false } }]]) {
-      const [found] = onward.decodeReply(rpc.batch.reply.encode({ results })).results;
+    const write = { operation: examples.increment, session: undefined };
+    const cases = [
+      [[write], new Uint8Array()],
+      [[write, write], rpc.batch.reply.encode({ results: [] })],
+      [[write, write], rpc.batch.reply.encode({ results: [{ get: { found: false } }] })],
+    ] as const;
+    for (const [writes, reply] of cases) {
+      const [found] = buildForwardedWrites(writes, terms).decodeReply(reply).results;
       expect(found?.kind === 'failed' && found.error.outcome).to.equal('unknown');
     }
   });

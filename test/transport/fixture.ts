@@ -8,6 +8,7 @@ import { groupId, nodeId, replicaId, type Message, type NodeId } from '../../raf
 import type { TlsPorts } from '../../src/auth/accept.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
 import { systemClock, type Clock } from '../../src/observe/clock.js';
+import type { CallHandlers } from '../../src/transport/call-channel.js';
 import { FrameKind, FrameParser, encodeFrame, type Frame } from '../../src/transport/frame.js';
 import {
   helloCodec,
@@ -120,6 +121,7 @@ export interface NodeOptions {
   readonly startPeers?: Readonly<Record<number, number>>;
   readonly dial?: Dial;
   readonly tls?: TlsPorts;
+  readonly callHandlers?: CallHandlers | undefined;
 }
 
 export class TestNode {
@@ -164,6 +166,7 @@ export class TestNode {
       tls: options.tls,
       limits: { ...quickLimits, ...options.limits },
     });
+    this.transport.callHandlers = options.callHandlers;
   }
 
   get port(): number {

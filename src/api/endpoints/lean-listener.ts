@@ -28,7 +28,7 @@ import { ReplyFlowControl } from './reply-flow.js';
 import { RequestBudget } from './request-budget.js';
 import { isBidirectional } from './stream-methods.js';
 import { FragmentBudget } from './fragment-budget.js';
-import { toGrpcStatus, toKvError } from '../../wire/status.js';
+import { toGrpcStatusName, toKvError } from '../../wire/status.js';
 import { AuthInterceptor } from './auth-interceptor.js';
 import type { CallOrigin } from './relay/grpc-endpoint.js';
 import type { RelayedRequestOptions } from './relay/relayed-request.js';
@@ -214,7 +214,7 @@ export class LeanListener implements ListeningPort {
     error: KvError,
     recordStatus: (code: string) => void,
   ): StreamConsumer {
-    recordStatus(statusCodes[toGrpcStatus(error.code)] ?? 'UNKNOWN');
+    recordStatus(toGrpcStatusName(error.code));
     const send = (): void => {
       stream.end(encodeErrorResponse(error));
     };
@@ -353,7 +353,7 @@ class UnaryStream implements StreamConsumer, UnaryResponder {
   }
 
   sendError(error: KvError): void {
-    this.recordStatus(statusCodes[toGrpcStatus(error.code)] ?? 'UNKNOWN');
+    this.recordStatus(toGrpcStatusName(error.code));
     this.releaseFragmentBudget();
     this.stream.end(encodeErrorResponse(error));
   }

@@ -101,7 +101,8 @@ export class ReplyFlowControl {
    * closed for slow reading, because that would affect all of that node's clients.
    */
   isFromNode = false;
-  private readonly connection: ClientConnection;
+  /** Undefined for a peer connection, which has its own liveness check. */
+  private readonly connection: ClientConnection | undefined;
   private readonly budget: ReplyBudget;
   /**
    * The waiting calls in arrival order. There are two queues, so that calls with small replies do
@@ -114,7 +115,7 @@ export class ReplyFlowControl {
   private isRunScheduled = false;
   private readTimeout: DeadlineWaiter | undefined;
 
-  constructor(terms: RpcEnvironment, connection: ClientConnection) {
+  constructor(terms: RpcEnvironment, connection: ClientConnection | undefined) {
     this.terms = terms;
     this.connection = connection;
     this.budget = new ReplyBudget(terms.limits);
@@ -182,16 +183,17 @@ export class ReplyFlowControl {
    */
   private startReadTimeout(): void {
     const { clock, deadlines, limits } = this.terms;
-    if (this.readTimeout !== undefined || this.isFromNode) return;
-    const before = this.connection.flushedBytes();
+    const { connection } = this;
+    if (this.readTimeout !== undefined || this.isFromNode || connection === undefined) return;
+    const before = connection.flushedBytes();
     this.readTimeout = {
       deadlineMs: clock.monotonicMs() + limits.unreadMsMax,
       expire: () => {
         this.readTimeout = undefined;
         if (this.isFromNode) return;
-        if (this.connection.flushedBytes() > before) this.startReadTimeout();
+        if (connection.flushedBytes() > before) this.startReadTimeout();
         else
-          this.connection.disconnect(
+          connection.disconnect(
             describeUnreadReplies(this.budget.unreadBytes, limits.unreadMsMax),
           );
       },

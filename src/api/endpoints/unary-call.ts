@@ -121,7 +121,7 @@ export interface UnaryCallHeaders {
 }
 
 /** The RPCs whose replies contain values, and may therefore be large. */
-const largeReplyPaths: ReadonlySet<string> = new Set(
+export const largeReplyPaths: ReadonlySet<string> = new Set(
   ['Get', 'Txn', 'Batch', 'ScanPage'].map((method) => `/quorate.v1.KV/${method}`),
 );
 

@@ -21,7 +21,7 @@ export class Links {
   private readonly links = new Map<string, Link>();
   private readonly timeline: Timeline;
   private readonly random: SimRandom;
-  private readonly count: (what: 'frame lost' | 'held back for long') => void;
+  private readonly count: (what: 'frame lost' | 'held back for long' | 'peer connection reset') => void;
   private plan: LinkPlan;
 
   constructor(parts: {
@@ -79,6 +79,13 @@ export class Links {
       else arrive();
     };
     this.timeline.after(this.delayMs(from, to), attempt);
+  }
+
+  /** Decides whether a frame resets its connection. Lossy networks do so more often. */
+  resetsConnection(): boolean {
+    const isReset = this.random.chance(this.plan.loss / 10);
+    if (isReset) this.count('peer connection reset');
+    return isReset;
   }
 
   delayMs(from: number, to: number): number {

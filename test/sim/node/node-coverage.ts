@@ -15,6 +15,8 @@ const occurrences = [
   'held back for long',
   'call hung',
   'call broke',
+  'calls on a peer connection',
+  'peer connection reset',
   'snapshot sent',
   'snapshot broken',
   'snapshot installed',

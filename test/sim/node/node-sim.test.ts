@@ -26,6 +26,8 @@ describe('the simulation of whole nodes', () => {
     const happened = ['write ok', 'read ok', 'restart', 'slot handed over', 'snapshot installed'];
     const later = [
       'batch',
+      'calls on a peer connection',
+      'peer connection reset',
       'command ok',
       'Redis transaction ok',
       'blocking pop ok',

@@ -6,6 +6,7 @@ import type { NodeId } from '../../../raft/index.js';
 import { ByteReader } from '../../../src/bytes.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
 import type { PeerTransport } from '../../../src/node/platform.js';
+import type { CallHandlers } from '../../../src/transport/call-channel.js';
 import { FrameKind, FrameParser, FrameWriter } from '../../../src/transport/frame.js';
 import { decodeMessage, encodeMessage } from '../../../src/transport/message-codec.js';
 import type { TcpTransportOptions } from '../../../src/transport/tcp-transport.js';
@@ -17,6 +18,7 @@ import {
   type TransportReceiver,
 } from '../../../src/transport/transport.js';
 import type { Timeline } from '../timeline.js';
+import { CallConnection } from './call-connection.js';
 import type { Life } from './process-lifetime.js';
 import type { Links } from './links.js';
 
@@ -32,7 +34,7 @@ export interface PeersOptions {
   readonly silenceMs: number;
   /** Called for every message that a node sends. */
   readonly onSend: (from: NodeId, message: GroupMessage) => void;
-  readonly count: (what: 'snapshot sent' | 'snapshot broken') => void;
+  readonly count: (what: 'snapshot sent' | 'snapshot broken' | 'calls on a peer connection') => void;
 }
 
 /** Tracks the open transports of all simulated nodes. */
@@ -77,6 +79,7 @@ class SimTransport implements PeerTransport {
   isDiskFull = false;
   redisAddress = '';
   ledShards = (): readonly number[] => [];
+  callHandlers: CallHandlers | undefined;
   readonly life: Life;
   private readonly peersOf: Peers;
   private readonly own: NodeId;
@@ -86,6 +89,7 @@ class SimTransport implements PeerTransport {
   /** The time at which each connected node was last heard from. */
   private readonly heardMs = new Map<NodeId, number>();
   private readonly transfers = new Map<(verdict: Verdict) => void, NodeId>();
+  private readonly callConnections = new Map<NodeId, CallConnection>();
   private flushScheduled = false;
 
   constructor(peers: Peers, { own, peers: addresses, onFrame }: TcpTransportOptions, life: Life) {
@@ -114,14 +118,28 @@ class SimTransport implements PeerTransport {
       const talks = this.peersOf.canTalk(this.own, node);
       if (talks) this.heardMs.set(node, now);
       if (talks && known === undefined) this.tell(node, true);
+      if (talks && this.callConnections.get(node)?.isBroken !== false) this.connectCalls(node);
       if (!talks && known !== undefined && now - known > silenceMs) this.lost(node);
     }
     for (const node of this.heardMs.keys()) if (!this.addresses.has(node)) this.lost(node);
   }
 
+  private connectCalls(node: NodeId): void {
+    const target = this.peersOf.open.get(node);
+    if (this.callHandlers === undefined || target?.callHandlers === undefined) return;
+    const { links, count } = this.peersOf.options;
+    const caller = { node: this.own, life: this.life, handlers: this.callHandlers };
+    const server = { node, life: target.life, handlers: target.callHandlers };
+    const connection = new CallConnection(links, caller, server, () => {
+      count('calls on a peer connection');
+    });
+    this.callConnections.set(node, connection);
+  }
+
   /** Marks a node as disconnected, because it has died or was silent for too long. */
   lost(node: NodeId): void {
     if (!this.heardMs.delete(node)) return;
+    this.callConnections.get(node)?.break();
     for (const [end, to] of Array.from(this.transfers)) if (to === node) end(broken);
     this.tell(node, false);
   }

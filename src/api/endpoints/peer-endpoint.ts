@@ -1,0 +1,169 @@
+/**
+ * Serves the requests that other nodes forward on their peer connections, with the handlers of the
+ * client port. The node that a request entered has checked its permissions.
+ *
+ * Invariant: while its connection lasts, every request gets exactly one reply, at the latest at its
+ * deadline. When the connection is lost, its requests end, so that a blocked command takes no
+ * element that nobody would receive (rule D66).
+ */
+import { KvError } from '../../errors.js';
+import type { DeadlineWaiter } from '../../router/deadlines.js';
+import { peerMethodPaths } from '../../router/peer-forwarder.js';
+import type { CallContext, RpcEnvironment, UnaryMethod, UnaryMethods } from '../../router/unary.js';
+import {
+  createControlRecord,
+  RecordKind,
+  type CallChannel,
+  type CallRecord,
+  type ChannelHandler,
+} from '../../transport/call-channel.js';
+import { encodeError, toGrpcStatusName } from '../../wire/status.js';
+import { ReplyFlowControl, type ThrottledCall } from './reply-flow.js';
+import { computeDeadline, deadlineError, largeReplyPaths } from './unary-call.js';
+
+export interface PeerEndpointOptions {
+  readonly environment: RpcEnvironment;
+  readonly unaryMethods: UnaryMethods;
+  /** Starts timing an RPC for the metrics. The returned function takes the name of its status. */
+  readonly onCall: (path: string) => (status: string) => void;
+}
+
+const unknownMethod: UnaryMethod = (_request, _call, done) => {
+  const text = 'this node does not know the forwarded RPC: it may be of an older version';
+  done(new KvError(text, { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' }), undefined);
+};
+
+export class PeerEndpoint {
+  private readonly options: PeerEndpointOptions;
+  /** The channels on which a request may be running or may still arrive. */
+  private readonly active = new Set<CallChannel>();
+  /** Set while the node is stopping. Ends the wait of `drain`. */
+  private onDrained: (() => void) | undefined;
+
+  constructor(options: PeerEndpointOptions) {
+    this.options = options;
+  }
+
+  /** Starts to serve a new channel, and returns its handler. */
+  attach(channel: CallChannel): ChannelHandler {
+    this.active.add(channel);
+    if (this.onDrained !== undefined) sendGoAway(channel);
+    return new ChannelServer(channel, this.options, () => {
+      if (this.active.delete(channel) && this.active.size === 0) this.onDrained?.();
+    });
+  }
+
+  /**
+   * Asks all peers to send no new requests, and resolves when they have the replies to their earlier
+   * ones, or after `timeoutMs`. Closing the connections then leaves no write with an unknown outcome.
+   */
+  drain(timeoutMs: number): Promise<void> {
+    return new Promise((resolve) => {
+      const cancel = this.options.environment.clock.after(timeoutMs, resolve);
+      this.onDrained = () => {
+        cancel();
+        resolve();
+      };
+      for (const channel of this.active) sendGoAway(channel);
+      if (this.active.size === 0) this.onDrained();
+    });
+  }
+}
+
+function sendGoAway(channel: CallChannel): void {
+  channel.queue(createControlRecord(RecordKind.goAway));
+  channel.scheduleFlush();
+}
+
+/** The serving end of one channel. */
+class ChannelServer implements ChannelHandler {
+  isClosed = false;
+  readonly channel: CallChannel;
+  readonly options: PeerEndpointOptions;
+  readonly replyFlow: ReplyFlowControl;
+  private readonly onIdle: () => void;
+
+  constructor(channel: CallChannel, options: PeerEndpointOptions, onIdle: () => void) {
+    this.channel = channel;
+    this.options = options;
+    this.onIdle = onIdle;
+    this.replyFlow = new ReplyFlowControl(options.environment, undefined);
+  }
+
+  onRecord(record: CallRecord): void {
+    if (record.kind === RecordKind.request) new PeerCall(this, record).begin();
+    else if (record.kind === RecordKind.drained) this.onIdle();
+  }
+
+  onSent(bodyBytes: number): void {
+    this.replyFlow.releaseBytes(bodyBytes);
+  }
+
+  onClose(): void {
+    this.isClosed = true;
+    this.onIdle();
+  }
+}
+
+class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
+  readonly forwarded = true;
+  readonly deadlineMs: number;
+  readonly mayBeLarge: boolean;
+  mayHaveApplied = false;
+  waiterIndex = 0;
+  private isAnswered = false;
+  private readonly server: ChannelServer;
+  private readonly request: CallRecord;
+  private readonly method: UnaryMethod;
+  private readonly recordStatus: (status: string) => void;
+
+  constructor(server: ChannelServer, request: CallRecord) {
+    const { environment, unaryMethods, onCall } = server.options;
+    const { clock, limits } = environment;
+    const path = peerMethodPaths[request.method] ?? '';
+    this.server = server;
+    this.request = request;
+    this.method = unaryMethods.get(path) ?? unknownMethod;
+    this.mayBeLarge = largeReplyPaths.has(path);
+    this.deadlineMs = computeDeadline(request.timeoutMs, clock.monotonicMs(), limits);
+    this.recordStatus = onCall(path);
+  }
+
+  get ended(): boolean {
+    return this.isAnswered || this.server.isClosed;
+  }
+
+  begin(): void {
+    this.server.options.environment.deadlines.add(this);
+    this.server.replyFlow.begin(this);
+  }
+
+  /** Invokes the handler. Flow control calls this once the connection has capacity for the reply. */
+  run(): void {
+    if (this.ended || this.request.timeoutMs === 0) this.expire();
+    else
+      this.method(this.request.body, this, (error, reply) => {
+        if (error !== undefined) this.fail(error);
+        else if (reply !== undefined) this.answer(RecordKind.reply, reply, 'OK');
+      });
+  }
+
+  expire(): void {
+    this.fail(deadlineError(this.mayHaveApplied));
+  }
+
+  private fail(error: KvError): void {
+    this.answer(RecordKind.error, encodeError(error), toGrpcStatusName(error.code));
+  }
+
+  private answer(kind: RecordKind, body: Uint8Array, status: string): void {
+    if (this.isAnswered) return;
+    this.isAnswered = true;
+    const { channel, options, replyFlow, isClosed } = this.server;
+    options.environment.deadlines.remove(this);
+    replyFlow.end(this, isClosed ? undefined : body.length);
+    this.recordStatus(isClosed ? 'CANCELLED' : status);
+    channel.queue({ kind, id: this.request.id, method: 0, timeoutMs: 0, body });
+    channel.scheduleFlush();
+  }
+}

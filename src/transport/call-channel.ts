@@ -1,0 +1,153 @@
+/**
+ * Carries RPCs inside a peer connection, multiplexed by id. Requests travel from the node that opened the
+ * connection, behind its Raft messages and in the same socket write. Replies return on the same socket, so
+ * they never delay a heartbeat.
+ *
+ * Invariant: unlike a Raft message, a record is never dropped. It arrives in order, or both ends see the
+ * channel close.
+ *
+ * - record: kind u8, id u32, method u8, timeout in ms u32, body length u32, body
+ */
+import type { NodeId } from '../../raft/index.js';
+import { ByteReader, MiB } from '../bytes.js';
+import { FrameKind, FrameWriter } from './frame.js';
+import { decodeOrReject, MalformedMessage } from './message-codec.js';
+
+/** The lowest cluster level that a peer's binary must support to have a call channel. */
+export const callChannelLevel = 5;
+
+export const RecordKind = {
+  request: 0,
+  reply: 1,
+  /** The body is an ErrorDetail. */
+  error: 2,
+  /** The serving node is stopping, and asks for no new requests. */
+  goAway: 3,
+  /** The answer to `goAway`, sent once the calling node has all its replies. */
+  drained: 4,
+} as const;
+export type RecordKind = (typeof RecordKind)[keyof typeof RecordKind];
+
+export interface CallRecord {
+  readonly kind: RecordKind;
+  /** Matches a reply to its request. An id is used again once its reply has arrived. */
+  readonly id: number;
+  /** The code of a request's RPC method, or 0 in other records. */
+  readonly method: number;
+  /** The time until a request's deadline, or 0 in other records. */
+  readonly timeoutMs: number;
+  readonly body: Uint8Array;
+}
+
+const emptyBody = new Uint8Array();
+
+export function createControlRecord(kind: RecordKind): CallRecord {
+  return { kind, id: 0, method: 0, timeoutMs: 0, body: emptyBody };
+}
+
+/** The code at one end of a channel. Its methods must not throw. */
+export interface ChannelHandler {
+  onRecord(record: CallRecord): void;
+  /** Called when queued records with this many body bytes have left the process. */
+  onSent?(bodyBytes: number): void;
+  /** Called once when the connection is lost. Records that were queued may or may not have arrived. */
+  onClose(): void;
+}
+
+/** Creates the handlers of new channels. */
+export interface CallHandlers {
+  /** Called when this node has connected to `node`, and can send it requests. */
+  onOutgoing(node: NodeId, channel: CallChannel): ChannelHandler;
+  /** Called when a peer has connected, and may send requests. */
+  onIncoming(channel: CallChannel): ChannelHandler;
+}
+
+/** The connection under a channel. */
+export interface ChannelSocket {
+  /** Writes a frame, and calls `onSent` when it has left the process. */
+  write(frame: Buffer, onSent: () => void): void;
+  /** Arranges a call of `CallChannel.flush` after the current synchronous code. */
+  scheduleFlush(): void;
+}
+
+/** A frame of this size is sent at once, so that many large replies cannot exceed the frame size limit. */
+const flushThresholdBytes = MiB;
+
+export class CallChannel {
+  /** The body bytes of the records that are queued or still in the socket's buffer. */
+  unsentBytes = 0;
+  private isClosed = false;
+  private frameBodyBytes = 0;
+  private readonly frame = new FrameWriter();
+  private readonly socket: ChannelSocket;
+  private readonly handler: ChannelHandler;
+
+  constructor(socket: ChannelSocket, createHandler: (channel: CallChannel) => ChannelHandler) {
+    this.socket = socket;
+    this.handler = createHandler(this);
+  }
+
+  get hasQueuedRecords(): boolean {
+    return !this.frame.isEmpty;
+  }
+
+  /** Adds a record to the next frame. The caller decides when that is sent, with `scheduleFlush`. */
+  queue({ kind, id, method, timeoutMs, body }: CallRecord): void {
+    if (this.isClosed) return;
+    const { frame } = this;
+    if (frame.isEmpty) frame.begin(FrameKind.calls);
+    frame.payload.u8(kind);
+    frame.payload.u32(id);
+    frame.payload.u8(method);
+    frame.payload.u32(timeoutMs);
+    frame.payload.lengthPrefixed(body);
+    this.frameBodyBytes += body.length;
+    this.unsentBytes += body.length;
+    if (frame.size >= flushThresholdBytes) this.flush();
+  }
+
+  scheduleFlush(): void {
+    this.socket.scheduleFlush();
+  }
+
+  /** Writes the queued records as one frame. */
+  flush(): void {
+    if (this.frame.isEmpty || this.isClosed) return;
+    const bytes = this.frameBodyBytes;
+    this.frameBodyBytes = 0;
+    this.socket.write(this.frame.end(), () => {
+      this.unsentBytes -= bytes;
+      this.handler.onSent?.(bytes);
+    });
+  }
+
+  /** Passes on the records of a received frame. Throws MalformedMessage. */
+  onFrame(body: Buffer): void {
+    const records = decodeOrReject('calls', () => decodeRecords(body));
+    for (const record of records) if (!this.isClosed) this.handler.onRecord(record);
+  }
+
+  /** Called by the connection when it is lost. */
+  close(): void {
+    if (this.isClosed) return;
+    this.isClosed = true;
+    this.handler.onClose();
+  }
+}
+
+function decodeRecords(bytes: Buffer): readonly CallRecord[] {
+  const reader = new ByteReader(bytes);
+  const records: CallRecord[] = [];
+  while (reader.remaining > 0) {
+    const kind = reader.u8();
+    if (kind > RecordKind.drained) throw new MalformedMessage(`unknown kind of record ${kind}`);
+    records.push({
+      kind: kind as RecordKind,
+      id: reader.u32(),
+      method: reader.u8(),
+      timeoutMs: reader.u32(),
+      body: reader.lengthPrefixed(),
+    });
+  }
+  return records;
+}
