@@ -81,9 +81,9 @@ export class Links {
     this.timeline.after(this.delayMs(from, to), attempt);
   }
 
-  /** Decides whether a frame resets its connection. Lossy networks do so more often. */
+  /** Decides whether a connection is reset after a frame. This never happens after healing. */
   resetsConnection(): boolean {
-    const isReset = this.random.chance(this.plan.loss / 10);
+    const isReset = this.plan !== healedPlan && this.random.chance(0.04);
     if (isReset) this.count('peer connection reset');
     return isReset;
   }
