@@ -29,7 +29,13 @@ import { recordCacheMib } from '../config/limits.js';
 export type PeerTransport = Transport &
   Pick<
     TcpTransport,
-    'updatePeers' | 'queues' | 'callHandlers' | 'isDiskFull' | 'isDiskFullAt' | 'redisAddress' | 'ledShards'
+    | 'updatePeers'
+    | 'queues'
+    | 'callHandlers'
+    | 'isDiskFull'
+    | 'isDiskFullAt'
+    | 'redisAddress'
+    | 'ledShards'
   >;
 
 export type NodeIdentity = Pick<

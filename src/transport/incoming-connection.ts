@@ -248,7 +248,8 @@ export class IncomingConnection {
     this.purpose = hello.purpose;
     this.options.onAccepted(this);
     this.socket.write(frame);
-    if (this.purpose === 'raft' && this.peerClusterLevel >= callChannelLevel) this.openCallChannel();
+    if (this.purpose === 'raft' && this.peerClusterLevel >= callChannelLevel)
+      this.openCallChannel();
   }
 
   private openCallChannel(): void {

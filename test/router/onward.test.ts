@@ -57,7 +57,9 @@ function readThere(path: string, bytes: Uint8Array): Write[] {
   }
   const kind = writeKinds.find((each) => rpc[each].path === path);
   if (kind !== undefined)
-    return [parseWrite({ kind, request: rpc[kind].request.decode(bytes) } as WriteBody, defaultLimits)];
+    return [
+      parseWrite({ kind, request: rpc[kind].request.decode(bytes) } as WriteBody, defaultLimits),
+    ];
   expect(path).to.equal(rpc.batch.path);
   return (rpc.batch.request.decode(bytes).operations ?? []).map((message) => {
     const body = requireOperationBody(message);

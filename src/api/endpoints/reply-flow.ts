@@ -193,9 +193,7 @@ export class ReplyFlowControl {
         if (this.isFromNode) return;
         if (connection.flushedBytes() > before) this.startReadTimeout();
         else
-          connection.disconnect(
-            describeUnreadReplies(this.budget.unreadBytes, limits.unreadMsMax),
-          );
+          connection.disconnect(describeUnreadReplies(this.budget.unreadBytes, limits.unreadMsMax));
       },
     };
     deadlines.add(this.readTimeout);

@@ -21,7 +21,9 @@ export class Links {
   private readonly links = new Map<string, Link>();
   private readonly timeline: Timeline;
   private readonly random: SimRandom;
-  private readonly count: (what: 'frame lost' | 'held back for long' | 'peer connection reset') => void;
+  private readonly count: (
+    what: 'frame lost' | 'held back for long' | 'peer connection reset',
+  ) => void;
   private plan: LinkPlan;
 
   constructor(parts: {

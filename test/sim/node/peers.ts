@@ -34,7 +34,9 @@ export interface PeersOptions {
   readonly silenceMs: number;
   /** Called for every message that a node sends. */
   readonly onSend: (from: NodeId, message: GroupMessage) => void;
-  readonly count: (what: 'snapshot sent' | 'snapshot broken' | 'calls on a peer connection') => void;
+  readonly count: (
+    what: 'snapshot sent' | 'snapshot broken' | 'calls on a peer connection',
+  ) => void;
 }
 
 /** Tracks the open transports of all simulated nodes. */
