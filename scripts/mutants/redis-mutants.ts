@@ -35,7 +35,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'leader-not-told-of-gone-client',
     breaks: 'A forwarded blocking command pops an element after its client has disconnected (D66)',
     file: 'src/router/forwarder.ts',
-    find: "signal.addEventListener('abort', end);",
+    find: "blocking.signal.addEventListener('abort', unblock);",
     replace: '',
     checks: [tests('processes/redis/redis-followers', 'have disconnected')],
   },

@@ -526,8 +526,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'forwarded-twice',
     breaks: 'A node forwards a request that another node has forwarded (D41)',
     file: 'src/router/dispatch.ts',
-    find: 'if (address === undefined || redirect || forwarded) {',
-    replace: 'if (address === undefined || redirect) {',
+    find: 'address === undefined || redirect || forwarded) {',
+    replace: 'address === undefined || redirect) {',
     checks: [tests('router/forwarding')],
   },
   {

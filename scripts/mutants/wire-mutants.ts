@@ -34,8 +34,8 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'slow-reader-cut',
     breaks: 'A slow client loses its connection',
     file: 'src/api/endpoints/reply-flow.ts',
-    find: 'if (this.connection.flushedBytes() > before) this.startReadTimeout();',
-    replace: 'if (this.connection.flushedBytes() < before) this.startReadTimeout();',
+    find: 'if (connection.flushedBytes() > before) this.startReadTimeout();',
+    replace: 'if (connection.flushedBytes() < before) this.startReadTimeout();',
     checks: [replyFlowTests],
   },
   {

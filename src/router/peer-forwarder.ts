@@ -7,7 +7,6 @@
  * queued or the leader says so (rule D79). For example, when a connection is lost, every put that
  * is still unanswered has an unknown outcome.
  */
-import type { NodeId } from '../../raft/index.js';
 import { KiB } from '../bytes.js';
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
@@ -67,7 +66,7 @@ export class PeerForwarder {
   }
 
   /** Starts to use a new channel to `node`, and returns its handler. */
-  attach(node: NodeId, channel: CallChannel): ChannelHandler {
+  attach(node: number, channel: CallChannel): ChannelHandler {
     const caller: ChannelCaller = new ChannelCaller(channel, this.options, () => {
       if (this.callers.get(node) === caller) this.callers.delete(node);
     });
