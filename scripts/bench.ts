@@ -21,7 +21,7 @@ import { measureDurability } from './bench/scenarios/durability.js';
 import { measureGrowth } from './bench/scenarios/growth.js';
 import { measureIdleGroups } from './bench/scenarios/idle-groups.js';
 import { generateLoad } from './bench/load/load-process.js';
-import { largeDataStepNames, measureLargeData } from './bench/large/large-data.js';
+import { largeDataStepNames, measureLargeData } from './bench/large/bulk-steps.js';
 import { median } from './bench/median.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
 import { compareWithRedis } from './bench/compare/redis-comparison.js';
