@@ -86,7 +86,13 @@ async function runTable<System extends ComparedSystem>(
       .join(', ');
   await waitUntilIdle(systems.measured.pids, startupWorkTimeoutMs);
   console.log(`Idle memory of all nodes: ${formatMemory()} MB (at most ${idleMemoryLimitMb}).`);
-  for (const system of both) await prepare?.(system);
+  if (prepare !== undefined)
+    for (const system of both) {
+      const startMs = performance.now();
+      await prepare(system);
+      const seconds = (performance.now() - startMs) / 1000;
+      process.stderr.write(`loaded the keys of one system in ${seconds.toFixed(0)} s\n`);
+    }
   const rows: string[][] = [];
   for (const workload of workloads) {
     const result = await runAlternatingRounds(systems, workload, options);
