@@ -130,11 +130,11 @@ export interface Engine {
   openSnapshot(range: KeyRange, options?: { readonly fillsCache?: boolean }): EngineSnapshot;
   /**
    * Opens a scan of `range`. The scan's point in time lies between this call and its result, so the caller
-   * must keep the range unchanged until then.
+   * must keep the range unchanged until then (D82).
    */
   openScan(range: KeyRange): Promise<EngineScan>;
   /**
-   * Runs a job, and resolves once its writes are visible to all reads. Until then, the caller must
+   * Runs a job, and resolves once its writes are visible to all reads (D83). Until then, the caller must
    * neither read nor change the keys that the job writes. An exception of the job does not break the engine.
    */
   runJob<I, O>(job: EngineJob<I, O>, input: I, options: JobOptions): Promise<O>;

@@ -10,5 +10,6 @@ export * from './replica-markers.js';
 export * from './rocks-engine.js';
 export { EngineLocked, fileLimitRemedy } from './rocks-errors.js';
 export * from './snapshot-stream.js';
+export * from './range-hash.js';
 export * from './key-hash.js';
 export * from './scratch.js';

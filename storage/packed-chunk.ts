@@ -20,6 +20,10 @@ export class ChunkPacker {
     return this.added.length;
   }
 
+  get lastKey(): Uint8Array | undefined {
+    return this.added.at(-1)?.key;
+  }
+
   add(pair: Pair): void {
     this.added.push(pair);
     this.bytes += 2 * lengthBytes + pair.key.length - replicaPrefixBytes + pair.value.length;

@@ -252,8 +252,8 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'slow-machine-taken-for-stalled',
     breaks: 'A leader steps down while it applies one slow command',
     file: 'src/group/applier.ts',
-    find: 'this.driver.node.reportApplyProgress();',
-    replace: '',
+    find: 'applied`);\n    this.driver.node.reportApplyProgress();',
+    replace: 'applied`);',
     checks: [tests('group/outcomes', 'that is slow to apply')],
   },
   {

@@ -12,11 +12,9 @@ import type {
   SlotInView,
   ViewRequest,
 } from '../../proto/backup-messages.js';
-import { MiB } from '../bytes.js';
 import { invalid, KvError, messageOf } from '../errors.js';
+import type { BulkRateLimit } from '../group/bulk-rate-limit.js';
 import type { Cancel, Clock } from '../observe/clock.js';
-import { timeSlice } from '../observe/time-slice.js';
-import { encodeChangeList } from '../shard/backup-records.js';
 import type { BackupSnapshot } from '../shard/backup-snapshot.js';
 import { isServing, SlotOwnership, type SlotState } from '../shard/migration/slot-state.js';
 import type { Shard } from '../shard/shard.js';
@@ -33,14 +31,13 @@ const idleCheckIntervalMs = 10_000;
  * The maximum number of open views per shard. Opening another closes the least recently used one.
  */
 const viewsPerShardMax = 3;
-/** The server keeps adding slots to a Read reply until the reply reaches this size. */
-const replyBytesTarget = MiB;
 
 export interface BackupServiceOptions {
   readonly clock: Clock;
   /** Returns the local replica of a shard, or undefined if this node has none. */
   readonly shard: (id: number) => Shard | undefined;
   readonly isDiskFull: () => boolean;
+  readonly bulkRate: Pick<BulkRateLimit, 'wait'>;
 }
 
 /**
@@ -53,7 +50,6 @@ const dataOwningStates: ReadonlySet<SlotOwnership> = new Set([
   SlotOwnership.filling,
   SlotOwnership.draining,
 ]);
-const noBytes = new Uint8Array();
 
 /** A point-in-time view of one shard that a backup is reading. */
 interface OpenView {
@@ -128,33 +124,20 @@ export class BackupService {
     return { kept, logTimeMs, slots: Array.from(states, toSlotInView), untouched, heldMs };
   }
 
-  private async readView({ viewId, slots, after }: ReadViewRequest): Promise<ReadViewReply> {
+  private async readView(
+    { viewId, slots, after }: ReadViewRequest,
+    since?: readonly number[],
+  ): Promise<ReadViewReply> {
     const { moment } = this.touchView(viewId);
-    const pause = timeSlice(this.options.clock);
-    const parts: ReadViewReply['parts'] = [];
-    let bytes = 0;
-    for (const slot of slots) {
-      const part = moment.read(parseSlot(slot), parts.length === 0 ? after : noBytes);
-      parts.push({ slot, ...part });
-      bytes += part.records.byteLength;
-      if (!part.end || bytes >= replyBytesTarget) break;
-      await pause();
-      // Look the view up again, which throws if it was closed during the pause.
-      this.touchView(viewId);
-    }
+    const { parts, readBytes } = await moment.read(slots.map(parseSlot), after, since);
+    await this.options.bulkRate.wait(readBytes);
     return { parts };
   }
 
   private async readChanges(request: ReadChangesRequest): Promise<ReadViewReply> {
-    const { slots, after, since } = request;
+    const { slots, since } = request;
     if (since.length !== slots.length) throw invalid('since must have one entry for each slot');
-    const { parts } = await this.readView(request);
-    return {
-      parts: parts.map((part, n) => {
-        const isOnlyPart = part.end && (n > 0 || after.byteLength === 0);
-        return { ...part, records: encodeChangeList(part.records, since[n] ?? 0, isOnlyPart) };
-      }),
-    };
+    return this.readView(request, since);
   }
 
   private touchView(id: string): OpenView {
@@ -175,7 +158,7 @@ export class BackupService {
 
   private closeView({ id, moment }: OpenView): void {
     this.views.delete(id);
-    moment.close();
+    void moment.close();
   }
 }
 

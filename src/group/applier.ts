@@ -18,6 +18,9 @@ import type { GroupContext } from './group-context.js';
 import type { ProposeOutcome } from './group.js';
 import type { StateHashes } from './state-hashes.js';
 
+/** Applying counts as stalled once it has waited this long for a worker thread to open a scan. */
+const threadStartMsMax = 5000;
+
 /** The log position of a synced applied index. The log is compacted only at checkpoints. */
 interface Checkpoint {
   readonly index: LogIndex;
@@ -59,10 +62,43 @@ export class Applier<R> {
   apply(entries: readonly Entry[]): void {
     if (entries.length === 0) return;
     // The previous batch may still be writing its checkpoint.
-    const batch =
+    this.trackBatch(
       this.batchInFlight === undefined
         ? this.applySplitAtHashRequests(entries)
-        : this.batchInFlight.then(() => this.applySplitAtHashRequests(entries));
+        : this.batchInFlight.then(() => this.applySplitAtHashRequests(entries)),
+    );
+  }
+
+  /**
+   * Runs `work` after the current batch, and holds back the next one until it has finished. The
+   * engine matches `appliedIndex` all that time, which a worker thread needs to open a scan (D82).
+   */
+  runBetweenBatches<T>(work: () => Promise<T>): Promise<T> {
+    const previous = this.idle();
+    const result = previous.then(() => this.reportProgressUntil(work()));
+    // A failed batch stops the later ones, but a failure of `work` concerns only its caller.
+    this.trackBatch(Promise.allSettled([result]).then(() => previous));
+    return result;
+  }
+
+  /**
+   * Keeps the Raft core from taking the start of a worker thread for a hung disk, which would
+   * depose this leader.
+   */
+  private async reportProgressUntil<T>(work: Promise<T>): Promise<T> {
+    const { clock, tickMs } = this.driver.dependencies;
+    const endMs = clock.monotonicMs() + threadStartMsMax;
+    const cancel = clock.every(tickMs, () => {
+      if (!this.driver.closed && clock.monotonicMs() < endMs) this.driver.node.reportApplyProgress();
+    });
+    try {
+      return await work;
+    } finally {
+      cancel();
+    }
+  }
+
+  private trackBatch(batch: Promise<void>): void {
     this.batchInFlight = batch;
     this.driver.runInBackground(
       batch.then(() => {
@@ -155,11 +191,13 @@ export class Applier<R> {
     for (const range of clears) await engine.clear(range);
     // Start computing the state hash before reporting the index as applied. Otherwise a client
     // could ask for the hash and be told that it is missing.
-    if (endsWithHash) this.hashes.startHash(last.index);
+    const scanOpened = endsWithHash ? this.hashes.startHash(last.index) : undefined;
     this.advanceApplied(entries, last.index);
     this.resolveIndexWaiters(last.index);
     this.driver.onApplied(entries, results);
     await this.maybeCheckpoint(last);
+    // The next batch must not change the state before the hash has its scan (D82).
+    if (scanOpened !== undefined) await this.reportProgressUntil(scanOpened);
   }
 
   private readonly yieldToEventLoop = async (): Promise<void> => {

@@ -296,9 +296,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     };
   }
 
-  async hash(): Promise<ReplicaHash> {
-    // Only between two batches does the engine's content match `appliedIndex` exactly.
-    await this.applier.idle();
+  hash(): Promise<ReplicaHash> {
     return this.hashes.hashNow();
   }
 
@@ -486,9 +484,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.proposals.abandonAll('snapshotInstalled');
   }
 
-  /** Waits until no entry is being applied. */
-  applierIdle(): Promise<void> {
-    return this.applier.idle();
+  runBetweenBatches<T>(work: () => Promise<T>): Promise<T> {
+    return this.applier.runBetweenBatches(work);
   }
 
   // ---- Callbacks from `Applier`

@@ -16,6 +16,7 @@ import type { Engine, RaftLog } from '../../storage/index.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Transport } from '../transport/transport.js';
+import type { BulkRateLimit } from './bulk-rate-limit.js';
 import type { CatchUpTracker } from './catch-ups.js';
 import type { ClockRange } from './clock-range.js';
 import type { ReplicaNodes } from './replica-nodes.js';
@@ -34,6 +35,8 @@ export interface DriverDependencies {
   readonly limits: GroupLimits;
   /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
+  /** The node's rate limit for snapshots, state hashes and backups. */
+  readonly bulkRate: BulkRateLimit;
   /** Returns true if the disk is too full to retain the log for followers that are catching up. */
   readonly isNearDiskReserve: () => boolean;
   /**
@@ -81,8 +84,8 @@ export interface GroupContext<R> {
   readonly replicaNodes: ReplicaNodes;
   /** Tracks the followers that are being rebuilt from a snapshot. */
   readonly catchUps: CatchUpTracker;
-  /** Resolves when no entry is being applied. */
-  applierIdle(): Promise<void>;
+  /** Runs `work` after the apply batch in flight. No batch starts until it has finished. */
+  runBetweenBatches<T>(work: () => Promise<T>): Promise<T>;
   /**
    * Returns the callback that limits the size of an entry's result. It allows no bytes unless the
    * entry's proposer is waiting on this node.

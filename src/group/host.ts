@@ -24,6 +24,7 @@ import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { GroupMessage, IncomingSnapshot, Transport } from '../transport/transport.js';
 import { findClockRange, type ClockRange } from './clock-range.js';
+import { BulkRateLimit } from './bulk-rate-limit.js';
 import { Driver } from './driver.js';
 import type { DriverDependencies, GroupLimits } from './group-context.js';
 import type { Group } from './group.js';
@@ -43,6 +44,8 @@ export interface HostOptions {
   readonly tickMs: number;
   readonly raft: RaftSettings;
   readonly limits: GroupLimits;
+  /** The rate limit of snapshots, state hashes and backups together. There is none by default. */
+  readonly bulkBytesPerSecond?: number;
   /** Writes a line to the node's diagnostic log. */
   readonly logLine: Log;
   /** An unsigned 32-bit random seed, from which each group's seed is derived. */
@@ -108,6 +111,7 @@ export class Host {
   isNearDiskReserve: () => boolean = () => false;
   /** Slows down writers while the storage engine's compaction lags. */
   readonly throttle: WriteThrottle;
+  readonly bulkRate: BulkRateLimit;
   private readonly options: HostOptions;
   private readonly groups = new Map<GroupId, HostedGroup>();
   private readonly groupsWithPendingWork = new Set<HostedGroup>();
@@ -127,6 +131,7 @@ export class Host {
   constructor(options: HostOptions) {
     this.options = options;
     this.throttle = new WriteThrottle(options.engine, options.clock);
+    this.bulkRate = new BulkRateLimit(options.bulkBytesPerSecond ?? Infinity, options.clock);
     this.readContextPrefix = options.readContexts ?? randomBytes(8).toString('hex');
   }
 
@@ -350,6 +355,7 @@ export class Host {
       limits,
       wake,
       throttle: this.throttle,
+      bulkRate: this.bulkRate,
       isNearDiskReserve: () => this.isNearDiskReserve(),
       onFatal: (error) => {
         if (this.failed) return;

@@ -15,11 +15,12 @@ import {
   putInstalledMarker,
   putRestoringMarker,
   SnapshotDamaged,
+  type SnapshotStream,
 } from '../../storage/index.js';
-import type { Clock } from '../observe/clock.js';
 import { timeSlice } from '../observe/time-slice.js';
-import { SnapshotInterrupted, type IncomingSnapshot } from '../transport/transport.js';
-import type { GroupContext } from './group-context.js';
+import { SnapshotInterrupted, type IncomingSnapshot, type SnapshotHeader } from '../transport/transport.js';
+import type { CatchUpTracker } from './catch-ups.js';
+import type { DriverDependencies, GroupContext } from './group-context.js';
 
 /** Manages one replica's snapshots. It can send any number at a time, but receives at most one. */
 export class Snapshots<R> {
@@ -118,25 +119,43 @@ export class Snapshots<R> {
   }
 }
 
-async function sendSnapshot<R>(
+/**
+ * Opens a snapshot of the applied state. Must be called between two apply batches. Returns
+ * undefined if leadership was lost or the log was reset while the request waited for that.
+ */
+async function openSnapshot<R>(
   driver: GroupContext<R>,
   { to, node }: { readonly to: ReplicaId; readonly node: NodeId },
-): Promise<{ readonly index: LogIndex; readonly ok: boolean }> {
-  const { dependencies, machine } = driver;
-  // Wait for the current batch, so that the engine snapshot matches the applied index.
-  await driver.applierIdle();
+): Promise<OutgoingSnapshot | undefined> {
   const index = driver.appliedIndex;
   const term = driver.node.termAt(index);
-  // The snapshot is no longer needed if leadership was lost or the log was reset during the wait.
-  if (term === undefined || !driver.isLeader) return { index: 0, ok: false };
+  if (term === undefined || !driver.isLeader) return undefined;
   const snapshot: SnapshotMeta = { index, term, membership: driver.node.membershipAt(index) };
-  const chunks = exportSnapshot(dependencies.engine, machine.range);
   const progress = driver.catchUps.begin(to, node, index);
   const { generation } = driver.node;
   const { id: group, replica: from, term: leaderTerm } = driver;
   const header = { group, generation, from, to, term: leaderTerm, snapshot };
+  const chunks = await exportSnapshot(driver.dependencies.engine, driver.machine.range);
+  return { header, chunks, progress };
+}
+
+interface OutgoingSnapshot {
+  readonly header: SnapshotHeader;
+  readonly chunks: SnapshotStream;
+  readonly progress: ReturnType<CatchUpTracker['begin']>;
+}
+
+async function sendSnapshot<R>(
+  driver: GroupContext<R>,
+  { to, node }: { readonly to: ReplicaId; readonly node: NodeId },
+): Promise<{ readonly index: LogIndex; readonly ok: boolean }> {
+  const { dependencies } = driver;
+  const outgoing = await driver.runBetweenBatches(() => openSnapshot(driver, { to, node }));
+  if (outgoing === undefined) return { index: 0, ok: false };
+  const { header, chunks, progress } = outgoing;
+  const { index } = header.snapshot;
   try {
-    const sliced = streamChunksWithPauses(chunks, dependencies.clock, (bytes) => {
+    const sliced = streamChunksWithPauses(chunks, dependencies, (bytes) => {
       progress.onBytesSent(bytes);
     });
     const { ok, reason } = await dependencies.transport.sendSnapshot(node, header, sliced);
@@ -153,18 +172,19 @@ async function sendSnapshot<R>(
 }
 
 /**
- * Yields the chunks, and pauses before a chunk if the current time slice is used up (R48).
- * Otherwise a fast receiver would starve the event loop, because neither the engine nor the socket
- * would ever block.
+ * Yields the chunks within the node's rate limit, and pauses before a chunk if the current time
+ * slice is used up (R48). Otherwise a fast receiver would starve the event loop whenever the engine
+ * runs its jobs on this thread.
  */
 async function* streamChunksWithPauses(
   chunks: AsyncIterable<Uint8Array>,
-  clock: Clock,
+  { clock, bulkRate }: DriverDependencies,
   onChunk: (bytes: number) => Promise<void> | void,
 ): AsyncGenerator<Uint8Array> {
   const pause = timeSlice(clock);
   for await (const chunk of chunks) {
     await onChunk(chunk.length);
+    await bulkRate.wait(chunk.length);
     await pause();
     yield chunk;
   }
@@ -180,15 +200,15 @@ async function installSnapshot<R>(
   incoming: IncomingSnapshot,
 ): Promise<boolean> {
   const { dependencies, machine, prefix, id } = driver;
-  const { engine, logLine, clock, throttle } = dependencies;
+  const { engine, logLine, throttle } = dependencies;
   // Wait for the apply batch in flight. It belongs to the old state, and must not be written over
   // the snapshot.
-  await driver.applierIdle();
+  await driver.runBetweenBatches(() => Promise.resolve());
   const begin = engine.batch();
   putRestoringMarker(begin, prefix, snapshot);
   await engine.write(begin, { sync: true });
   try {
-    const chunks = streamChunksWithPauses(incoming.chunks, clock, (bytes) =>
+    const chunks = streamChunksWithPauses(incoming.chunks, dependencies, (bytes) =>
       throttle.wait('bulk', bytes),
     );
     await importSnapshot(engine, { prefix, range: machine.range }, chunks);

@@ -2,19 +2,19 @@
  * The replica consistency check: hashes the state whenever a hash request in the log is applied.
  *
  * Invariant: all replicas hash the state at the same index, so the hashes are comparable while
- * writes continue. For example, a request at index 70 makes every replica hash an engine snapshot
- * taken right after entry 70.
+ * writes continue. For example, a request at index 70 makes every replica hash a scan that was
+ * opened right after entry 70.
  *
  * Recent hashes are kept in memory only. A replica that restarted, or skipped the index with a
  * snapshot, has no hash for it.
  */
 import type { LogIndex } from '../../raft/index.js';
-import { hashReplica } from '../../storage/index.js';
+import { hashScan } from '../../storage/index.js';
 import { timeSlice } from '../observe/time-slice.js';
 import type { GroupContext } from './group-context.js';
 import type { HashAt, ReplicaHash } from './group.js';
 
-/** Limits concurrent hash computations, because each keeps an engine snapshot open. */
+/** Limits concurrent hash computations, because each keeps a scan open. */
 const concurrentHashesMax = 2;
 const storedHashesMax = 16;
 /**
@@ -45,26 +45,28 @@ export class StateHashes<R> {
 
   /**
    * Starts hashing the state at `index`. Must be called between two batches, right after `index`
-   * was applied. The engine snapshot is opened at once, and read in time slices while later batches
-   * are applied.
+   * was applied. Resolves when the scan is open, after which later batches may be applied.
    */
-  startHash(index: LogIndex): void {
+  async startHash(index: LogIndex): Promise<void> {
     if (this.closed) return;
     // Abandon the oldest computations to stay within the limit. Clients wait for the newest hash,
     // and the older requests may just be replays on a lagging replica.
     for (const old of [...this.runningHashes.values()].slice(0, 1 - concurrentHashesMax))
       old.isAbandoned = true;
     const { dependencies, machine, id } = this.context;
-    const { keys } = machine;
-    const { clock } = dependencies;
+    const { keys, range } = machine;
+    const { clock, engine, bulkRate } = dependencies;
     const pause = timeSlice(clock);
-    const onProgress = async (hashedBytes: number): Promise<void> => {
-      running.hashedBytes = hashedBytes;
+    const onProgress = async (bytes: number): Promise<void> => {
+      running.hashedBytes += bytes;
+      await bulkRate.wait(bytes);
       await pause();
       running.isAbandoned ||= clock.monotonicMs() - running.polledAtMs > hashPollTimeoutMs;
       if (running.isAbandoned) throw new HashAbandoned();
     };
-    const ended = hashReplica(dependencies.engine, machine.range, onProgress)
+    const opening = engine.openScan(range);
+    const ended = opening
+      .then((scan) => hashScan(scan, range, onProgress))
       .then(({ hash, pairs }) => {
         this.storeResult({ appliedIndex: index, hash, pairs, keys });
         dependencies.logLine('info', { group: id, index, hash, keys }, 'hashed its state');
@@ -83,14 +85,23 @@ export class StateHashes<R> {
     };
     this.runningHashes.set(index, running);
     this.context.runInBackground(ended);
+    // A failure to open the scan is reported through `ended`.
+    await Promise.allSettled([opening]);
   }
 
-  /** Hashes the currently applied state. Must be called between two batches. */
+  /** Hashes the state after the apply batch in flight. */
   async hashNow(): Promise<ReplicaHash> {
-    const { appliedIndex, dependencies, machine } = this.context;
-    const { keys, range } = machine;
-    const hash = await hashReplica(dependencies.engine, range, timeSlice(dependencies.clock));
-    return { appliedIndex, keys, ...hash };
+    const { context } = this;
+    const { engine, clock, bulkRate } = context.dependencies;
+    const { range } = context.machine;
+    const { scan, ...position } = await context.runBetweenBatches(async () => ({
+      appliedIndex: context.appliedIndex,
+      keys: context.machine.keys,
+      scan: await engine.openScan(range),
+    }));
+    const pause = timeSlice(clock);
+    const hash = await hashScan(scan, range, (bytes) => bulkRate.wait(bytes).then(pause));
+    return { ...position, ...hash };
   }
 
   getHashAt(index: LogIndex): HashAt {
@@ -113,7 +124,7 @@ export class StateHashes<R> {
     for (const running of this.runningHashes.values()) running.isAbandoned = true;
   }
 
-  /** Resolves when all computations have closed their engine snapshots. */
+  /** Resolves when all computations have closed their scans. */
   async idle(): Promise<void> {
     await Promise.allSettled([...this.runningHashes.values()].map(({ ended }) => ended));
   }

@@ -258,6 +258,7 @@ export async function openInfrastructure(
       durableMarkBytes: Math.min(8, config.logKeptMib / 2) * MiB,
       logKeptBytes: config.logKeptMib * MiB,
     },
+    bulkBytesPerSecond: config.bulkMibPerSecond * MiB,
     logLine: log,
     seed: platform.randomSeed(),
     readContexts: `${platform.randomSeed().toString(16)}-${platform.randomSeed().toString(16)}-`,

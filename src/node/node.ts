@@ -87,6 +87,7 @@ export class QuorateNode {
       clock,
       shard: (wanted) => components.shards.all().find(({ id }) => id === wanted)?.shard,
       isDiskFull: () => components.disk.full,
+      bulkRate: infrastructure.host.bulkRate,
     });
     this.topologyFeed = this.createTopologyFeed();
     this.topologyService = this.createTopologyService();

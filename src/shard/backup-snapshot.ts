@@ -7,22 +7,15 @@
  * barrier that ended too early.
  */
 import type { Term } from '../../raft/index.js';
-import { KeyKind, kindRange, type EngineSnapshot } from '../../storage/index.js';
-import { ByteWriter, MiB } from '../bytes.js';
+import type { EngineScan } from '../../storage/index.js';
 import { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
 import type { WriteBarrier } from '../group/write-barrier.js';
 import type { Clock } from '../observe/clock.js';
 import type { Slot } from '../slots/slot.js';
 import type { ShardMachine } from './apply/shard-machine.js';
-import { encodeRecord } from './migration/migration-step.js';
+import { readBackupParts, splitBackupParts, type BackupPart } from './backup-scan.js';
 import { absentSlotState, type SlotState } from './migration/slot-state.js';
-import {
-  getKeyAfterCursor,
-  encodeRecordCursor,
-  clipRanges,
-  toMigrationRecord,
-} from './slot-export.js';
 
 /**
  * The maximum duration of the write barrier. After that, writes resume and the backup must start
@@ -30,21 +23,8 @@ import {
  */
 const barrierMsMax = 1000;
 
-/** The record kinds in a backup. Sessions are omitted, because they do not outlive the cluster. */
-const backupKinds = [KeyKind.value, KeyKind.element, KeyKind.garbage] as const;
-/** The approximate size of a part, which is read within one event-loop tick. */
-const partBytes = MiB;
-const entriesPerPage = 1000;
-
-/** Consecutive records of a slot, as one part of a backup. */
-export interface BackupPart {
-  /** The records, each encoded by `encodeRecord`. */
-  readonly records: Uint8Array;
-  /** The cursor from which to read the next part. */
-  readonly next: Uint8Array;
-  /** True if this is the slot's last part. */
-  readonly end: boolean;
-}
+/** One read covers at most this many slots, which bounds its time if the slots are nearly empty. */
+const slotsPerReadMax = 256;
 
 export interface BackupSource {
   readonly group: Group<unknown>;
@@ -58,7 +38,7 @@ export class BackupSnapshot {
   readonly states: ReadonlyMap<Slot, SlotState>;
   /** The number of the shard's hash slots that are not in `states`. */
   readonly untouched: number;
-  private readonly engineSnapshot: EngineSnapshot;
+  private readonly scan: EngineScan;
   /** The prefix of all engine keys of this replica. */
   private readonly prefix: Uint8Array;
   private readonly group: Group<unknown>;
@@ -76,6 +56,7 @@ export class BackupSnapshot {
     { group, machine, clock }: BackupSource,
     barrier: WriteBarrier,
     sinceMs: number,
+    scan: EngineScan,
   ) {
     this.group = group;
     this.barrier = barrier;
@@ -86,7 +67,7 @@ export class BackupSnapshot {
     this.logTimeMs = machine.logTimeMs;
     this.states = machine.knownSlots();
     this.untouched = machine.untouchedSlots;
-    this.engineSnapshot = machine.engine.openSnapshot(machine.range, { fillsCache: false });
+    this.scan = scan;
   }
 
   /**
@@ -94,7 +75,9 @@ export class BackupSnapshot {
    * Rejects with KvError.
    */
   static async open(source: BackupSource): Promise<BackupSnapshot> {
-    const { group, clock } = source;
+    const { group, machine, clock } = source;
+    // A large scan needs a worker thread. Start it now, so that writes do not wait for that.
+    await (await machine.engine.openScan(machine.range)).close();
     const sinceMs = clock.monotonicMs();
     const { term } = group;
     const barrier = group.openWriteBarrier();
@@ -103,8 +86,13 @@ export class BackupSnapshot {
       barrier.end();
     });
     const isUpToDate = (await barrier.applied) && (await confirmLeadership(group));
-    if (isUpToDate && barrier.isActive && group.isLeader && group.term === term)
-      return new BackupSnapshot(source, barrier, sinceMs);
+    const isUnchanged = (): boolean => barrier.isActive && group.isLeader && group.term === term;
+    if (isUpToDate && isUnchanged()) {
+      const scan = await machine.engine.openScan(machine.range);
+      // If the barrier has ended meanwhile, the scan may include writes that the states lack (D82).
+      if (isUnchanged()) return new BackupSnapshot(source, barrier, sinceMs, scan);
+      await scan.close();
+    }
     barrier.end();
     throw barrierUnavailableError(group.id);
   }
@@ -124,40 +112,23 @@ export class BackupSnapshot {
   }
 
   /**
-   * Reads the next part of a slot's records after the cursor `after`. An empty cursor starts at the
-   * first record.
+   * Reads one part of each of the first `slots`, about 1 MiB in all. The first part begins after
+   * the cursor `after`, unless that is empty. Only the last part may be incomplete. With `since`,
+   * which has a change number for each slot, the parts hold change lists (backup-records.ts).
    */
-  read(slot: Slot, after: Uint8Array): BackupPart {
-    const { engineSnapshot, prefix } = this;
-    const { instance, keys } = this.states.get(slot) ?? absentSlotState;
-    const slotInstance = { slot, instance };
-    const all = backupKinds.map((kind) => kindRange(prefix, slotInstance, kind));
-    const ranges =
-      after.length === 0 ? all : clipRanges(getKeyAfterCursor(prefix, slotInstance, after), all);
-    const writer = new ByteWriter();
-    let next = after;
-    // Request only as many entries as expected, or the engine reads past the slot. Most slots hold
-    // only values.
-    let length = keys;
-    for (const { start, end } of ranges) {
-      for (let from = start; ; from = getKeyAfterCursor(prefix, slotInstance, next)) {
-        const lengthMax = Math.min(entriesPerPage, Math.max(1, length));
-        const records = engineSnapshot.page({ start: from, end, lengthMax }).map(toMigrationRecord);
-        const last = records.at(-1);
-        if (last === undefined) break;
-        for (const record of records) encodeRecord(writer, record);
-        next = encodeRecordCursor(last);
-        if (writer.size >= partBytes) return { records: writer.finish(), next, end: false };
-        length = last.kind === KeyKind.value ? length - records.length : entriesPerPage;
-      }
-      length = 1;
-    }
-    return { records: writer.finish(), next, end: true };
+  async read(slots: readonly Slot[], after: Uint8Array, since?: readonly number[]): Promise<{ readonly parts: BackupPart[]; readonly readBytes: number }> {
+    const instances = slots.slice(0, slotsPerReadMax).map((slot) => {
+      const { instance } = this.states.get(slot) ?? absentSlotState;
+      return { slot, instance };
+    });
+    const request = { prefix: this.prefix, instances, after, since: since?.slice(0, slotsPerReadMax) };
+    const packed = await this.scan.run(readBackupParts, request);
+    return { parts: splitBackupParts(packed), readBytes: packed.readBytes };
   }
 
-  close(): void {
+  close(): Promise<void> {
     this.barrier.end();
-    this.engineSnapshot.close();
+    return this.scan.close();
   }
 }
 

@@ -40,7 +40,7 @@ import {
   type TransportReceiver,
 } from './transport.js';
 
-/** Backpressure: the socket is paused when this many snapshot chunks (256 KiB each) are queued. */
+/** Backpressure: the socket is paused when this many snapshot chunks (1 MiB each) are queued. */
 const queuedChunksMax = 8;
 /** The limit for unsent pongs (a few thousand), which pile up if a peer pings without reading the replies. */
 const unsentPongBytesMax = 64 * 1024;

@@ -1,26 +1,25 @@
 import { expect } from 'chai';
 import type { OpenViewReply, ReadViewReply } from '../../proto/backup-messages.js';
 import { BackupService } from '../../src/api/backup-service.js';
-import type { BackupSnapshot, BackupPart } from '../../src/shard/backup-snapshot.js';
+import { BulkRateLimit } from '../../src/group/bulk-rate-limit.js';
+import type { BackupSnapshot } from '../../src/shard/backup-snapshot.js';
 import type { Shard } from '../../src/shard/shard.js';
 import { ManualClock } from '../support/manual-clock.js';
-import { longestStall } from '../support/slow-engine.js';
 
 const noBytes: Uint8Array = new Uint8Array();
 const hourMs = 3_600_000;
 
-/** A node that leads shard 1. Slot 9 has two parts, each other slot one. */
+/** A node that leads shard 1. Each slot holds one byte, and the rate limit is 1,000 bytes a second. */
 class Node {
   readonly clock = new ManualClock();
   isDiskFull = false;
-  /** Duration for which reading a slot blocks the event loop. */
-  readMs = 0;
   /** The open engine snapshots, numbered in the order in which they were opened. */
   readonly open = new Set<number>();
   private opened = 0;
   private readonly service = new BackupService({
     clock: this.clock,
     isDiskFull: () => this.isDiskFull,
+    bulkRate: new BulkRateLimit(1000, this.clock),
     shard: (id) =>
       id === 1
         ? ({ openBackupSnapshot: () => Promise.resolve(this.moment()) } as unknown as Shard)
@@ -48,10 +47,9 @@ class Node {
   private moment(): BackupSnapshot {
     const number = ++this.opened;
     this.open.add(number);
-    const read = (slot: number, after: Uint8Array): BackupPart => {
-      this.clock.stall(this.readMs);
-      const end = slot !== 9 || after.byteLength > 0;
-      return { records: Buffer.from('r'), next: Buffer.from('n'), end };
+    const read: BackupSnapshot['read'] = (slots) => {
+      const parts = slots.map((slot) => ({ slot, records: Buffer.of(1), next: noBytes, end: true }));
+      return Promise.resolve({ parts, readBytes: parts.length });
     };
     const close = (): void => {
       this.open.delete(number);
@@ -77,19 +75,9 @@ describe('the storage engine snapshots from which the backup service reads', () 
     expect(node.open.size).to.equal(0);
   });
 
-  it('returns consecutive hash slots in one read, and stops at a slot whose data needs a further read', async () => {
+  it('returns the parts of the requested slots, and rejects an invalid slot', async () => {
     const view = await node.openView();
-    const parts = await node.read(view, [1, 2, 9, 3]);
-    expect(parts.map(({ slot, end }) => [slot, end])).to.deep.equal([
-      [1, true],
-      [2, true],
-      [9, false],
-    ]);
-    const rest = await node.read(view, [9, 3], parts[2]?.next);
-    expect(rest.map(({ slot, end }) => [slot, end])).to.deep.equal([
-      [9, true],
-      [3, true],
-    ]);
+    expect((await node.read(view, [1, 9, 3])).map(({ slot }) => slot)).to.deep.equal([1, 9, 3]);
     expect(await failureOf(node.read(view, [65_534]))).to.match(/KV_INVALID.*slot must be/);
   });
 
@@ -124,15 +112,18 @@ describe('the storage engine snapshots from which the backup service reads', () 
     expect(await failureOf(node.openView(2))).to.match(/KV_INVALID.*no replica of shard 2/);
   });
 
-  it('R48: yields to the event loop between the slots of one read', async () => {
-    const slow = new Node();
-    slow.readMs = 1;
-    const view = await slow.openView();
-    const slots = Array.from({ length: 100 }, (_, n) => 10 + n);
-    const stallMs = await longestStall(slow.clock, async () => {
-      expect(await slow.read(view, slots)).to.have.length(100);
-    });
-    slow.close();
-    expect(stallMs).to.equal(5);
+  it("answers concurrent reads in turn, within the node's rate limit", async () => {
+    const view = await node.openView();
+    const slots = Array.from({ length: 100 }, (_, n) => n);
+    const startMs = node.clock.monotonicMs();
+    const answeredMs: number[] = [];
+    for (let n = 0; n < 4; n++)
+      void node.read(view, slots).then(() => answeredMs.push(node.clock.monotonicMs() - startMs));
+    for (let n = 0; n < 8; n++) {
+      await node.clock.settle();
+      node.clock.jump(50);
+    }
+    // The first read is covered by the allowance for bursts.
+    expect(answeredMs).to.deep.equal([0, 100, 200, 300]);
   });
 });

@@ -3,6 +3,7 @@ import { ByteReader } from '../../src/bytes.js';
 import type { BackupSnapshot } from '../../src/shard/backup-snapshot.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from '../shard/support/command-texts.js';
+import { delayScans } from '../support/slow-engine.js';
 import { withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';
 
 const noBytes = new Uint8Array();
@@ -38,8 +39,9 @@ function begin(cluster: ShardCluster, key: string): { outcome: string } {
   return state;
 }
 
-function has(moment: BackupSnapshot, key: string): boolean {
-  const reader = new ByteReader(moment.read(slotOf(bytes(key)), noBytes).records);
+async function has(moment: BackupSnapshot, key: string): Promise<boolean> {
+  const { parts } = await moment.read([slotOf(bytes(key))], noBytes);
+  const reader = new ByteReader(parts[0]?.records ?? noBytes);
   while (reader.remaining > 0) {
     reader.u8();
     reader.u64();
@@ -62,8 +64,8 @@ describe('a backup snapshot of a shard and its write barrier', () => {
       expect([before.outcome, during.outcome]).to.deep.equal(['applied', 'open']);
       expect(await settled(cluster, moment.release())).to.equal(true);
       await cluster.until('the write is applied', () => during.outcome === 'applied');
-      expect([has(moment, 'before'), has(moment, 'during')]).to.deep.equal([true, false]);
-      moment.close();
+      expect([await has(moment, 'before'), await has(moment, 'during')]).to.deep.equal([true, false]);
+      await moment.close();
     }));
 
   it('invalidates the snapshot and resumes writes once the barrier has blocked them for a second', () =>
@@ -72,7 +74,7 @@ describe('a backup snapshot of a shard and its write barrier', () => {
       const during = begin(cluster, 'during');
       await cluster.until('the write is applied', () => during.outcome === 'applied');
       expect(await settled(cluster, moment.release())).to.equal(false);
-      moment.close();
+      await moment.close();
     }));
 
   it('invalidates the snapshot if another replica has become leader, even before the old leader notices', () =>
@@ -85,7 +87,14 @@ describe('a backup snapshot of a shard and its write barrier', () => {
       const released = moment.release();
       cluster.network.setNode(old.id, true);
       expect(await settled(cluster, released)).to.equal(false);
-      moment.close();
+      await moment.close();
+    }));
+
+  it('D82: fails to open if the barrier ends before the engine has opened its scan', () =>
+    withShardCluster({}, async (cluster) => {
+      delayScans(leaderOf(cluster).engine, cluster.clock, 1100);
+      const outcome = await open(cluster).then(() => 'opened', String);
+      expect(outcome).to.match(/cannot be held now/);
     }));
 
   it('rejects a second snapshot and a leadership transfer while the barrier is held', () =>
@@ -100,6 +109,6 @@ describe('a backup snapshot of a shard and its write barrier', () => {
       const [next] = cluster.replicas.filter(({ replica }) => replica !== group?.replica);
       expect(group?.transferLeadership(next?.replica ?? group.replica)).to.equal(false);
       expect(await settled(cluster, moment.release())).to.equal(true);
-      moment.close();
+      await moment.close();
     }));
 });

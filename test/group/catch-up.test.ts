@@ -3,7 +3,7 @@ import { KiB } from '../../src/bytes.js';
 import { catchUpStallTimeoutMs, type CatchUpPhase } from '../../src/group/catch-ups.js';
 import { hashPollTimeoutMs } from '../../src/group/state-hashes.js';
 import { timeSliceMs } from '../../src/observe/time-slice.js';
-import { longestStall, SlowEngine } from '../support/slow-engine.js';
+import { delayScans, longestStall, SlowEngine } from '../support/slow-engine.js';
 import { propose, withCluster, type Cluster, type ClusterNode } from './cluster.js';
 
 const compacting = { limits: { durableMarkBytes: 2048, logKeptBytes: 4096 } };
@@ -116,7 +116,7 @@ describe('a Raft follower that needs a snapshot while the leader keeps writing',
     }));
 });
 
-/** Restarts the nodes on slow engines, and writes some 20 pages while the last node is down. */
+/** Restarts the nodes on slow engines, and writes 5 chunks while the last node is down. */
 async function slowNodes(cluster: Cluster): Promise<readonly SlowEngine[]> {
   const engines: SlowEngine[] = [];
   for (const node of cluster.nodes) {
@@ -152,6 +152,24 @@ describe('a replica on a slow disk', () => {
         expect(stallMs).to.be.at.most(3 * 20);
       }));
 
+  it('D82: applies nothing until the scan of an outgoing snapshot is open', () =>
+    withCluster(compacting, async (cluster) => {
+      const leader = await cluster.leader();
+      const [follower] = cluster.followers(leader);
+      if (follower === undefined) throw new Error('no follower');
+      cluster.network.setNode(follower.id, false);
+      await cluster.writeMany('missed-', 40, 400);
+      delayScans(leader.engine, cluster.clock, 500);
+      cluster.network.setNode(follower.id, true);
+      await cluster.until('a snapshot is due', () => phasesAt(leader).length > 0);
+      const write = propose(leader, 'meanwhile');
+      const { appliedIndex } = leader.group();
+      await cluster.tick(5);
+      expect(leader.group().appliedIndex).to.equal(appliedIndex);
+      expect((await cluster.outcome(write)).kind).to.equal('applied');
+      await cluster.converge();
+    }));
+
   it('R48: yields to the event loop while it hashes its current state', () =>
     withCluster({ nodes: 1 }, async (cluster) => {
       for (const engine of await slowNodes(cluster)) engine.blockMs = 1;
@@ -162,7 +180,7 @@ describe('a replica on a slow disk', () => {
   for (const isAsked of [true, false])
     it(isAsked ? 'reports the progress of a long hash' : 'stops a hash for which nobody asks', () =>
       withCluster({ nodes: 1 }, async (cluster) => {
-        for (const engine of await slowNodes(cluster)) engine.blockMs = hashPollTimeoutMs / 5;
+        for (const engine of await slowNodes(cluster)) engine.blockMs = hashPollTimeoutMs / 2;
         const group = cluster.node(1).group();
         await propose(cluster.node(1), 'hash');
         const index = group.appliedIndex;
@@ -177,7 +195,7 @@ describe('a replica on a slow disk', () => {
         }
         await cluster.clock.settle();
         expect(group.hashAt(index).kind).to.equal(isAsked ? 'hash' : 'missing');
-        expect(progress.size).to.be.at.least(isAsked ? 10 : 0);
+        expect(progress.size).to.be.at.least(isAsked ? 4 : 0);
       }),
     );
 });

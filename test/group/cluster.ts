@@ -45,6 +45,7 @@ export const smallLimits: GroupLimits = {
 
 export interface ClusterOptions {
   readonly nodes?: number;
+  readonly bulkBytesPerSecond?: number;
   /** The number of groups, with ids from 1. Each has a replica on every node. */
   readonly groups?: number;
   readonly raft?: Partial<RaftSettings>;
@@ -106,6 +107,7 @@ export class ClusterNode {
       tickMs,
       raft: { ...quickRaft, ...options.raft },
       limits: { ...smallLimits, ...options.limits },
+      bulkBytesPerSecond: options.bulkBytesPerSecond ?? Infinity,
       logLine: () => undefined,
       seed: cluster.random(),
       onFatal: stop,

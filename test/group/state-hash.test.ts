@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { delayScans } from '../support/slow-engine.js';
 import type { HashAt, ReplicaHash } from '../../src/group/group.js';
 import { propose, withCluster, type Cluster, type ClusterNode } from './cluster.js';
 
@@ -57,6 +58,22 @@ describe("hashes of a replica's data at a given log index (for consistency check
       expect(now.hash).to.not.equal(hashes[0]?.hash);
     }));
 
+  it('D82: exclude later entries if the scan opens late, and the leader stays', () =>
+    withCluster({}, async (cluster) => {
+      const leader = await cluster.leader();
+      const { term } = leader.group();
+      delayScans(leader.engine, cluster.clock, 2000);
+      const index = await hashAmong(cluster, texts('around', 10));
+      const hashes = cluster.nodes.map((node) => found(node.group().hashAt(index)));
+      expect(hashes.map(({ pairs }) => pairs)).to.deep.equal([6, 6, 6]);
+
+      await cluster.converge();
+      const [current, later] = [leader.group().hash(), propose(leader, 'later')];
+      expect((await cluster.outcome(later)).kind).to.equal('applied');
+      expect(await current).to.include({ keys: 11, pairs: 11 });
+      expect([leader.group().isLeader, leader.group().term]).to.deep.equal([true, term]);
+    }));
+
   it('differ on a replica whose engine data was altered', () =>
     withCluster({}, async (cluster) => {
       await cluster.writeMany('before', 10);
@@ -84,8 +101,8 @@ describe("hashes of a replica's data at a given log index (for consistency check
     }));
 
   it('are abandoned for older indexes if newer ones are requested before they finish', () =>
-    withCluster({ nodes: 1 }, async (cluster) => {
-      // Write several pages, so that no hash finishes in the event-loop tick in which it starts.
+    withCluster({ nodes: 1, bulkBytesPerSecond: 4_000_000 }, async (cluster) => {
+      // Write more than one chunk, so that every hash has to wait for the rate limit.
       await cluster.writeMany('big', 60, 20_000);
       const { index } = await cluster.outcome(lastOf(await cluster.leader(), 5));
       const group = cluster.node(1).group();

@@ -6,12 +6,14 @@ import {
   MemoryEngine,
   type EngineBatch,
   type EngineIterator,
+  type EngineScan,
   type IterateOptions,
+  type KeyRange,
 } from '../../storage/index.js';
 import type { ManualClock } from './manual-clock.js';
 
 export class SlowEngine extends MemoryEngine {
-  /** Time by which each iterator page and each write advances the manual clock. */
+  /** Time by which each iterator page, step of a scan and write advances the manual clock. */
   blockMs = 0;
   private readonly clock: ManualClock;
 
@@ -31,10 +33,30 @@ export class SlowEngine extends MemoryEngine {
     };
   }
 
+  override async openScan(range: KeyRange): Promise<EngineScan> {
+    const scan = await super.openScan(range);
+    return {
+      run: (job, input) => {
+        this.clock.stall(this.blockMs);
+        return scan.run(job, input);
+      },
+      close: () => scan.close(),
+    };
+  }
+
   override write(batch: EngineBatch, options: { readonly sync: boolean }): Promise<void> {
     this.clock.stall(this.blockMs);
     return super.write(batch, options);
   }
+}
+
+/** Makes the engine open each scan `ms` after the call, like a worker thread that has to start first. */
+export function delayScans(engine: MemoryEngine, clock: ManualClock, ms: number): void {
+  const openScan = engine.openScan.bind(engine);
+  engine.openScan = async (range) => {
+    await new Promise<void>((resolve) => clock.after(ms, resolve));
+    return openScan(range);
+  };
 }
 
 /** Runs `work`, and returns the longest time on the manual clock between two event-loop ticks. */

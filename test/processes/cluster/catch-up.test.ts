@@ -6,9 +6,9 @@ import { QuorateCommand } from '../support/quorate-command.js';
 
 /**
  * The retained log is short. The election timeout is 3 s, because a new leader might have to send a
- * second snapshot.
+ * second snapshot. The rate limit makes the snapshot last two seconds.
  */
-const flags = { 'log-kept-mib': '1', 'election-ticks': '150' };
+const flags = { 'log-kept-mib': '1', 'election-ticks': '150', 'bulk-mib-per-second': '16' };
 
 describe('a node that rejoins a shard under writes', function () {
   this.timeout(180_000);

@@ -190,7 +190,7 @@ export class Replica {
     await importSnapshot(
       engine,
       { prefix, range: machine.range },
-      exportSnapshot(this.engine, this.machine.range),
+      await exportSnapshot(this.engine, this.machine.range),
     );
     await machine.load();
     copy.index = this.index;

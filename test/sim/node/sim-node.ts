@@ -355,6 +355,7 @@ export class SimNode {
       engineThreads: 2,
       diskReserveMib: 256,
       logKeptMib: plan.logKeptKib / KiB,
+      bulkMibPerSecond: 100,
       keyBytesMax: 4 * KiB,
       valueBytesMax: MiB,
       requestBytesMax: 4 * MiB,

@@ -180,7 +180,7 @@ describe('the iterators of a storage engine', function () {
       const error = await iterator.next().catch((reason: unknown) => reason);
       expect(error).to.be.instanceOf(EngineClosed);
       // If the stream ended normally here, the snapshot would silently lack half of its keys.
-      const chunks = exportSnapshot(engine, everything);
+      const chunks = await exportSnapshot(engine, everything, 1);
       const taken = chunks[Symbol.asyncIterator]();
       expect((await taken.next()).done).to.equal(false);
       await chunks.discard();

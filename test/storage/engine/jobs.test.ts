@@ -106,7 +106,7 @@ describe('engine jobs and scans', function () {
         expect(await get(engine, 'a')).to.equal('1');
       });
 
-      it('shows the writes of a job to reads of cached keys, but not to an earlier engine snapshot', async () => {
+      it('D83: shows the writes of a job to reads of cached keys, but not to an earlier engine snapshot', async () => {
         const engine = await open();
         await put(engine, { a: 'old', b: 'old' });
         const read = () => Promise.all(['a', 'b', 'c'].map((key) => get(engine, key)));

@@ -37,7 +37,7 @@ async function fill(engine: Engine, prefix: Uint8Array, keys = 3000): Promise<vo
 
 async function chunksOf(engine: Engine, prefix: Uint8Array): Promise<Uint8Array[]> {
   const chunks: Uint8Array[] = [];
-  for await (const chunk of exportSnapshot(engine, stateMachineRange(prefix))) chunks.push(chunk);
+  for await (const chunk of await exportSnapshot(engine, stateMachineRange(prefix), 256 * 1024)) chunks.push(chunk);
   return chunks;
 }
 
@@ -89,11 +89,29 @@ describe('a snapshot stream', function () {
     for (const engine of [...sources, ...targets]) await engine.close();
   });
 
+  it('has the chunks and the state hash of release 0.2.0', async () => {
+    const engine = new MemoryEngine();
+    const batch = engine.batch();
+    for (const [key, value] of Object.entries({ a: '1', 'b\0': '' })) {
+      const place = { slot: 1, instance: 0 };
+      batch.put(slotKey(from, place, KeyKind.value, Buffer.from(key)), Buffer.from(value));
+    }
+    await engine.write(batch, { sync: false });
+    expect((await hashReplica(engine, stateMachineRange(from))).hash).to.equal(
+      '9fb5f2ea187970aac90483df9f8b2cd27c2a16dd76c291e73d82a521853e6af0',
+    );
+    const chunks = await chunksOf(engine, from);
+    expect(chunks.map((chunk) => Buffer.from(chunk).toString('hex'))).to.deep.equal([
+      '0100000000000000000e000100000000000000000161000100000001310000001000010000000000000000016200ff00010000000000b96b98',
+      '01010000000100000000000000026857345b',
+    ]);
+  });
+
   it('contains the state from when it was opened, despite concurrent writes', async () => {
     const source = new MemoryEngine();
     await fill(source, from);
     const { hash } = await hashReplica(source, stateMachineRange(from));
-    const chunks = exportSnapshot(source, stateMachineRange(from));
+    const chunks = await exportSnapshot(source, stateMachineRange(from));
     await fill(source, from, 10);
     await source.clear(stateMachineRange(from));
     const target = new MemoryEngine();
@@ -160,10 +178,10 @@ describe('a snapshot stream', function () {
     const directory = join(base, 'given-up');
     const engine = await RocksEngine.open({ directory, memoryBytesMax: 8 << 20 });
     await fill(engine, from);
-    const chunks = exportSnapshot(engine, stateMachineRange(from));
+    const chunks = await exportSnapshot(engine, stateMachineRange(from));
     for await (const chunk of chunks) if (chunk.length > 0) break;
     await chunks.discard();
-    const unread = exportSnapshot(engine, stateMachineRange(from));
+    const unread = await exportSnapshot(engine, stateMachineRange(from));
     await unread.discard();
     await engine.close();
   });
