@@ -295,7 +295,9 @@ const configSchema = z
       .describe('Raft log that each group retains so that slow followers need no snapshot, in MiB'),
     bulkMibPerSecond: integerOption(1, 1024 * 1024)
       .default(100)
-      .describe('rate limit of snapshots, state hashes and backups on this node together, in MiB per second'),
+      .describe(
+        'rate limit of snapshots, state hashes and backups on this node together, in MiB per second',
+      ),
     keyBytesMax: integerOption(1, 64 * 1024)
       .default(4 * 1024)
       .describe('maximum key size, in bytes'),

@@ -89,7 +89,8 @@ export class Applier<R> {
     const { clock, tickMs } = this.driver.dependencies;
     const endMs = clock.monotonicMs() + threadStartMsMax;
     const cancel = clock.every(tickMs, () => {
-      if (!this.driver.closed && clock.monotonicMs() < endMs) this.driver.node.reportApplyProgress();
+      if (!this.driver.closed && clock.monotonicMs() < endMs)
+        this.driver.node.reportApplyProgress();
     });
     try {
       return await work;

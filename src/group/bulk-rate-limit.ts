@@ -25,7 +25,8 @@ export class BulkRateLimit {
   /** Counts `bytes`, and resolves when the caller may continue. */
   async wait(bytes: number): Promise<void> {
     const nowMs = this.clock.monotonicMs();
-    this.reservedUntilMs = Math.max(this.reservedUntilMs, nowMs - burstMs) + bytes / this.bytesPerMs;
+    this.reservedUntilMs =
+      Math.max(this.reservedUntilMs, nowMs - burstMs) + bytes / this.bytesPerMs;
     const delayMs = Math.floor(this.reservedUntilMs - nowMs);
     if (delayMs <= 0) return;
     await new Promise<void>((resolve) => {

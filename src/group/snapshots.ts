@@ -18,7 +18,11 @@ import {
   type SnapshotStream,
 } from '../../storage/index.js';
 import { timeSlice } from '../observe/time-slice.js';
-import { SnapshotInterrupted, type IncomingSnapshot, type SnapshotHeader } from '../transport/transport.js';
+import {
+  SnapshotInterrupted,
+  type IncomingSnapshot,
+  type SnapshotHeader,
+} from '../transport/transport.js';
 import type { CatchUpTracker } from './catch-ups.js';
 import type { DriverDependencies, GroupContext } from './group-context.js';
 

@@ -4,7 +4,12 @@ import { KeyKind, kindRange, type SlotInstance } from '../../storage/keys.js';
 import { ByteWriter, KiB, MiB } from '../bytes.js';
 import { encodeChangeList } from './backup-records.js';
 import { encodeRecord, type MigrationRecord } from './migration/migration-step.js';
-import { clipRanges, encodeRecordCursor, getKeyAfterCursor, toMigrationRecord } from './slot-export.js';
+import {
+  clipRanges,
+  encodeRecordCursor,
+  getKeyAfterCursor,
+  toMigrationRecord,
+} from './slot-export.js';
 
 /** The record kinds in a backup. Sessions are omitted, because they do not outlive the cluster. */
 const backupKinds = [KeyKind.value, KeyKind.element, KeyKind.garbage] as const;
@@ -38,7 +43,12 @@ interface PackedParts {
   readonly bytes: Uint8Array;
   /** The size of the records that were read, including those that a change list omits. */
   readonly readBytes: number;
-  readonly parts: readonly (readonly [slot: number, cursorStart: number, cursorEnd: number, end: boolean])[];
+  readonly parts: readonly (readonly [
+    slot: number,
+    cursorStart: number,
+    cursorEnd: number,
+    end: boolean,
+  ])[];
 }
 
 export const readBackupParts: ScanJob<PartsRequest, PackedParts> = {

@@ -116,12 +116,21 @@ export class BackupSnapshot {
    * the cursor `after`, unless that is empty. Only the last part may be incomplete. With `since`,
    * which has a change number for each slot, the parts hold change lists (backup-records.ts).
    */
-  async read(slots: readonly Slot[], after: Uint8Array, since?: readonly number[]): Promise<{ readonly parts: BackupPart[]; readonly readBytes: number }> {
+  async read(
+    slots: readonly Slot[],
+    after: Uint8Array,
+    since?: readonly number[],
+  ): Promise<{ readonly parts: BackupPart[]; readonly readBytes: number }> {
     const instances = slots.slice(0, slotsPerReadMax).map((slot) => {
       const { instance } = this.states.get(slot) ?? absentSlotState;
       return { slot, instance };
     });
-    const request = { prefix: this.prefix, instances, after, since: since?.slice(0, slotsPerReadMax) };
+    const request = {
+      prefix: this.prefix,
+      instances,
+      after,
+      since: since?.slice(0, slotsPerReadMax),
+    };
     const packed = await this.scan.run(readBackupParts, request);
     return { parts: splitBackupParts(packed), readBytes: packed.readBytes };
   }

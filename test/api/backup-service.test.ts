@@ -48,7 +48,12 @@ class Node {
     const number = ++this.opened;
     this.open.add(number);
     const read: BackupSnapshot['read'] = (slots) => {
-      const parts = slots.map((slot) => ({ slot, records: Buffer.of(1), next: noBytes, end: true }));
+      const parts = slots.map((slot) => ({
+        slot,
+        records: Buffer.of(1),
+        next: noBytes,
+        end: true,
+      }));
       return Promise.resolve({ parts, readBytes: parts.length });
     };
     const close = (): void => {

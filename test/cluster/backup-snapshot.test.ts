@@ -64,7 +64,10 @@ describe('a backup snapshot of a shard and its write barrier', () => {
       expect([before.outcome, during.outcome]).to.deep.equal(['applied', 'open']);
       expect(await settled(cluster, moment.release())).to.equal(true);
       await cluster.until('the write is applied', () => during.outcome === 'applied');
-      expect([await has(moment, 'before'), await has(moment, 'during')]).to.deep.equal([true, false]);
+      expect([await has(moment, 'before'), await has(moment, 'during')]).to.deep.equal([
+        true,
+        false,
+      ]);
       await moment.close();
     }));
 

@@ -22,12 +22,17 @@ describe('the job that reads a shard for a backup', function () {
       for (let n = 0; n < 25; n++) await replica.one(write(put(`{b}${n}`, 'x'.repeat(100 * KiB))));
       await replica.one(write(put('a', 'small')));
       await replica.one(write(put('c', 'small')));
-      const [a, b, c, empty] = [slotOf(bytes('a')), slotOf(bytes('b')), slotOf(bytes('c')), slotOf(bytes('d'))];
+      const [a, b, c, empty] = [
+        slotOf(bytes('a')),
+        slotOf(bytes('b')),
+        slotOf(bytes('c')),
+        slotOf(bytes('d')),
+      ];
       const scan = await engine.openScan(machine.range);
       const readAll = async (since?: number[]): Promise<BackupPart[]> => {
         const found: BackupPart[] = [];
         let instances = [a, empty, b, c].map((slot) => ({ slot, instance: 0 }));
-        for (let after: Uint8Array = bytes(''); instances.length > 0; ) {
+        for (let after: Uint8Array = bytes(''); instances.length > 0;) {
           const request = { prefix, instances, after, since };
           const parts = splitBackupParts(await scan.run(readBackupParts, request));
           found.push(...parts);
@@ -43,12 +48,19 @@ describe('the job that reads a shard for a backup', function () {
       for (const slot of [a, b, c, empty]) {
         const totals = new RecordCounter();
         for (const { records } of parts.filter((part) => part.slot === slot))
-          for (const record = new RecordCursor(records); record.advance(); ) totals.add(record);
+          for (const record = new RecordCursor(records); record.advance();) totals.add(record);
         const { keys, checksum } = machine.slotState(slot);
         expect([totals.keys, totals.sum]).to.deep.equal([keys, checksum]);
       }
       const lists = (await readAll([0, 0, 0, 0])).map(({ records }) => decodeChangeList(records));
-      expect(lists.map(({ isWholeSlot }) => isWholeSlot)).to.deep.equal([true, true, false, false, false, true]);
+      expect(lists.map(({ isWholeSlot }) => isWholeSlot)).to.deep.equal([
+        true,
+        true,
+        false,
+        false,
+        false,
+        true,
+      ]);
       expect(lists.map(({ totals }) => totals.keys)).to.deep.equal([1, 0, 11, 11, 3, 1]);
       expect(engine.statistics()['bulk-worker-threads']).to.equal(1);
     } finally {

@@ -37,7 +37,8 @@ async function fill(engine: Engine, prefix: Uint8Array, keys = 3000): Promise<vo
 
 async function chunksOf(engine: Engine, prefix: Uint8Array): Promise<Uint8Array[]> {
   const chunks: Uint8Array[] = [];
-  for await (const chunk of await exportSnapshot(engine, stateMachineRange(prefix), 256 * 1024)) chunks.push(chunk);
+  for await (const chunk of await exportSnapshot(engine, stateMachineRange(prefix), 256 * 1024))
+    chunks.push(chunk);
   return chunks;
 }
 
