@@ -4,7 +4,6 @@ import { invalid, KvError, type ErrorCode } from '../../errors.js';
 import type { QuorateClient } from '../quorate-client.js';
 import { asBuffer, encodeText } from './codecs.js';
 import { checkArgument, stringRule, type ValidationRule } from './options.js';
-import { checkArity } from './redis-arity.js';
 
 export type RedisArgument = string | number | bigint | Uint8Array;
 
@@ -70,7 +69,6 @@ export function parseCommand(commandName: string, args: readonly RedisArgument[]
     if (argument instanceof Uint8Array) return Buffer.from(argument);
     return encodeText(String(argument), 'an argument');
   });
-  checkArity(name, argv.length);
   const key = argv[firstKeyIndexes.find(([pattern]) => pattern.test(name))?.[1] ?? 1];
   // PUBLISH is rejected: over gRPC, a node would assume that another node had relayed it, and would
   // deliver it only to its own subscribers.

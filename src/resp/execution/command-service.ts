@@ -11,7 +11,7 @@ import type { UnaryMethod } from '../../router/unary.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
 import { checkPermission } from './permissions.js';
-import type { Argv } from '../command.js';
+import { matchesArity, type Argv } from '../command.js';
 import { findCommand } from '../command-table.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
 import type { Message, PubSubBroker } from '../pubsub/broker.js';
@@ -42,7 +42,7 @@ export function createCommandMethod({
       }
       const abortController = waitId?.length === waitIdBytes ? new AbortController() : undefined;
       const slotJob = decodeSlotJob(request, abortController?.signal);
-      if (call.access !== undefined) checkPermissions(call.access, slotJob.commands);
+      for (const argv of slotJob.commands) checkCommand(argv, call.access);
       const relayedMessages = slotJob.commands.map(parseRelayedMessage);
       if (relayedMessages.length > 0 && relayedMessages.every((message) => message !== undefined)) {
         for (const message of relayedMessages) broker.deliver(message);
@@ -80,14 +80,15 @@ export function createCommandMethod({
 }
 
 /**
- * Throws KvError if the user lacks a permission. Unknown commands are skipped here, and rejected
- * when the job is built.
+ * Throws KvError if the number of arguments is wrong or the user lacks a permission. An unknown
+ * command passes here, and is rejected when the job is built.
  */
-function checkPermissions(access: UserPermissions, commands: readonly Argv[]): void {
-  for (const argv of commands) {
-    const command = findCommand(argv[0]);
-    if (command !== undefined) checkPermission(access, command, argv);
-  }
+function checkCommand(argv: Argv, access: UserPermissions | undefined): void {
+  const command = findCommand(argv[0]);
+  if (command === undefined) return;
+  if (!matchesArity(command, argv))
+    throw invalid(`ERR wrong number of arguments for '${command.name}' command`);
+  if (access !== undefined) checkPermission(access, command, argv);
 }
 
 /**
