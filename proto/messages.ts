@@ -532,6 +532,15 @@ export interface StepMigrationReply {
   states: Uint8Array[];
 }
 
+export interface FlushShardRequest {
+  shardId: number;
+  slots: readonly SlotSpanMessage[];
+}
+
+export interface FlushShardReply {
+  emptiedSlots: readonly SlotSpanMessage[];
+}
+
 /** Asks all replicas of a group to hash their state at the same log index. */
 export interface TakeHashRequest {
   groupId: number;

@@ -16,6 +16,7 @@ import type {
   PlanRebalanceReply,
   PlanRebalanceRequest,
   ReplicaHashRequest,
+  FlushShardRequest,
   SlotSpanMessage,
   ShardFiguresRequest,
   StatusReply,
@@ -94,6 +95,8 @@ export function createAdminMethods(options: AdminServiceOptions): AdminMethods {
       leaderCalls.getShardStats(request as ShardFiguresRequest, forwarded),
     StepMigration: (request, forwarded) =>
       leaderCalls.stepMigration(request as StepMigrationRequest, forwarded),
+    FlushShard: (request, forwarded) =>
+      leaderCalls.flushShard(request as FlushShardRequest, forwarded),
     ReplicaHash: (request) => leaderCalls.replicaHash(request as ReplicaHashRequest),
   };
 }

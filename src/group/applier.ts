@@ -14,6 +14,7 @@ import {
   type Term,
 } from '../../raft/index.js';
 import { putAppliedMarker } from '../../storage/index.js';
+import { splitIntoBatches } from './apply-batches.js';
 import type { GroupContext } from './group-context.js';
 import type { ProposeOutcome } from './group.js';
 import type { StateHashes } from './state-hashes.js';
@@ -64,8 +65,8 @@ export class Applier<R> {
     // The previous batch may still be writing its checkpoint.
     this.trackBatch(
       this.batchInFlight === undefined
-        ? this.applySplitAtHashRequests(entries)
-        : this.batchInFlight.then(() => this.applySplitAtHashRequests(entries)),
+        ? this.applyInBatches(entries)
+        : this.batchInFlight.then(() => this.applyInBatches(entries)),
     );
   }
 
@@ -149,20 +150,9 @@ export class Applier<R> {
     for (const { done } of this.indexWaiters.splice(0)) done({ kind: 'unknown', reason });
   }
 
-  /**
-   * Applies the entries, and ends a write batch after each entry that requests a state hash, so
-   * that the hash covers exactly the state at that index.
-   */
-  private async applySplitAtHashRequests(entries: readonly Entry[]): Promise<void> {
-    let from = 0;
-    for (let at = 0; at < entries.length; at++) {
-      const entry = entries[at];
-      if (entry?.kind !== EntryKind.command || !this.driver.machine.isHashRequest(entry.data))
-        continue;
-      await this.applyBatch(entries.slice(from, at + 1), true);
-      from = at + 1;
-    }
-    await this.applyBatch(from === 0 ? entries : entries.slice(from), false);
+  private async applyInBatches(entries: readonly Entry[]): Promise<void> {
+    for (const batch of splitIntoBatches(entries, this.driver.machine))
+      await this.applyBatch(batch.entries, batch.endsWithHash);
   }
 
   private async applyBatch(entries: readonly Entry[], endsWithHash: boolean): Promise<void> {

@@ -58,6 +58,11 @@ export interface StateMachine<R> {
    * no data.
    */
   isHashRequest(command: Uint8Array): boolean;
+  /**
+   * Returns true if the command must be the only one of its batch, because `apply` changes the
+   * engine directly. Such changes must be idempotent, since a crash replays the command (D87).
+   */
+  needsOwnBatch?(command: Uint8Array): boolean;
   /** The number of user-visible keys as of the last `onWritten`, or 0 if the machine has none. */
   readonly keys: number;
   /**

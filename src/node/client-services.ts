@@ -17,9 +17,12 @@ import type { TopologyService } from '../api/topology-service.js';
 import type { LeaderCalls } from '../router/leader-calls.js';
 import type { UnaryMethods } from '../router/unary.js';
 import type { Config } from '../config/config.js';
+import { decodeClusterLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import type { NodeComponents } from './components.js';
 import type { Slot } from '../slots/slot.js';
+import { iterateSlots, mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
+import { awaitAllParts } from '../resp/execution/partial-failure.js';
 import { findScanStart } from '../shard/scan-cursor.js';
 import { rpc } from '../wire/rpc.js';
 import { createCommandMethod } from '../resp/execution/command-service.js';
@@ -117,6 +120,25 @@ export class ClientServices {
       shards.map(({ id }) => leaderCalls.getShardStats({ shardId: id }, false)),
     );
     return figures.reduce((sum, { keys }) => sum + keys, 0);
+  }
+
+  /**
+   * Flushes the shards that own these hash slots, and resolves with the slots that have no key
+   * left. Rejects with KvError.
+   */
+  async flushSlots(slots: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
+    const { components, leaderCalls } = this.options;
+    const { view } = components;
+    if (decodeClusterLevel(view.topology.level) < 5) return [];
+    const owners = new Set<number>();
+    for (const slot of iterateSlots(slots)) {
+      const owner = view.findOwningShard(slot);
+      if (owner !== undefined) owners.add(owner.id);
+    }
+    const replies = await awaitAllParts(
+      Array.from(owners, (shardId) => leaderCalls.flushShard({ shardId, slots }, false)),
+    );
+    return mergeSpans(replies.flatMap(({ emptiedSlots }) => emptiedSlots));
   }
 
   /** Returns true if this node leads the slot's shard, and that shard's log time is not ahead. */

@@ -94,6 +94,7 @@ export class RedisPorts {
       accessControl: components.accessControl,
       isOnWallClock: (slot) => services.isOnWallClock(slot),
       isFlushEnabled: config.redisFlush,
+      flushSlots: (slots) => services.flushSlots(slots),
       countKeys: () => services.countKeys(),
       wallMs: () => clock.wallMs(),
       onCommand: (name) => meters.startRedisCommand(name),

@@ -9,12 +9,16 @@ import type { MigrationStatsSource, NodeStatus } from './node-status.js';
 import type { AdminGroup } from '../router/leader-calls.js';
 import { metadataGroup } from '../meta/topology/topology.js';
 import type {
+  FlushShardReply,
+  FlushShardRequest,
   ShardFiguresReply,
   StepMigrationRequest,
   StepMigrationReply,
 } from '../../proto/messages.js';
 import { buildShardStats } from '../router/shard-stats.js';
 import { applyStepsAtTarget } from '../router/migration-steps.js';
+import { slotCount } from '../slots/slot.js';
+import { mergeSpans } from '../slots/slot-spans.js';
 
 export class ReplicaAdmin {
   private readonly components: NodeComponents;
@@ -43,6 +47,7 @@ export class ReplicaAdmin {
       hashAt: (index) => group.hashAt(index),
       takeHash: () => this.proposeStateHash(group.id),
       stepMigration: (request) => this.stepMigration(request),
+      flush: (request) => this.flush(request),
       getShardStats: (withSlots) => this.getShardStats(group.id, withSlots),
     }));
   }
@@ -63,6 +68,17 @@ export class ReplicaAdmin {
     const local = this.components.shards.get(id);
     if (local === undefined) throw invalid('only shards have slots: name one, from 1 up');
     return buildShardStats(local.shard.slotStats(), this.listMigrationStats(id), withSlots);
+  }
+
+  private async flush({ shardId, slots }: FlushShardRequest): Promise<FlushShardReply> {
+    const { shards, config } = this.components;
+    const local = shards.get(groupId(shardId));
+    if (local === undefined) throw invalid('only shards have keys: name one, from 1 up');
+    if (slots.some(({ first, last }) => first > last || last >= slotCount))
+      throw invalid(`a flush takes ascending ranges of hash slots, from 0 to ${slotCount - 1}`);
+    // Without access control anyone can send this call, so the leader checks its own option. The
+    // caller then deletes the keys one by one.
+    return { emptiedSlots: config.redisFlush ? await local.shard.flush(mergeSpans(slots)) : [] };
   }
 
   private async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {

@@ -16,6 +16,7 @@ import type { Login } from './connection/login.js';
 import type { ConfigParameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
 import type { Slot } from '../slots/slot.js';
+import type { SlotSpan } from '../slots/slot-spans.js';
 import type { Store } from './execution/store.js';
 
 /** One section of the INFO reply, which maps field names to values. */
@@ -100,6 +101,11 @@ export interface CommandContext {
   readonly isOnWallClock?: (slot: Slot) => boolean;
   /** True if FLUSHALL and FLUSHDB are enabled. */
   readonly isFlushEnabled: boolean;
+  /**
+   * Deletes the keys of these slots with one log entry per shard. Resolves with the slots that have
+   * no key left, and rejects with KvError.
+   */
+  readonly flushSlots?: (slots: readonly SlotSpan[]) => Promise<readonly SlotSpan[]>;
   /** Counts the keys of all shards. Rejects with KvError. */
   readonly countKeys: () => Promise<number>;
 }

@@ -3,6 +3,8 @@
  * hop if it is not the leader.
  */
 import type {
+  FlushShardReply,
+  FlushShardRequest,
   GroupStatusMessage,
   ReplicaHashReply,
   ReplicaHashRequest,
@@ -57,6 +59,8 @@ export interface AdminGroup {
    * KV_INVALID for a malformed step.
    */
   stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply>;
+  /** Deletes the keys of the given hash slots. Leader only; rejects with KvError. */
+  flush(request: FlushShardRequest): Promise<FlushShardReply>;
 }
 
 export interface LeaderCallsOptions {
@@ -101,6 +105,13 @@ export class LeaderCalls {
     return this.runAtGroupLeader(request.shardId, forwarded, {
       executeLocally: (group) => Promise.resolve(group.getShardStats(request.withSlots === true)),
       forwardTo: (address) => this.options.link.getShardStats(address, request),
+    });
+  }
+
+  flushShard(request: FlushShardRequest, forwarded: boolean): Promise<FlushShardReply> {
+    return this.runAtGroupLeader(request.shardId, forwarded, {
+      executeLocally: (group) => group.flush(request),
+      forwardTo: (address) => this.options.link.flushShard(address, request),
     });
   }
 

@@ -3,6 +3,8 @@ import { type RpcMethod } from '../../proto/definitions.js';
 import type {
   ChangeClusterReply,
   ChangeClusterRequest,
+  FlushShardReply,
+  FlushShardRequest,
   JoinReply,
   JoinRequest,
   StatusReply,
@@ -24,6 +26,8 @@ import { toKvError } from '../wire/status.js';
 import { rpc } from '../wire/rpc.js';
 
 const defaultTimeoutMs = 2000;
+/** A flush reads the session records of every slot, which can take long on a slow disk. */
+const flushTimeoutMs = 60_000;
 
 /** Sends admin RPCs without retrying. Every method rejects with KvError. */
 export class NodeLink {
@@ -67,6 +71,10 @@ export class NodeLink {
 
   getShardStats(address: string, request: ShardFiguresRequest): Promise<ShardFiguresReply> {
     return this.call(address, rpc.shardFigures, request);
+  }
+
+  flushShard(address: string, request: FlushShardRequest): Promise<FlushShardReply> {
+    return this.call(address, rpc.flushShard, request, { withinMs: flushTimeoutMs });
   }
 
   /** Sends migration steps, and fails if no reply arrives within `withinMs`. */

@@ -44,6 +44,7 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     // Restoring a backup also uses this RPC.
     StepMigration: 'operate',
     Join: 'node',
+    FlushShard: 'node',
   },
   Backup: {
     Open: 'backup',

@@ -76,13 +76,14 @@ export class ReadGate {
 
   /**
    * Returns true if the read needs no ReadIndex round. Always false until the replica has caught up
-   * after a start or restore.
+   * after a start or restore, and during a flush, whose end that round awaits.
    */
   private canAnswerLocally(level: ReadLevel): boolean {
     if (level.kind !== 'stale' && level.kind !== 'atLeast') return false;
     const ageMs = this.clock.monotonicMs() - this.group.caughtUpAtMs;
     return (
       ageMs <= level.maxStalenessMs &&
+      !this.machine.isFlushing &&
       !this.isBehindSessionToken(level) &&
       !this.mayBeUnpinned(level)
     );

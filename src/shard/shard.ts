@@ -18,6 +18,7 @@ import type { SlotSpan } from '../slots/slot-spans.js';
 import { resolveWriteSlot } from './apply/write-slot.js';
 import {
   encodeBootstrap,
+  encodeFlushCommand,
   encodeHashCommand,
   encodeEnableJournalCommand,
   encodeMigrationStep,
@@ -429,6 +430,12 @@ export class Shard {
    */
   proposePinStep(step: PinStep): Promise<CommandResult> {
     return this.proposeCommand((logTimeMs) => encodePinCommand(step, logTimeMs));
+  }
+
+  /** Deletes all keys of these hash slots, except those in a migration (apply-flush.ts). */
+  async flush(slots: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
+    if (this.level() < 5) return [];
+    return (await this.proposeCommand((ms) => encodeFlushCommand(slots, ms))).emptiedSlots ?? [];
   }
 
   private proposeCommand(encode: (logTimeMs: number) => Uint8Array): Promise<CommandResult> {

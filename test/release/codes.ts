@@ -108,6 +108,7 @@ const commands: Readonly<
   time: codec.encodeTimeCommand(timeMs),
   found: codec.encodeBootstrap([{ first: 0, last: 99 }], timeMs),
   hash: codec.encodeHashCommand(timeMs),
+  flush: codec.encodeFlushCommand([{ first: 0, last: 99 }], timeMs),
   journal: codec.encodeEnableJournalCommand(timeMs),
   runs: codec.encodeCommitsCommand(
     [

@@ -37,6 +37,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/GetRights': 'operate',
   'Admin/StepMigration': 'operate',
   'Admin/Join': 'node',
+  'Admin/FlushShard': 'node',
   'Backup/Open': 'backup',
   'Backup/Release': 'backup',
   'Backup/Read': 'backup',

@@ -109,6 +109,7 @@ export class CommandApplier {
         return { logTimeMs, results: [] };
       case 'time':
       case 'hash':
+      case 'flush': // `ShardMachine` deletes the keys, because that takes engine calls.
         return { logTimeMs, results: [] };
       case 'journal':
         this.state.hasLevel4Records = true;

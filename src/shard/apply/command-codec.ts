@@ -14,6 +14,8 @@
  *   pin (7)       a pin step, see pin-step.ts
  *   runs (8)      optimistic commits, see optimistic-commit.ts
  *   journal (9)   (empty)
+ *   flush (15)    scope u8 (0: all keys; other codes are reserved for single databases), hash slots
+ *                 as in `found`
  *   operation   = kind u8: put (1) key, value, ttl u64, condition, flags u8 (1: return previous)
  *                          delete (2) key, condition, flags
  *                          increment (3) key, delta as f64, ttl u64
@@ -48,7 +50,9 @@ const commandKind = {
   pin: 7,
   runs: 8,
   journal: 9,
+  flush: 15,
 } as const;
+const allKeysScope = 0;
 const operationKind = { put: 1, delete: 2, increment: 3, transaction: 4, get: 5 } as const;
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
@@ -109,7 +113,9 @@ export type Command =
       readonly commits: readonly OptimisticCommit[];
     }
   /** Enables batched storage of slot states (slot-journal.ts). Requires cluster feature level 4. */
-  | { readonly kind: 'journal'; readonly logTimeMs: number };
+  | { readonly kind: 'journal'; readonly logTimeMs: number }
+  /** Deletes all keys of these hash slots (apply-flush.ts). Requires cluster feature level 5. */
+  | { readonly kind: 'flush'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] };
 
 /** Thrown for an unknown command version or kind: the binary is too old and must stop (D16). */
 export class UnknownCommand extends Error {
@@ -202,6 +208,13 @@ export function encodeBootstrap(slots: readonly SlotSpan[], logTimeMs: number): 
   return writer.finish();
 }
 
+export function encodeFlushCommand(slots: readonly SlotSpan[], logTimeMs: number): Uint8Array {
+  const writer = beginCommand(commandKind.flush, logTimeMs);
+  writer.u8(allKeysScope);
+  encodeSlotSpans(writer, slots);
+  return writer.finish();
+}
+
 export function encodeHashCommand(logTimeMs: number): Uint8Array {
   return beginCommand(commandKind.hash, logTimeMs).finish();
 }
@@ -232,6 +245,11 @@ export function encodeCommitsCommand(
 /** Returns whether this is a `hash` command, reading only its first two bytes. */
 export function isHashCommand(command: Uint8Array): boolean {
   return command[0] === formatVersion && command[1] === commandKind.hash;
+}
+
+/** Returns whether this is a `flush` command, reading only its first two bytes. */
+export function isFlushCommand(command: Uint8Array): boolean {
+  return command[0] === formatVersion && command[1] === commandKind.flush;
 }
 
 export function encodeSlotSpans(writer: ByteWriter, slots: readonly SlotSpan[]): void {
@@ -288,6 +306,12 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { kind: 'pin', logTimeMs, step: decodePinStep(reader) };
     case commandKind.runs:
       return { kind: 'runs', logTimeMs, commits: decodeCommits(reader) };
+    case commandKind.flush: {
+      const scope = reader.u8();
+      if (scope !== allKeysScope)
+        throw new UnknownCommand(`flush scope ${scope}: use a newer program`);
+      return { kind: 'flush', logTimeMs, slots: decodeSlotSpans(reader) };
+    }
     default:
       throw new UnknownCommand(`command kind ${kind}: use a newer program`);
   }

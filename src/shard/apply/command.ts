@@ -4,6 +4,7 @@
  */
 
 import type { Slot } from '../../slots/slot.js';
+import type { SlotSpan } from '../../slots/slot-spans.js';
 
 /** The precondition of a conditional put or delete. */
 export type Condition =
@@ -168,4 +169,6 @@ export interface CommandResult {
    * migration fails.
    */
   readonly mismatchedSlots?: readonly Slot[];
+  /** The hash slots in which a flush has left no key. */
+  readonly emptiedSlots?: readonly SlotSpan[];
 }

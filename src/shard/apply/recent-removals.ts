@@ -25,6 +25,7 @@ export class RecentRemovals {
   private currentGeneration = new CacheGeneration();
   private previousGeneration = new CacheGeneration();
   private readonly evictedMaxBySlot = new Map<Slot, number>();
+  private readonly flushedMaxBySlot = new Map<Slot, number>();
 
   /** Earlier removals are unknown, so each slot's current change number is their upper bound. */
   constructor(states: Iterable<readonly [Slot, SlotState]> = []) {
@@ -48,15 +49,20 @@ export class RecentRemovals {
     if (byKey.size > size) this.currentGeneration.keyBytes += key.length;
   }
 
+  /** Records that all values of a slot were removed, none of them newer than `revision`. */
+  addAll(slot: Slot, revision: number): void {
+    raiseRevision(this.flushedMaxBySlot, slot, revision);
+  }
+
   /** Returns an upper bound for the revision of any value that was removed from this key. */
   findRevision(slot: Slot, key: Uint8Array): number {
     const name = toSlotMapKey(slot, key);
-    return (
+    const revision =
       this.currentGeneration.byKey.get(name) ??
       this.previousGeneration.byKey.get(name) ??
       this.evictedMaxBySlot.get(slot) ??
-      0
-    );
+      0;
+    return Math.max(revision, this.flushedMaxBySlot.get(slot) ?? 0);
   }
 }
 

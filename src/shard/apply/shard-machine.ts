@@ -18,12 +18,13 @@ import {
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { Applied, Leadership, ResultBudget, StateMachine } from '../../group/state-machine.js';
 import type { Clock } from '../../observe/clock.js';
-import { timeSlice } from '../../observe/time-slice.js';
+import { timeSlice, timeSliceMs } from '../../observe/time-slice.js';
 import { isPin, type HashSlotSegment } from '../../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
+import { applyFlush } from './apply-flush.js';
 import { CommandApplier } from './command-applier.js';
-import { decodeCommand, decodeSlotSpans, encodeSlotSpans, isHashCommand } from './command-codec.js';
+import { decodeCommand, decodeSlotSpans, encodeSlotSpans, isFlushCommand, isHashCommand } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import { NextExpiryTimes, readEarliestExpiries } from './expiry-index.js';
 import { applyInParts, applyPrefetchedCommand, keysPerTick } from './incremental-apply.js';
@@ -120,6 +121,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
   private unwrittenState: WorkingState | undefined;
   /** The number of times the state was loaded: once at startup and once per installed snapshot. */
   loadCount = 0;
+  /** True while the engine may hold only a part of a flush. */
+  isFlushing = false;
+  /** The stored size of all slots' records, excluding indexes. */
+  bytes = 0;
 
   /** `clock` is used only to yield during long work; no result depends on it. */
   constructor(engine: Engine, prefix: Uint8Array, clock = stoppedClock) {
@@ -217,6 +222,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   async load(): Promise<void> {
     this.loadCount++;
     this.slots.clear();
+    this.bytes = 0;
     this.migratingSlots.clear();
     this.pinsByHashSlot.clear();
     this.dueTimes.clear();
@@ -231,7 +237,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const pause = timeSlice(this.clock);
     const states = await this.journal.load(this.engine, pause);
     this.removals = new RecentRemovals(states);
-    for (const [slot, state] of states) this.storeState(slot, state);
+    for (const [slot, state] of states) {
+      this.storeState(slot, state);
+      this.bytes += state.bytes;
+    }
     await clearOrphanedData(this, states, pause);
     for (const [slot, { expiring, instance }] of this.slots) {
       if (!expiring) continue;
@@ -282,6 +291,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
         results.push(
           await applyInParts({ applier: run, overlay, prefetch: needed }, command, room),
         );
+      if (command.kind === 'flush') {
+        if (commands.length > 1) throw new Error('a flush shares its batch with other commands');
+        results[n] = await this.flush(state, command.slots, nextTick);
+      }
       this.journal.add(state.takeEditedSlots(), state, batch);
     }
     overlay.writeTo(batch);
@@ -293,18 +306,41 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return { results, clears: state.listRangesToClear() };
   }
 
+  private async flush(
+    state: WorkingState,
+    slots: readonly SlotSpan[],
+    nextTick: () => Promise<void>,
+  ): Promise<CommandResult> {
+    const { engine, removals, dueTimes, clock } = this;
+    this.isFlushing = true;
+    // A read in progress may find its key deleted, so its session token must cover the flush (D24).
+    this.unwrittenState = state;
+    let sliceStartMs = clock.monotonicMs();
+    const pause = async (): Promise<void> => {
+      if (clock.monotonicMs() - sliceStartMs < timeSliceMs) return;
+      await nextTick();
+      sliceStartMs = clock.monotonicMs();
+    };
+    const storedSlots = Array.from(this.slots, ([slot]) => slot);
+    const context = { engine, state, storedSlots, removals, dueTimes, pause };
+    const emptiedSlots = await applyFlush(context, slots);
+    return { logTimeMs: state.logTimeMs, results: [], emptiedSlots };
+  }
+
   /** Called once the batch is in the engine. Publishes its state together with its data (D23). */
   onWritten(): void {
     if (this.unwrittenState === undefined) return;
     const { logTimeMs, keys, hasLevel4Records, hasJournal, initialSlots, changed, dueTimes } =
       this.unwrittenState;
     this.unwrittenState = undefined;
+    this.isFlushing = false;
     this.summary = { logTimeMs, keys, hasLevel4Records, hasJournal };
     this.onLogTime(logTimeMs);
     this.initialSlots = initialSlots;
     let hasMoved = false;
     for (const [slot, state] of changed) {
       const known = this.slots.get(slot);
+      this.bytes += state.bytes - (known?.bytes ?? 0);
       if (known !== undefined && tryUpdateCounters(known, state)) continue;
       const { ownership, epoch } = this.slotState(slot);
       this.storeState(slot, state);
@@ -330,6 +366,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
 
   isHashRequest(command: Uint8Array): boolean {
     return isHashCommand(command);
+  }
+
+  needsOwnBatch(command: Uint8Array): boolean {
+    return isFlushCommand(command);
   }
 
   onLeadership(leadership: Leadership): void {

@@ -95,7 +95,7 @@ function findMigrationRange(
   }
 }
 
-async function hasAnyKey(engine: Engine, { start, end }: KeyRange): Promise<boolean> {
+export async function hasAnyKey(engine: Engine, { start, end }: KeyRange): Promise<boolean> {
   const iterator = engine.iterate({
     start,
     end,

@@ -164,9 +164,10 @@ describe('Redis clients of a cluster', function () {
 
   it('can flush all keys if the operator allows it', () =>
     withCluster(
-      { nodes: 1, shards: 3, redis: true, flags: { 'redis-flush': 'true' } },
+      { nodes: 3, shards: 4, redis: true, flags: { 'redis-flush': 'true' } },
       async (fixture) => {
-        const [client] = clientsOf(fixture);
+        const clients = clientsOf(fixture);
+        const [client] = clients;
         const keys = Array.from({ length: 1500 }, (_, n) => `SET key-${n} v`);
         const replies = await client?.askAll([...keys, 'DBSIZE', 'FLUSHALL', 'SET last v']);
         expect(replies?.slice(-3)).to.deep.equal([1500, 'OK', 'OK']);
@@ -177,7 +178,15 @@ describe('Redis clients of a cluster', function () {
           0,
           null,
         ]);
-        client?.close();
+        // Each flush raises the revision of a slot with a session by 1. Deleting key by key would
+        // raise it by 2 in all.
+        const put = (key: string) => fixture.client.put({ key: bytes(key), value: bytes('v') });
+        await put('{s}a');
+        const { revision } = await put('{s}b');
+        for (const each of clients) expect(await each.ask('FLUSHALL')).to.equal('OK');
+        expect((await put('{s}a')).revision).to.equal(revision + clients.length + 1);
+        expect(await client?.ask('KEYS *')).to.deep.equal(['{s}a']);
+        for (const each of clients) each.close();
       },
     ));
 

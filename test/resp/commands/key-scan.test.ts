@@ -26,6 +26,7 @@ class Port {
   cursors = new ScanCursors();
   afterPage: () => void = () => undefined;
   isDown = false;
+  flushSlots: CommandContext['flushSlots'];
   readonly deleted: string[] = [];
   readonly served = ServedShard.leading();
 
@@ -52,6 +53,7 @@ class Port {
       cluster: { listOwnSlots: () => this.slots },
       scanCursors: this.cursors,
       isFlushEnabled: true,
+      flushSlots: this.flushSlots,
     } as unknown as CommandContext;
     const words = line.split(' ').map((word) => Buffer.from(word));
     const reply = await dispatchCommandAsync(command, words, context);
@@ -108,6 +110,17 @@ describe('Redis commands that iterate over all keys of a node', () => {
     port.slots = lowerHalf;
     expect(await port.ask('FLUSHALL')).to.equal('OK');
     expect(port.deleted).to.have.members(lowerNames);
+  });
+
+  it('FLUSHALL deletes key by key only in the slots that no shard has emptied', async () => {
+    port.flushSlots = () => Promise.resolve([{ first: 1000, last: 7000 }]);
+    expect(await port.ask('FLUSHALL')).to.equal('OK');
+    const findSlot = (name: string): number => slotOf(Buffer.from(name));
+    expect(port.deleted.filter((name) => findSlot(name) <= 8191)).to.have.members(
+      lowerNames.filter((name) => findSlot(name) < 1000 || findSlot(name) > 7000),
+    );
+    port.isDown = true;
+    expect(await port.ask('FLUSHALL')).to.match(/^-UNKNOWN/);
   });
 
   it('D04: an interrupted FLUSHALL fails with UNKNOWN if it has already deleted a key, and otherwise with CLUSTERDOWN', async () => {

@@ -27,6 +27,18 @@ describe('Redis WATCH of a missing key', () => {
   const exec = async (command = 'SET {t}stock 1'): Promise<RedisValue | undefined> =>
     (await client.askAll(['MULTI', command, 'EXEC'])).at(-1);
 
+  it('D67: aborts EXEC after the key was set and flushed, but not after a flush alone', async () => {
+    const flush = (): Promise<unknown> => redis.served.shard.flush([{ first: 0, last: 16_383 }]);
+    await other.askAll([`SET ${lock} 1`, `DEL ${lock}`, 'SET {t}stock 0']);
+    await client.ask(`WATCH ${lock}`);
+    await flush();
+    expect(await exec()).to.deep.equal(['OK']);
+    await client.ask(`WATCH ${lock}`);
+    await other.ask(`SET ${lock} 1`);
+    await flush();
+    expect(await exec()).to.equal(null);
+  });
+
   for (const commands of [
     [`SET ${lock} 1`, `DEL ${lock}`],
     [`RPUSH ${lock} 1`, `LPOP ${lock}`],

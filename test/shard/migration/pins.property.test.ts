@@ -34,6 +34,8 @@ const wanted = [
   'collect',
   'run applied',
   'run changed',
+  'flush',
+  'flush that empties nothing',
   'crash',
   'snapshot',
   'torn snapshot',

@@ -23,7 +23,7 @@ import {
 } from './migration-drivers.js';
 import { sweptFrom } from './expanded.js';
 import { carryOf } from './pinning.js';
-import { collectionKeys, keys, pinnable, PinWorld, tags, type Sent } from './pin-world.js';
+import { collectionKeys, homes, keys, pinnable, PinWorld, tags, type Sent } from './pin-world.js';
 import { CollectionWork } from './random-collections.js';
 import type { Replica } from './replica.js';
 import type { SimulatedShard } from './simulated-shard.js';
@@ -129,6 +129,7 @@ export class PinRun {
       ['deliver', 30],
       ['expire', 2],
       ['disturb', 4],
+      ['flush', 1],
       ['plan', 2],
       ['pin', 3],
     ] as const);
@@ -139,6 +140,7 @@ export class PinRun {
     else if (kind === 'deliver') await this.deliver();
     else if (kind === 'expire') await this.expire();
     else if (kind === 'disturb') await this.anyShard().disturb();
+    else if (kind === 'flush') this.flush();
     else if (kind === 'plan') this.plan();
     else this.pin();
   }
@@ -202,6 +204,11 @@ export class PinRun {
     if (!isServing(replica.machine.slotState(slot))) return;
     const due = (await sweptFrom(replica, slot, 2)).slice(0, 10);
     if (due.length > 0) this.send({ to, sent: { kind: 'expire', due }, from: undefined });
+  }
+
+  private flush(): void {
+    const slots = this.random.chance(0.5) ? homes : [pick(this.random, homes)];
+    this.send({ to: this.anyShard(), sent: { kind: 'flush', slots }, from: undefined });
   }
 
   // ---- pins

@@ -7,10 +7,12 @@
 import { expect } from 'chai';
 import { pinCoversKey, type PinRule } from '../../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
+import { iterateSlots, slotsToSpans } from '../../../src/slots/slot-spans.js';
 import { listWriteKeys } from '../../../src/shard/apply/write-slot.js';
 import { isExpired } from '../../../src/shard/apply/stored-values.js';
 import {
   encodeExpire,
+  encodeFlushCommand,
   encodeBootstrap,
   encodeMigrationStep,
   encodePinCommand,
@@ -72,6 +74,7 @@ export type Sent =
   | { readonly kind: 'writes'; readonly writes: readonly Write[] }
   | { readonly kind: 'run'; readonly run: OptimisticCommit }
   | { readonly kind: 'expire'; readonly due: readonly DueRecord[] }
+  | { readonly kind: 'flush'; readonly slots: readonly Slot[] }
   | { readonly kind: 'step'; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly step: PinStep };
 
@@ -169,6 +172,7 @@ export class PinWorld {
       for (const [n, write] of sent.writes.entries())
         this.judge(shard, write, result.results[n], places[n]);
     if (sent.kind === 'run') this.judgeRun(shard, sent.run, result.commitResults?.[0]);
+    if (sent.kind === 'flush') await this.judgeFlush(shard, sent.slots, result);
     if (sent.kind === 'step' || sent.kind === 'pin') {
       expect(result.mismatchedSlots ?? [], 'a copy differs').to.deep.equal([]);
       const isNews = this.slots.some(
@@ -277,6 +281,27 @@ export class PinWorld {
     for (const effect of effects) this.carryOut(effect, revision);
   }
 
+  /** A flush deletes the keys of settled slots, and reports only hash slots without any key. */
+  private async judgeFlush(
+    shard: SimulatedShard,
+    slots: readonly Slot[],
+    { emptiedSlots = [] }: CommandResult,
+  ): Promise<void> {
+    for (const key of this.truths.keys()) {
+      const slot = shard.first.machine.findSlot(bytes(key));
+      const { ownership, pins } = shard.state(slot);
+      const isSettled =
+        ownership === SlotOwnership.owned &&
+        !pins.some((pin) => isInPinTransfer(shard.state(pin.slot)));
+      if (isSettled && slots.includes(slotOf(bytes(key)))) this.truths.delete(key);
+    }
+    const emptied = [...iterateSlots(emptiedSlots)];
+    const left = [...this.truths.keys()].filter((key) => emptied.includes(slotOf(bytes(key))));
+    expect(left, 'keys of emptied slots').to.deep.equal([]);
+    this.note(emptied.length > 0 ? 'flush' : 'flush that empties nothing');
+    await this.read(shard);
+  }
+
   private carryOut(effect: Mutation, revision: number): void {
     const key = text(effect.key);
     const old = this.truths.get(key);
@@ -344,6 +369,8 @@ export class PinWorld {
     }
     const sum = this.slots.reduce((total, slot) => total + shard.state(slot).keys, 0);
     expect(shard.first.machine.keys, 'keys of the shard').to.equal(sum);
+    const size = this.slots.reduce((total, slot) => total + shard.state(slot).bytes, 0);
+    expect(shard.first.machine.bytes, 'bytes of the shard').to.equal(size);
     for (const key of keys) {
       const servers = this.shards.filter((each) => this.serves(each, key));
       expect(servers.length, `shards that serve ${key}`).to.be.at.most(1);
@@ -428,6 +455,8 @@ function encoded(sent: Sent, logTimeMs: number): Uint8Array {
       return encodeCommitsCommand([encodeCommit(sent.run)], logTimeMs);
     case 'expire':
       return encodeExpire(sent.due, logTimeMs);
+    case 'flush':
+      return encodeFlushCommand(slotsToSpans(sent.slots.toSorted((a, b) => a - b)), logTimeMs);
     case 'step':
       return encodeMigrationStep(sent.step, logTimeMs);
     case 'pin':
@@ -443,6 +472,7 @@ function describeSent(sent: Sent): string {
   if (sent.kind === 'writes') return `write ${shown(sent.writes)}`;
   if (sent.kind === 'run') return `run ${shown(sent.run)}`;
   if (sent.kind === 'expire') return `expire ${shown(sent.due)}`;
+  if (sent.kind === 'flush') return `flush ${shown(sent.slots)}`;
   return shown(sent.step);
 }
 

@@ -14,6 +14,7 @@ import {
   type Engine,
   type KeyRange,
 } from '../../../storage/index.js';
+import { splitIntoBatches } from '../../../src/group/apply-batches.js';
 import type { ResultBudget } from '../../../src/group/state-machine.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import type { SlotSpan } from '../../../src/slots/slot-spans.js';
@@ -101,8 +102,22 @@ export class Replica {
     commands: readonly Uint8Array[],
     beforeClears?: () => Promise<void>,
   ): Promise<readonly CommandResult[]> {
-    const entries = commands.map((data) => entryOf(data, ++this.index));
-    this.applied.push(...commands);
+    const entries = commands.map((data, n) => entryOf(data, this.index + n + 1));
+    const results: CommandResult[] = [];
+    const batches = splitIntoBatches(entries, {
+      isHashRequest: () => false,
+      needsOwnBatch: (command) => this.machine.needsOwnBatch(command),
+    });
+    for (const batch of batches) results.push(...(await this.applyBatch(batch.entries, beforeClears)));
+    return results;
+  }
+
+  private async applyBatch(
+    entries: readonly Entry[],
+    beforeClears?: () => Promise<void>,
+  ): Promise<readonly CommandResult[]> {
+    this.index += entries.length;
+    this.applied.push(...entries.map(({ data }) => data));
     const batch = this.engine.batch();
     const { results, clears } = await this.machine.apply(
       entries,

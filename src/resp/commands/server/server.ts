@@ -22,13 +22,15 @@ import {
 } from '../../execution/partial-failure.js';
 import { array, bulk, error, integer, ok, type Reply } from '../../protocol/reply.js';
 import { Glob } from '../../protocol/glob.js';
-import { scanKeyPages } from '../support/key-scan.js';
+import { slotOf } from '../../../slots/slot.js';
+import { iterateSlots, slotsToSpans } from '../../../slots/slot-spans.js';
+import { listSlotsToScan, scanKeyPages } from '../support/key-scan.js';
 import { memoryCommand } from './memory.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('server');
 
-/** FLUSHALL deletes this many keys concurrently. */
+/** FLUSHALL deletes this many keys concurrently in the slots that it must scan. */
 const flushBatchLength = 1000;
 
 function config(args: readonly Buffer[], { parameters, resetStats }: CommandContext): Reply {
@@ -58,8 +60,8 @@ function config(args: readonly Buffer[], { parameters, resetStats }: CommandCont
 }
 
 /**
- * Handles FLUSHALL and FLUSHDB by scanning and deleting page by page. The command is not atomic, so
- * keys written meanwhile may survive.
+ * Handles FLUSHALL and FLUSHDB. Each shard flushes its slots with one log entry. The slots that are
+ * left, such as migrating ones, are scanned and their keys deleted page by page.
  */
 async function flushall(args: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const { store, isFlushEnabled } = context;
@@ -69,9 +71,14 @@ async function flushall(args: readonly Buffer[], context: CommandContext): Promi
       'ERR this command deletes all keys, and is off: start each node with --redis-flush true',
     );
   const condition = { kind: 'none' } as const;
-  let hasDeleted = false;
+  const slots = listSlotsToScan(context);
+  const emptied = new Set(iterateSlots((await context.flushSlots?.(slots)) ?? []));
+  const left = slotsToSpans([...iterateSlots(slots)].filter((slot) => !emptied.has(slot)));
+  let hasDeleted = emptied.size > 0;
   try {
-    for await (const keys of scanKeyPages(context, { lengthMax: flushBatchLength })) {
+    for await (const page of scanKeyPages(context, { lengthMax: flushBatchLength }, left)) {
+      // A page may reach into emptied slots, whose keys were written after the flush.
+      const keys = page.filter((key) => !emptied.has(slotOf(key)));
       await awaitAllParts(
         keys.map((key) =>
           callbackToPromise((done) => {

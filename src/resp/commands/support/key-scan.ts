@@ -49,8 +49,8 @@ const scanStartPosition = { slot: slotNumber(0), from: emptyBytes };
 export async function* scanKeyPages(
   context: ScanContext,
   scan: Omit<KeyScan, 'slots'>,
+  slots = listSlotsToScan(context),
 ): AsyncGenerator<readonly Uint8Array[]> {
-  const slots = listSlotsToScan(context);
   for (let { cursor } = scan; ;) {
     const page = await readKeyPage(context, { ...scan, slots, cursor });
     yield page.kvs.map(({ key }) => key);

@@ -1,0 +1,168 @@
+/**
+ * Applies FLUSHALL with range deletes. Session records stay, so that a retry is still deduplicated,
+ * and change numbers keep rising (D20). For example, a shard without sessions needs one range
+ * delete, however many keys it has.
+ *
+ * Invariant (D87): a range delete cannot be part of a batch, so a flush is an apply batch of its own
+ * and deletes before its applied index is written. It reads only slot states and session records,
+ * which it leaves unchanged until then. A replay after a crash therefore has the same result.
+ * Each slot loses its values first and at once, so no value is ever without its elements.
+ */
+import {
+  decodeSlotKey,
+  KeyKind,
+  kindRange,
+  slotRange,
+  type Engine,
+  type KeyRange,
+} from '../../../storage/index.js';
+import { KiB } from '../../bytes.js';
+import type { Pause } from '../../observe/time-slice.js';
+import { isPin } from '../../slots/pins.js';
+import { slotOf, type Slot } from '../../slots/slot.js';
+import { iterateSlots, slotsToSpans, type SlotSpan } from '../../slots/slot-spans.js';
+import { hasAnyKey } from '../migration/orphaned-ranges.js';
+import { SlotOwnership } from '../migration/slot-state.js';
+import { hasPinInTransfer } from './apply-pin.js';
+import { addChecksum, computeRecordChecksum } from './content-checksum.js';
+import { buildSessionExpiry, encodeExpiryKey, type NextExpiryTimes } from './expiry-index.js';
+import type { RecentRemovals } from './recent-removals.js';
+import { decodeSessionRecord } from './value-codec.js';
+import type { WorkingState } from './working-state.js';
+
+export interface FlushContext {
+  readonly engine: Engine;
+  readonly state: WorkingState;
+  /** The slots that have a stored state, in ascending order. No other slot has data. */
+  readonly storedSlots: readonly Slot[];
+  readonly removals: RecentRemovals;
+  readonly dueTimes: NextExpiryTimes;
+  readonly pause: Pause;
+}
+
+const sessionPageBytes = 256 * KiB;
+const noBytes = Buffer.alloc(0);
+
+/**
+ * Deletes the keys of the hash slots in `spans` and of their pins. Returns the hash slots that have
+ * no key left. The others are migrating, or have keys on another shard.
+ */
+export async function applyFlush(
+  context: FlushContext,
+  spans: readonly SlotSpan[],
+): Promise<readonly SlotSpan[]> {
+  const { engine, state, storedSlots, pause } = context;
+  const hashSlots = new Set(iterateSlots(spans));
+  const flushed = new Set(
+    storedSlots.filter((slot) => isFlushable(state, slot, hashSlots) && mayHaveData(state, slot)),
+  );
+  const withSessions = new Set<Slot>();
+  for (const slot of flushed) {
+    // Every session has an expiry, so most slots of a shard without sessions need no read.
+    if (state.slot(slot).expiring && (await hasAnyKey(engine, getSessionRange(state, slot))))
+      withSessions.add(slot);
+    resetSlot(context, slot);
+    await pause();
+  }
+  // Reads and range deletes are not interleaved, because RocksDB sorts all recent range deletes
+  // again for the first read after each.
+  for (const range of listRangesToClear(context, flushed, withSessions)) {
+    await engine.clear(range);
+    await pause();
+  }
+  for (const slot of withSessions) await recountSessions(context, slot);
+  const isEmptied = (slot: Slot): boolean =>
+    isFlushable(state, slot, hashSlots) &&
+    state.slot(slot).pins.every((pin) => isFlushable(state, pin.slot, hashSlots));
+  return slotsToSpans([...hashSlots].filter(isEmptied));
+}
+
+/**
+ * Returns false for a slot whose records are being copied or moved. Range deletes bypass the change
+ * index, so a migration's target would keep the keys (D88).
+ */
+function isFlushable(state: WorkingState, slot: Slot, hashSlots: ReadonlySet<Slot>): boolean {
+  const slotState = state.slot(slot);
+  if (slotState.ownership !== SlotOwnership.owned) return false;
+  const [pin] = slotState.pins;
+  if (isPin(slot)) return pin !== undefined && hashSlots.has(slotOf(pin.key));
+  return hashSlots.has(slot) && !hasPinInTransfer(state, slotState);
+}
+
+function mayHaveData(state: WorkingState, slot: Slot): boolean {
+  const { bytes, expiring } = state.slot(slot);
+  return bytes > 0 || expiring;
+}
+
+function getSessionRange(state: WorkingState, slot: Slot): KeyRange {
+  return kindRange(state.prefix, state.getSlotInstance(slot), KeyKind.session);
+}
+
+/** Gives a slot the state of an empty one, with a new change number. */
+function resetSlot({ state, removals, dueTimes }: FlushContext, slot: Slot): void {
+  const slotState = state.getMutableSlotState(slot);
+  removals.addAll(slot, slotState.change);
+  dueTimes.remove(slot);
+  state.nextChange(slot);
+  state.keys -= slotState.keys;
+  Object.assign(slotState, { expiring: false, keys: 0, bytes: 0, checksum: 0 });
+}
+
+/** Lists ascending ranges, each of which extends to the next record that must stay. */
+function* listRangesToClear(
+  { state, storedSlots }: FlushContext,
+  flushed: ReadonlySet<Slot>,
+  withSessions: ReadonlySet<Slot>,
+): Generator<KeyRange> {
+  let pending: KeyRange | undefined;
+  for (const slot of storedSlots) {
+    if (flushed.has(slot)) {
+      const { start, end } = slotRange(state.prefix, slot);
+      pending = { start: pending?.start ?? start, end };
+      if (!withSessions.has(slot)) continue;
+      const sessions = getSessionRange(state, slot);
+      yield { start: pending.start, end: sessions.start };
+      pending = { start: sessions.end, end };
+    } else if (pending !== undefined && mustKeepRange(state, slot)) {
+      yield pending;
+      pending = undefined;
+    }
+  }
+  if (pending !== undefined) yield pending;
+}
+
+/** A migrating slot may have a change index or tombstones even if it has no records. */
+function mustKeepRange(state: WorkingState, slot: Slot): boolean {
+  const { ownership } = state.slot(slot);
+  if (ownership === SlotOwnership.absent) return false;
+  return ownership !== SlotOwnership.owned || mayHaveData(state, slot);
+}
+
+/**
+ * Adds a slot's session records to its totals, and restores their entries in the expiry index.
+ * There may be millions, so these are written page by page, ahead of the batch.
+ */
+async function recountSessions({ engine, state, pause }: FlushContext, slot: Slot): Promise<void> {
+  const slotState = state.getMutableSlotState(slot);
+  const slotInstance = state.getSlotInstance(slot);
+  slotState.expiring = true;
+  const pages = engine.iterate({ ...getSessionRange(state, slot), pageBytesMax: sessionPageBytes });
+  try {
+    for (let page = await pages.next(); page.length > 0; page = await pages.next()) {
+      const entries = engine.batch();
+      for (const { key, value } of page) {
+        const clientId = decodeSlotKey(key).userKey;
+        const checksum = computeRecordChecksum(KeyKind.session, clientId, value);
+        slotState.bytes += clientId.length + value.length;
+        slotState.checksum = addChecksum(slotState.checksum, checksum);
+        const due = buildSessionExpiry(clientId, decodeSessionRecord(value).lastNotAfterMs);
+        entries.put(encodeExpiryKey(state.prefix, slotInstance, { ...due, slot }), noBytes);
+        state.dueTimes.lowerTo(slot, due.dueMs);
+      }
+      await engine.write(entries, { sync: false });
+      await pause();
+    }
+  } finally {
+    await pages.close();
+  }
+}
