@@ -149,9 +149,10 @@ export interface Engine {
   clear(range: KeyRange): Promise<void>;
   /**
    * Frees the disk space of deleted data without waiting for further writes to trigger a compaction. It takes
-   * seconds, and awaits `pause` between steps of a few milliseconds.
+   * seconds, and awaits `pause` between steps of a few milliseconds. With `hasRoom`, it saves time by
+   * using more disk space meanwhile.
    */
-  reclaimSpace(pause: () => Promise<void>): Promise<void>;
+  reclaimSpace(pause: () => Promise<void>, options?: { readonly hasRoom: boolean }): Promise<void>;
   /**
    * Returns how far flushes and compactions lag behind the writes: 0 if they keep up, and 1 or more if
    * `write` would block the calling thread. Never throws.

@@ -38,8 +38,10 @@ const memtablesPerFlush = 2;
 const snapshotPageBytes = 1024 * 1024;
 /** A key that no replica uses, because all replica keys start with a longer prefix. */
 const unusedKey = Buffer.of(0xff);
+const longUnusedKey = Buffer.alloc(4096, 0xff);
 /** The number of dummy deletes per batch in `reclaimSpace`. One batch takes about 5 ms. */
 const dummyDeletesPerBatch = 2000;
+const dummyBytesPerBatch = 512 * 1024;
 /** The default number of levels in RocksDB. */
 const lsmLevelCount = 7;
 /**
@@ -258,7 +260,7 @@ export class RocksEngine implements Engine {
         this.cache?.update(key, value);
         if (value === undefined) {
           nativeBatch._del(key, noOptions);
-          this.hasUnreclaimedDeletes ||= key !== unusedKey;
+          this.hasUnreclaimedDeletes ||= key !== unusedKey && key !== longUnusedKey;
         } else nativeBatch._put(key, value, noOptions);
       }
       nativeBatch._writeSync(options);
@@ -284,9 +286,9 @@ export class RocksEngine implements Engine {
    * Forces a flush, so that compaction can free the space of deleted data. Deletes reach an SST
    * file only when two memtables are full, and the binding has no flush call. So this method fills
    * the memtables with deletes of an unused key. Each delete costs 3 bytes of WAL and about 30
-   * bytes of memory. With default settings, the whole call takes one CPU second.
+   * bytes of memory. A long key is far quicker, but writes as much WAL as the memtables hold.
    */
-  async reclaimSpace(pause: () => Promise<void>): Promise<void> {
+  async reclaimSpace(pause: () => Promise<void>, { hasRoom = false } = {}): Promise<void> {
     if (!this.hasUnreclaimedDeletes) return;
     this.hasUnreclaimedDeletes = false;
     for (let before = 0; ; await pause()) {
@@ -297,7 +299,8 @@ export class RocksEngine implements Engine {
       if (full < before) return;
       before = full;
       const dummyBatch = this.batch();
-      for (let n = 0; n < dummyDeletesPerBatch; n++) dummyBatch.delete(unusedKey);
+      while (dummyBatch.length < dummyDeletesPerBatch && dummyBatch.bytes < dummyBytesPerBatch)
+        dummyBatch.delete(hasRoom ? longUnusedKey : unusedKey);
       await this.write(dummyBatch, { sync: false });
     }
   }

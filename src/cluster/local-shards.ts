@@ -93,6 +93,7 @@ export interface LocalShard {
   readonly id: GroupId;
   readonly group: Group<CommandResult>;
   readonly shard: Shard;
+  readonly machine: Pick<ShardMachine, 'bytes'>;
 }
 
 /** The interval between attempts to transfer leadership to a shard's preferred leader. */
@@ -363,7 +364,7 @@ export class LocalShards {
       this.topology === undefined ? undefined : findShard(this.topology, id)?.birthSlots;
     const level = (): number => this.topology?.level ?? baseClusterLevel;
     const shard = new Shard({ group, machine, clock, log, onFatal, initialSlots, level });
-    this.shards.set(id, { id, group, shard });
+    this.shards.set(id, { id, group, shard, machine });
     return group;
   }
 

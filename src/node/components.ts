@@ -113,6 +113,7 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
       view.learnOwner(slot, owner);
     },
   });
+  disk.getStoredBytes = () => shards.all().reduce((sum, { machine }) => sum + machine.bytes, 0);
   // Reopen the replicas without waiting for a topology, so that a restarted node can vote and serve
   // immediately.
   await shards.recover(raftLog.recovered);
@@ -257,6 +258,8 @@ function openDiskSpace(
   return DiskSpace.open({
     measure: () => platform.freeBytes(config.dataDirectory),
     reserveBytes: config.diskReserveMib * MiB,
+    // This is the size of a memtable, so the cost of reclaiming stays in proportion to the gain.
+    largeDeleteBytes: (config.engineMemoryMib * MiB) / 12,
     clock,
     writtenBytes: () => raftLog.statistics().writtenBytes,
     onError: (error) => {
@@ -267,7 +270,8 @@ function openDiskSpace(
       // they would not fit.
       if (freeBytes < (config.engineMemoryMib * MiB) / 4) return;
       try {
-        await engine.reclaimSpace(pause);
+        await engine.reclaimSpace(pause, {
+ hasRoom: freeBytes > 2 * (config.diskReserveMib + config.engineMemoryMib) * MiB });
       } catch (error) {
         if (!(error instanceof EngineClosed))
           onFatal(error instanceof Error ? error : new Error(String(error)));

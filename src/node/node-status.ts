@@ -2,6 +2,7 @@
  * Reports the status of a node and its replicas to operators, health checks and the cluster
  * controller.
  */
+import type { LocalShard } from '../cluster/local-shards.js';
 import { replicaId, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import type { KnownLeader } from '../api/topology-service.js';
@@ -28,6 +29,9 @@ import { packageVersion } from '../config/package-version.js';
 export type MigrationStatsSource = (
   shard: GroupId,
 ) => Iterable<readonly [id: number, MigrationStats]>;
+
+/** The size above which a shard should be split. */
+const shardGibMax = 16;
 
 const permissionsOffWarning =
   'requires TLS, but permissions are off, so everyone who reaches it may read and write all keys: create users, ' +
@@ -179,6 +183,7 @@ export class NodeStatus {
         ...listCatchUpWarnings(infrastructure.host),
         ...listIndexMemoryWarnings(infrastructure.engine.statistics(), this.memoryMib),
         ...this.listClockWarnings(),
+        ...listSplitAdvice(this.components.shards.all()),
       ],
     };
   }
@@ -213,6 +218,19 @@ export class NodeStatus {
       membershipCommitted: status.membership.index <= status.commitIndex,
     };
   }
+}
+
+/** Advises a split of each large shard that this node leads, so that each is named only once. */
+export function listSplitAdvice(
+  shards: readonly (Pick<LocalShard, 'id' | 'machine'> & { readonly group: { readonly isLeader: boolean } })[],
+): string[] {
+  return shards
+    .filter(({ group, machine }) => group.isLeader && machine.bytes > shardGibMax * 2 ** 30)
+    .map(
+      ({ id, machine }) =>
+        `shard ${id} holds ${(machine.bytes / 2 ** 30).toFixed(1)} GiB, and above ${shardGibMax} GiB a lost ` +
+        `replica takes long to rebuild: run \`quorate shard split ${id}\``,
+    );
 }
 
 function toMembershipReport(status: GroupStatusMessage): MembershipReport | undefined {

@@ -1,7 +1,8 @@
 /**
  * Monitors the free space of the data directory. Below the reserve, the node rejects writes that
  * add data, while reads and deletes continue. This keeps the disk from filling up completely, which
- * would stop the node.
+ * would stop the node. The monitor also reclaims space after large deletes, such as a flush, a
+ * migration or the removal of a replica.
  */
 import type { Cancel, Clock } from './clock.js';
 
@@ -23,19 +24,23 @@ const idlePollsPerMeasurement = 10;
  * leadership flap.
  */
 const recoveryFactor = 1.25;
-/** The interval between attempts to reclaim space while the disk stays nearly full. */
+/** The shortest interval between two attempts to reclaim space. */
 const reclaimIntervalMs = 10_000;
 /**
  * The pause between two steps of reclaiming space, which leaves the event loop mostly free for
  * requests.
  */
 const reclaimPauseMs = 20;
+/** A replica stops counting as stored data shortly before it is deleted, so reclaiming waits. */
+const reclaimDelayMs = 2000;
 
 export interface DiskSpaceOptions {
   /** Returns the free bytes on the file system of the data directory. */
   readonly measure: () => Promise<number>;
   /** The free space below which the disk counts as full. */
   readonly reserveBytes: number;
+  /** Space is reclaimed once the stored data has shrunk by this many bytes. */
+  readonly largeDeleteBytes: number;
   readonly clock: Clock;
   /** Returns a counter that grows whenever this node writes to the disk. */
   readonly writtenBytes: () => number;
@@ -50,12 +55,18 @@ export class DiskSpace {
   freeBytes = Number.POSITIVE_INFINITY;
   /** Whether the free space has fallen below the reserve and not yet recovered. */
   full = false;
+  /** Returns the size of the data in this node's replicas. */
+  getStoredBytes: () => number = () => 0;
   private readonly options: DiskSpaceOptions;
   private stopPolling: Cancel = () => undefined;
   private lastWrittenBytes = 0;
   private isReclaiming = false;
   private nextReclaimAtMs = Number.NEGATIVE_INFINITY;
   private pollsSkipped = 0;
+  /** The largest size of the stored data since the last large delete. */
+  private peakStoredBytes = 0;
+  /** The time from which the space of a large delete is to be reclaimed, if there was one. */
+  private reclaimDueAtMs = Number.POSITIVE_INFINITY;
 
   private constructor(options: DiskSpaceOptions) {
     this.options = options;
@@ -91,14 +102,25 @@ export class DiskSpace {
     return true;
   }
 
+  /** Schedules reclaiming if the stored data has shrunk enough. */
+  private detectLargeDelete(): void {
+    const { clock, largeDeleteBytes } = this.options;
+    const storedBytes = this.getStoredBytes();
+    this.peakStoredBytes = Math.max(this.peakStoredBytes, storedBytes);
+    if (this.peakStoredBytes - storedBytes < largeDeleteBytes) return;
+    this.peakStoredBytes = storedBytes;
+    this.reclaimDueAtMs = clock.monotonicMs() + reclaimDelayMs;
+  }
+
   /**
-   * Reclaims the space of deleted data. Normally later writes trigger this, but a nearly full disk
-   * rejects writes, so deletes alone would never free any space.
+   * Reclaims the space of deleted data. Normally later writes trigger this, but an idle node has
+   * none, and a nearly full disk rejects them.
    */
   private async reclaim(): Promise<void> {
     const { clock, reclaim } = this.options;
     if (this.isReclaiming || clock.monotonicMs() < this.nextReclaimAtMs) return;
     this.isReclaiming = true;
+    if (clock.monotonicMs() >= this.reclaimDueAtMs) this.reclaimDueAtMs = Number.POSITIVE_INFINITY;
     await reclaim(
       this.freeBytes,
       () =>
@@ -112,9 +134,10 @@ export class DiskSpace {
 
   private async refreshFreeSpace(): Promise<void> {
     this.freeBytes = await this.options.measure();
-    const { reserveBytes } = this.options;
+    const { reserveBytes, clock } = this.options;
     const full = this.freeBytes < (this.full ? recoveryFactor * reserveBytes : reserveBytes);
-    if (full) void this.reclaim();
+    this.detectLargeDelete();
+    if (full || clock.monotonicMs() >= this.reclaimDueAtMs) void this.reclaim();
     if (full === this.full) return;
     this.full = full;
     this.options.onChange(full, this.freeBytes);

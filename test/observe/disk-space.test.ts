@@ -11,6 +11,7 @@ describe('the disk space monitor', () => {
     const space = await DiskSpace.open({
       measure: () => Promise.resolve(freeBytes),
       reserveBytes: 256 * MiB,
+      largeDeleteBytes: 64 * MiB,
       clock,
       writtenBytes: () => clock.monotonicMs(),
       onChange: () => undefined,
@@ -37,6 +38,34 @@ describe('the disk space monitor', () => {
     freeBytes = 400 * MiB;
     await pass(15_000);
     expect(asked, 'with room again').to.have.length(2);
+    space.close();
+  });
+
+  it('reclaims space once after each large delete, also on a disk with room', async () => {
+    const clock = new ManualClock();
+    let reclaims = 0;
+    const space = await DiskSpace.open({
+      measure: () => Promise.resolve(10_000 * MiB),
+      reserveBytes: 256 * MiB,
+      largeDeleteBytes: 64 * MiB,
+      clock,
+      writtenBytes: () => 0,
+      onChange: () => undefined,
+      onError: (error) => {
+        throw error;
+      },
+      reclaim: () => Promise.resolve(void reclaims++),
+    });
+    const counts: number[] = [];
+    for (const storedMib of [500, 450, 430, 430, 900, 0]) {
+      space.getStoredBytes = () => storedMib * MiB;
+      for (let n = 0; n < 150; n++) {
+        clock.jump(100);
+        await clock.settle();
+      }
+      counts.push(reclaims);
+    }
+    expect(counts).to.deep.equal([0, 0, 1, 1, 1, 2]);
     space.close();
   });
 });

@@ -229,7 +229,8 @@ describe('the storage engine on RocksDB', function () {
     await engine.close();
   });
 
-  it('frees the disk space of deleted data on request, without further writes', async () => {
+  for (const hasRoom of [false, true])
+  it(`frees the disk space of deleted data on request, without further writes (disk ${hasRoom ? 'with room' : 'nearly full'})`, async () => {
     const engine = await open();
     const tableBytes = (): number => engine.statistics()['total-sst-files-size'] ?? NaN;
     const keys = Array.from({ length: 30 }, (_, n) => bytes(`k${n}`));
@@ -243,7 +244,7 @@ describe('the storage engine on RocksDB', function () {
     await engine.write(batch, { sync: false });
     expect(tableBytes()).to.be.above(20 * 2 ** 20);
     const pause = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, 5));
-    await engine.reclaimSpace(pause);
+    await engine.reclaimSpace(pause, { hasRoom });
     for (let wait = 0; tableBytes() > 2 ** 20 && wait < 4000; wait++) await pause();
     expect(tableBytes()).to.be.at.most(2 ** 20);
     expect(await list(engine)).to.deep.equal([]);
