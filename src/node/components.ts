@@ -271,7 +271,8 @@ function openDiskSpace(
       if (freeBytes < (config.engineMemoryMib * MiB) / 4) return;
       try {
         await engine.reclaimSpace(pause, {
- hasRoom: freeBytes > 2 * (config.diskReserveMib + config.engineMemoryMib) * MiB });
+          hasRoom: freeBytes > 2 * (config.diskReserveMib + config.engineMemoryMib) * MiB,
+        });
       } catch (error) {
         if (!(error instanceof EngineClosed))
           onFatal(error instanceof Error ? error : new Error(String(error)));

@@ -222,7 +222,9 @@ export class NodeStatus {
 
 /** Advises a split of each large shard that this node leads, so that each is named only once. */
 export function listSplitAdvice(
-  shards: readonly (Pick<LocalShard, 'id' | 'machine'> & { readonly group: { readonly isLeader: boolean } })[],
+  shards: readonly (Pick<LocalShard, 'id' | 'machine'> & {
+    readonly group: { readonly isLeader: boolean };
+  })[],
 ): string[] {
   return shards
     .filter(({ group, machine }) => group.isLeader && machine.bytes > shardGibMax * 2 ** 30)

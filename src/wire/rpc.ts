@@ -42,7 +42,9 @@ export const rpc = {
   shardFigures: lookupRpcMethod<message.ShardFiguresRequest, message.ShardFiguresReply>(
     'Admin/ShardFigures',
   ),
-  flushShard: lookupRpcMethod<message.FlushShardRequest, message.FlushShardReply>('Admin/FlushShard'),
+  flushShard: lookupRpcMethod<message.FlushShardRequest, message.FlushShardReply>(
+    'Admin/FlushShard',
+  ),
   stepMigration: lookupRpcMethod<message.StepMigrationRequest, message.StepMigrationReply>(
     'Admin/StepMigration',
   ),

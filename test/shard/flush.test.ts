@@ -41,7 +41,9 @@ async function fill(replica: Replica): Promise<void> {
   await pinAt(replica, { slot: toSlotOrPin(16_384), key: bytes('k0'), isPrefix: false }, 1);
 }
 
-const sessionWrites = ['k0', 'k1', 'z'].map((key, n) => write(put(`{${key}}x`, 'v'), session(1, n)));
+const sessionWrites = ['k0', 'k1', 'z'].map((key, n) =>
+  write(put(`{${key}}x`, 'v'), session(1, n)),
+);
 
 describe('a flush of a shard', () => {
   it('deletes every record with one range delete, and raises the change numbers', async () => {
@@ -120,7 +122,9 @@ describe('a flush of a shard', () => {
     await two.begin();
     await two.copyAll();
     for (const replica of [two.source, two.target]) {
-      const [result] = await replica.apply([encodeFlushCommand([{ first: slot, last: slot }], 1000)]);
+      const [result] = await replica.apply([
+        encodeFlushCommand([{ first: slot, last: slot }], 1000),
+      ]);
       expect(result?.emptiedSlots).to.deep.equal([]);
       expect(await replica.count('{s}a', KeyKind.value)).to.equal(1);
     }

@@ -24,7 +24,13 @@ import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import { applyFlush } from './apply-flush.js';
 import { CommandApplier } from './command-applier.js';
-import { decodeCommand, decodeSlotSpans, encodeSlotSpans, isFlushCommand, isHashCommand } from './command-codec.js';
+import {
+  decodeCommand,
+  decodeSlotSpans,
+  encodeSlotSpans,
+  isFlushCommand,
+  isHashCommand,
+} from './command-codec.js';
 import type { CommandResult } from './command.js';
 import { NextExpiryTimes, readEarliestExpiries } from './expiry-index.js';
 import { applyInParts, applyPrefetchedCommand, keysPerTick } from './incremental-apply.js';

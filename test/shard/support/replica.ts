@@ -108,7 +108,8 @@ export class Replica {
       isHashRequest: () => false,
       needsOwnBatch: (command) => this.machine.needsOwnBatch(command),
     });
-    for (const batch of batches) results.push(...(await this.applyBatch(batch.entries, beforeClears)));
+    for (const batch of batches)
+      results.push(...(await this.applyBatch(batch.entries, beforeClears)));
     return results;
   }
 

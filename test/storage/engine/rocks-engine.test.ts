@@ -230,26 +230,26 @@ describe('the storage engine on RocksDB', function () {
   });
 
   for (const hasRoom of [false, true])
-  it(`frees the disk space of deleted data on request, without further writes (disk ${hasRoom ? 'with room' : 'nearly full'})`, async () => {
-    const engine = await open();
-    const tableBytes = (): number => engine.statistics()['total-sst-files-size'] ?? NaN;
-    const keys = Array.from({ length: 30 }, (_, n) => bytes(`k${n}`));
-    for (const key of keys) {
+    it(`frees the disk space of deleted data on request, without further writes (disk ${hasRoom ? 'with room' : 'nearly full'})`, async () => {
+      const engine = await open();
+      const tableBytes = (): number => engine.statistics()['total-sst-files-size'] ?? NaN;
+      const keys = Array.from({ length: 30 }, (_, n) => bytes(`k${n}`));
+      for (const key of keys) {
+        const batch = engine.batch();
+        batch.put(key, randomBytes(1 << 20));
+        await engine.write(batch, { sync: false });
+      }
       const batch = engine.batch();
-      batch.put(key, randomBytes(1 << 20));
+      for (const key of keys) batch.delete(key);
       await engine.write(batch, { sync: false });
-    }
-    const batch = engine.batch();
-    for (const key of keys) batch.delete(key);
-    await engine.write(batch, { sync: false });
-    expect(tableBytes()).to.be.above(20 * 2 ** 20);
-    const pause = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, 5));
-    await engine.reclaimSpace(pause, { hasRoom });
-    for (let wait = 0; tableBytes() > 2 ** 20 && wait < 4000; wait++) await pause();
-    expect(tableBytes()).to.be.at.most(2 ** 20);
-    expect(await list(engine)).to.deep.equal([]);
-    await engine.close();
-  });
+      expect(tableBytes()).to.be.above(20 * 2 ** 20);
+      const pause = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, 5));
+      await engine.reclaimSpace(pause, { hasRoom });
+      for (let wait = 0; tableBytes() > 2 ** 20 && wait < 4000; wait++) await pause();
+      expect(tableBytes()).to.be.at.most(2 ** 20);
+      expect(await list(engine)).to.deep.equal([]);
+      await engine.close();
+    });
 
   it("keeps a block cache when the configured size exceeds the binding's 32-bit limit", async () => {
     const engine = await RocksEngine.open({ directory: directory(), memoryBytesMax: 2 ** 33 });
