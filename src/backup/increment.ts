@@ -62,10 +62,10 @@ export class IncrementBuilder {
     let isFirst = true;
     for await (const list of changeLists) {
       const { isWholeSlot, totals, entries } = decodeChangeList(list);
-      if (isFirst && !isWholeSlot) await base.loadBlock();
+      if (isFirst && isWholeSlot) this.isWholeSlot = true;
+      else if (isFirst) await base.loadBlock();
       isFirst = false;
       this.totals = addTotals(this.totals, totals);
-      this.isWholeSlot = isWholeSlot;
       yield* this.applyEntries(new RecordCursor(entries));
     }
     while (base.record !== undefined) {
