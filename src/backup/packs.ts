@@ -11,7 +11,7 @@
 import { createHash, randomBytes } from 'node:crypto';
 import { promisify } from 'node:util';
 import { constants, gunzip, gunzipSync, gzip, gzipSync } from 'node:zlib';
-import { KiB, MiB } from '../bytes.js';
+import { ByteWriter, KiB, MiB } from '../bytes.js';
 import { Unhealthy } from '../command-errors.js';
 import type { Pack, Extent } from './manifest.js';
 import { runWorkers } from './parallel.js';
@@ -43,6 +43,10 @@ const blockBytesMax = 1024 * MiB;
  * would take longer.
  */
 const syncCompressionBytesMax = 64 * KiB;
+/** The largest buffer that zlib is given for its output. Larger results come in several. */
+const outputBufferBytesMax = 4 * MiB;
+/** The part of its window that deflate cannot use for matches. */
+const deflateLookaheadBytes = 262;
 /** The size of a reader's read-ahead window. An extent that is larger is fetched on its own. */
 const readAheadBytes = 8 * MiB;
 /**
@@ -60,9 +64,8 @@ export class PackWriter {
   /** All packs of the backup. The list is shared by all writers, and each appends its own packs. */
   private readonly packs: Pack[];
   private readonly sizes: PackSizes;
-  /** The blocks of the pack that is being filled. */
-  private bufferedBlocks: Buffer[] = [];
-  private bufferedBytes = 0;
+  /** The pack that is being filled. Its memory is reused for the next one. */
+  private readonly buffer = new ByteWriter();
   /** The index in `packs` of the pack that is being filled. */
   private packIndex = -1;
 
@@ -83,7 +86,8 @@ export class PackWriter {
     const places: Extent[] = [];
     let [block, bytes]: [Uint8Array[], number] = [[], 0];
     const flushBlock = async (): Promise<void> => {
-      if (bytes > 0) appendExtent(places, await this.writeBlock(Buffer.concat(block, bytes)));
+      const records = (block.length === 1 ? block[0] : undefined) ?? Buffer.concat(block, bytes);
+      if (bytes > 0) appendExtent(places, await this.writeBlock(records));
       [block, bytes] = [[], 0];
     };
     for await (const chunk of chunks) {
@@ -96,29 +100,27 @@ export class PackWriter {
     return places;
   }
 
-  private async writeBlock(records: Buffer): Promise<Extent> {
+  private async writeBlock(records: Uint8Array): Promise<Extent> {
+    const { buffer } = this;
     const compressed = await compress(records);
     const size = blockHeaderBytes + compressed.byteLength;
-    if (this.bufferedBytes + size > this.sizes.packBytesMax) await this.flushPack();
-    if (this.bufferedBytes === 0) {
+    if (buffer.size + size > this.sizes.packBytesMax) await this.flushPack();
+    if (buffer.size === 0) {
       this.packIndex = this.packs.push({ sha256: '', bytes: 0 }) - 1;
-      [this.bufferedBlocks, this.bufferedBytes] = [[randomBytes(saltBytes)], saltBytes];
+      buffer.raw(randomBytes(saltBytes));
     }
-    const head = Buffer.alloc(blockHeaderBytes);
-    head.writeUInt32BE(compressed.byteLength);
-    this.bufferedBlocks.push(head, compressed);
-    this.bufferedBytes += size;
-    return [this.packIndex, this.bufferedBytes - size, size];
+    buffer.lengthPrefixed(compressed);
+    return [this.packIndex, buffer.size - size, size];
   }
 
   /** Writes the buffered pack to the store, unless it is empty. */
   async flushPack(): Promise<void> {
-    if (this.bufferedBytes === 0) return;
-    const pack = Buffer.concat(this.bufferedBlocks, this.bufferedBytes);
-    [this.bufferedBlocks, this.bufferedBytes] = [[], 0];
+    if (this.buffer.size === 0) return;
+    const pack = this.buffer.view();
     const sha256 = sha256Hex(pack);
     this.packs[this.packIndex] = { sha256, bytes: pack.byteLength };
     await this.store.write(`${packDirectory}/${sha256}`, pack);
+    this.buffer.truncate(0);
   }
 }
 
@@ -134,17 +136,37 @@ function appendExtent(places: Extent[], [pack, from, bytes]: Extent): void {
   else places.push([pack, from, bytes]);
 }
 
-async function compress(records: Buffer): Promise<Buffer> {
-  const options = { level: constants.Z_BEST_SPEED };
-  if (records.byteLength <= syncCompressionBytesMax) return gzipSync(records, options);
+/**
+ * Compresses a block with buffers that fit its size. zlib's defaults allocate 272 KiB for even the
+ * smallest slot, and return a large block in pieces of 16 KiB, each through the thread pool.
+ */
+async function compress(records: Uint8Array): Promise<Buffer> {
+  const { byteLength } = records;
+  const neededBits = Math.ceil(Math.log2(byteLength + deflateLookaheadBytes));
+  const windowBits = Math.min(neededBits, constants.Z_MAX_WINDOWBITS);
+  const options = {
+    level: constants.Z_BEST_SPEED,
+    chunkSize: chooseOutputBufferBytes(byteLength),
+    windowBits,
+    // This keeps the hash table as large as the window, which is zlib's default proportion.
+    memLevel: windowBits - 7,
+  };
+  if (byteLength <= syncCompressionBytesMax) return gzipSync(records, options);
   return gzipAsync(records, options);
 }
 
 async function decompress(compressed: Buffer): Promise<Buffer> {
-  const options = { maxOutputLength: blockBytesMax };
+  // A gzip stream ends with the size of its content.
+  const chunkSize = chooseOutputBufferBytes(compressed.readUInt32LE(compressed.byteLength - 4));
+  const options = { maxOutputLength: blockBytesMax, chunkSize };
   return compressed.byteLength <= syncCompressionBytesMax / 4
     ? gunzipSync(compressed, options)
     : gunzipAsync(compressed, options);
+}
+
+/** Leaves some room, because zlib allocates a second buffer as soon as the first one is full. */
+function chooseOutputBufferBytes(contentBytes: number): number {
+  return Math.min(contentBytes, outputBufferBytesMax) + constants.Z_MIN_CHUNK;
 }
 
 /** Tells a PackReader in advance which slots will be read, so that it can read ahead. */
