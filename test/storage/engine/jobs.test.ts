@@ -1,4 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
@@ -138,6 +138,24 @@ describe('engine jobs and scans', function () {
     expect(await catchError(get(engine, 'a'))).to.equal(error);
     expect(await catchError(scan.run(listScan, all))).to.equal(error);
     await scan.close();
+  });
+
+  it('breaks the engine when a worker thread reads a corrupt table', async () => {
+    const options = createOptions();
+    const writer = await openRocks(options);
+    await fill(writer, 10_000);
+    await writer.close();
+    // Opening the engine again moves its write-ahead log into a table.
+    await (await openRocks(options)).close();
+    for (const name of readdirSync(options.directory).filter((file) => file.endsWith('.sst'))) {
+      const path = join(options.directory, name);
+      writeFileSync(path, readFileSync(path).fill(0x55, 100, 200));
+    }
+    const engine = await openRocks(options);
+    const error = await catchError(engine.runJob(listJob, [all], large));
+    expect(error).to.be.instanceOf(EngineFailure);
+    expect(String(error)).to.match(/bulk work failed: .*(orruption|checksum)/);
+    expect(await catchError(put(engine, { a: '1' }))).to.equal(error);
   });
 
   it('closes with an open scan, after the jobs in flight and its threads have ended', async () => {
