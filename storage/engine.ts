@@ -120,11 +120,19 @@ export interface Engine {
   /**
    * Like `getMany`, but stops after about `bytesMax` bytes of values. `null` marks a key that was not read
    * and may or may not exist. At least one key is read.
+   *
+   * On a slow disk this call waits for worker threads, and writes can happen meanwhile. The values are
+   * those of the moment at which the promise resolves, so check preconditions after the call (D80).
    */
   getManyWithinBytes(
     keys: readonly Uint8Array[],
     bytesMax: number,
   ): Promise<readonly (Uint8Array | undefined | null)[]>;
+  /**
+   * On a slow disk, loads a page into the block cache in a worker thread, so that an engine snapshot can then
+   * read it without waiting. Otherwise returns undefined and does not call `locatePage`. An engine without a disk omits this method.
+   */
+  prefetchPage?(locatePage: () => SnapshotPageOptions): Promise<void> | undefined;
   iterate(options: IterateOptions): EngineIterator;
   /** Opens a snapshot of `range`. Pass `fillsCache: false` for a one-time scan, to spare the block cache. */
   openSnapshot(range: KeyRange, options?: { readonly fillsCache?: boolean }): EngineSnapshot;

@@ -57,6 +57,11 @@ export class RecordCache {
     return value;
   }
 
+  /** Returns whether `get` would hit, without counting the lookup. */
+  has(key: Uint8Array): boolean {
+    return this.findHashTableEntry(key, hashKey(key)) !== undefined;
+  }
+
   /** Caches the result of an engine read. */
   add(key: Uint8Array, value: Uint8Array | undefined): void {
     const hash = hashKey(key);

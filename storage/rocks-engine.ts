@@ -20,8 +20,10 @@ import {
   type IterateOptions,
   type JobOptions,
   type KeyRange,
+  type SnapshotPageOptions,
 } from './engine.js';
 import { OperationList } from './operation-list.js';
+import { RocksReads, type LookupResult } from './reads/rocks-reads.js';
 import { RecordCache } from './record-cache.js';
 import { createOpenError, createOperationError } from './rocks-errors.js';
 import { RocksEngineIterator, RocksSnapshot } from './rocks-iterators.js';
@@ -57,12 +59,10 @@ const writeStallLimits = [
 /** A native batch keeps its memory, so it is not reused after a write larger than this. */
 const reusableBatchBytesMax = 1024 * 1024;
 
-/** The result of a key lookup: the value, undefined if the key is absent, or null if it was not read. */
-type LookupResult = Uint8Array | undefined | null;
-
 export class RocksEngine implements Engine {
   private readonly db: RocksLevel;
   private readonly directory: string;
+  private readonly reads: RocksReads;
   private readonly iterators = new Set<RocksEngineIterator>();
   private readonly snapshots = new Set<RocksSnapshot>();
   private readonly cache: RecordCache | undefined;
@@ -77,6 +77,13 @@ export class RocksEngine implements Engine {
   private constructor(db: RocksLevel, { directory, recordCacheBytes }: RocksEngineOptions) {
     this.db = db;
     this.cache = recordCacheBytes === undefined ? undefined : new RecordCache(recordCacheBytes);
+    this.reads = new RocksReads(db, {
+      cache: this.cache,
+      fail: (operation, cause) => this.fail(operation, cause),
+      assertIntact: () => {
+        this.assertIntact();
+      },
+    });
     this.directory = directory;
     this.jobs = new RocksJobs(db, {
       assertUsable: () => {
@@ -105,81 +112,26 @@ export class RocksEngine implements Engine {
   }
 
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
-    return this.runAsPromise('read', () =>
-      this.readUncachedKeys(
-        keys,
-        keys.map((key) => this.readCache(key)),
-      ),
-    );
+    return this.runAsPromise('read', () => this.reads.readAllKeys(keys));
   }
 
   getManyWithinBytes(
     keys: readonly Uint8Array[],
     bytesMax: number,
   ): Promise<readonly LookupResult[]> {
-    return this.runAsPromise('read', () => {
-      const values: LookupResult[] = [];
-      let missed: Uint8Array[] = [];
-      let bytesLeft = bytesMax;
-      // RocksDB reads up to 32 values before it checks the byte limit, and a 1 MiB value costs 6 ms. Start
-      // with few keys, so that large values are detected early.
-      for (let count = 4; values.length < keys.length && bytesLeft > 0; count *= 8) {
-        let at = values.length;
-        while (missed.length < count && bytesLeft > 0) {
-          const key = keys[values.length];
-          if (key === undefined) break;
-          const value = this.readCache(key);
-          values.push(value);
-          if (value === null) missed.push(key);
-          bytesLeft -= value?.length ?? 0;
-        }
-        if (missed.length === 0) break;
-        for (const value of this.readFromDatabase(missed, {
-          highWaterMarkBytes: Math.max(1, bytesLeft),
-        })) {
-          at = values.indexOf(null, at);
-          values[at++] = value;
-          bytesLeft -= value?.length ?? 0;
-        }
-        missed = [];
-      }
-      while (values.length < keys.length) values.push(null);
-      return values;
-    });
+    return this.runAsPromise(
+      'read',
+      () =>
+        this.reads.readUnlessDiskIsSlow(keys, bytesMax) ??
+        this.reads.readAfterPrefetch(keys, bytesMax),
+    );
   }
 
-  private readCache(key: Uint8Array): LookupResult {
-    return this.cache === undefined ? null : this.cache.get(key);
-  }
-
-  /**
-   * Reads the keys whose value is still null, in several calls if the values exceed the binding's 2 GiB
-   * limit.
-   */
-  private readUncachedKeys(
-    keys: readonly Uint8Array[],
-    values: readonly LookupResult[],
-  ): readonly (Uint8Array | undefined)[] {
-    const left = keys.filter((_, n) => values[n] === null);
-    const rest =
-      left.length === 0 ? [] : this.readUncachedKeys(left, this.readFromDatabase(left, noOptions));
-    let next = 0;
-    return values.map((value) => (value === null ? rest[next++] : value));
-  }
-
-  /** Reads keys from RocksDB and caches them. `null` means not read; treating it as absent would lose data. */
-  private readFromDatabase(
-    keys: readonly Uint8Array[],
-    options: { readonly highWaterMarkBytes?: number },
-  ): readonly LookupResult[] {
-    const values = this.db._getManySync(keys, options);
-    if (values.length !== keys.length || (keys.length > 0 && values.every((v) => v === null)))
-      throw new Error(`a read of ${keys.length} keys returned no result`);
-    keys.forEach((key, n) => {
-      const value = values[n];
-      if (value !== null) this.cache?.add(key, value);
-    });
-    return values;
+  prefetchPage(locatePage: () => SnapshotPageOptions): Promise<void> | undefined {
+    if (!this.reads.monitor.isDiskSlow) return undefined;
+    const page = locatePage();
+    if (Buffer.compare(page.start, page.end) >= 0) return undefined;
+    return this.runAsPromise('read', () => this.reads.prefetchPage(page, snapshotPageBytes));
   }
 
   iterate(options: IterateOptions): EngineIterator {
@@ -228,8 +180,12 @@ export class RocksEngine implements Engine {
   }
 
   getSync(key: Uint8Array): Uint8Array | undefined {
-    const value = this.readCache(key);
-    return value === null ? (this.readFromDatabase([key], noOptions)[0] ?? undefined) : value;
+    return this.reads.readKey(key);
+  }
+
+  /** Runs a read of an engine snapshot, which counts toward the verdict on the disk's speed. */
+  runSnapshotRead<T>(read: () => T): T {
+    return this.runSync('read', () => this.reads.monitor.watch(1, read));
   }
 
   openScan(range: KeyRange): Promise<EngineScan> {
@@ -338,12 +294,14 @@ export class RocksEngine implements Engine {
       'bulk-worker-threads': this.jobs.threadCount,
       'record-cache-hits': this.cache?.hits ?? 0,
       'record-cache-misses': this.cache?.misses ?? 0,
+      'reader-threads': this.reads.threadCount,
     };
   }
 
   async close(): Promise<void> {
     if (this.closed) return;
     this.closed = true;
+    await this.reads.close();
     // Close all iterators first, because the binding's close can wait for them indefinitely.
     for (const view of this.snapshots) view.close();
     await Promise.all([...this.iterators].map((iterator) => iterator.close()));
@@ -377,7 +335,7 @@ export class RocksEngine implements Engine {
    * Runs a synchronous binding call and returns its result as a promise. If the call throws, the
    * engine fails permanently.
    */
-  runAsPromise<T>(operation: string, call: () => T): Promise<T> {
+  runAsPromise<T>(operation: string, call: () => T | Promise<T>): Promise<T> {
     try {
       return Promise.resolve(this.runSync(operation, call));
     } catch (error) {
@@ -405,6 +363,10 @@ export class RocksEngine implements Engine {
 
   private assertUsable(): void {
     if (this.closed) throw new EngineClosed(`state engine in ${this.directory} is closed`);
+    this.assertIntact();
+  }
+
+  private assertIntact(): void {
     if (this.failure !== undefined) throw this.failure;
   }
 }

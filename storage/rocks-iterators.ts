@@ -20,7 +20,7 @@ interface IteratorOwner {
   openNativeIterator(range: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator;
   closeNativeIterator(iterator: RocksIterator): void;
   getSync(key: Uint8Array): Uint8Array | undefined;
-  runSync<T>(operation: string, call: () => T): T;
+  runSnapshotRead<T>(read: () => T): T;
   runAsPromise<T>(operation: string, call: () => T): Promise<T>;
   unregisterIterator(iterator: RocksEngineIterator): void;
   unregisterSnapshot(view: RocksSnapshot): void;
@@ -105,7 +105,7 @@ export class RocksSnapshot implements EngineSnapshot {
     // Check for a closed snapshot here, because an exception from the binding would fail the whole
     // engine permanently.
     if (this.isClosed) throw new EngineClosed('the engine snapshot is closed');
-    return this.engine.runSync('read', read);
+    return this.engine.runSnapshotRead(read);
   }
 }
 

@@ -51,6 +51,25 @@ export const speedMutants: readonly Mutant[] = [
     checks: [tests('storage/engine/record-cache')],
   },
   {
+    name: 'cached-values-from-before-the-wait',
+    section: 'storage',
+    breaks: 'A read that waits for the disk mixes values from before and after a write (D80)',
+    file: 'storage/reads/rocks-reads.ts',
+    find: 'return this.runAfterPrefetch(this.loadUncachedKeys(keys, bytesMax), () => {\n      const values: LookupResult[] = [];',
+    replace:
+      'const values = keys.slice(0, 1).map((key) => this.readCache(key));\n    return this.runAfterPrefetch(this.loadUncachedKeys(keys, bytesMax), () => {',
+    checks: [tests('storage/engine/slow-disk', 'D80')],
+  },
+  {
+    name: 'collection-older-than-its-elements',
+    section: 'storage',
+    breaks: 'A command that waits for the disk sees an old collection with new elements (D81)',
+    file: 'src/shard/executor/key-snapshot.ts',
+    find: 'new KeySnapshot(now(), current, history, source)',
+    replace: 'new KeySnapshot(now(), current.length > 0 ? values : current, history, source)',
+    checks: [tests('shard/executor/slow-disk', 'D81')],
+  },
+  {
     name: 'cache-outlives-a-clear',
     section: 'storage',
     breaks: 'The record cache keeps values of a range that was deleted (D15)',

@@ -219,7 +219,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'unread-keys-taken-for-absent',
     breaks: 'A key that was not read yet counts as absent (R41)',
-    file: 'storage/rocks-engine.ts',
+    file: 'storage/reads/rocks-reads.ts',
     find: 'return values.map((value) => (value === null ? rest[next++] : value));',
     replace: 'next += rest.length;\n    return values.map((value) => value ?? undefined);',
     checks: [tests('storage/engine/rocks-binding', 'may stop a large multi-get')],

@@ -45,7 +45,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'follower-tells-the-time',
     breaks: 'A follower answers TTL with the time of the last write (D72)',
     file: 'src/shard/executor/read-only-executor.ts',
-    find: 'if (time === undefined && keyspace.hasUsedTime) throw needsLeaderError();',
+    find: 'if (leaderTime === undefined && keyspace.hasUsedTime) throw needsLeaderError();',
     replace: '',
     checks: [executorTimeTests],
   },

@@ -109,6 +109,7 @@ const engineGauges: readonly (readonly [property: string, name: string, help: st
     'estimated size of the compaction backlog',
   ],
   ['num-running-compactions', 'compactions_running', 'compactions in progress'],
+  ['reader-threads', 'reader_threads', 'threads that prefetch reads because the disk is slow'],
   ['num-running-flushes', 'flushes_running', 'memtable flushes in progress'],
   ['is-write-stopped', 'write_stopped', '1 while writes are stopped, otherwise 0'],
   [

@@ -17,6 +17,7 @@ const keys = Array.from({ length: count }, (_, n) => `{one}${n}`);
 /** Counts the value bytes that are read within one event-loop tick. */
 class CountingEngine extends MemoryEngine {
   bytesOfTurn = 0;
+  lookups = 0;
   readonly turns: number[] = [];
 
   override async getManyWithinBytes(
@@ -24,6 +25,7 @@ class CountingEngine extends MemoryEngine {
     bytesMax: number,
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
     const values = await super.getManyWithinBytes(wanted, bytesMax);
+    this.lookups++;
     for (const value of values) this.bytesOfTurn += value?.byteLength ?? 0;
     return values;
   }
@@ -78,6 +80,22 @@ describe('applying writes that overwrite or delete large values', () => {
     );
     const results = await applied(world, encodeWrites([write(deletes)], 1000));
     expect(results).to.have.nested.property(`[0].results[0].results[${count - 1}].existed`, true);
+  });
+
+  it('reads the old values of many small overwrites in few lookups, which a slow disk serves in parallel', async () => {
+    const engine = new CountingEngine();
+    const replica = Replica.fresh(engine);
+    const overwriteAll = (value: string): Promise<unknown> =>
+      replica.apply([
+        encodeWrites(
+          Array.from({ length: 1500 }, (_, n) => write(put(`k${n}`, value))),
+          1000,
+        ),
+      ]);
+    await overwriteAll('v'.repeat(2000));
+    engine.lookups = 0;
+    await overwriteAll('w');
+    expect(engine.lookups).to.be.within(3, 6);
   });
 
   it('yields while it removes expired keys', async () => {

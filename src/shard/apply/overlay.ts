@@ -70,19 +70,36 @@ export class Overlay {
   async load(names: readonly RecordId[]): Promise<void> {
     let isComplete = false;
     while (!isComplete) {
-      if (this.bytesLeftInTick <= 0) {
-        await this.options.nextTick();
-        this.bytesLeftInTick = bytesPerTick;
-      }
+      if (this.bytesLeftInTick <= 0) await this.startNextTick();
       isComplete = await this.loadWithinBudget(names);
     }
+  }
+
+  /**
+   * Like `load`, but returns false as soon as the records are likely to exceed `keptBytesMax`.
+   * Loading many records at once lets the engine read them from a slow disk in parallel.
+   */
+  async loadIfTheyFit(names: readonly RecordId[]): Promise<boolean> {
+    while (!(await this.loadWithinBudget(names))) {
+      const unloaded = names.filter((name) => !this.getOrCreateRecord(name).isLoaded).length;
+      const averageBytes = this.bytesSinceEviction / this.readSinceEviction.length;
+      if (this.bytesSinceEviction + unloaded * averageBytes >= this.options.keptBytesMax)
+        return false;
+      await this.startNextTick();
+    }
+    return true;
+  }
+
+  private async startNextTick(): Promise<void> {
+    await this.options.nextTick();
+    this.bytesLeftInTick = bytesPerTick;
   }
 
   /**
    * Loads records with one engine read, skipping duplicates. Returns false if the byte budget ran
    * out before all were loaded.
    */
-  async loadWithinBudget(names: readonly RecordId[]): Promise<boolean> {
+  private async loadWithinBudget(names: readonly RecordId[]): Promise<boolean> {
     const records = this.claimUnloaded(names);
     if (records.length === 0) return true;
     const wanted = records.map(({ engineKey }) => engineKey);

@@ -398,9 +398,9 @@ async function prefetchRecords(
   keys: readonly RecordId[],
   nextTick: () => Promise<void>,
 ): Promise<boolean> {
-  if (keys.length <= keysPerTick) return overlay.loadWithinBudget(keys);
+  if (keys.length <= keysPerTick) return overlay.loadIfTheyFit(keys);
   for (let at = 0; at < keys.length; at += keysPerTick) {
-    if (!(await overlay.loadWithinBudget(keys.slice(at, at + keysPerTick)))) return false;
+    if (!(await overlay.loadIfTheyFit(keys.slice(at, at + keysPerTick)))) return false;
     await nextTick();
   }
   return true;

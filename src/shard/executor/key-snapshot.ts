@@ -6,7 +6,7 @@
  * built, and back when the key is read.
  */
 import { KvError } from '../../errors.js';
-import { instanceRange } from '../../../storage/index.js';
+import { instanceRange, type EngineSnapshot } from '../../../storage/index.js';
 import { MiB } from '../../bytes.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import { isExpired } from '../apply/stored-values.js';
@@ -30,6 +30,13 @@ interface SnapshotEntry {
   readonly stored: StoredValue | undefined;
   /** The value that is still stored although it has expired, if there is one. */
   readonly expired?: StoredValue | undefined;
+}
+
+interface KeysToRead {
+  readonly slot: Slot;
+  readonly keys: readonly Uint8Array[];
+  /** Returns the current time. It is called once the values are read, which may wait for the disk. */
+  readonly now: () => ShardTime;
 }
 
 export class KeySnapshot {
@@ -69,38 +76,33 @@ export class KeySnapshot {
    * Reads a snapshot of `keys`, which the caller must close. Rejects with KvError if the values are
    * too large.
    */
-  static async read(
-    machine: ShardMachine,
-    {
-      slot,
-      keys,
-      now,
-    }: { readonly slot: Slot; readonly keys: readonly Uint8Array[]; readonly now: ShardTime },
-  ): Promise<KeySnapshot> {
+  static async read(machine: ShardMachine, { slot, keys, now }: KeysToRead): Promise<KeySnapshot> {
     const uniqueKeys = [...new Map(keys.map((key) => [toMapKey(key), key])).values()];
     const state = machine.slotState(slot);
     const history = createSlotHistory(machine, slot, state);
     const engineKeys = uniqueKeys.map((key) => machine.valueKey(slot, key, state));
     const { engine, prefix, atEndOfTick } = machine;
-    const readEntries = async (): Promise<readonly SnapshotEntry[]> =>
-      (await engine.getManyWithinBytes(engineKeys, snapshotBytesMax)).map((bytes, n) => {
-        if (bytes === null) throw valuesTooLargeError();
-        return { key: uniqueKeys[n] ?? noKey, stored: bytes && decodeValue(bytes) };
-      });
-    const values = await readEntries();
+    const toEntry = (bytes: Uint8Array | undefined | null, n: number): SnapshotEntry => {
+      if (bytes === null) throw valuesTooLargeError();
+      return { key: uniqueKeys[n] ?? noKey, stored: bytes && decodeValue(bytes) };
+    };
+    const values = (await engine.getManyWithinBytes(engineKeys, snapshotBytesMax)).map(toEntry);
     if (!values.some(({ stored }) => stored?.isExpanded === true))
-      return new KeySnapshot(now, values, history);
-    const place = { slot, instance: state.instance };
-    const view = engine.openSnapshot(instanceRange(prefix, place));
+      return new KeySnapshot(now(), values, history);
+    const slotInstance = { slot, instance: state.instance };
+    const range = instanceRange(prefix, slotInstance);
+    const prefetchPage = engine.prefetchPage?.bind(engine);
+    // At the next write, the engine snapshot opens an iterator at each end of its range.
+    const loading = [false, true].flatMap(
+      (reverse) => prefetchPage?.(() => ({ ...range, reverse, lengthMax: 1 })) ?? [],
+    );
+    if (loading.length > 0) await Promise.all(loading);
+    const view = engine.openSnapshot(range);
     try {
-      // Read the values again in the tick that opened the engine snapshot, so that they match their
-      // elements.
-      return new KeySnapshot(now, await readEntries(), history, {
-        view,
-        prefix,
-        slotInstance: place,
-        atEndOfTick,
-      });
+      // Read the values again from the engine snapshot, so that they match their elements (D81).
+      const current = readWithinLimit(view, engineKeys).map(toEntry);
+      const source = { view, prefetchPage, prefix, slotInstance, atEndOfTick };
+      return new KeySnapshot(now(), current, history, source);
     } catch (error) {
       view.close();
       throw error;
@@ -149,6 +151,20 @@ export class KeySnapshot {
     );
     return { readSet: read, writeSet: effects };
   }
+}
+
+/** Reads values until they exceed `snapshotBytesMax`, and returns null for the remaining keys. */
+function readWithinLimit(
+  view: EngineSnapshot,
+  keys: readonly Uint8Array[],
+): readonly (Uint8Array | undefined | null)[] {
+  let bytes = 0;
+  return keys.map((key) => {
+    if (bytes > snapshotBytesMax) return null;
+    const value = view.get(key);
+    bytes += value?.length ?? 0;
+    return value;
+  });
 }
 
 /** Converts a mutation's expiry from wall-clock time to the shard's log time. */

@@ -100,7 +100,7 @@ interface ExecutedBatch extends BatchState {
   readonly close: () => void;
   /**
    * Returns true if the leader or the keys' slot has changed, so that the slot lock may not have
-   * kept other writes out.
+   * kept other writes out, or if the batch may have read a partly installed snapshot.
    */
   readonly isOutdated: () => boolean;
 }
@@ -357,13 +357,14 @@ export class OptimisticExecutor {
       await this.options.drainWrites();
     }
     const { routingVersion } = this;
+    const { loadCount } = machine;
     const declaredKeys = jobs.flatMap((job) => job.keys);
     await yieldIfManyKeys(machine, declaredKeys);
     const blockedJobs = takeJobsWithinLimits(this.blockedJobs.findWakeable(declaredKeys)).filter(
       (job) => this.isInSlot(slot, job),
     );
     const read = (keys: readonly Uint8Array[]): Promise<KeySnapshot> =>
-      KeySnapshot.read(machine, { slot, keys, now: now() });
+      KeySnapshot.read(machine, { slot, keys, now });
     // If the blocked jobs' keys make the read too large, read only the batch's own keys.
     const values = await read([...declaredKeys, ...blockedJobs.flatMap((job) => job.keys)]).catch(
       (error: unknown) => {
@@ -384,8 +385,10 @@ export class OptimisticExecutor {
     return {
       ...batch,
       isOutdated: () =>
-        isExclusive &&
-        (this.routingVersion !== routingVersion || !jobs.every((job) => this.isInSlot(slot, job))),
+        machine.loadCount !== loadCount ||
+        (isExclusive &&
+          (this.routingVersion !== routingVersion ||
+            !jobs.every((job) => this.isInSlot(slot, job)))),
       buildCommit: () => values.buildCommit(keyspace, this.options.level()),
       close: () => {
         values.close();

@@ -40,8 +40,11 @@ export class ReadOnlyExecutor {
     for (;;) {
       await yieldIfManyKeys(machine, keys);
       const lease = await this.whenReadable();
-      const time = now();
-      const values = await this.readSnapshot(keys, lease, time ?? getAppliedTime(machine));
+      let leaderTime: ShardTime | undefined;
+      const values = await this.readSnapshot(keys, lease, () => {
+        leaderTime = now();
+        return leaderTime ?? getAppliedTime(machine);
+      });
       // Hide an expired key only once log time has passed its expiry, or a leader with a slower
       // clock could show it again (rule D22).
       try {
@@ -49,7 +52,7 @@ export class ReadOnlyExecutor {
         if (values.expiredAtMs <= machine.logTimeMs) {
           const keyspace = values.createKeyspace(random);
           const result = await execute(keyspace);
-          if (time === undefined && keyspace.hasUsedTime) throw needsLeaderError();
+          if (leaderTime === undefined && keyspace.hasUsedTime) throw needsLeaderError();
           return result;
         }
       } finally {
@@ -72,7 +75,7 @@ export class ReadOnlyExecutor {
   private async readSnapshot(
     keys: readonly Uint8Array[],
     lease: ReadLease,
-    now: ShardTime,
+    now: () => ShardTime,
   ): Promise<KeySnapshot> {
     const { machine, gate } = this.options;
     const routingError = findRoutingError(machine, keys);

@@ -30,13 +30,13 @@ export class HashValue extends NamedElements implements CollectionValue {
   }
 
   async get(name: Buffer): Promise<Buffer | undefined> {
-    await this.yieldIfDue();
+    await this.prepareFind(name);
     return this.find(name)?.content;
   }
 
   /** Sets a field and returns whether it is new. */
   async set(name: Buffer, value: Buffer): Promise<boolean> {
-    await this.yieldIfDue();
+    await this.prepareFind(name);
     return this.put({ name, content: value });
   }
 

@@ -224,6 +224,7 @@ export class ListValue implements CollectionValue {
   private async readPage({ from, to }: SequenceRange): Promise<readonly Buffer[]> {
     const id = encodeElementId(from);
     if (to - from === 1) {
+      await this.stored?.prepareGet(() => id);
       const content = this.stored?.get(id);
       if (content !== undefined) return [content];
     }

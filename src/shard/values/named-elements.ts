@@ -80,14 +80,15 @@ export abstract class NamedElements {
     return old === undefined;
   }
 
-  /** Yields to the event loop after many reads. Await this before each `find`. */
-  protected yieldIfDue(): Promise<void> | undefined {
-    return this.stored?.yieldIfDue();
+  /** Waits for a slow disk, or yields to the event loop after many reads. Await this before each `find`. */
+  protected prepareFind(name: Buffer): Promise<void> | undefined {
+    if (this.stored === undefined || this.lastRead?.key === toMapKey(name)) return undefined;
+    return this.stored.prepareGet(() => nameToElementId(name));
   }
 
   /** Removes an element and returns whether it existed. */
   async delete(name: Buffer): Promise<boolean> {
-    await this.yieldIfDue();
+    await this.prepareFind(name);
     const old = this.find(name);
     if (old !== undefined) this.remove(old);
     return old !== undefined;

@@ -27,13 +27,13 @@ export class SetValue extends NamedElements implements CollectionValue {
   }
 
   async has(member: Buffer): Promise<boolean> {
-    await this.yieldIfDue();
+    await this.prepareFind(member);
     return this.find(member) !== undefined;
   }
 
   /** Adds a member and returns whether it is new. */
   async add(member: Buffer): Promise<boolean> {
-    await this.yieldIfDue();
+    await this.prepareFind(member);
     return this.find(member) === undefined && this.put({ name: member, content: emptyContent });
   }
 

@@ -84,13 +84,13 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   }
 
   async score(member: Buffer): Promise<number | undefined> {
-    await this.yieldIfDue();
+    await this.prepareFind(member);
     return this.findScore(member);
   }
 
   /** Adds the member or updates its score. */
   async set(member: Buffer, score: number): Promise<void> {
-    await this.yieldIfDue();
+    await this.prepareFind(member);
     const old = this.find(member);
     // Adding 0 normalizes -0 to 0.
     const scored = { member, score: score + 0 };

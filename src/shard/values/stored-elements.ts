@@ -9,8 +9,10 @@ import {
   kindRange,
   extractKeySuffix,
   slotKey,
+  type Engine,
   type EngineSnapshot,
   type SlotInstance,
+  type SnapshotPageOptions,
 } from '../../../storage/index.js';
 import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
@@ -26,6 +28,8 @@ const entriesPerTick = 2000;
 /** The engine snapshot and slot instance from which elements are read. */
 export interface ElementSource {
   readonly view: EngineSnapshot;
+  /** Loads a page in the background if the disk is slow, so that `view` need not wait for it. */
+  readonly prefetchPage?: Engine['prefetchPage'] | undefined;
   /** The prefix of all engine keys of this replica. */
   readonly prefix: Uint8Array;
   readonly slotInstance: SlotInstance;
@@ -102,6 +106,13 @@ export interface ElementRange {
   readonly lengthMax: number;
 }
 
+/** A page of a collection's elements or score index, in engine keys. */
+interface ElementPage extends SnapshotPageOptions {
+  readonly kind: typeof KeyKind.element | typeof KeyKind.score;
+  /** The bytes with which all keys of this collection and kind begin. */
+  readonly keyPrefix: Uint8Array;
+}
+
 export class StoredElements {
   readonly collectionId: Buffer;
   private readonly reader: ElementReader;
@@ -111,17 +122,17 @@ export class StoredElements {
     this.collectionId = collectionId;
   }
 
-  /** Returns a promise that yields to the event loop if many entries were read, else undefined. */
-  yieldIfDue(): Promise<void> | undefined {
-    return this.reader.yieldIfDue();
+  /** Waits for a slow disk to load an element, or else yields to the event loop if that is due. */
+  prepareGet(getId: () => ElementId): Promise<void> | undefined {
+    return this.preparePage(() => {
+      const start = this.toElementKey(getId());
+      return { start, end: Buffer.concat([start, zeroByte]), lengthMax: 1 };
+    });
   }
 
-  /** Reads one element. A caller that reads many must await `yieldIfDue` before each. */
+  /** Reads one element. Await `prepareGet` first, to keep the event loop responsive. */
   get(id: ElementId): Buffer | undefined {
-    const { view, prefix, slotInstance } = this.reader.source;
-    const stored = view.get(
-      slotKey(prefix, slotInstance, KeyKind.element, Buffer.concat([this.collectionId, id])),
-    );
+    const stored = this.reader.source.view.get(this.toElementKey(id));
     this.reader.chargeRead(1, stored?.byteLength ?? 0);
     return stored && toBuffer(decodeElementContent(stored));
   }
@@ -130,17 +141,23 @@ export class StoredElements {
    * Reads the first page of a range in id order, or with `reverse` the last. Empty if none remain.
    */
   async page(range: ElementRange): Promise<readonly StoredElement[]> {
-    await this.yieldIfDue();
-    return this.read(KeyKind.element, range);
+    const page = this.locatePage(KeyKind.element, range);
+    await this.preparePage(() => page);
+    return this.read(page);
   }
 
   /**
    * Reads a page of the score index, whose ids are an 8-byte sortable score followed by the member.
-   * Many entries are only skipped, so the caller reports those it keeps with `chargeRetained`. A
-   * caller that reads many pages must await `yieldIfDue` before each.
+   * Many entries are only skipped, so the caller reports those it keeps with `chargeRetained`. Await
+   * `prepareScorePage` first, to keep the event loop responsive.
    */
   readScorePage(range: ElementRange): readonly StoredElement[] {
-    return this.read(KeyKind.score, range);
+    return this.read(this.locatePage(KeyKind.score, range));
+  }
+
+  /** Waits for a slow disk to load a page of the score index, or else yields if that is due. */
+  prepareScorePage(range: ElementRange): Promise<void> | undefined {
+    return this.preparePage(() => this.locatePage(KeyKind.score, range));
   }
 
   /** Charges score index bytes that stay in memory. Throws KvError if the budget is exceeded. */
@@ -148,23 +165,37 @@ export class StoredElements {
     this.reader.chargeRead(0, bytes);
   }
 
-  private read(
-    kind: typeof KeyKind.element | typeof KeyKind.score,
+  private toElementKey(id: ElementId): Uint8Array {
+    const { prefix, slotInstance } = this.reader.source;
+    return slotKey(prefix, slotInstance, KeyKind.element, Buffer.concat([this.collectionId, id]));
+  }
+
+  private locatePage(
+    kind: ElementPage['kind'],
     { from, to, reverse = false, lengthMax }: ElementRange,
-  ): readonly StoredElement[] {
-    const { view, prefix, slotInstance } = this.reader.source;
+  ): ElementPage {
+    const { prefix, slotInstance } = this.reader.source;
     const prefixRange = (id: Uint8Array): ReturnType<typeof kindRange> =>
       kindRange(prefix, slotInstance, kind, Buffer.concat([this.collectionId, id]));
     const all = prefixRange(new Uint8Array());
     const start = from === undefined ? all.start : prefixRange(from).start;
     const end = to === undefined ? all.end : prefixRange(to).start;
-    if (Buffer.compare(start, end) >= 0) return [];
-    const found = view.page({ start, end, reverse, lengthMax });
+    return { kind, keyPrefix: all.start, start, end, reverse, lengthMax };
+  }
+
+  private preparePage(locatePage: () => SnapshotPageOptions): Promise<void> | undefined {
+    return this.reader.source.prefetchPage?.(locatePage) ?? this.reader.yieldIfDue();
+  }
+
+  private read(page: ElementPage): readonly StoredElement[] {
+    if (Buffer.compare(page.start, page.end) >= 0) return [];
+    const { kind, keyPrefix } = page;
+    const found = this.reader.source.view.page(page);
     let bytes = 0;
     const elements = found.map(({ key, value }) => {
       bytes += key.byteLength + value.byteLength;
       const id =
-        extractKeySuffix(key, all.start) ?? decodeSlotKey(key).userKey.subarray(collectionIdBytes);
+        extractKeySuffix(key, keyPrefix) ?? decodeSlotKey(key).userKey.subarray(collectionIdBytes);
       const content = kind === KeyKind.score ? noBytes : toBuffer(decodeElementContent(value));
       return { id: toBuffer(id), content };
     });
@@ -175,6 +206,7 @@ export class StoredElements {
 }
 
 const noBytes = Buffer.alloc(0);
+const zeroByte = Buffer.of(0);
 
 function toBuffer(bytes: Uint8Array): Buffer {
   if (Buffer.isBuffer(bytes)) return bytes;

@@ -19,7 +19,7 @@ import {
   type Selection,
 } from './score-order.js';
 import type { ScoreBounds } from './collection-value.js';
-import type { ElementId, StoredElements } from './stored-elements.js';
+import type { ElementId, ElementRange, StoredElements } from './stored-elements.js';
 
 /** The members that the job has set or removed. */
 export interface ChangedScores {
@@ -35,6 +35,12 @@ interface IndexScan {
   readonly isReversed: boolean;
   /** The expected number of members needed, which sets the size of the first page. */
   readonly length: number;
+}
+
+/** The next page of a walk over the index. The caller can prefetch it, and must then read it once. */
+interface UnreadPage {
+  readonly range: ElementRange;
+  readonly readPage: () => readonly ScoredMember[];
 }
 
 const pageLengthMin = 8;
@@ -73,8 +79,10 @@ export class StoredScores {
     const isUntruncated = bound !== undefined && bound.length < boundBytesMax;
     if (isUntruncated && !this.changedMembers.has(decodeScoreId(bound).member)) return bound;
     const scan = { from: lowestBound, to: highestBound, isReversed: side === 'last', length: 1 };
-    for (const [next] of this.iterateUnchanged(scan))
+    for (const { readPage } of this.iterateUnchanged(scan)) {
+      const [next] = readPage();
       if (next !== undefined) return encodeScoreBound(next);
+    }
     return undefined;
   }
 
@@ -98,9 +106,10 @@ export class StoredScores {
 
   async count({ from = lowestBound, to = highestBound }: ScoreRange): Promise<number> {
     let count = this.changedMembers.select({ from, to }).length;
-    for (const page of this.iterateUnchanged({ from, to, isReversed: false, length: Infinity })) {
-      count += page.length;
-      await this.elements.yieldIfDue();
+    const scan = { from, to, isReversed: false, length: Infinity };
+    for (const { range, readPage } of this.iterateUnchanged(scan)) {
+      await this.elements.prepareScorePage(range);
+      count += readPage().length;
     }
     return count;
   }
@@ -110,8 +119,9 @@ export class StoredScores {
     const { from, to, isReversed } = scan;
     const [near, far] = isReversed ? (['to', 'from'] as const) : (['from', 'to'] as const);
     const unchangedRange = { from, to };
-    for (const page of this.iterateUnchanged(scan)) {
-      await this.elements.yieldIfDue();
+    for (const { range, readPage } of this.iterateUnchanged(scan)) {
+      await this.elements.prepareScorePage(range);
+      const page = readPage();
       const last = page.at(-1);
       if (last === undefined) continue;
       const cut = { ...last, isAfter: !isReversed };
@@ -128,7 +138,7 @@ export class StoredScores {
   }
 
   /** Iterates over the members of the index that the job has not changed, page by page. */
-  private *iterateUnchanged(scan: IndexScan): Generator<readonly ScoredMember[]> {
+  private *iterateUnchanged(scan: IndexScan): Generator<UnreadPage> {
     const { isReversed } = scan;
     const near = isReversed ? 'to' : 'from';
     const range = {
@@ -136,12 +146,12 @@ export class StoredScores {
       to: minId(this.unchangedRange.to, encodeBound(scan.to)),
     };
     let isAtEdge = range[near] === this.unchangedRange[near];
-    for (let length = Math.max(scan.length, pageLengthMin); ; length *= 2) {
-      const lengthMax = Math.min(length, pageLengthMax);
-      const entries = this.elements.readScorePage({ ...range, reverse: isReversed, lengthMax });
-      const page = entries.map(({ id }) => decodeScoreId(id));
+    let length = Math.max(scan.length, pageLengthMin);
+    const readPage = (pageRange: ElementRange): readonly ScoredMember[] => {
+      const page = this.elements.readScorePage(pageRange).map(({ id }) => decodeScoreId(id));
       const last = page.at(-1);
-      if (last === undefined) return;
+      length = last === undefined ? 0 : 2 * length;
+      if (last === undefined) return [];
       range[near] = encodeBound({ ...last, isAfter: !isReversed });
       const left = page.filter(({ member }) => !this.changedMembers.has(member));
       const [next] = left;
@@ -150,7 +160,13 @@ export class StoredScores {
           ? encodeBound({ ...next, isAfter: isReversed })
           : range[near];
       isAtEdge &&= next === undefined;
-      yield left;
+      return left;
+    };
+    // An empty page ends the walk by setting the length to 0.
+    while (length > 0) {
+      const lengthMax = Math.min(length, pageLengthMax);
+      const pageRange = { ...range, reverse: isReversed, lengthMax };
+      yield { range: pageRange, readPage: () => readPage(pageRange) };
     }
   }
 }

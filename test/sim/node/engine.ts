@@ -1,5 +1,5 @@
 /**
- * Wraps the state engine for one simulated process: writes take virtual time, and calls never
+ * Wraps the state engine for one simulated process: writes and some reads take virtual time, and calls never
  * settle after the process has died.
  */
 import type {
@@ -20,6 +20,7 @@ export class LivedEngine implements Engine {
   private readonly inner: MemoryEngine;
   private readonly life: Life;
   private readonly delayMs: () => number;
+  private readCount = 0;
 
   constructor(inner: MemoryEngine, life: Life, delayMs: () => number) {
     this.inner = inner;
@@ -37,7 +38,14 @@ export class LivedEngine implements Engine {
     bytesMax: number,
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
     if (this.life.isOver) return never();
+    if (this.isDiskSlow()) await this.pause();
+    if (this.life.isOver) return never();
     return this.inner.getManyWithinBytes(keys, bytesMax);
+  }
+
+  prefetchPage(): Promise<void> | undefined {
+    if (this.life.isOver) return never();
+    return this.isDiskSlow() ? this.pause() : undefined;
   }
 
   iterate(options: IterateOptions): EngineIterator {
@@ -115,6 +123,11 @@ export class LivedEngine implements Engine {
     const result = await work();
     await this.pause();
     return result;
+  }
+
+  /** Lets every fourth read wait, so that both paths run without making the node much slower. */
+  private isDiskSlow(): boolean {
+    return ++this.readCount % 4 === 0;
   }
 
   private pause(): Promise<void> {

@@ -1,0 +1,200 @@
+import { existsSync, mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect } from 'chai';
+import type { RocksLevel } from 'rocksdb';
+import { EngineClosed, EngineFailure, RocksEngine } from '../../../storage/index.js';
+import { DiskMonitor } from '../../../storage/reads/disk-monitor.js';
+import type { WorkerPool } from '../../../storage/worker-pool.js';
+import { bytes, everything, get, put } from './engine-contract.js';
+
+const manyBytes = 1 << 30;
+const names = Array.from({ length: 300 }, (_, n) => `k${n}`);
+
+function sleep(ms: number): void {
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
+}
+
+function spin(ms: number): void {
+  for (const endMs = performance.now() + ms; performance.now() < endMs;);
+}
+
+describe('the RocksDB engine on a slow disk', function () {
+  this.timeout(30_000);
+  let directory = '';
+  let engine: RocksEngine;
+  /** Runs before each RocksDB lookup on the event loop. Reader threads are not affected. */
+  let beforeLookup: (keyCount: number) => void;
+
+  beforeEach(async () => {
+    directory = mkdtempSync(join(tmpdir(), 'quorate-slow-'));
+    engine = await RocksEngine.open({
+      directory,
+      memoryBytesMax: 16 << 20,
+      recordCacheBytes: 1 << 20,
+    });
+    await put(engine, Object.fromEntries(names.map((name) => [name, `old ${name}`])));
+    const db = Reflect.get(engine, 'db') as RocksLevel;
+    const lookUp = db._getManySync.bind(db);
+    beforeLookup = () => undefined;
+    db._getManySync = (keys, options) => {
+      beforeLookup(keys.length);
+      return lookUp(keys, options);
+    };
+  });
+  afterEach(async () => {
+    await engine.close();
+    rmSync(directory, { recursive: true });
+  });
+
+  const countThreads = (): number | undefined => engine.statistics()['reader-threads'];
+  const isDiskSlow = (): boolean => {
+    let isLocated = false;
+    void engine.prefetchPage(() => {
+      isLocated = true;
+      return { start: bytes('a'), end: bytes('a'), lengthMax: 1 };
+    });
+    return isLocated;
+  };
+
+  async function read(
+    keys: readonly string[],
+    bytesMax = manyBytes,
+  ): Promise<readonly (string | undefined | null)[]> {
+    const values = await engine.getManyWithinBytes(keys.map(bytes), bytesMax);
+    return values.map((value) => value && Buffer.from(value).toString());
+  }
+
+  /** Lets lookups of absent keys wait, until the engine considers the disk slow. */
+  async function slowDown(): Promise<void> {
+    beforeLookup = () => sleep(2);
+    for (let n = 0; n < 4; n++) await read([`absent${n}`]);
+    beforeLookup = () => undefined;
+    expect(isDiskSlow()).to.equal(true);
+  }
+
+  it('hands a large read to threads after a few waits, and returns all values in order', async () => {
+    let keysWaitedFor = 0;
+    beforeLookup = (keyCount) => {
+      keysWaitedFor += keyCount;
+      sleep(keyCount);
+    };
+    const reading = read([...names, 'absent']);
+    beforeLookup = () => undefined;
+    expect(keysWaitedFor).to.be.below(50);
+    expect(await reading).to.deep.equal([...names.map((name) => `old ${name}`), undefined]);
+    expect(countThreads()).to.equal(8);
+  });
+
+  it('lets the threads run at most 128 keys ahead of the event loop', async () => {
+    await slowDown();
+    const pool = Reflect.get(Reflect.get(engine, 'reads') as object, 'pool') as WorkerPool;
+    const call = pool.call.bind(pool);
+    let [calls, callsMax] = [0, 0];
+    pool.call = (target, input) => {
+      callsMax = Math.max(callsMax, ++calls);
+      return call(target, input).finally(() => calls--);
+    };
+    const values = await Promise.all(names.map((name) => read([name])));
+    expect(values.flat()).to.deep.equal(names.map((name) => `old ${name}`));
+    expect(callsMax).to.equal(128);
+  });
+
+  it('D80: returns the values of one moment and caches no old one, if writes overtake a read', async () => {
+    // The first key is in the record cache, and the threads load the others over several rounds.
+    await read(['k0']);
+    await slowDown();
+    let version = 0;
+    const overwrite = (): void => {
+      version++;
+      void put(engine, Object.fromEntries(names.map((name) => [name, `v${version}`])));
+      writer = setImmediate(overwrite);
+    };
+    let writer = setImmediate(overwrite);
+    const values = await read(names);
+    clearImmediate(writer);
+    expect(version).to.be.above(1);
+    expect([...new Set(values)]).to.deep.equal([`v${version}`]);
+    for (const name of names) expect(await get(engine, name)).to.equal(`v${version}`);
+  });
+
+  it('D80: neither returns nor caches a key whose range is deleted during the read', async () => {
+    await read(['k0']);
+    await slowDown();
+    const reading = read(['k0', 'k1']);
+    await engine.clear(everything);
+    expect(await reading).to.deep.equal([undefined, undefined]);
+    expect(await get(engine, 'k1')).to.equal(undefined);
+  });
+
+  it('stops at the byte limit, and marks the remaining keys as not read', async () => {
+    await put(engine, Object.fromEntries(names.map((name) => [name, name.padEnd(10_000)])));
+    await slowDown();
+    const values = await read(names, 25_000);
+    const found = values.flatMap((value, n) => (value === null ? [] : [[value?.trim(), names[n]]]));
+    expect(found.length).to.be.within(3, 8);
+    for (const [value, name] of found) expect(value).to.equal(name);
+  });
+
+  it('answers from the record cache without a thread', async () => {
+    await read(['k0']);
+    await slowDown();
+    expect(await read(['k0'])).to.deep.equal(['old k0']);
+    expect(countThreads()).to.equal(0);
+  });
+
+  it('prefetches pages in a thread, and stops once the disk is quick again', async () => {
+    expect(isDiskSlow()).to.equal(false);
+    await slowDown();
+    let prefetches = 0;
+    for (; prefetches < 500 && isDiskSlow(); prefetches++)
+      await engine.prefetchPage(() => ({
+        ...everything,
+        reverse: prefetches % 2 === 0,
+        lengthMax: 1,
+      }));
+    expect(prefetches).to.be.within(10, 499);
+    expect(countThreads()).to.equal(1);
+  });
+
+  it('completes the reads in flight when it closes, and rejects later ones', async () => {
+    await slowDown();
+    const reading = read(names.slice(0, 2));
+    await engine.close();
+    expect(await reading).to.deep.equal(['old k0', 'old k1']);
+    expect(await read(['k2']).catch((error: unknown) => error)).to.be.instanceOf(EngineClosed);
+  });
+
+  it('fails a read in flight if the engine breaks meanwhile', async () => {
+    await slowDown();
+    const reading = read(['k0']).catch((error: unknown) => error);
+    beforeLookup = () => {
+      throw new Error('Corruption: block checksum mismatch');
+    };
+    const failure = await get(engine, 'k1').catch((error: unknown) => error);
+    beforeLookup = () => undefined;
+    expect(failure).to.be.instanceOf(EngineFailure);
+    expect(await reading).to.equal(failure);
+  });
+});
+
+describe('the detection of a slow disk', () => {
+  it('ignores reads that are slow because the CPU is busy, where Linux can tell', () => {
+    const monitor = new DiskMonitor();
+    for (let n = 0; n < 50; n++) monitor.watch(1, () => spin(0.5));
+    expect(monitor.isDiskSlow).to.equal(!existsSync('/proc/thread-self/status'));
+  });
+
+  it('ignores occasional waits, and recovers soon after a long series of them', () => {
+    const monitor = new DiskMonitor();
+    for (let n = 0; n < 1000; n++) {
+      monitor.countRead(n % 10 < 2);
+      expect(monitor.isDiskSlow).to.equal(false);
+    }
+    for (let n = 0; n < 1000; n++) monitor.countRead(true);
+    for (let n = 0; n < 31; n++) monitor.countRead(false);
+    expect(monitor.isDiskSlow).to.equal(true);
+    monitor.countRead(false);
+    expect(monitor.isDiskSlow).to.equal(false);
+  });
+});
