@@ -1,6 +1,7 @@
 import { admissionMutants } from './admission-mutants.js';
 import { backupMutants } from './backup-mutants.js';
 import { clientMutants } from './client-mutants.js';
+import { chunkMutants } from './chunk-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
@@ -23,6 +24,7 @@ export const allMutants: readonly Mutant[] = [
   ...serviceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...topologyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...clientMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...chunkMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

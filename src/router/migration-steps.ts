@@ -6,17 +6,20 @@ import { invalid } from '../errors.js';
 import type { StepMigrationReply, StepMigrationRequest } from '../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
 import type { StepAtTarget } from '../cluster/migration/spec.js';
+import { checkClusterLevel } from '../config/level.js';
 import { pinSlotMax, type Slot } from '../slots/slot.js';
 import {
   decodeStep,
   encodeStep,
+  listStepSlots,
+  packedChunkLevel,
   sourceSteps,
   type MigrationStep,
-  type MigrationRecord,
 } from '../shard/migration/migration-step.js';
+import { checkPackedChunk } from '../shard/apply/packed-import.js';
 import type { Shard } from '../shard/shard.js';
 import { decodeSlotState, encodeSlotState, type SlotState } from '../shard/migration/slot-state.js';
-import { readChangeNumber } from '../shard/apply/record-change.js';
+import { checkRecord } from '../shard/apply/record-change.js';
 import { diskFullError } from './dispatch-errors.js';
 import type { LeaderCalls } from './leader-calls.js';
 
@@ -49,7 +52,7 @@ export function createStepSender(leaderCalls: LeaderCalls): StepAtTarget {
  * malformed steps.
  */
 export async function applyStepsAtTarget(
-  shard: Pick<Shard, 'proposeMigrationStep' | 'slotState' | 'hasExpiring'>,
+  shard: Pick<Shard, 'proposeMigrationStep' | 'slotState' | 'hasExpiring' | 'level'>,
   request: StepMigrationRequest,
   isDiskFull: boolean,
   time: TargetLogTime,
@@ -58,7 +61,13 @@ export async function applyStepsAtTarget(
   const decoded = steps.map(parseStep);
   const invalidSlot = slots.find((slot) => slot > pinSlotMax);
   if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
-  if (isDiskFull && decoded.some(({ kind }) => kind === 'chunk')) throw diskFullError();
+  const isPacked = decoded.some(({ kind }) => kind === 'packedChunk');
+  const tooNew = isPacked
+    ? checkClusterLevel('a packed chunk', { has: shard.level(), needs: packedChunkLevel })
+    : undefined;
+  if (tooNew !== undefined) throw tooNew;
+  if (isDiskFull && (isPacked || decoded.some(({ kind }) => kind === 'chunk')))
+    throw diskFullError();
   // Check the clocks only for steps before the ownership handover. Later steps must not be
   // rejected, because by then only the target can serve the slots.
   if (decoded.some(({ kind }) => kind === 'importBegin' || kind === 'seal'))
@@ -117,7 +126,8 @@ function parseStep(bytes: Uint8Array): MigrationStep {
     reader.expectEnd('migration step');
     // Validate before proposing: an undecodable record in the log would permanently stop every
     // replica (D16).
-    if (step.kind === 'chunk') for (const part of step.parts) checkRecords(part.records);
+    if (step.kind === 'chunk') for (const part of step.parts) part.records.forEach(checkRecord);
+    if (step.kind === 'packedChunk') checkPackedChunk(step);
   } catch (error) {
     throw invalid(
       'unknown migration step, perhaps from a source with a newer version: install the same version on all ' +
@@ -126,16 +136,7 @@ function parseStep(bytes: Uint8Array): MigrationStep {
   }
   if (sourceSteps.has(step.kind))
     throw invalid(`only the source itself may request the step ${step.kind}`);
-  const slots = step.kind === 'chunk' ? step.parts : step.slots;
-  const invalidSlot = slots.find(({ slot }) => slot > pinSlotMax);
-  if (invalidSlot !== undefined)
-    throw invalid(`slot ${invalidSlot.slot}: slots are 0 to ${pinSlotMax}`);
+  const invalidSlot = listStepSlots(step).find((slot) => slot > pinSlotMax);
+  if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
   return step;
-}
-
-function checkRecords(records: readonly MigrationRecord[]): void {
-  for (const { kind, change, stored } of records) {
-    if (stored === undefined || readChangeNumber(kind, stored) === change) continue;
-    throw new RangeError(`a record is of change ${readChangeNumber(kind, stored)}, not ${change}`);
-  }
 }

@@ -29,6 +29,7 @@ import type { CommandResult, Write, WriteResult } from './apply/command.js';
 import { ExpirySweep } from './expiry-sweep.js';
 import { LogTime } from './log-time.js';
 import type { ChunkPart, MigrationStep } from './migration/migration-step.js';
+import { readPackedChunk, type ScanPosition } from './packed-export.js';
 import { readPinTransferPart, type PinTransferPart } from './pin-records.js';
 import type { PinStep } from './migration/pin-step.js';
 import { BackupSnapshot } from './backup-snapshot.js';
@@ -483,6 +484,14 @@ export class Shard {
     return readScanPart(this.createExportSource(slot), cursor, room);
   }
 
+  /** Reads the next part of several slots' scans as one chunk; see `readPackedChunk`. */
+  exportPackedChunk(
+    positions: readonly ScanPosition[],
+    room: ChunkLimits,
+  ): ReturnType<typeof readPackedChunk> {
+    return readPackedChunk(this.machine, positions, room, this.createExportPause());
+  }
+
   exportChangesPart(
     slot: Slot,
     from: { readonly migration: number; readonly after: number },
@@ -506,15 +515,19 @@ export class Shard {
 
   private createExportSource(slot: Slot): ExportSource {
     const { engine, prefix } = this.machine;
+    const { instance } = this.machine.slotState(slot);
+    return { engine, prefix, slot, instance, pause: this.createExportPause() };
+  }
+
+  private createExportPause(): Pause {
     const { leading, leadershipCount } = this;
-    const pause = async (): Promise<void> => {
+    return async () => {
       await this.exportPause();
       // Abort if leadership changed: a snapshot may replace a follower's data, and the export would
       // be incomplete.
       if (this.leading !== leading || this.leadershipCount !== leadershipCount)
         throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     };
-    return { engine, prefix, slot, pause, instance: this.machine.slotState(slot).instance };
   }
 
   /**

@@ -73,15 +73,23 @@ export async function readScanPart(
   limits: ChunkLimits,
 ): Promise<ChunkPart> {
   const { prefix, slot, instance } = source;
-  const slotInstance = { slot, instance };
-  const all = scannedKinds.map(([first, last]) => kindsRange(prefix, slotInstance, first, last));
-  const ranges =
-    cursor.length === 0 ? all : clipRanges(getKeyAfterCursor(prefix, slotInstance, cursor), all);
+  const ranges = listScanRanges(prefix, { slot, instance }, cursor);
   const { found, end } = await takeWithinLimits(iterateRanges(source, ranges, limits), limits);
   const records = found.map(toMigrationRecord);
   const last = records.at(-1);
   const next = last === undefined ? cursor : encodeRecordCursor(last);
   return { slot, progress: { kind: 'scan', after: cursor, next, end }, records };
+}
+
+/** Lists the key ranges that remain of a slot's scan after `cursor`, in ascending order. */
+export function listScanRanges(
+  prefix: Uint8Array,
+  slotInstance: SlotInstance,
+  cursor: Uint8Array,
+): readonly KeyRange[] {
+  const all = scannedKinds.map(([first, last]) => kindsRange(prefix, slotInstance, first, last));
+  if (cursor.length === 0) return all;
+  return clipRanges(getKeyAfterCursor(prefix, slotInstance, cursor), all);
 }
 
 /** Converts an engine entry to a migration record. */

@@ -7,10 +7,13 @@ import type { Slot } from '../../src/slots/slot.js';
 import {
   toEmptyStepArgs,
   encodeStep,
+  packScanParts,
+  type PackedChunkStep,
   type MigrationStep,
   type MigrationRecord,
 } from '../../src/shard/migration/migration-step.js';
 import { absentSlotState } from '../../src/shard/migration/slot-state.js';
+import { encodeElement } from '../../src/shard/values/element-codec.js';
 import { encodeValue } from '../../src/shard/apply/value-codec.js';
 
 const slot = 7 as Slot;
@@ -24,7 +27,7 @@ const stored = encodeValue({ revision: 3, ordinal: 0, expiresAtMs: 0, bytes: key
 async function sent(
   step: MigrationStep | Uint8Array,
   isDiskFull = false,
-  { source = {}, hasExpiring = false } = {},
+  { source = {}, hasExpiring = false, level = 5 } = {},
 ): Promise<{ readonly problem: unknown; readonly logged: readonly string[] }> {
   const logged: string[] = [];
   const shard = {
@@ -34,6 +37,7 @@ async function sent(
     },
     slotState: () => absentSlotState,
     hasExpiring,
+    level: () => level,
   };
   const writer = new ByteWriter();
   if (!(step instanceof Uint8Array)) encodeStep(writer, step);
@@ -52,6 +56,12 @@ async function sent(
 function chunk(record: MigrationRecord): MigrationStep {
   const progress = { kind: 'changes', after: 0, through: 3 } as const;
   return { kind: 'chunk', id: 1, peer: 1, parts: [{ slot, progress, records: [record] }] };
+}
+
+function packedChunk(record: MigrationRecord, at = slot): PackedChunkStep {
+  const progress = { kind: 'scan', after: Buffer.alloc(0), next: key, end: true } as const;
+  const packed = packScanParts([{ slot: at, progress, records: [record] }]);
+  return { kind: 'packedChunk', id: 1, peer: 1, ...packed };
 }
 
 describe('the target shard of a slot migration, on receiving a migration step', () => {
@@ -94,6 +104,38 @@ describe('the target shard of a slot migration, on receiving a migration step', 
     expect(String(other.problem)).to.contain('a record is of change 3, not 4');
     const session = await sent(chunk({ kind: KeyKind.session, key, change: 3, stored }));
     expect(session.problem).to.include({ code: 'KV_INVALID' });
+  });
+
+  it('D86: logs a packed chunk only at cluster level 5, and only if the disk has room', async () => {
+    const good = packedChunk({ kind: KeyKind.value, key, change: 3, stored });
+    expect(await sent(good)).to.deep.equal({ problem: undefined, logged: ['packedChunk'] });
+    const early = await sent(good, false, { level: 4 });
+    expect(early.problem).to.include({ code: 'KV_UNIMPLEMENTED' });
+    expect(early.logged).to.deep.equal([]);
+    expect((await sent(good, true)).problem).to.include({ code: 'KV_DISK_FULL' });
+  });
+
+  it('D16: rejects a packed chunk that the replicas could not store', async () => {
+    const record = { kind: KeyKind.value, key, change: 3, stored };
+    const good = packedChunk(record);
+    const withoutScore = encodeElement({ type: 'zset', change: 3, content: key });
+    const splitRecord = good.parts.flatMap((part) => [
+      { ...part, length: 5 },
+      { ...part, length: part.length - 5 },
+    ]);
+    for (const bad of [
+      packedChunk({ ...record, stored: stored.subarray(0, 10) }),
+      packedChunk({ ...record, stored: undefined }),
+      packedChunk({ ...record, change: 4 }),
+      packedChunk({ ...record, kind: KeyKind.element, stored: withoutScore }),
+      packedChunk(record, 65_534 as Slot),
+      { ...good, records: good.records.subarray(1) },
+      { ...good, parts: splitRecord },
+    ]) {
+      const { problem, logged } = await sent(bad);
+      expect(problem).to.include({ code: 'KV_INVALID' });
+      expect(logged).to.deep.equal([]);
+    }
   });
 
   it('rejects a step that is meant for the source shard, names an invalid slot, or cannot be decoded', async () => {

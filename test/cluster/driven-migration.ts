@@ -4,10 +4,12 @@
 import { groupId } from '../../raft/index.js';
 import { MigrationDriver } from '../../src/cluster/migration/driver.js';
 import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/spec.js';
+import { supportedClusterLevel } from '../../src/config/level.js';
 import { KvError } from '../../src/errors.js';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { MigrationStep } from '../../src/shard/migration/migration-step.js';
+import { readPackedChunk } from '../../src/shard/packed-export.js';
 import { readChangesPart, readScanPart, type ExportSource } from '../../src/shard/slot-export.js';
 import type { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { ManualClock } from '../support/manual-clock.js';
@@ -36,6 +38,9 @@ export class DrivenMigration {
     giveUpMs: 10_000,
     pausedChangesMax: 100,
   };
+  level = supportedClusterLevel;
+  /** The kinds of the steps in each request that the target has executed. */
+  readonly requests: (readonly MigrationStep['kind'][])[] = [];
   isTargetAway: () => boolean = () => false;
   /** Delay until the target replies. */
   targetMs = 0;
@@ -57,6 +62,7 @@ export class DrivenMigration {
       spec: () => this.order,
       stepAtTarget: async (_target, steps, slots) => {
         if (this.isTargetAway()) throw away('the target');
+        this.requests.push(steps.map(({ kind }) => kind));
         for (const step of steps) await this.two.step(this.two.target, step);
         await this.afterTarget();
         if (this.targetMs > 0)
@@ -135,6 +141,8 @@ export class DrivenMigration {
       operations: 0,
       slotState: (slot) => machine.slotState(slot),
       slotsInMigration: machine.slotsInMigration,
+      level: () => this.level,
+      exportPackedChunk: (positions, room) => readPackedChunk(machine, positions, room),
       exportScanPart: (slot, cursor, room) => readScanPart(at(slot), cursor, room),
       exportChangesPart: (slot, from, room) => readChangesPart(at(slot), from, room),
       proposeMigrationStep: async (step) => {

@@ -36,6 +36,63 @@ describe('a migration of hash slots between shards', () => {
       expect(migration.atTarget).to.equal(SlotOwnership.owned);
     }));
 
+  it('D86: sends packed chunks only from cluster level 5, even if the level rises in the middle of a slot', () =>
+    driven({ keys: 80, size: 10_000 }, async (migration) => {
+      migration.level = 4;
+      migration.change({ bytesPerSecond: 100_000 });
+      migration.begin();
+      await migration.pass(1000);
+      expect(migration.requests).to.deep.equal([['importBegin', 'chunk']]);
+      migration.level = 5;
+      await migration.until(() => migration.ended);
+      expect(migration.requests.flat()).to.include('packedChunk');
+      expect(migration.driver.stats.records, 'each record travels once').to.equal(80);
+      expect(kindsOf(migration)).to.deep.equal(['moveSlots']);
+    }));
+
+  for (const [targetMs, chunksMax] of [
+    [0, 4],
+    [300, 1],
+  ] as const)
+    it(`sends up to ${chunksMax} packed chunks at a time to a target that answers in ${targetMs} ms`, () =>
+      driven({ keys: 130, size: 100_000 }, async (migration) => {
+        migration.targetMs = targetMs;
+        migration.begin();
+        await migration.until(() => migration.ended);
+        const counts = migration.requests.map((kinds) =>
+          kinds.filter((kind) => kind === 'packedChunk'),
+        );
+        expect(Math.max(...counts.map(({ length }) => length))).to.equal(chunksMax);
+        expect(migration.driver.stats.records, 'each record travels once').to.equal(130);
+        expect(kindsOf(migration)).to.deep.equal(['moveSlots']);
+      }));
+
+  it("continues at the target's cursor, and not with the chunks that it has read ahead, after another leader's request", () =>
+    driven({ keys: 80, size: 10_000 }, async (migration) => {
+      const { two, slot } = migration;
+      migration.afterTarget = async () => {
+        if (migration.requests.length > 1) return;
+        const part = await two.nextPart(slot);
+        if (part !== undefined) await two.chunk([part]);
+      };
+      migration.begin();
+      await migration.until(() => migration.ended);
+      expect(migration.driver.stats.records).to.equal(79);
+      expect(kindsOf(migration)).to.deep.equal(['moveSlots']);
+    }));
+
+  it('D84: scans with ordinary chunks if the target has already applied changes', () =>
+    driven({ keys: 3, size: 10 }, async (migration) => {
+      const { two, slot } = migration;
+      await two.begin();
+      await migration.write(1, 20);
+      const progress = { kind: 'changes', after: 3, through: 4 } as const;
+      await two.chunk([{ slot, progress, records: [] }]);
+      migration.begin();
+      await migration.until(() => migration.ended);
+      expect(kindsOf(migration)).to.deep.equal(['moveSlots']);
+    }));
+
   it('R73: retries with pauses while keys of the slot are being moved to a dedicated slot (pinned), and eventually fails', () =>
     driven({ keys: 1, size: 1 }, async (migration) => {
       const { source } = migration.two;

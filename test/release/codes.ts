@@ -21,7 +21,11 @@ import type {
   Write,
   WriteResult,
 } from '../../src/shard/apply/command.js';
-import type { ChunkPart, SlotStepKind } from '../../src/shard/migration/migration-step.js';
+import {
+  packScanParts,
+  type ChunkPart,
+  type SlotStepKind,
+} from '../../src/shard/migration/migration-step.js';
 import type { PinStep } from '../../src/shard/migration/pin-step.js';
 import { encodeResult } from '../../src/shard/apply/result-codec.js';
 import {
@@ -329,6 +333,12 @@ export function codesNow(): Codes {
       which === 0
         ? step('importBegin', true)
         : codec.encodeMigrationStep({ kind: 'chunk', id: 2, peer: 3, parts }, timeMs),
+    ),
+    'shard command step: packedChunk': hex(
+      codec.encodeMigrationStep(
+        { kind: 'packedChunk', id: 2, peer: 3, ...packScanParts(parts.slice(0, 1)) },
+        timeMs,
+      ),
     ),
     ...named('shard command pin:', pinSteps, (each) => codec.encodePinCommand(each, timeMs)),
     ...named('result', results, encodeResult),

@@ -1,8 +1,10 @@
 /** Divides the slots of a migration into batches, and bounds the size of the steps that end it. */
+import { MiB } from '../../bytes.js';
+import { packedChunkLevel } from '../../shard/migration/migration-step.js';
 import { SlotOwnership } from '../../shard/migration/slot-state.js';
 import type { Slot } from '../../slots/slot.js';
-import { iterateSlots, type SlotSpan } from '../../slots/slot-spans.js';
-import type { SourceShard } from './spec.js';
+import { iterateSlots } from '../../slots/slot-spans.js';
+import type { MigrationSpec, SourceShard } from './spec.js';
 
 /**
  * The maximum number of slots in a batch, which is copied and then frozen as a unit. Each batch
@@ -10,7 +12,13 @@ import type { SourceShard } from './spec.js';
  * for longer: at full load the p99 is 110 ms for 128 slots and 132 ms for 256.
  */
 const batchSlotsMax = 128;
-const batchBytesMax = 2 * 1024 * 1024;
+const batchBytesMax = 2 * MiB;
+/**
+ * With packed chunks, a batch may grow to what the rate limit copies in this time. A longer copy
+ * would let many changes accumulate.
+ */
+const packedBatchSeconds = 2;
+const packedBatchBytesMax = 64 * MiB;
 /** The maximum number of slots in one step that ends an export or import. */
 export const slotsPerEndStepMax = 512;
 
@@ -27,9 +35,11 @@ export interface BatchSelection {
 export function selectBatch(
   shard: SourceShard,
   id: number,
-  slots: readonly SlotSpan[],
+  { slots, bytesPerSecond }: Pick<MigrationSpec, 'slots' | 'bytesPerSecond'>,
 ): BatchSelection {
   const batch: Slot[] = [];
+  const packedBytes = Math.min(packedBatchBytesMax, bytesPerSecond * packedBatchSeconds);
+  const bytesMax = Math.max(batchBytesMax, shard.level() >= packedChunkLevel ? packedBytes : 0);
   let bytes = 0;
   let leftAtSource: Slot | undefined;
   for (const slot of iterateSlots(slots)) {
@@ -38,7 +48,7 @@ export function selectBatch(
     if (state.lastEndedMigration >= id) leftAtSource ??= slot;
     else {
       bytes += state.bytes;
-      const isFull = batch.length >= batchSlotsMax || bytes > batchBytesMax;
+      const isFull = batch.length >= batchSlotsMax || bytes > bytesMax;
       if (batch.length > 0 && isFull) break;
       batch.push(slot);
     }

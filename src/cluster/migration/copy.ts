@@ -5,13 +5,21 @@
  * heuristics: the target's reports determine what has been copied.
  */
 import type { Slot } from '../../slots/slot.js';
-import { countPartBytes, type ChunkPart } from '../../shard/migration/migration-step.js';
-import type { SourceShard } from './spec.js';
+import type { Clock } from '../../observe/clock.js';
+import {
+  countPartBytes,
+  packedChunkLevel,
+  type ChunkPart,
+} from '../../shard/migration/migration-step.js';
+import type { ScanPosition } from '../../shard/packed-export.js';
+import { hasImportedChanges } from '../../shard/migration/slot-state.js';
+import { PackedScan } from './packed-scan.js';
+import type { Chunks, SourceShard } from './spec.js';
 import type { MigrationTarget } from './target.js';
 
 /**
- * The size limits of one chunk. A larger chunk would block the target's Raft log and event loop for
- * too long.
+ * The size limits of a chunk that is not packed. A larger one would block the target's Raft log and
+ * event loop for too long.
  */
 const chunkBytesMax = 256 * 1024;
 const chunkRecordsMax = 512;
@@ -23,16 +31,21 @@ const freezeLagMax = 512;
  */
 const catchUpRoundsMax = 20;
 const forcedFreezeLagMax = 16_384;
+const startCursor = new Uint8Array();
 
 export interface MigrationCopyOptions {
   /** The id of the migration. */
   readonly id: number;
-  readonly shard: Pick<SourceShard, 'slotState' | 'exportScanPart' | 'exportChangesPart'>;
+  readonly shard: SourceShard;
   readonly target: Pick<MigrationTarget, 'getSlotMigration'>;
+  readonly clock: Clock;
 }
+
+export const noChunks: Chunks = { steps: [], bytes: 0, records: 0 };
 
 export class MigrationCopy {
   private readonly options: MigrationCopyOptions;
+  private readonly packedScan: PackedScan;
   private catchUpRounds = 0;
   /**
    * The size of the last catch-up round, which estimates how much remains to be sent during the
@@ -44,6 +57,7 @@ export class MigrationCopy {
 
   constructor(options: MigrationCopyOptions) {
     this.options = options;
+    this.packedScan = new PackedScan(options);
   }
 
   /** Resets the counters for the next batch of slots. */
@@ -97,8 +111,37 @@ export class MigrationCopy {
     );
   }
 
+  /** Reads what the target needs next. `bytesPerSecond` is the migration's rate limit. */
+  async readNextChunks(slots: readonly Slot[], bytesPerSecond: number): Promise<Chunks> {
+    const positions = this.listPackedScanPositions(slots);
+    if (positions.length > 0) return this.packedScan.read(positions, bytesPerSecond);
+    const parts = await this.readNextChunkParts(slots);
+    if (parts.length === 0) return noChunks;
+    const { id, shard } = this.options;
+    return {
+      steps: [{ kind: 'chunk', id, peer: shard.id, parts }],
+      bytes: countPartBytes(parts),
+      records: parts.reduce((sum, { records }) => sum + records.length, 0),
+    };
+  }
+
+  /**
+   * Lists the unfinished scans that packed chunks can continue. Both kinds of chunks use the same
+   * cursors, so the cluster level may rise in the middle of a slot.
+   */
+  private listPackedScanPositions(slots: readonly Slot[]): readonly ScanPosition[] {
+    const { shard, target } = this.options;
+    if (shard.level() < packedChunkLevel) return [];
+    return slots.flatMap((slot) => {
+      const migration = target.getSlotMigration(slot);
+      if (migration === undefined) return { slot, cursor: startCursor };
+      const isOpen = !migration.copied && !hasImportedChanges(migration);
+      return isOpen ? { slot, cursor: migration.cursor } : [];
+    });
+  }
+
   /** Reads the next records or changes of each slot, up to the size of one chunk. */
-  async readNextChunkParts(slots: readonly Slot[]): Promise<ChunkPart[]> {
+  private async readNextChunkParts(slots: readonly Slot[]): Promise<ChunkPart[]> {
     const parts: ChunkPart[] = [];
     let [bytes, records] = [chunkBytesMax, chunkRecordsMax];
     for (const slot of slots) {
@@ -121,7 +164,7 @@ export class MigrationCopy {
     // this part.
     const migration = target.getSlotMigration(slot);
     if (migration?.copied !== true)
-      return shard.exportScanPart(slot, migration?.cursor ?? new Uint8Array(), limits);
+      return shard.exportScanPart(slot, migration?.cursor ?? startCursor, limits);
     if (this.getSlotLag(slot) === 0) return undefined;
     return shard.exportChangesPart(slot, { migration: id, after: migration.through }, limits);
   }

@@ -17,18 +17,16 @@ import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
 import {
   toEmptyStepArgs,
-  countPartBytes,
-  emptyStepArgs,
-  type ChunkPart,
+  buildStepArgs,
   type MigrationStep,
   type SlotStepKind,
   type SlotStepArgs,
 } from '../../shard/migration/migration-step.js';
 import { isServing, SlotOwnership, type SlotState } from '../../shard/migration/slot-state.js';
-import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './spec.js';
+import type { Chunks, MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './spec.js';
 import { selectBatch, slotsPerEndStepMax, splitIntoSteps } from './batch.js';
 import { FreezeTimer } from './freeze-timer.js';
-import { MigrationCopy } from './copy.js';
+import { MigrationCopy, noChunks } from './copy.js';
 import { MigrationTarget, retryableError } from './target.js';
 import { ClientBackoff, Throttle } from './throttle.js';
 
@@ -73,7 +71,7 @@ export class MigrationDriver {
     this.throttle = new Throttle(options.clock);
     this.clientBackoff = new ClientBackoff(options.clock);
     this.target = new MigrationTarget(options);
-    this.copy = new MigrationCopy({ id: options.id, shard: options.shard, target: this.target });
+    this.copy = new MigrationCopy({ ...options, target: this.target });
     this.freezeTimer = new FreezeTimer(options.clock);
     this.lastProgressMs = options.clock.monotonicMs();
   }
@@ -250,7 +248,7 @@ export class MigrationDriver {
 
   private async beginBatch(spec: MigrationSpec): Promise<boolean> {
     const { id, shard } = this.options;
-    const { batch, leftAtSource } = selectBatch(shard, id, spec.slots);
+    const { batch, leftAtSource } = selectBatch(shard, id, spec);
     if (batch.length === 0) {
       if (leftAtSource !== undefined && spec.canFail)
         await this.failMigration(
@@ -272,7 +270,11 @@ export class MigrationDriver {
 
   private async copyBatch(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     if (!this.target.hasReportsFor(slots))
-      return this.beginImport(spec, slots, await this.copy.readNextChunkParts(slots));
+      return this.beginImport(
+        spec,
+        slots,
+        await this.copy.readNextChunks(slots, spec.bytesPerSecond),
+      );
     const problem = this.target.findPermanentRejection(slots);
     if (problem !== undefined) {
       if (spec.canFail) await this.failMigration(problem);
@@ -286,9 +288,9 @@ export class MigrationDriver {
       // it has been silent.
       return this.target.isReachable ? this.freeze(spec, slots) : this.beginImport(spec, slots);
     }
-    const parts = await this.copy.readNextChunkParts(slots);
-    if (copied) this.copy.recordRound(countPartBytes(parts));
-    if (parts.length > 0) await this.sendChunk(spec, parts, slots, {});
+    const chunks = await this.copy.readNextChunks(slots, spec.bytesPerSecond);
+    if (copied) this.copy.recordRound(chunks.bytes);
+    if (chunks.steps.length > 0) await this.sendChunks(spec, chunks, slots, {});
     else await this.beginImport(spec, slots);
     if (!copied) this.recordProgress();
     return true;
@@ -301,32 +303,30 @@ export class MigrationDriver {
   private async beginImport(
     spec: MigrationSpec,
     slots: readonly Slot[],
-    parts: readonly ChunkPart[] = [],
+    chunks = noChunks,
   ): Promise<boolean> {
     const terms = slots.map((slot): SlotStepArgs => {
       const { epoch, migration, pins, lastPin } = this.options.shard.slotState(slot);
-      return { ...emptyStepArgs, slot, epoch, change: migration?.from ?? 0, pins, lastPin };
+      const change = migration?.from ?? 0;
+      return { slot, epoch, change, keys: 0, checksum: 0, logTimeMs: 0, pins, lastPin };
     });
-    await this.sendChunk(spec, parts, slots, { before: [this.buildStep('importBegin', terms)] });
+    await this.sendChunks(spec, chunks, slots, { before: [this.buildStep('importBegin', terms)] });
     return true;
   }
 
-  private async sendChunk(
+  private async sendChunks(
     spec: MigrationSpec,
-    parts: readonly ChunkPart[],
+    { steps, bytes, records, whileSending }: Chunks,
     slots: readonly Slot[],
     {
       before = [],
       after = [],
     }: Readonly<Partial<Record<'before' | 'after', readonly MigrationStep[]>>>,
   ): Promise<void> {
-    const bytes = countPartBytes(parts);
-    const { id } = this.options;
-    const chunk: MigrationStep = { kind: 'chunk', id, peer: this.sourceId, parts };
-    const steps = parts.length === 0 ? [] : [chunk];
-    await this.proposeAtTarget(spec, [...before, ...steps, ...after], slots);
+    const request = this.proposeAtTarget(spec, [...before, ...steps, ...after], slots);
+    await (whileSending?.(request) ?? request);
     this.bytesSent += bytes;
-    this.recordsSent += parts.reduce((sum, { records }) => sum + records.length, 0);
+    this.recordsSent += records;
     // Skip throttling during a freeze: little data remains, and clients are waiting for the slots.
     if (!this.freezeTimer.isRunning) await this.waitForThrottle(bytes);
   }
@@ -365,15 +365,15 @@ export class MigrationDriver {
     // If a previous leader froze the slots, first fetch the target's progress.
     if (!this.target.hasReportsFor(slots)) return this.beginImport(spec, slots);
     if (!slots.every((slot) => this.isSealedAtTarget(slot))) {
-      const parts = await this.copy.readNextChunkParts(slots);
+      const chunks = await this.copy.readNextChunks(slots, spec.bytesPerSecond);
       const seal = this.buildStep(
         'seal',
         slots.map((slot): SlotStepArgs => {
           const { change, migration } = shard.slotState(slot);
-          return { ...emptyStepArgs, slot, change, logTimeMs: migration?.logTimeMs ?? 0 };
+          return buildStepArgs(slot, { change, logTimeMs: migration?.logTimeMs ?? 0 });
         }),
       );
-      await this.sendChunk(spec, parts, slots, { after: [seal] });
+      await this.sendChunks(spec, chunks, slots, { after: [seal] });
       const wrong = this.target.findPermanentRejection(slots);
       if (wrong === undefined) return true;
       // Unfreeze the slots before reporting the failure, so that clients do not wait for a slow
@@ -386,7 +386,7 @@ export class MigrationDriver {
       const { change, keys, checksum, migration } =
         this.target.getSlotState(slot) ?? shard.slotState(slot);
       const logTimeMs = migration?.logTimeMs ?? 0;
-      return { ...emptyStepArgs, slot, change, keys, checksum, logTimeMs };
+      return buildStepArgs(slot, { change, keys, checksum, logTimeMs });
     });
     const { mismatchedSlots: mismatchedSlots = [] } = await this.proposeAtSource(
       spec,
@@ -452,12 +452,7 @@ export class MigrationDriver {
       await this.proposeAtSource(spec, 'collect', toEmptyStepArgs(slots));
       return true;
     }
-    const terms = states.map(({ slot, change, epoch }): SlotStepArgs => ({
-      ...emptyStepArgs,
-      slot,
-      change,
-      epoch,
-    }));
+    const terms = states.map(({ slot, change, epoch }) => buildStepArgs(slot, { change, epoch }));
     await this.proposeAtTarget(spec, [this.buildStep('activate', terms)], slots);
     const notActive = states.find(({ slot, epoch }) => {
       const report = this.target.getSlotState(slot);

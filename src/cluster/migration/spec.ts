@@ -18,10 +18,22 @@ export type SourceShard = Pick<
   | 'operations'
   | 'slotState'
   | 'slotsInMigration'
+  | 'level'
   | 'exportScanPart'
+  | 'exportPackedChunk'
   | 'exportChangesPart'
   | 'proposeMigrationStep'
 >;
+
+/** The chunks that travel to the target in one request. */
+export interface Chunks {
+  readonly steps: readonly MigrationStep[];
+  /** The total size of their keys and values. */
+  readonly bytes: number;
+  readonly records: number;
+  /** Wraps the request that carries the chunks, so that the next ones are read meanwhile. */
+  readonly whileSending?: (request: Promise<void>) => Promise<void>;
+}
 
 /**
  * Proposes steps to the target shard's Raft log, and returns the target's states of `slots` after

@@ -12,9 +12,13 @@ import type {
   ChunkPart,
   MigrationStep,
   MigrationRecord,
+  PackedPart,
+  ScanProgress,
   SlotStepArgs,
+  SlotStepKind,
 } from '../migration/migration-step.js';
 import {
+  hasImportedChanges,
   SlotOwnership,
   type MutableSlotState,
   type SlotMigration,
@@ -37,6 +41,8 @@ export function applyMigrationStep(state: WorkingState, step: MigrationStep): re
     for (const part of step.parts) importChunkPart({ state, slot: part.slot, id, peer }, part);
     return [];
   }
+  // `ShardMachine` applies a packed chunk itself, because it must wait for a worker thread.
+  if (step.kind === 'packedChunk') return [];
   const apply = stepHandlers[step.kind];
   return step.slots
     .filter((args) => apply({ state, slot: args.slot, id, peer }, args) === 'differs')
@@ -45,7 +51,7 @@ export function applyMigrationStep(state: WorkingState, step: MigrationStep): re
 
 type StepHandler = (target: StepContext, args: SlotStepArgs) => 'differs' | undefined;
 
-const stepHandlers: Readonly<Record<Exclude<MigrationStep['kind'], 'chunk'>, StepHandler>> = {
+const stepHandlers: Readonly<Record<SlotStepKind, StepHandler>> = {
   exportBegin: applyExportBegin,
   freeze: applyFreeze,
   thaw: applyThaw,
@@ -180,8 +186,7 @@ function importChunkPart(target: StepContext, { progress, records }: ChunkPart):
   if (found === undefined) return;
   const { slot, migration } = found;
   if (progress.kind === 'scan') {
-    if (migration.copied || Buffer.compare(migration.cursor, progress.after) !== 0) return;
-    slot.migration = { ...migration, cursor: progress.next, copied: progress.end };
+    if (!advanceScan(slot, migration, progress)) return;
   } else {
     // Accept a chunk only if it leaves no gap and has new changes. The source makes no changes
     // after the handover, so a delayed chunk cannot then move the slot from `ready` back to
@@ -192,6 +197,28 @@ function importChunkPart(target: StepContext, { progress, records }: ChunkPart):
     slot.ownership = SlotOwnership.importing;
   }
   for (const record of records) importRecord(target, record);
+}
+
+/**
+ * Moves the slot's cursor past a part of a packed chunk. Returns false if the part must be ignored.
+ * Its records are written without a look at existing ones, so it must precede all changes (D84).
+ */
+export function acceptPackedPart(target: StepContext, part: PackedPart): boolean {
+  const found = editIfInMigration(target, SlotOwnership.importing);
+  if (found === undefined || hasImportedChanges(found.migration)) return false;
+  return advanceScan(found.slot, found.migration, part);
+}
+
+/** Moves the scan cursor, unless the part repeats an earlier one or has overtaken one. */
+function advanceScan(
+  slot: MutableSlotState,
+  migration: SlotMigration,
+  { after, next, end }: ScanProgress,
+): boolean {
+  if (migration.copied || Buffer.compare(migration.cursor, after) !== 0) return false;
+  // Copy the cursor, so that the state does not retain the whole log entry.
+  slot.migration = { ...migration, cursor: Buffer.from(next), copied: end };
+  return true;
 }
 
 /** Imports a record. The higher change number wins, whatever the order of arrival (R70, R78). */

@@ -129,6 +129,11 @@ export class Overlay {
    */
   evictClean(): void {
     if (this.bytesSinceEviction < this.options.keptBytesMax) return;
+    this.evictAllClean();
+  }
+
+  /** Evicts all unmodified records. Called when the engine has changed during the batch. */
+  evictAllClean(): void {
     for (const record of this.readSinceEviction) {
       if (record.isChanged) continue;
       record.value = undefined;

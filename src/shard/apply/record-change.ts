@@ -1,8 +1,9 @@
 /** Reads the change number and the expiry from a stored record of any kind that migrates. */
 import { KeyKind } from '../../../storage/index.js';
 import type { RecordKind } from '../migration/change-index.js';
+import type { MigrationRecord } from '../migration/migration-step.js';
 import type { DueRecord } from './command-codec.js';
-import { decodeElement, decodeGarbageMarker } from '../values/element-codec.js';
+import { decodeElement, decodeGarbageMarker, encodeScoreKey } from '../values/element-codec.js';
 import { buildGarbageExpiry, buildKeyExpiry, buildSessionExpiry } from './expiry-index.js';
 import { decodeSessionRecord, decodeValue } from './value-codec.js';
 
@@ -18,6 +19,14 @@ export function readChangeNumber(kind: RecordKind, stored: Uint8Array): number {
     case KeyKind.garbage:
       return decodeGarbageMarker(stored).change;
   }
+}
+
+/** Throws RangeError if `apply` could not decode or index a record from another node (D16). */
+export function checkRecord({ kind, key, change, stored }: MigrationRecord): void {
+  if (stored === undefined) return;
+  const found = readChangeNumber(kind, stored);
+  if (found !== change) throw new RangeError(`a record is of change ${found}, not ${change}`);
+  if (kind === KeyKind.element) encodeScoreKey(key, decodeElement(stored));
 }
 
 /**

@@ -35,6 +35,7 @@ import type { CommandResult } from './command.js';
 import { NextExpiryTimes, readEarliestExpiries } from './expiry-index.js';
 import { applyInParts, applyPrefetchedCommand, keysPerTick } from './incremental-apply.js';
 import { clearOrphanedData } from '../migration/orphaned-ranges.js';
+import { importPackedChunk } from './packed-import.js';
 import { PrefetchPlanner } from './prefetch-planner.js';
 import { Overlay, type RecordId } from './overlay.js';
 import { findSlotOfKey, findSegment, type SlotStates } from '../migration/slot-lookup.js';
@@ -272,7 +273,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { engine, prefix, summary, initialSlots } = this;
     const overlay = new Overlay({ engine, prefix, nextTick, keptBytesMax: this.oldBytesMax });
     const needed = new PrefetchPlanner(this.live, commands);
-    const isLoaded = await prefetchRecords(overlay, needed.listRecords(commands), nextTick);
+    let isLoaded = await prefetchRecords(overlay, needed.listRecords(commands), nextTick);
     const before = (slot: Slot): SlotState | undefined => this.slots.get(slot);
     const pinsBefore = (home: Slot): readonly Slot[] => this.listPins(home);
     const state = new WorkingState({
@@ -300,6 +301,12 @@ export class ShardMachine implements StateMachine<CommandResult> {
       if (command.kind === 'flush') {
         if (commands.length > 1) throw new Error('a flush shares its batch with other commands');
         results[n] = await this.flush(state, command.slots, nextTick);
+      }
+      if (command.kind === 'step' && command.step.kind === 'packedChunk') {
+        await importPackedChunk(engine, state, command.step);
+        // Records that were prefetched as absent may exist now, so later commands load anew (D85).
+        overlay.evictAllClean();
+        isLoaded = false;
       }
       this.journal.add(state.takeEditedSlots(), state, batch);
     }

@@ -13,8 +13,14 @@
  *            records
  *   record = kind u8 (KeyKind; +128 if removed), change u64, key, [stored]
  *   after, next, key, stored = length u32, bytes
+ *
+ * From cluster level 5, the scan travels in packed chunks. Their records stay in one buffer, which
+ * only worker threads encode and store (packed-export.ts, packed-import.ts).
+ *
+ *   packed chunk = count u32, then each part: slot u16, after, next, end u8, length u32;
+ *                  then the records of all parts, back to back
  */
-import type { ByteReader, ByteWriter } from '../../bytes.js';
+import { ByteWriter, type ByteReader } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
 import { parseRecordKind, type RecordKind } from './change-index.js';
 import { decodePins, encodePins, type SlotPin } from './slot-state.js';
@@ -47,22 +53,41 @@ export interface MigrationRecord {
   readonly stored: Uint8Array | undefined;
 }
 
+/** The section of a slot's scan that a part covers. */
+export interface ScanProgress {
+  /** `after` and `next` are scan cursors: record kind u8, then key. Empty means the start. */
+  readonly after: Uint8Array;
+  readonly next: Uint8Array;
+  readonly end: boolean;
+}
+
 /**
  * One slot's records in a chunk. The target applies a part only if it continues the previous one.
  */
 export interface ChunkPart {
   readonly slot: Slot;
   readonly progress:
-    | {
-        readonly kind: 'scan';
-        /** `after` and `next` are scan cursors: record kind u8, then key. Empty means the start. */
-        readonly after: Uint8Array;
-        readonly next: Uint8Array;
-        readonly end: boolean;
-      }
+    | ({ readonly kind: 'scan' } & ScanProgress)
     | { readonly kind: 'changes'; readonly after: number; readonly through: number };
   readonly records: readonly MigrationRecord[];
 }
+
+/** One slot's share of a packed chunk. */
+export interface PackedPart extends ScanProgress {
+  readonly slot: Slot;
+  /** The number of bytes that the part's records take in `PackedChunk.records`. */
+  readonly length: number;
+}
+
+/** Scanned records of any number of slots. It has no changes and no removed records. */
+export interface PackedChunk {
+  readonly parts: readonly PackedPart[];
+  /** The encoded records, in the order of the parts. */
+  readonly records: Uint8Array;
+}
+
+/** The cluster level from which packed chunks may be proposed. */
+export const packedChunkLevel = 5;
 
 const stepCodes = {
   /** The source starts recording changes in the change index. */
@@ -95,6 +120,7 @@ const stepCodes = {
 const chunkCode = 11;
 /** The code of an `importBegin` step whose slots have pins. */
 const importPinsCode = 12;
+const packedChunkCode = 13;
 
 export type SlotStepKind = keyof typeof stepCodes;
 
@@ -111,7 +137,20 @@ export type MigrationStep =
       readonly id: number;
       readonly peer: number;
       readonly parts: readonly ChunkPart[];
-    };
+    }
+  | PackedChunkStep;
+
+export interface PackedChunkStep extends PackedChunk {
+  readonly kind: 'packedChunk';
+  readonly id: number;
+  readonly peer: number;
+}
+
+/** Lists the slots that a step names. */
+export function listStepSlots(step: MigrationStep): readonly Slot[] {
+  const named = step.kind === 'chunk' || step.kind === 'packedChunk' ? step.parts : step.slots;
+  return named.map(({ slot }) => slot);
+}
 
 /** The steps that the source shard applies. The target applies all others. */
 export const sourceSteps: ReadonlySet<MigrationStep['kind']> = new Set<MigrationStep['kind']>([
@@ -136,9 +175,17 @@ export const emptyStepArgs: Omit<SlotStepArgs, 'slot'> = {
   logTimeMs: 0,
 };
 
+/** Builds args whose other numbers are 0. It lists the fields, because a spread is much slower. */
+export function buildStepArgs(
+  slot: Slot,
+  { epoch = 0, change = 0, keys = 0, checksum = 0, logTimeMs = 0 }: Partial<SlotStepArgs> = {},
+): SlotStepArgs {
+  return { slot, epoch, change, keys, checksum, logTimeMs };
+}
+
 /** Builds all-zero args, for a step that needs only the slot numbers. */
 export function toEmptyStepArgs(slots: Iterable<Slot>): readonly SlotStepArgs[] {
-  return Array.from(slots, (slot) => ({ slot, ...emptyStepArgs }));
+  return Array.from(slots, (slot) => buildStepArgs(slot));
 }
 
 /** Returns the total size of the keys and values in the parts. */
@@ -150,10 +197,15 @@ export function countPartBytes(parts: readonly ChunkPart[]): number {
 }
 
 export function encodeStep(writer: ByteWriter, step: MigrationStep): void {
-  const withPins = step.kind === 'importBegin' && step.slots.some(hasPins);
-  writer.u8(step.kind === 'chunk' ? chunkCode : withPins ? importPinsCode : stepCodes[step.kind]);
+  const code = getStepCode(step);
+  const withPins = code === importPinsCode;
+  writer.u8(code);
   writer.u64(step.id);
   writer.u32(step.peer);
+  if (step.kind === 'packedChunk') {
+    encodePackedChunk(writer, step);
+    return;
+  }
   if (step.kind === 'chunk') {
     writer.u32(step.parts.length);
     for (const part of step.parts) encodePart(writer, part);
@@ -173,6 +225,13 @@ export function encodeStep(writer: ByteWriter, step: MigrationStep): void {
   }
 }
 
+function getStepCode(step: MigrationStep): number {
+  if (step.kind === 'chunk') return chunkCode;
+  if (step.kind === 'packedChunk') return packedChunkCode;
+  const withPins = step.kind === 'importBegin' && step.slots.some(hasPins);
+  return withPins ? importPinsCode : stepCodes[step.kind];
+}
+
 function hasPins({ pins = [], lastPin = 0 }: SlotStepArgs): boolean {
   return pins.length > 0 || lastPin > 0;
 }
@@ -183,6 +242,8 @@ export function decodeStep(reader: ByteReader): MigrationStep {
   const [id, peer] = [reader.u64(), reader.u32()];
   if (code === chunkCode)
     return { kind: 'chunk', id, peer, parts: reader.list(() => decodePart(reader)) };
+  if (code === packedChunkCode)
+    return { kind: 'packedChunk', id, peer, ...decodePackedChunk(reader) };
   const withPins = code === importPinsCode;
   const kind = withPins ? 'importBegin' : kindsByCode.get(code);
   if (kind === undefined) throw new RangeError(`migration step ${code}: use a newer program`);
@@ -205,9 +266,7 @@ function encodePart(writer: ByteWriter, { slot, progress, records }: ChunkPart):
   writer.u16(slot);
   if (progress.kind === 'scan') {
     writer.u8(1);
-    writer.lengthPrefixed(progress.after);
-    writer.lengthPrefixed(progress.next);
-    writer.bool(progress.end);
+    encodeScanProgress(writer, progress);
   } else {
     writer.u8(2);
     writer.u64(progress.after);
@@ -215,6 +274,48 @@ function encodePart(writer: ByteWriter, { slot, progress, records }: ChunkPart):
   }
   writer.u32(records.length);
   for (const record of records) encodeRecord(writer, record);
+}
+
+function encodeScanProgress(writer: ByteWriter, { after, next, end }: ScanProgress): void {
+  writer.lengthPrefixed(after);
+  writer.lengthPrefixed(next);
+  writer.bool(end);
+}
+
+function decodeScanProgress(reader: ByteReader): ScanProgress {
+  return { after: reader.lengthPrefixed(), next: reader.lengthPrefixed(), end: reader.bool() };
+}
+
+function encodePackedChunk(writer: ByteWriter, { parts, records }: PackedChunk): void {
+  writer.u32(parts.length);
+  for (const part of parts) {
+    writer.u16(part.slot);
+    encodeScanProgress(writer, part);
+    writer.u32(part.length);
+  }
+  writer.raw(records);
+}
+
+function decodePackedChunk(reader: ByteReader): PackedChunk {
+  const parts = reader.list((): PackedPart => {
+    const slot = reader.u16() as Slot;
+    const { after, next, end } = decodeScanProgress(reader);
+    return { slot, after, next, end, length: reader.u32() };
+  });
+  return { parts, records: reader.raw(parts.reduce((sum, { length }) => sum + length, 0)) };
+}
+
+/** Converts parts of a scan to a packed chunk with the same effect. */
+export function packScanParts(parts: readonly ChunkPart[]): PackedChunk {
+  const writer = new ByteWriter(countPartBytes(parts));
+  const packed = parts.map(({ slot, progress, records }): PackedPart => {
+    if (progress.kind !== 'scan') throw new TypeError('a packed chunk cannot hold changes');
+    const start = writer.size;
+    for (const record of records) encodeRecord(writer, record);
+    const { after, next, end } = progress;
+    return { slot, after, next, end, length: writer.size - start };
+  });
+  return { parts: packed, records: writer.finish() };
 }
 
 /** Encodes a record in the format shared by migration chunks and backups. */
@@ -239,14 +340,7 @@ function decodePart(reader: ByteReader): ChunkPart {
 
 function decodeProgress(reader: ByteReader): ChunkPart['progress'] {
   const kind = reader.u8();
-  if (kind === 1) {
-    return {
-      kind: 'scan',
-      after: reader.lengthPrefixed(),
-      next: reader.lengthPrefixed(),
-      end: reader.bool(),
-    };
-  }
+  if (kind === 1) return { kind: 'scan', ...decodeScanProgress(reader) };
   if (kind !== 2) throw new RangeError(`chunk part of kind ${kind}`);
   return { kind: 'changes', after: reader.u64(), through: reader.u64() };
 }

@@ -214,6 +214,14 @@ export function findNewOwner({ ownership, migration }: SlotState): number | unde
   return hasLeft ? migration?.peer : undefined;
 }
 
+/**
+ * Returns whether the target has applied changes of the source. Until then, its copy holds only the
+ * scanned records before the cursor.
+ */
+export function hasImportedChanges({ from, through }: SlotMigration): boolean {
+  return through > from;
+}
+
 const validOwnershipCodes = new Set<number>(Object.values(SlotOwnership));
 
 export function encodeSlotState(state: SlotState): Uint8Array {

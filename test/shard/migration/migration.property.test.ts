@@ -24,6 +24,7 @@ const wanted = [
   'exportBegin',
   'importBegin',
   'chunk',
+  'packedChunk',
   'freeze',
   'thaw',
   'seal',

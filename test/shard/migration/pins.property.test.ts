@@ -27,6 +27,7 @@ const wanted = [
   'exportBegin',
   'importBegin',
   'chunk',
+  'packedChunk',
   'freeze',
   'seal',
   'handover',

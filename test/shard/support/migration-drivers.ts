@@ -12,9 +12,11 @@ import {
   sourceSteps,
   type ChunkPart,
   type MigrationStep,
+  type PackedChunk,
   type SlotStepKind,
   type SlotStepArgs,
 } from '../../../src/shard/migration/migration-step.js';
+import { readPackedChunk } from '../../../src/shard/packed-export.js';
 import {
   SlotOwnership,
   type SlotMigration,
@@ -42,6 +44,9 @@ export type StepKind = SlotStepKind | 'chunk';
 /** Returns whether the slot belongs to the plan's migration. */
 const isIn = ({ id }: Plan, { migration }: Pick<SlotState, 'migration'>): boolean =>
   migration?.id === id;
+/** A replica that has not yet applied the start of the export cannot supply its data. */
+const isExporting = (plan: Plan, state: SlotState): boolean =>
+  isIn(plan, state) && state.ownership !== SlotOwnership.absent;
 export const isGiven = (plan: Plan, { source }: Ends): boolean =>
   source.ownership === SlotOwnership.handedOver && isIn(plan, source);
 /** Returns whether the source can no longer hand the slot over in this migration. */
@@ -174,6 +179,8 @@ export class Driver {
       const slots = some.map(({ slot, ends }) => this.told(termsOf(kind, slot, ends), kind));
       return { kind, id: plan.id, peer, slots };
     }
+    const packed = random.chance(0.5) ? await this.readPacked(plan, some) : undefined;
+    if (packed !== undefined) return { kind: 'packedChunk', id: plan.id, peer, ...packed };
     const parts: ChunkPart[] = [];
     for (const { slot, ends } of some) {
       const part = await this.part(plan, slot, ends);
@@ -195,6 +202,33 @@ export class Driver {
     };
   }
 
+  /** Reads a packed chunk that continues the unfinished scans, or one that may overtake another. */
+  private async readPacked(
+    plan: Plan,
+    slots: readonly { readonly slot: Slot; readonly ends: Ends }[],
+  ): Promise<PackedChunk | undefined> {
+    const { random } = this.world;
+    const shard = this.world.shard(plan.source);
+    const { machine } = random.chance(0.7) ? shard.first : shard.anyReplica();
+    const positions = slots
+      .filter(({ slot }) => isExporting(plan, machine.slotState(slot)))
+      .map(({ slot, ends }) => ({ slot, ...this.choosePosition(plan, slot, ends) }))
+      .filter(({ copied }) => !copied)
+      .toSorted((a, b) => a.slot - b.slot);
+    if (positions.length === 0) return undefined;
+    const room = { bytesMax: random.integer(1, 600), lengthMax: random.integer(1, 12) };
+    const { parts, records } = await readPackedChunk(machine, positions, room);
+    for (const part of parts) this.sent.set(`${plan.id}/${part.slot}`, { kind: 'scan', ...part });
+    return { parts, records };
+  }
+
+  /** Returns the target's progress, or sometimes that after a chunk that is still in transit. */
+  private choosePosition(plan: Plan, slot: Slot, ends: Ends): Position {
+    const wanted = positionOf(plan, ends.target);
+    const sent = this.sent.get(`${plan.id}/${slot}`);
+    return sent !== undefined && this.world.random.chance(0.3) ? behind(sent, wanted) : wanted;
+  }
+
   /**
    * Reads the next chunk that the target needs, while the source replica keeps applying entries.
    */
@@ -202,14 +236,9 @@ export class Driver {
     const { random } = this.world;
     const shard = this.world.shard(plan.source);
     const replica = random.chance(0.7) ? shard.first : shard.anyReplica();
-    const state = replica.machine.slotState(slot);
-    // A replica that has not yet applied the start of the export cannot supply its data.
-    const knows = isIn(plan, state) && state.ownership !== SlotOwnership.absent;
-    if (!knows) return undefined;
+    if (!isExporting(plan, replica.machine.slotState(slot))) return undefined;
     const name = `${plan.id}/${slot}`;
-    const wanted = positionOf(plan, ends.target);
-    const sent = this.sent.get(name);
-    const next = sent !== undefined && random.chance(0.3) ? behind(sent, wanted) : wanted;
+    const next = this.choosePosition(plan, slot, ends);
     // Changed records may be sent before the initial copy is complete.
     const from = random.chance(0.15) ? { ...next, copied: true } : next;
     const reading = nextPart(replica, plan, slot, from, {

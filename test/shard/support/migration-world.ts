@@ -14,7 +14,7 @@ import {
 } from '../../../src/shard/apply/command-codec.js';
 import type { CommandResult, Write } from '../../../src/shard/apply/command.js';
 import { encodeCommit, type OptimisticCommit } from '../../../src/shard/apply/optimistic-commit.js';
-import type { MigrationStep } from '../../../src/shard/migration/migration-step.js';
+import { listStepSlots, type MigrationStep } from '../../../src/shard/migration/migration-step.js';
 import { findHashSlot } from '../../../src/shard/apply/write-slot.js';
 import {
   isMoving,
@@ -198,7 +198,7 @@ export class MigrationWorld {
     step: MigrationStep,
     command: Uint8Array,
   ): Promise<CommandResult> {
-    const touched = slotsOfStep(step);
+    const touched = listStepSlots(step);
     const before = touched.map((slot) => shard.state(slot));
     const result = await shard.append(command);
     for (const [n, slot] of touched.entries()) {
@@ -336,10 +336,6 @@ export const ownershipOf = ({ ownership, migration }: SlotState): string => {
   return `${name}(${migration?.id ?? ''})`;
 };
 
-export function slotsOfStep(step: MigrationStep): readonly Slot[] {
-  return (step.kind === 'chunk' ? step.parts : step.slots).map(({ slot }) => slot);
-}
-
 function describeSent(sent: Sent): string {
   const shown = (value: unknown): string => JSON.stringify(plain(value));
   switch (sent.kind) {
@@ -350,8 +346,9 @@ function describeSent(sent: Sent): string {
     case 'expire':
       return `expire ${sent.due.map(({ kind, key, dueMs }) => `${kind} ${text(key)} ${dueMs}`).join()}`;
     case 'step': {
-      const { kind, id } = sent.step;
-      return `${kind}(${id}) ${shown(sent.step.kind === 'chunk' ? sent.step.parts : sent.step.slots)}`;
+      const { step } = sent;
+      const isChunk = step.kind === 'chunk' || step.kind === 'packedChunk';
+      return `${step.kind}(${step.id}) ${shown(isChunk ? step.parts : step.slots)}`;
     }
   }
 }

@@ -46,10 +46,10 @@ export class TwoShards {
   id = 1;
 
   /** `engine` is used by the source shard. */
-  constructor(slots: readonly Slot[], engine?: Engine) {
+  constructor(slots: readonly Slot[], engine?: Engine, targetEngine?: Engine) {
     this.slots = slots;
     this.source = Replica.fresh(engine);
-    this.target = Replica.fresh(undefined, 2, (engine, prefix) => new EmptyShard(engine, prefix));
+    this.target = Replica.fresh(targetEngine, 2, (...at) => new EmptyShard(...at));
   }
 
   stateAt(replica: Replica, slot = this.slots[0] ?? (0 as Slot)): SlotState {

@@ -25,6 +25,7 @@ const occurrences = [
   'slot handed over',
   'slots frozen',
   'import ended without the slot',
+  'cluster upgraded',
   'migration done',
   'migration cancelled by the source',
   'migration failed',

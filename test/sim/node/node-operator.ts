@@ -18,6 +18,7 @@ import {
   type MigrationRecord,
   type Topology,
 } from '../../../src/meta/topology/topology.js';
+import { supportedClusterLevel } from '../../../src/config/level.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import type { SimRandom } from '../random.js';
 import { Life } from './process-lifetime.js';
@@ -82,6 +83,14 @@ export class NodeOperator {
     };
     for (const [name, value] of Object.entries(settings))
       await this.insist({ kind: 'setSetting', name, value });
+  }
+
+  /** Raises the cluster level. The metadata leader refuses that while a node is unreachable. */
+  async upgrade(): Promise<void> {
+    const command = { kind: 'setLevel', level: supportedClusterLevel };
+    while (this.world.isStormy && (await this.change(command)) !== 'done') await this.pause(100);
+    if (this.topology.level === supportedClusterLevel)
+      this.world.coverage.count('cluster upgraded');
   }
 
   /** Retries a command until it succeeds or is definitely rejected. */

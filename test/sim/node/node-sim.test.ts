@@ -33,6 +33,7 @@ describe('the simulation of whole nodes', () => {
       'blocking pop ok',
       'asked a pin',
       'pin handed over',
+      'cluster upgraded',
       'damage found',
       'history linearizable',
     ];

@@ -3,6 +3,7 @@
  * clients and an operator during faults, then heals the faults and requires convergence. Time is
  * virtual, and all pending promises settle between two events, so a run is a function of its seed.
  */
+import { supportedClusterLevel } from '../../../src/config/level.js';
 import { Coverage, type CoverageCounts } from '../coverage.js';
 import { SimRandom } from '../random.js';
 import { Timeline } from '../timeline.js';
@@ -165,6 +166,7 @@ class NodeSim implements NodeWorld {
       trace.line(
         `plan ${JSON.stringify({ ...plan, faults: [...plan.faults], operations: [...plan.operations] })}`,
       );
+    if (plan.isUpgraded) this.peers.level = supportedClusterLevel - 1;
     for (let place = 1; place <= plan.nodes; place++) this.addNode(place, []);
     await this.until('the cluster is made', birthMaxMs, this.operator.init());
     await this.while(birthMaxMs, 'leaders of a new cluster', () => this.convergence.leaderless());
@@ -173,6 +175,7 @@ class NodeSim implements NodeWorld {
     const work = Promise.all(this.clients.map((client) => client.work()));
     this.operator.begin();
     this.nemesis.begin();
+    if (plan.isUpgraded) this.scheduleUpgrade(stormMs / 2);
     if (this.script === undefined) await this.pass(stormMs);
     else await this.until('the script', scriptMaxMs, this.script.play());
     this.heal();
@@ -188,6 +191,15 @@ class NodeSim implements NodeWorld {
     this.countEnded();
     this.record.checkRevisions();
     for (const decision of linearized(this.record)) this.coverage.count(`history ${decision}`);
+  }
+
+  private scheduleUpgrade(afterMs: number): void {
+    this.timeline.after(afterMs, () => {
+      this.peers.level = supportedClusterLevel;
+      this.operator.upgrade().catch((error: unknown) => {
+        this.fail(error);
+      });
+    });
   }
 
   fail(error: unknown): void {

@@ -43,6 +43,8 @@ export interface PeersOptions {
 export class Peers {
   readonly options: PeersOptions;
   readonly open = new Map<NodeId, SimTransport>();
+  /** The highest cluster level that the nodes report to each other. */
+  level = supportedClusterLevel;
 
   constructor(options: PeersOptions) {
     this.options = options;
@@ -236,7 +238,7 @@ class SimTransport implements PeerTransport {
         const connected = this.heardMs.has(node);
         const theirs = this.peersOf.open.get(node)?.life.wallMs();
         const wallMs = connected ? theirs : undefined;
-        const level = connected ? supportedClusterLevel : undefined;
+        const level = connected ? this.peersOf.level : undefined;
         return {
           node,
           connected,

@@ -89,6 +89,8 @@ export interface NodePlan {
   readonly replaceAfterMs: number;
   readonly freezeMsMax: number;
   readonly bytesPerSecond: number;
+  /** Whether the cluster starts one level lower, and is upgraded in the middle of the faults. */
+  readonly isUpgraded: boolean;
   /** The mean interval of each enabled kind of fault, in milliseconds. */
   readonly faults: ReadonlyMap<NodeFault, number>;
   readonly operations: ReadonlyMap<NodeOperation, number>;
@@ -189,6 +191,7 @@ export function drawNodePlan(seed: number): NodePlan {
       [65_536, 3],
       [33_554_432, 5],
     ]),
+    isUpgraded: seed % 5 === 0,
     faults: calm ? new Map() : new Map([...faults, ...damage]),
     operations: new Map([...operations, ...reshaping]),
     restartElectionsMax: random.weighted([
