@@ -6,6 +6,7 @@
  */
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';
 import { KvError, type QuorateClient } from '../client/index.js';
+import { decodeClusterLevel } from '../config/level.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
@@ -37,6 +38,7 @@ export async function restoreBackup(
   options: RestoreOptions,
 ): Promise<TopologyReply> {
   const topology = await createCluster(client, manifest, options);
+  const level = decodeClusterLevel(topology.level);
   const homes = groupByHashSlot(manifest);
   let [slots, bytes] = [0, 0];
   const onDone = (done: readonly HashSlotData[]): void => {
@@ -57,7 +59,7 @@ export async function restoreBackup(
   const interleaved = batches.toSorted((a, b) => a.n - b.n);
   await runWorkers(concurrentBatches, interleaved, async (own) => {
     for (const { shardId, homes: some } of own)
-      await new ShardImport({ client, shardId, repository, manifest, onDone }).run(some);
+      await new ShardImport({ client, shardId, level, repository, manifest, onDone }).run(some);
   });
   return topology;
 }

@@ -2,18 +2,25 @@
  * Imports slots from a backup into one shard of a new cluster. It sends the same steps as the
  * source of a migration: `importBegin`, chunks of records, `seal` and `activate`.
  */
-import { ByteReader, ByteWriter, KiB } from '../bytes.js';
+import { ByteReader, ByteWriter, KiB, MiB } from '../bytes.js';
 import type { QuorateClient } from '../client/index.js';
 import {
   countPartBytes,
   encodeStep,
-  emptyStepArgs,
+  buildStepArgs,
+  packedChunkLevel,
+  packScanParts,
   type ChunkPart,
   type MigrationStep,
   type SlotStepKind,
   type SlotStepArgs,
 } from '../shard/migration/migration-step.js';
-import { decodeSlotState, SlotOwnership, type SlotState } from '../shard/migration/slot-state.js';
+import {
+  decodeSlotState,
+  hasImportedChanges,
+  SlotOwnership,
+  type SlotState,
+} from '../shard/migration/slot-state.js';
 import type { Slot } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
@@ -39,6 +46,8 @@ export interface HashSlotData {
 export interface ImportOptions {
   readonly client: Pick<QuorateClient, 'stepMigration'>;
   readonly shardId: number;
+  /** The cluster level of the new cluster, which decides whether records travel in packed chunks. */
+  readonly level: number;
   readonly repository: BackupRepository;
   readonly manifest: Manifest;
   /** Called with each batch of slots that now serve requests. */
@@ -60,8 +69,9 @@ const sourceShardId = 0;
 const changeNumberGap = 1e9;
 const chunkBytesMax = 512 * KiB;
 const chunkRecordsMax = 2048;
-/** The maximum number of small slots that are imported in one batch. */
+/** The size limits of a batch of slots, which begin to serve together. */
 const batchSlotsMax = 256;
+const batchBytesMax = 64 * MiB;
 
 export class ShardImport {
   private readonly options: ImportOptions;
@@ -98,9 +108,9 @@ export class ShardImport {
   ): readonly PendingImport[] {
     if (state?.migration?.id === restoreMigrationId) {
       const { cursor, copied } = state.migration;
-      return [
-        { ...hashSlot, copied, sent: cursor.byteLength === 0 ? 0 : new ByteReader(cursor).u64() },
-      ];
+      const sent = cursor.byteLength === 0 ? 0 : new ByteReader(cursor).u64();
+      const acceptsPacked = copied || !hasImportedChanges(state.migration);
+      return [{ ...hashSlot, copied, sent, acceptsPacked }];
     }
     if (state !== undefined && state.lastEndedMigration >= restoreMigrationId) return [];
     throw new UsageError(
@@ -113,16 +123,15 @@ export class ShardImport {
     hashSlots: readonly PendingImport[],
     reader: SlotReader,
   ): Promise<void> {
+    const isPacked =
+      this.options.level >= packedChunkLevel && hashSlots.every((each) => each.acceptsPacked);
     let [parts, bytes]: [ChunkPart[], number] = [[], 0];
     for (const hashSlot of hashSlots) {
       for await (const part of this.readChunkParts(hashSlot, reader)) {
         parts.push(part);
         bytes += countPartBytes([part]);
         if (bytes < chunkBytesMax) continue;
-        await this.executeSteps(
-          [],
-          [{ kind: 'chunk', id: restoreMigrationId, peer: sourceShardId, parts }],
-        );
+        await this.executeSteps([], buildChunkSteps(parts, isPacked));
         [parts, bytes] = [[], 0];
       }
       const { slot, change } = hashSlot;
@@ -133,13 +142,8 @@ export class ShardImport {
       ...buildSlotStepArgs(hashSlot),
       change: hashSlot.change + changeNumberGap,
     }));
-    const chunk: MigrationStep = {
-      kind: 'chunk',
-      id: restoreMigrationId,
-      peer: sourceShardId,
-      parts,
-    };
-    const ready = await this.executeSteps(hashSlots, [chunk, buildMigrationStep('seal', ends)]);
+    const chunks = buildChunkSteps(parts, isPacked);
+    const ready = await this.executeSteps(hashSlots, [...chunks, buildMigrationStep('seal', ends)]);
     for (const [n, hashSlot] of hashSlots.entries()) this.verifyImportedSlot(hashSlot, ready[n]);
     const active = await this.executeSteps(hashSlots, [buildMigrationStep('activate', ends)]);
     const inactive = hashSlots.find(
@@ -227,13 +231,18 @@ interface PendingImport extends HashSlotData {
   readonly copied: boolean;
   /** The number of records that the shard has received. */
   readonly sent: number;
+  /**
+   * False if a concurrent restore has raised the slot's change number before its last record. The
+   * shard then ignores packed chunks for the slot.
+   */
+  readonly acceptsPacked: boolean;
 }
 
 /** Groups small slots into batches. A large slot gets a batch of its own. */
 function* splitIntoBatches(hashSlots: readonly HashSlotData[]): Generator<readonly HashSlotData[]> {
   let [batch, bytes]: [HashSlotData[], number] = [[], 0];
   for (const hashSlot of hashSlots) {
-    const isFull = batch.length === batchSlotsMax || bytes + hashSlot.totals.bytes > chunkBytesMax;
+    const isFull = batch.length === batchSlotsMax || bytes + hashSlot.totals.bytes > batchBytesMax;
     if (batch.length > 0 && isFull) {
       yield batch;
       [batch, bytes] = [[], 0];
@@ -244,8 +253,18 @@ function* splitIntoBatches(hashSlots: readonly HashSlotData[]): Generator<readon
   if (batch.length > 0) yield batch;
 }
 
+/** Builds the steps that carry the parts. A packed chunk holds only records, so changes follow it. */
+function buildChunkSteps(parts: readonly ChunkPart[], isPacked: boolean): readonly MigrationStep[] {
+  const ids = { id: restoreMigrationId, peer: sourceShardId };
+  if (!isPacked) return [{ kind: 'chunk', ...ids, parts }];
+  const scans = parts.filter(({ progress }) => progress.kind === 'scan');
+  const changes = parts.filter(({ progress }) => progress.kind === 'changes');
+  const packed: MigrationStep = { kind: 'packedChunk', ...ids, ...packScanParts(scans) };
+  return changes.length === 0 ? [packed] : [packed, { kind: 'chunk', ...ids, parts: changes }];
+}
+
 function buildSlotStepArgs({ slot, change, logTimeMs }: HashSlotData): SlotStepArgs {
-  return { ...emptyStepArgs, slot, epoch: 1, change, logTimeMs };
+  return buildStepArgs(slot, { epoch: 1, change, logTimeMs });
 }
 
 function buildMigrationStep(kind: SlotStepKind, slots: readonly SlotStepArgs[]): MigrationStep {

@@ -19,10 +19,15 @@ class Target {
   readonly shards = new TwoShards([]);
   /** The number of RPCs that still get a reply. */
   left = 0;
+  /** The kinds of steps that have arrived. */
+  readonly kinds = new Set<string>();
 
   async stepMigration({ steps, slots }: StepMigrationRequest): Promise<StepMigrationReply> {
     const { shards } = this;
-    for (const step of steps) await shards.step(shards.target, decodeStep(new ByteReader(step)));
+    for (const step of steps.map((each) => decodeStep(new ByteReader(each)))) {
+      this.kinds.add(step.kind);
+      await shards.step(shards.target, step);
+    }
     // The steps have been applied, but the reply is lost.
     if (this.left-- <= 0) throw new Error('interrupted');
     return {
@@ -41,7 +46,7 @@ describe('the import of a slot from a backup', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it("resumes and completes after repeated lost replies, and raises the slot's change counter", async () => {
+  it("resumes and completes after repeated lost replies, and raises the slot's change counter, while the cluster level rises", async () => {
     const { manifest } = await writeBackup(
       repository,
       createFakeCut([{ slot, chunks: [records] }]),
@@ -58,7 +63,9 @@ describe('the import of a slot from a backup', () => {
     let interruptions = 0;
     for (let isDone = false; !isDone && interruptions < 20;) {
       target.left = 2;
-      isDone = await new ShardImport(options).run(homes).then(
+      const level = interruptions === 0 ? 4 : 5;
+      expect(target.kinds.has('packedChunk')).to.equal(interruptions > 1);
+      isDone = await new ShardImport({ ...options, level }).run(homes).then(
         () => true,
         (error: unknown) => {
           expect(String(error)).to.equal('Error: interrupted');
@@ -76,6 +83,29 @@ describe('the import of a slot from a backup', () => {
       expect((await target.shards.target.get(`{a}${n}`))?.value).to.deep.equal(value(n));
   });
 
+  it('D84: completes a slot whose change counter a concurrent restore has raised too early', async () => {
+    const { manifest } = await writeBackup(
+      repository,
+      createFakeCut([{ slot, chunks: [records.slice(0, 10)] }]),
+    );
+    const homes = manifest.slots.map((each): HashSlotData => ({
+      ...each,
+      slot,
+      totals: each,
+      chains: [each],
+    }));
+    const target = new Target();
+    const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
+    const run = (): Promise<void> => new ShardImport({ ...options, level: 5 }).run(homes);
+    expect(String(await run().catch((error: unknown) => error))).to.equal('Error: interrupted');
+    const progress = { kind: 'changes', after: 9, through: 1e9 + 9 } as const;
+    await target.shards.chunk([{ slot, progress, records: [] }]);
+    target.left = 100;
+    await run();
+    const state = target.shards.stateAt(target.shards.target, slot);
+    expect(state).to.include({ ownership: SlotOwnership.owned, keys: 10 });
+  });
+
   for (const field of ['sum', 'keys'] as const)
     it(`fails before activating a slot that differs from the manifest in its ${field}`, async () => {
       const { manifest } = await writeBackup(
@@ -91,7 +121,9 @@ describe('the import of a slot from a backup', () => {
       const target = new Target();
       target.left = 100;
       const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
-      const reason: unknown = await new ShardImport(options).run(homes).catch((e: unknown) => e);
+      const reason: unknown = await new ShardImport({ ...options, level: 5 })
+        .run(homes)
+        .catch((e: unknown) => e);
       expect(String(reason)).to.match(/differ from the 1[01] of backup .* does not serve/);
       const { ownership } = target.shards.stateAt(target.shards.target, slot);
       expect(ownership).to.equal(SlotOwnership.ready);
