@@ -19,7 +19,7 @@ import type { GroupContext } from './group-context.js';
 import type { ProposeOutcome } from './group.js';
 import type { StateHashes } from './state-hashes.js';
 
-/** Applying counts as stalled once it has waited this long for a worker thread to open a scan. */
+/** Applying counts as stalled once it has waited this long for a worker thread. */
 const threadStartMsMax = 5000;
 
 /** The log position of a synced applied index. The log is compacted only at checkpoints. */
@@ -168,6 +168,7 @@ export class Applier<R> {
       batch,
       this.yieldToEventLoop,
       (entry) => this.driver.getResultBudget(entry),
+      (job) => this.reportProgressUntil(job),
     );
     if (results.length !== commands.length) {
       throw new Error(

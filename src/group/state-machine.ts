@@ -29,6 +29,9 @@ export interface Applied<R> {
  */
 export type ResultBudget = (part: number, bytes: number) => boolean;
 
+/** Waits for an engine job, which may first have to start a worker thread. */
+export type AwaitJob = <T>(job: Promise<T>) => Promise<T>;
+
 export interface StateMachine<R> {
   /**
    * The range that contains all engine keys of this replica. A snapshot covers exactly this range.
@@ -40,13 +43,15 @@ export interface StateMachine<R> {
    * Applies committed commands in order and adds their writes to `batch`. The applier adds the
    * applied index and writes the batch before it calls this again. Reads see the engine plus the
    * batch so far. Long work must await `nextTick` every few milliseconds, so that heartbeats and
-   * other groups keep running. `getResultBudget` limits the size of a command's result.
+   * other groups keep running. `getResultBudget` limits the size of a command's result. An engine
+   * job must be passed to `awaitJob`, so that the wait is not mistaken for a hung disk.
    */
   apply(
     commands: readonly Entry[],
     batch: EngineBatch,
     nextTick: () => Promise<void>,
     getResultBudget: (command: Entry) => ResultBudget,
+    awaitJob: AwaitJob,
   ): Promise<Applied<R>>;
   /**
    * Called once the batch of the last `apply` is in the engine, to make its changes visible to

@@ -5,7 +5,7 @@
 import { stateMachineKey, stateMachineRange } from '../../storage/index.js';
 import type { Engine, EngineBatch, KeyRange } from '../../storage/index.js';
 import type { Entry } from '../../raft/index.js';
-import type { Applied, Leadership, StateMachine } from '../../src/group/state-machine.js';
+import type { Applied, AwaitJob, Leadership, StateMachine } from '../../src/group/state-machine.js';
 
 export interface LedgerResult {
   /** Number of commands applied up to this one. */
@@ -24,7 +24,7 @@ export class Ledger implements StateMachine<LedgerResult> {
   /** The command that a new leader proposes first. */
   opening: string | undefined;
   /** Called before a batch is applied. A test may make it wait or throw. */
-  onApply: (commands: readonly Entry[], nextTurn: () => Promise<void>) => Promise<void> = () =>
+  onApply: (commands: readonly Entry[], nextTurn: () => Promise<void>, awaitJob: AwaitJob) => Promise<void> = () =>
     Promise.resolve();
   private readonly engine: Engine;
   private readonly prefix: Uint8Array;
@@ -44,8 +44,10 @@ export class Ledger implements StateMachine<LedgerResult> {
     commands: readonly Entry[],
     batch: EngineBatch,
     nextTurn: () => Promise<void>,
+    _getResultBudget: unknown,
+    awaitJob: AwaitJob,
   ): Promise<Applied<LedgerResult>> {
-    await this.onApply(commands, nextTurn);
+    await this.onApply(commands, nextTurn, awaitJob);
     const results = commands.map((command) => {
       this.pending++;
       batch.put(stateMachineKey(this.prefix, numberOf(this.pending)), command.data);

@@ -266,6 +266,22 @@ describe('a Raft proposal', () => {
       expect(leader.group().term).to.equal(term);
     }));
 
+  it('that waits for a worker thread to start does not depose the leader', () =>
+    withCluster({}, async (cluster) => {
+      const leader = await cluster.leader();
+      const { term } = leader.group();
+      leader.ledger().onApply = (_commands, _nextTurn, awaitJob) =>
+        awaitJob(
+          new Promise<void>((resolve) => {
+            cluster.clock.after(2 * quickRaft.stalledTicksMax * tickMs, resolve);
+          }),
+        );
+      const outcome = await cluster.outcome(propose(leader, 'bulk'));
+      expect(outcome.kind).to.equal('applied');
+      expect(leader.group().isLeader).to.equal(true);
+      expect(leader.group().term).to.equal(term);
+    }));
+
   it("is applied exactly once if the leader's disk hangs and another node takes over", () =>
     withCluster({}, async (cluster) => {
       await cluster.write('before');

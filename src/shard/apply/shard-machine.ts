@@ -16,7 +16,7 @@ import {
   type KeyRange,
 } from '../../../storage/index.js';
 import { ByteReader, ByteWriter } from '../../bytes.js';
-import type { Applied, Leadership, ResultBudget, StateMachine } from '../../group/state-machine.js';
+import type { Applied, AwaitJob, Leadership, ResultBudget, StateMachine } from '../../group/state-machine.js';
 import type { Clock } from '../../observe/clock.js';
 import { timeSlice, timeSliceMs } from '../../observe/time-slice.js';
 import { isPin, type HashSlotSegment } from '../../slots/pins.js';
@@ -268,22 +268,21 @@ export class ShardMachine implements StateMachine<CommandResult> {
     batch: EngineBatch,
     nextTick = resolveImmediately,
     getResultBudget: (command: Entry) => ResultBudget = () => unlimitedBudget,
+    awaitJob: AwaitJob = (job) => job,
   ): Promise<Applied<CommandResult>> {
     const commands = entries.map((entry) => decodeCommand(entry.data));
     const { engine, prefix, summary, initialSlots } = this;
     const overlay = new Overlay({ engine, prefix, nextTick, keptBytesMax: this.oldBytesMax });
     const needed = new PrefetchPlanner(this.live, commands);
     let isLoaded = await prefetchRecords(overlay, needed.listRecords(commands), nextTick);
-    const before = (slot: Slot): SlotState | undefined => this.slots.get(slot);
-    const pinsBefore = (home: Slot): readonly Slot[] => this.listPins(home);
     const state = new WorkingState({
       prefix,
       overlay,
       batch,
       summary,
       initialSlots,
-      getStateBefore: before,
-      getPinsBefore: pinsBefore,
+      getStateBefore: (slot) => this.slots.get(slot),
+      getPinsBefore: (home) => this.listPins(home),
       removals: this.removals,
     });
     const run = new CommandApplier(state);
@@ -303,7 +302,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
         results[n] = await this.flush(state, command.slots, nextTick);
       }
       if (command.kind === 'step' && command.step.kind === 'packedChunk') {
-        await importPackedChunk(engine, state, command.step);
+        await awaitJob(importPackedChunk(engine, state, command.step));
         // Records that were prefetched as absent may exist now, so later commands load anew (D85).
         overlay.evictAllClean();
         isLoaded = false;
