@@ -24,8 +24,11 @@ export class Ledger implements StateMachine<LedgerResult> {
   /** The command that a new leader proposes first. */
   opening: string | undefined;
   /** Called before a batch is applied. A test may make it wait or throw. */
-  onApply: (commands: readonly Entry[], nextTurn: () => Promise<void>, awaitJob: AwaitJob) => Promise<void> = () =>
-    Promise.resolve();
+  onApply: (
+    commands: readonly Entry[],
+    nextTurn: () => Promise<void>,
+    awaitJob: AwaitJob,
+  ) => Promise<void> = () => Promise.resolve();
   private readonly engine: Engine;
   private readonly prefix: Uint8Array;
 

@@ -16,7 +16,13 @@ import {
   type KeyRange,
 } from '../../../storage/index.js';
 import { ByteReader, ByteWriter } from '../../bytes.js';
-import type { Applied, AwaitJob, Leadership, ResultBudget, StateMachine } from '../../group/state-machine.js';
+import type {
+  Applied,
+  AwaitJob,
+  Leadership,
+  ResultBudget,
+  StateMachine,
+} from '../../group/state-machine.js';
 import type { Clock } from '../../observe/clock.js';
 import { timeSlice, timeSliceMs } from '../../observe/time-slice.js';
 import { isPin, type HashSlotSegment } from '../../slots/pins.js';
