@@ -116,6 +116,6 @@ export function checkAuthToken({ token, tls }: AuthOptions, endpoints: readonly 
   const remote = endpoints.find((endpoint) => !loopbackEndpointPattern.test(endpoint));
   if (tls === undefined && remote !== undefined)
     throw new RangeError(
-      `a token is sent to ${remote} only with TLS: name the folder with ca.crt (--tls DIR, or the option tls)`,
+      `a token is sent to ${remote} only with TLS: name the directory with ca.crt (--tls DIR, or the option tls)`,
     );
 }

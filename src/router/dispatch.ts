@@ -22,6 +22,7 @@ import {
   unreadableReplyError,
 } from './dispatch-errors.js';
 import type { PeerForwarder } from './peer-forwarder.js';
+import { readWithLogTime } from './log-time-read.js';
 import type { Level } from './read-level.js';
 import { toKvError } from '../wire/status.js';
 import type { CallContext } from './unary.js';
@@ -357,13 +358,7 @@ export class Dispatch {
     if (route.kind === 'remote' || (wantLogTime && !route.shard.isLeader))
       this.forwardRead(route, respond, request);
     else if (!wantLogTime) route.shard.read(keys, level, call, respond);
-    else {
-      route.shard.read(keys, level, call, (error, result) => {
-        // A newly elected or deposed leader has no log time (0), so treat it as not the leader.
-        if (result?.logTimeMs === 0) respond(notLeaderError(undefined, undefined), undefined);
-        else respond(error, result);
-      });
-    }
+    else readWithLogTime(route.shard, request, respond);
   };
 
   private forwardRead(route: KnownRoute, respond: Done<ReadResult>, request: ReadRequest): void {

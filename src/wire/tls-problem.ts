@@ -5,7 +5,7 @@
 import { constants } from 'node:http2';
 
 const unknownCaMessage =
-  'the certificate of the node comes from a CA that is not in ca.crt: name the folder for this cluster with --tls';
+  'the certificate of the node comes from a CA that is not in ca.crt: name the directory for this cluster with --tls (client library: the option tls)';
 
 /** The messages, indexed by Node.js and OpenSSL error code. */
 const messagesByCode: ReadonlyMap<unknown, string> = new Map([
@@ -42,7 +42,7 @@ export function explainTlsFailure(
   streamCode: number | undefined,
 ): string | undefined {
   if (streamCode === constants.NGHTTP2_INADEQUATE_SECURITY)
-    return 'the node takes only connections with TLS: name the folder of your certificate with --tls';
+    return 'the node takes only connections with TLS: name the directory of your certificate with --tls (client library: the option tls)';
   const code = 'code' in cause ? cause.code : undefined;
   // This error's own message already names the address, the expected name and the actual name.
   return code === 'ERR_TLS_CERT_ALTNAME_INVALID' ? cause.message : messagesByCode.get(code);

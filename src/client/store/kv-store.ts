@@ -172,7 +172,7 @@ export class KvStore<V> {
   /**
    * Replaces the value atomically with a compare-and-swap loop, and returns the new value. `compute` runs again after
    * each conflict, so it should have no side effects; it can throw to abort the update. Unless `ttlMs` is given, the
-   * key keeps its remaining TTL.
+   * key keeps its remaining TTL, extended by the latency of the write.
    */
   async update(
     key: string,

@@ -43,6 +43,14 @@ describe('the CLI commands get, put and del', function () {
     expect(remaining).to.deep.equal(['user']);
   });
 
+  it('delete or overwrite a collection with the first write of a new client', async () => {
+    for (const command of ['del list', 'del --prefix list', 'put list x']) {
+      await running.client.command(bytes('list'), ['RPUSH', 'list', 'a']);
+      await quorate.expect(command, 0, /^ok/);
+    }
+    await quorate.expect('get list', 0, /^x/);
+  });
+
   it('store a key that kv dump then prints when its output file is /dev/stdout', async () => {
     await quorate.expect('put dumped 1', 0, /^ok/);
     await quorate.expect(
