@@ -155,7 +155,10 @@ export function putCommand(): Command {
   return withSessionTokenFlag(
     new Command('put').arguments('<key> [value]').description('write a key'),
   )
-    .option('--ttl <duration>', 'time to live, e.g. 60s or 5m (bare number: milliseconds; 0: no expiry)')
+    .option(
+      '--ttl <duration>',
+      'time to live, e.g. 60s or 5m (bare number: milliseconds; 0: no expiry)',
+    )
     .option('--if-absent', 'only if the key does not exist')
     .option('--if-revision <n>', 'only if the key has this revision')
     .option('--previous', 'print the previous value')
@@ -223,7 +226,10 @@ function printWriteResult(
 export function deleteCommand(): Command {
   return withSessionTokenFlag(new Command('del').argument('[key]'))
     .description('delete a key, or all keys with a prefix')
-    .option('--prefix <text>', 'delete all keys with this non-empty prefix; not atomic; needs read permission too')
+    .option(
+      '--prefix <text>',
+      'delete all keys with this non-empty prefix; not atomic; needs read permission too',
+    )
     .option('--if-revision <n>', 'only if the key has this revision')
     .option('--previous', 'print the previous value')
     .action((key: string | undefined, flags: DeleteFlags) => {
