@@ -114,8 +114,7 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
     },
   });
   disk.getStoredBytes = () => shards.all().reduce((sum, { machine }) => sum + machine.bytes, 0);
-  // Reopen the replicas without waiting for a topology, so that a restarted node can vote and serve
-  // immediately.
+  // Reopen the replicas without waiting for a topology, so that they can vote and serve at once.
   await shards.recover(raftLog.recovered);
   // The initial nodes are the first voters of the metadata group. A joining node gets a metadata
   // replica only if the topology assigns one.
