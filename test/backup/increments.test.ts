@@ -150,7 +150,7 @@ describe('an incremental backup at cluster level 5', () => {
     );
     await fc.assert(property, { numRuns: 100 });
     expect(longestChain).to.be.at.least(3);
-  }).timeout(20_000);
+  });
 
   it('stores and fetches at most a tenth after 1 % of the small values have changed, in every slot', async () => {
     const slots = Array.from({ length: 100 }, (_, slot) => createFilledSlot(slot, 300));
@@ -167,7 +167,7 @@ describe('an incremental backup at cluster level 5', () => {
     expect(countStoredBytes() - fullBytes).to.be.at.most(fullBytes / 10);
     expect(sentBytes).to.be.at.most(encodeSlots(slots).join('').length / 10);
     await expectLatest(slots);
-  }).timeout(10_000);
+  });
 
   it('merges slots and increments of several MiB', async () => {
     const model = new SlotModel(1);
@@ -198,7 +198,7 @@ describe('an incremental backup at cluster level 5', () => {
     model.put('b', 'new');
     await create([model]);
     expect((await expectLatest([model])).slots[0]?.increments).to.equal(undefined);
-  }).timeout(10_000);
+  });
 
   it('D90: renews chains after 16 to 31 increments, in different backups, so that prune frees them', async () => {
     const slots = [0, 1024, 16_383].map((slot) => createFilledSlot(slot, 50));
