@@ -89,11 +89,12 @@ export class ClientServices {
   }
 
   private createPeerEndpoint(): PeerEndpoint {
-    const { clock, infrastructure } = this.options.components;
+    const { clock, infrastructure, accessControl } = this.options.components;
     const { transport, peerForwarder, meters } = infrastructure;
     const endpoint = new PeerEndpoint({
       environment: { limits: this.limits, clock, deadlines: this.deadlines },
       unaryMethods: this.unaryMethods,
+      accessControl,
       onCall: (path) => meters.startRpc(toMethodLabel(path)),
     });
     transport.callHandlers = {

@@ -43,12 +43,18 @@ export const peerMethodPaths: readonly string[] = [
 /** The most request bytes that may wait to be sent to one peer, and so delay its heartbeats. */
 export const unsentBytesMax = 256 * KiB;
 
+/**
+ * A connection takes no requests this long before its certificate expires, which would leave their
+ * outcomes unknown. The margin covers the longest timeout and a minute of clock skew.
+ */
+const expiryMarginMs = 180_000;
+
 export interface PeerForwardRequest extends ForwardRequest {
   readonly node: number;
 }
 
 export interface PeerForwarderOptions {
-  readonly clock: Pick<Clock, 'monotonicMs'>;
+  readonly clock: Pick<Clock, 'monotonicMs' | 'wallMs'>;
   /** Sends the requests that cannot take a call channel. */
   readonly fallback: Pick<RpcForwarder, 'forward'>;
   /** Calls `run` at the end of the event-loop tick, just before its Raft messages are sent. */
@@ -80,7 +86,7 @@ export class PeerForwarder {
     const method = peerMethodPaths.indexOf(request.path);
     if (caller?.isPeerStopping === true)
       done(unreachableError(request.address, 'it is shutting down'), undefined);
-    else if (caller === undefined || method < 0 || !caller.hasCapacity(request.request.length))
+    else if (caller === undefined || method < 0 || !caller.canSend(request.request.length))
       this.options.fallback.forward(request, done);
     else {
       this.forwarded++;
@@ -114,7 +120,10 @@ class ChannelCaller implements ChannelHandler {
     this.detach = detach;
   }
 
-  hasCapacity(bytes: number): boolean {
+  canSend(bytes: number): boolean {
+    const { expiresAtMs } = this.channel.socket;
+    if (expiresAtMs !== undefined && this.options.clock.wallMs() > expiresAtMs - expiryMarginMs)
+      return false;
     return this.channel.unsentBytes + bytes <= unsentBytesMax;
   }
 

@@ -68,6 +68,10 @@ export interface ChannelSocket {
   write(frame: Buffer, onSent: () => void): void;
   /** Arranges a call of `CallChannel.flush` after the current synchronous code. */
   scheduleFlush(): void;
+  /** True if the calling node has presented a node's certificate. Only the serving end sets it. */
+  readonly isAuthenticated?: boolean;
+  /** The wall-clock time at which the caller's certificate expires, which ends the connection (D78). */
+  readonly expiresAtMs?: number | undefined;
 }
 
 /** A frame of this size is sent at once, so that many large replies cannot exceed the frame size limit. */
@@ -79,7 +83,7 @@ export class CallChannel {
   private isClosed = false;
   private frameBodyBytes = 0;
   private readonly frame = new FrameWriter();
-  private readonly socket: ChannelSocket;
+  readonly socket: ChannelSocket;
   private readonly handler: ChannelHandler;
 
   constructor(socket: ChannelSocket, createHandler: (channel: CallChannel) => ChannelHandler) {

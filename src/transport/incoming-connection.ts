@@ -3,6 +3,7 @@
  * pings, or one snapshot.
  */
 import type { Socket } from 'node:net';
+import { TLSSocket } from 'node:tls';
 import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
@@ -269,7 +270,9 @@ export class IncomingConnection {
       count('bytesOut', frame.length);
       this.socket.write(frame, onSent);
     };
-    this.calls = new CallChannel({ write, scheduleFlush }, (channel) =>
+    // The peer port accepts a TLS connection only with the certificate of a node.
+    const isAuthenticated = this.socket instanceof TLSSocket;
+    this.calls = new CallChannel({ write, scheduleFlush, isAuthenticated }, (channel) =>
       callHandlers.onIncoming(channel),
     );
   }

@@ -3,6 +3,7 @@
  * exponential backoff, and uses pings to check liveness and to measure the round trip and the peer's clock.
  */
 import type { Socket } from 'node:net';
+import { TLSSocket } from 'node:tls';
 import type { Dial } from '../../proto/dial.js';
 import type { NodeId } from '../../raft/index.js';
 import { onceConnected } from '../auth/dial.js';
@@ -329,7 +330,9 @@ export class OutgoingConnection {
       count('bytesOut', frame.length);
       socket.write(frame, onSent);
     };
-    this.calls = new CallChannel({ write, scheduleFlush }, (channel) =>
+    const certificate = socket instanceof TLSSocket ? socket.getX509Certificate() : undefined;
+    const expiresAtMs = certificate && Date.parse(certificate.validTo);
+    this.calls = new CallChannel({ write, scheduleFlush, expiresAtMs }, (channel) =>
       callHandlers.onOutgoing(node, channel),
     );
   }

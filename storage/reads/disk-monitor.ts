@@ -42,7 +42,14 @@ function isSlowRead(startMs: number, keyCount: number): boolean {
 
 function countSleeps(): number | undefined {
   if (!hasThreadStatus) return undefined;
-  const match = /^voluntary_ctxt_switches:\s*(\d+)/m.exec(readFileSync(threadStatusFile, 'latin1'));
+  let status: string;
+  try {
+    status = readFileSync(threadStatusFile, 'latin1');
+  } catch {
+    // The process may be out of file descriptors. The read is then judged by its time alone.
+    return undefined;
+  }
+  const match = /^voluntary_ctxt_switches:\s*(\d+)/m.exec(status);
   return match === null ? undefined : Number(match[1]);
 }
 

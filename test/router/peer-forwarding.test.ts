@@ -8,7 +8,7 @@ import { Deadlines } from '../../src/router/deadlines.js';
 import type { BlockingControl } from '../../src/router/forwarder.js';
 import { PeerForwarder, unsentBytesMax } from '../../src/router/peer-forwarder.js';
 import type { CallContext, UnaryDone, UnaryMethod } from '../../src/router/unary.js';
-import type { CallHandlers } from '../../src/transport/call-channel.js';
+import { CallChannel, type CallHandlers } from '../../src/transport/call-channel.js';
 import { FrameKind } from '../../src/transport/frame.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { atEndOfTick, bulky, host, numbered, Stage, until } from '../transport/fixture.js';
@@ -62,7 +62,9 @@ describe('requests that a node forwards on its peer connection to the leader', (
     const method: UnaryMethod = (request, call, done) => {
       served.push({ text: String(request), call, done });
     };
+    const accessControl = { isEnabled: false };
     const endpoint = new PeerEndpoint({
+      accessControl,
       environment: { limits: defaultLimits, clock, deadlines },
       unaryMethods: new Map([rpc.put, rpc.get].map(({ path }) => [path, method])),
       onCall: () => (status) => statuses.push(status),
@@ -92,7 +94,8 @@ describe('requests that a node forwards on its peer connection to the leader', (
     };
     const arrived = (count: number): Promise<void> =>
       until(`${count} requests have arrived`, () => served.length >= count);
-    return { send, served, arrived, fallenBack, statuses, endpoint, follower, leader, wire };
+    const parts = { endpoint, accessControl, follower, leader, wire };
+    return { send, served, arrived, fallenBack, statuses, ...parts };
   }
 
   it('share one write with the Raft messages of their tick, and get their own replies in any order', async () => {
@@ -245,6 +248,33 @@ describe('requests that a node forwards on its peer connection to the leader', (
     const sent = send('scan', { path: rpc.scanPage.path });
     await allAnswered(sent);
     expect(describeAnswers(sent)).to.deep.equal(['KV_UNIMPLEMENTED notApplied']);
+  });
+
+  it('are rejected on a connection without TLS while permissions are enabled', async () => {
+    const { send, served, accessControl } = await connectNodes();
+    accessControl.isEnabled = true;
+    const sent = send('put');
+    await allAnswered(sent);
+    expect([describeAnswers(sent), served]).to.deep.equal([['KV_UNAVAILABLE notApplied'], []]);
+  });
+
+  it('D78: avoid a connection whose certificate is about to expire', () => {
+    const fallenBack: number[] = [];
+    const forwarder = new PeerForwarder({
+      clock,
+      fallback: { forward: ({ call }) => fallenBack.push(call.deadlineMs) },
+      atEndOfTick: () => undefined,
+    });
+    for (const minutes of [2, 60]) {
+      const expiresAtMs = clock.wallMs() + minutes * 60_000;
+      const socket = { write: () => undefined, scheduleFlush: () => undefined, expiresAtMs };
+      const channel = new CallChannel(socket, (own) => forwarder.attach(2, own));
+      const call = { deadlineMs: minutes, forwarded: false, ended: false, mayHaveApplied: false };
+      const request = { node: 2, address: host, path: rpc.put.path, request: Buffer.of(1), call };
+      forwarder.forward(request, () => undefined);
+      expect(channel.hasQueuedRecords).to.equal(minutes === 60);
+    }
+    expect(fallenBack).to.deep.equal([2]);
   });
 
   it('close the connection if a record is malformed', async () => {

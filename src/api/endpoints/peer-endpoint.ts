@@ -24,6 +24,7 @@ import { computeDeadline, deadlineError, largeReplyPaths } from './unary-call.js
 export interface PeerEndpointOptions {
   readonly environment: RpcEnvironment;
   readonly unaryMethods: UnaryMethods;
+  readonly accessControl?: { readonly isEnabled: boolean };
   /** Starts timing an RPC for the metrics. The returned function takes the name of its status. */
   readonly onCall: (path: string) => (status: string) => void;
 }
@@ -31,6 +32,12 @@ export interface PeerEndpointOptions {
 const unknownMethod: UnaryMethod = (_request, _call, done) => {
   const text = 'this node does not know the forwarded RPC: it may be of an older version';
   done(new KvError(text, { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' }), undefined);
+};
+
+/** Rejects a request from a peer that could be anyone, and whose permission checks mean nothing. */
+const rejectUnauthenticated: UnaryMethod = (_request, _call, done) => {
+  const text = 'permissions are enabled, so the leader accepts forwarded requests only with TLS';
+  done(new KvError(text, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' }), undefined);
 };
 
 export class PeerEndpoint {
@@ -118,12 +125,14 @@ class PeerCall implements CallContext, DeadlineWaiter, ThrottledCall {
   private readonly recordStatus: (status: string) => void;
 
   constructor(server: ChannelServer, request: CallRecord) {
-    const { environment, unaryMethods, onCall } = server.options;
+    const { environment, unaryMethods, accessControl, onCall } = server.options;
     const { clock, limits } = environment;
     const path = peerMethodPaths[request.method] ?? '';
     this.server = server;
     this.request = request;
-    this.method = unaryMethods.get(path) ?? unknownMethod;
+    const isTrusted =
+      server.channel.socket.isAuthenticated === true || accessControl?.isEnabled !== true;
+    this.method = isTrusted ? (unaryMethods.get(path) ?? unknownMethod) : rejectUnauthenticated;
     this.mayBeLarge = largeReplyPaths.has(path);
     this.deadlineMs = computeDeadline(request.timeoutMs, clock.monotonicMs(), limits);
     this.recordStatus = onCall(path);

@@ -134,7 +134,10 @@ export class ReplyFlowControl {
    */
   end(call: ThrottledCall, bytes?: number): void {
     const queue = this.selectQueue(call);
-    if (queue.size > 0 && queue.delete(call)) return;
+    if (queue.size > 0 && queue.delete(call)) {
+      this.budget.unreadBytes += bytes ?? 0;
+      return;
+    }
     this.budget.end(call.mayBeLarge, bytes);
     if (this.budget.isFull) this.startReadTimeout();
     this.scheduleWaitingCalls();
