@@ -123,10 +123,12 @@ export interface Engine {
    *
    * On a slow disk this call waits for worker threads, and writes can happen meanwhile. The values are
    * those of the moment at which the promise resolves, so check preconditions after the call (D80).
+   * An urgent read overtakes those that are waiting.
    */
   getManyWithinBytes(
     keys: readonly Uint8Array[],
     bytesMax: number,
+    isUrgent?: boolean,
   ): Promise<readonly (Uint8Array | undefined | null)[]>;
   /**
    * On a slow disk, loads a page into the block cache in a worker thread, so that an engine snapshot can then

@@ -118,12 +118,13 @@ export class RocksEngine implements Engine {
   getManyWithinBytes(
     keys: readonly Uint8Array[],
     bytesMax: number,
+    isUrgent = false,
   ): Promise<readonly LookupResult[]> {
     return this.runAsPromise(
       'read',
       () =>
         this.reads.readUnlessDiskIsSlow(keys, bytesMax) ??
-        this.reads.readAfterPrefetch(keys, bytesMax),
+        this.reads.readAfterPrefetch(keys, bytesMax, isUrgent),
     );
   }
 

@@ -13,7 +13,6 @@ import {
   decodeChangeList,
   RecordCounter,
   RecordCursor,
-  toFingerprint,
 } from '../shard/backup-records.js';
 import type { ManifestSlot } from './manifest.js';
 import { addTotals, areTotalsEqual, emptyTotals } from './records.js';
@@ -103,7 +102,7 @@ export class IncrementBuilder {
   private keepOrDelete(old: RecordCursor | undefined, fingerprint: number): boolean {
     if (old === undefined) throw new BaseMismatch();
     const checksum = old.computeChecksum();
-    const isKept = toFingerprint(checksum) === fingerprint;
+    const isKept = old.computeFingerprint(checksum) === fingerprint;
     if (isKept) this.merged.add(old, checksum);
     else this.deleteRecord(old);
     return isKept;

@@ -3,7 +3,7 @@
  * derives an increment. A node and the command both use this file.
  *
  * A change list describes consecutive records of a slot, relative to an earlier change number. A
- * newer record is included. An older one is represented by 31 bits of its checksum, which tell the
+ * newer record is included. An older one is represented by a fingerprint of 31 bits, which tells the
  * command that this record of the earlier backup still exists.
  *
  *   change list = is the whole slot u8, keys u64, bytes u64, checksum u64, then for each record:
@@ -87,6 +87,11 @@ export class RecordCursor {
     return computeRecordChecksum(this.kind, key, this.view(this.keyEnd + lengthBytes, this.end));
   }
 
+  /** Returns the fingerprint of the current record, given its checksum. */
+  computeFingerprint(checksum: number): number {
+    return toFingerprint(checksum, this.view(this.start + keyOffset, this.keyEnd));
+  }
+
   /** Compares two records in the order of the storage engine: by kind, and then by key. */
   compare(other: RecordCursor): number {
     if (this.kind !== other.kind) return this.kind - other.kind;
@@ -127,9 +132,14 @@ export class RecordCounter implements RecordTotals {
   }
 }
 
-/** Returns the fingerprint of the record with this checksum, as `takeFingerprint` reads it. */
-export function toFingerprint(checksum: number): number {
-  return checksum | (flagBit << 24);
+/**
+ * Returns the fingerprint of a record, as `takeFingerprint` reads it. The key is hashed again, with
+ * FNV-1a: set members with the same CRC-32 have equal checksums, and are stored next to each other.
+ */
+export function toFingerprint(checksum: number, key: Uint8Array): number {
+  let hash = 0x811c9dc5;
+  for (const byte of key) hash = Math.imul(hash ^ byte, 0x01000193);
+  return (checksum ^ hash) | (flagBit << 24);
 }
 
 export interface ChangeList {
@@ -151,7 +161,7 @@ export function encodeChangeList(records: Uint8Array, since: number, isOnlyPart:
     const checksum = record.computeChecksum();
     totals.add(record, checksum);
     if (record.change > since) record.copyTo(entries);
-    else entries.u32(toFingerprint(checksum) >>> 0);
+    else entries.u32(record.computeFingerprint(checksum) >>> 0);
   }
   const list = new ByteWriter();
   list.bool(isOnlyPart && entries.size === records.byteLength);

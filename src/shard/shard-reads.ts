@@ -100,6 +100,12 @@ export interface ReadDependencies {
   readonly onFatal: (error: Error) => void;
 }
 
+/**
+ * New reads are rejected while more keys than this wait for a slow disk. A read stays in that queue
+ * after its deadline, so clients that retry would otherwise lengthen it without limit.
+ */
+export const keysAwaitingEngineMax = 50_000;
+
 export class ShardReads {
   private readonly dependencies: ReadDependencies;
   private readonly machine: ShardMachine;
@@ -111,6 +117,7 @@ export class ShardReads {
    * enough.
    */
   private readonly pendingLocalReads: PendingRead[] = [];
+  private keysAwaitingEngine = 0;
 
   constructor(sources: ReadDependencies) {
     this.dependencies = sources;
@@ -120,6 +127,10 @@ export class ShardReads {
 
   read(read: PendingRead): void {
     const { level } = read;
+    if (this.keysAwaitingEngine > keysAwaitingEngineMax) {
+      read.done(readError('overloaded'), undefined);
+      return;
+    }
     // ReadIndex already batches linearizable and lease reads. Other reads arrive one socket at a
     // time, so collect them until the end of the tick.
     if (level.kind === 'linearizable' || level.kind === 'lease') this.whenReadable(read);
@@ -202,7 +213,9 @@ export class ShardReads {
   private async fetchValues(lookups: readonly KeyLookup[]): Promise<void> {
     const { machine } = this;
     const keys = lookups.map(({ slot, key, state }) => machine.valueKey(slot, key, state));
+    this.keysAwaitingEngine += keys.length;
     const stored = await machine.engine.getManyWithinBytes(keys, bytesPerTick);
+    this.keysAwaitingEngine -= keys.length;
     let n = 0;
     for (const lookup of lookups) {
       const value = stored[n++];

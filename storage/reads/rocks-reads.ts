@@ -103,8 +103,9 @@ export class RocksReads {
   readAfterPrefetch(
     keys: readonly Uint8Array[],
     bytesMax: number,
+    isUrgent: boolean,
   ): Promise<readonly LookupResult[]> {
-    return this.runAfterPrefetch(this.loadUncachedKeys(keys, bytesMax), () => {
+    return this.runAfterPrefetch(this.loadUncachedKeys(keys, bytesMax, isUrgent), () => {
       const values: LookupResult[] = [];
       this.readInto(values, keys, bytesMax, (missed, highWaterMarkBytes) =>
         this.readFromDatabase(missed, { highWaterMarkBytes }),
@@ -149,12 +150,12 @@ export class RocksReads {
     }
   }
 
-  private async loadUncachedKeys(keys: readonly Uint8Array[], bytesMax: number): Promise<void> {
+  private async loadUncachedKeys(keys: readonly Uint8Array[], bytesMax: number, isUrgent: boolean): Promise<void> {
     const unloaded = keys.filter((key) => this.cache?.has(key) !== true);
     for (let bytesLeft = bytesMax; unloaded.length > 0 && bytesLeft > 0;) {
       const round = unloaded.splice(0, keysPerRound);
       const lengths = await this.runRound(round.length, () =>
-        this.loadInParallel(round, bytesLeft),
+        this.loadInParallel(round, bytesLeft), isUrgent
       );
       unloaded.unshift(...round.filter((_, n) => lengths[n] === undefined));
       for (const length of lengths) bytesLeft -= length ?? 0;
@@ -166,10 +167,10 @@ export class RocksReads {
     }
   }
 
-  /** Runs `load` as soon as its keys fit within `keysInFlightMax`. */
-  private async runRound<T>(keyCount: number, load: () => Promise<T>): Promise<T> {
+  /** Runs `load` as soon as its keys fit within `keysInFlightMax`. An urgent round goes first. */
+  private async runRound<T>(keyCount: number, load: () => Promise<T>, isUrgent = false): Promise<T> {
     await new Promise<void>((start) => {
-      this.waitingRounds.push({ keyCount, start });
+      this.waitingRounds[isUrgent ? 'unshift' : 'push']({ keyCount, start });
       this.startWaitingRounds();
     });
     try {

@@ -186,7 +186,7 @@ describe('an incremental backup at cluster level 5', () => {
     for (let n = 0; pair === undefined; n++) {
       const value = createHash('md5').update(String(n)).digest('hex');
       const { kind, key, stored = key } = createStringRecord('a', value);
-      const fingerprint = toFingerprint(computeRecordChecksum(kind, key, stored));
+      const fingerprint = toFingerprint(computeRecordChecksum(kind, key, stored), key);
       const other = seen.get(fingerprint);
       if (other !== undefined) pair = [other, value];
       seen.set(fingerprint, value);
@@ -198,6 +198,20 @@ describe('an incremental backup at cluster level 5', () => {
     model.put('b', 'new');
     await create([model]);
     expect((await expectLatest([model])).slots[0]?.increments).to.equal(undefined);
+  });
+
+  it('D89: deletes the right one of two neighbouring set members that have the same CRC-32', async () => {
+    const model = new SlotModel(1);
+    for (const member of ['buckeroo', 'plumless']) model.put(member, '', KeyKind.element, 1);
+    const [first, second] = model
+      .listRecords()
+      .map(({ kind, key, stored = key }) => computeRecordChecksum(kind, key, stored));
+    expect(first).to.equal(second);
+    model.put('set', 'metadata');
+    await create([model]);
+    model.delete('buckeroo', KeyKind.element);
+    await create([model]);
+    await expectLatest([model]);
   });
 
   it('D90: renews chains after 16 to 31 increments, in different backups, so that prune frees them', async () => {

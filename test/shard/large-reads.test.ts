@@ -6,6 +6,7 @@ import { MiB } from '../../src/bytes.js';
 import { MemoryEngine } from '../../storage/index.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { ReadResult } from '../../src/shard/shard.js';
+import { keysAwaitingEngineMax } from '../../src/shard/shard-reads.js';
 import { readChangesPart } from '../../src/shard/slot-export.js';
 import { bytes, put, text, write } from './support/command-texts.js';
 import { Replica } from './support/replica.js';
@@ -59,6 +60,27 @@ async function filled(): Promise<{ served: ServedShard; engine: CountingEngine }
   engine.looks = [];
   return { served, engine };
 }
+
+describe('a read while many keys wait for a slow disk', () => {
+  it('is rejected as overloaded, until the engine has caught up', async () => {
+    const { served, engine } = await filled();
+    const read = async (count: number): Promise<Call<ReadResult>> => {
+      const call = new Call<ReadResult>();
+      served.shard.read(new Array<Uint8Array>(count).fill(bytes('absent')), linearizable, call, call.done);
+      await served.settle();
+      return call;
+    };
+    await read(1);
+    let finishDiskRead = (): void => undefined;
+    const diskRead = new Promise<void>((resolve) => (finishDiskRead = resolve));
+    engine.between = () => diskRead;
+    await read(keysAwaitingEngineMax + 1);
+    expect((await read(1)).error).to.include({ code: 'KV_OVERLOADED', outcome: 'notApplied' });
+    finishDiskRead();
+    await served.settle();
+    expect((await read(1)).result.values).to.deep.equal([undefined]);
+  });
+});
 
 describe('a read of many large values', () => {
   it('reads only what fits into the reply, and reports the other keys as not read', async () => {

@@ -103,10 +103,9 @@ export class Overlay {
     const records = this.claimUnloaded(names);
     if (records.length === 0) return true;
     const wanted = records.map(({ engineKey }) => engineKey);
-    const values = await this.options.engine.getManyWithinBytes(
-      wanted,
-      Math.max(1, this.bytesLeftInTick),
-    );
+    const bytesMax = Math.max(1, this.bytesLeftInTick);
+    // The read is urgent: behind a backlog of client reads, a leader would count as hung.
+    const values = await this.options.engine.getManyWithinBytes(wanted, bytesMax, true);
     let isComplete = true;
     let n = 0;
     for (const record of records) {

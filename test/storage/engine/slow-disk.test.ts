@@ -100,6 +100,16 @@ describe('the RocksDB engine on a slow disk', function () {
     expect(callsMax).to.equal(128);
   });
 
+  it('lets an urgent read overtake the reads that wait for a thread', async () => {
+    await slowDown();
+    let finished = 0;
+    const backlog = [...names, ...names].map((name) => read([name]).then(() => finished++));
+    await engine.getManyWithinBytes([Buffer.from('absent')], 1000, true);
+    const finishedBefore = finished;
+    await Promise.all(backlog);
+    expect(finishedBefore).to.be.below(backlog.length - 128);
+  });
+
   it('D80: returns the values of one moment and caches no old one, if writes overtake a read', async () => {
     // The first key is in the record cache, and the threads load the others over several rounds.
     await read(['k0']);
