@@ -9,11 +9,7 @@
  * them, and a key that moves to or from a pin keeps its old one.
  */
 import { ByteWriter } from '../bytes.js';
-import {
-  decodeChangeList,
-  RecordCounter,
-  RecordCursor,
-} from '../shard/backup-records.js';
+import { decodeChangeList, RecordCounter, RecordCursor } from '../shard/backup-records.js';
 import type { ManifestSlot } from './manifest.js';
 import { addTotals, areTotalsEqual, emptyTotals } from './records.js';
 import { mergedBlockBytes, RecordStream } from './slot-reader.js';

@@ -150,12 +150,18 @@ export class RocksReads {
     }
   }
 
-  private async loadUncachedKeys(keys: readonly Uint8Array[], bytesMax: number, isUrgent: boolean): Promise<void> {
+  private async loadUncachedKeys(
+    keys: readonly Uint8Array[],
+    bytesMax: number,
+    isUrgent: boolean,
+  ): Promise<void> {
     const unloaded = keys.filter((key) => this.cache?.has(key) !== true);
     for (let bytesLeft = bytesMax; unloaded.length > 0 && bytesLeft > 0;) {
       const round = unloaded.splice(0, keysPerRound);
-      const lengths = await this.runRound(round.length, () =>
-        this.loadInParallel(round, bytesLeft), isUrgent
+      const lengths = await this.runRound(
+        round.length,
+        () => this.loadInParallel(round, bytesLeft),
+        isUrgent,
       );
       unloaded.unshift(...round.filter((_, n) => lengths[n] === undefined));
       for (const length of lengths) bytesLeft -= length ?? 0;
@@ -168,7 +174,11 @@ export class RocksReads {
   }
 
   /** Runs `load` as soon as its keys fit within `keysInFlightMax`. An urgent round goes first. */
-  private async runRound<T>(keyCount: number, load: () => Promise<T>, isUrgent = false): Promise<T> {
+  private async runRound<T>(
+    keyCount: number,
+    load: () => Promise<T>,
+    isUrgent = false,
+  ): Promise<T> {
     await new Promise<void>((start) => {
       this.waitingRounds[isUrgent ? 'unshift' : 'push']({ keyCount, start });
       this.startWaitingRounds();

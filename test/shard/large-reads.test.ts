@@ -66,7 +66,12 @@ describe('a read while many keys wait for a slow disk', () => {
     const { served, engine } = await filled();
     const read = async (count: number): Promise<Call<ReadResult>> => {
       const call = new Call<ReadResult>();
-      served.shard.read(new Array<Uint8Array>(count).fill(bytes('absent')), linearizable, call, call.done);
+      served.shard.read(
+        new Array<Uint8Array>(count).fill(bytes('absent')),
+        linearizable,
+        call,
+        call.done,
+      );
       await served.settle();
       return call;
     };
