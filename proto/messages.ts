@@ -534,11 +534,11 @@ export interface StepMigrationReply {
 
 export interface FlushShardRequest {
   shardId: number;
-  slots: readonly SlotSpanMessage[];
+  slots: SlotSpanMessage[];
 }
 
 export interface FlushShardReply {
-  emptiedSlots: readonly SlotSpanMessage[];
+  emptiedSlots: SlotSpanMessage[];
 }
 
 /** Asks all replicas of a group to hash their state at the same log index. */

@@ -78,7 +78,8 @@ export class ReplicaAdmin {
       throw invalid(`a flush takes ascending ranges of hash slots, from 0 to ${slotCount - 1}`);
     // Without access control anyone can send this call, so the leader checks its own option. The
     // caller then deletes the keys one by one.
-    return { emptiedSlots: config.redisFlush ? await local.shard.flush(mergeSpans(slots)) : [] };
+    const emptied = config.redisFlush ? await local.shard.flush(mergeSpans(slots)) : [];
+    return { emptiedSlots: [...emptied] };
   }
 
   private async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {

@@ -15,8 +15,8 @@ describe('the port allocator for local clusters', () => {
   it('keeps a port reserved against other processes until the process that reserved it exits', async () => {
     const [port = 0] = await freePorts(1);
     const code = `
-      const { claim, freePorts } = await import('${ports.href}');
-      console.log(await claim(${port}), ...(await freePorts(1)));
+      const { claimPort, freePorts } = await import('${ports.href}');
+      console.log(await claimPort(${port}), ...(await freePorts(1)));
       setInterval(() => undefined, 1000);`;
     const other = spawn(process.execPath, ['--input-type=module', '-e', code]);
     const ended = once(other, 'close');
