@@ -137,7 +137,9 @@ export class ClientServices {
       if (owner !== undefined) owners.add(owner.id);
     }
     const replies = await awaitAllParts(
-      Array.from(owners, (shardId) => leaderCalls.flushShard({ shardId, slots: [...slots] }, false)),
+      Array.from(owners, (shardId) =>
+        leaderCalls.flushShard({ shardId, slots: [...slots] }, false),
+      ),
     );
     return mergeSpans(replies.flatMap(({ emptiedSlots }) => emptiedSlots));
   }
