@@ -44,6 +44,7 @@ export class RedisWorkload {
   private readonly calls: ClientCalls;
   private readonly random: SimRandom;
   private written = 0;
+  private successfulAdds = 0;
 
   constructor(
     world: NodeWorld,
@@ -73,7 +74,14 @@ export class RedisWorkload {
   /** Reads every key of the tag a last time, and checks its job queue. */
   async conclude(tag: string, bounds: CommandBounds): Promise<void> {
     for (const counter of counters) {
-      await this.add(tag, counter, bounds);
+      // Leaders are still balanced after healing, and a transfer that takes a second election leaves
+      // an unknown outcome. That write stays in the history, and a new one must succeed.
+      const untilMs = this.world.timeline.now + bounds.withinMs;
+      for (const before = this.successfulAdds; this.successfulAdds === before;) {
+        if (this.world.timeline.now >= untilMs)
+          throw new Error(`no write to {${tag}}${counter.name} succeeded after healing`);
+        await this.add(tag, counter, bounds);
+      }
       await this.read(tag, counter, bounds);
     }
     const key = `{${tag}}jobs`;
@@ -89,6 +97,7 @@ export class RedisWorkload {
     const result = await this.send(operation.key, commands, bounds);
     this.record.end(operation, result.outcome);
     if (result.outcome !== 'ok') return;
+    this.successfulAdds++;
     operation.value = String(result.reply);
     if (commands.length > 1) this.world.coverage.count('Redis transaction ok');
   }
@@ -151,13 +160,13 @@ export class RedisWorkload {
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
         const isUnknown = error.outcome === 'unknown' && !isRead;
-        if (!mustWork) {
+        if (!mustWork || isUnknown) {
           coverage.count(isUnknown ? 'command unknown' : 'command failed');
           return { outcome: isUnknown ? 'unknown' : 'fail' };
         }
         // The node has already waited for a leader. Only after healing is the command retried until
         // one is found.
-        if (isUnknown || timeline.now >= untilMs) throw error;
+        if (timeline.now >= untilMs) throw error;
         await this.calls.pause(50);
       }
     }
