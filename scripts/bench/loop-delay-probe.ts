@@ -23,7 +23,8 @@ if (isMainThread && directory !== undefined) {
       maxMs: convertToDelayMs(histogram.max),
     };
     histogram.reset();
-    socket.end(JSON.stringify(report));
+    // A reader that has gone must not crash the measured process.
+    socket.on('error', () => undefined).end(JSON.stringify(report));
   })
     .listen(join(directory, `${process.pid}.socket`))
     .unref();

@@ -70,6 +70,7 @@ describe('the identity (node or user) that a TLS certificate proves', () => {
     const client = connect({ port, ca, servername: 'node.quorate', session, ...own });
     const ticket = once(client.resume(), 'session') as Promise<[Buffer]>;
     const [socket] = await accepted;
+    socket.on('error', () => undefined);
     const met = {
       identity: identifyPeer(socket),
       authorized: socket.authorized,

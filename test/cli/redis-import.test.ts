@@ -56,6 +56,7 @@ async function withLedis(run: (store: RedisStore, url: string) => Promise<void>)
       commandBytesMax: 1000,
       argumentsMax: 10,
     });
+    socket.on('error', () => undefined);
     socket.on('data', (piece) => {
       for (const read of reader.push(piece)) {
         const command = read.kind === 'command' ? read.argv.join(' ') : read.kind;

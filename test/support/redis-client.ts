@@ -7,6 +7,8 @@ export type RedisValue = string | number | null | readonly RedisValue[];
 export class RedisClient {
   readonly socket: Socket;
   private text = '';
+  /** After a socket error, every unanswered command gets this reply. */
+  private failure: string | undefined;
   private readonly waiting: ((value: RedisValue) => void)[] = [];
 
   constructor(port: number) {
@@ -14,6 +16,10 @@ export class RedisClient {
     this.socket.on('data', (piece) => {
       this.text += piece.toString('latin1');
       this.take();
+    });
+    this.socket.on('error', (error) => {
+      this.failure = `-the connection failed: ${error.message}`;
+      for (const resolve of this.waiting.splice(0)) resolve(this.failure);
     });
   }
 
@@ -39,7 +45,8 @@ export class RedisClient {
 
   reply(): Promise<RedisValue> {
     return new Promise((resolve) => {
-      this.waiting.push(resolve);
+      if (this.failure === undefined) this.waiting.push(resolve);
+      else resolve(this.failure);
     });
   }
 

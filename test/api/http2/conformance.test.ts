@@ -1,5 +1,6 @@
 import { once } from 'node:events';
 import { connect } from 'node:http2';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from 'chai';
 import { ErrorCode, Flag, FrameType, preface, Setting } from '../../../src/api/http2/frames.js';
 import {
@@ -501,6 +502,23 @@ describe('the lean (hand-written) HTTP/2 server, by section of RFC 9113', () => 
     expect([peer.isAnswered(3), peer.of(PING).length]).to.deep.equal([true, 1]);
     const named = peer.of(GOAWAY).map(({ payload }) => payload.readUInt32BE(0));
     expect(named).to.deep.equal([2 ** 31 - 1, 3]);
+  });
+
+  it('6.8: keeps the last response for a client that stalls during shutdown and then sends more', async () => {
+    const own = await echoServer({ lingerMs: 1 });
+    const peer = await RawPeer.connect(own.port, hello, hanging(1));
+    await peer.until('in progress', () => own.service.hanging.size === 1);
+    peer.socket.pause();
+    for (const connection of own.connections) connection.sendGoaway();
+    own.service.hanging.get(1)?.end(Buffer.of(0x88));
+    await sleep(50);
+    // A closed socket would answer the first write with a reset, and the second would fail.
+    for (const id of [3, 5]) await new Promise((sent) => peer.socket.write(headers(id), sent));
+    expect(peer.socket.errored).to.equal(null);
+    peer.socket.resume();
+    await peer.until('closed', () => peer.closed);
+    own.close();
+    expect(peer.isAnswered(1)).to.equal(true);
   });
 
   it('6.8: does not raise the last stream id in a second GOAWAY', async () => {

@@ -233,6 +233,7 @@ async function recordedSession(): Promise<Buffer> {
   const recorded: Buffer[] = [];
   const between = createServer((outer) => {
     const inner = connect(server.port, '127.0.0.1');
+    inner.on('error', () => outer.destroy());
     inner.pipe(outer).on('error', () => undefined);
     outer.on('data', (chunk: Buffer) => {
       recorded.push(chunk);

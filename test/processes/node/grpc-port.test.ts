@@ -56,11 +56,12 @@ async function incrementByRedis(node: LocalNode, onReply: () => void): Promise<n
     void client.ask('INCR redis').then((reply) => {
       if (typeof reply === 'number') confirmed += 1;
       onReply();
-      send();
+      if (client.socket.writable) send();
     });
   };
   for (let n = 0; n < inFlight; n++) send();
-  await once(client.socket, 'end');
+  // A write that follows the node's close fails, and the socket then closes without an 'end' event.
+  await new Promise((resolve) => client.socket.on('end', resolve).on('close', resolve));
   client.close();
   return confirmed;
 }

@@ -1,4 +1,5 @@
 import { once } from 'node:events';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError, type ErrorCode, type Outcome } from '../../../src/errors.js';
@@ -172,10 +173,7 @@ describe('a Redis connection', () => {
       try {
         store.values.set('large', 'v'.repeat(1024 * 1024));
         for (const each of [idle, silent]) await each.askAll(['PING']);
-        silent.socket
-          .on('error', () => undefined)
-          .pause()
-          .write(commands);
+        silent.socket.pause().write(commands);
         await waitUntil('one client is cut off', () => strict.connections < 2);
         expect(await idle.askAll(['PING'])).to.deep.equal(['PONG']);
       } finally {
@@ -296,10 +294,28 @@ describe('a Redis connection', () => {
     });
     for (let n = 0; n < 30; n++) sendMore();
     await waitUntil('writes are under way', () => store.begun > 100);
-    await Promise.all([listener.close(), once(client.socket, 'end')]);
+    await Promise.all([
+      listener.close(),
+      once(client.socket, 'end').then(() => client.socket.end()),
+    ]);
     await waitUntil('the store is idle', () => store.running === 0);
     const applied = [...store.values.values()].reduce((sum, value) => sum + Number(value), 0);
     expect(replies.match(/^:\d+\r$/gm)).to.have.length(applied);
+  });
+
+  it('keeps the last reply for a client that stalls during shutdown and then sends more', async () => {
+    client.socket.pause();
+    const reply = client.ask('INCR n');
+    await waitUntil('the write has started', () => store.begun > 0);
+    const closed = listener.close();
+    await sleep(200);
+    // A closed socket would answer the first write with a reset, and the second would fail.
+    for (let n = 0; n < 2; n++)
+      await new Promise((sent) => client.socket.write('INCR n\r\n', sent));
+    expect(client.socket.errored).to.equal(null);
+    client.socket.resume().end();
+    expect(await reply).to.equal(1);
+    await closed;
   });
 
   it('stops executing commands when the unread replies of all clients reach the node-wide limit', async () => {

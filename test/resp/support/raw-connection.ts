@@ -5,16 +5,19 @@ import { parse, RedisClient } from '../../support/redis-client.js';
 export class RawConnection {
   private readonly socket: Socket;
   private text = '';
-  private readonly waiting: ((reply: Buffer) => void)[] = [];
+  private readonly waiting: { resolve(reply: Buffer): void; reject(error: Error): void }[] = [];
 
   constructor(socket: Socket) {
     this.socket = socket;
     socket.on('data', (piece) => {
       this.text += piece.toString('latin1');
       for (let reply = parse(this.text, 0); reply !== undefined; reply = parse(this.text, 0)) {
-        this.waiting.shift()?.(Buffer.from(this.text.slice(0, reply.end), 'latin1'));
+        this.waiting.shift()?.resolve(Buffer.from(this.text.slice(0, reply.end), 'latin1'));
         this.text = this.text.slice(reply.end);
       }
+    });
+    socket.on('error', (error) => {
+      for (const call of this.waiting.splice(0)) call.reject(error);
     });
   }
 
@@ -23,8 +26,9 @@ export class RawConnection {
   }
 
   send(argv: readonly Buffer[]): Promise<Buffer> {
-    return new Promise((resolve) => {
-      this.waiting.push(resolve);
+    return new Promise((resolve, reject) => {
+      if (this.socket.errored !== null) throw this.socket.errored;
+      this.waiting.push({ resolve, reject });
       this.socket.write(RedisClient.encode(argv.map((arg) => arg.toString('latin1'))), 'latin1');
     });
   }
