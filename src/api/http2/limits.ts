@@ -41,6 +41,11 @@ export interface Http2Limits {
    * How long the connection stays open after an error GOAWAY, so that the peer can read that frame.
    */
   readonly lingerMs: number;
+  /**
+   * How long a drained connection waits for the peer to close it. A peer that writes to a closed
+   * socket gets a TCP reset, and loses the responses that it has not read yet.
+   */
+  readonly drainedLingerMs: number;
 }
 
 /** The parameters of a token bucket: its capacity and its refill rate. */
@@ -64,6 +69,7 @@ export const defaultHttp2Limits: Http2Limits = {
   prefaceMsMax: 10_000,
   roundTripMsMax: 500,
   lingerMs: 250,
+  drainedLingerMs: 2000,
 };
 
 /** Returns the error message for a client that has exceeded the `resets` rate limit. */

@@ -267,7 +267,7 @@ export class ServerConnection implements StreamOwner {
     const { socket, clock, limits } = this.options;
     this.ended = true;
     socket.end(() => {
-      this.cancelLinger = clock.after(limits.lingerMs, () => socket.destroy());
+      this.cancelLinger = clock.after(limits.drainedLingerMs, () => socket.destroy());
     });
   }
 

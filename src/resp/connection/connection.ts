@@ -67,11 +67,6 @@ const subscriberBufferBytesMin = 2 * 1024 * 1024;
  * keeps a half-closed connection open.
  */
 const stallTimeoutMs = 30_000;
-/**
- * During shutdown, a client that has received its last reply is disconnected after being idle for
- * this time.
- */
-const shutdownLingerMs = 100;
 const preAuthParseChunkBytes = 2048;
 /**
  * An HTTP request parses as commands with these names. Such a command closes the connection, so
@@ -265,6 +260,9 @@ export class RespConnection implements ClientState {
   /**
    * Drains the connection during shutdown. No further command starts, so each command is either
    * answered or not applied. Resolves when the last reply has been written to the socket.
+   *
+   * The socket stays half-open until the client closes it or the listener's deadline passes. Even a
+   * silent client may have unread replies, and would lose them if its next write met a closed socket.
    */
   stop(): Promise<void> {
     this.isClosing = true;
@@ -273,7 +271,6 @@ export class RespConnection implements ClientState {
     return new Promise((resolve) => {
       this.resolveStop = resolve;
       this.socket.once('close', resolve);
-      this.socket.once('finish', () => this.socket.setTimeout(shutdownLingerMs));
       this.flushReplies();
     });
   }
