@@ -5,13 +5,12 @@
 import { ByteReader, ByteWriter, KiB, MiB } from '../bytes.js';
 import type { QuorateClient } from '../client/index.js';
 import {
-  countPartBytes,
   encodeStep,
   buildStepArgs,
   packedChunkLevel,
-  packScanParts,
   type ChunkPart,
   type MigrationStep,
+  type ScanProgress,
   type SlotStepKind,
   type SlotStepArgs,
 } from '../shard/migration/migration-step.js';
@@ -21,11 +20,12 @@ import {
   SlotOwnership,
   type SlotState,
 } from '../shard/migration/slot-state.js';
+import { RecordCursor } from '../shard/backup-records.js';
 import type { Slot } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import type { BackupRepository } from './repository.js';
 import type { Manifest, SlotChain } from './manifest.js';
-import { decodeRecords, type RecordTotals, type BackupRecord } from './records.js';
+import { decodeRecords, type RecordTotals } from './records.js';
 import { SlotReader } from './slot-reader.js';
 
 /** The backed-up data of a hash slot, including its keys that were pinned to slots of their own. */
@@ -125,25 +125,26 @@ export class ShardImport {
   ): Promise<void> {
     const isPacked =
       this.options.level >= packedChunkLevel && hashSlots.every((each) => each.acceptsPacked);
-    let [parts, bytes]: [ChunkPart[], number] = [[], 0];
-    for (const hashSlot of hashSlots) {
-      for await (const part of this.readChunkParts(hashSlot, reader)) {
+    let [parts, bytes]: [ScanPart[], number] = [[], 0];
+    for (const hashSlot of hashSlots)
+      for await (const part of readScanParts(hashSlot, reader)) {
         parts.push(part);
-        bytes += countPartBytes([part]);
+        bytes += part.records.length;
         if (bytes < chunkBytesMax) continue;
-        await this.executeSteps([], buildChunkSteps(parts, isPacked));
+        await this.executeSteps([], [buildScanStep(parts, isPacked)]);
         [parts, bytes] = [[], 0];
       }
-      const { slot, change } = hashSlot;
-      const through = change + changeNumberGap;
-      parts.push({ slot, progress: { kind: 'changes', after: change, through }, records: [] });
-    }
+    if (parts.length > 0) await this.executeSteps([], [buildScanStep(parts, isPacked)]);
     const ends = hashSlots.map((hashSlot) => ({
       ...buildSlotStepArgs(hashSlot),
       change: hashSlot.change + changeNumberGap,
     }));
-    const chunks = buildChunkSteps(parts, isPacked);
-    const ready = await this.executeSteps(hashSlots, [...chunks, buildMigrationStep('seal', ends)]);
+    // The changes need a later request than the records. A busy leader may reject one step of a
+    // request and accept the next, and it ignores packed chunks that arrive after a change (D84).
+    const ready = await this.executeSteps(hashSlots, [
+      buildChangesStep(hashSlots),
+      buildMigrationStep('seal', ends),
+    ]);
     for (const [n, hashSlot] of hashSlots.entries()) this.verifyImportedSlot(hashSlot, ready[n]);
     const active = await this.executeSteps(hashSlots, [buildMigrationStep('activate', ends)]);
     const inactive = hashSlots.find(
@@ -151,45 +152,6 @@ export class ShardImport {
     );
     if (inactive !== undefined)
       throw new Unhealthy(`slot ${inactive.slot} does not serve yet: repeat the same command`);
-  }
-
-  /**
-   * Yields the records that the shard does not have yet. The import cursor is the number of records
-   * already sent.
-   */
-  private async *readChunkParts(
-    { slot, chains, sent, copied }: PendingImport,
-    reader: SlotReader,
-  ): AsyncGenerator<ChunkPart> {
-    if (copied) return;
-    let [recordsToSkip, after] = [sent, sent];
-    const buildPart = (records: readonly BackupRecord[], end: boolean): ChunkPart => {
-      const next = after + records.length;
-      const progress = {
-        kind: 'scan',
-        after: encodeCursor(after),
-        next: encodeCursor(next),
-        end,
-      } as const;
-      after = next;
-      return { slot, progress, records };
-    };
-    for await (const block of reader.readAll(chains)) {
-      let [records, bytes]: [BackupRecord[], number] = [[], 0];
-      for (const record of decodeRecords(block)) {
-        if (recordsToSkip > 0) {
-          recordsToSkip--;
-          continue;
-        }
-        records.push(record);
-        bytes += record.key.byteLength + record.stored.byteLength;
-        if (bytes < chunkBytesMax && records.length < chunkRecordsMax) continue;
-        yield buildPart(records, false);
-        [records, bytes] = [[], 0];
-      }
-      if (records.length > 0) yield buildPart(records, false);
-    }
-    yield buildPart([], true);
   }
 
   private verifyImportedSlot({ slot, totals }: HashSlotData, state: SlotState | undefined): void {
@@ -253,14 +215,79 @@ function* splitIntoBatches(hashSlots: readonly HashSlotData[]): Generator<readon
   if (batch.length > 0) yield batch;
 }
 
-/** Builds the steps that carry the parts. A packed chunk holds only records, so changes follow it. */
-function buildChunkSteps(parts: readonly ChunkPart[], isPacked: boolean): readonly MigrationStep[] {
-  const ids = { id: restoreMigrationId, peer: sourceShardId };
-  if (!isPacked) return [{ kind: 'chunk', ...ids, parts }];
-  const scans = parts.filter(({ progress }) => progress.kind === 'scan');
-  const changes = parts.filter(({ progress }) => progress.kind === 'changes');
-  const packed: MigrationStep = { kind: 'packedChunk', ...ids, ...packScanParts(scans) };
-  return changes.length === 0 ? [packed] : [packed, { kind: 'chunk', ...ids, parts: changes }];
+/** Consecutive records of a slot. A backup stores them in the encoding of a packed chunk. */
+interface ScanPart extends ScanProgress {
+  readonly slot: Slot;
+  readonly records: Uint8Array;
+}
+
+/**
+ * Yields the records that the shard does not have yet. The import cursor is the number of records
+ * already sent.
+ */
+async function* readScanParts(
+  { slot, chains, sent, copied }: PendingImport,
+  reader: SlotReader,
+): AsyncGenerator<ScanPart> {
+  if (copied) return;
+  let [recordsRead, after] = [0, sent];
+  // A part is held back until the next record is read, which tells whether it ends the slot.
+  let held: ScanPart | undefined;
+  for await (const block of reader.readAll(chains)) {
+    let start = 0;
+    for (const record = new RecordCursor(block); record.advance();) {
+      if (record.isTombstone) throw new RangeError('only an increment may contain tombstones');
+      const end = record.endOffset;
+      if (++recordsRead <= sent) start = end;
+      const isFull = end - start >= chunkBytesMax || recordsRead - after >= chunkRecordsMax;
+      if (end === start || (!isFull && end < block.length)) continue;
+      if (held !== undefined) yield held;
+      const cursors = { after: encodeCursor(after), next: encodeCursor(recordsRead) };
+      held = { slot, ...cursors, end: false, records: block.subarray(start, end) };
+      [start, after] = [end, recordsRead];
+    }
+  }
+  const cursor = encodeCursor(after);
+  yield { ...(held ?? { slot, after: cursor, next: cursor, records: new Uint8Array() }), end: true };
+}
+
+function buildScanStep(parts: readonly ScanPart[], isPacked: boolean): MigrationStep {
+  if (!isPacked)
+    return buildChunkStep(
+      parts.map(({ slot, after, next, end, records }) => ({
+        slot,
+        progress: { kind: 'scan', after, next, end },
+        records: [...decodeRecords(records)],
+      })),
+    );
+  return {
+    kind: 'packedChunk',
+    id: restoreMigrationId,
+    peer: sourceShardId,
+    parts: parts.map(({ slot, after, next, end, records: { length } }) => ({
+      slot,
+      after,
+      next,
+      end,
+      length,
+    })),
+    records: Buffer.concat(parts.map(({ records }) => records)),
+  };
+}
+
+/** Builds the step that raises the slots' change numbers by `changeNumberGap`. */
+function buildChangesStep(hashSlots: readonly HashSlotData[]): MigrationStep {
+  return buildChunkStep(
+    hashSlots.map(({ slot, change }) => ({
+      slot,
+      progress: { kind: 'changes', after: change, through: change + changeNumberGap },
+      records: [],
+    })),
+  );
+}
+
+function buildChunkStep(parts: readonly ChunkPart[]): MigrationStep {
+  return { kind: 'chunk', id: restoreMigrationId, peer: sourceShardId, parts };
 }
 
 function buildSlotStepArgs({ slot, change, logTimeMs }: HashSlotData): SlotStepArgs {

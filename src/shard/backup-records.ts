@@ -72,6 +72,11 @@ export class RecordCursor {
     return this.block.readInt32BE(this.end - fingerprintBytes);
   }
 
+  /** The offset in the block at which the current record ends. */
+  get endOffset(): number {
+    return this.end;
+  }
+
   get change(): number {
     return readU64(this.block, this.start + 1);
   }

@@ -7,7 +7,6 @@ import type { Slot } from '../../src/slots/slot.js';
 import {
   toEmptyStepArgs,
   encodeStep,
-  packScanParts,
   type PackedChunkStep,
   type MigrationStep,
   type MigrationRecord,
@@ -15,6 +14,7 @@ import {
 import { absentSlotState } from '../../src/shard/migration/slot-state.js';
 import { encodeElement } from '../../src/shard/values/element-codec.js';
 import { encodeValue } from '../../src/shard/apply/value-codec.js';
+import { packScanParts } from '../shard/support/pack-scan-parts.js';
 
 const slot = 7 as Slot;
 const key = Buffer.from('k');

@@ -106,6 +106,25 @@ describe('the import of a slot from a backup', () => {
     expect(state).to.include({ ownership: SlotOwnership.owned, keys: 10 });
   });
 
+  it('D84: completes a slot although a busy leader rejects the first step of each request once', async () => {
+    const { manifest } = await writeBackup(
+      repository,
+      createFakeCut([{ slot, chunks: [records.slice(0, 10)] }]),
+    );
+    const homes = manifest.slots.map((each) => ({ ...each, slot, totals: each, chains: [each] }));
+    const target = new Target();
+    target.left = 100;
+    // The leader appends the other steps, and the client then repeats the whole request.
+    const stepMigration = async (request: StepMigrationRequest): Promise<StepMigrationReply> => {
+      await target.stepMigration({ ...request, steps: request.steps.slice(1) });
+      return target.stepMigration(request);
+    };
+    const options = { shardId: 1, level: 5, repository, manifest, onDone: () => undefined };
+    await new ShardImport({ ...options, client: { stepMigration } }).run(homes);
+    const state = target.shards.stateAt(target.shards.target, slot);
+    expect(state).to.include({ ownership: SlotOwnership.owned, keys: 10 });
+  });
+
   for (const field of ['sum', 'keys'] as const)
     it(`fails before activating a slot that differs from the manifest in its ${field}`, async () => {
       const { manifest } = await writeBackup(

@@ -22,7 +22,6 @@ import type {
   WriteResult,
 } from '../../src/shard/apply/command.js';
 import {
-  packScanParts,
   type ChunkPart,
   type SlotStepKind,
 } from '../../src/shard/migration/migration-step.js';
@@ -37,6 +36,7 @@ import { encodeSessionRecord, encodeValue } from '../../src/shard/apply/value-co
 import { firstNode } from '../meta/clusters.js';
 import { encodeCommit } from '../../src/shard/apply/optimistic-commit.js';
 import { encodeElement, encodeGarbageMarker } from '../../src/shard/values/element-codec.js';
+import { packScanParts } from '../shard/support/pack-scan-parts.js';
 
 /**
  * Maps names to encodings: constants as numbers, bytes as hexadecimal, and metadata commands as

@@ -20,7 +20,7 @@
  *   packed chunk = count u32, then each part: slot u16, after, next, end u8, length u32;
  *                  then the records of all parts, back to back
  */
-import { ByteWriter, type ByteReader } from '../../bytes.js';
+import type { ByteReader, ByteWriter } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
 import { parseRecordKind, type RecordKind } from './change-index.js';
 import { decodePins, encodePins, type SlotPin } from './slot-state.js';
@@ -303,19 +303,6 @@ function decodePackedChunk(reader: ByteReader): PackedChunk {
     return { slot, after, next, end, length: reader.u32() };
   });
   return { parts, records: reader.raw(parts.reduce((sum, { length }) => sum + length, 0)) };
-}
-
-/** Converts parts of a scan to a packed chunk with the same effect. */
-export function packScanParts(parts: readonly ChunkPart[]): PackedChunk {
-  const writer = new ByteWriter(countPartBytes(parts));
-  const packed = parts.map(({ slot, progress, records }): PackedPart => {
-    if (progress.kind !== 'scan') throw new TypeError('a packed chunk cannot hold changes');
-    const start = writer.size;
-    for (const record of records) encodeRecord(writer, record);
-    const { after, next, end } = progress;
-    return { slot, after, next, end, length: writer.size - start };
-  });
-  return { parts: packed, records: writer.finish() };
 }
 
 /** Encodes a record in the format shared by migration chunks and backups. */
