@@ -7,7 +7,7 @@ import type { ResultBudget } from '../../group/state-machine.js';
 import type { CommandApplier, ApplySteps } from './command-applier.js';
 import type { Command } from './command-codec.js';
 import type { CommandResult } from './command.js';
-import type { Overlay } from './overlay.js';
+import { keysPerTick, type Overlay } from './overlay.js';
 import type { ElementMutation } from './optimistic-commit.js';
 import type { PrefetchPlanner } from './prefetch-planner.js';
 
@@ -16,9 +16,6 @@ interface ApplySources {
   readonly overlay: Overlay;
   readonly prefetch: PrefetchPlanner;
 }
-
-/** The number of keys processed per event-loop tick, which takes about 10 ms. */
-export const keysPerTick = 2000;
 
 /** Applies a command whose records are all loaded. Returns a promise only if it has many keys. */
 export function applyPrefetchedCommand(

@@ -18,6 +18,8 @@ import {
  * a thousand keys may hold a GiB.
  */
 const bytesPerTick = 1024 * 1024;
+/** The number of keys processed per event-loop tick, which takes about 10 ms. */
+export const keysPerTick = 2000;
 
 /** Identifies a record by the components of its engine key. */
 export interface RecordId extends SlotInstance {
@@ -60,18 +62,24 @@ export class Overlay {
   private readSinceEviction: MutableRecord[] = [];
   private bytesSinceEviction = 0;
   private bytesLeftInTick = bytesPerTick;
+  private keysLeftInTick = keysPerTick;
   private readonly options: OverlayOptions;
 
   constructor(options: OverlayOptions) {
     this.options = options;
   }
 
-  /** Loads all given records, yielding to the event loop after every `bytesPerTick` bytes. */
+  /**
+   * Loads all given records. It yields to the event loop after every `bytesPerTick` bytes, and
+   * after every `keysPerTick` keys, because absent records have no bytes.
+   */
   async load(names: readonly RecordId[]): Promise<void> {
-    let isComplete = false;
-    while (!isComplete) {
-      if (this.bytesLeftInTick <= 0) await this.startNextTick();
-      isComplete = await this.loadWithinBudget(names);
+    for (let at = 0; at < names.length;) {
+      if (this.bytesLeftInTick <= 0 || this.keysLeftInTick <= 0) await this.startNextTick();
+      const some = names.slice(at, at + this.keysLeftInTick);
+      if (!(await this.loadWithinBudget(some))) continue;
+      this.keysLeftInTick -= some.length;
+      at += some.length;
     }
   }
 
@@ -93,6 +101,7 @@ export class Overlay {
   private async startNextTick(): Promise<void> {
     await this.options.nextTick();
     this.bytesLeftInTick = bytesPerTick;
+    this.keysLeftInTick = keysPerTick;
   }
 
   /**

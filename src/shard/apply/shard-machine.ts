@@ -39,11 +39,11 @@ import {
 } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import { NextExpiryTimes, readEarliestExpiries } from './expiry-index.js';
-import { applyInParts, applyPrefetchedCommand, keysPerTick } from './incremental-apply.js';
+import { applyInParts, applyPrefetchedCommand } from './incremental-apply.js';
 import { clearOrphanedData } from '../migration/orphaned-ranges.js';
 import { importPackedChunk } from './packed-import.js';
 import { PrefetchPlanner } from './prefetch-planner.js';
-import { Overlay, type RecordId } from './overlay.js';
+import { keysPerTick, Overlay, type RecordId } from './overlay.js';
 import { findSlotOfKey, findSegment, type SlotStates } from '../migration/slot-lookup.js';
 import {
   copySlotState,

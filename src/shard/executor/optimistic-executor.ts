@@ -10,7 +10,7 @@
 import type { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import { noKey, type Slot } from '../../slots/slot.js';
-import { keysPerTick } from '../apply/incremental-apply.js';
+import { keysPerTick } from '../apply/overlay.js';
 import { resolveKeysSlot } from '../apply/write-slot.js';
 import type { CommitResult } from '../apply/command.js';
 import type { OptimisticCommit } from '../apply/optimistic-commit.js';

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { RocksEngine, type Engine } from '../../../storage/index.js';
 import { MiB } from '../../../src/bytes.js';
-import { encodeMigrationStep } from '../../../src/shard/apply/command-codec.js';
+import { encodeMigrationStep, encodeWrites } from '../../../src/shard/apply/command-codec.js';
 import type {
   ChunkPart,
   MigrationStep,
@@ -16,7 +16,7 @@ import { readChangesPart } from '../../../src/shard/slot-export.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
 import { bytes, put, remove, write } from '../support/command-texts.js';
 import { birth, create } from '../support/expanded.js';
-import type { Replica } from '../support/replica.js';
+import { entryOf, Replica } from '../support/replica.js';
 import { contentOf, expectCounted } from '../support/slot-content.js';
 import { sourceShard, TwoShards } from '../support/two-shards.js';
 
@@ -178,6 +178,28 @@ describe('packed chunks of a migration', () => {
     const steps = await readChunks(two, MiB);
     await applyBatch(two.target, [...steps, await changeScannedKeys(two)]);
     await expectSameContent(two, slots);
+  });
+
+  it('leave the event loop a turn after every 2,000 keys of the commands that follow them', async () => {
+    const steps = await readChunks(await beginMigration(), MiB);
+    const writes = Array.from({ length: 7000 }, (_, n) => write(put(`key${n}`, 'v')));
+    const commands = [
+      ...steps.map((step) => encodeMigrationStep(step, 1000)),
+      encodeWrites(writes, 1000),
+    ];
+    const { machine, engine } = Replica.fresh();
+    let turnsSinceChunk = 0;
+    await machine.apply(
+      commands.map((data, n) => entryOf(data, n + 1)),
+      engine.batch(),
+      () => Promise.resolve(void turnsSinceChunk++),
+      undefined,
+      (job) => {
+        turnsSinceChunk = 0;
+        return job;
+      },
+    );
+    expect(turnsSinceChunk).to.be.within(3, 10);
   });
 
   it('D85: pass through worker threads of RocksDB, and replace records that were cached as absent', async () => {
