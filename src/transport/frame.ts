@@ -5,9 +5,14 @@
  * - payload: kind u8, body
  *
  * TCP's own checksum is too weak for gigabytes of log, so a CRC mismatch closes the connection.
+ *
+ * A snapshot chunk ends with a CRC-32 of its other bytes, which worker threads compute and verify
+ * (snapshot-stream.ts). The CRC of its frame is derived from that one, so that neither event loop
+ * reads the chunk. Damage inside such a chunk is therefore detected when it is installed.
  */
 import { crc32 } from 'node:zlib';
-import { ByteWriter } from '../bytes.js';
+import { asBuffer, ByteWriter } from '../bytes.js';
+import { combineCrc32 } from './crc-combine.js';
 import { MalformedMessage } from './message-codec.js';
 
 export const FrameKind = {
@@ -24,6 +29,9 @@ export const FrameKind = {
 export type FrameKind = (typeof FrameKind)[keyof typeof FrameKind];
 
 const headerBytes = 8;
+const crcBytes = 4;
+/** For a smaller snapshot chunk, computing the frame's CRC is about as quick as deriving it. */
+const derivedCrcBytesMin = 64 * 1024;
 /** The maximum frame size. It must fit the largest entry (4 MiB by default, configurable up to 256 MiB). */
 export const frameBytesMax = 320 * 1024 * 1024;
 /**
@@ -71,6 +79,24 @@ export function encodeFrame(kind: FrameKind, body: Uint8Array): Buffer {
   frame.writeUInt32BE(1 + body.length, 0);
   frame.writeUInt32BE(crc32(frame.subarray(headerBytes)), 4);
   return frame;
+}
+
+/** Encodes the bytes that precede a snapshot chunk in its frame, so that the chunk need not be copied. */
+export function encodeSnapshotChunkHead(chunk: Uint8Array): Buffer {
+  const head = Buffer.allocUnsafe(headerBytes + 1);
+  head.writeUInt32BE(1 + chunk.length, 0);
+  head.writeUInt32BE(computeSnapshotFrameCrc(asBuffer(chunk)), 4);
+  head[headerBytes] = FrameKind.snapshotChunk;
+  return head;
+}
+
+const snapshotKindCrc = crc32(Buffer.of(FrameKind.snapshotChunk));
+
+function computeSnapshotFrameCrc(chunk: Buffer): number {
+  if (chunk.length === 0) return snapshotKindCrc;
+  if (chunk.length < derivedCrcBytesMin) return crc32(chunk, snapshotKindCrc);
+  const end = chunk.length - crcBytes;
+  return crc32(chunk.subarray(end), combineCrc32(snapshotKindCrc, chunk.readUInt32BE(end), end));
 }
 
 export interface Frame {
@@ -125,10 +151,13 @@ export class FrameParser {
       this.bytesNeeded = headerBytes + length;
       if (left < this.bytesNeeded) return at;
       const payload = bytes.subarray(at + headerBytes, at + this.bytesNeeded);
-      if (crc32(payload) !== bytes.readUInt32BE(at + 4))
+      const kind = payload[0] ?? 0;
+      const body = payload.subarray(1);
+      const crc = kind === FrameKind.snapshotChunk ? computeSnapshotFrameCrc(body) : crc32(payload);
+      if (crc !== bytes.readUInt32BE(at + 4))
         throw new MalformedMessage('frame checksum does not match');
       at += this.bytesNeeded;
-      onFrame({ kind: payload[0] ?? 0, body: payload.subarray(1) });
+      onFrame({ kind, body });
     }
   }
 }

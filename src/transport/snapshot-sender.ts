@@ -5,7 +5,7 @@
 import type { Socket } from 'node:net';
 import { onceConnected } from '../auth/dial.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
-import { FrameKind, FrameParser, encodeFrame, smallFrameBytesMax, type Frame } from './frame.js';
+import { FrameKind, FrameParser, encodeFrame, encodeSnapshotChunkHead, smallFrameBytesMax, type Frame } from './frame.js';
 import { helloReplyCodec, validateHelloReply } from './handshake.js';
 import { encodeSnapshotMeta, decodeOrReject } from './message-codec.js';
 import { encodeHelloFrame, type OutgoingOptions } from './outgoing-connection.js';
@@ -78,8 +78,7 @@ export class SnapshotSender {
         if (this.ended) break;
         // Skip empty chunks, because an empty chunk marks the end of the snapshot.
         if (chunk.length === 0) continue;
-        if (!this.socket.write(encodeFrame(FrameKind.snapshotChunk, chunk)))
-          await this.waitForDrain();
+        if (!this.writeChunk(chunk)) await this.waitForDrain();
       }
       if (!this.ended) this.socket.write(encodeFrame(FrameKind.snapshotChunk, new Uint8Array()));
       return await this.result;
@@ -90,6 +89,15 @@ export class SnapshotSender {
 
   abort(): void {
     this.socket.destroy();
+  }
+
+  /** Returns false if the socket's buffer is full. */
+  private writeChunk(chunk: Uint8Array): boolean {
+    this.socket.cork();
+    this.socket.write(encodeSnapshotChunkHead(chunk));
+    const hasRoom = this.socket.write(chunk);
+    this.socket.uncork();
+    return hasRoom;
   }
 
   private waitForDrain(): Promise<void> {

@@ -90,7 +90,8 @@ export interface Transport {
   send(to: NodeId, message: GroupMessage): void;
   /**
    * Sends a snapshot, reading chunks only as fast as the receiver accepts them. Resolves with the receiver's
-   * result, or with `ok: false` if the connection breaks.
+   * result, or with `ok: false` if the connection breaks. Each chunk must end with the CRC-32 of its other
+   * bytes, and the receiver must verify that (frame.ts).
    */
   sendSnapshot(
     to: NodeId,

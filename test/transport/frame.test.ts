@@ -1,11 +1,14 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
+import { randomBytes } from 'node:crypto';
+import { crc32 } from 'node:zlib';
 import {
   FrameKind,
   FrameParser,
   FrameWriter,
   frameBytesMax,
   encodeFrame,
+  encodeSnapshotChunkHead,
   smallFrameBytesMax,
   type Frame,
 } from '../../src/transport/frame.js';
@@ -120,6 +123,20 @@ describe('frames of the node-to-node protocol', () => {
       parser.payloadBytesMax = 10_000;
     });
     expect(kinds).to.deep.equal([FrameKind.hello, FrameKind.messages]);
+  });
+
+  it("have the same checksum when it is derived from a snapshot chunk's own", () => {
+    fc.assert(
+      fc.property(fc.integer({ min: 5, max: 300_000 }), (length) => {
+        const chunk = randomBytes(length);
+        chunk.writeUInt32BE(crc32(chunk.subarray(0, -4)), length - 4);
+        const frame = encodeFrame(FrameKind.snapshotChunk, chunk);
+        expect(Buffer.concat([encodeSnapshotChunkHead(chunk), chunk]).equals(frame)).to.equal(true);
+        const parsed: Frame[] = [];
+        new FrameParser().push(frame, (each) => parsed.push(each));
+        expect(parsed.map(({ body }) => body.equals(chunk))).to.deep.equal([true]);
+      }),
+    );
   });
 
   it('are identical whether built with FrameWriter or encoded from a payload', () => {

@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { crc32 } from 'node:zlib';
 import { groupId, replicaId, type SnapshotMeta } from '../../raft/index.js';
 import { KiB, MiB, ByteWriter } from '../../src/bytes.js';
 import { FrameKind } from '../../src/transport/frame.js';
@@ -39,7 +40,14 @@ const header: SnapshotHeader = {
   snapshot,
 };
 
-/** Generates snapshot chunks on demand, each filled with its own sequence number. */
+/** Returns a chunk that is filled with its sequence number, and ends with its checksum. */
+function buildChunk(sequence: number): Buffer {
+  const chunk = Buffer.alloc(chunkBytes, sequence);
+  chunk.writeUInt32BE(crc32(chunk.subarray(0, -4)), chunkBytes - 4);
+  return chunk;
+}
+
+/** Generates snapshot chunks on demand. */
 class Source implements AsyncIterable<Uint8Array> {
   pulled = 0;
   private readonly count: number;
@@ -51,7 +59,7 @@ class Source implements AsyncIterable<Uint8Array> {
   async *[Symbol.asyncIterator](): AsyncGenerator<Uint8Array> {
     for (let n = 0; n < this.count; n++) {
       this.pulled++;
-      yield await Promise.resolve(Buffer.alloc(chunkBytes, n));
+      yield await Promise.resolve(buildChunk(n));
     }
   }
 }
@@ -65,7 +73,7 @@ class Taker {
   async take(incoming: IncomingSnapshot): Promise<void> {
     try {
       for await (const chunk of incoming.chunks) {
-        if (!Buffer.alloc(chunkBytes, this.taken).equals(chunk)) this.wrong++;
+        if (!buildChunk(this.taken).equals(chunk)) this.wrong++;
         this.taken++;
       }
     } catch (error) {
@@ -161,24 +169,25 @@ describe('a snapshot over TCP', () => {
     expect(taker.wrong).to.equal(0);
   });
 
-  it('fails at both ends if a bit flips in transit, and delivers no corrupt byte', async () => {
+  it("fails at both ends if a bit of a chunk's checksum flips in transit", async () => {
     const [one, two, wire] = await wired();
     const sending = one.transport.sendSnapshot(two.id, header, new Source(400));
     const taker = new Taker();
     const taking = taker.take(await arrival(two));
     await until('some of it is there', () => taker.taken > 10);
+    // Damage to a chunk's other bytes is left to `importSnapshot`, which verifies the checksum.
+    const checksums = [300, 301, 302].map((sequence) => buildChunk(sequence).subarray(-4));
     wire.damage = (piece) => {
       const damaged = Buffer.from(piece);
-      const at = damaged.byteLength >> 1;
-      damaged[at] = (damaged[at] ?? 0) ^ 1;
+      for (const at of checksums.map((checksum) => damaged.indexOf(checksum)))
+        if (at >= 0) damaged[at] = (damaged[at] ?? 0) ^ 1;
       return damaged;
     };
     expect(await sending).to.include({ ok: false });
     await taking;
     expect(taker.failure).to.be.instanceOf(SnapshotInterrupted);
     expect(taker.wrong).to.equal(0);
-    // The Raft connection uses the same proxy, so it may see corruption too.
-    expect(two.figure('malformed')).to.be.within(1, 5);
+    expect(two.figure('malformed')).to.equal(1);
   });
 
   it('fails at both ends if the connection stalls', async () => {
@@ -200,7 +209,7 @@ describe('a snapshot over TCP', () => {
     const peer = await stage.rawPeer(node.port);
     peer.hello({ purpose: 'snapshot' });
     peer.send(FrameKind.snapshotHead, headBytes());
-    peer.send(FrameKind.snapshotChunk, Buffer.alloc(chunkBytes));
+    peer.send(FrameKind.snapshotChunk, buildChunk(0));
     peer.send(FrameKind.snapshotChunk);
     const incoming = await arrival(node);
     const taker = new Taker();
