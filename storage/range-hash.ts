@@ -17,16 +17,20 @@ type HashStep =
   | { readonly kind: 'progress'; readonly bytes: number }
   | { readonly kind: 'done'; readonly result: RangeHash };
 
-/** Each step hashes about one more chunk of the range. */
+/** Each step costs the event loop a message, so the steps of a long hash grow up to this size. */
+const stepBytesMax = 4 * packedChunkBytes;
+
+/** Each step hashes at least one more chunk of the range. */
 export const hashNextChunk: ScanJob<KeyRange, HashStep> = {
   module: import.meta.url,
   name: 'hashNextChunk',
   start: (reader) => {
     const hash = createHash('sha256');
     const lengths = Buffer.allocUnsafe(8);
-    let pairs = 0;
+    let [pairs, hashedBytes] = [0, 0];
     let nextKey: Uint8Array | undefined;
     return ({ start, end }) => {
+      const stepBytes = Math.max(packedChunkBytes, Math.min(hashedBytes / 8, stepBytesMax));
       let bytes = 0;
       for (const { key, value } of reader.read({ start: nextKey ?? start, end })) {
         lengths.writeUInt32BE(key.length - replicaPrefixBytes, 0);
@@ -34,7 +38,8 @@ export const hashNextChunk: ScanJob<KeyRange, HashStep> = {
         hash.update(lengths).update(key.subarray(replicaPrefixBytes)).update(value);
         pairs++;
         bytes += key.length + value.length;
-        if (bytes < packedChunkBytes) continue;
+        if (bytes < stepBytes) continue;
+        hashedBytes += bytes;
         nextKey = getNextKey(key);
         return { kind: 'progress', bytes };
       }

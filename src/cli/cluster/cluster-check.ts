@@ -22,7 +22,8 @@ import { paint } from '../terminal.js';
  * all its data.
  */
 const concurrentGroupsMax = 4;
-const pollIntervalMs = 50;
+/** Each poll costs the node a millisecond, so the interval grows with the time that a hash has taken. */
+const [pollIntervalMsMin, pollIntervalMsMax] = [50, 500];
 const progressEveryMs = 500;
 const noProgressMessage =
   'did not reach the index in time, or stopped hashing: raise --within, or check its lag';
@@ -188,7 +189,7 @@ export class ReplicaCheck {
       return { ...none, error: found?.error ?? 'was removed from the cluster' };
     let seen = { appliedIndex: 0, hashedBytes: 0, atMs: performance.now() };
     try {
-      for (;;) {
+      for (let pollMs = pollIntervalMsMin; ; pollMs = Math.min(1.2 * pollMs, pollIntervalMsMax)) {
         const address = found.node.clientAddress;
         const reply = await this.client.replicaHash(address, { groupId, atIndex });
         if (!reply.pending) return { node, hash: reply.hash, keys: reply.keys, error: '' };
@@ -198,7 +199,7 @@ export class ReplicaCheck {
           seen = { appliedIndex, hashedBytes, atMs: performance.now() };
         } else if (performance.now() - seen.atMs > this.stallTimeoutMs)
           return { ...none, error: noProgressMessage };
-        await sleep(pollIntervalMs);
+        await sleep(pollMs);
       }
     } catch (error) {
       return { ...none, error: describeError(error) };
