@@ -12,7 +12,7 @@ import { rowsToPairs } from './rocks-iterators.js';
 const noOptions = {};
 const pageBytesMax = 256 * 1024;
 /** Pages are short after a seek, because the range may be short, and then double in length. */
-const [pageLengthMin, pageLengthMax] = [16, 1024];
+const [pageLengthMin, pageLengthMax] = [2, 1024];
 
 /** Wraps an error of the binding, which must break the engine, unlike an exception of a job. */
 export class BindingError extends Error {}

@@ -9,7 +9,9 @@ import {
   KeyKind,
   kindRange,
   slotRange,
+  stateMachineRange,
   type Engine,
+  type EngineJob,
   type KeyRange,
 } from '../../../storage/index.js';
 import type { Pause } from '../../observe/time-slice.js';
@@ -22,6 +24,10 @@ import { SlotOwnership, type SlotState } from './slot-state.js';
  * own keys sort after it.
  */
 const highestSlotNumber = 0xfffd;
+
+/** A shard has a gap for each slot. Looking into one takes a seek, which reads a block of this size. */
+const gapReadBytes = 16 * 1024;
+const gapsPerJob = 256;
 
 export interface ReplicaStorage {
   readonly engine: Engine;
@@ -42,11 +48,29 @@ export async function clearOrphanedData(
     )
   )
     return;
-  for (const gap of listOrphanedRanges(prefix, known)) {
-    if (await hasAnyKey(engine, gap)) await engine.clear(gap);
+  const range = stateMachineRange(prefix);
+  const clearGaps = async (gaps: readonly KeyRange[]): Promise<void> => {
+    // A few gaps do not justify the start of a worker thread.
+    const bytes = known.length < gapsPerJob ? 0 : gaps.length * gapReadBytes;
+    for (const gap of await engine.runJob(selectOccupiedRanges, gaps, { range, bytes })) {
+      await engine.clear(gap);
+      await pause();
+    }
     await pause();
-  }
+  };
+  const gaps: KeyRange[] = [];
+  for (const gap of listOrphanedRanges(prefix, known))
+    if (gaps.push(gap) === gapsPerJob) await clearGaps(gaps.splice(0));
+  await clearGaps(gaps);
 }
+
+/** Returns those of the ascending ranges that hold a key. */
+export const selectOccupiedRanges: EngineJob<readonly KeyRange[], readonly KeyRange[]> = {
+  module: import.meta.url,
+  name: 'selectOccupiedRanges',
+  run: (reader, ranges) =>
+    ranges.filter((range) => reader.read(range)[Symbol.iterator]().next().done !== true),
+};
 
 /**
  * Lists the gaps between the live ranges of the slots on this shard. A slot without a stored state
