@@ -21,7 +21,7 @@ import { planInstances, runInstances } from './instances/service.js';
 import { openLog, type Log } from './observe/log.js';
 import { systemClock } from './observe/clock.js';
 import type { QuorateNode } from './node/node.js';
-import { tuneRuntime } from './node/runtime.js';
+import { tuneRuntime } from './config/runtime.js';
 
 /** The server exits with 1 after a failure at run time, and with 2 for invalid options. */
 const exitCode = { failed: 1, usage: 2 } as const;

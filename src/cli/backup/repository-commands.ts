@@ -20,12 +20,15 @@ import { pruneBackups } from '../../backup/prune.js';
 import { DirectoryStore } from '../../backup/stores/store.js';
 import { readDumpItems } from '../../backup/read-items.js';
 import { verifyBackup } from '../../backup/verify.js';
+import { tuneRuntime } from '../../config/runtime.js';
 import { shellQuote } from '../../config/shell-quote.js';
 
 /**
  * Opens the repository at a directory or at s3://BUCKET/PATH. Throws UsageError for any other URL.
  */
 export async function openRepository(path: string): Promise<BackupRepository> {
+  // With V8's defaults, garbage collection would cost a backup more than compression.
+  tuneRuntime();
   if (path.startsWith('s3://')) {
     const { S3Store } = await import('../../backup/stores/s3-store.js');
     return new BackupRepository(new S3Store(path, process.env));

@@ -1,6 +1,6 @@
 /**
- * Tunes V8 for a node's workload: a small heap, many buffers, and objects that live only as long as
- * a request.
+ * Tunes V8 for the workload of a node and of the backup commands: a small heap, many buffers, and
+ * objects that live only as long as a request.
  */
 import { setFlagsFromString } from 'node:v8';
 
