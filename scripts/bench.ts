@@ -79,6 +79,8 @@ interface BenchOptions {
   readonly mib: number;
   /** The engine memory of the nodes of `large`, or undefined for the server's default. */
   readonly engineMemoryMib: number | undefined;
+  /** True if `large` fills its shard by an import. */
+  readonly import: boolean | undefined;
   /** The steps of `large`, or undefined for all. */
   readonly steps: readonly string[] | undefined;
   /** The store, variant or commit to compare with. */
@@ -338,6 +340,7 @@ function defineProgram(): Command {
     .option('--ledis <path>', 'ledis-server, which takes part in --vs redis')
     .option('--mib <n>', 'data size of --only large', parseCount, 1024)
     .option('--engine-memory-mib <n>', 'engine memory of the nodes of --only large', parseCount)
+    .option('--import', 'fill the shard of --only large in slot order, which is faster than SET')
     .option(
       '--steps <list>',
       `steps of --only large, among ${largeDataStepNames.join(', ')}`,

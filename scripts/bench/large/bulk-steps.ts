@@ -11,6 +11,7 @@ import { buildKey, deriveValue, largeValueBytes } from '../load/key-space.js';
 import { setKeys, withRedisClient } from '../load/redis-keys.js';
 import { withSystem } from '../stores/compared-store.js';
 import { measureBaselines } from './baselines.js';
+import { importKeys } from './import-keys.js';
 import {
   bulkWorkTimeoutMs,
   MeteredCluster,
@@ -23,6 +24,8 @@ import { measureSlowReads } from './slow-reads.js';
 export interface LargeDataOptions extends MeteredClusterOptions {
   /** Total size of the values. */
   readonly mib: number;
+  /** True to fill the shard by a fast import instead of SET. */
+  readonly import: boolean | undefined;
   /** Names of the steps that follow the load, or undefined for all. */
   readonly steps: readonly string[] | undefined;
 }
@@ -65,6 +68,17 @@ async function measureLoad({ cluster, report, options, keyCount }: StepContext):
   await cluster.verifyKeyCount(keyCount);
   report.addWork('load', options.mib, cost);
   report.addFindings(`Tables after the load: ${formatMib(await cluster.readTableBytes())}.`);
+}
+
+async function measureImport({ cluster, report, options, keyCount }: StepContext): Promise<void> {
+  const cost = await cluster.measure(() => importKeys(cluster.local.admin, keyCount));
+  await cluster.local.waitUntilReady(bulkWorkTimeoutMs);
+  await cluster.verifyKeyCount(keyCount);
+  report.addWork('import', options.mib, cost);
+  report.addFindings(
+    `Tables after the import: ${formatMib(await cluster.readTableBytes())}. ` +
+      'They overlap less than after a load by clients, which makes reads cheaper.',
+  );
 }
 
 async function measureSlowDisk(context: StepContext): Promise<void> {
@@ -210,7 +224,7 @@ export async function measureLargeData(options: LargeDataOptions): Promise<void>
       (clusterDirectory) => MeteredCluster.start(clusterDirectory, options, 'large'),
       async (cluster) => {
         const context = { options, cluster, report, keyCount, directory, backupDirectory };
-        await measureLoad(context);
+        await (options.import === true ? measureImport : measureLoad)(context);
         for (const { measure } of steps) await measure(context);
       },
     );

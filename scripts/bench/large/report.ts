@@ -16,6 +16,7 @@ interface WorkDefinition {
 const copy = ['iterate', 'write'] as const;
 const workDefinitions = {
   load: { baselines: ['write'] },
+  import: { baselines: ['write'] },
   check: { baselines: ['iterate'], efficiencyMin: 0.6, loopShareMax: 0.1 },
   backup: { baselines: ['iterate', 'gzip'], efficiencyMin: 0.4, loopShareMax: 0.25 },
   restore: { baselines: copy, efficiencyMin: 0.25, loopShareMax: 1 },
