@@ -13,3 +13,4 @@ export * from './snapshot-stream.js';
 export * from './range-hash.js';
 export * from './key-hash.js';
 export * from './scratch.js';
+export * from './reply-transfers.js';

@@ -47,6 +47,7 @@ const keyHeaderBytes = replicaPrefixBytes + 2 + 8 + 1;
 const escapeByte = 0x00;
 const escapedZeroByte = 0xff;
 const terminatorByte = 0x01;
+const noSubkey = Buffer.alloc(0);
 
 /** Returns the 8-byte prefix that all engine keys of a replica share. */
 export function replicaPrefix(group: GroupId, replica: ReplicaId): Uint8Array {
@@ -172,7 +173,8 @@ export interface SlotKeyParts extends SlotInstance {
 
 /** Decodes a key made by `slotKey`. The parts may alias `bytes`. Throws RangeError for a malformed key. */
 export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
-  const key = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+  const key =
+    bytes instanceof Buffer ? bytes : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
   if (key.length < keyHeaderBytes + 2)
     throw new RangeError(`engine key of ${key.length} bytes is too short`);
   const slot = key.readUInt16BE(replicaPrefixBytes);
@@ -188,7 +190,7 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
       instance,
       kind: key[keyHeaderBytes - 1] ?? 0,
       userKey: key.subarray(keyHeaderBytes, end),
-      subkey: key.subarray(end + 2),
+      subkey: end + 2 === key.length ? noSubkey : key.subarray(end + 2),
     };
   const userKey = Buffer.allocUnsafe(key.length - keyHeaderBytes);
   let length = 0;

@@ -10,6 +10,7 @@ import { crc32 } from 'node:zlib';
 import type { Engine, EngineJob, EngineScan, KeyRange, ScanJob } from './engine.js';
 import { getNextKey } from './keys.js';
 import { ChunkPacker, packedChunkBytes, unpackChunk } from './packed-chunk.js';
+import { transferWithResult } from './reply-transfers.js';
 import { joinUint64 } from './uint64.js';
 
 const chunkFormatVersion = 1;
@@ -74,7 +75,7 @@ export const readSnapshotChunk: ScanJob<ExportRequest, Uint8Array> = {
       if (packer.lastKey === undefined) return encodeEndChunk(sequence, pairs);
       nextKey = getNextKey(packer.lastKey);
       pairs += packer.pairs;
-      const chunk = packer.finish(chunkHeaderBytes, crcBytes);
+      const chunk = transferWithResult(packer.finish(chunkHeaderBytes, crcBytes));
       return writeChunkHeaderAndChecksum(chunk, chunkKind.pairs, sequence++);
     };
   },

@@ -6,6 +6,7 @@ import { on } from 'node:events';
 import { parentPort, workerData } from 'node:worker_threads';
 import rocksdb from 'rocksdb';
 import { importExport } from './engine-job.js';
+import { takeTransfers } from './reply-transfers.js';
 import type { WorkerFunction, WorkerReply, WorkerRequest } from './worker-pool.js';
 
 if (parentPort === null) throw new Error('this module runs only in a worker thread');
@@ -18,7 +19,7 @@ for await (const [request] of on(parentPort, 'message') as AsyncIterable<[Worker
   try {
     const target = await importExport<WorkerFunction<unknown, unknown>>(request);
     const result = await target.run(db, request.input);
-    parentPort.postMessage({ kind: 'returned', result } satisfies WorkerReply);
+    parentPort.postMessage({ kind: 'returned', result } satisfies WorkerReply, takeTransfers());
   } catch (thrown) {
     const error = thrown instanceof Error ? thrown : new Error(String(thrown));
     parentPort.postMessage({ kind: 'threw', error } satisfies WorkerReply);

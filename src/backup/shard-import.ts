@@ -248,7 +248,10 @@ async function* readScanParts(
     }
   }
   const cursor = encodeCursor(after);
-  yield { ...(held ?? { slot, after: cursor, next: cursor, records: new Uint8Array() }), end: true };
+  yield {
+    ...(held ?? { slot, after: cursor, next: cursor, records: new Uint8Array() }),
+    end: true,
+  };
 }
 
 function buildScanStep(parts: readonly ScanPart[], isPacked: boolean): MigrationStep {

@@ -1,6 +1,7 @@
 /** The engine job that encodes a shard's records for a backup. It runs in a worker thread. */
 import type { Pair, RangeReader, ScanJob } from '../../storage/engine.js';
 import { KeyKind, kindRange, type SlotInstance } from '../../storage/keys.js';
+import { transferWithResult } from '../../storage/reply-transfers.js';
 import { ByteWriter, KiB, MiB } from '../bytes.js';
 import { encodeChangeList } from './backup-records.js';
 import { encodeRecord, type MigrationRecord } from './migration/migration-step.js';
@@ -56,7 +57,9 @@ export const readBackupParts: ScanJob<PartsRequest, PackedParts> = {
   name: 'readBackupParts',
   start: (reader) => (request) => {
     const packed = packParts(reader, request);
-    return request.since === undefined ? packed : toChangeLists(packed, request);
+    const result = request.since === undefined ? packed : toChangeLists(packed, request);
+    transferWithResult(result.bytes);
+    return result;
   },
 };
 

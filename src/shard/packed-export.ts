@@ -4,7 +4,7 @@
  * and cursors are those of `readScanPart`.
  */
 import type { Engine, EngineJob, RangeReader } from '../../storage/index.js';
-import { slotRange } from '../../storage/index.js';
+import { slotRange, transferWithResult } from '../../storage/index.js';
 import { ByteWriter } from '../bytes.js';
 import type { Pause } from '../observe/time-slice.js';
 import type { Slot } from '../slots/slot.js';
@@ -140,7 +140,7 @@ class ScanPacker {
 
   finish(): ExportedChunk {
     const { parts, recordCount } = this;
-    const records = this.writer.finish();
+    const records = transferWithResult(this.writer.finish());
     const bytes = records.length - recordCount * recordOverheadBytes;
     return { parts, records, recordCount, bytes };
   }

@@ -5,7 +5,14 @@
 import type { Socket } from 'node:net';
 import { onceConnected } from '../auth/dial.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
-import { FrameKind, FrameParser, encodeFrame, encodeSnapshotChunkHead, smallFrameBytesMax, type Frame } from './frame.js';
+import {
+  FrameKind,
+  FrameParser,
+  encodeFrame,
+  encodeSnapshotChunkHead,
+  smallFrameBytesMax,
+  type Frame,
+} from './frame.js';
 import { helloReplyCodec, validateHelloReply } from './handshake.js';
 import { encodeSnapshotMeta, decodeOrReject } from './message-codec.js';
 import { encodeHelloFrame, type OutgoingOptions } from './outgoing-connection.js';

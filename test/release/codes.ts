@@ -21,10 +21,7 @@ import type {
   Write,
   WriteResult,
 } from '../../src/shard/apply/command.js';
-import {
-  type ChunkPart,
-  type SlotStepKind,
-} from '../../src/shard/migration/migration-step.js';
+import { type ChunkPart, type SlotStepKind } from '../../src/shard/migration/migration-step.js';
 import type { PinStep } from '../../src/shard/migration/pin-step.js';
 import { encodeResult } from '../../src/shard/apply/result-codec.js';
 import {

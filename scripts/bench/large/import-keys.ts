@@ -64,7 +64,12 @@ function* packChunks(
       end = sent === keyNumbers.length;
       parts.push({ slot, after, next: encodeCursor(sent), end, length: records.size - start });
       if (records.size < chunkBytes && slot !== slots.at(-1)) continue;
-      yield { kind: 'packedChunk', ...restoreIds, parts: parts.splice(0), records: records.finish() };
+      yield {
+        kind: 'packedChunk',
+        ...restoreIds,
+        parts: parts.splice(0),
+        records: records.finish(),
+      };
     }
   }
 }

@@ -23,6 +23,7 @@ import { acceptPackedPart } from './apply-migration.js';
 import { addChecksum, computeRecordChecksum } from './content-checksum.js';
 import { encodeExpiryKey } from './expiry-index.js';
 import { checkRecord, needsLevel4, readExpiryEntry } from './record-change.js';
+import { isStringWithoutExpiry } from './value-codec.js';
 import type { WorkingState } from './working-state.js';
 import { decodeElement, encodeScoreKey } from '../values/element-codec.js';
 import {
@@ -119,6 +120,7 @@ function storePart(
     if (kind === KeyKind.value) totals.keys++;
     totals.bytes += key.length + stored.length;
     totals.checksum = addChecksum(totals.checksum, computeRecordChecksum(kind, key, stored));
+    if (kind === KeyKind.value && isStringWithoutExpiry(stored)) continue;
     totals.hasLevel4Records ||= needsLevel4(kind, stored);
     const score = kind === KeyKind.element ? encodeScoreKey(key, decodeElement(stored)) : undefined;
     if (score !== undefined) store.put(slotKey(prefix, part, KeyKind.score, score), noBytes);

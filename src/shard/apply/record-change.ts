@@ -5,13 +5,13 @@ import type { MigrationRecord } from '../migration/migration-step.js';
 import type { DueRecord } from './command-codec.js';
 import { decodeElement, decodeGarbageMarker, encodeScoreKey } from '../values/element-codec.js';
 import { buildGarbageExpiry, buildKeyExpiry, buildSessionExpiry } from './expiry-index.js';
-import { decodeSessionRecord, decodeValue } from './value-codec.js';
+import { decodeSessionRecord, decodeValue, readRevision } from './value-codec.js';
 
 /** Returns the number of the change that wrote a record. Throws if the record cannot be decoded. */
 export function readChangeNumber(kind: RecordKind, stored: Uint8Array): number {
   switch (kind) {
     case KeyKind.value:
-      return decodeValue(stored).revision;
+      return readRevision(stored);
     case KeyKind.session:
       return decodeSessionRecord(stored).change;
     case KeyKind.element:

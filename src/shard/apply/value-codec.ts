@@ -84,6 +84,13 @@ export function isStringWithoutExpiry(stored: Uint8Array): boolean {
   return stored[0] === valueFormatVersion && stored[1] === stringTypeCode;
 }
 
+/** Returns the revision of a value record, and throws wherever `decodeValue` would. */
+export function readRevision(stored: Uint8Array): number {
+  return isStringWithoutExpiry(stored)
+    ? readU64(asBuffer(stored), 6)
+    : decodeValue(stored).revision;
+}
+
 /** Returns the collection id of an expanded collection, or undefined for any other value. */
 export function getCollectionId(value: StoredValue | undefined): Uint8Array | undefined {
   return value?.isExpanded === true ? value.bytes.subarray(0, collectionIdBytes) : undefined;

@@ -1,6 +1,11 @@
 /** Builds packed chunks for tests, without an engine. */
 import { ByteWriter } from '../../../src/bytes.js';
-import { encodeRecord, type ChunkPart, type PackedChunk, type PackedPart } from '../../../src/shard/migration/migration-step.js';
+import {
+  encodeRecord,
+  type ChunkPart,
+  type PackedChunk,
+  type PackedPart,
+} from '../../../src/shard/migration/migration-step.js';
 
 /** Converts parts of a scan to a packed chunk with the same effect. */
 export function packScanParts(parts: readonly ChunkPart[]): PackedChunk {

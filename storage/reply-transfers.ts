@@ -1,0 +1,26 @@
+/**
+ * Lets a job hand a large result to the main thread without copying it. Structured cloning would
+ * copy the bytes twice, once on each thread.
+ */
+import { isMainThread } from 'node:worker_threads';
+
+/** A smaller buffer may belong to a pool, which other buffers share. */
+const transferredBytesMin = 256 * 1024;
+
+const pendingTransfers: ArrayBuffer[] = [];
+
+/**
+ * Marks the memory of `bytes` for transfer with the current job's result, and returns `bytes`. The
+ * job must have allocated that memory, and must keep no reference to it.
+ */
+export function transferWithResult<Bytes extends Uint8Array>(bytes: Bytes): Bytes {
+  const { buffer } = bytes;
+  if (!isMainThread && buffer instanceof ArrayBuffer && buffer.byteLength >= transferredBytesMin)
+    pendingTransfers.push(buffer);
+  return bytes;
+}
+
+/** Returns the memory that was marked since the last call. Called when a worker thread replies. */
+export function takeTransfers(): ArrayBuffer[] {
+  return pendingTransfers.splice(0);
+}
