@@ -307,6 +307,16 @@ async function readPack(
   return bytes;
 }
 
+/** Thrown if a pack is missing, truncated or damaged. */
+export class UnreadablePack extends Unhealthy {
+  readonly sha256: string;
+
+  constructor(sha256: string, message: string) {
+    super(message);
+    this.sha256 = sha256;
+  }
+}
+
 /** Creates the error for a pack that is missing or truncated. */
 function createMissingPackError(sha256: string): Unhealthy {
   return createPackError(sha256, 'missing or incomplete');
@@ -321,7 +331,8 @@ function createDamagedPackError(sha256: string): Unhealthy {
  * is a full backup.
  */
 function createPackError(sha256: string, problem: string): Unhealthy {
-  return new Unhealthy(
+  return new UnreadablePack(
+    sha256,
     `pack ${sha256} is ${problem}: copy ${packDirectory}/${sha256} from another copy of the backup directory, or use another backup; ` +
       'create the next backup without --since, which needs no earlier files',
   );

@@ -2,6 +2,7 @@
  * Writes a full or incremental backup from a cluster snapshot (a Cut) to a repository. The new data
  * is verified before the manifest is committed.
  */
+import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { crc32 } from 'node:zlib';
@@ -13,6 +14,7 @@ import type { BackupRepository } from './repository.js';
 import {
   groupBy,
   findHashSlot,
+  listExtents,
   mapExtents,
   type Manifest,
   type Pack,
@@ -20,7 +22,7 @@ import {
   type ManifestSlot,
 } from './manifest.js';
 import { runWorkers } from './parallel.js';
-import { PackWriter, type PackSizes } from './packs.js';
+import { packDirectory, PackWriter, UnreadablePack, type PackSizes } from './packs.js';
 import { addTotals, computeTotals, emptyTotals } from './records.js';
 import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';
 import { SlotReader } from './slot-reader.js';
@@ -60,6 +62,8 @@ export interface WrittenBackup {
   readonly copied: readonly ManifestSlot[];
   /** The compressed size of the records that this backup wrote. */
   readonly writtenBytes: number;
+  /** The names of the base's packs that were missing or damaged. This backup uses none of them. */
+  readonly unreadablePacks: readonly string[];
 }
 
 /**
@@ -130,8 +134,10 @@ class BackupWriter {
   private readonly packs: Pack[] = [];
   /** Maps the index of a pack in the base backup to its index in `packs`. */
   private readonly sharedPackIndexes = new Map<number, number>();
-  private readonly slots: ManifestSlot[] = [];
-  private readonly copiedSlots: ManifestSlot[] = [];
+  private slots: ManifestSlot[] = [];
+  private readonly copiedSlotNumbers = new Set<number>();
+  /** The names of the base's packs that turned out to be missing or damaged. */
+  private readonly unreadablePacks = new Set<string>();
   private readonly writtenRuns: WrittenRun[] = [];
   private readonly startedMs = performance.now();
   private bytesRead = 0;
@@ -152,16 +158,19 @@ class BackupWriter {
   async run(): Promise<WrittenBackup> {
     const { base } = this;
     const { clusterId, takenMs, isConsistent, requestChanges } = this.clusterSnapshot;
+    const baseSlots = await this.listAvailableBaseSlots();
     // Slots are copied in ascending order, because the snapshot reader prefetches in that order.
-    const changed = this.reuseUnchangedSlots().toSorted(
+    const changed = this.reuseUnchangedSlots(baseSlots).toSorted(
       (a, b) => a.metadata.slot - b.metadata.slot,
     );
-    const { copies, extensions } = this.planChangedSlots(changed);
+    const { copies, extensions } = this.planChangedSlots(changed, baseSlots);
     await this.runWriters(copies, (source, writer) => this.copySlot(source, writer));
     const batches = groupBy(extensions, ({ previous }) =>
       Math.floor(previous.slot / chainsPerBatch),
     );
     await this.runWriters(batches.values(), (batch, writer) => this.extendChains(batch, writer));
+    await this.replaceDamagedSlots();
+    const { packs, slots, runs } = this.omitUnreadablePacks();
     const manifest = {
       id: this.backupId,
       clusterId,
@@ -169,22 +178,74 @@ class BackupWriter {
       isConsistent,
       // Below cluster level 5 the manifest names no base, which keeps it in format 1.
       ...(base !== undefined && requestChanges !== undefined && { base: base.id }),
-      packs: this.packs,
-      slots: this.slots.toSorted((a, b) => a.slot - b.slot),
+      packs,
+      slots: slots.toSorted((a, b) => a.slot - b.slot),
     };
-    await verifyWrittenRuns(this.repository, manifest, this.writtenRuns);
-    const extents = this.writtenRuns.flatMap(({ places }) => places);
+    await verifyWrittenRuns(this.repository, manifest, runs);
+    const extents = runs.flatMap(({ places }) => places);
     const writtenBytes = extents.reduce((sum, [, , length]) => sum + length, 0);
-    return { manifest, copied: this.copiedSlots, writtenBytes };
+    const copied = slots.filter(({ slot }) => this.copiedSlotNumbers.has(slot));
+    return { manifest, copied, writtenBytes, unreadablePacks: [...this.unreadablePacks] };
+  }
+
+  /** Returns the slots of the base backup whose packs all exist with their full size. */
+  private async listAvailableBaseSlots(): Promise<readonly ManifestSlot[]> {
+    if (this.base === undefined) return [];
+    const { packs, slots } = this.base;
+    const files = await this.repository.store.list(packDirectory);
+    for (const { sha256, bytes } of packs)
+      if (files.get(sha256) !== bytes) this.unreadablePacks.add(sha256);
+    return slots.filter((slot) => !this.usesUnreadablePack(slot, packs));
+  }
+
+  private usesUnreadablePack(slot: ManifestSlot, packs: readonly Pack[]): boolean {
+    return listExtents(slot).some(([pack]) => this.unreadablePacks.has(packs[pack]?.sha256 ?? ''));
+  }
+
+  /**
+   * Copies the slots whole that share a pack in which a read has found damage, because such a pack
+   * fails verification as a whole. A hash slot and its pins are replaced together.
+   */
+  private async replaceDamagedSlots(): Promise<void> {
+    const damaged = new Set(
+      this.slots.filter((slot) => this.usesUnreadablePack(slot, this.packs)).map(findHashSlot),
+    );
+    this.slots = this.slots.filter((slot) => !damaged.has(findHashSlot(slot)));
+    const sources = this.clusterSnapshot.sources.filter(({ metadata }) =>
+      damaged.has(findHashSlot(toManifestEntry(metadata))),
+    );
+    await this.runWriters(sources, (source, writer) => this.copySlot(source, writer));
+  }
+
+  /** Returns the readable packs, and the slots and runs with the indexes of that shorter list. */
+  private omitUnreadablePacks(): {
+    readonly packs: Pack[];
+    readonly slots: readonly ManifestSlot[];
+    readonly runs: readonly WrittenRun[];
+  } {
+    const packs: Pack[] = [];
+    const newIndexes = this.packs.map((pack) =>
+      this.unreadablePacks.has(pack.sha256) ? undefined : packs.push(pack) - 1,
+    );
+    const renumber = ([pack, from, length]: Extent): Extent => {
+      const index = newIndexes[pack];
+      assert(index !== undefined, 'a slot uses an unreadable pack');
+      return [index, from, length];
+    };
+    return {
+      packs,
+      slots: this.slots.map((slot) => mapExtents(slot, renumber)),
+      runs: this.writtenRuns.map((run) => ({ ...run, places: run.places.map(renumber) })),
+    };
   }
 
   /**
    * Reuses the base backup's data for the slots that have not changed since, and returns the other
    * slots.
    */
-  private reuseUnchangedSlots(): readonly SlotSource[] {
+  private reuseUnchangedSlots(baseSlots: readonly ManifestSlot[]): readonly SlotSource[] {
     const { sources: allSources, requestChanges } = this.clusterSnapshot;
-    const old = groupBy(this.base?.slots ?? [], findHashSlot);
+    const old = groupBy(baseSlots, findHashSlot);
     const groups = groupBy(allSources, ({ metadata }) => findHashSlot(toManifestEntry(metadata)));
     return [...groups].flatMap(([hashSlot, sources]) => {
       const previous = old.get(hashSlot) ?? [];
@@ -213,15 +274,15 @@ class BackupWriter {
   }
 
   /** Divides the changed slots into those that are copied whole, and those that get an increment. */
-  private planChangedSlots(changed: readonly SlotSource[]): {
+  private planChangedSlots(changed: readonly SlotSource[], baseSlots: readonly ManifestSlot[]): {
     readonly copies: readonly SlotSource[];
     readonly extensions: readonly ChainExtension[];
   } {
     const { requestChanges } = this.clusterSnapshot;
-    const baseSlots = new Map(this.base?.slots.map((slot) => [slot.slot, slot]));
+    const baseSlotsByNumber = new Map(baseSlots.map((slot) => [slot.slot, slot]));
     const [copies, extensions]: [SlotSource[], ChainExtension[]] = [[], []];
     for (const source of changed) {
-      const previous = baseSlots.get(source.metadata.slot);
+      const previous = baseSlotsByNumber.get(source.metadata.slot);
       if (requestChanges === undefined || previous === undefined || !canExtendChain(previous)) {
         copies.push(source);
         continue;
@@ -262,7 +323,8 @@ class BackupWriter {
       try {
         await this.extendChain(extension, reader, writer);
       } catch (error) {
-        if (!(error instanceof BaseMismatch)) throw error;
+        if (error instanceof UnreadablePack) this.unreadablePacks.add(error.sha256);
+        else if (!(error instanceof BaseMismatch)) throw error;
         await this.copySlot(extension.source, writer);
       }
   }
@@ -306,7 +368,7 @@ class BackupWriter {
 
   private addSlot(slot: ManifestSlot, isCopied: boolean): void {
     this.slots.push(slot);
-    if (isCopied) this.copiedSlots.push(slot);
+    if (isCopied) this.copiedSlotNumbers.add(slot.slot);
     this.options.onProgress?.({ slots: this.slots.length, bytes: this.bytesRead });
   }
 

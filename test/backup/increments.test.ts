@@ -273,7 +273,7 @@ describe('an incremental backup at cluster level 5', () => {
     expect((await expectLatest([model])).slots[0]?.increments).to.equal(undefined);
   });
 
-  it('fails if the base is damaged, and verify fails if a chain lacks an increment', async () => {
+  it('fails verification if the base is damaged, or if a chain lacks an increment', async () => {
     const model = createFilledSlot(1, 10);
     const { manifest: first } = await create([model]);
     model.delete('user:1:3');
@@ -285,8 +285,25 @@ describe('an incremental backup at cluster level 5', () => {
     );
     store.files.get(`data/${first.packs[0]?.sha256 ?? ''}`)?.fill(0, 40, 50);
     await rejects(verifyBackup(repository, manifest), /pack \w+ is damaged/);
-    model.put('a', 'b');
-    await rejects(create([model]), /pack \w+ is damaged: .* without --since/);
-    expect(await repository.listCompleteBackups()).to.have.length(2);
   });
+
+  for (const problem of ['damaged', 'missing', 'truncated'])
+    it(`copies the changed and unchanged slots of a ${problem} pack whole, and shares the others`, async () => {
+      const slots = Array.from({ length: 12 }, (_, slot) => createFilledSlot(slot, 10));
+      const { manifest: first } = await create(slots);
+      const [index = 0, from = 0] = first.slots[0]?.places[0] ?? [];
+      const affected = first.slots.filter(({ places }) => places[0]?.[0] === index).map(({ slot }) => slot);
+      expect(affected.length).to.be.within(2, 10);
+      const name = first.packs[index]?.sha256 ?? '';
+      const pack = store.files.get(`data/${name}`) ?? Buffer.alloc(0);
+      if (problem === 'damaged') pack.fill(0, from + 20, from + 30);
+      else if (problem === 'missing') store.files.delete(`data/${name}`);
+      else store.files.set(`data/${name}`, pack.subarray(0, 30));
+      slots[0]?.put('a', 'b');
+      const { copied, unreadablePacks } = await create(slots);
+      expect(unreadablePacks).to.deep.equal([name]);
+      expect(copied.map(({ slot }) => slot)).to.have.members(affected);
+      await expectLatest(slots);
+      expect((await create(slots)).unreadablePacks).to.deep.equal([]);
+    });
 });

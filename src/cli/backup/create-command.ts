@@ -41,9 +41,14 @@ export async function runCreate(path: string, flags: CreateFlags): Promise<void>
       await cut.close();
     }
   };
-  const { manifest, copied, writtenBytes } = await withAbortOnSignal((signal) =>
+  const { manifest, copied, writtenBytes, unreadablePacks } = await withAbortOnSignal((signal) =>
     withClient(flags, (client) => write(client, signal)),
   );
+  for (const pack of unreadablePacks)
+    console.error(
+      `warning: pack ${pack} of the base backup is missing or damaged, so its slots were copied whole. ` +
+        'Earlier backups that use it cannot be restored completely: check the disk that holds the backups',
+    );
   const summary = summarizeBackup(manifest);
   if (metricsFile !== undefined) await writeMetricsFile(metricsFile, summary);
   const increments = copied.filter((slot) => slot.increments !== undefined).length;
