@@ -10,9 +10,10 @@ import type { PermissionCommand } from '../../src/meta/commands/permission-schem
 import { emptyTopology } from '../../src/meta/topology/topology.js';
 
 describe('creating the initial administrator and enabling access control', () => {
-  it('completes on a retry after the first attempt failed halfway', async () => {
+  for (const [steps, step] of (['setRole', 'setUser', 'addToken', 'enableRights'] as const).entries())
+  it(`completes on a retry after the first attempt failed at ${step}`, async () => {
     let rights: Permissions = emptyPermissions;
-    let failing: PermissionCommand['kind'] | undefined = 'setUser';
+    let failing: PermissionCommand['kind'] | undefined = step;
     const client: Parameters<typeof bootstrapPermissions>[0] = {
       topology: () => Promise.resolve(buildTopologyReply({ ...emptyTopology, level: 4 })),
       status: () => Promise.reject(new Error('the cluster has no nodes')),
@@ -29,12 +30,12 @@ describe('creating the initial administrator and enabling access control', () =>
     const failure = await bootstrapPermissions(client, 'ann').catch((error: unknown) =>
       String(error),
     );
-    expect([failure, rights.version]).to.deep.equal(['Error: no leader', 1]);
+    expect([failure, rights.version]).to.deep.equal(['Error: no leader', steps]);
     failing = undefined;
     expect((await bootstrapPermissions(client, 'ann'))?.user).to.equal('ann');
-    expect(rights.enabled).to.equal(true);
+    expect([rights.enabled, rights.tokens.length]).to.deep.equal([true, 1]);
     // After an operator disables permissions, repeating `cluster init` does not enable them again.
-    rights = { ...rights, enabled: false };
+    await client.changeCluster({ kind: 'enableRights', enabled: false });
     expect(await bootstrapPermissions(client, 'ann')).to.equal(undefined);
   });
 

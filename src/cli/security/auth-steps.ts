@@ -25,8 +25,8 @@ export interface CreatedToken {
 export interface BootstrapOptions {
   /**
    * If true, permissions are enabled even if tokens exist already. By default such a cluster is
-   * left alone, because an operator may have disabled permissions on purpose. The tokens may also
-   * be left over from a killed attempt, so a restore sets this option before it exposes any data.
+   * left alone, because an operator may have disabled permissions on purpose. A restore sets this
+   * option before it exposes any data.
    */
   readonly evenWithTokens?: boolean;
 }
@@ -39,8 +39,8 @@ export async function addToken(
   client: Pick<QuorateClient, 'changeCluster'>,
   user: string,
   days: number,
+  id = randomBytes(6).toString('hex'),
 ): Promise<CreatedToken> {
-  const id = randomBytes(6).toString('hex');
   const token = `qt-${id}-${randomBytes(32).toString('hex')}`;
   const expiresAtMs = days === 0 ? 0 : Date.now() + Math.round(days * dayMs);
   const hash = hashToken(token).toString('hex');
@@ -71,9 +71,18 @@ export async function findNodesWithoutTls(
 }
 
 /**
+ * Returns the last six digits of the first token's id, which name the version of the permissions
+ * that added the token. While that version is current, permissions have not been enabled since. This
+ * tells an interrupted bootstrap from a cluster whose operator has disabled permissions.
+ */
+function formatVersionSuffix(version: number): string {
+  return version.toString(16).padStart(6, '0').slice(-6);
+}
+
+/**
  * Creates a first user with all permissions, enables permission checks, and returns that user's
  * token. Returns undefined and changes nothing if the cluster level is too low, a node does not
- * require TLS, or permissions were set up before.
+ * require TLS, or permissions were set up before. An interrupted attempt is completed.
  */
 export async function bootstrapPermissions(
   client: Pick<QuorateClient, 'topology' | 'status' | 'rights' | 'changeCluster'>,
@@ -82,13 +91,17 @@ export async function bootstrapPermissions(
 ): Promise<CreatedToken | undefined> {
   const { level = 0 } = await client.topology();
   if (level < permissionsLevelMin) return undefined;
-  const { enabled, tokens } = await client.rights();
-  if (enabled || (tokens.length > 0 && !evenWithTokens)) return undefined;
+  const { enabled, tokens, version } = await client.rights();
+  const leftOver = tokens.find(({ id }) => id.endsWith(formatVersionSuffix(version)));
+  if (enabled || (tokens.length > 0 && leftOver === undefined && !evenWithTokens)) return undefined;
   if ((await findNodesWithoutTls(client)).length > 0) return undefined;
+  // The secret of an interrupted attempt's token was never shown.
+  if (leftOver !== undefined) await client.changeCluster({ kind: 'removeToken', id: leftOver.id });
   const role = { name: 'admin', read: [''], write: [''], backup: true, operate: true };
   await client.changeCluster({ kind: 'setRole', ...role });
-  await client.changeCluster({ kind: 'setUser', name: user, roles: [role.name] });
-  const token = await addToken(client, user, adminTokenLifetimeDays);
+  const reply = await client.changeCluster({ kind: 'setUser', name: user, roles: [role.name] });
+  const id = randomBytes(3).toString('hex') + formatVersionSuffix(reply.version + 1);
+  const token = await addToken(client, user, adminTokenLifetimeDays, id);
   await client.changeCluster({ kind: 'enableRights', enabled: true });
   return token;
 }
