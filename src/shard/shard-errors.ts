@@ -101,6 +101,15 @@ export function writeError(
   }
 }
 
+/** Builds the error for a read that finds too many keys waiting for a slow disk. */
+export function diskBacklogError(keysMax: number): KvError {
+  return new KvError(
+    `reads of more than ${keysMax} keys of this shard are waiting for the disk: try again later, ` +
+      'read fewer keys at once, or raise --engine-memory-mib',
+    { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs },
+  );
+}
+
 /**
  * Builds the error for a failed read. `leaseLost` means that the leader's lease expired during the
  * read.

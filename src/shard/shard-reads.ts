@@ -17,6 +17,7 @@ import {
   type VisibleValue,
 } from './read-gate.js';
 import {
+  diskBacklogError,
   keyMovedError,
   replyFullError,
   notBootstrappedError,
@@ -128,7 +129,7 @@ export class ShardReads {
   read(read: PendingRead): void {
     const { level } = read;
     if (this.keysAwaitingEngine > keysAwaitingEngineMax) {
-      read.done(readError('overloaded'), undefined);
+      read.done(diskBacklogError(keysAwaitingEngineMax), undefined);
       return;
     }
     // ReadIndex already batches linearizable and lease reads. Other reads arrive one socket at a

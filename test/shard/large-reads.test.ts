@@ -80,7 +80,9 @@ describe('a read while many keys wait for a slow disk', () => {
     const diskRead = new Promise<void>((resolve) => (finishDiskRead = resolve));
     engine.between = () => diskRead;
     await read(keysAwaitingEngineMax + 1);
-    expect((await read(1)).error).to.include({ code: 'KV_OVERLOADED', outcome: 'notApplied' });
+    const { error } = await read(1);
+    expect(error).to.include({ code: 'KV_OVERLOADED', outcome: 'notApplied' });
+    expect(error.message).to.match(/more than 50000 keys .* --engine-memory-mib/);
     finishDiskRead();
     await served.settle();
     expect((await read(1)).result.values).to.deep.equal([undefined]);
