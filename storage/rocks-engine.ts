@@ -296,6 +296,7 @@ export class RocksEngine implements Engine {
       'record-cache-hits': this.cache?.hits ?? 0,
       'record-cache-misses': this.cache?.misses ?? 0,
       'reader-threads': this.reads.threadCount,
+      'thread-start-failures': this.jobs.threadStartFailures + this.reads.threadStartFailures,
     };
   }
 

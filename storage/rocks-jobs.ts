@@ -32,6 +32,8 @@ const threadJobBytesMin = 64 * 1024;
 /** A range within both limits is scanned from memory. Reading that much takes a few milliseconds. */
 const [smallRangeBytesMax, smallRangePairsMax] = [256 * 1024, 2048];
 const threadsMax = 4;
+/** Scan ids are unique across engines, whose scans share the main thread if no worker can start. */
+let scansOpened = 0;
 
 /** What the jobs need from their engine. */
 export interface JobHost {
@@ -47,13 +49,12 @@ export class RocksJobs {
   private readonly db: RocksLevel;
   private readonly host: JobHost;
   private readonly pool: WorkerPool;
-  private scansOpened = 0;
 
   constructor(db: RocksLevel, host: JobHost) {
     this.db = db;
     this.host = host;
     this.pool = new WorkerPool({
-      handle: db.handle,
+      db,
       sizeMax: Math.min(threadsMax, availableParallelism()),
       // The thread may have written keys that the record cache still holds, so the engine cannot go on.
       onDeath: (cause) => host.fail('a worker thread', cause),
@@ -62,6 +63,10 @@ export class RocksJobs {
 
   get threadCount(): number {
     return this.pool.threadCount;
+  }
+
+  get threadStartFailures(): number {
+    return this.pool.startFailures;
   }
 
   async run<I, O>(job: EngineJob<I, O>, input: I, { range, bytes }: JobOptions): Promise<O> {
@@ -105,7 +110,7 @@ export class RocksJobs {
   }
 
   private async openThreadScan(range: KeyRange): Promise<EngineScan> {
-    const id = ++this.scansOpened;
+    const id = ++scansOpened;
     const lease = this.pool.lease();
     let closing: Promise<void> | undefined;
     const close = async (): Promise<void> => {

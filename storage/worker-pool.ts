@@ -2,9 +2,13 @@
  * Worker threads that share the main thread's RocksDB handle. A thread starts when a call finds no
  * idle one, and ends after a period without calls, so an idle node has none.
  *
+ * If a thread cannot start, for example at the limit of processes or open files, none of its calls
+ * has run. They then run on the main thread, one per event-loop tick, which is slower but correct.
+ *
  * Invariant: the database outlives every thread, because the handle is a raw pointer. Only the main
  * thread closes the database, and only after `close` has resolved.
  */
+import { setImmediate as nextTick } from 'node:timers/promises';
 import { Worker } from 'node:worker_threads';
 import type { RocksLevel } from 'rocksdb';
 import { EngineClosed, type ExportAddress } from './engine.js';
@@ -23,14 +27,16 @@ export type WorkerReply =
   | { readonly kind: 'returned'; readonly result: unknown }
   | { readonly kind: 'threw'; readonly error: Error };
 
+/** A thread sends `started` before it takes its first call. */
+export type WorkerMessage = WorkerReply | { readonly kind: 'started' };
+
 export interface WorkerPoolOptions {
-  /** The handle of the open database. */
-  readonly handle: bigint;
+  readonly db: RocksLevel;
   /** The maximum number of threads. Further calls queue on the least busy one. */
   readonly sizeMax: number;
   /** A thread ends after this long without a call or lease. */
   readonly idleMsMax?: number;
-  /** Called when a thread ends unasked. Its calls reject with the returned error. */
+  /** Called when a thread ends unasked after it has started. Its calls reject with the returned error. */
   readonly onDeath: (cause: Error) => Error;
 }
 
@@ -46,6 +52,8 @@ const defaultIdleMsMax = 10_000;
 const youngGenerationMib = 8;
 
 export class WorkerPool {
+  /** The number of threads that could not start. */
+  startFailures = 0;
   /** The threads that have not exited yet, including those that are ending. */
   private readonly threads = new Set<PoolThread>();
   private readonly options: WorkerPoolOptions;
@@ -57,11 +65,6 @@ export class WorkerPool {
 
   get threadCount(): number {
     return this.threads.size;
-  }
-
-  /** True if a thread has answered a call and is not ending, so that a call need not wait for a start. */
-  get isWarm(): boolean {
-    return [...this.threads].some((thread) => thread.isUsable && thread.hasAnswered);
   }
 
   async call<I, O>(target: WorkerFunction<I, O>, input: I): Promise<O> {
@@ -84,76 +87,84 @@ export class WorkerPool {
     const [leastBusy] = usable.sort((a, b) => a.load - b.load);
     if (leastBusy !== undefined && (leastBusy.load === 0 || usable.length >= this.options.sizeMax))
       return leastBusy;
-    const thread = new PoolThread(this.options, () => this.threads.delete(thread));
+    const thread = new PoolThread(this.options, {
+      onStartFailure: () => this.startFailures++,
+      onExit: () => this.threads.delete(thread),
+    });
     this.threads.add(thread);
     return thread;
   }
 }
 
+interface PendingCall {
+  readonly settle: (reply: WorkerReply) => void;
+  /** Runs the call on the main thread. It is kept only for calls made before the thread has started. */
+  readonly runHere: (() => unknown) | undefined;
+}
+
+interface ThreadEvents {
+  onStartFailure(): void;
+  onExit(): void;
+}
+
 class PoolThread {
-  hasAnswered = false;
-  private readonly worker: Worker;
-  private readonly pendingCalls: ((reply: WorkerReply) => void)[] = [];
+  private readonly options: WorkerPoolOptions;
+  private readonly events: ThreadEvents;
+  /** Undefined if the thread could not start. */
+  private worker: Worker | undefined;
+  private readonly pendingCalls: PendingCall[] = [];
   private readonly exited: Promise<void>;
+  private resolveExited: () => void = () => undefined;
   private readonly idleTimer: NodeJS.Timeout;
   private leases = 0;
   /** The error for new calls, once the thread is ending or has died. */
   private rejection: Error | undefined;
+  private hasStarted = false;
+  /** True once a failed start is so long ago that new work should try another thread. */
+  private isRetired = false;
   private isTerminated = false;
 
-  constructor(
-    { handle, idleMsMax = defaultIdleMsMax, onDeath }: WorkerPoolOptions,
-    onExit: () => void,
-  ) {
-    this.worker = new Worker(new URL('./worker-thread.js', import.meta.url), {
-      workerData: handle,
-      // Some options of the process, such as `--input-type`, would keep the thread from starting.
-      execArgv: [],
-      resourceLimits: { maxYoungGenerationSizeMb: youngGenerationMib },
+  constructor(options: WorkerPoolOptions, events: ThreadEvents) {
+    this.options = options;
+    this.events = events;
+    this.exited = new Promise((resolve) => {
+      this.resolveExited = resolve;
     });
     this.idleTimer = setTimeout(() => {
+      this.isRetired = this.worker === undefined;
       if (this.load === 0) void this.end();
-    }, idleMsMax).unref();
-    this.worker.on('message', (reply: WorkerReply) => {
-      this.hasAnswered = true;
-      this.pendingCalls.shift()?.(reply);
-      this.onLoadDropped();
-    });
-    let crash: Error | undefined;
-    this.worker.on('error', (error) => {
-      crash = error;
-    });
-    this.exited = new Promise((resolve) => {
-      this.worker.on('exit', (code) => {
-        clearTimeout(this.idleTimer);
-        onExit();
-        if (!this.isTerminated) {
-          const error = onDeath(crash ?? new Error(`the thread exited with code ${code}`));
-          this.rejection = error;
-          for (const settle of this.pendingCalls.splice(0)) settle({ kind: 'threw', error });
-        }
-        resolve();
-      });
-    });
+    }, options.idleMsMax ?? defaultIdleMsMax).unref();
+    try {
+      this.worker = this.startWorker();
+    } catch {
+      events.onStartFailure();
+    }
   }
 
   get isUsable(): boolean {
-    return this.rejection === undefined;
+    return this.rejection === undefined && !this.isRetired;
   }
 
   get load(): number {
     return this.pendingCalls.length + this.leases;
   }
 
-  call<I, O>({ module, name }: WorkerFunction<I, O>, input: I): Promise<O> {
+  call<I, O>(target: WorkerFunction<I, O>, input: I): Promise<O> {
     return new Promise((resolve, reject) => {
       if (this.rejection !== undefined) throw this.rejection;
-      this.worker.postMessage({ module, name, input } satisfies WorkerRequest);
-      this.worker.ref();
-      this.pendingCalls.push((reply) => {
+      const { module, name } = target;
+      this.worker?.postMessage({ module, name, input } satisfies WorkerRequest);
+      this.worker?.ref();
+      // The input is copied as it is for a thread, because the caller may reuse its buffers.
+      const runHere = this.hasStarted
+        ? undefined
+        : target.run.bind(target, this.options.db, structuredClone(input));
+      const settle = (reply: WorkerReply): void => {
         if (reply.kind === 'returned') resolve(reply.result as O);
         else reject(reply.error);
-      });
+      };
+      const isFirst = this.pendingCalls.push({ settle, runHere }) === 1;
+      if (isFirst && this.worker === undefined) void this.runNextCallHere();
     });
   }
 
@@ -171,20 +182,80 @@ class PoolThread {
   /** Ends the thread after its calls in flight. Resolves when it has exited. */
   end(): Promise<void> {
     this.rejection ??= new EngineClosed('the worker thread of the engine has ended');
-    this.worker.ref();
+    this.worker?.ref();
     this.onLoadDropped();
     return this.exited;
   }
 
+  private startWorker(): Worker {
+    const worker = new Worker(new URL('./worker-thread.js', import.meta.url), {
+      workerData: this.options.db.handle,
+      // Some options of the process, such as `--input-type`, would keep the thread from starting.
+      execArgv: [],
+      resourceLimits: { maxYoungGenerationSizeMb: youngGenerationMib },
+    });
+    worker.on('message', (message: WorkerMessage) => {
+      if (message.kind === 'started') this.hasStarted = true;
+      else this.settleOldestCall(message);
+    });
+    let crash: Error | undefined;
+    worker.on('error', (error) => {
+      crash = error;
+    });
+    // Node.js delivers all messages of a thread before its 'exit' event.
+    worker.on('exit', (code) => {
+      if (this.isTerminated) this.finish();
+      else if (this.hasStarted) this.onDeath(crash ?? new Error(`the thread exited with code ${code}`));
+      else {
+        this.worker = undefined;
+        this.idleTimer.refresh();
+        this.events.onStartFailure();
+        if (this.pendingCalls.length > 0) void this.runNextCallHere();
+      }
+    });
+    return worker;
+  }
+
+  private async runNextCallHere(): Promise<void> {
+    await nextTick();
+    let reply: WorkerReply;
+    try {
+      reply = { kind: 'returned', result: await this.pendingCalls[0]?.runHere?.() };
+    } catch (thrown) {
+      reply = { kind: 'threw', error: thrown instanceof Error ? thrown : new Error(String(thrown)) };
+    }
+    this.settleOldestCall(reply);
+    if (this.pendingCalls.length > 0) void this.runNextCallHere();
+  }
+
+  private settleOldestCall(reply: WorkerReply): void {
+    this.pendingCalls.shift()?.settle(reply);
+    this.onLoadDropped();
+  }
+
+  private onDeath(cause: Error): void {
+    this.finish();
+    const error = this.options.onDeath(cause);
+    this.rejection = error;
+    for (const { settle } of this.pendingCalls.splice(0)) settle({ kind: 'threw', error });
+  }
+
   private onLoadDropped(): void {
     if (this.pendingCalls.length > 0 || this.isTerminated) return;
-    if (this.isUsable) {
+    if (this.rejection !== undefined) {
+      this.isTerminated = true;
+      if (this.worker === undefined) this.finish();
+      else void this.worker.terminate();
+    } else if (this.worker !== undefined) {
       // A thread without calls must not keep the process alive.
       this.worker.unref();
       this.idleTimer.refresh();
-      return;
-    }
-    this.isTerminated = true;
-    void this.worker.terminate();
+    } else if (this.isRetired && this.leases === 0) void this.end();
+  }
+
+  private finish(): void {
+    clearTimeout(this.idleTimer);
+    this.events.onExit();
+    this.resolveExited();
   }
 }

@@ -7,13 +7,14 @@ import { parentPort, workerData } from 'node:worker_threads';
 import rocksdb from 'rocksdb';
 import { importExport } from './engine-job.js';
 import { takeTransfers } from './reply-transfers.js';
-import type { WorkerFunction, WorkerReply, WorkerRequest } from './worker-pool.js';
+import type { WorkerFunction, WorkerMessage, WorkerReply, WorkerRequest } from './worker-pool.js';
 
 if (parentPort === null) throw new Error('this module runs only in a worker thread');
 const db = await rocksdb.RocksLevel.open(workerData as bigint, {
   keyEncoding: 'buffer',
   valueEncoding: 'buffer',
 });
+parentPort.postMessage({ kind: 'started' } satisfies WorkerMessage);
 
 for await (const [request] of on(parentPort, 'message') as AsyncIterable<[WorkerRequest]>) {
   try {

@@ -62,7 +62,7 @@ export class RocksReads {
     this.cache = options.cache;
     this.options = options;
     this.pool = new WorkerPool({
-      handle: db.handle,
+      db,
       sizeMax: readerThreadsMax,
       onDeath: (cause) => options.fail('a reader thread', cause),
     });
@@ -70,6 +70,10 @@ export class RocksReads {
 
   get threadCount(): number {
     return this.pool.threadCount;
+  }
+
+  get threadStartFailures(): number {
+    return this.pool.startFailures;
   }
 
   readKey(key: Uint8Array): Uint8Array | undefined {

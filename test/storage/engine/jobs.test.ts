@@ -1,6 +1,8 @@
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { syncBuiltinESMExports } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import workerThreads from 'node:worker_threads';
 import { expect } from 'chai';
 import fc from 'fast-check';
 import rocksdb from 'rocksdb';
@@ -29,6 +31,26 @@ const catchError = (promise: Promise<unknown>): Promise<unknown> =>
 const fill = (engine: Engine, count: number): Promise<void> =>
   put(engine, Object.fromEntries(Array.from({ length: count }, (_, n) => [toKey(2 * n), `${n}`])));
 
+const RealWorker = workerThreads.Worker;
+/** For each way in which a start can fail, the source code of the thread. */
+const brokenThreadSources: Readonly<Record<string, () => string>> = {
+  'cannot be created': () => {
+    throw new Error('EAGAIN');
+  },
+  'cannot load its code': () => 'throw new Error("EMFILE")',
+};
+
+/** Makes new threads run the given source, or their real one again. */
+function replaceThreadSource(getSource?: () => string): void {
+  class BrokenWorker extends RealWorker {
+    constructor() {
+      super(getSource?.() ?? '', { eval: true, execArgv: [] });
+    }
+  }
+  Reflect.set(workerThreads, 'Worker', getSource === undefined ? RealWorker : BrokenWorker);
+  syncBuiltinESMExports();
+}
+
 describe('engine jobs and scans', function () {
   this.timeout(30_000);
   let base = '';
@@ -50,6 +72,9 @@ describe('engine jobs and scans', function () {
     base = mkdtempSync(join(tmpdir(), 'quorate jobs-'));
   });
   afterEach(() => Promise.all(engines.splice(0).map((engine) => engine.close())));
+  afterEach(() => {
+    replaceThreadSource();
+  });
   after(() => {
     rmSync(base, { recursive: true, force: true });
   });
@@ -140,6 +165,44 @@ describe('engine jobs and scans', function () {
     await scan.close();
   });
 
+  for (const [problem, getSource] of Object.entries(brokenThreadSources)) {
+    it(`runs jobs and scans on the main thread if a worker thread ${problem}`, async () => {
+      const engine = await openRocks();
+      await fill(engine, 3000);
+      replaceThreadSource(getSource);
+      const scan = await engine.openScan(everything);
+      expect(await get(engine, 'a')).to.equal(undefined);
+      const jobs = ['1', '2', '3'].map((value) => engine.runJob(writeJob, { [value]: value, a: 'new' }, large));
+      expect(await Promise.all(jobs)).to.deep.equal([0, 0, 0]);
+      expect(await get(engine, 'a')).to.equal('new');
+      expect(await catchError(engine.runJob(writeJob, { throw: '' }, large))).to.be.instanceOf(Error);
+      expect(await scan.run(listScan, all)).to.have.length(3000);
+      expect(engine.statistics()['thread-start-failures']).to.be.above(0);
+      await engine.close();
+      await scan.close();
+    });
+
+    it(`tries again later if a worker thread ${problem}, and keeps serving its lease`, async () => {
+      const options = createOptions();
+      const db = new rocksdb.RocksLevel(options.directory, toBindingOptions(options));
+      await db.open();
+      const pool = new WorkerPool({ db, sizeMax: 1, idleMsMax: 20, onDeath: (cause) => cause });
+      try {
+        replaceThreadSource(getSource);
+        const lease = pool.lease();
+        expect(await lease.call(getThreadId, undefined)).to.equal(0);
+        replaceThreadSource();
+        while ((await pool.call(getThreadId, undefined)) === 0);
+        expect(await lease.call(getThreadId, undefined)).to.equal(0);
+        lease.release();
+        await until('all threads end', () => pool.threadCount === 0);
+      } finally {
+        await pool.close();
+        await db.close();
+      }
+    });
+  }
+
   it('breaks the engine when a worker thread reads a corrupt table', async () => {
     const options = createOptions();
     const writer = await openRocks(options);
@@ -177,7 +240,7 @@ describe('engine jobs and scans', function () {
     await db.open();
     const deaths: Error[] = [];
     const onDeath = (cause: Error): Error => (deaths.push(cause), cause);
-    const pool = new WorkerPool({ handle: db.handle, sizeMax: 2, idleMsMax: 20, onDeath });
+    const pool = new WorkerPool({ db, sizeMax: 2, idleMsMax: 20, onDeath });
     try {
       expect(pool.threadCount).to.equal(0);
       const lease = pool.lease();
