@@ -256,6 +256,7 @@ describe('requests that a node forwards on its peer connection to the leader', (
     const sent = send('put');
     await allAnswered(sent);
     expect([describeAnswers(sent), served]).to.deep.equal([['KV_UNAVAILABLE notApplied'], []]);
+    expect(String(sent.answers[0])).to.contain('--tls-mode require');
   });
 
   it('D78: avoid a connection whose certificate is about to expire', () => {
