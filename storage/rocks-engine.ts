@@ -138,18 +138,21 @@ export class RocksEngine implements Engine {
   iterate(options: IterateOptions): EngineIterator {
     this.assertUsable();
     const { start, end, reverse = false, pageBytesMax, keysOnly = false } = options;
-    const nativeBatch = this.db.iterator({
-      gte: start,
-      lt: end,
-      reverse,
-      values: !keysOnly,
-      keyEncoding: 'buffer',
-      valueEncoding: 'buffer',
-      highWaterMarkBytes: pageBytesMax,
-      // A full scan must not evict the hot blocks from the cache.
-      fillCache: false,
-    });
-    const iterator = new RocksEngineIterator(nativeBatch, options, this);
+    // The binding seeks when it opens an iterator, so this call may wait for the disk.
+    const nativeIterator = this.reads.monitor.watch(1, () =>
+      this.db.iterator({
+        gte: start,
+        lt: end,
+        reverse,
+        values: !keysOnly,
+        keyEncoding: 'buffer',
+        valueEncoding: 'buffer',
+        highWaterMarkBytes: pageBytesMax,
+        // A full scan must not evict the hot blocks from the cache.
+        fillCache: false,
+      }),
+    );
+    const iterator = new RocksEngineIterator(nativeIterator, options, this);
     this.iterators.add(iterator);
     return iterator;
   }

@@ -205,7 +205,8 @@ class PoolThread {
     // Node.js delivers all messages of a thread before its 'exit' event.
     worker.on('exit', (code) => {
       if (this.isTerminated) this.finish();
-      else if (this.hasStarted) this.onDeath(crash ?? new Error(`the thread exited with code ${code}`));
+      else if (this.hasStarted)
+        this.onDeath(crash ?? new Error(`the thread exited with code ${code}`));
       else {
         this.worker = undefined;
         this.idleTimer.refresh();
@@ -222,7 +223,10 @@ class PoolThread {
     try {
       reply = { kind: 'returned', result: await this.pendingCalls[0]?.runHere?.() };
     } catch (thrown) {
-      reply = { kind: 'threw', error: thrown instanceof Error ? thrown : new Error(String(thrown)) };
+      reply = {
+        kind: 'threw',
+        error: thrown instanceof Error ? thrown : new Error(String(thrown)),
+      };
     }
     this.settleOldestCall(reply);
     if (this.pendingCalls.length > 0) void this.runNextCallHere();

@@ -274,7 +274,10 @@ class BackupWriter {
   }
 
   /** Divides the changed slots into those that are copied whole, and those that get an increment. */
-  private planChangedSlots(changed: readonly SlotSource[], baseSlots: readonly ManifestSlot[]): {
+  private planChangedSlots(
+    changed: readonly SlotSource[],
+    baseSlots: readonly ManifestSlot[],
+  ): {
     readonly copies: readonly SlotSource[];
     readonly extensions: readonly ChainExtension[];
   } {

@@ -110,7 +110,11 @@ const engineGauges: readonly (readonly [property: string, name: string, help: st
   ],
   ['num-running-compactions', 'compactions_running', 'compactions in progress'],
   ['reader-threads', 'reader_threads', 'threads that prefetch reads because the disk is slow'],
-  ['thread-start-failures', 'thread_start_failures', 'worker threads that could not start, so that the event loop did their work'],
+  [
+    'thread-start-failures',
+    'thread_start_failures',
+    'worker threads that could not start, so that the event loop did their work',
+  ],
   ['num-running-flushes', 'flushes_running', 'memtable flushes in progress'],
   ['is-write-stopped', 'write_stopped', '1 while writes are stopped, otherwise 0'],
   [

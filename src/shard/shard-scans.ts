@@ -32,6 +32,8 @@ const slotsPerPageMax = 2048;
 export const pageMsMax = 100;
 /** The maximum number of bytes read from the engine without yielding. */
 const engineReadBytesMax = 256 * KiB;
+/** On a slow disk, a scan that finds nothing in a slot prefetches this many slots in parallel. */
+const slotsPerPrefetch = 32;
 
 export interface ScanPageRequest {
   /** Only keys that start with these bytes are returned. */
@@ -150,6 +152,7 @@ export class ShardScans {
     let [bytes, leftOut] = [0, 0];
     let end: ScanPosition | undefined;
     const lastSlot = request.slot ?? slotCount - 1;
+    let prefetchedSlot = -1;
     for (let slotsVisited = 0; end === undefined; slotsVisited++) {
       const segment = this.machine.findSegment(home, from);
       const { slot } = segment;
@@ -197,12 +200,37 @@ export class ShardScans {
       const isFull = bytes >= request.bytesMax || kvs.length >= request.lengthMax;
       const isLate = state.keys > 0 && this.clock.monotonicMs() >= untilMs;
       if (isFull || isLate || slotsVisited >= slotsPerPageMax) end = { slot: home, from };
+      else if (state.keys > 0 && found.last === undefined && home > prefetchedSlot)
+        prefetchedSlot = await this.prefetchSlots(home, request.prefix);
     }
     if (this.gate.wasStateReplacedSince(loadCount)) return readError('restoring');
     if (lease?.isLeaseValid() === false) return readError('leaseLost');
     const cursor = end ? encodeCursor(normalizeScanPosition(end, request)) : new Uint8Array();
     const logTimeMs = this.dependencies.nowMs();
     return { kvs, cursor, done: end === undefined, positions, leftOut, logTimeMs };
+  }
+
+  /**
+   * On a slow disk, loads the blocks at which the scan will seek in the slots from `first` on.
+   * Returns the last slot that was covered.
+   */
+  private async prefetchSlots(first: Slot, prefix: Uint8Array): Promise<number> {
+    const { machine } = this;
+    const loading: Promise<void>[] = [];
+    let slot = first;
+    for (; slot < slotCount && loading.length < slotsPerPrefetch; slot = (slot + 1) as Slot) {
+      const { keys, instance } = machine.slotState(slot);
+      if (keys === 0) continue;
+      const slotInstance = { slot, instance };
+      const prefetch = machine.engine.prefetchPage?.(() => ({
+        ...kindRange(machine.prefix, slotInstance, KeyKind.value, prefix),
+        lengthMax: 1,
+      }));
+      if (prefetch === undefined) break;
+      loading.push(prefetch);
+    }
+    await Promise.all(loading);
+    return slot - 1;
   }
 
   private async scanSegment(

@@ -14,6 +14,7 @@ import { cachedBytesMax, type RecordCache } from '../record-cache.js';
 import { WorkerPool } from '../worker-pool.js';
 import { DiskMonitor } from './disk-monitor.js';
 import { encodeKey, loadKeys, loadPage } from './prefetch-functions.js';
+import { RoundQueue } from './round-queue.js';
 
 /** The result of a key lookup: the value, undefined if the key is absent, or null if it was not read. */
 export type LookupResult = Uint8Array | undefined | null;
@@ -28,6 +29,8 @@ const keysPerRound = 8 * readerThreadsMax;
  * that blocks are evicted before it reads them.
  */
 const keysInFlightMax = 2 * keysPerRound;
+/** A thread serves its calls in order, so small rounds must wait in the fair queue and not there. */
+const roundsInFlightMax = 4 * readerThreadsMax;
 /**
  * The first RocksDB call of a read has few keys, to detect large values early: RocksDB reads up to
  * 32 values before it checks the byte limit, and a 1 MiB value costs 6 ms.
@@ -52,8 +55,9 @@ export class RocksReads {
   private readonly options: RocksReadsOptions;
   private readonly pool: WorkerPool;
   private keysInFlight = 0;
-  /** The rounds that wait because of `keysInFlightMax`, oldest first. Each read has at most one. */
-  private readonly waitingRounds: { readonly keyCount: number; readonly start: () => void }[] = [];
+  private roundsInFlight = 0;
+  /** The rounds that wait for room among those in flight. Each read has at most one. */
+  private readonly waitingRounds = new RoundQueue();
   private prefetchesInFlight = 0;
   private onPrefetchesDone: (() => void) | undefined;
 
@@ -177,28 +181,31 @@ export class RocksReads {
     }
   }
 
-  /** Runs `load` as soon as its keys fit within `keysInFlightMax`. An urgent round goes first. */
+  /** Runs `load` when its turn comes and the limits allow. An urgent round goes first. */
   private async runRound<T>(
     keyCount: number,
     load: () => Promise<T>,
     isUrgent = false,
   ): Promise<T> {
     await new Promise<void>((start) => {
-      this.waitingRounds[isUrgent ? 'unshift' : 'push']({ keyCount, start });
+      this.waitingRounds.add({ keyCount, start }, isUrgent);
       this.startWaitingRounds();
     });
     try {
       return await load();
     } finally {
       this.keysInFlight -= keyCount;
+      this.roundsInFlight--;
       this.startWaitingRounds();
     }
   }
 
   private startWaitingRounds(): void {
-    for (let next = this.waitingRounds[0]; next !== undefined; next = this.waitingRounds[0]) {
+    for (let next = this.waitingRounds.next; next !== undefined; next = this.waitingRounds.next) {
       if (this.keysInFlight + next.keyCount > keysInFlightMax) return;
+      if (this.roundsInFlight === roundsInFlightMax) return;
       this.waitingRounds.shift();
+      this.roundsInFlight++;
       this.keysInFlight += next.keyCount;
       next.start();
     }

@@ -292,7 +292,9 @@ describe('an incremental backup at cluster level 5', () => {
       const slots = Array.from({ length: 12 }, (_, slot) => createFilledSlot(slot, 10));
       const { manifest: first } = await create(slots);
       const [index = 0, from = 0] = first.slots[0]?.places[0] ?? [];
-      const affected = first.slots.filter(({ places }) => places[0]?.[0] === index).map(({ slot }) => slot);
+      const affected = first.slots
+        .filter(({ places }) => places[0]?.[0] === index)
+        .map(({ slot }) => slot);
       expect(affected.length).to.be.within(2, 10);
       const name = first.packs[index]?.sha256 ?? '';
       const pack = store.files.get(`data/${name}`) ?? Buffer.alloc(0);

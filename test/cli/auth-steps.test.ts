@@ -10,34 +10,36 @@ import type { PermissionCommand } from '../../src/meta/commands/permission-schem
 import { emptyTopology } from '../../src/meta/topology/topology.js';
 
 describe('creating the initial administrator and enabling access control', () => {
-  for (const [steps, step] of (['setRole', 'setUser', 'addToken', 'enableRights'] as const).entries())
-  it(`completes on a retry after the first attempt failed at ${step}`, async () => {
-    let rights: Permissions = emptyPermissions;
-    let failing: PermissionCommand['kind'] | undefined = step;
-    const client: Parameters<typeof bootstrapPermissions>[0] = {
-      topology: () => Promise.resolve(buildTopologyReply({ ...emptyTopology, level: 4 })),
-      status: () => Promise.reject(new Error('the cluster has no nodes')),
-      rights: () => Promise.resolve(rights),
-      changeCluster: (command) => {
-        const { kind } = command as PermissionCommand;
-        if (kind === failing) return Promise.reject(new Error('no leader'));
-        const changed = changePermissions(rights, command as PermissionCommand);
-        if ('kind' in changed) return Promise.reject(new Error(changed.message));
-        rights = { ...changed, version: rights.version + 1 };
-        return Promise.resolve({ version: rights.version, changed: true, issued: '{}' });
-      },
-    };
-    const failure = await bootstrapPermissions(client, 'ann').catch((error: unknown) =>
-      String(error),
-    );
-    expect([failure, rights.version]).to.deep.equal(['Error: no leader', steps]);
-    failing = undefined;
-    expect((await bootstrapPermissions(client, 'ann'))?.user).to.equal('ann');
-    expect([rights.enabled, rights.tokens.length]).to.deep.equal([true, 1]);
-    // After an operator disables permissions, repeating `cluster init` does not enable them again.
-    await client.changeCluster({ kind: 'enableRights', enabled: false });
-    expect(await bootstrapPermissions(client, 'ann')).to.equal(undefined);
-  });
+  for (const [steps, step] of (
+    ['setRole', 'setUser', 'addToken', 'enableRights'] as const
+  ).entries())
+    it(`completes on a retry after the first attempt failed at ${step}`, async () => {
+      let rights: Permissions = emptyPermissions;
+      let failing: PermissionCommand['kind'] | undefined = step;
+      const client: Parameters<typeof bootstrapPermissions>[0] = {
+        topology: () => Promise.resolve(buildTopologyReply({ ...emptyTopology, level: 4 })),
+        status: () => Promise.reject(new Error('the cluster has no nodes')),
+        rights: () => Promise.resolve(rights),
+        changeCluster: (command) => {
+          const { kind } = command as PermissionCommand;
+          if (kind === failing) return Promise.reject(new Error('no leader'));
+          const changed = changePermissions(rights, command as PermissionCommand);
+          if ('kind' in changed) return Promise.reject(new Error(changed.message));
+          rights = { ...changed, version: rights.version + 1 };
+          return Promise.resolve({ version: rights.version, changed: true, issued: '{}' });
+        },
+      };
+      const failure = await bootstrapPermissions(client, 'ann').catch((error: unknown) =>
+        String(error),
+      );
+      expect([failure, rights.version]).to.deep.equal(['Error: no leader', steps]);
+      failing = undefined;
+      expect((await bootstrapPermissions(client, 'ann'))?.user).to.equal('ann');
+      expect([rights.enabled, rights.tokens.length]).to.deep.equal([true, 1]);
+      // After an operator disables permissions, repeating `cluster init` does not enable them again.
+      await client.changeCluster({ kind: 'enableRights', enabled: false });
+      expect(await bootstrapPermissions(client, 'ann')).to.equal(undefined);
+    });
 
   it('is skipped for a cluster that holds keys, because its clients have no tokens', async () => {
     const topology = buildTopologyReply({ ...emptyTopology, level: 4 });

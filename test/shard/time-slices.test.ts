@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import type { Engine } from '../../storage/index.js';
 import { timeSliceMs } from '../../src/observe/time-slice.js';
 import { pageMsMax } from '../../src/shard/shard-scans.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
@@ -40,6 +41,27 @@ describe('a shard on a slow disk', () => {
     });
     expect(found).to.have.members(keys.filter((key) => key.startsWith('key-29')));
     expect(stallMs).to.be.at.most(stallMsMax);
+  });
+
+  it('prefetches many slots at once for a scan with few hits, and none for a dense scan', async () => {
+    const { served, engine } = await slowShard();
+    engine.blockMs = 0;
+    let [started, running, runningMax] = [0, 0, 0];
+    (engine as Engine).prefetchPage = async () => {
+      started++;
+      runningMax = Math.max(runningMax, ++running);
+      await Promise.resolve();
+      running--;
+    };
+    await served.page({ prefix: bytes('key-') });
+    expect(started).to.equal(0);
+    const found: string[] = [];
+    for (let cursor: Uint8Array | undefined, done = false; !done;) {
+      const page = await served.page({ prefix: bytes('key-299'), cursor });
+      found.push(...page.kvs.map(({ key }) => text(key)));
+      ({ cursor, done } = page);
+    }
+    expect([found, runningMax]).to.deep.equal([['key-299'], 32]);
   });
 
   it('rejects a scan whose engine closes while it yields, without reporting a fatal error', async () => {

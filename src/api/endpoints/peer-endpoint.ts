@@ -36,7 +36,8 @@ const unknownMethod: UnaryMethod = (_request, _call, done) => {
 
 /** Rejects a request from a peer that could be anyone, and whose permission checks mean nothing. */
 const rejectUnauthenticated: UnaryMethod = (_request, _call, done) => {
-  const text = 'permissions are enabled, so the leader accepts forwarded requests only with TLS: ' +
+  const text =
+    'permissions are enabled, so the leader accepts forwarded requests only with TLS: ' +
     'start every node with --tls and --tls-mode require';
   done(new KvError(text, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' }), undefined);
 };

@@ -172,10 +172,14 @@ describe('engine jobs and scans', function () {
       replaceThreadSource(getSource);
       const scan = await engine.openScan(everything);
       expect(await get(engine, 'a')).to.equal(undefined);
-      const jobs = ['1', '2', '3'].map((value) => engine.runJob(writeJob, { [value]: value, a: 'new' }, large));
+      const jobs = ['1', '2', '3'].map((value) =>
+        engine.runJob(writeJob, { [value]: value, a: 'new' }, large),
+      );
       expect(await Promise.all(jobs)).to.deep.equal([0, 0, 0]);
       expect(await get(engine, 'a')).to.equal('new');
-      expect(await catchError(engine.runJob(writeJob, { throw: '' }, large))).to.be.instanceOf(Error);
+      expect(await catchError(engine.runJob(writeJob, { throw: '' }, large))).to.be.instanceOf(
+        Error,
+      );
       expect(await scan.run(listScan, all)).to.have.length(3000);
       expect(engine.statistics()['thread-start-failures']).to.be.above(0);
       await engine.close();

@@ -86,7 +86,7 @@ describe('the RocksDB engine on a slow disk', function () {
     expect(countThreads()).to.equal(8);
   });
 
-  it('lets the threads run at most 128 keys ahead of the event loop', async () => {
+  it('lets the threads run at most 32 small reads ahead of the event loop', async () => {
     await slowDown();
     const pool = Reflect.get(Reflect.get(engine, 'reads') as object, 'pool') as WorkerPool;
     const call = pool.call.bind(pool);
@@ -97,7 +97,7 @@ describe('the RocksDB engine on a slow disk', function () {
     };
     const values = await Promise.all(names.map((name) => read([name])));
     expect(values.flat()).to.deep.equal(names.map((name) => `old ${name}`));
-    expect(callsMax).to.equal(128);
+    expect(callsMax).to.equal(32);
   });
 
   it('lets an urgent read overtake the reads that wait for a thread', async () => {
@@ -108,6 +108,28 @@ describe('the RocksDB engine on a slow disk', function () {
     const finishedBefore = finished;
     await Promise.all(backlog);
     expect(finishedBefore).to.be.below(backlog.length - 128);
+  });
+
+  it('lets a later read take turns with the reads of a large request', async () => {
+    await slowDown();
+    let finished = 0;
+    const reads = [...names, ...names, ...names].map((name) => read([name]).then(() => finished++));
+    await new Promise(setImmediate);
+    await read(['absent']);
+    const finishedBefore = finished;
+    await Promise.all(reads);
+    expect(finishedBefore).to.be.below(reads.length - 128);
+  });
+
+  it('detects a slow disk from the seeks of iterators', async () => {
+    const db = Reflect.get(engine, 'db') as RocksLevel;
+    const open = db.iterator.bind(db);
+    db.iterator = (options) => {
+      sleep(2);
+      return open(options);
+    };
+    for (let n = 0; n < 4; n++) await engine.iterate({ ...everything, pageBytesMax: 1 }).next();
+    expect(isDiskSlow()).to.equal(true);
   });
 
   it('D80: returns the values of one moment and caches no old one, if writes overtake a read', async () => {
