@@ -10,7 +10,8 @@ import type { ClientFlags } from '../options.js';
 import { formatDuration, formatBytes, formatCount, Unhealthy } from '../output.js';
 import { startProgressBar, escapeControls } from '../terminal.js';
 
-const pollIntervalMs = 500;
+/** Each poll makes the source add up all its slots, so a long migration is polled less often. */
+const [pollIntervalMsMin, pollIntervalMsMax] = [500, 2000];
 /**
  * How long to wait for a new migration to appear in the topology, because the queried node may lag
  * behind.
@@ -113,7 +114,7 @@ export async function followMigrations(
       : new ProgressLineDisplay(flags);
   const deadline = performance.now() + propagationTimeoutMs;
   const known = new Set<number>();
-  for (;;) {
+  for (let pollMs = pollIntervalMsMin; ; pollMs = Math.min(1.1 * pollMs, pollIntervalMsMax)) {
     const { migrations } = await client.topology();
     const found = migrations.filter(({ migrationId }) => ids.includes(migrationId));
     const missing = ids.filter((id) => !found.some(({ migrationId }) => migrationId === id));
@@ -129,7 +130,7 @@ export async function followMigrations(
       throwUnlessDone(found);
       return;
     }
-    await sleep(pollIntervalMs);
+    await sleep(pollMs);
   }
 }
 
