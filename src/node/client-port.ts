@@ -19,8 +19,10 @@ import { watchersMax } from '../api/endpoints/relay/health.js';
 import { HttpEndpoint } from '../api/endpoints/http-endpoint.js';
 import { LeanListener } from '../api/endpoints/lean-listener.js';
 import { StoppablePipelines } from '../api/endpoints/stoppable-pipelines.js';
+import { createBackupReadHandler } from '../api/backup-call.js';
 import { createStepMigrationHandler } from '../api/migration-call.js';
 import { stepMigrationPath } from '../router/unary.js';
+import { rpc } from '../wire/rpc.js';
 import type { ClientServices } from './client-services.js';
 import { resolveListenAddress, createMetricsSource } from './infrastructure.js';
 import type { NodeComponents } from './components.js';
@@ -100,6 +102,7 @@ export class ClientPort {
       unaryMethods: new Map([
         ...(config.unaryDoor === 'http2' ? unaryMethods : []),
         [stepMigrationPath, createStepMigrationHandler(adminMethods)],
+        [rpc.readView.path, createBackupReadHandler(adminMethods)],
       ]),
       pipeline: config.unaryDoor === 'http2' ? streamMethods.pipeline : undefined,
       grpcEndpoint,
