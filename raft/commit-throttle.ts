@@ -1,11 +1,11 @@
 /**
- * Throttles commit notifications and follower applies in a busy group, which delays followers by up to three
- * ticks. No write waits for a follower to learn of a commit or to apply it, yet each entry would cost two
+ * Throttles commit notifications and follower applies in a busy group, which delays followers by up to two
+ * heartbeat intervals and a tick. No write waits for a follower to learn of a commit or to apply it, yet each entry would cost two
  * messages and an engine batch on every follower.
  *
- * Only the first few commits of a tick are announced and applied immediately, and only one while the group
- * stays busy. Later commits travel with the next append or tick, and are applied together. Safety does not
- * depend on this, because the delay is indistinguishable from a slow network or disk.
+ * Only the first few commits of a tick are announced and applied immediately, and only one per heartbeat
+ * interval while the group stays busy. The others travel with the next append, and are applied together.
+ * Safety does not depend on this, because the delay is indistinguishable from a slow network or disk.
  */
 import type { RaftOptions } from './options.js';
 
@@ -13,8 +13,10 @@ export class CommitThrottle {
   private readonly options: RaftOptions;
   /** The number of commits announced or applied in this tick. */
   private commitsThisTick = 0;
-  /** True if the previous tick had at least `busyAfter` commits. */
+  /** True if the last tick that allowed a commit used up its allowance. */
   private wasLastTickBusy = false;
+  /** The remaining ticks until a busy group is allowed its next immediate commit. */
+  private pausedTicks = 0;
   /** The remaining ticks during which throttling is suspended. */
   private suspendedTicks = 0;
 
@@ -25,7 +27,7 @@ export class CommitThrottle {
   /** True if the next commit should be announced or applied immediately. */
   get allowsImmediateCommit(): boolean {
     const { busyAfter = Infinity } = this.options;
-    return this.commitsThisTick < busyAfter || this.suspendedTicks > 0;
+    return (this.pausedTicks === 0 && this.commitsThisTick < busyAfter) || this.suspendedTicks > 0;
   }
 
   /**
@@ -50,9 +52,13 @@ export class CommitThrottle {
   }
 
   tick(): void {
-    const { busyAfter = Infinity } = this.options;
-    // A busy group probably stays busy, so allow only one immediate commit in the next tick.
-    this.wasLastTickBusy = this.commitsThisTick >= busyAfter;
+    const { busyAfter = Infinity, heartbeatTicks } = this.options;
+    if (this.pausedTicks > 0) this.pausedTicks--;
+    else {
+      this.wasLastTickBusy = this.commitsThisTick >= busyAfter;
+      if (this.wasLastTickBusy) this.pausedTicks = heartbeatTicks - 1;
+    }
+    // A busy group probably stays busy, so allow only one immediate commit after the pause.
     this.commitsThisTick = this.wasLastTickBusy ? busyAfter - 1 : 0;
     if (this.suspendedTicks > 0) this.suspendedTicks--;
   }

@@ -54,7 +54,7 @@ export interface RaftOptions {
   readonly promoteLagMax: number;
   /**
    * A group counts as busy after this many commits or ReadIndex heartbeat rounds in one tick. It
-   * then sends fewer messages for the rest of the tick (commit-throttle.ts, read-quorum.ts). The
+   * then sends fewer messages (commit-throttle.ts, read-quorum.ts). The
    * value must be at least 1; undefined disables this throttling.
    */
   readonly busyAfter?: number | undefined;

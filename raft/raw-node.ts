@@ -390,7 +390,9 @@ export class RawNode {
     const last = committed[committed.length - 1];
     if (last === undefined) return [];
     log.applyingIndex = last.index;
-    if (!this.isLeader) this.replica.commitThrottle.recordCommit();
+    // A backlog of several batches counts as one commit, so that a follower finishes it.
+    if (!this.isLeader && last.index >= log.applicableIndex)
+      this.replica.commitThrottle.recordCommit();
     this.lastApplyProgressTick = this.replica.ticks;
     return committed;
   }

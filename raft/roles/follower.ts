@@ -13,9 +13,9 @@ import type { Entry, LogIndex, ReplicaId } from '../types.js';
 
 /**
  * The most entries and bytes whose applying a follower may defer. A larger backlog is applied at
- * once, because applying it later would delay the next append.
+ * once, because applying it later would block the event loop for too long.
  */
-const deferredApplyLimits = { entries: 32, bytes: 6 * 1024, bytesWhileWriting: 64 * 1024 } as const;
+const deferredApplyLimits = { entries: 256, bytes: 256 * 1024 } as const;
 
 /** A local read whose read index has been requested from the leader. */
 interface ForwardedRead {
@@ -28,6 +28,8 @@ interface ForwardedRead {
 /** The state of a follower. A new object is created when the leader changes. */
 export class Follower {
   readonly kind = 'follower';
+  /** The size of the committed entries above `after` and up to `last`, which wait to be applied. */
+  private backlog = { after: 0, last: 0, bytes: 0 };
   /** The ticks since the follower last heard from the leader or granted a vote. */
   electionElapsed = 0;
   /** True if the leader has announced that it stops its heartbeats while the group is idle (D05). */
@@ -267,11 +269,22 @@ export class Follower {
     const isDue =
       commitThrottle.allowsImmediateCommit && !(isWriting && commitThrottle.waitsForLogWrite);
     if (isDue || this.quiet || count > deferredApplyLimits.entries) return false;
-    const bytesMax = isWriting ? deferredApplyLimits.bytesWhileWriting : deferredApplyLimits.bytes;
-    const entries = log.entries(log.applyingIndex + 1, log.applicableIndex, bytesMax);
-    if (entries === 'belowWindow' || entries.length < count) return false;
-    // `log.entries` returns the first entry even if it exceeds the limit, so check its size.
-    return (entries[0]?.data.length ?? 0) <= bytesMax;
+    return this.measureBacklog() <= deferredApplyLimits.bytes;
+  }
+
+  /** Returns the size of the entries that are ready to apply. Each entry is counted only once. */
+  private measureBacklog(): number {
+    const { log } = this.replica;
+    const { applyingIndex, applicableIndex } = log;
+    if (this.backlog.after !== applyingIndex)
+      this.backlog = { after: applyingIndex, last: applyingIndex, bytes: 0 };
+    const { backlog } = this;
+    if (backlog.last >= applicableIndex) return backlog.bytes;
+    const added = log.entries(backlog.last + 1, applicableIndex, Infinity);
+    if (added === 'belowWindow') return Infinity;
+    for (const { data } of added) backlog.bytes += data.length;
+    backlog.last = applicableIndex;
+    return backlog.bytes;
   }
 
   /** The number of forwarded reads that await a reply. `pendingReadsMax` limits it. */

@@ -124,6 +124,15 @@ export const speedMutants: readonly Mutant[] = [
     checks: [tests('raft/scenarios', 'busy')],
   },
   {
+    name: 'follower-applies-one-batch-per-interval',
+    section: 'raft',
+    breaks: 'A follower of a busy group leaves most of its backlog unapplied',
+    file: 'raft/raw-node.ts',
+    find: '!this.isLeader && last.index >= log.applicableIndex',
+    replace: '!this.isLeader',
+    checks: [tests('raft/scenarios', 'busy')],
+  },
+  {
     name: 'every-command-waits-for-writers',
     section: 'service',
     breaks: 'Every write batch is delayed to wait for clients that send no further writes',
