@@ -12,6 +12,7 @@ import type { UserPermissions } from '../auth/access.js';
 import type { KvError } from '../errors.js';
 import type { DeadlineWaiter } from '../router/deadlines.js';
 import type { ExactId } from '../wire/exact-ids.js';
+import { withFields } from '../wire/own-fields.js';
 import type { PipelineSink } from './endpoints/stream-methods.js';
 import { ReplyBudget } from './endpoints/reply-flow.js';
 import { fitResultsToLimit, getReplyBytesMax, countValueBytes } from './reply-size.js';
@@ -90,8 +91,7 @@ export class BatchPipeline {
     const bytes = sumValueBytes(results);
     replyBudget.end(mayBeLarge, bytes);
     const { id = 0, exactId } = request;
-    const named: BatchReply & ExactId = { ...reply, results, id, ...(exactId && { exactId }) };
-    await sink.send(named);
+    await sink.send(withFields(reply, { results, id, ...(exactId && { exactId }) }));
     replyBudget.releaseBytes(bytes);
   }
 

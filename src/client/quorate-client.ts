@@ -73,6 +73,7 @@ import { TopologyCache } from './routing/topology-cache.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
 import type { WriteKind, RequestOf, ReplyOf } from '../wire/operations.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
+import { withFields } from '../wire/own-fields.js';
 import { rpc } from '../wire/rpc.js';
 import { unwrapResult } from '../wire/operations.js';
 import { toErrorDetail } from '../wire/status.js';
@@ -152,7 +153,7 @@ export class QuorateClient {
   /** Adds `delta`, which defaults to 1, to a counter. */
   async increment(request: Increment, options: OperationOptions = {}): Promise<IncrementReply> {
     checkRequest('increment', request);
-    return this.writeOne('increment', { ...request, delta: request.delta ?? 1 }, options);
+    return this.writeOne('increment', withFields(request, { delta: request.delta ?? 1 }), options);
   }
 
   /** Executes a transaction. All keys must be in one slot, which a common `{tag}` ensures. */
@@ -160,7 +161,7 @@ export class QuorateClient {
     checkRequest('txn', request);
     const key = checkTxn(request);
     return this.write(key, options, (session, context) =>
-      this.writeUnary(rpc.txn, { ...request, session }, key, context),
+      this.writeUnary(rpc.txn, withFields(request, { session }), key, context),
     );
   }
 
@@ -405,11 +406,11 @@ export class QuorateClient {
     const { token } = context;
     const get = (token && withToken({ get: request }, token).get) ?? request;
     const reply = await this.calls.call(rpc.get, get, {
-      ...context,
       anyReplica: isForAnyReplica(get.level),
       key: get.key,
       header: get.header ?? undefined,
       isRead: true,
+      ...context,
     });
     this.recordLogTime(reply.header);
     return reply;
@@ -436,7 +437,7 @@ export class QuorateClient {
     checkRequest(kind, request);
     checkOperationFields({ [kind]: request });
     return this.write(request.key, options, async (session, context) => {
-      const full = { ...request, session } as unknown as RequestOf<K>;
+      const full = withFields(request, { session }) as unknown as RequestOf<K>;
       return this.batching
         ? requireReply(
             (await this.submitOperation({ [kind]: full }, context))[kind] as ReplyOf<K> | undefined,
@@ -453,7 +454,7 @@ export class QuorateClient {
     context: RequestContext,
   ): Promise<R> {
     const header = context.token?.headerOf('none');
-    return this.calls.call(method, request, { ...context, header, key });
+    return this.calls.call(method, request, { header, key, ...context });
   }
 
   /**
@@ -531,7 +532,8 @@ export class QuorateClient {
       checkOperationFields(message);
       checkDeadline(context.deadline);
       const operation = new Operation({
-        ...context,
+        deadline: context.deadline,
+        signal: context.signal,
         message: context.token === undefined ? message : withToken(message, context.token),
         done: (error, result) => {
           if (result !== undefined) resolve(result);

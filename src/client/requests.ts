@@ -14,6 +14,7 @@ import { invalid, KvError } from '../errors.js';
 import { slotOf } from '../slots/slot.js';
 import { unwrapOperation, isWrite } from '../wire/operations.js';
 import { SessionToken } from './session-token.js';
+import { withFields } from '../wire/own-fields.js';
 
 /**
  * `QuorateClient.batch` sends its operations in consecutive slices, each with at most this many
@@ -25,7 +26,7 @@ const sliceBytesMax = 16 * 1024 * 1024;
 export function withSession(message: OperationMessage, session: SessionMessage): OperationMessage {
   const body = unwrapOperation(message);
   return body !== undefined && isWrite(body)
-    ? { [body.kind]: { ...body.request, session } }
+    ? { [body.kind]: withFields(body.request, { session }) }
     : message;
 }
 
@@ -34,9 +35,9 @@ export function withToken(message: OperationMessage, token: SessionToken): Opera
   const body = unwrapOperation(message);
   if (body === undefined) return message;
   const { kind, request } = body;
-  if (kind !== 'get') return { [kind]: { ...request, header: token.headerOf('none') } };
+  if (kind !== 'get') return { [kind]: withFields(request, { header: token.headerOf('none') }) };
   const header = token.headerOf(slotOf(request.key));
-  return { get: { ...request, level: request.level ?? ReadLevel.AT_LEAST, header } };
+  return { get: withFields(request, { level: request.level ?? ReadLevel.AT_LEAST, header }) };
 }
 
 /** Returns whether followers may answer a read at this level. */

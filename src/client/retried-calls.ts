@@ -8,6 +8,7 @@ import type { Connections } from './connections.js';
 import type { Routes } from './routing/routes.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
 import type { RpcMethod } from '../../proto/definitions.js';
+import { withFields } from '../wire/own-fields.js';
 
 export interface RetriedCallOptions {
   /** The deadline for all attempts together, in milliseconds since 1970. */
@@ -73,12 +74,12 @@ export class RetryingRpcCaller {
       // The encoder drops the header from request types that have no such field.
       const header = { mapVersion: this.routes.mapVersion, redirect, ...extraHeader };
       try {
-        const reply = await callUnary(
-          this.connections,
-          method,
-          { ...request, header },
-          { deadline, attemptMs: attemptMsMax, endpoint, signal },
-        );
+        const reply = await callUnary(this.connections, method, withFields(request, { header }), {
+          deadline,
+          attemptMs: attemptMsMax,
+          endpoint,
+          signal,
+        });
         const { header: replyHeader }: { header?: ReplyHeader | null } = reply;
         this.routes.onSuccess(endpoint, replyHeader?.mapVersion);
         const problem = options.validateReply?.(reply, endpoint);

@@ -65,8 +65,8 @@ export function buildForwardedWrites(
     decodeReply: (bytes) => {
       const { header: replyHeader, results = [] } = rpc.batch.reply.decode(bytes);
       return {
-        ...readReplyMetadata(replyHeader, context),
         results: writes.map((write, n) => checkResultKind(write, parseOutcome(results[n]))),
+        ...readReplyMetadata(replyHeader, context),
       };
     },
   };
@@ -123,7 +123,7 @@ function buildForwardedTransaction(
         revision,
         results: results.map(parseOutcome),
       };
-      return { ...readReplyMetadata(header, context), results: [outcome] };
+      return { results: [outcome], ...readReplyMetadata(header, context) };
     },
   };
 }
@@ -148,7 +148,7 @@ export function buildForwardedRead(
   if (only !== undefined && gets.length === 1)
     return {
       path: rpc.get.path,
-      encodeRequest: () => rpc.get.request.encode({ ...only, header }),
+      encodeRequest: () => rpc.get.request.encode({ header, ...only }),
       decodeReply: (bytes) => {
         const { header: replyHeader, kv } = rpc.get.reply.decode(bytes);
         return buildReadResult(

@@ -8,7 +8,7 @@ import type { NodeId } from '../../raft/index.js';
 import type { TlsPorts } from '../auth/accept.js';
 import type { ConnectionBudget } from '../auth/connection-budget.js';
 import { baseClusterLevel } from '../config/level.js';
-import type { Cancel, Clock } from '../observe/clock.js';
+import { runAsMicrotask, type Cancel, type Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { CallHandlers } from './call-channel.js';
 import type { DirectoryRegistry, OwnIdentity } from './handshake.js';
@@ -175,7 +175,7 @@ export class TcpTransport implements Transport {
     this.flushScheduled = true;
     // Flush in a microtask. If the flush waited for the end of the event-loop tick, replies to
     // clients would be written first and would delay replication of the next command.
-    queueMicrotask(() => {
+    runAsMicrotask(() => {
       this.flushScheduled = false;
       for (const connection of this.outgoing.values()) connection.flush();
     });

@@ -45,3 +45,11 @@ function compileFiller(type: protobuf.Type): DefaultsFiller {
   }
   return code(inner) as DefaultsFiller;
 }
+
+/**
+ * Returns `{ ...message, ...fields }`. Use this on hot paths: when a spread is followed by a new
+ * field, V8 creates a hidden class for each object, which slows down all code that reads it.
+ */
+export function withFields<T extends object, U extends object>(message: T, fields: U): T & U {
+  return Object.assign({}, message, fields);
+}

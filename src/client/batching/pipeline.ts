@@ -17,7 +17,7 @@ import {
   noReplyError,
   encodeRequest,
 } from '../unary-call.js';
-import { fillDefaults } from '../../wire/own-fields.js';
+import { fillDefaults, withFields } from '../../wire/own-fields.js';
 import { rpc } from '../../wire/rpc.js';
 
 /**
@@ -68,7 +68,7 @@ export class Pipeline {
     let encoded: Buffer;
     let stream: PipelineStream;
     try {
-      encoded = encodeRequest(rpc.pipeline, { ...request, id });
+      encoded = encodeRequest(rpc.pipeline, withFields(request, { id }));
       stream = this.stream ??= this.openStream();
     } catch (error) {
       queueMicrotask(() => {

@@ -55,15 +55,9 @@ export function createCommandMethod({
       for (const each of jobRequest.job.keys) checkKey(each, limits);
       const { mapVersion = 0 } = request.header ?? {};
       const destination = dispatch.findDestination(key);
-      const routingOptions = {
-        call,
-        redirect: false,
-        mapVersion,
-        wantPositions: false,
-        destination,
-      };
+      const routed = { call, redirect: false, mapVersion, wantPositions: false, destination };
       const unregisterWait = waitId && abortController && waits.add(waitId, abortController, call);
-      dispatch.execute({ ...jobRequest, ...routingOptions }, (error, replies) => {
+      dispatch.execute(Object.assign(routed, jobRequest), (error, replies) => {
         unregisterWait?.();
         const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
         if (replies === undefined)

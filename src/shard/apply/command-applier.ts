@@ -225,7 +225,7 @@ export class CommandApplier {
   private applyElementMutation(slot: Slot, mutation: ElementMutation, change: number): void {
     const { kind, key } = mutation;
     if (kind === 'take') this.state.remove(slot, KeyKind.element, key);
-    else this.state.put(slot, KeyKind.element, key, encodeElement({ ...mutation, change }));
+    else this.state.put(slot, KeyKind.element, key, encodeElement({ change, ...mutation }));
   }
 
   /**
@@ -251,7 +251,7 @@ export class CommandApplier {
       this.values.storeValue(
         slot,
         key,
-        { ...change, type, isExpanded, bytes, expiresAtMs },
+        { type, isExpanded, bytes, expiresAtMs, ...change },
         liveCollections,
       );
       return;

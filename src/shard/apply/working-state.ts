@@ -367,7 +367,7 @@ export class WorkingState {
   // ---- expiry index
 
   scheduleExpiry(slot: Slot, dueTimes: Omit<DueRecord, 'slot'>): void {
-    const key = encodeExpiryKey(this.prefix, this.getSlotInstance(slot), { ...dueTimes, slot });
+    const key = encodeExpiryKey(this.prefix, this.getSlotInstance(slot), { slot, ...dueTimes });
     this.batch.put(key, noBytes);
     this.dueTimes.lowerTo(slot, dueTimes.dueMs);
     if (!this.slot(slot).expiring) this.getMutableSlotState(slot).expiring = true;
@@ -375,7 +375,7 @@ export class WorkingState {
 
   unscheduleExpiry(slot: Slot, dueTimes: Omit<DueRecord, 'slot'>): void {
     this.batch.delete(
-      encodeExpiryKey(this.prefix, this.getSlotInstance(slot), { ...dueTimes, slot }),
+      encodeExpiryKey(this.prefix, this.getSlotInstance(slot), { slot, ...dueTimes }),
     );
   }
 }
