@@ -34,8 +34,12 @@ describe('creating the initial administrator and enabling access control', () =>
       );
       expect([failure, rights.version]).to.deep.equal(['Error: no leader', steps]);
       failing = undefined;
+      const earlierTokens = rights.tokens;
       expect((await bootstrapPermissions(client, 'ann'))?.user).to.equal('ann');
-      expect([rights.enabled, rights.tokens.length]).to.deep.equal([true, 1]);
+      expect(rights.enabled).to.equal(true);
+      // An attempt that is only slow looks the same, and will print its token.
+      expect(rights.tokens).to.have.length(earlierTokens.length + 1);
+      expect(rights.tokens).to.include.deep.members([...earlierTokens]);
       // After an operator disables permissions, repeating `cluster init` does not enable them again.
       await client.changeCluster({ kind: 'enableRights', enabled: false });
       expect(await bootstrapPermissions(client, 'ann')).to.equal(undefined);

@@ -92,11 +92,10 @@ export async function bootstrapPermissions(
   const { level = 0 } = await client.topology();
   if (level < permissionsLevelMin) return undefined;
   const { enabled, tokens, version } = await client.rights();
-  const leftOver = tokens.find(({ id }) => id.endsWith(formatVersionSuffix(version)));
-  if (enabled || (tokens.length > 0 && leftOver === undefined && !evenWithTokens)) return undefined;
+  // The token of an unfinished attempt stays valid, because that attempt may still be running.
+  const isUnfinished = tokens.some(({ id }) => id.endsWith(formatVersionSuffix(version)));
+  if (enabled || (tokens.length > 0 && !isUnfinished && !evenWithTokens)) return undefined;
   if ((await findNodesWithoutTls(client)).length > 0) return undefined;
-  // The secret of an interrupted attempt's token was never shown.
-  if (leftOver !== undefined) await client.changeCluster({ kind: 'removeToken', id: leftOver.id });
   const role = { name: 'admin', read: [''], write: [''], backup: true, operate: true };
   await client.changeCluster({ kind: 'setRole', ...role });
   const reply = await client.changeCluster({ kind: 'setUser', name: user, roles: [role.name] });
