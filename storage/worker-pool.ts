@@ -84,9 +84,12 @@ export class WorkerPool {
   private chooseThread(): PoolThread {
     if (this.isClosed) throw new EngineClosed('the worker threads of the engine have ended');
     const usable = [...this.threads].filter((thread) => thread.isUsable);
-    const [leastBusy] = usable.sort((a, b) => a.load - b.load);
-    if (leastBusy !== undefined && (leastBusy.load === 0 || usable.length >= this.options.sizeMax))
-      return leastBusy;
+    // After a failed start, the running threads share the work, and no other is started for a while.
+    const isFull = usable.length >= this.options.sizeMax || usable.some((each) => each.hasFailed);
+    const [best] = usable.sort(
+      (a, b) => Number(a.hasFailed) - Number(b.hasFailed) || a.load - b.load,
+    );
+    if (best !== undefined && (best.load === 0 || isFull)) return best;
     const thread = new PoolThread(this.options, {
       onStartFailure: () => this.startFailures++,
       onExit: () => this.threads.delete(thread),
@@ -131,7 +134,7 @@ class PoolThread {
       this.resolveExited = resolve;
     });
     this.idleTimer = setTimeout(() => {
-      this.isRetired = this.worker === undefined;
+      this.isRetired = this.hasFailed;
       if (this.load === 0) void this.end();
     }, options.idleMsMax ?? defaultIdleMsMax).unref();
     try {
@@ -143,6 +146,11 @@ class PoolThread {
 
   get isUsable(): boolean {
     return this.rejection === undefined && !this.isRetired;
+  }
+
+  /** True if the thread could not start, so that its calls run on the main thread. */
+  get hasFailed(): boolean {
+    return this.worker === undefined;
   }
 
   get load(): number {

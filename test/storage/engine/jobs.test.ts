@@ -186,6 +186,25 @@ describe('engine jobs and scans', function () {
       await scan.close();
     });
 
+    it(`prefers a busy thread to the main thread if another worker thread ${problem}`, async () => {
+      const options = createOptions();
+      const db = new rocksdb.RocksLevel(options.directory, toBindingOptions(options));
+      await db.open();
+      const pool = new WorkerPool({ db, sizeMax: 4, onDeath: (cause) => cause });
+      try {
+        const lease = pool.lease();
+        const threadId = await lease.call(getThreadId, undefined);
+        replaceThreadSource(getSource);
+        expect(await pool.call(getThreadId, undefined)).to.equal(0);
+        expect(await pool.call(getThreadId, undefined)).to.equal(threadId);
+        expect(pool.startFailures).to.equal(1);
+        lease.release();
+      } finally {
+        await pool.close();
+        await db.close();
+      }
+    });
+
     it(`tries again later if a worker thread ${problem}, and keeps serving its lease`, async () => {
       const options = createOptions();
       const db = new rocksdb.RocksLevel(options.directory, toBindingOptions(options));
