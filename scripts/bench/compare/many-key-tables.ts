@@ -33,14 +33,15 @@ const library = { route: 'library', streams: 16 } as const;
 const fourShardCases: readonly ManyKeyCase[] = [
   { ...allNodes, operation: 'put', streams: 1, target: targetRate(1.1, 1.5) },
   { ...allNodes, operation: 'put', streams: 16, target: targetRate(1.5, 2.5) },
-  { ...library, operation: 'put', connections: 4, target: targetRate(1.5, 3) },
-  { ...library, operation: 'put', connections: 64, target: targetRate(1.5, 3) },
   { route: 'follower', operation: 'put', connections: 1, streams: 1, target: targetRate(0.9, 1.1) },
   { ...allNodes, operation: 'put', connections: 1000, streams: 1, target: targetP99(1.5, 1) },
   { ...allNodes, operation: 'overwrite', streams: 16 },
   { ...allNodes, operation: 'get', streams: 1 },
   { ...allNodes, operation: 'get', streams: 16 },
   { ...library, operation: 'get', connections: 64 },
+  // These come last, because their sessions expire a minute later, which would slow other cases.
+  { ...library, operation: 'put', connections: 4, target: targetRate(1.5, 3) },
+  { ...library, operation: 'put', connections: 64, target: targetRate(1.5, 3) },
 ];
 
 const eightShardCases: readonly ManyKeyCase[] = [

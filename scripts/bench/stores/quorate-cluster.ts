@@ -9,7 +9,7 @@ import { LocalCluster, type LocalClusterOptions } from '../../../src/testing/loc
 import { timeoutMsMax } from '../../../src/client/client-options.js';
 import { QuorateClient, slotOf } from '../../../src/client/index.js';
 import { enumerateKeys } from '../load/key-space.js';
-import { runLibraryLoad } from '../load/library-load.js';
+import { runUnaryLoad } from '../load/unary-load.js';
 import { buildProbeOptions, takeLoopDelay } from '../loop-delay.js';
 import type { ComparedStore, ComparedSystem, Follower } from './compared-store.js';
 
@@ -22,8 +22,6 @@ export const quorateMethods = {
   encodePutRequest: (key, value) => putRequestCodec.encode({ key, value }),
   encodeGetRequest: (key) => getRequestCodec.encode({ key }),
 } satisfies Partial<ComparedStore>;
-
-const loadingPutsInFlight = 1024;
 
 type ClusterOptions = Pick<
   LocalClusterOptions,
@@ -97,6 +95,20 @@ async function findFollower(cluster: LocalCluster, client: QuorateClient): Promi
   };
 }
 
+/** Loads keys without the client library, whose sessions would expire during a measurement. */
+async function loadKeys(addresses: readonly string[], count: number): Promise<void> {
+  const { failures } = await runUnaryLoad({
+    addresses,
+    operation: 'put',
+    path: quorateMethods.putPath,
+    encodeRequest: quorateMethods.encodePutRequest,
+    connections: 64,
+    streams: 16,
+    nextKey: enumerateKeys(count),
+  });
+  if (failures > 0) throw new Error(`${failures} of ${count} keys could not be loaded`);
+}
+
 /** Sums the keys of all shards. The replica with the most keys has applied every acknowledged put. */
 async function countKeys(cluster: LocalCluster): Promise<number> {
   const counts = new Map<number, number>();
@@ -129,10 +141,7 @@ export async function startQuorate(
     library: client,
     addresses: [cluster.node(leader), ...others].map(({ clientAddress }) => clientAddress),
     ...quorateMethods,
-    loadKeys: async (count) => {
-      const nextKey = enumerateKeys(count);
-      await runLibraryLoad(client, { operation: 'put', inFlight: loadingPutsInFlight, nextKey });
-    },
+    loadKeys: (count) => loadKeys(cluster.endpoints, count),
     findFollower: () => findFollower(cluster, client),
     // Revisions are counted per slot, and each benchmark key is in a different slot. So the sum of
     // the keys' revisions grows by one with each put.
