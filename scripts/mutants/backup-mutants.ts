@@ -113,9 +113,17 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [backupReadingTests],
   },
   {
+    name: 'prune-ignores-pack-length',
+    breaks: 'Prune deletes older backups although a pack of the latest one is truncated (D60)',
+    file: 'src/backup/packs.ts',
+    find: 'files.get(sha256) !== bytes',
+    replace: '(files.get(sha256) ?? Infinity) > bytes',
+    checks: [pruneTests],
+  },
+  {
     name: 'create-ignores-pack-length',
     breaks: 'An incremental backup reuses a truncated pack file',
-    file: 'src/backup/packs.ts',
+    file: 'src/backup/write-backup.ts',
     find: 'files.get(sha256) !== bytes',
     replace: '(files.get(sha256) ?? Infinity) > bytes',
     checks: [backupReadingTests],

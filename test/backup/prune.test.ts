@@ -100,6 +100,8 @@ describe('a backup directory', () => {
 
   it('keeps older backups during a prune if the latest backup lacks a data file (D60)', async () => {
     const [old, latest] = [await create(), await create()];
+    await store.write(packPath(latest), Buffer.alloc(30));
+    await rejects(pruneBackups(repository, 1), /is missing or incomplete/);
     await store.remove(packPath(latest));
     await rejects(pruneBackups(repository, 1), /is missing or incomplete/);
     expect(paths()).to.include.members(pathsOf(old));
