@@ -34,6 +34,11 @@ export interface WorkerPoolOptions {
   readonly db: RocksLevel;
   /** The maximum number of threads. Further calls queue on the least busy one. */
   readonly sizeMax: number;
+  /**
+   * If true, threads start one at a time, and calls do not wait for them. A start takes a core for
+   * about 0.1 s, so many at once can starve the event loop until an election begins.
+   */
+  readonly startsGradually?: boolean;
   /** A thread ends after this long without a call or lease. */
   readonly idleMsMax?: number;
   /** Called when a thread ends unasked after it has started. Its calls reject with the returned error. */
@@ -85,9 +90,11 @@ export class WorkerPool {
     if (this.isClosed) throw new EngineClosed('the worker threads of the engine have ended');
     const usable = [...this.threads].filter((thread) => thread.isUsable);
     // After a failed start, the running threads share the work, and no other is started for a while.
-    const isFull = usable.length >= this.options.sizeMax || usable.some((each) => each.hasFailed);
+    const isHeldBack = ({ hasFailed, hasStarted }: PoolThread): boolean =>
+      hasFailed || (this.options.startsGradually === true && !hasStarted);
+    const isFull = usable.length >= this.options.sizeMax || usable.some(isHeldBack);
     const [best] = usable.sort(
-      (a, b) => Number(a.hasFailed) - Number(b.hasFailed) || a.load - b.load,
+      (a, b) => Number(isHeldBack(a)) - Number(isHeldBack(b)) || a.load - b.load,
     );
     if (best !== undefined && (best.load === 0 || isFull)) return best;
     const thread = new PoolThread(this.options, {
@@ -95,7 +102,7 @@ export class WorkerPool {
       onExit: () => this.threads.delete(thread),
     });
     this.threads.add(thread);
-    return thread;
+    return this.options.startsGradually === true ? (best ?? thread) : thread;
   }
 }
 
@@ -111,6 +118,7 @@ interface ThreadEvents {
 }
 
 class PoolThread {
+  hasStarted = false;
   private readonly options: WorkerPoolOptions;
   private readonly events: ThreadEvents;
   /** Undefined if the thread could not start. */
@@ -122,7 +130,6 @@ class PoolThread {
   private leases = 0;
   /** The error for new calls, once the thread is ending or has died. */
   private rejection: Error | undefined;
-  private hasStarted = false;
   /** True once a failed start is so long ago that new work should try another thread. */
   private isRetired = false;
   private isTerminated = false;

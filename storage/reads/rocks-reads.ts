@@ -68,6 +68,7 @@ export class RocksReads {
     this.pool = new WorkerPool({
       db,
       sizeMax: readerThreadsMax,
+      startsGradually: true,
       onDeath: (cause) => options.fail('a reader thread', cause),
     });
   }
@@ -228,7 +229,7 @@ export class RocksReads {
         }),
       ),
     );
-    this.monitor.countRead(replies.some(({ hasWaited }) => hasWaited));
+    for (const { hasWaited } of replies) this.monitor.countRead(hasWaited);
     return keys.map((_, n) => replies[n % threads]?.result[Math.floor(n / threads)]);
   }
 

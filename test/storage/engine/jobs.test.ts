@@ -226,6 +226,29 @@ describe('engine jobs and scans', function () {
     });
   }
 
+  it('starts one thread at a time on request, until all calls run in parallel', async () => {
+    const options = createOptions();
+    const db = new rocksdb.RocksLevel(options.directory, toBindingOptions(options));
+    await db.open();
+    const pool = new WorkerPool({
+      db,
+      sizeMax: 3,
+      startsGradually: true,
+      onDeath: (cause) => cause,
+    });
+    const countThreadsUsed = async (): Promise<number> =>
+      new Set(await Promise.all([1, 2, 3].map(() => pool.call(getThreadId, undefined)))).size;
+    try {
+      expect([await countThreadsUsed(), pool.threadCount]).to.deep.equal([1, 1]);
+      await countThreadsUsed();
+      expect(pool.threadCount).to.equal(2);
+      while ((await countThreadsUsed()) < 3);
+    } finally {
+      await pool.close();
+      await db.close();
+    }
+  });
+
   it('breaks the engine when a worker thread reads a corrupt table', async () => {
     const options = createOptions();
     const writer = await openRocks(options);

@@ -83,7 +83,7 @@ describe('the RocksDB engine on a slow disk', function () {
     beforeLookup = () => undefined;
     expect(keysWaitedFor).to.be.below(50);
     expect(await reading).to.deep.equal([...names.map((name) => `old ${name}`), undefined]);
-    expect(countThreads()).to.equal(8);
+    expect(countThreads()).to.be.within(2, 8);
   });
 
   it('lets the threads run at most 32 small reads ahead of the event loop', async () => {
