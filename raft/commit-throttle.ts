@@ -13,7 +13,7 @@ export class CommitThrottle {
   private readonly options: RaftOptions;
   /** The number of commits announced or applied in this tick. */
   private commitsThisTick = 0;
-  /** True if the last tick that allowed a commit used up its allowance. */
+  /** True if the group was busy in the last tick in which throttling allowed an immediate commit. */
   private wasLastTickBusy = false;
   /** The remaining ticks until a busy group is allowed its next immediate commit. */
   private pausedTicks = 0;

@@ -20,7 +20,7 @@ export function transferWithResult<Bytes extends Uint8Array>(bytes: Bytes): Byte
   return bytes;
 }
 
-/** Returns the memory that was marked since the last call. Called when a worker thread replies. */
+/** Returns and clears the transfer list for the next reply of this worker thread. */
 export function takeTransfers(): ArrayBuffer[] {
   return pendingTransfers.splice(0);
 }

@@ -41,7 +41,7 @@ export interface WorkerPoolOptions {
   readonly startsGradually?: boolean;
   /** A thread ends after this long without a call or lease. */
   readonly idleMsMax?: number;
-  /** Called when a thread ends unasked after it has started. Its calls reject with the returned error. */
+  /** Called when a started thread exits unexpectedly. Its calls reject with the returned error. */
   readonly onDeath: (cause: Error) => Error;
 }
 

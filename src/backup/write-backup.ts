@@ -217,7 +217,7 @@ class BackupWriter {
     await this.runWriters(sources, (source, writer) => this.copySlot(source, writer));
   }
 
-  /** Returns the readable packs, and the slots and runs with the indexes of that shorter list. */
+  /** Removes the unreadable packs, and renumbers the references to the remaining ones. */
   private omitUnreadablePacks(): {
     readonly packs: Pack[];
     readonly slots: readonly ManifestSlot[];
