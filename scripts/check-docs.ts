@@ -10,7 +10,7 @@ import { projectRoot } from './project-root.js';
 
 const codeBlockPattern = /^```.*?^```/gms;
 const linkPattern = /\]\((?!https?:)([^)#]*)#?([^)]*)\)/g;
-const sourceFilePattern = /`([\w./-]+\.ts)`/g;
+const sourceFilePattern = /`([\w./-]+\.tsx?)`/g;
 
 const projectFiles = execFileSync('git', ['ls-files', '-co', '--exclude-standard'], {
   cwd: projectRoot,

@@ -43,6 +43,8 @@ const importRules: readonly ImportRule[] = [
   { from: 'proto', may: [] },
   { from: 'storage', may: ['raft'] },
   { from: 'src/client', may: ['src/errors.ts', 'proto', 'src/auth', 'src/wire', 'src/slots'] },
+  // The dashboard's page runs in a browser.
+  { from: 'src/dashboard/web', may: ['src/dashboard/protocol.ts', 'src/slots'] },
   // Only `quorate server` loads the server's entry point.
   { from: 'src/cli/server-command.ts', may: ['src/main.ts'] },
   // The recovery command works directly on the files of stopped nodes, so it needs some server
@@ -126,7 +128,7 @@ const bannedInRaftPattern =
 function listSourceFiles(folder: string): string[] {
   if (!existsSync(join(projectRoot, folder))) return [];
   return readdirSync(join(projectRoot, folder), { recursive: true, encoding: 'utf8' })
-    .filter((name) => name.endsWith('.ts'))
+    .filter((name) => /\.tsx?$/.test(name))
     .map((name) => normalize(join(folder, name)));
 }
 
@@ -136,7 +138,9 @@ function stripComments(text: string): string {
 
 function listImports(file: string, text: string): string[] {
   const found = [...text.matchAll(/(?:from|import)\s*\(?\s*'(\.[^']+)'/g)].map((m) => m[1] ?? '');
-  return found.map((name) => normalize(join(dirname(file), name.replace(/\.js$/, '.ts'))));
+  return found
+    .map((name) => normalize(join(dirname(file), name.replace(/\.js$/, '.ts'))))
+    .map((path) => (existsSync(join(projectRoot, `${path}x`)) ? `${path}x` : path));
 }
 
 const isWithinPath = (file: string, place: string): boolean =>

@@ -23,11 +23,11 @@ const bannedCodePatterns: readonly (readonly [RegExp, string])[] = [
 ];
 
 function listTrackedFiles(): string[] {
-  const listed = execFileSync('git', ['ls-files', '-co', '--exclude-standard', '*.ts'], {
+  const listed = execFileSync('git', ['ls-files', '-co', '--exclude-standard', '*.ts', '*.tsx'], {
     cwd: projectRoot,
     encoding: 'utf8',
   });
-  return listed.split('\n').filter((name) => name.endsWith('.ts'));
+  return listed.split('\n').filter((name) => name !== '');
 }
 
 /** Counts the lines that contain only a comment. */
