@@ -72,6 +72,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'testing/',
       'node/',
       'observe/',
+      'overview/',
       'proto/',
       'router/',
       'scripts/',

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { ReplicaHashReply } from '../../proto/messages.js';
 import { ReplicaCheck } from '../../src/cli/cluster/cluster-check.js';
-import type { GroupOverview, NodeStatus } from '../../src/cli/cluster/cluster-overview.js';
+import type { GroupOverview, NodeStatus } from '../../src/overview/overview.js';
 
 /**
  * Checks one replica whose hash stays pending for five polls, which is longer than the timeout of

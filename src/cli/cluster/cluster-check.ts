@@ -7,12 +7,8 @@ import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
 import { KvError } from '../../errors.js';
-import {
-  fetchClusterOverview,
-  type GroupOverview,
-  type NodeStatus,
-  type ClusterOverview,
-} from './cluster-overview.js';
+import { fetchClusterOverview } from './cluster-overview.js';
+import type { GroupOverview, NodeStatus, ClusterOverview } from '../../overview/overview.js';
 import type { ClientFlags } from '../options.js';
 import { ExitCode, formatBytes, formatCount, printJson } from '../output.js';
 import { paint } from '../terminal.js';

@@ -4,12 +4,9 @@
  */
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
-import {
-  formatShardSlots,
-  fetchClusterOverview,
-  type GroupOverview,
-  type ClusterOverview,
-} from './cluster-overview.js';
+import { formatShardSlots, fetchClusterOverview } from './cluster-overview.js';
+import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
+import { listProblems, makesUnhealthy, type Problem } from '../../overview/problems.js';
 import { isUnfinished, formatMovedSlots, sumProgress } from '../resharding/migration-progress.js';
 import type { ClientFlags } from '../options.js';
 import {
@@ -27,9 +24,10 @@ const shardsShownMax = 32;
 
 export async function runClusterStatus(client: QuorateClient, flags: ClientFlags): Promise<void> {
   const overview = await fetchClusterOverview(client);
-  if (flags.output === 'json') printJson(formatStatusJson(overview));
-  else printStatus(overview);
-  if (overview.problems.length > 0) process.exitCode = ExitCode.unhealthy;
+  const problems = listProblems(overview);
+  if (flags.output === 'json') printJson(formatStatusJson(overview, problems));
+  else printStatus(overview, problems);
+  if (problems.some(makesUnhealthy)) process.exitCode = ExitCode.unhealthy;
 }
 
 export async function runClusterVersion(client: QuorateClient, flags: ClientFlags): Promise<void> {
@@ -73,8 +71,8 @@ export async function runClusterVersion(client: QuorateClient, flags: ClientFlag
     );
 }
 
-function printStatus(overview: ClusterOverview): void {
-  const { topology, nodes, problems, warnings } = overview;
+function printStatus(overview: ClusterOverview, problems: readonly Problem[]): void {
+  const { topology, nodes } = overview;
   printNodes(overview);
   console.log('');
   printGroups(overview);
@@ -83,14 +81,22 @@ function printStatus(overview: ClusterOverview): void {
   const answering = nodes.filter(({ reply }) => reply !== undefined).length;
   const healthyShards = overview.groups.slice(1).filter(({ problem }) => problem === '').length;
   console.log('');
-  for (const problem of problems) console.log(`${paint.red('!')} ${problem}`);
-  for (const warning of warnings) console.log(`${paint.yellow('!')} ${warning}`);
+  printProblems(problems);
   console.log(
     `cluster '${topology.clusterId}', map version ${topology.version}: ` +
       `${answering} of ${nodes.length} nodes answer, ` +
       `${healthyShards} of ${topology.shards.length} shards complete; ` +
-      (problems.length === 0 ? paint.green('healthy') : paint.red('not healthy')),
+      (problems.some(makesUnhealthy) ? paint.red('not healthy') : paint.green('healthy')),
   );
+}
+
+/** Prints the problems. Consecutive problems with the same remedy share it. */
+function printProblems(problems: readonly Problem[]): void {
+  for (const [index, problem] of problems.entries()) {
+    const { text, remedy } = problem;
+    console.log(`${makesUnhealthy(problem) ? paint.red('!') : paint.yellow('!')} ${text}`);
+    if (remedy !== '' && remedy !== problems[index + 1]?.remedy) console.log(`  ${remedy}`);
+  }
 }
 
 function printNodes({ nodes, groups }: ClusterOverview): void {
@@ -174,20 +180,17 @@ export function formatNodeState(state: string): string {
   return state === 'up' ? paint.green(state) : paint.yellow(state);
 }
 
-function formatStatusJson({
-  topology,
-  nodes,
-  groups,
-  problems,
-  warnings,
-}: ClusterOverview): object {
+function formatStatusJson(
+  { topology, nodes, groups }: ClusterOverview,
+  problems: readonly Problem[],
+): object {
   const { clusterId, version, operations } = topology;
   return {
     clusterId,
     mapVersion: version,
-    healthy: problems.length === 0,
-    problems,
-    warnings,
+    healthy: !problems.some(makesUnhealthy),
+    problems: problems.filter(makesUnhealthy).map(({ text }) => text),
+    warnings: problems.filter((each) => !makesUnhealthy(each)).map(({ text }) => text),
     nodes: nodes.map(({ node, reply, error }) => ({
       node: node.nodeId,
       state: node.state,

@@ -4,7 +4,8 @@
  */
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
-import { fetchClusterOverview, type NodeStatus } from './cluster-overview.js';
+import { fetchClusterOverview } from './cluster-overview.js';
+import type { NodeStatus } from '../../overview/overview.js';
 import { applyMetadataChange } from './metadata-change.js';
 import type { ClientFlags } from '../options.js';
 import { printJson, printTable, Unhealthy } from '../output.js';

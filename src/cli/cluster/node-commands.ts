@@ -2,13 +2,8 @@
 import { Command } from 'commander';
 import type { TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import {
-  requireNode,
-  fetchClusterOverview,
-  fetchTopology,
-  type NodeStatus,
-  type ClusterOverview,
-} from './cluster-overview.js';
+import { requireNode, fetchClusterOverview, fetchTopology } from './cluster-overview.js';
+import type { NodeStatus, ClusterOverview } from '../../overview/overview.js';
 import { formatNodeState } from './cluster-status.js';
 import { submitMetadataChange, applyMetadataChange, followOperation } from './metadata-change.js';
 import { registerNodeAddCommand } from './node-add.js';

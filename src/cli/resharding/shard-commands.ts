@@ -9,9 +9,8 @@ import {
   formatShardSlots,
   fetchClusterOverview,
   fetchTopology,
-  type GroupOverview,
-  type ClusterOverview,
 } from '../cluster/cluster-overview.js';
+import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
 import { formatGroupRow } from '../cluster/cluster-status.js';
 import { applyMetadataChange } from '../cluster/metadata-change.js';
 import {

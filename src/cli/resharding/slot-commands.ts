@@ -6,11 +6,8 @@ import { Command } from 'commander';
 import type { SlotRangeInfo } from '../../../proto/messages.js';
 import { pinSlotMax, slotCount, slotOf } from '../../slots/slot.js';
 import type { QuorateClient } from '../../client/index.js';
-import {
-  fetchClusterOverview,
-  fetchTopology,
-  type ClusterOverview,
-} from '../cluster/cluster-overview.js';
+import { fetchClusterOverview, fetchTopology } from '../cluster/cluster-overview.js';
+import type { ClusterOverview } from '../../overview/overview.js';
 import {
   addPinCommands,
   findPin,

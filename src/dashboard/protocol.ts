@@ -1,0 +1,417 @@
+/**
+ * The JSON API between a node and the dashboard page. This file has only types and no imports, so
+ * that the server and the browser build share it. The API is internal and may change in any release.
+ *
+ * A node serves the files of `dist/src/dashboard/assets/` under `/ui/`, where `/ui/` itself is
+ * `index.html`. The page calls the routes with relative URLs, such as `api/overview`. Every request
+ * has the header `X-Quorate-Dashboard: 1`, and after a login `Authorization: Bearer TOKEN`. A POST
+ * has a JSON body and `Content-Type: application/json`. Any status but 200 has an `ErrorReply`.
+ */
+
+export interface Routes {
+  'GET api/session': { readonly reply: Session };
+  /** Changes at most every 2 s, and after an action. */
+  'GET api/overview': { readonly reply: Overview | Waiting };
+  /** Changes at most every 2 s, and after an action. */
+  'GET api/migrations': { readonly reply: Migrations };
+  /** The owners change at most every 2 s, and the figures every 10 s. */
+  'GET api/slots': { readonly reply: Slots };
+  /** Changes every 5 s. The query `?node=ID` selects one node instead of the whole cluster. */
+  'GET api/charts': { readonly reply: Charts };
+  /** The two key routes only read. They use POST to keep keys out of the logs of proxies. */
+  'POST api/keys': { readonly request: KeySearch; readonly reply: KeyPage };
+  'POST api/key': { readonly request: { readonly key: Base64 }; readonly reply: KeyDetail };
+  'POST api/preview': { readonly request: { readonly action: Action }; readonly reply: Preview };
+  'POST api/confirm': { readonly request: Confirmation; readonly reply: ActionResult };
+  'POST api/add-node': { readonly request: NewNode; readonly reply: { readonly command: string } };
+}
+
+/** Arbitrary bytes, such as a key or a value. */
+export type Base64 = string;
+
+export type ErrorKind =
+  | 'invalid' // 400: the request is malformed, or the cluster rejects the action.
+  | 'unauthenticated' // 401: the token is missing, unknown, expired or revoked.
+  | 'forbidden' // 403: a permission, the mode, a header or the lack of TLS forbids it.
+  | 'notFound' // 404: there is no such route or key.
+  | 'stale' // 409: the cluster has changed since the preview, and nothing was applied.
+  | 'tooLarge' // 413
+  | 'busy' // 429: too many requests are in progress.
+  | 'internal' // 500
+  | 'unavailable' // 503: there is no cluster, leader or quorum, and nothing was applied.
+  | 'unknownOutcome'; // 504: the action may have been applied. It must not be sent again.
+
+export interface ErrorReply {
+  /** The message is for people, and names the remedy. */
+  readonly error: { readonly kind: ErrorKind; readonly message: string };
+}
+
+/** The only route that works without a token. It does reject an invalid token. */
+export interface Session {
+  /** In mode `view` there are no actions, keys or pin names. */
+  readonly mode: 'view' | 'full';
+  /**
+   * `none`: the cluster has no permissions. `required`: the page must ask for a token. `insecure`:
+   * it must not ask, because the connection has neither TLS nor a loopback address.
+   */
+  readonly login: 'none' | 'required' | 'insecure' | 'done';
+  /** The user's name if `login` is `done`, and otherwise ''. */
+  readonly user: string;
+  /** True if both the mode and the user's permissions allow actions. */
+  readonly mayOperate: boolean;
+  /** A key search must begin with one of these. `['']` allows all keys, and `[]` none. */
+  readonly readablePrefixes: readonly Base64[];
+}
+
+/** Every reply that comes from a cache says when it was gathered, on the node's clock. */
+export interface Gathered {
+  /** Unix milliseconds. Other times in the reply should be compared with this one. */
+  readonly gatheredAtMs: number;
+}
+
+/** The node has not joined a cluster yet, or the cluster is not initialized. */
+export interface Waiting {
+  readonly kind: 'waiting';
+  readonly clusterId: string;
+  readonly reason: string;
+}
+
+export interface Overview extends Gathered {
+  readonly kind: 'cluster';
+  readonly clusterId: string;
+  readonly mapVersion: number;
+  readonly level: number;
+  /** The node that serves this page. */
+  readonly servingNode: number;
+  /** False if no metadata leader is reachable. The topology may then be old, and actions fail. */
+  readonly hasQuorum: boolean;
+  /** The most severe problems first, and at most 100. */
+  readonly problems: readonly Problem[];
+  readonly problemsOmitted: number;
+  /** All nodes except the removed ones. */
+  readonly nodes: readonly NodeSummary[];
+  /** The metadata group, whose id is 0, and then all shards. */
+  readonly groups: readonly GroupSummary[];
+  readonly openMigrations: number;
+  readonly runningOperations: number;
+}
+
+export interface Problem {
+  /** `critical`: requests fail. `degraded`: redundancy is reduced. `warning`: still healthy. */
+  readonly severity: 'critical' | 'degraded' | 'warning';
+  /** Group 0 is the metadata group. */
+  readonly subject:
+    { readonly kind: 'cluster' } | { readonly kind: 'node' | 'group'; readonly id: number };
+  /** The text and the remedy may contain commands in backticks. */
+  readonly text: string;
+  /** It is '' if the text already names the remedy. */
+  readonly remedy: string;
+}
+
+export interface NodeSummary {
+  readonly id: number;
+  /** `up`, `suspect`, `down` or `draining`, according to the metadata group. */
+  readonly state: string;
+  readonly stateSinceMs: number;
+  readonly clientAddress: string;
+  readonly peerAddress: string;
+  /** Each label has the form `name=value`. */
+  readonly labels: readonly string[];
+  readonly weight: number;
+  /** The number of groups that have a replica on this node, and the number that it leads. */
+  readonly replicas: number;
+  readonly leads: number;
+  /** Why the node did not answer this time, or '' if it did. */
+  readonly error: string;
+  /** The node's last answer, which is old if `error` is set, or null if none is known. */
+  readonly process: NodeProcess | null;
+}
+
+export interface NodeProcess extends Gathered {
+  readonly version: string;
+  readonly uptimeMs: number;
+  readonly rssBytes: number;
+  readonly raftLogBytes: number;
+  readonly diskFreeBytes: number;
+  readonly diskFull: boolean;
+  /** `off`, `prefer` or `require`. */
+  readonly tls: string;
+}
+
+export type ReplicaRole =
+  | 'leader'
+  | 'follower'
+  | 'candidate'
+  | 'learner'
+  | 'restoring'
+  | 'missing' // The node answers, but has no replica yet.
+  | 'unreachable';
+
+export interface GroupSummary {
+  readonly id: number;
+  readonly health: 'healthy' | 'degraded' | 'critical';
+  /** The leader's node, or 0 if none is reachable. */
+  readonly leader: number;
+  /** The desired number of replicas. */
+  readonly replication: number;
+  /** The number of hash slots that the group owns. */
+  readonly slots: number;
+  /** The key count of the leader, or else of any replica that answers, or else null. */
+  readonly keys: number | null;
+  /** `lag` is the number of committed entries that the replica has not applied. */
+  readonly replicas: readonly (readonly [node: number, role: ReplicaRole, lag: number])[];
+}
+
+export interface Slots extends Gathered {
+  /** The owners of all hash slots, in ascending order. */
+  readonly owners: readonly (readonly [first: number, last: number, shard: number])[];
+  /** The slots of open migrations that have not moved yet. */
+  readonly moving: readonly (readonly [first: number, last: number, target: number])[];
+  /** Each of these three lists has 16,384 entries, indexed by slot. */
+  readonly keys: readonly number[];
+  readonly bytes: readonly number[];
+  readonly operationsPerSecond: readonly number[];
+  /** Shards whose leader did not answer. Their figures are from `asOfMs`, or 0 if that is null. */
+  readonly staleShards: readonly { readonly shard: number; readonly asOfMs: number | null }[];
+  /** The 20 busiest slots and pins that have any load, busiest first. */
+  readonly hot: readonly SlotLoad[];
+  readonly pins: readonly Pin[];
+}
+
+export interface SlotLoad {
+  /** A pin's slot is 16384 or higher. */
+  readonly slot: number;
+  readonly shard: number;
+  readonly keys: number;
+  readonly bytes: number;
+  readonly operationsPerSecond: number;
+}
+
+export interface Pin extends SlotLoad {
+  /** The pinned key or prefix, or null if the mode or the user's permissions hide it. */
+  readonly key: Base64 | null;
+  readonly isPrefix: boolean;
+  readonly hashSlot: number;
+  /** `pinning`, `pinned` or `unpinning`. */
+  readonly state: string;
+}
+
+export interface Migrations extends Gathered {
+  /** All open migrations in the order of their ids, and then the last 20 that ended, newest first. */
+  readonly migrations: readonly Migration[];
+  /** All running operations, and then the last 20 that ended, newest first. */
+  readonly operations: readonly Operation[];
+}
+
+export interface Migration {
+  readonly id: number;
+  readonly source: number;
+  readonly target: number;
+  /** A short text, such as '0-99, 200 and 12 more ranges'. */
+  readonly slots: string;
+  readonly slotCount: number;
+  /** `queued`, `running`, `paused`, `cancelling`, `failing`, `done`, `cancelled` or `failed`. */
+  readonly state: string;
+  /** Why it was paused or cancelled, or why it failed. */
+  readonly reason: string;
+  /** The number of slots that were handed over, and their keys and bytes. */
+  readonly moved: number;
+  readonly keys: number;
+  readonly bytes: number;
+  readonly freezeMsMax: number;
+  /** The rate limit in effect, and whether it is the migration's own or the cluster setting. */
+  readonly limitBytesPerSecond: number;
+  readonly hasOwnLimit: boolean;
+  readonly sinceMs: number;
+  /** It is 0 while the migration is open. */
+  readonly endedMs: number;
+  /** Figures from the source's leader, or null if the migration is not running there. */
+  readonly live: LiveMigration | null;
+}
+
+export interface LiveMigration {
+  readonly keysLeft: number;
+  readonly bytesLeft: number;
+  readonly bytesSent: number;
+  /** The speed since the previous measurement, or null at the first one. */
+  readonly bytesPerSecond: number | null;
+  readonly remainingMs: number | null;
+  /** The number of changes that the target has not received yet. */
+  readonly lag: number;
+  readonly freezes: number;
+  readonly freezeMsMedian: number;
+  readonly freezeMsP99: number;
+  /** Why the migration is stalled, or ''. */
+  readonly trouble: string;
+}
+
+export interface Operation {
+  readonly id: number;
+  readonly kind: string;
+  readonly what: string;
+  /** `running`, `done`, `failed` or `cancelled`. */
+  readonly state: string;
+  readonly progress: string;
+  readonly sinceMs: number;
+}
+
+/** Up to 15 minutes of history. Every series has one entry for each of `timesMs`. */
+export interface Charts extends Gathered {
+  /** The end of each 5-second interval in Unix milliseconds, in ascending order. */
+  readonly timesMs: readonly number[];
+  /** Key-value operations over gRPC. Like `redis`, it counts them where they enter the cluster. */
+  readonly grpc: ChartSeries;
+  readonly redis: ChartSeries;
+  /** Writes of the Raft log with their sync. A failed one stops the node, so errors are 0. */
+  readonly fsync: ChartSeries;
+  /** The nodes whose latest samples are missing, such as unreachable nodes and older releases. */
+  readonly missing: readonly { readonly node: number; readonly reason: string }[];
+}
+
+/** A rate is null if no node has a sample, and a percentile also if nothing happened. */
+export interface ChartSeries {
+  readonly perSecond: readonly (number | null)[];
+  readonly errorsPerSecond: readonly (number | null)[];
+  readonly p50Ms: readonly (number | null)[];
+  readonly p99Ms: readonly (number | null)[];
+}
+
+export interface KeySearch {
+  readonly prefix: Base64;
+  /** The cursor of the previous page. */
+  readonly cursor?: Base64;
+}
+
+/** At most 100 keys, in the order of their slots. A page can be empty and still have a cursor. */
+export interface KeyPage {
+  readonly keys: readonly KeySummary[];
+  /** It is null after the last page. */
+  readonly cursor: Base64 | null;
+  /** The share of the slots that the search has covered, from 0 to 1. */
+  readonly progress: number;
+}
+
+export type KeyType = 'string' | 'hash' | 'list' | 'set' | 'zset';
+
+export interface KeySummary {
+  readonly key: Base64;
+  readonly type: KeyType;
+  /** The time until the key expires, or null if it never does. */
+  readonly ttlMs: number | null;
+}
+
+/** The first bytes of a value, and its full size. */
+export interface Excerpt {
+  readonly bytes: Base64;
+  readonly size: number;
+}
+
+export interface KeyDetail extends KeySummary {
+  readonly slot: number;
+  readonly shard: number;
+  readonly revision: number;
+  readonly content: KeyContent;
+}
+
+/** A string shows its first 16 KiB. A collection shows up to 100 elements and 16 KiB in total. */
+export type KeyContent =
+  | { readonly kind: 'string'; readonly value: Excerpt }
+  | {
+      readonly kind: 'elements';
+      readonly length: number;
+      readonly elements: readonly KeyElement[];
+    };
+
+export interface KeyElement {
+  /** The element of a list, the member of a set or sorted set, or the value of a hash field. */
+  readonly value: Excerpt;
+  /** Only a hash has fields, and only a sorted set has scores. */
+  readonly field?: Excerpt;
+  readonly score?: string;
+}
+
+export type Action =
+  /** `slots` is what the user typed, such as '0-99,200'. */
+  | { readonly kind: 'migrateSlots'; readonly slots: string; readonly target: number }
+  | {
+      readonly kind: 'pauseMigration' | 'resumeMigration' | 'cancelMigration';
+      readonly migration: number;
+    }
+  /** A limit of 0 selects the cluster setting. */
+  | {
+      readonly kind: 'throttleMigration';
+      readonly migration: number;
+      readonly bytesPerSecond: number;
+    }
+  | { readonly kind: 'createShard'; readonly replicas: number }
+  /** `into` is the number of shards after the split, from 2 to 64. */
+  | { readonly kind: 'splitShard'; readonly shard: number; readonly into: number }
+  | { readonly kind: 'mergeShard'; readonly shard: number; readonly into: readonly number[] }
+  | { readonly kind: 'removeShard'; readonly shard: number }
+  | {
+      readonly kind: 'addReplica' | 'removeReplica' | 'transferLeader';
+      readonly shard: number;
+      readonly node: number;
+    }
+  | { readonly kind: 'rebalance' }
+  | { readonly kind: 'drainNode' | 'undrainNode' | 'removeNode'; readonly node: number };
+
+/** What an action would do. An action that the cluster would reject gets the error `invalid`. */
+export interface Preview {
+  readonly mapVersion: number;
+  /** Identifies the previewed state and effect. The confirmation sends it back. */
+  readonly digest: string;
+  /** The equivalent command line. */
+  readonly command: string;
+  /** False if the cluster is already in the requested state, so that there is nothing to confirm. */
+  readonly changesAnything: boolean;
+  /** One sentence for each change other than the slot moves, and at most 100 of them. */
+  readonly changes: readonly string[];
+  /** The first 100 slot moves. `totals` covers all of them. */
+  readonly moves: readonly SlotMove[];
+  readonly totals: MoveSize & { readonly moves: number };
+  /** Risks that the operator should know about. */
+  readonly warnings: readonly string[];
+  /** For a removal, the id that the operator must type. Otherwise it is null. */
+  readonly idToType: string | null;
+}
+
+export interface MoveSize {
+  readonly slotCount: number;
+  /** These are null if the source's leader does not answer. */
+  readonly keys: number | null;
+  readonly bytes: number | null;
+}
+
+export interface SlotMove extends MoveSize {
+  readonly source: number;
+  readonly target: number;
+  /** A short text, such as '0-99, 200 and 12 more ranges'. */
+  readonly slots: string;
+}
+
+export interface Confirmation {
+  readonly action: Action;
+  readonly digest: string;
+  /** What the operator typed, if the preview has `idToType`. */
+  readonly typedId?: string;
+}
+
+export interface ActionResult {
+  readonly mapVersion: number;
+  /** A sentence such as 'Started migration 5.' */
+  readonly message: string;
+  /** The ids of the migrations and of the operation that the action started. */
+  readonly migrations: readonly number[];
+  readonly operation: number | null;
+}
+
+/** The node for which `api/add-node` returns the start command. */
+export interface NewNode {
+  readonly host: string;
+  /** The client port, by default 7400. The next two ports are for peers and HTTP. */
+  readonly port?: number;
+  readonly dataDirectory?: string;
+  /** A list such as 'host=d,zone=2'. */
+  readonly labels?: string;
+}

@@ -1,0 +1,165 @@
+/**
+ * Combines the topology, which is the desired state, with the status that each node reports. The
+ * operator commands and the dashboard display this overview.
+ */
+import type {
+  GroupStatusMessage,
+  NodeInfo,
+  ShardInfo,
+  StatusReply,
+  TopologyReply,
+} from '../../proto/messages.js';
+import { KvError } from '../errors.js';
+
+/** The group id of the metadata group. Shard ids start at 1. */
+export const metadataGroupId = 0;
+
+export interface NodeStatus {
+  readonly node: NodeInfo;
+  /** The node's status. It is undefined if the node did not reply, and `error` then says why. */
+  readonly reply: StatusReply | undefined;
+  readonly error: string;
+}
+
+export interface GroupOverview {
+  readonly id: number;
+  /** The display name, such as 'shard 3' or 'metadata'. */
+  readonly name: string;
+  /** The nodes that should hold a replica according to the topology. */
+  readonly nodes: readonly number[];
+  /** The desired number of replicas. */
+  readonly replication: number;
+  /** The leader's node and status, or undefined if no node claims leadership. */
+  readonly leader: { readonly node: number; readonly status: GroupStatusMessage } | undefined;
+  /** The status of each replica by node id, for the nodes that replied. */
+  readonly replicas: ReadonlyMap<number, GroupStatusMessage>;
+  /** The nodes whose replica is a voter and is not being rebuilt from a snapshot. */
+  readonly availableNodes: readonly number[];
+  /** A description of why the group is unhealthy, or '' if it is healthy. */
+  readonly problem: string;
+}
+
+export interface ClusterOverview {
+  readonly topology: TopologyReply;
+  /** All nodes except the removed ones. */
+  readonly nodes: readonly NodeStatus[];
+  /** All Raft groups, with the metadata group first. */
+  readonly groups: readonly GroupOverview[];
+}
+
+/** Asks every node for its status. A node that does not answer is part of the result. */
+export async function gatherOverview(
+  topology: TopologyReply,
+  fetchStatus: (node: NodeInfo) => Promise<StatusReply>,
+): Promise<ClusterOverview> {
+  const present = topology.nodes.filter(({ state }) => state !== 'removed');
+  const nodes = await Promise.all(present.map((node) => fetchNodeStatus(node, fetchStatus)));
+  const replicasByGroup = new Map<number, Map<number, GroupStatusMessage>>();
+  for (const { node, reply } of nodes)
+    for (const status of reply?.groups ?? []) {
+      const replicas = replicasByGroup.get(status.groupId) ?? new Map<number, GroupStatusMessage>();
+      replicasByGroup.set(status.groupId, replicas.set(node.nodeId, status));
+    }
+  const silent = new Set(nodes.flatMap(({ node, reply }) => (reply ? [] : [node.nodeId])));
+  const { metadataNodes, shards } = topology;
+  const groups = [
+    { shardId: metadataGroupId, nodes: metadataNodes, replication: metadataNodes.length },
+    ...shards,
+  ].map((shard) =>
+    buildGroupOverview(shard, replicasByGroup.get(shard.shardId) ?? new Map(), silent),
+  );
+  return { topology, nodes, groups };
+}
+
+async function fetchNodeStatus(
+  node: NodeInfo,
+  fetchStatus: (node: NodeInfo) => Promise<StatusReply>,
+): Promise<NodeStatus> {
+  try {
+    const reply = await fetchStatus(node);
+    if (reply.nodeId === node.nodeId) return { node, reply, error: '' };
+    return {
+      node,
+      reply: undefined,
+      error: `is not at ${node.clientAddress}: node ${reply.nodeId} answers there`,
+    };
+  } catch (error) {
+    const why = error instanceof KvError ? error.code : String(error);
+    return { node, reply: undefined, error: `does not answer at ${node.clientAddress} (${why})` };
+  }
+}
+
+function buildGroupOverview(
+  shard: Pick<ShardInfo, 'shardId' | 'nodes' | 'replication'>,
+  replicas: ReadonlyMap<number, GroupStatusMessage>,
+  silent: ReadonlySet<number>,
+): GroupOverview {
+  const { shardId: id, nodes: wanted, replication } = shard;
+  const leader = findLeader(replicas);
+  const availableNodes = (leader?.status.voters ?? [])
+    .filter((node) => replicas.get(node)?.restoring === false)
+    .sort((a, b) => a - b);
+  return {
+    id,
+    name: id === metadataGroupId ? 'metadata' : `shard ${id}`,
+    nodes: wanted,
+    replication,
+    leader,
+    replicas,
+    availableNodes,
+    problem: describeGroupProblem({
+      wanted,
+      replication,
+      leader,
+      availableNodes,
+      replicas,
+      silent,
+    }),
+  };
+}
+
+/**
+ * Returns the leader with the highest term, because a deposed leader may still claim leadership.
+ */
+function findLeader(replicas: ReadonlyMap<number, GroupStatusMessage>): GroupOverview['leader'] {
+  let leader: GroupOverview['leader'];
+  for (const [node, status] of replicas) {
+    if (status.role === 'leader' && status.term > (leader?.status.term ?? -1))
+      leader = { node, status };
+  }
+  return leader;
+}
+
+function describeGroupProblem({
+  wanted,
+  replication,
+  leader,
+  availableNodes,
+  replicas,
+  silent,
+}: Pick<GroupOverview, 'replication' | 'leader' | 'availableNodes' | 'replicas'> & {
+  readonly wanted: readonly number[];
+  readonly silent: ReadonlySet<number>;
+}): string {
+  if (leader === undefined) return 'no reachable leader';
+  if (availableNodes.length >= replication) return '';
+  const lacking = wanted
+    .filter((node) => !availableNodes.includes(node))
+    .map((node) => {
+      const state = silent.has(node)
+        ? 'does not answer'
+        : describeReplicaState(replicas.get(node), leader.status);
+      return `node ${node} ${state}`;
+    });
+  const few = wanted.length < replication ? [`only ${wanted.length} placed`] : [];
+  return `${availableNodes.length} of ${replication} replicas: ${[...few, ...lacking].join(', ')}`;
+}
+
+function describeReplicaState(
+  replica: GroupStatusMessage | undefined,
+  leader: GroupStatusMessage,
+): string {
+  if (replica === undefined) return 'has no replica yet';
+  if (replica.restoring) return 'is being rebuilt from a snapshot';
+  return leader.learners.length > 0 ? 'is catching up with the leader' : 'does not vote yet';
+}

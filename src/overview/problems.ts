@@ -1,0 +1,103 @@
+/** Derives the problems of a cluster from its overview, for `cluster status` and the dashboard. */
+import {
+  metadataGroupId,
+  type ClusterOverview,
+  type GroupOverview,
+  type NodeStatus,
+} from './overview.js';
+
+/**
+ * `critical` means that requests or cluster changes fail, and `degraded` that redundancy is reduced.
+ * A `warning` needs attention, but the cluster is still healthy.
+ */
+export type Severity = 'critical' | 'degraded' | 'warning';
+
+export interface Problem {
+  readonly severity: Severity;
+  readonly subject:
+    { readonly kind: 'cluster' } | { readonly kind: 'node' | 'group'; readonly id: number };
+  /** One line that names the subject and what is wrong with it. */
+  readonly text: string;
+  /** What to do, in full sentences with commands in backticks, or '' if the text says so. */
+  readonly remedy: string;
+}
+
+const severityOrder: readonly Severity[] = ['critical', 'degraded', 'warning'];
+
+/** Lists all problems, the most severe first. */
+export function listProblems({ nodes, groups }: ClusterOverview): readonly Problem[] {
+  const silent = new Set(nodes.flatMap(({ node, reply }) => (reply ? [] : [node.nodeId])));
+  return [
+    ...nodes.flatMap(listNodeProblems),
+    ...groups.flatMap((group) => listGroupProblems(group, silent)),
+    ...nodes.flatMap(listNodeWarnings),
+  ].sort((a, b) => severityOrder.indexOf(a.severity) - severityOrder.indexOf(b.severity));
+}
+
+export function makesUnhealthy({ severity }: Problem): boolean {
+  return severity !== 'warning';
+}
+
+function listNodeProblems({ node, reply, error }: NodeStatus): Problem[] {
+  const { nodeId: id, state } = node;
+  const report = (text: string, remedy: string): Problem[] => [
+    { severity: 'degraded', subject: { kind: 'node', id }, text, remedy },
+  ];
+  if (reply === undefined)
+    return report(
+      `node ${id} ${error}`,
+      'Start the node, or check its network. If it is lost for good, add another node and run ' +
+        `\`quorate node drain ${id}\`.`,
+    );
+  if (reply.diskFull) return report(`node ${id}: disk nearly full: free space there`, '');
+  if (state !== 'suspect' && state !== 'down') return [];
+  return report(
+    `node ${id} is ${state}`,
+    `Check that the other nodes can reach its peer address, ${node.peerAddress}.`,
+  );
+}
+
+function listNodeWarnings({ node: { nodeId: id }, reply }: NodeStatus): Problem[] {
+  return (reply?.warnings ?? []).map((text) => ({
+    severity: 'warning',
+    subject: { kind: 'node', id },
+    text: `node ${id}: ${text}`,
+    remedy: '',
+  }));
+}
+
+function listGroupProblems(group: GroupOverview, silent: ReadonlySet<number>): Problem[] {
+  const { id, name, problem } = group;
+  if (problem === '') return [];
+  return [
+    {
+      severity: hasQuorum(group) ? 'degraded' : 'critical',
+      subject: { kind: 'group', id },
+      text: `${name}: ${problem}`,
+      remedy: suggestGroupRemedy(group, silent),
+    },
+  ];
+}
+
+/** A leader that has lost its majority still claims leadership until its next check. */
+export function hasQuorum({ leader, replicas }: GroupOverview): boolean {
+  const voters = leader?.status.voters ?? [];
+  return 2 * voters.filter((node) => replicas.has(node)).length > voters.length;
+}
+
+function suggestGroupRemedy(group: GroupOverview, silent: ReadonlySet<number>): string {
+  const { id, nodes, replication } = group;
+  const isWaitingForNodes = nodes.some((node) => silent.has(node));
+  if (!hasQuorum(group)) {
+    const effect = id === metadataGroupId ? 'The cluster cannot be changed' : 'Requests fail';
+    return isWaitingForNodes
+      ? `${effect} until a majority of the replicas is back. Start their nodes; if they are ` +
+          'lost for good, see `quorate recover --help`.'
+      : `${effect} until an election ends. If it does not, check the network between the nodes.`;
+  }
+  if (isWaitingForNodes)
+    return 'Start the missing nodes. Otherwise their replicas are rebuilt on spare nodes after the time `replaceAfterMs`.';
+  return nodes.length < replication
+    ? 'Add a node on another host: `quorate node add`.'
+    : 'Wait until the replicas have caught up.';
+}
