@@ -67,6 +67,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'auth/',
       'transport/',
       'config/',
+      'dashboard/',
       'instances/',
       'jepsen/',
       'testing/',

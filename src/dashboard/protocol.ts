@@ -395,6 +395,11 @@ export interface Confirmation {
   readonly digest: string;
   /** What the operator typed, if the preview has `idToType`. */
   readonly typedId?: string;
+  /**
+   * A random id of up to 64 characters. Browsers resend a request by themselves if its connection
+   * breaks, and a repetition with the same id gets the outcome of the first.
+   */
+  readonly requestId?: string;
 }
 
 export interface ActionResult {

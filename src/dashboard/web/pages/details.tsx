@@ -1,0 +1,206 @@
+/** The pages of one node and of one shard, with their actions. */
+import type { JSX } from 'preact';
+import type { GroupSummary, NodeSummary, Problem } from '../../protocol.js';
+import { ActionButton } from '../actions/action-dialog.js';
+import * as forms from '../actions/forms.js';
+import { Card, Facts } from '../components/card.js';
+import {
+  GroupLink,
+  GroupStatus,
+  Labels,
+  metadataGroupId,
+  nameGroup,
+  NodeLink,
+  NodeStatus,
+  Role,
+} from '../components/cluster.js';
+import { PageHeader } from '../components/page-header.js';
+import { Empty } from '../components/status.js';
+import { Table, type Column } from '../components/table.js';
+import { useDashboard } from '../state/context.js';
+import { escapeText } from '../text/escape.js';
+import {
+  formatBytes,
+  formatCount,
+  formatDuration,
+  formatIfKnown,
+  unknownFigure,
+} from '../text/format.js';
+import { Problems } from './problems.js';
+
+interface Replica {
+  readonly group: GroupSummary;
+  readonly replica: GroupSummary['replicas'][number];
+}
+
+const replicaColumns: readonly Column<Replica>[] = [
+  ['Role', ({ replica: [, role] }) => <Role role={role} />],
+  [
+    'Lag',
+    ({ replica: [, role, lag] }) => (role === 'unreachable' ? unknownFigure : formatCount(lag)),
+    'number',
+  ],
+];
+
+export function NotFound({ what }: { readonly what: string }): JSX.Element {
+  const back = (
+    <a class="button" href="#/overview">
+      Go to the overview
+    </a>
+  );
+  return (
+    <>
+      <PageHeader title="Not found" summary="" />
+      <div class="card">
+        <Empty icon="search" title={`There is no such ${what}`} action={back}>
+          It may have been removed, or the address is mistyped.
+        </Empty>
+      </div>
+    </>
+  );
+}
+
+function OwnProblems(props: { readonly kind: 'node' | 'group'; readonly id: number }): JSX.Element {
+  const isOwn = ({ subject }: Problem): boolean =>
+    subject.kind === props.kind && subject.id === props.id;
+  return <Problems problems={useDashboard().overview.problems.filter(isOwn)} />;
+}
+
+export function NodePage({ id }: { readonly id: number }): JSX.Element {
+  const { overview } = useDashboard();
+  const node = overview.nodes.find((each) => each.id === id);
+  if (node === undefined) return <NotFound what="node" />;
+  const replicas = overview.groups.flatMap((group) =>
+    group.replicas.filter(([on]) => on === id).map((replica) => ({ group, replica })),
+  );
+  const columns: readonly Column<Replica>[] = [
+    ['Shard', ({ group }) => <GroupLink id={group.id} />],
+    ['Status', ({ group }) => <GroupStatus health={group.health} />],
+    ...replicaColumns,
+  ];
+  return (
+    <>
+      <PageHeader title={`Node ${id}`} summary={<NodeStatus node={node} />}>
+        {node.state === 'draining' ? (
+          <ActionButton form={() => forms.undrainNode(id)}>Undrain</ActionButton>
+        ) : (
+          <ActionButton form={() => forms.drainNode(id)}>Drain</ActionButton>
+        )}
+        <ActionButton form={() => forms.removeNode(id)} style="danger">
+          Remove
+        </ActionButton>
+      </PageHeader>
+      <OwnProblems kind="node" id={id} />
+      <NodeFacts node={node} nowMs={overview.gatheredAtMs} />
+      <Card title="Replicas" remark={formatCount(replicas.length)}>
+        {replicas.length === 0 ? (
+          <Empty icon="overview" title="No replicas">
+            This node holds no data, so it can be removed safely.
+          </Empty>
+        ) : (
+          <Table
+            label="Replicas"
+            columns={columns}
+            rows={replicas}
+            identify={(row) => row.group.id}
+          />
+        )}
+      </Card>
+    </>
+  );
+}
+
+function NodeFacts(props: { readonly node: NodeSummary; readonly nowMs: number }): JSX.Element {
+  const { node, nowMs } = props;
+  const { process } = node;
+  const age = process !== null && node.error !== '' ? nowMs - process.gatheredAtMs : undefined;
+  return (
+    <Card
+      title="Details"
+      remark={age === undefined ? undefined : `as of ${formatDuration(age)} ago`}
+    >
+      <div class="card-body">
+        <Facts
+          facts={{
+            'Client address': <span class="mono">{escapeText(node.clientAddress)}</span>,
+            'Peer address': <span class="mono">{escapeText(node.peerAddress)}</span>,
+            Labels: <Labels labels={node.labels} />,
+            Weight: node.weight,
+            Version: escapeText(process?.version ?? unknownFigure),
+            Uptime: formatIfKnown(process?.uptimeMs, formatDuration),
+            Memory: formatIfKnown(process?.rssBytes, formatBytes),
+            'Raft log': formatIfKnown(process?.raftLogBytes, formatBytes),
+            'Disk free': formatIfKnown(process?.diskFreeBytes, formatBytes),
+            TLS: process?.tls || unknownFigure,
+          }}
+        />
+      </div>
+    </Card>
+  );
+}
+
+function ReplicaActions({ group, replica: [node, role] }: Replica): JSX.Element {
+  return (
+    <span class="row">
+      {role === 'follower' && (
+        <ActionButton form={() => forms.transferLeader(group.id, node)}>Make leader</ActionButton>
+      )}
+      <ActionButton form={() => forms.removeReplica(group.id, node)} style="danger">
+        Remove
+      </ActionButton>
+    </span>
+  );
+}
+
+export function ShardPage({ id }: { readonly id: number }): JSX.Element {
+  const { overview, session } = useDashboard();
+  const group = overview.groups.find((each) => each.id === id);
+  if (group === undefined) return <NotFound what="shard" />;
+  const isShard = id !== metadataGroupId;
+  const columns: Column<Replica>[] = [
+    ['Node', ({ replica }) => <NodeLink id={replica[0]} />],
+    ...replicaColumns,
+  ];
+  if (isShard && session.mayOperate)
+    columns.push(['Actions', (row) => <ReplicaActions {...row} />, 'number']);
+  const facts = {
+    Leader: group.leader === 0 ? 'None' : <NodeLink id={group.leader} />,
+    'Desired replicas': group.replication,
+    ...(isShard && {
+      Slots: formatCount(group.slots),
+      Keys: formatIfKnown(group.keys, formatCount),
+    }),
+  };
+  const adding = (
+    <ActionButton form={() => forms.addReplica(overview, group)}>Add replica</ActionButton>
+  );
+  return (
+    <>
+      <PageHeader title={nameGroup(id)} summary={<GroupStatus health={group.health} />}>
+        {isShard && (
+          <>
+            <ActionButton form={() => forms.splitShard(id)}>Split</ActionButton>
+            <ActionButton form={() => forms.mergeShard(id)}>Merge</ActionButton>
+            <ActionButton form={() => forms.removeShard(id)} style="danger">
+              Remove shard
+            </ActionButton>
+          </>
+        )}
+      </PageHeader>
+      <OwnProblems kind="group" id={id} />
+      <Card title="Details">
+        <div class="card-body">
+          <Facts facts={facts} />
+        </div>
+      </Card>
+      <Card title="Replicas" remark={group.replicas.length} controls={isShard && adding}>
+        <Table
+          label="Replicas"
+          columns={columns}
+          rows={group.replicas.map((replica) => ({ group, replica }))}
+          identify={({ replica }) => replica[0]}
+        />
+      </Card>
+    </>
+  );
+}

@@ -1,0 +1,173 @@
+/** The Overview page: problems first, then the main figures, the nodes and the shards. */
+import type { ComponentChildren, JSX } from 'preact';
+import type { NodeProcess, NodeSummary } from '../../protocol.js';
+import { ActionButton } from '../actions/action-dialog.js';
+import { AddNodeButton } from '../actions/add-node.js';
+import { createShard, rebalance } from '../actions/forms.js';
+import { Card } from '../components/card.js';
+import { Labels, listShards, NodeLink, NodeStatus } from '../components/cluster.js';
+import { PageHeader } from '../components/page-header.js';
+import { Notice, type Tone } from '../components/status.js';
+import { Table, type Column } from '../components/table.js';
+import { useDashboard } from '../state/context.js';
+import { usePolling } from '../state/polling.js';
+import { escapeText } from '../text/escape.js';
+import {
+  countNoun,
+  formatBytes,
+  formatCompact,
+  formatCount,
+  formatDuration,
+  formatIfKnown,
+  formatLatency,
+  sum,
+  unknownFigure,
+} from '../text/format.js';
+import { chartsIntervalMs } from './charts.js';
+import { Problems } from './problems.js';
+import { ShardGrid } from './shard-grid.js';
+
+const sparklineSamples = 60;
+
+export function OverviewPage(): JSX.Element {
+  const { overview, isDisconnected } = useDashboard();
+  const { clusterId, level, nodes, problems, problemsOmitted } = overview;
+  const isHealthy = !isDisconnected && problems.length === 0;
+  return (
+    <>
+      <PageHeader title="Overview" summary={`Cluster ${escapeText(clusterId)} · level ${level}`}>
+        <ActionButton form={rebalance}>Rebalance</ActionButton>
+        <ActionButton form={() => createShard(overview)}>Create shard</ActionButton>
+        <AddNodeButton />
+      </PageHeader>
+      {isHealthy && (
+        <Notice tone="good" title="The cluster is healthy.">
+          Every node answers, and every shard has a leader and all its replicas.
+        </Notice>
+      )}
+      <Problems problems={problems} omitted={problemsOmitted} />
+      <Tiles />
+      <Card title="Nodes" remark={formatCount(nodes.length)}>
+        <Table label="Nodes" columns={nodeColumns} rows={nodes} identify={({ id }) => id} />
+      </Card>
+      <ShardGrid />
+    </>
+  );
+}
+
+/** Renders a figure of a node's process. It is grey if it is from an earlier answer. */
+const renderProcess =
+  (format: (process: NodeProcess) => string) =>
+  ({ process, error }: NodeSummary): JSX.Element => (
+    <span class={error === '' ? '' : 'muted'}>
+      {process === null ? unknownFigure : format(process)}
+    </span>
+  );
+
+function Uptime({ node: { process, error } }: { readonly node: NodeSummary }): JSX.Element {
+  const { gatheredAtMs } = useDashboard().overview;
+  if (process === null) return <span class="muted">{unknownFigure}</span>;
+  if (error === '') return <>{formatDuration(process.uptimeMs)}</>;
+  return <span class="muted">seen {formatDuration(gatheredAtMs - process.gatheredAtMs)} ago</span>;
+}
+
+const nodeColumns: readonly Column<NodeSummary>[] = [
+  ['Node', ({ id }) => <NodeLink id={id} />],
+  ['Status', (node) => <NodeStatus node={node} />],
+  ['Address', (node) => <span class="mono">{escapeText(node.clientAddress)}</span>, 'secondary'],
+  ['Labels', ({ labels }) => <Labels labels={labels} />, 'secondary'],
+  ['Leads', ({ leads, replicas }) => `${formatCount(leads)} of ${formatCount(replicas)}`, 'number'],
+  ['Memory', renderProcess(({ rssBytes }) => formatBytes(rssBytes)), 'number secondary'],
+  ['Disk free', renderProcess(({ diskFreeBytes }) => formatBytes(diskFreeBytes)), 'number'],
+  ['Uptime', (node) => <Uptime node={node} />, 'number secondary'],
+  ['Version', renderProcess(({ version }) => escapeText(version)), 'number secondary'],
+];
+
+function Tiles(): JSX.Element {
+  const { overview } = useDashboard();
+  const { nodes } = overview;
+  const shards = listShards(overview);
+  const silent = nodes.filter(({ error }) => error !== '').length;
+  const unavailable = shards.filter(({ health }) => health === 'critical').length;
+  const degraded = shards.filter(({ health }) => health === 'degraded').length;
+  const counts = shards.flatMap(({ keys }) => keys ?? []);
+  let shardState: TileState = { remark: 'All fully replicated' };
+  if (unavailable > 0)
+    shardState = { remark: `${formatCount(unavailable)} without a quorum`, tone: 'bad' };
+  else if (degraded > 0)
+    shardState = { remark: `${formatCount(degraded)} with too few replicas`, tone: 'warn' };
+  const nodeState: TileState =
+    silent === 0 ? { remark: 'All reachable' } : { remark: `${silent} unreachable`, tone: 'bad' };
+  return (
+    <dl class="tiles">
+      <Tile name="Nodes up" {...nodeState}>
+        <Fraction part={nodes.length - silent} whole={nodes.length} />
+      </Tile>
+      <Tile name="Shards available" {...shardState}>
+        <Fraction part={shards.length - unavailable} whole={shards.length} />
+      </Tile>
+      <Tile name="Keys" remark={`In ${countNoun(counts.length, 'shard')}`}>
+        {formatCount(sum(counts))}
+      </Tile>
+      <RequestsTile />
+    </dl>
+  );
+}
+
+function RequestsTile(): JSX.Element {
+  const { reply: charts } = usePolling('api/charts', chartsIntervalMs);
+  const rates = (charts?.grpc.perSecond ?? []).flatMap((rate, at) =>
+    rate === null ? [] : [rate + (charts?.redis.perSecond[at] ?? 0)],
+  );
+  // Percentiles cannot be combined, so the tile shows that of the busier protocol.
+  const isRedis = (charts?.redis.perSecond.at(-1) ?? 0) > (charts?.grpc.perSecond.at(-1) ?? 0);
+  const p99 = charts?.[isRedis ? 'redis' : 'grpc'].p99Ms.at(-1) ?? null;
+  const remark =
+    p99 === null
+      ? 'No recent requests'
+      : `${isRedis ? 'Redis' : 'gRPC'} p99 is ${formatLatency(p99)}`;
+  return (
+    <Tile name="Requests per second" remark={remark}>
+      {formatIfKnown(rates.at(-1), formatCompact)}
+      <Sparkline values={rates.slice(-sparklineSamples)} />
+    </Tile>
+  );
+}
+
+interface TileState {
+  readonly remark: string;
+  readonly tone?: Tone;
+}
+
+function Tile(
+  props: TileState & { readonly name: string; readonly children: ComponentChildren },
+): JSX.Element {
+  return (
+    <div class="card">
+      <dt>{props.name}</dt>
+      <dd class="figure">{props.children}</dd>
+      <dd class={props.tone}>{props.remark}</dd>
+    </div>
+  );
+}
+
+function Fraction({ part, whole }: { readonly part: number; readonly whole: number }): JSX.Element {
+  return (
+    <span>
+      {formatCount(part)} <small>of {formatCount(whole)}</small>
+    </span>
+  );
+}
+
+/** Hints at the trend. The Charts page has the same figures with axes and a table. */
+function Sparkline({ values }: { readonly values: readonly number[] }): JSX.Element | null {
+  const max = Math.max(0, ...values);
+  if (values.length < 2 || max === 0) return null;
+  const points = values.map((value, at) => `${at / (values.length - 1)},${1 - value / max}`);
+  return (
+    <svg class="sparkline" viewBox="0 0 1 1" preserveAspectRatio="none" aria-hidden="true">
+      <polygon points={`0,1 ${points.join(' ')} 1,1`} />
+      <polyline points={points.join(' ')} vector-effect="non-scaling-stroke" />
+    </svg>
+  );
+}

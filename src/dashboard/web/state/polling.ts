@@ -1,0 +1,85 @@
+/** Hooks that fetch from the API: repeatedly for the cluster's state, and once for a request. */
+import { useEffect, useState } from 'preact/hooks';
+import { apiEvents, get, toApiError, type ApiError, type GetPath, type GetReply } from './api.js';
+
+export interface Polled<Reply> {
+  /** The last reply. It stays when later requests fail. */
+  readonly reply?: Reply;
+  /** When that reply arrived, on the browser's clock. */
+  readonly receivedAtMs?: number;
+  /** The error of the last request, if it failed. */
+  readonly error?: ApiError;
+}
+
+/** The state of each URL outlives its page, so that all pages still show it if the node dies. */
+const lastKnown = new Map<string, Polled<unknown>>();
+apiEvents.addEventListener('login', () => lastKnown.clear());
+
+/** Polls a route while the tab is visible, and at once after an action. */
+export function usePolling<P extends GetPath>(
+  path: P,
+  intervalMs: number,
+  query = '',
+): Polled<GetReply<P>> {
+  const url = path + query;
+  const [, setUpdates] = useState(0);
+  useEffect(() => {
+    let timer: number | undefined;
+    // Each poll supersedes the previous one, so that a late reply cannot replace a newer one.
+    let latest = 0;
+    const poll = (): void => {
+      clearTimeout(timer);
+      const own = ++latest;
+      if (document.hidden) return;
+      const finish = (state: Polled<unknown>): void => {
+        if (own !== latest) return;
+        lastKnown.set(url, state);
+        setUpdates((count) => count + 1);
+        timer = setTimeout(poll, intervalMs);
+      };
+      get(path, query).then(
+        (reply) => finish({ reply, receivedAtMs: Date.now() }),
+        (error: unknown) => finish({ ...lastKnown.get(url), error: toApiError(error) }),
+      );
+    };
+    const listeners = new AbortController();
+    const stop = (): void => {
+      latest++;
+      clearTimeout(timer);
+      listeners.abort();
+    };
+    document.addEventListener('visibilitychange', poll, listeners);
+    apiEvents.addEventListener('refresh', poll, listeners);
+    apiEvents.addEventListener('login', stop, listeners);
+    poll();
+    return stop;
+  }, [url, intervalMs]);
+  return (lastKnown.get(url) ?? {}) as Polled<GetReply<P>>;
+}
+
+/**
+ * Sends a request whenever `identity` changes and then stays the same for `delayMs`, which lets the
+ * user finish typing. It never returns the answer to an earlier identity.
+ */
+export function useRequest<Reply>(
+  identity: string,
+  request: (() => Promise<Reply>) | undefined,
+  delayMs = 0,
+): Polled<Reply> {
+  const [answer, setAnswer] = useState<Polled<Reply> & { readonly identity?: string }>({});
+  useEffect(() => {
+    let isCurrent = true;
+    const timer = setTimeout(() => {
+      request?.().then(
+        (reply) => isCurrent && setAnswer({ identity, reply }),
+        (error: unknown) => isCurrent && setAnswer({ identity, error: toApiError(error) }),
+      );
+    }, delayMs);
+    return () => {
+      isCurrent = false;
+      clearTimeout(timer);
+      setAnswer({});
+    };
+  }, [identity]);
+  return answer.identity === identity ? answer : {};
+}
