@@ -104,12 +104,13 @@ const defaultBenchmarks: Readonly<Record<string, (options: BenchOptions) => Prom
 };
 
 /**
- * All benchmarks that `--only` accepts. Those added here are not part of a default run, because
- * `trace` needs h2load and the others take minutes.
+ * All benchmarks that `--only` accepts. A default run measures `failover` on the cluster of its load
+ * cases, and omits the others, because `trace` needs h2load and the rest take minutes.
  */
 const allBenchmarks: typeof defaultBenchmarks = {
   ...defaultBenchmarks,
   trace: tracePut,
+  failover: (options) => withCluster((cluster) => measureRecovery(cluster, options)),
   'catch-up': measureCatchUp,
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
@@ -371,15 +372,21 @@ async function main(): Promise<void> {
   }
   const only = options.only === undefined ? undefined : allBenchmarks[options.only];
   if (only !== undefined) return only(options);
-  await runLoadBenchmarks(options);
+  await withCluster(async (cluster) => {
+    await measureLoadCases(cluster, options);
+    if (options.only === undefined) await measureRecovery(cluster, options);
+  });
   if (options.only !== undefined) return;
   for (const part of Object.values(defaultBenchmarks)) await part(options);
 }
 
-/**
- * Measures memory, runs the load cases, and then runs the benchmarks that reuse the loaded cluster.
- */
-async function runLoadBenchmarks(options: BenchOptions): Promise<void> {
+async function measureRecovery(cluster: LocalCluster, options: BenchOptions): Promise<void> {
+  await measureFailover(cluster, options);
+  await measureRestart(cluster, options);
+}
+
+/** Starts three nodes with one shard, prints their idle memory, and runs `measure` on them. */
+async function withCluster(measure: (cluster: LocalCluster) => Promise<void>): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-bench-'));
   const cluster = await LocalCluster.start({
     nodes: 3,
@@ -391,10 +398,7 @@ async function runLoadBenchmarks(options: BenchOptions): Promise<void> {
     console.log(
       `memory idle: ${cluster.nodes.map(({ node }) => readRssMiB(cluster.pid(node)).toFixed(0)).join(' + ')} MiB`,
     );
-    await measureLoadCases(cluster, options);
-    if (options.only !== undefined) return;
-    await measureFailover(cluster, options);
-    await measureRestart(cluster, options);
+    await measure(cluster);
   } finally {
     await cluster.stop();
     rmSync(directory, { recursive: true, force: true });
