@@ -42,6 +42,8 @@ import {
 } from './unary-call.js';
 import type { UnaryMethod } from '../../router/unary.js';
 import { copyBytes } from '../../bytes.js';
+import { systemClock } from '../../observe/clock.js';
+import { AcceptBatch } from '../../wire/accept-batch.js';
 import { withSharedReadBuffer } from '../../wire/shared-reads.js';
 import { rpc } from '../../wire/rpc.js';
 import { PipelineStream } from './pipeline-stream.js';
@@ -91,8 +93,11 @@ export class LeanListener implements ListeningPort {
     const { streamsMax } = options.terms.limits;
     this.limits = { ...defaultHttp2Limits, streamsMax };
     const sockets = { ...socketOptions, highWaterMark: socketBufferBytes };
-    const server = createServer(sockets, (socket) => {
-      this.acceptConnection(withSharedReadBuffer(socket));
+    const batch = new AcceptBatch(systemClock);
+    const server = createServer(sockets, (accepted) => {
+      const socket = withSharedReadBuffer(accepted);
+      batch.add(socket);
+      this.acceptConnection(socket);
     });
     this.listeningServer = createListeningServer(server, options, sockets);
   }

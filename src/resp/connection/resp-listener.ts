@@ -8,6 +8,8 @@ import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { formatAddress, type Address } from '../../config/address.js';
 import type { CommandContext } from '../command.js';
 import { RespConnection, type ConnectionLimits } from './connection.js';
+import { systemClock } from '../../observe/clock.js';
+import { AcceptBatch } from '../../wire/accept-batch.js';
 import { withSharedReadBuffer } from '../../wire/shared-reads.js';
 
 export interface RespListenerOptions {
@@ -81,8 +83,10 @@ export class RespListener {
       [...this.open.values()].find((connection) => connection.id === client)?.unblock(reply) ??
       false;
     const options = { context: { ...context, info, unblock }, limits: sharedLimits };
+    const batch = new AcceptBatch(systemClock);
     const server = createServer(socketOptions, (accepted) => {
       const socket = withSharedReadBuffer(accepted);
+      batch.add(socket);
       // A socket error affects only this connection, and the 'close' event that follows cleans up.
       socket.on('error', () => undefined);
       // A TLS handshake can complete after the port was closed.
