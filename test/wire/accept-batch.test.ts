@@ -9,7 +9,10 @@ describe('a batch of accepted connections', () => {
 
   beforeEach(() => {
     [nowMs, callbacks] = [0, []];
-    batch = new AcceptBatch({ monotonicMs: () => nowMs, atEndOfTick: (run) => callbacks.push(run) });
+    batch = new AcceptBatch({
+      monotonicMs: () => nowMs,
+      atEndOfTick: (run) => callbacks.push(run),
+    });
   });
 
   function endTick(): void {
