@@ -5,9 +5,13 @@ import {
   bootstrapPermissionsIfEmpty,
   bootstrapPermissions,
 } from '../../src/cli/security/auth-steps.js';
+import { invalid } from '../../src/errors.js';
+import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { changePermissions } from '../../src/meta/commands/permission-commands.js';
 import type { PermissionCommand } from '../../src/meta/commands/permission-schema.js';
+import { parseMetaCommand, type MetaCommand, type MetaResult } from '../../src/meta/commands/schema.js';
 import { emptyTopology } from '../../src/meta/topology/topology.js';
+import { clusterOf } from '../meta/clusters.js';
 
 describe('creating the initial administrator and enabling access control', () => {
   for (const [steps, step] of (
@@ -44,6 +48,36 @@ describe('creating the initial administrator and enabling access control', () =>
       await client.changeCluster({ kind: 'enableRights', enabled: false });
       expect(await bootstrapPermissions(client, 'ann')).to.equal(undefined);
     });
+
+  it('completes on a retry if another cluster change came just before the token', async () => {
+    let { topology, rights } = { topology: clusterOf(1, { level: 4 }), rights: emptyPermissions };
+    const others: MetaCommand[] = [{ kind: 'setWeight', node: 1, weight: 5 }];
+    let isKilled = true;
+    const submit = (command: MetaCommand, ifVersion = 0): MetaResult => {
+      const applied = applyCommand(topology, { command, ...(ifVersion > 0 && { ifVersion }) }, rights);
+      ({ topology, rights } = applied);
+      return applied.result;
+    };
+    const client: Parameters<typeof bootstrapPermissions>[0] = {
+      topology: () => Promise.resolve(buildTopologyReply({ ...topology, nodes: [] })),
+      status: () => Promise.reject(new Error('the cluster has no nodes')),
+      rights: () => Promise.resolve(rights),
+      changeCluster: (fields, options) => {
+        const command = parseMetaCommand(fields, 0);
+        if (command.kind === 'enableRights' && isKilled) return Promise.reject(new Error('killed'));
+        if (command.kind === 'addToken') for (const other of others.splice(0)) submit(other);
+        const result = submit(command, options?.ifVersion);
+        return result.kind === 'done'
+          ? Promise.resolve({ ...result, issued: '{}' })
+          : Promise.reject(invalid(result.message));
+      },
+    };
+    expect(await bootstrapPermissions(client, 'ann').catch(String)).to.equal('Error: killed');
+    expect(rights.tokens).to.have.length(1);
+    isKilled = false;
+    await bootstrapPermissions(client, 'ann');
+    expect(rights.enabled).to.equal(true);
+  });
 
   it('is skipped for a cluster that holds keys, because its clients have no tokens', async () => {
     const topology = buildTopologyReply({ ...emptyTopology, level: 4 });

@@ -9,9 +9,11 @@ import { hashToken } from '../../auth/access.js';
 import { parseIdentity } from '../../auth/identity.js';
 import type { QuorateClient } from '../../client/index.js';
 import { isSecondaryInstance } from '../../config/instance-label.js';
+import { KvError } from '../../errors.js';
 import { dayMs } from '../duration.js';
 
 const adminTokenLifetimeDays = 365;
+const firstTokenAttemptsMax = 20;
 /** The lowest cluster feature level that supports permissions. */
 const permissionsLevelMin = 4;
 
@@ -39,12 +41,12 @@ export async function addToken(
   client: Pick<QuorateClient, 'changeCluster'>,
   user: string,
   days: number,
-  id = randomBytes(6).toString('hex'),
+  { id = randomBytes(6).toString('hex'), ifVersion = 0 } = {},
 ): Promise<CreatedToken> {
   const token = `qt-${id}-${randomBytes(32).toString('hex')}`;
   const expiresAtMs = days === 0 ? 0 : Date.now() + Math.round(days * dayMs);
   const hash = hashToken(token).toString('hex');
-  await client.changeCluster({ kind: 'addToken', id, user, hash, expiresAtMs });
+  await client.changeCluster({ kind: 'addToken', id, user, hash, expiresAtMs }, { ifVersion });
   return { id, user, token, expiresAtMs };
 }
 
@@ -98,11 +100,31 @@ export async function bootstrapPermissions(
   if ((await findNodesWithoutTls(client)).length > 0) return undefined;
   const role = { name: 'admin', read: [''], write: [''], backup: true, operate: true };
   await client.changeCluster({ kind: 'setRole', ...role });
-  const reply = await client.changeCluster({ kind: 'setUser', name: user, roles: [role.name] });
-  const id = randomBytes(3).toString('hex') + formatVersionSuffix(reply.version + 1);
-  const token = await addToken(client, user, adminTokenLifetimeDays, id);
+  const token = await addFirstToken(client, user, role.name);
   await client.changeCluster({ kind: 'enableRights', enabled: true });
   return token;
+}
+
+/**
+ * Creates the first user and a token whose id names the version that adds it. The command is
+ * conditional on the version before, and is repeated if another cluster change comes in between.
+ */
+async function addFirstToken(
+  client: Pick<QuorateClient, 'changeCluster'>,
+  user: string,
+  role: string,
+): Promise<CreatedToken> {
+  for (let attempt = 1; ; attempt++) {
+    // A repeated `setUser` changes nothing, and returns the current version from the leader.
+    const { version } = await client.changeCluster({ kind: 'setUser', name: user, roles: [role] });
+    const id = randomBytes(3).toString('hex') + formatVersionSuffix(version + 1);
+    try {
+      return await addToken(client, user, adminTokenLifetimeDays, { id, ifVersion: version });
+    } catch (error) {
+      const isRejected = error instanceof KvError && error.code === 'KV_INVALID';
+      if (!isRejected || attempt === firstTokenAttemptsMax) throw error;
+    }
+  }
 }
 
 /**
