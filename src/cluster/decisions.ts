@@ -40,7 +40,7 @@ import {
   type ClusterFacts,
 } from './failure-detection.js';
 import { shouldBalanceInstances, listInstanceMoves } from './instance-balancing.js';
-import { nextMetadataNodes, type MetadataFacts } from './metadata-members.js';
+import { isCostingTolerance, nextMetadataNodes, type MetadataFacts } from './metadata-members.js';
 import { decideMergesAndSplits } from './merge-split-decisions.js';
 import {
   isReadyForBalancing,
@@ -434,7 +434,7 @@ function buildMetadataFacts(
   return {
     topology,
     isConnected: (node) => connections.get(node)?.connected === true,
-    isLeaving: (node) => node.state === 'draining' || isLost(facts, node),
+    isLeaving: (node) => node.state === 'draining' || isLost(facts, node) || isCostingTolerance(topology, node),
     isVoter: (id) => report === undefined || voters.some(({ node }) => node === id),
   };
 }

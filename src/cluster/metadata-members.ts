@@ -24,7 +24,7 @@ export interface MetadataFacts {
   readonly topology: Topology;
   readonly isConnected: (node: NodeId) => boolean;
   /**
-   * Returns true if the node is draining, or has been down for so long that its replica must move.
+   * Returns true if the node is draining, or is down and its replica must move.
    */
   readonly isLeaving: (node: NodeRecord) => boolean;
   /**
@@ -32,6 +32,17 @@ export interface MetadataFacts {
    * replaced first.
    */
   readonly isVoter: (node: NodeId) => boolean;
+}
+
+/**
+ * Returns true if the node is down, and the metadata group survives one more failure only without
+ * it (D101). Five voters of which two are down survive none, while the other three alone survive
+ * one. Such a node leaves at once: the metadata is small, so a node that returns is soon added again.
+ */
+export function isCostingTolerance(topology: Topology, { state }: NodeRecord): boolean {
+  const { metadata } = topology;
+  const live = metadata.filter(({ node }) => findNode(topology, node)?.state !== 'down').length;
+  return state === 'down' && live >= 3 && 2 * (live - 1) <= metadata.length;
 }
 
 /**

@@ -4,6 +4,7 @@
  */
 import type { InitClusterRequest, JoinRequest } from '../../proto/messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
+import { admitNode } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
 import type { Config } from '../config/config.js';
 import type { Identity } from '../config/identity.js';
@@ -11,7 +12,11 @@ import { invalid, KvError } from '../errors.js';
 import { decodeClusterLevel } from '../config/level.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { MetadataCalls } from '../router/metadata-calls.js';
+import type { NodeLink } from '../router/node-link.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
+
+/** How long a Join waits for the status of other nodes. The joining node gives up after 2 s. */
+const statusTimeoutMs = 1000;
 
 export interface ClusterAdmissionOptions {
   readonly config: Config;
@@ -19,6 +24,7 @@ export interface ClusterAdmissionOptions {
   /** Submits commands to the leader of the metadata group. */
   readonly metadataCalls: MetadataCalls;
   readonly view: ClusterView;
+  readonly link: Pick<NodeLink, 'getStatus'>;
 }
 
 export class ClusterAdmission {
@@ -57,7 +63,7 @@ export class ClusterAdmission {
     request: JoinRequest,
     forwarded: boolean,
   ): Promise<{ nodeId: number; topology: Topology }> {
-    const { config, metadataCalls, view } = this.options;
+    const { config, metadataCalls, view, link } = this.options;
     const { clusterId, directoryId, peerAddress, clientAddress, labels, weight, level } = request;
     if (clusterId !== config.clusterId) {
       throw invalid(
@@ -66,17 +72,22 @@ export class ClusterAdmission {
     }
     if (decodeClusterLevel(level) < view.topology.level)
       throw binaryTooOldError(decodeClusterLevel(level), view.topology.level);
-    const command = {
-      kind: 'addNode',
+    const joining = {
       directoryId: Buffer.from(directoryId).toString('hex'),
       peerAddress,
       clientAddress,
-      labels: Object.fromEntries(labels.map((label) => label.split('=', 2))),
+      labels: Object.fromEntries(labels.map(splitLabel)),
       weight,
     };
-    const { issued } = await metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
-    const { node = 0 } = JSON.parse(issued) as IssuedIds;
-    return { nodeId: node, topology: view.topology };
+    const nodeId = await admitNode(joining, {
+      topology: view.topology,
+      fetchStatus: (address) => link.getStatus(address, statusTimeoutMs),
+      submit: async (command) => {
+        const reply = await metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
+        return (JSON.parse(reply.issued) as IssuedIds).node ?? 0;
+      },
+    });
+    return { nodeId, topology: view.topology };
   }
 
   /**
@@ -93,6 +104,11 @@ export class ClusterAdmission {
       retryAfterMs: 200,
     });
   }
+}
+
+function splitLabel(label: string): [name: string, value: string] {
+  const [name = '', value = ''] = label.split('=', 2);
+  return [name, value];
 }
 
 function binaryTooOldError(supportedLevel: number, clusterLevel: number): KvError {

@@ -14,6 +14,7 @@ import { ClusterView } from '../cluster/cluster-view.js';
 import { hasAddressChanged, type AddressAnnouncerOptions } from '../cluster/address-announcer.js';
 import { LocalShards } from '../cluster/local-shards.js';
 import { MetadataService } from '../cluster/metadata-service.js';
+import { describeRemoval } from '../cluster/node-replacement.js';
 import { PermissionCache } from '../cluster/permission-cache.js';
 import { TopologyCacheWriter } from '../cluster/topology-cache.js';
 import { formatAddress } from '../config/address.js';
@@ -85,6 +86,7 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
   infrastructure.forwarder.cluster = () => clusterIdentityOf(view.topology);
   const onTopology = (topology: Topology, local?: Permissions): void => {
     const isNewer = topology.version > view.version;
+    if (isNewer) logRemoval(log, own, view.topology, topology);
     view.update(topology);
     // Refresh even if the topology is not new: another node may have delivered it before the local
     // metadata replica had the permissions.
@@ -139,6 +141,12 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
     listClientAddresses: addressesOf,
     findClientAddress: addressOf,
   };
+}
+
+/** Logs the remedy when this node learns that it was removed, and again after each restart. */
+function logRemoval(log: Log, own: number, before: Topology, after: Topology): void {
+  const removal = describeRemoval(after, own);
+  if (removal !== undefined && describeRemoval(before, own) === undefined) log('error', {}, removal);
 }
 
 function createMetadataService(

@@ -8,6 +8,7 @@ import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import type { KnownLeader } from '../api/topology-service.js';
 import type { MembershipReport } from '../cluster/decisions.js';
 import type { MigrationStats } from '../cluster/migration/spec.js';
+import { describeRemoval } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
 import { listCatchUpWarnings } from './catch-up-warnings.js';
 import { detectResources, divideResources } from '../config/resources.js';
@@ -17,6 +18,7 @@ import { findClockRange } from '../group/clock-range.js';
 import type { HostedGroup } from '../group/host.js';
 import { supportedClusterLevel } from '../config/level.js';
 import { metadataGroup, findShard } from '../meta/topology/topology.js';
+import { runAsMicrotask } from '../observe/clock.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
 import { skewWarningThresholdMs } from '../shard/log-time.js';
 import type { NodeComponents } from './components.js';
@@ -41,6 +43,7 @@ export class NodeStatus {
   private readonly components: NodeComponents;
   private readonly listMigrationStats: MigrationStatsSource;
   private readonly startedMs: number;
+  private readonly statusRequests = new Map<string, Promise<StatusReply>>();
   /** This node's share of the machine's memory. */
   private readonly memoryMib: number;
 
@@ -53,7 +56,9 @@ export class NodeStatus {
 
   /** Returns the reason why this node cannot serve requests now, or undefined if it is ready. */
   notReadyReason(): string | undefined {
-    const { view, shards } = this.components;
+    const { view, shards, infrastructure } = this.components;
+    const removal = describeRemoval(view.topology, infrastructure.node);
+    if (removal !== undefined) return removal;
     if (view.version === 0) return 'no cluster exists yet: create one with quorate cluster init';
     for (const { id, group } of shards.all()) {
       if (group.isRestoring) return `its replica of shard ${id} is being rebuilt`;
@@ -134,7 +139,7 @@ export class NodeStatus {
     const address = node === undefined ? undefined : findClientAddress(node);
     if (node === undefined || address === undefined) return undefined;
     try {
-      const { groups } = await infrastructure.link.getStatus(address);
+      const { groups } = await this.fetchSharedStatus(address);
       const found = groups.find(({ groupId: group }) => group === id);
       if (found?.role === 'leader') return toMembershipReport(found);
       if (found !== undefined && found.leaderNode > 0) remote.learnLeader(found.leaderNode);
@@ -144,6 +149,21 @@ export class NodeStatus {
       remote.avoid(node);
     }
     return undefined;
+  }
+
+  /**
+   * Requests a node's status once for all callers in this tick. After a node is replaced, the
+   * controller asks about all its shards at once, and each status lists all of them.
+   */
+  private fetchSharedStatus(address: string): Promise<StatusReply> {
+    const { statusRequests, components } = this;
+    if (statusRequests.size === 0)
+      runAsMicrotask(() => {
+        statusRequests.clear();
+      });
+    const request = statusRequests.get(address) ?? components.infrastructure.link.getStatus(address);
+    statusRequests.set(address, request);
+    return request;
   }
 
   nodeStatus(): Omit<StatusReply, 'groups'> {

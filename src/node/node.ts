@@ -291,8 +291,8 @@ export class QuorateNode {
   private buildAdminMethods(): AdminMethods {
     const { config, view, permissions, infrastructure } = this.components;
     const { status, metadataCalls } = this;
-    const { identity } = infrastructure;
-    const admission = new ClusterAdmission({ config, identity, metadataCalls, view });
+    const { identity, link } = infrastructure;
+    const admission = new ClusterAdmission({ config, identity, metadataCalls, view, link });
     const methods = createAdminMethods({
       groups: () => this.replicaAdmin.groups(),
       leaderCalls: this.leaderCalls,

@@ -57,8 +57,8 @@ export class NodeLink {
     return JSON.parse(document) as Permissions;
   }
 
-  getStatus(address: string): Promise<StatusReply> {
-    return this.call(address, rpc.status, {});
+  getStatus(address: string, withinMs = defaultTimeoutMs): Promise<StatusReply> {
+    return this.call(address, rpc.status, {}, { withinMs });
   }
 
   transferLeader(address: string, request: TransferLeaderRequest): Promise<TransferLeaderReply> {

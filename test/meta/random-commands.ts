@@ -2,7 +2,7 @@
 import fc from 'fast-check';
 import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { firstNode, initOf, joinOf } from './clusters.js';
+import { directoryOf, firstNode, initOf, joinOf } from './clusters.js';
 
 /** Ids come from a small range, so that commands affect each other. */
 const number = fc.integer({ min: 1, max: 7 });
@@ -100,6 +100,16 @@ export const command: fc.Arbitrary<MetaCommand> = fc.oneof(
   { weight: 2, arbitrary: fc.record({ kind: of('drain'), node: fc.constantFrom(1, 2), nowMs }) },
   { weight: 2, arbitrary: fc.record({ kind: of('undrain'), node: fc.constantFrom(1, 2), nowMs }) },
   { weight: 1, arbitrary: number.map((id) => joinOf(id + 20)) },
+  {
+    weight: 2,
+    arbitrary: fc
+      .tuple(fc.integer({ min: 1, max: 4 }), number, labels)
+      .map(([node, directory, labelled]) => ({
+        ...joinOf(node, { directoryId: directoryOf(directory + 40), labels: labelled }),
+        kind: 'replaceNode' as const,
+        node,
+      })),
+  },
   {
     weight: 1,
     arbitrary: fc.record({ kind: of('setMetadata'), nodes: fc.shuffledSubarray([1, 2, 3, 4]) }),

@@ -71,6 +71,8 @@ describe('any sequence of metadata commands', () => {
     for (const kind of [
       'init',
       'addNode',
+      'replaceNode',
+      'nodeNotDown',
       'setNodeState',
       'setWeight',
       'setLabels',

@@ -284,6 +284,7 @@ const metaCommands: { readonly [K in MetaCommand['kind']]: CommandOf<K> } = {
     clientAddress: 'a:2',
   },
   setLevel: { kind: 'setLevel', level: 4 },
+  replaceNode: { kind: 'replaceNode', node: 1, ...nodeFields, nowMs },
   enableRights: { kind: 'enableRights', enabled: true },
   setRole: { kind: 'setRole', name: 'r', read: ['a2V5'], write: [''], backup: true, operate: true },
   removeRole: { kind: 'removeRole', name: 'r' },

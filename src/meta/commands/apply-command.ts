@@ -31,6 +31,7 @@ import {
   applyDrain,
   applyMoveNode,
   applyRemoveNode,
+  applyReplaceNode,
   applySetLabels,
   applySetNodeState,
   applySetWeight,
@@ -150,6 +151,8 @@ function applyTopologyCommand(
   switch (command.kind) {
     case 'addNode':
       return applyAddNode(topology, command);
+    case 'replaceNode':
+      return applyReplaceNode(topology, command);
     case 'setNodeState':
       return applySetNodeState(topology, command);
     case 'setWeight':

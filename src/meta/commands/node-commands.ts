@@ -1,4 +1,4 @@
-/** Applies the metadata commands that add, update, drain and remove nodes. */
+/** Applies the metadata commands that add, replace, update, drain and remove nodes. */
 import { nodeId } from '../../../raft/index.js';
 import type { CommandOf, Rejection } from './schema.js';
 import {
@@ -87,6 +87,43 @@ export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>):
       next: { ...topology.next, node: id + 1 },
     },
     { node: id },
+  );
+}
+
+/**
+ * Removes a node that has lost its disk, and adds the node at its address under a new id (D99). The
+ * groups lose the old replicas at once, and get new ones from the controller. Adding first would
+ * give a group four voters, which have no quorum if the new node loses its disk too.
+ *
+ * The new node inherits the weight, and the labels that it does not set itself.
+ */
+export function applyReplaceNode(
+  topology: Topology,
+  command: CommandOf<'replaceNode'>,
+): CommandEffect {
+  const joining = { ...command, kind: 'addNode' } as const;
+  const isRepeated = topology.nodes.some(({ directoryId }) => directoryId === command.directoryId);
+  if (isRepeated) return applyAddNode(topology, joining);
+  const old = requireNode(topology, command.node);
+  if (isRejection(old)) return old;
+  const problem = checkReplaceable(old, command) ?? checkNotLastReplica(topology, old);
+  if (problem !== undefined) return problem;
+  const result = `replaced by node ${topology.next.node}`;
+  const { topology: without } = removeNode(topology, old, result, command.nowMs);
+  const labels = { ...old.labels, ...command.labels };
+  return applyAddNode(without, { ...joining, labels, weight: old.weight });
+}
+
+function checkReplaceable(old: NodeRecord, { peerAddress }: Addresses): Rejection | undefined {
+  if (old.peerAddress !== peerAddress)
+    return rejected(
+      'badAddress',
+      `node ${old.id} has the address ${old.peerAddress}, not ${peerAddress}: let the new node join instead`,
+    );
+  if (old.state === 'down' || old.state === 'draining') return undefined;
+  return rejected(
+    'nodeNotDown',
+    `node ${old.id} is ${old.state} and cannot be replaced: stop it, and wait until it is down`,
   );
 }
 
@@ -261,16 +298,26 @@ export function applyRemoveNode(
   const left = describeNodeReplicas(topology, node);
   const problem = command.force ? checkNotLastReplica(topology, node) : checkNodeEmpty(node, left);
   if (problem !== undefined) return problem;
-  const { nowMs } = command;
+  const result = left.length === 0 ? 'had no replicas' : `forced: copies given up: ${left.join(', ')}`;
+  const { topology: recorded, id: operation } = removeNode(topology, node, result, command.nowMs);
+  return changed(recorded, { operation });
+}
+
+/** Marks a node as removed, gives up its replicas, and records an operation with this `result`. */
+function removeNode(
+  topology: Topology,
+  node: NodeRecord,
+  result: string,
+  nowMs: number,
+): ReturnType<typeof startOperation> {
   const without = withoutNodeReplicas(endNodeReplacements(topology, node.id), node);
   const drained = endDrain(without, node.id, { state: 'done', progress: 'node removed' });
-  const { topology: recorded, id: operation } = startOperation(
+  return startOperation(
     withNode(drained, { ...node, state: 'removed', stateSinceMs: nowMs }),
     { kind: 'removeNode', what: `node ${node.id}`, node: node.id },
     nowMs,
-    left.length === 0 ? 'had no replicas' : `forced: copies given up: ${left.join(', ')}`,
+    result,
   );
-  return changed(recorded, { operation });
 }
 
 /**

@@ -20,9 +20,9 @@ import { messageOf } from '../../errors.js';
  *
  * Version 2 added migrations, their settings, and the members of a recovered group. Version 3 added
  * pins, and skips pin ids after a recovery of the metadata group. From version 4 on, a version
- * requires the cluster level with the same number.
+ * requires the cluster level with the same number. Version 5 added `replaceNode`.
  */
-export const commandVersion = 4;
+export const commandVersion = 5;
 
 const numberSchema = z.number();
 const stringSchema = z.string();
@@ -61,6 +61,13 @@ const initCommandSchema = z.strictObject({
 });
 const addNodeCommandSchema = z.strictObject({
   kind: z.literal('addNode'),
+  ...nodeFields,
+  nowMs: timestampSchema,
+});
+/** Removes `node`, whose disk is lost, and adds the empty node that now has its peer address. */
+const replaceNodeCommandSchema = z.strictObject({
+  kind: z.literal('replaceNode'),
+  node: numberSchema,
   ...nodeFields,
   nowMs: timestampSchema,
 });
@@ -315,6 +322,7 @@ const commandSchema = z
   .discriminatedUnion('kind', [
     initCommandSchema,
     addNodeCommandSchema,
+    replaceNodeCommandSchema,
     setNodeStateCommandSchema,
     setWeightCommandSchema,
     setLabelsCommandSchema,
@@ -379,7 +387,7 @@ const commandsAddedInVersion4: ReadonlySet<string> = new Set<MetaCommand['kind']
 
 const envelopeSchema = z
   .strictObject({
-    version: z.literal([1, 2, 3, commandVersion]),
+    version: z.literal([1, 2, 3, 4, commandVersion]),
     /** If set, the command is applied only while the topology has exactly this map version. */
     ifVersion: numberSchema.int().nonnegative().exactOptional(),
     command: commandSchema,
@@ -418,6 +426,7 @@ export type RejectionReason =
   | 'unknownNode'
   | 'nodeRemoved'
   | 'nodeNotUp'
+  | 'nodeNotDown'
   | 'nodeDraining'
   | 'replicasLeft'
   | 'unknownShard'
@@ -501,11 +510,16 @@ export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uin
 
 /** Returns the lowest format version that can express the command. */
 export function requiredCommandVersion(command: MetaCommand): number {
+  if (requiresVersion5(command)) return 5;
   if (requiresVersion4(command)) return 4;
   if (commandsAddedInVersion3.has(command.kind)) return 3;
   if (command.kind === 'recoverGroup' && command.group === 0) return 3;
   if (commandsAddedInVersion2.has(command.kind)) return 2;
   return command.kind === 'setSetting' ? getSettingVersion(command.name) : 1;
+}
+
+function requiresVersion5(command: MetaCommand): boolean {
+  return command.kind === 'replaceNode';
 }
 
 function requiresVersion4(command: MetaCommand): boolean {
@@ -529,7 +543,8 @@ export function decodeMetaCommand(bytes: Uint8Array): DecodedCommand {
     const isKindTooNew =
       (received.version < 2 && commandsAddedInVersion2.has(kind)) ||
       (received.version < 3 && commandsAddedInVersion3.has(kind)) ||
-      (received.version < 4 && requiresVersion4(received.command));
+      (received.version < 4 && requiresVersion4(received.command)) ||
+      (received.version < 5 && requiresVersion5(received.command));
     if (isKindTooNew) throw new Error(`version ${received.version} has no command ${kind}`);
     return received;
   } catch (error) {

@@ -277,10 +277,13 @@ export class DecisionWorld {
   private expectSafeMetadata(nodes: readonly number[]): void {
     const present = this.topology.metadata.map(({ node }) => node);
     const shrinks = nodes.length < present.length;
+    // Two failed members of five leave early, because the group would not survive a third (D101).
+    const isFragile = present.length === 5 && present.filter((id) => this.isUp(id)).length === 3;
     for (const node of present) {
       const awayMs = this.nowMs - (this.stoppedAtMs.get(node) ?? this.nowMs);
+      const state = findNode(this.topology, node)?.state;
       const isLost =
-        awayMs >= replaceAfterMs || findNode(this.topology, node)?.state === 'draining';
+        awayMs >= replaceAfterMs || state === 'draining' || (state === 'down' && isFragile);
       if (!nodes.includes(node)) expect(isLost || shrinks, `node ${node} is lost`).to.equal(true);
       else expect(isLost || this.isUp(node), `node ${node} is there`).to.equal(true);
     }

@@ -180,7 +180,7 @@ describe("the metadata leader's decisions in a simulated cluster", function () {
       expect(happened.get(what) ?? 0, `${what} happened`).to.be.greaterThan(0);
   });
 
-  it('D06: replaces no replicas of nodes that are down for less than replaceAfterMs', () => {
+  it('D06: replaces no shard replicas of nodes that are down for less than replaceAfterMs', () => {
     const short = fc
       .tuple(fc.nat(), node, fc.integer({ min: 1, max: replaceAfterMs / tickMs - 1 }))
       .map(([from, id, ticks]) => ({ from: from % ticksMax, id, ticks }));
@@ -203,7 +203,9 @@ describe("the metadata leader's decisions in a simulated cluster", function () {
           }
           world.tick();
         }
-        expect([...happened.keys()].filter((what) => what !== 'setNodeState')).to.deep.equal([]);
+        // Only the metadata group may change, if two of its members were down together (D101).
+        const allowed = ['setNodeState', ...(outages.length > 1 ? ['setMetadata'] : [])];
+        expect([...happened.keys()].filter((what) => !allowed.includes(what))).to.deep.equal([]);
         world.expectWhole();
       }),
       { numRuns: cases(30) },

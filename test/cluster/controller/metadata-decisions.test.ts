@@ -77,6 +77,20 @@ describe("the cluster controller's decisions about the members of the metadata R
       expected: ['metadata: 1, 2, 3'],
     },
     {
+      title: 'D101: shrinks the group from 5 to 3 nodes as soon as two members are down',
+      topology: after(spareCluster(), metadataOn(1, 2, 3, 4, 5), down(4), down(5)),
+      metadata: { voters: replicasOn(1, 2, 3, 4, 5) },
+      silent: { 4: 10_000, 5: 10_000 },
+      expected: ['metadata: 1, 2, 3'],
+    },
+    {
+      title: 'D101: keeps 5 members while only one is down, because 3 would survive no more failures',
+      topology: after(spareCluster(), metadataOn(1, 2, 3, 4, 5), down(5)),
+      metadata: { voters: replicasOn(1, 2, 3, 4, 5) },
+      silent: { 5: 10_000 },
+      expected: [],
+    },
+    {
       title: 'keeps a lost member in a group of 3 when no node can replace it',
       topology: after(clusterOf(3, { shards: 1 }), down(2)),
       ...three,

@@ -1,0 +1,174 @@
+/**
+ * Decides whether a node with an empty data directory may replace the member at its address.
+ *
+ * The empty node has forgotten its votes, so it never gets the old id (R24). `replaceNode` removes
+ * the old node and adds a new one, and the controller then rebuilds the missing replicas. A removal
+ * cannot be undone, and the old disk may only be unmounted. The replacement therefore waits until
+ * the old node is down and no Raft group needs it for a quorum (D100).
+ */
+import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
+import { invalid, KvError } from '../errors.js';
+import { checkAddressesFree, validateNode } from '../meta/commands/node-commands.js';
+import type { CommandOf } from '../meta/commands/schema.js';
+import {
+  findNode,
+  listPossibleMembers,
+  metadataGroup,
+  type NodeRecord,
+  type Topology,
+} from '../meta/topology/topology.js';
+
+/** The cluster level that introduced `replaceNode`. */
+const replacementLevel = 5;
+const retryAfterMs = 1000;
+
+export type JoiningNode = Omit<CommandOf<'addNode'>, 'kind' | 'nowMs'>;
+
+/** The parts of a node's status that show what it is connected to and which replicas it runs. */
+export interface NodeReport extends Pick<StatusReply, 'nodeId' | 'clusterId'> {
+  readonly peers: readonly { readonly nodeId: number; readonly connected: boolean }[];
+  readonly groups: readonly ReplicaReport[];
+}
+
+type ReplicaReport = Pick<GroupStatusMessage, 'groupId' | 'role' | 'term' | 'voters'>;
+
+export interface AdmissionOptions {
+  readonly topology: Topology;
+  /** Requests the status of the node at a client address. Rejects if there is no answer. */
+  readonly fetchStatus: (address: string) => Promise<NodeReport>;
+  /** Submits a metadata command, and returns the id of the node. */
+  readonly submit: (command: object) => Promise<number>;
+}
+
+interface AffectedGroup {
+  readonly id: number;
+  readonly nodes: readonly number[];
+}
+
+/**
+ * Adds a joining node to the cluster and returns its id. If a member has its peer address, the node
+ * replaces that member. Rejects with KV_UNAVAILABLE while the node must wait, and with KV_INVALID
+ * if it can never join with these options.
+ */
+export async function admitNode(joining: JoiningNode, options: AdmissionOptions): Promise<number> {
+  const { topology, submit } = options;
+  const old = findNodeToReplace(topology, joining);
+  if (old === undefined) return submit({ kind: 'addNode', ...joining });
+  const rejection =
+    validateNode(joining, { allowsEmptyDirectoryId: false }) ??
+    checkAddressesFree(topology, joining, old.id);
+  if (rejection !== undefined) throw invalid(rejection.message);
+  const groups = listAffectedGroups(topology, old);
+  const reports = await fetchReports([old.id, ...groups.flatMap(({ nodes }) => nodes)], options);
+  if (reports.has(old.id))
+    throw invalid(
+      `${old.peerAddress} is the address of node ${old.id}, which is running: give the new node ` +
+        `another one, or stop node ${old.id} to replace it`,
+    );
+  const obstacle = findObstacle(topology, old, groups, reports);
+  if (obstacle !== undefined) throw createWaitError(old, obstacle);
+  return submit({ kind: 'replaceNode', node: old.id, ...joining }).catch((error: unknown) => {
+    // The command is valid for this topology, so the leader has rejected it for a newer one.
+    const isOutdated = error instanceof KvError && error.code === 'KV_INVALID';
+    throw isOutdated ? createWaitError(old, error.message) : error;
+  });
+}
+
+/** Returns the member that has the joining node's peer address and another data directory. */
+function findNodeToReplace({ nodes }: Topology, joining: JoiningNode): NodeRecord | undefined {
+  if (nodes.some(({ directoryId }) => directoryId === joining.directoryId)) return undefined;
+  return nodes.find(
+    ({ state, peerAddress, directoryId }) =>
+      state !== 'removed' && peerAddress === joining.peerAddress && directoryId !== '',
+  );
+}
+
+/** Lists the node's shards, and the metadata group, which must commit the replacement. */
+function listAffectedGroups(topology: Topology, old: NodeRecord): readonly AffectedGroup[] {
+  const shards = topology.shards
+    .map((shard) => ({
+      id: shard.id,
+      nodes: listPossibleMembers(topology, shard).map(({ node }) => node),
+    }))
+    .filter(({ nodes }) => nodes.includes(old.id));
+  return [{ id: metadataGroup, nodes: topology.metadata.map(({ node }) => node) }, ...shards];
+}
+
+/** Asks each of the nodes once for its status, and returns the answers by node id. */
+async function fetchReports(
+  ids: readonly number[],
+  { topology, fetchStatus }: AdmissionOptions,
+): Promise<ReadonlyMap<number, NodeReport>> {
+  const reports = new Map<number, NodeReport>();
+  const asked = topology.nodes.filter(({ id }) => ids.includes(id));
+  // A node that does not answer counts as missing, whatever the reason.
+  await Promise.allSettled(
+    asked.map(async ({ id, clientAddress }) => {
+      const report = await fetchStatus(clientAddress);
+      if (report.nodeId === id && report.clusterId === topology.clusterId) reports.set(id, report);
+    }),
+  );
+  return reports;
+}
+
+/** Returns the reason why the node cannot be replaced yet, with the remedy if there is one. */
+function findObstacle(
+  topology: Topology,
+  old: NodeRecord,
+  groups: readonly AffectedGroup[],
+  reports: ReadonlyMap<number, NodeReport>,
+): string | undefined {
+  const isConnected = [...reports.values()].some(({ peers }) =>
+    peers.some(({ nodeId, connected }) => nodeId === old.id && connected),
+  );
+  // A draining node keeps that state when it fails, so only the connections show that it is gone.
+  const isDown = !isConnected && (old.state === 'down' || old.state === 'draining');
+  const newest = findNewestReplicas(reports);
+  for (const { id, nodes } of groups) {
+    // The topology also lists replicas that do not vote yet, so the group's own view comes first.
+    const { voters: reported = [], role } = newest.get(id) ?? {};
+    const voters = reported.length > 0 ? reported : nodes;
+    const missing = voters.filter((node) => !reports.has(node));
+    const hasMajority = 2 * missing.length < voters.length;
+    // Until the node counts as down, the group may still be electing its successor as the leader.
+    if (hasMajority && (role === 'leader' || !isDown)) continue;
+    return (
+      `${id === metadataGroup ? 'the metadata group' : `shard ${id}`} has no ${hasMajority ? 'leader' : 'quorum'} ` +
+      `(voters on nodes ${voters.join(', ')}; no answer from ${missing.join(', ') || 'none'}): ` +
+      'start the missing nodes with their data, or use `quorate recover` if their disks are lost'
+    );
+  }
+  if (topology.level < replacementLevel)
+    return (
+      `a replacement needs cluster level ${replacementLevel}, and this cluster has level ${topology.level}: run ` +
+      `\`quorate node remove ${old.id} --force\` if its disk is lost, and later \`quorate cluster upgrade\``
+    );
+  return isDown ? undefined : 'it does not count as down yet (setting downAfterMs)';
+}
+
+/** Returns for each group the replica that knows most about it: the leader of the highest term. */
+function findNewestReplicas(
+  reports: ReadonlyMap<number, NodeReport>,
+): ReadonlyMap<number, ReplicaReport> {
+  const replicas = [...reports.values()]
+    .flatMap(({ groups }) => groups)
+    .toSorted((a, b) => a.term - b.term || Number(a.role === 'leader') - Number(b.role === 'leader'));
+  return new Map(replicas.map((replica) => [replica.groupId, replica]));
+}
+
+function createWaitError({ id, peerAddress }: NodeRecord, reason: string): KvError {
+  return new KvError(`waiting to replace node ${id} at ${peerAddress}: ${reason}`, {
+    code: 'KV_UNAVAILABLE',
+    outcome: 'notApplied',
+    retryAfterMs,
+  });
+}
+
+/** Tells a removed node's operator what to do. Returns undefined unless the node was removed. */
+export function describeRemoval(topology: Topology, node: number): string | undefined {
+  if (findNode(topology, node)?.state !== 'removed') return undefined;
+  return (
+    `node ${node} was removed from cluster '${topology.clusterId}': stop it and delete its data directory. ` +
+    'With an empty directory and --seeds or --join, it joins as a new node'
+  );
+}
