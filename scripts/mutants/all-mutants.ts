@@ -5,6 +5,7 @@ import { chunkMutants } from './chunk-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
+import { membershipMutants } from './membership-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
 import { scriptMutants } from './script-mutants.js';
@@ -23,6 +24,7 @@ export const allMutants: readonly Mutant[] = [
   ...storageMutants.map((bug) => ({ ...bug, section: 'storage' }) as const),
   ...serviceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...topologyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...membershipMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...clientMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...chunkMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

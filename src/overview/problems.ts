@@ -46,8 +46,8 @@ function listNodeProblems({ node, reply, error }: NodeStatus): Problem[] {
   if (reply === undefined)
     return report(
       `node ${id} ${error}`,
-      'Start the node, or check its network. If it is lost for good, add another node and run ' +
-        `\`quorate node drain ${id}\`.`,
+      'Start the node, or check its network. If its disk is lost, start it on an empty directory. ' +
+        `If it is gone for good, add another node and run \`quorate node decommission ${id}\`.`,
     );
   if (reply.diskFull) return report(`node ${id}: disk nearly full: free space there`, '');
   if (state !== 'suspect' && state !== 'down') return [];
@@ -98,6 +98,6 @@ function suggestGroupRemedy(group: GroupOverview, silent: ReadonlySet<number>): 
   if (isWaitingForNodes)
     return 'Start the missing nodes. Otherwise their replicas are rebuilt on spare nodes after the time `replaceAfterMs`.';
   return nodes.length < replication
-    ? 'Add a node on another host: `quorate node add`.'
+    ? 'Wait until the replicas are rebuilt. If every host has one, add a node: `quorate node add`.'
     : 'Wait until the replicas have caught up.';
 }

@@ -7,6 +7,7 @@ import type { NodeStatus, ClusterOverview } from '../../overview/overview.js';
 import { formatNodeState } from './cluster-status.js';
 import { submitMetadataChange, applyMetadataChange, followOperation } from './metadata-change.js';
 import { registerNodeAddCommand } from './node-add.js';
+import { registerDecommissionCommand } from './node-decommission.js';
 import {
   parseInteger,
   parseNumber,
@@ -33,6 +34,7 @@ export function nodeCommand(): Command {
     `
 Examples:
   quorate node add --host 10.0.0.4        print the command for a new node
+  quorate node decommission 4 5           drain and remove nodes 4 and 5
   quorate node drain 2 --wait             move its replicas away; then: quorate node remove 2
   quorate node replace 2 5 --wait         move all replicas of node 2 to node 5
   quorate node label 4 host=d zone=2      set failure domains: replicas of a shard use different hosts`,
@@ -41,6 +43,7 @@ Examples:
   registerNodeAddCommand(node);
   addDrainCommands(node);
   addRemoveCommand(node);
+  registerDecommissionCommand(node);
   addWeightAndLabelCommands(node);
   return node;
 }

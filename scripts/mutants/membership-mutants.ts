@@ -1,0 +1,55 @@
+/** Mutants of the code that replaces and decommissions nodes. */
+import { tests, type Mutant } from './mutant.js';
+
+const replacementTests = tests('cluster/node-replacement');
+
+export const membershipMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'repeated-replacement-is-rejected',
+    breaks: 'A node that lost the reply to its replacement never learns its id (D99)',
+    file: 'src/meta/commands/node-commands.ts',
+    find: 'if (isRepeated) return applyAddNode(topology, joining);',
+    replace: '',
+    checks: [replacementTests],
+  },
+  {
+    name: 'new-voter-before-old-has-left',
+    breaks: 'A group gets a fourth voter, and no quorum if the new node is wiped too (D99)',
+    file: 'src/cluster/decisions.ts',
+    find: 'if (!hasDesiredVoters(shard, report) || 2 * live',
+    replace: 'if (2 * live',
+    checks: [replacementTests],
+  },
+  {
+    name: 'replaces-a-node-that-is-up',
+    breaks: 'A node that has come back is replaced all the same (D100)',
+    file: 'src/meta/commands/node-commands.ts',
+    find: "if (old.state === 'down' || old.state === 'draining') return undefined;",
+    replace: "if (old.state !== 'suspect') return undefined;",
+    checks: [replacementTests],
+  },
+  {
+    name: 'replacement-counts-learners',
+    breaks: 'A node is removed although a shard needs its disk for a quorum (D100)',
+    file: 'src/cluster/node-replacement.ts',
+    find: 'reported.length > 0 ? reported : nodes',
+    replace: 'nodes',
+    checks: [replacementTests],
+  },
+  {
+    name: 'metadata-keeps-dead-voters',
+    breaks: 'The metadata group keeps two dead voters of five, and survives no further failure (D101)',
+    file: 'src/cluster/metadata-members.ts',
+    find: '2 * (live - 1) <= metadata.length',
+    replace: '2 * live <= metadata.length',
+    checks: [tests('cluster/controller/metadata-decisions')],
+  },
+  {
+    name: 'decommission-counts-leaving-hosts',
+    breaks: 'Nodes are drained although their replicas have nowhere to go (D102)',
+    file: 'src/cli/cluster/node-decommission.ts',
+    find: "state !== 'draining' && !leaving.includes(nodeId)",
+    replace: "state !== 'draining'",
+    checks: [tests('cli/node-decommission')],
+  },
+];
