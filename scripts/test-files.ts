@@ -42,6 +42,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'sim/node/node-sim',
       'sim/node/step-kills',
       'sim/node/backups',
+      'sim/node/wiped-disks',
       'sim/core-sim',
       'cluster/replacement',
       'mutants/',

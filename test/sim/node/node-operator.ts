@@ -269,7 +269,7 @@ export class NodeOperator {
    */
   private ask(method: string, request: Uint8Array, at?: number): Promise<Uint8Array | undefined> {
     const nodes = this.world.nodes.filter((each: SimNode) => each.isWell);
-    const target = at ?? this.random.pick(nodes)?.place ?? 1;
+    const target = at ?? this.random.pick(nodes)?.host ?? 1;
     const { life } = this;
     const call = { place, life, address: addressOf(target), timeoutMs, forwarded: false };
     return new Promise((resolve, reject) => {

@@ -244,16 +244,14 @@ class NodeSim implements NodeWorld {
     this.nemesis.replaceSoon();
   }
 
-  join(): SimNode {
-    const first = this.nodes.slice(0, this.plan.nodes).filter((node) => !node.isDestroyed);
-    return this.addNode(
-      this.nodes.length + 1,
-      first.map(({ place }) => addressOf(place)),
-    );
+  join(host?: number): SimNode {
+    const members = this.nodes.filter((node) => !node.isDestroyed);
+    const addresses = members.map((node) => addressOf(node.host));
+    return this.addNode(this.nodes.length + 1, addresses, host);
   }
 
-  private addNode(place: number, joins: readonly string[]): SimNode {
-    const node = new SimNode(this, place, joins, this.random.split());
+  private addNode(place: number, joins: readonly string[], host = place): SimNode {
+    const node = new SimNode(this, place, joins, this.random.split(), host);
     this.nodes.push(node);
     node.start();
     return node;

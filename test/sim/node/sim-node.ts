@@ -52,8 +52,8 @@ export interface NodeWorld {
   ): void;
   /** Called when a node has detected corruption in its Raft log and must be replaced. */
   damageFound(): void;
-  /** Creates a new node that joins the cluster. */
-  join(): SimNode;
+  /** Creates a new node that joins the cluster, at a new address or at that of machine `host`. */
+  join(host?: number): SimNode;
 }
 
 export function addressOf(place: number): string {
@@ -63,6 +63,8 @@ export function addressOf(place: number): string {
 export class SimNode {
   /** The machine number. For a founding node, it is also the node id. */
   readonly place: number;
+  /** The machine whose address this node has: its own, or that of a node that it replaces. */
+  readonly host: number;
   /** The node id, or 0 until the node has joined the cluster. */
   id: number;
   life: Life | undefined;
@@ -91,9 +93,10 @@ export class SimNode {
   /** True if a fault was injected into this process, so that its failure is expected. */
   private mayFail = false;
 
-  constructor(world: NodeWorld, place: number, joins: readonly string[], random: SimRandom) {
+  constructor(world: NodeWorld, place: number, joins: readonly string[], random: SimRandom, host = place) {
     this.world = world;
     this.place = place;
+    this.host = host;
     this.joins = joins;
     this.random = random;
     this.id = joins.length > 0 ? 0 : place;
@@ -101,7 +104,7 @@ export class SimNode {
     const { wallOffsetMs } = world.plan;
     this.wallOffsetMs = Math.round(random.between(-wallOffsetMs, wallOffsetMs));
     this.directoryId = directoryIdOf(place);
-    world.calls.know(addressOf(place), place);
+    world.calls.know(addressOf(host), place);
   }
 
   get isRunning(): boolean {
@@ -154,7 +157,7 @@ export class SimNode {
         return {
           open: () => {
             if (!life.isOver)
-              world.calls.open(addressOf(this.place), { place: this.place, life, port });
+              world.calls.open(addressOf(this.host), { place: this.place, life, port });
             if (!life.isOver) world.started(this);
             this.hasMetPeers = true;
             return Promise.resolve();
@@ -315,7 +318,7 @@ export class SimNode {
   private config(): Config {
     const { plan } = this.world;
     const at = (port: number): { host: string; port: number } => ({
-      host: `10.0.0.${this.place}`,
+      host: `10.0.0.${this.host}`,
       port,
     });
     const first = Array.from({ length: plan.nodes }, (_, n) => n + 1);
