@@ -38,7 +38,8 @@ export const membershipMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'metadata-keeps-dead-voters',
-    breaks: 'The metadata group keeps two dead voters of five, and survives no further failure (D101)',
+    breaks:
+      'The metadata group keeps two dead voters of five, and survives no further failure (D101)',
     file: 'src/cluster/metadata-members.ts',
     find: '2 * (live - 1) <= metadata.length',
     replace: '2 * live <= metadata.length',

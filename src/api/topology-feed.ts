@@ -229,7 +229,11 @@ export class TopologyFeed {
     if (known === directoryId) return true;
     const problem = 'the cluster knows another data directory of this node, or none';
     if (!this.loggedProblems.has(problem))
-      log('error', { known, directoryId }, `${problem}: was its disk wiped? Add it as a new node: empty its directory, and start it with --seeds or --join`);
+      log(
+        'error',
+        { known, directoryId },
+        `${problem}: was its disk wiped? Add it as a new node: empty its directory, and start it with --seeds or --join`,
+      );
     this.loggedProblems.set(problem, '');
     return false;
   }

@@ -434,7 +434,8 @@ function buildMetadataFacts(
   return {
     topology,
     isConnected: (node) => connections.get(node)?.connected === true,
-    isLeaving: (node) => node.state === 'draining' || isLost(facts, node) || isCostingTolerance(topology, node),
+    isLeaving: (node) =>
+      node.state === 'draining' || isLost(facts, node) || isCostingTolerance(topology, node),
     isVoter: (id) => report === undefined || voters.some(({ node }) => node === id),
   };
 }

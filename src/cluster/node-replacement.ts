@@ -152,7 +152,9 @@ function findNewestReplicas(
 ): ReadonlyMap<number, ReplicaReport> {
   const replicas = [...reports.values()]
     .flatMap(({ groups }) => groups)
-    .toSorted((a, b) => a.term - b.term || Number(a.role === 'leader') - Number(b.role === 'leader'));
+    .toSorted(
+      (a, b) => a.term - b.term || Number(a.role === 'leader') - Number(b.role === 'leader'),
+    );
   return new Map(replicas.map((replica) => [replica.groupId, replica]));
 }
 

@@ -146,7 +146,8 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
 /** Logs the remedy when this node learns that it was removed, and again after each restart. */
 function logRemoval(log: Log, own: number, before: Topology, after: Topology): void {
   const removal = describeRemoval(after, own);
-  if (removal !== undefined && describeRemoval(before, own) === undefined) log('error', {}, removal);
+  if (removal !== undefined && describeRemoval(before, own) === undefined)
+    log('error', {}, removal);
 }
 
 function createMetadataService(

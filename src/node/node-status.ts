@@ -161,7 +161,8 @@ export class NodeStatus {
       runAsMicrotask(() => {
         statusRequests.clear();
       });
-    const request = statusRequests.get(address) ?? components.infrastructure.link.getStatus(address);
+    const request =
+      statusRequests.get(address) ?? components.infrastructure.link.getStatus(address);
     statusRequests.set(address, request);
     return request;
   }

@@ -9,7 +9,11 @@ import { invalid } from '../../src/errors.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { changePermissions } from '../../src/meta/commands/permission-commands.js';
 import type { PermissionCommand } from '../../src/meta/commands/permission-schema.js';
-import { parseMetaCommand, type MetaCommand, type MetaResult } from '../../src/meta/commands/schema.js';
+import {
+  parseMetaCommand,
+  type MetaCommand,
+  type MetaResult,
+} from '../../src/meta/commands/schema.js';
 import { emptyTopology } from '../../src/meta/topology/topology.js';
 import { clusterOf } from '../meta/clusters.js';
 
@@ -54,7 +58,11 @@ describe('creating the initial administrator and enabling access control', () =>
     const others: MetaCommand[] = [{ kind: 'setWeight', node: 1, weight: 5 }];
     let isKilled = true;
     const submit = (command: MetaCommand, ifVersion = 0): MetaResult => {
-      const applied = applyCommand(topology, { command, ...(ifVersion > 0 && { ifVersion }) }, rights);
+      const applied = applyCommand(
+        topology,
+        { command, ...(ifVersion > 0 && { ifVersion }) },
+        rights,
+      );
       ({ topology, rights } = applied);
       return applied.result;
     };

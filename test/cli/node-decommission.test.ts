@@ -1,6 +1,9 @@
 import { expect } from 'chai';
 import { buildTopologyReply } from '../../src/api/admin-service.js';
-import { findDecommissionObstacle, findNamedNodes } from '../../src/cli/cluster/node-decommission.js';
+import {
+  findDecommissionObstacle,
+  findNamedNodes,
+} from '../../src/cli/cluster/node-decommission.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
 import { gatherOverview } from '../../src/overview/overview.js';
 import { down, drain, metadataOn, spareCluster } from '../cluster/controller/decision-cases.js';

@@ -11,7 +11,13 @@ type Replace = CommandOf<'replaceNode'>;
 
 /** The command for an empty directory at the addresses that node 3 had first. */
 function replaceOf(node: number, fields: Partial<Replace> = {}): Replace {
-  return { ...joinOf(3), kind: 'replaceNode', node, directoryId: directoryOf(1000 + node), ...fields };
+  return {
+    ...joinOf(3),
+    kind: 'replaceNode',
+    node,
+    directoryId: directoryOf(1000 + node),
+    ...fields,
+  };
 }
 
 const three = clusterOf(3, { shards: 2, level: 5 });
@@ -44,7 +50,10 @@ describe('the metadata command replaceNode', () => {
 
   it('D99: returns the same id when it is repeated, and never revives a replaced directory', () => {
     const once = after(wiped, replaceOf(3));
-    expect(apply(once, replaceOf(3)).result).to.deep.include({ changed: false, issued: { node: 4 } });
+    expect(apply(once, replaceOf(3)).result).to.deep.include({
+      changed: false,
+      issued: { node: 4 },
+    });
     const twice = after(once, down(4), replaceOf(4));
     expect(findNode(twice, 5)?.peerAddress).to.equal('node-3:7401');
     expect(reasonOf(apply(twice, replaceOf(3)).result)).to.equal('nodeRemoved');
@@ -115,7 +124,9 @@ async function admit(situation: Situation): Promise<string> {
       topology,
       fetchStatus: (address) => {
         const id = answering.find((each) => address === `node-${each}:7400`);
-        return id === undefined ? Promise.reject(new Error('refused')) : Promise.resolve(reportOf(id));
+        return id === undefined
+          ? Promise.reject(new Error('refused'))
+          : Promise.resolve(reportOf(id));
       },
       submit: (command) => {
         const { result } = apply(newer, parseMetaCommand(command, nowMs));

@@ -226,7 +226,11 @@ function addChangeCommand(cluster: Command): void {
       .command('change <json>')
       .description('send one command, as JSON, to the metadata group'),
   )
-    .option('--if-version <n>', 'apply the change only if the map version (see `cluster version`) is still this one; 0 accepts any', '0')
+    .option(
+      '--if-version <n>',
+      'apply the change only if the map version (see `cluster version`) is still this one; 0 accepts any',
+      '0',
+    )
     .action((json: string, flags: ChangeFlags) => {
       const ifVersion = parseInteger('--if-version', flags.ifVersion, 0, Number.MAX_SAFE_INTEGER);
       return withClient(flags, (client) =>

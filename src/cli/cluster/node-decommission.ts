@@ -50,7 +50,7 @@ async function decommission(
   let version = 0;
   for (const node of leaving) ({ version } = await client.changeCluster({ kind: 'drain', node }));
   const shown = new Map<number, string>();
-  for (let left = ids; left.length > 0; ) {
+  for (let left = ids; left.length > 0;) {
     const topology = await client.topology();
     // The node that answers may not have seen the drains yet.
     for (const id of topology.version < version ? [] : left) {

@@ -298,7 +298,8 @@ export function applyRemoveNode(
   const left = describeNodeReplicas(topology, node);
   const problem = command.force ? checkNotLastReplica(topology, node) : checkNodeEmpty(node, left);
   if (problem !== undefined) return problem;
-  const result = left.length === 0 ? 'had no replicas' : `forced: copies given up: ${left.join(', ')}`;
+  const result =
+    left.length === 0 ? 'had no replicas' : `forced: copies given up: ${left.join(', ')}`;
   const { topology: recorded, id: operation } = removeNode(topology, node, result, command.nowMs);
   return changed(recorded, { operation });
 }

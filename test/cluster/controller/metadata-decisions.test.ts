@@ -84,7 +84,8 @@ describe("the cluster controller's decisions about the members of the metadata R
       expected: ['metadata: 1, 2, 3'],
     },
     {
-      title: 'D101: keeps 5 members while only one is down, because 3 would survive no more failures',
+      title:
+        'D101: keeps 5 members while only one is down, because 3 would survive no more failures',
       topology: after(spareCluster(), metadataOn(1, 2, 3, 4, 5), down(5)),
       metadata: { voters: replicasOn(1, 2, 3, 4, 5) },
       silent: { 5: 10_000 },

@@ -42,7 +42,9 @@ function waitForRemoval(cluster: LocalCluster, server: number): Promise<void> {
   return cluster.waitFor(`server ${server} reports its removal`, waitMs, async () => {
     const url = `http://${cluster.node(server).httpAddress}/readyz`;
     const reply = await fetch(url).catch(() => undefined);
-    return reply?.status === 503 && /was removed.*delete its data directory/.test(await reply.text());
+    return (
+      reply?.status === 503 && /was removed.*delete its data directory/.test(await reply.text())
+    );
   });
 }
 
@@ -103,7 +105,7 @@ describe('a cluster whose nodes lose their disks, leave and join', function () {
 
   it('shrinks from five nodes to three with `node decommission`, which can be interrupted and repeated', async () => {
     const { cluster } = running;
-    for (let n = 0; n < 2; n++) await cluster.addNode({ join: cluster.endpoints.join(",") });
+    for (let n = 0; n < 2; n++) await cluster.addNode({ join: cluster.endpoints.join(',') });
     await waitForVoters(cluster, [1, 5, 6, 7, 8]);
     const args = ['node', 'decommission', '1', cluster.node(2).clientAddress];
     await quorate.run(args, '', (out, child) => out !== '' && child.kill('SIGKILL'));

@@ -93,7 +93,13 @@ export class SimNode {
   /** True if a fault was injected into this process, so that its failure is expected. */
   private mayFail = false;
 
-  constructor(world: NodeWorld, place: number, joins: readonly string[], random: SimRandom, host = place) {
+  constructor(
+    world: NodeWorld,
+    place: number,
+    joins: readonly string[],
+    random: SimRandom,
+    host = place,
+  ) {
     this.world = world;
     this.place = place;
     this.host = host;
