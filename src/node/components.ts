@@ -85,9 +85,7 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
   host.getKnownGeneration = (group) => getGroupGeneration(view.topology, group);
   infrastructure.forwarder.cluster = () => clusterIdentityOf(view.topology);
   const onTopology = (topology: Topology, local?: Permissions): void => {
-    const isNewer = topology.version > view.version;
-    if (isNewer) logRemoval(log, own, view.topology, topology);
-    view.update(topology);
+    const isNewer = updateView(view, topology, own, log);
     // Refresh even if the topology is not new: another node may have delivered it before the local
     // metadata replica had the permissions.
     permissions.refresh(local);
@@ -143,11 +141,17 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
   };
 }
 
-/** Logs the remedy when this node learns that it was removed, and again after each restart. */
-function logRemoval(log: Log, own: number, before: Topology, after: Topology): void {
-  const removal = describeRemoval(after, own);
-  if (removal !== undefined && describeRemoval(before, own) === undefined)
+/**
+ * Adopts a topology if it is newer, and returns whether it was. Logs the remedy when this node learns
+ * that it was removed, and again after each restart.
+ */
+function updateView(view: ClusterView, topology: Topology, own: number, log: Log): boolean {
+  if (topology.version <= view.version) return false;
+  const removal = describeRemoval(topology, own);
+  if (removal !== undefined && describeRemoval(view.topology, own) === undefined)
     log('error', {}, removal);
+  view.update(topology);
+  return true;
 }
 
 function createMetadataService(

@@ -11,6 +11,7 @@ import { emptyPermissions, type Permissions } from '../../auth/permissions.js';
 import { applyInit } from './init-command.js';
 import {
   commandVersion,
+  type CommandOf,
   type MetaCommand,
   type MetaResult,
   type DecodedCommand,
@@ -54,6 +55,17 @@ import { applyMergeShard, applyRemoveShard, applySplitShard } from './merge-spli
 import type { Topology } from '../topology/topology.js';
 
 type TopologyCommand = Exclude<MetaCommand, PermissionCommand>;
+type NodeCommand = CommandOf<
+  | 'addNode'
+  | 'replaceNode'
+  | 'setNodeState'
+  | 'setWeight'
+  | 'setLabels'
+  | 'drain'
+  | 'undrain'
+  | 'removeNode'
+  | 'moveNode'
+>;
 type MigrationCommand = Extract<
   MetaCommand,
   {
@@ -150,21 +162,15 @@ function applyTopologyCommand(
   if (command.kind === 'hash') return unchanged();
   switch (command.kind) {
     case 'addNode':
-      return applyAddNode(topology, command);
     case 'replaceNode':
-      return applyReplaceNode(topology, command);
     case 'setNodeState':
-      return applySetNodeState(topology, command);
     case 'setWeight':
-      return applySetWeight(topology, command);
     case 'setLabels':
-      return applySetLabels(topology, command);
     case 'drain':
-      return applyDrain(topology, command);
     case 'undrain':
-      return applyUndrain(topology, command);
     case 'removeNode':
-      return applyRemoveNode(topology, command);
+    case 'moveNode':
+      return applyNodeCommand(topology, command);
     case 'addReplica':
       return applyAddReplica(topology, command);
     case 'removeReplica':
@@ -205,10 +211,31 @@ function applyTopologyCommand(
       return applyPinFilled(topology, command);
     case 'pinGone':
       return applyPinGone(topology, command);
-    case 'moveNode':
-      return applyMoveNode(topology, command);
     case 'setLevel':
       return applySetLevel(topology, command.level);
+  }
+}
+
+function applyNodeCommand(topology: Topology, command: NodeCommand): CommandEffect {
+  switch (command.kind) {
+    case 'addNode':
+      return applyAddNode(topology, command);
+    case 'replaceNode':
+      return applyReplaceNode(topology, command);
+    case 'setNodeState':
+      return applySetNodeState(topology, command);
+    case 'setWeight':
+      return applySetWeight(topology, command);
+    case 'setLabels':
+      return applySetLabels(topology, command);
+    case 'drain':
+      return applyDrain(topology, command);
+    case 'undrain':
+      return applyUndrain(topology, command);
+    case 'removeNode':
+      return applyRemoveNode(topology, command);
+    case 'moveNode':
+      return applyMoveNode(topology, command);
   }
 }
 
