@@ -43,7 +43,10 @@ const importRules: readonly ImportRule[] = [
   { from: 'raft', may: [] },
   { from: 'proto', may: [] },
   { from: 'storage', may: ['raft'] },
-  { from: 'src/client', may: ['src/errors.ts', 'proto', 'src/auth', 'src/wire', 'src/slots'] },
+  {
+    from: 'src/client',
+    may: ['src/errors.ts', 'src/config/address.ts', 'proto', 'src/auth', 'src/wire', 'src/slots'],
+  },
   // The dashboard's page runs in a browser.
   { from: 'src/dashboard/web', may: ['src/dashboard/protocol.ts', 'src/slots'] },
   // Only `quorate server` loads the server's entry point.

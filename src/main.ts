@@ -128,6 +128,13 @@ async function serve(
   onIdentity: (nodeId: number) => void,
 ): Promise<void> {
   tuneRuntime();
+  // A starting node has no leadership or requests to hand over, and its storage survives an exit at
+  // any point. It needs a handler, because process 1 of a container ignores signals without one.
+  const exitWhileStarting = (): void => {
+    log('info', {}, 'stopped while starting');
+    process.exit();
+  };
+  process.on('SIGTERM', exitWhileStarting).on('SIGINT', exitWhileStarting);
   let node: QuorateNode;
   try {
     // Imported lazily, because a supervisor needs neither RocksDB nor the services.
@@ -143,7 +150,9 @@ async function serve(
     exitOnFatalError(log, error);
     return;
   }
-  await waitForStop(node, log);
+  const stopped = waitForStop(node, log);
+  process.off('SIGTERM', exitWhileStarting).off('SIGINT', exitWhileStarting);
+  await stopped;
   log('info', {}, 'stopping: handing leadership over');
   await node.close();
   log('info', {}, 'stopped');

@@ -2,7 +2,7 @@
 import type { Command } from 'commander';
 import { QuorateClient, SessionToken, type ClientOptions } from '../client/index.js';
 import { ReadLevel } from '../../proto/messages.js';
-import { parseAddress } from '../config/address.js';
+import { completeClientAddress } from '../config/address.js';
 import { parseDurationMs } from './duration.js';
 import { UsageError, type OutputFormat } from './output.js';
 
@@ -53,13 +53,13 @@ export function parseOutputFormat(text: string): OutputFormat {
 }
 
 export function parseEndpoints(text: string): readonly string[] {
-  const endpoints = text.split(',').map((part) => part.trim());
-  for (const endpoint of endpoints) {
-    if (parseAddress(endpoint) === undefined) {
-      throw new UsageError(`--endpoints: '${endpoint}' is not host:port (e.g. ${defaultEndpoint})`);
-    }
-  }
-  return endpoints;
+  return text.split(',').map((part) => {
+    const endpoint = completeClientAddress(part.trim());
+    if (endpoint !== undefined) return endpoint;
+    throw new UsageError(
+      `--endpoints: '${part.trim()}' is not host:port or a host (e.g. ${defaultEndpoint})`,
+    );
+  });
 }
 
 /** Calls `run` with a new client, and closes the client afterwards, even if `run` fails. */

@@ -1,4 +1,5 @@
 /** The options of `QuorateClient` and of its operations. */
+import { completeClientAddress } from '../config/address.js';
 import type { AuthOptions } from './connections.js';
 import type { SessionToken } from './session-token.js';
 
@@ -12,8 +13,8 @@ export interface ClientOptions extends AuthOptions {
   /** The authentication token from `quorate auth token add`. */
   readonly authToken?: string;
   /**
-   * The `host:port` client addresses of one or more nodes. The client discovers the other nodes
-   * through them.
+   * The `host:port` client addresses of one or more nodes; the default port is 7400. The client
+   * discovers the other nodes through them.
    */
   readonly endpoints: readonly string[];
   /** The timeout of an operation including its retries. Defaults to 10 s, and is capped at 45 s. */
@@ -23,6 +24,21 @@ export interface ClientOptions extends AuthOptions {
    * Defaults to true. If false, each operation is a separate RPC.
    */
   readonly batching?: boolean;
+}
+
+/** Returns the endpoints as host:port. Throws RangeError if there are none or one is malformed. */
+export function completeEndpoints(endpoints: readonly string[]): readonly string[] {
+  if (!(endpoints instanceof Array) || endpoints.length === 0)
+    throw new RangeError(
+      "endpoints must name at least one node, as in { endpoints: ['127.0.0.1:7400'] }",
+    );
+  return endpoints.map((text) => {
+    const endpoint = typeof text === 'string' ? completeClientAddress(text) : undefined;
+    if (endpoint !== undefined) return endpoint;
+    throw new RangeError(
+      `endpoints must be host:port or a host (e.g. 127.0.0.1:7400), got '${text}'`,
+    );
+  });
 }
 
 export interface OperationOptions {

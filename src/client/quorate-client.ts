@@ -40,6 +40,7 @@ import type {
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
 import {
+  completeEndpoints,
   timeoutMsMax,
   type ClientOptions,
   type CommandOptions,
@@ -109,15 +110,15 @@ export class QuorateClient {
   private lastChangedTopologyVersion = 0;
 
   constructor(options: ClientOptions) {
-    const { endpoints, timeoutMs = 10_000, batching = true, authToken, ...rest } = { ...options };
+    const {
+      endpoints: given,
+      timeoutMs = 10_000,
+      batching = true,
+      authToken,
+      ...rest
+    } = { ...options };
     const access = authToken === undefined ? rest : { ...rest, token: authToken };
-    if (!(endpoints instanceof Array) || endpoints.length === 0)
-      throw new RangeError(
-        "endpoints must name at least one node, as in { endpoints: ['127.0.0.1:7400'] }",
-      );
-    const malformed = endpoints.find((endpoint) => !/^.+:\d{1,5}$/.test(endpoint));
-    if (malformed !== undefined)
-      throw new RangeError(`endpoints must be host:port (e.g. 127.0.0.1:7400), got '${malformed}'`);
+    const endpoints = completeEndpoints(given);
     checkAuthToken(access, endpoints);
     this.timeoutMs = Math.min(timeoutMs, timeoutMsMax);
     this.batching = batching;

@@ -1,4 +1,5 @@
 /** Parses and formats network addresses of the form host:port. */
+import { isIPv6 } from 'node:net';
 
 export interface Address {
   readonly host: string;
@@ -9,13 +10,48 @@ export interface Address {
 /** The default Redis port is the client port minus this offset, for example 7379 for 7400. */
 export const redisPortOffset = 21;
 
-/** Parses "127.0.0.1:7400", "node-1:7400" or "[::1]:7400". Returns undefined for any other form. */
-export function parseAddress(text: string): Address | undefined {
-  const match = /^(?:\[([0-9a-fA-F:.]+)\]|([^:[\]\s]+)):(\d{1,5})$/.exec(text);
+/**
+ * The ports of addresses that are given without one. `redisPlain`, for Redis clients without
+ * cluster mode, is the usual port of Redis.
+ */
+export const defaultPorts = {
+  client: 7400,
+  peer: 7401,
+  http: 7402,
+  redis: 7400 - redisPortOffset,
+  redisPlain: 6379,
+} as const;
+
+/**
+ * Parses "127.0.0.1:7400", "node-1:7400" or "[::1]:7400". With `defaultPort` the port may be left
+ * out, but an IPv6 address still needs brackets, because "::1:7400" would be ambiguous. Returns
+ * undefined for any other form.
+ */
+export function parseAddress(text: string, defaultPort?: number): Address | undefined {
+  const match = /^(?:\[([0-9a-fA-F:.]+)\]|([^:[\]\s]+))(?::(\d{1,5}))?$/.exec(text);
   const host = match?.[1] ?? match?.[2];
-  const port = Number(match?.[3]);
+  const port = Number(match?.[3] ?? defaultPort);
   if (host === undefined || !(port <= 65_535)) return undefined;
+  // A number alone is a port without a host, and the other characters belong to a list or a URL.
+  if (match?.[3] === undefined && /^\d+$|[,/=@]/.test(host)) return undefined;
   return { host, port };
+}
+
+/** Parses a host without a port: a name, or an IP address with or without brackets. */
+export function parseHost(text: string): string | undefined {
+  if (isIPv6(text)) return parseAddress(`[${text}]:0`)?.host;
+  return parseAddress(text) === undefined ? parseAddress(text, 0)?.host : undefined;
+}
+
+/** Returns true for the addresses that stand for all interfaces of a machine. */
+export function isWildcardHost(host: string): boolean {
+  return host === '0.0.0.0' || host === '::';
+}
+
+/** Returns a client address as host:port, adding the default port, or undefined if it is malformed. */
+export function completeClientAddress(text: string): string | undefined {
+  const address = parseAddress(text, defaultPorts.client);
+  return address && formatAddress(address);
 }
 
 export function formatAddress({ host, port }: Address): string {

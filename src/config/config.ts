@@ -7,7 +7,8 @@ import { readFileSync } from 'node:fs';
 import { parse as parseToml, TomlError } from 'smol-toml';
 import { z } from 'zod';
 import { MiB } from '../bytes.js';
-import { formatAddress, parseAddress, type Address } from './address.js';
+import { completeClientAddress, defaultPorts, formatAddress } from './address.js';
+import { isWildcardHost, parseAddress, parseHost, type Address } from './address.js';
 import {
   detectResources,
   resolveSizingOptions,
@@ -68,22 +69,36 @@ const instanceCountOption = z.unknown().transform((value, context): number | 'au
   return z.NEVER;
 });
 
-const addressOption = z.unknown().transform((value, context) => {
-  const parsed = typeof value === 'string' ? parseAddress(value) : undefined;
-  if (parsed !== undefined) return parsed;
+const addressOption = (
+  defaultPort: number,
+): z.ZodPipe<z.ZodUnknown, z.ZodTransform<Address, unknown>> =>
+  z.unknown().transform((value, context) => {
+    const parsed = typeof value === 'string' ? parseAddress(value, defaultPort) : undefined;
+    if (parsed !== undefined) return parsed;
+    context.addIssue({
+      code: 'custom',
+      message: `must be host:port or a host (e.g. 127.0.0.1:${defaultPort} or [::1]), got ${formatValue(value)}`,
+    });
+    return z.NEVER;
+  });
+
+const advertisedHostOption = z.unknown().transform((value, context) => {
+  const host = typeof value === 'string' ? parseHost(value) : undefined;
+  if (host !== undefined && !isWildcardHost(host)) return host;
   context.addIssue({
     code: 'custom',
-    message: `must be host:port (e.g. 127.0.0.1:7400), got ${formatValue(value)}`,
+    message: `must be the name or IP address at which others reach this node, without a port, got ${formatValue(value)}`,
   });
   return z.NEVER;
 });
 
-const addressOrOffOption = z.unknown().transform((value, context) => {
-  const parsed = typeof value === 'string' ? parseAddress(value) : undefined;
-  if (value === 'off' || parsed !== undefined) return parsed ?? 'off';
+const redisAddressOption = z.unknown().transform((value, context) => {
+  if (value === 'off') return value;
+  const parsed = typeof value === 'string' ? parseAddress(value, defaultPorts.redis) : undefined;
+  if (parsed !== undefined) return parsed;
   context.addIssue({
     code: 'custom',
-    message: `must be host:port or off, got ${formatValue(value)}`,
+    message: `must be host:port, a host or off, got ${formatValue(value)}`,
   });
   return z.NEVER;
 });
@@ -129,14 +144,14 @@ const membersOption = z.unknown().transform((value, context): readonly ClusterMe
   return parsed.filter((member) => member !== undefined);
 });
 
-/** Parses a comma-separated list of addresses, such as "10.0.0.1:7400,10.0.0.2:7400". */
+/** Parses a comma-separated list of addresses, such as "10.0.0.1:7400,node-2", into host:port. */
 const addressListOption = z.unknown().transform((value, context): readonly string[] => {
   const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [''];
-  const bad = parts.find((part) => parseAddress(part) === undefined);
-  if (bad === undefined) return parts;
+  const bad = parts.find((part) => completeClientAddress(part) === undefined);
+  if (bad === undefined) return parts.flatMap((part) => completeClientAddress(part) ?? []);
   context.addIssue({
     code: 'custom',
-    message: `must list host:port, separated by commas, got ${formatValue(bad)}`,
+    message: `must list host:port or hosts, separated by commas, got ${formatValue(bad)}`,
   });
   return z.NEVER;
 });
@@ -155,8 +170,8 @@ const labelListOption = z.unknown().transform((value, context): readonly string[
 
 function parseMember(part: string): ClusterMember | undefined {
   const match = /^(\d+)=([^/]+)\/([^/]+)$/.exec(part);
-  const peer = parseAddress(match?.[2] ?? '');
-  const client = parseAddress(match?.[3] ?? '');
+  const peer = parseAddress(match?.[2] ?? '', defaultPorts.peer);
+  const client = parseAddress(match?.[3] ?? '', defaultPorts.client);
   const node = Number(match?.[1]);
   if (peer === undefined || client === undefined || !(node >= 1)) return undefined;
   return { node, peer, client };
@@ -185,29 +200,34 @@ const configSchema = z
       .describe(
         'number of nodes to run as one service, or auto for one per core (default: one node)',
       ),
-    clientAddress: addressOption
-      .default({ host: '127.0.0.1', port: 7400 })
+    advertiseHost: advertisedHostOption
+      .optional()
+      .describe(
+        'name or IP address at which others reach this node; the host of the client, peer, HTTP and Redis addresses that are not given (default: 127.0.0.1)',
+      ),
+    clientAddress: addressOption(defaultPorts.client)
+      .default({ host: '127.0.0.1', port: defaultPorts.client })
       .describe('host:port that this node listens on and advertises for gRPC clients'),
-    peerAddress: addressOption
-      .default({ host: '127.0.0.1', port: 7401 })
+    peerAddress: addressOption(defaultPorts.peer)
+      .default({ host: '127.0.0.1', port: defaultPorts.peer })
       .describe('host:port that this node listens on and advertises for Raft traffic'),
     listenHost: patternOption(/^\S*$/, 'must be the address of an interface')
       .default('')
       .describe(
-        'interface for the client, peer and Redis ports, such as 0.0.0.0 (default: the host of each address)',
+        'interface for the client, peer and Redis ports, such as 0.0.0.0, and for the HTTP port if it is on --advertise-host (default: the host of each address)',
       ),
-    httpAddress: addressOption
-      .default({ host: '127.0.0.1', port: 7402 })
+    httpAddress: addressOption(defaultPorts.http)
+      .default({ host: '127.0.0.1', port: defaultPorts.http })
       .describe('host:port of /metrics, /healthz and /readyz'),
-    redisAddress: addressOrOffOption
+    redisAddress: redisAddressOption
       .optional()
       .describe('host:port for Redis Cluster clients, or off (default: the client port minus 21)'),
-    redisAnnounce: addressOption
+    redisAnnounce: addressOption(defaultPorts.redis)
       .optional()
       .describe(
         'host:port advertised to Redis Cluster clients, for example behind NAT (default: --redis-address)',
       ),
-    redisPlainAddress: addressOption
+    redisPlainAddress: addressOption(defaultPorts.redisPlain)
       .optional()
       .describe('host:port for Redis clients without cluster mode (default: none)'),
     redisFlush: booleanOption
@@ -463,7 +483,7 @@ export function loadConfig(sources: ConfigSources, machine: Resources = detectRe
     setOption(name, readEnvironmentVariable(sources.environment, from), from);
   }
   for (const [name, value] of Object.entries(sources.flags)) setOption(name, value, `flag ${name}`);
-  const checked = configSchema.safeParse(merged);
+  const checked = configSchema.safeParse({ ...listAdvertisedAddresses(merged), ...merged });
   if (checked.success && problems.length === 0)
     return Object.freeze({ ...checked.data, ...resolveSizingOptions(checked.data, machine) });
   // If the file could not be read, do not report missing options, because the file may define them.
@@ -473,6 +493,33 @@ export function loadConfig(sources: ConfigSources, machine: Resources = detectRe
       problems.push(...formatIssue(issue, origins));
   }
   throw new ConfigInvalid(problems);
+}
+
+/**
+ * Returns the address options that follow from --advertise-host. The Redis address needs none,
+ * because it follows the client address.
+ */
+function listAdvertisedAddresses(given: Record<string, unknown>): Record<string, string> {
+  const host = advertisedHostOption.safeParse(given['advertiseHost']).data;
+  if (host === undefined) return {};
+  return {
+    clientAddress: formatAddress({ host, port: defaultPorts.client }),
+    peerAddress: formatAddress({ host, port: defaultPorts.peer }),
+    httpAddress: formatAddress({ host, port: defaultPorts.http }),
+  };
+}
+
+/**
+ * Returns the address on which the HTTP port listens. It obeys --listen-host only if it is on the
+ * advertised host, so that an HTTP port on loopback stays private.
+ */
+export function resolveHttpListenAddress({
+  httpAddress,
+  advertiseHost,
+  listenHost,
+}: Pick<Config, 'httpAddress' | 'advertiseHost' | 'listenHost'>): Address {
+  const obeys = listenHost !== '' && httpAddress.host === advertiseHost;
+  return obeys ? { ...httpAddress, host: listenHost } : httpAddress;
 }
 
 function readConfigFile(path: string | undefined, problems: string[]): Record<string, unknown> {

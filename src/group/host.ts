@@ -99,6 +99,7 @@ export type HostedGroup = Pick<
   | 'getStats'
   | 'hash'
   | 'hashAt'
+  | 'readIndex'
   | 'leaderNode'
   | 'catchUps'
 >;

@@ -147,7 +147,7 @@ export class InstanceProcess {
     const description = `instance ${instance} has ended with ${signal ?? `exit code ${code}`}`;
     this.child = undefined;
     this.node = undefined;
-    // Dying from a stop signal is not a failure: a node that is still starting has no signal
+    // Dying from a stop signal is not a failure: a node that is still loading has no signal
     // handler, and no leadership to transfer.
     this.hasFailed = code !== 0 && !stopSignals.some((each) => each === signal);
     for (const finish of this.pendingRequests.values()) finish(new Error(description));

@@ -5,8 +5,8 @@
  * instead of 7400. The functions are pure.
  */
 import { join } from 'node:path';
-import { formatAddress, redisPortOffset, type Address } from '../config/address.js';
-import type { Config } from '../config/config.js';
+import { formatAddress, isWildcardHost, redisPortOffset, type Address } from '../config/address.js';
+import { resolveHttpListenAddress, type Config } from '../config/config.js';
 
 /**
  * The port offset between consecutive instances. By default the client, peer and HTTP ports are
@@ -15,7 +15,6 @@ import type { Config } from '../config/config.js';
  */
 const portOffsetPerInstance = 4;
 const portMax = 65_535;
-const wildcardHosts = new Set(['0.0.0.0', '::']);
 
 export interface InstancePort extends Address {
   /** The number of the instance on its host, starting at 1. */
@@ -63,7 +62,8 @@ export function listInstancePorts(host: Config, instance: number): readonly Inst
   ).flatMap((option) => {
     const address = config[option] ?? (option === 'redisAddress' ? redis : 'off');
     if (address === 'off' || address.port <= 0) return [];
-    const at = listenHost === '' || option === 'httpAddress' ? address.host : listenHost;
+    const at =
+      option === 'httpAddress' ? resolveHttpListenAddress(config).host : listenHost || address.host;
     return { instance, option, host: at, port: address.port, isRequired: address !== redis };
   });
 }
@@ -112,5 +112,5 @@ function checkPortConflicts(ports: readonly InstancePort[]): string | undefined 
 
 function addressesConflict(a: Address, b: Address): boolean {
   if (a.port !== b.port) return false;
-  return a.host === b.host || wildcardHosts.has(a.host) || wildcardHosts.has(b.host);
+  return a.host === b.host || isWildcardHost(a.host) || isWildcardHost(b.host);
 }

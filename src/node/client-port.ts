@@ -1,6 +1,6 @@
 /**
- * Opens and closes a node's client-facing listeners: the gRPC port, the Redis ports, and the HTTP
- * port for health and metrics.
+ * Opens and closes a node's client-facing listeners: the gRPC port and the Redis ports. It also
+ * connects the HTTP port, which is already open, to the node's readiness and metrics.
  */
 import { Caller } from '../auth/access.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
@@ -16,7 +16,7 @@ import {
   type GrpcServer,
 } from '../api/endpoints/relay/grpc-server.js';
 import { watchersMax } from '../api/endpoints/relay/health.js';
-import { HttpEndpoint } from '../api/endpoints/http-endpoint.js';
+import { createMetricsHandler, type HttpEndpoint } from '../api/endpoints/http-endpoint.js';
 import { LeanListener } from '../api/endpoints/lean-listener.js';
 import { StoppablePipelines } from '../api/endpoints/stoppable-pipelines.js';
 import { createBackupReadHandler } from '../api/backup-call.js';
@@ -27,6 +27,7 @@ import type { ClientServices } from './client-services.js';
 import { resolveListenAddress, createMetricsSource } from './infrastructure.js';
 import type { NodeComponents } from './components.js';
 import type { NodeStatus } from './node-status.js';
+import { Readiness } from './readiness.js';
 import { RedisPorts } from './redis-port.js';
 import type { Cancel } from '../observe/clock.js';
 import { LoopDelayWindow } from '../observe/loop-delay.js';
@@ -37,6 +38,8 @@ export interface ClientPortOptions {
   readonly status: NodeStatus;
   readonly services: ClientServices;
   readonly adminMethods: AdminMethods;
+  /** The HTTP port. A simulated node has none. */
+  readonly http: HttpEndpoint | undefined;
 }
 
 /**
@@ -52,15 +55,15 @@ export class ClientPort {
   private readonly eventLoopDelay: LoopDelayWindow;
   private grpc: GrpcServer | undefined;
   private listener: ListeningPort | undefined;
-  private httpEndpoint: HttpEndpoint | undefined;
   private readonly redis: RedisPorts;
   private readonly pipelines: StoppablePipelines;
-  private isShuttingDown = false;
+  private readonly readiness: Readiness;
   private stopHealthUpdates: Cancel = () => undefined;
 
   constructor(options: ClientPortOptions) {
     this.options = options;
     this.redis = new RedisPorts(options);
+    this.readiness = new Readiness(options.components, options.status);
     const { pipeline } = options.services.streamMethods;
     this.pipelines = new StoppablePipelines(pipeline, options.components.clock);
     this.eventLoopDelay = new LoopDelayWindow(options.components.clock);
@@ -71,7 +74,7 @@ export class ClientPort {
    * already in use.
    */
   async open(): Promise<void> {
-    const { components, services, adminMethods, status } = this.options;
+    const { components, services, adminMethods, http } = this.options;
     const { config, clock, infrastructure, accessControl } = components;
     const { limits, deadlines, unaryMethods } = services;
     const streamMethods = { ...services.streamMethods, pipeline: this.pipelines.serve };
@@ -110,22 +113,19 @@ export class ClientPort {
       budget: infrastructure.budget,
       onCall: (path) => infrastructure.meters.startRpc(toMethodLabel(path)),
     });
-    this.httpEndpoint = await HttpEndpoint.open({
-      address: config.httpAddress,
-      metrics: this.createMetrics(),
-      notReadyReason: () =>
-        this.isShuttingDown ? 'the node is shutting down' : status.notReadyReason(),
-      authenticate: (authorization) => {
-        new Caller(accessControl, () => undefined).access(authorization);
-      },
-      tls: infrastructure.tls.ports,
-      budget: infrastructure.budget,
-    });
     await this.redis.open();
+    this.readiness.start();
+    if (http !== undefined) {
+      const authenticate = (authorization: string | undefined): void => {
+        new Caller(accessControl, () => undefined).access(authorization);
+      };
+      http.mount('/metrics', createMetricsHandler(this.createMetrics(), authenticate));
+      http.notReadyReason = () => this.readiness.notReadyReason();
+    }
     const { health } = this.grpc;
     this.stopHealthUpdates = clock.every(healthUpdateIntervalMs, () => {
       const replicas = components.shards.all().map(({ group }) => group);
-      health.update(status.notReadyReason() === undefined, replicas);
+      health.update(this.readiness.notReadyReason() === undefined, replicas);
     });
   }
 
@@ -142,7 +142,7 @@ export class ClientPort {
    * requests.
    */
   markNotServing(): void {
-    this.isShuttingDown = true;
+    this.readiness.markStopping();
     this.stopHealthUpdates();
     this.grpc?.health.markNotServing();
   }
@@ -156,7 +156,7 @@ export class ClientPort {
       this.options.services.peerEndpoint.drain(drainTimeoutMs),
       this.redis.close(),
     ]);
-    await this.httpEndpoint?.close();
+    await this.options.http?.close();
     this.eventLoopDelay.close();
   }
 

@@ -24,6 +24,7 @@ import {
   collectPeerAddresses,
   type InfrastructureOptions,
   type NodeInfrastructure,
+  type SecuredOptions,
 } from './infrastructure.js';
 import { supportedClusterLevel } from '../config/level.js';
 import { getGroupGeneration, type Topology } from '../meta/topology/topology.js';
@@ -71,7 +72,7 @@ export interface NodeComponents {
 }
 
 /** Recovers the node's state from disk and opens its Raft groups. Errors name the remedy. */
-export async function openComponents(options: InfrastructureOptions): Promise<NodeComponents> {
+export async function openComponents(options: SecuredOptions): Promise<NodeComponents> {
   const { config, clock, log, onFatal } = options;
   const infrastructure = await openInfrastructure(options);
   const { node: own, host, engine, raftLog, transport } = infrastructure;

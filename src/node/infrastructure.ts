@@ -39,6 +39,8 @@ export interface InfrastructureOptions {
    * the cluster.
    */
   readonly onIdentity: (nodeId: number) => void;
+  /** Called by the start-up code to say what it is waiting for. `/readyz` shows the latest reason. */
+  readonly onWaiting?: (reason: string) => void;
   /** Called once if the node hits a fatal error and must not acknowledge anything more. */
   readonly onFatal: (error: Error) => void;
   /** The access to disk and network. It defaults to the real ones; the simulator passes its own. */
@@ -89,6 +91,7 @@ async function openStorage(
   { link, meters }: { readonly link: NodeLink; readonly meters: Meters },
 ): Promise<Storage> {
   const { config, platform = realPlatform } = options;
+  options.onWaiting?.('the node is opening its storage engine');
   const engine = await platform.openEngine(config);
   const warning = checkOpenTableFiles(engine.statistics());
   if (warning !== undefined) options.log('warn', {}, warning);
@@ -98,6 +101,7 @@ async function openStorage(
     const identity = platform.openIdentity(config, hasData);
     const topology = await loadInitialTopology(options, { identity, cachedTopology, link });
     options.onIdentity(identity.nodeId);
+    options.onWaiting?.('the node is recovering its Raft log and replicas');
     const raftLog = await RaftLog.open(
       {
         directory: join(config.dataDirectory, 'raft-log'),
@@ -140,7 +144,7 @@ export function segmentSizes({
  * joining node also receives and stores its node id.
  */
 async function loadInitialTopology(
-  { config, log, clock }: InfrastructureOptions,
+  { config, log, clock, onWaiting }: InfrastructureOptions,
   {
     identity,
     cachedTopology,
@@ -156,6 +160,7 @@ async function loadInitialTopology(
   // (api/topology-feed.ts).
   if (addresses.length === 0) return cachedTopology;
   const joining = { addresses, link, clock, log };
+  onWaiting?.(`the node is waiting to join the cluster at ${addresses.join(', ')}`);
   if (identity.nodeId > 0) return cachedTopology ?? (await fetchTopology(joining));
   const joined: JoinResult = await joinCluster(
     {
@@ -201,6 +206,18 @@ export function collectPeerAddresses(
   return addresses;
 }
 
+/** What all ports of a node share. It exists before the rest, because the HTTP port opens first. */
+type PortSecurity = Pick<NodeInfrastructure, 'tls' | 'budget'>;
+
+export type SecuredOptions = InfrastructureOptions & PortSecurity;
+
+/** Loads and verifies the certificate, and creates the connection budget. Errors name the remedy. */
+export async function openPortSecurity(options: InfrastructureOptions): Promise<PortSecurity> {
+  const tls = new NodeTls(options);
+  await tls.verify();
+  return { tls, budget: createConnectionBudget(options) };
+}
+
 function createConnectionBudget({ log, clock }: InfrastructureOptions): ConnectionBudget {
   const refusals = new DenialLog(log, clock);
   return new ConnectionBudget(openFilesMax(), (address) => {
@@ -212,14 +229,9 @@ function createConnectionBudget({ log, clock }: InfrastructureOptions): Connecti
  * Opens the node's storage and creates its transport and Raft host, without listening on any port
  * yet. Errors name the remedy.
  */
-export async function openInfrastructure(
-  options: InfrastructureOptions,
-): Promise<NodeInfrastructure> {
-  const { config, log, clock, onFatal, platform = realPlatform } = options;
+export async function openInfrastructure(options: SecuredOptions): Promise<NodeInfrastructure> {
+  const { config, log, clock, onFatal, tls, budget, platform = realPlatform } = options;
   const meters = new Meters(createStopwatch(clock));
-  const tls = new NodeTls(options);
-  await tls.verify();
-  const budget = createConnectionBudget(options);
   const forwarder = platform.openForwarder(clock, tls.dial);
   const link = new NodeLink(forwarder, clock);
   const { engine, identity, topology, raftLog } = await openStorage(options, { link, meters });

@@ -9,6 +9,8 @@ import { ClusterAdmission } from './cluster-admission.js';
 import { LeaderCalls } from '../router/leader-calls.js';
 import { createStepSender } from '../router/migration-steps.js';
 import type { AdminMethods } from '../api/endpoints/relay/grpc-server.js';
+import { HttpEndpoint } from '../api/endpoints/http-endpoint.js';
+import { resolveHttpListenAddress } from '../config/config.js';
 import { defaultLimits } from '../config/limits.js';
 import { MetadataCalls } from '../router/metadata-calls.js';
 import { TopologyFeed } from '../api/topology-feed.js';
@@ -22,7 +24,7 @@ import { PinDrivers } from '../cluster/migration/pin-drivers.js';
 import { RecoveryReporter } from '../cluster/recovery-reporter.js';
 import { formatAddress } from '../config/address.js';
 import type { Topology } from '../meta/topology/topology.js';
-import type { InfrastructureOptions } from './infrastructure.js';
+import { openPortSecurity, type InfrastructureOptions } from './infrastructure.js';
 import { openComponents, type NodeComponents } from './components.js';
 import { NodeStatus, type MigrationStatsSource } from './node-status.js';
 import { ReplicaAdmin } from './replica-admin.js';
@@ -35,7 +37,7 @@ export type ClientListeners = Pick<ClientPort, 'open' | 'onTopology' | 'markNotS
 type ClientListenersFactory = (options: ClientPortOptions) => ClientListeners;
 
 export interface NodeOptions extends InfrastructureOptions {
-  /** Creates the client listeners. The default uses real sockets; the simulator passes its own. */
+  /** Creates the client listeners. The default uses real sockets; the simulator passes its own, and gets no HTTP port. */
   readonly createPort?: ClientListenersFactory;
 }
 
@@ -58,7 +60,11 @@ export class QuorateNode {
   private readonly pinDrivers: PinDrivers;
   private readonly backupService: BackupService;
 
-  private constructor(components: NodeComponents, createPort: ClientListenersFactory) {
+  private constructor(
+    components: NodeComponents,
+    createPort: ClientListenersFactory,
+    http: HttpEndpoint | undefined,
+  ) {
     const { metadata, view, clock, infrastructure, listClientAddresses, findClientAddress } =
       components;
     this.components = components;
@@ -104,6 +110,7 @@ export class QuorateNode {
       status,
       services,
       adminMethods: this.buildAdminMethods(),
+      http,
     });
     this.controller = this.createController();
     this.addressAnnouncer = this.createAddressAnnouncer();
@@ -115,14 +122,26 @@ export class QuorateNode {
    * remedy.
    */
   static async open(options: NodeOptions): Promise<QuorateNode> {
-    const { config, log } = options;
-    const node = new QuorateNode(
-      await openComponents(options),
-      options.createPort ?? createSocketPort,
-    );
-    node.controller.start();
-    await node.components.infrastructure.host.start();
-    await node.clientPort.open();
+    const { config, log, createPort } = options;
+    const { tls, budget } = await openPortSecurity(options);
+    const address = resolveHttpListenAddress(config);
+    const http = createPort
+      ? undefined
+      : await HttpEndpoint.open({ address, tls: tls.ports, budget });
+    const onWaiting = (reason: string): void => {
+      if (http !== undefined) http.notReadyReason = () => reason;
+    };
+    let node: QuorateNode;
+    try {
+      const components = await openComponents({ ...options, tls, budget, onWaiting });
+      node = new QuorateNode(components, createPort ?? createSocketPort, http);
+      node.controller.start();
+      await components.infrastructure.host.start();
+      await node.clientPort.open();
+    } catch (error) {
+      await http?.close();
+      throw error;
+    }
     const [clients, peers] = [config.clientAddress, config.peerAddress].map(formatAddress);
     log('info', { clients, peers }, 'serving');
     return node;

@@ -32,7 +32,7 @@ import {
   type OwnIdentity,
 } from './handshake.js';
 import { encodeMessage, MalformedMessage, decodeOrReject } from './message-codec.js';
-import type { GroupMessage } from './transport.js';
+import type { GroupMessage, PeerState } from './transport.js';
 
 /**
  * A frame is flushed early once it exceeds this size. Even with the largest entry added, it then stays below
@@ -102,6 +102,8 @@ export function encodeHelloFrame(
 }
 
 export class OutgoingConnection {
+  /** Why the peer refused the latest handshake, if it did. */
+  rejection: PeerState['rejection'];
   connected = false;
   /** The round-trip time of the last ping, in microseconds. */
   roundTripUs = 0;
@@ -296,6 +298,7 @@ export class OutgoingConnection {
     const { node, log } = this.options;
     const reply = decodeOrReject('hello reply', () => helloReplyCodec.decode(bytes));
     const rejection = validateHelloReply(reply, node, this.options);
+    this.rejection = reply.accepted ? undefined : rejection;
     if (rejection !== undefined) {
       const { code, message: reason } = rejection;
       // Log each reason only once, because the connection is retried indefinitely.

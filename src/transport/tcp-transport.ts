@@ -198,7 +198,8 @@ export class TcpTransport implements Transport {
   peers(): readonly PeerState[] {
     return [...this.outgoing].map(([node, connection]) => {
       const { connected, roundTripUs, wallMs, level, redisAddress, ledShards } = connection;
-      return { node, connected, roundTripUs, wallMs, level, redisAddress, ledShards };
+      const { rejection } = connection;
+      return { node, connected, rejection, roundTripUs, wallMs, level, redisAddress, ledShards };
     });
   }
 

@@ -65,6 +65,8 @@ export interface TransportReceiver {
 export interface PeerState {
   readonly node: NodeId;
   readonly connected: boolean;
+  /** Why the peer refused this node's latest handshake, if it did. */
+  readonly rejection?: { readonly code: string; readonly message: string } | undefined;
   /** The round-trip time of the last ping, in microseconds. */
   readonly roundTripUs: number;
   /** The peer's current wall-clock time, estimated from the last ping. It is undefined while disconnected. */

@@ -108,7 +108,7 @@ describe('the server configuration', () => {
 
   it('reports all invalid options of a file at once, each with what is allowed and what was given', () => {
     const path = file(
-      'tickMs = "soon"\nclientAddress = "nowhere"\nengine = "paper"\nleases = 3\nnoSuchOption = 1\n',
+      'tickMs = "soon"\nclientAddress = "no where"\nengine = "paper"\nleases = 3\nnoSuchOption = 1\n',
     );
     const problems = collectProblems(sources({ file: path }));
     expect(problems).to.have.length(5);
@@ -117,7 +117,7 @@ describe('the server configuration', () => {
     expect(all)
       .to.contain('clientAddress')
       .and.contain('must be host:port')
-      .and.contain('"nowhere"');
+      .and.contain('"no where"');
     expect(all).to.contain('engine').and.contain('rocksdb, memory');
     expect(all).to.contain('leases').and.contain('true or false');
     expect(all).to.contain(`noSuchOption (from ${path}): unknown option`);
@@ -172,7 +172,7 @@ describe('the server configuration', () => {
 
   it('reports a malformed list option only as invalid, and not also as missing', () => {
     const { initialCluster: _, nodeId: __, ...flags } = required;
-    const problems = collectProblems(sources({ flags: { ...flags, join: 'nowhere' } }));
+    const problems = collectProblems(sources({ flags: { ...flags, join: 'nowhere:' } }));
     expect(problems).to.have.length(1);
     expect(problems[0]).to.match(/^join/);
   });
@@ -207,7 +207,7 @@ describe('the server configuration', () => {
     );
     expect(both).to.match(/join.*: excludes initialCluster/);
     expect(both).to.match(/join.*: excludes nodeId/);
-    expect(collectProblems(sources({ flags: { ...joining, join: 'somewhere' } })).join()).to.match(
+    expect(collectProblems(sources({ flags: { ...joining, join: 'some where' } })).join()).to.match(
       /join.*: must list host:port/,
     );
     expect(collectProblems(sources({ flags: { ...joining, labels: 'host' } })).join()).to.match(

@@ -1,7 +1,9 @@
 /**
- * Serves the HTTP port: `/metrics` for Prometheus, and `/healthz` and `/readyz` for load balancers.
+ * Serves the HTTP port: `/healthz` and `/readyz` for probes and load balancers, and the paths that
+ * are mounted on it, such as `/metrics`. The port opens before the rest of the node, so that probes
+ * can tell a node that waits or recovers from a dead one.
  */
-import { createServer, type Server } from 'node:http';
+import { createServer, type IncomingMessage, type Server, type ServerResponse } from 'node:http';
 import type { AddressInfo, Server as NetServer, Socket } from 'node:net';
 import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
@@ -10,16 +12,13 @@ import { formatAddress } from '../../config/address.js';
 import { messageOf } from '../../errors.js';
 import type { Metrics } from '../../observe/metrics.js';
 
+export type HttpHandler = (
+  request: IncomingMessage,
+  response: ServerResponse,
+) => void | Promise<void>;
+
 export interface HttpEndpointOptions {
   readonly address: Address;
-  readonly metrics: Metrics;
-  /** Returns the reason why the node cannot serve requests now, or undefined if it is ready. */
-  readonly notReadyReason: () => string | undefined;
-  /**
-   * Checks the `authorization` header of a metrics request. Throws KvError if permissions are
-   * enabled and the user is unknown.
-   */
-  readonly authenticate: (authorization: string | undefined) => void;
   /** The TLS settings. Without them the port accepts only plaintext. */
   readonly tls?: TlsPorts | undefined;
   /**
@@ -52,11 +51,23 @@ function limitPipelining(server: Server): void {
 }
 
 export class HttpEndpoint {
+  /**
+   * Returns the reason why the node cannot serve requests now, or undefined if it is ready. The
+   * node replaces this function as its start proceeds.
+   */
+  notReadyReason: () => string | undefined = () => 'the node is starting';
   /** The server that owns the listening socket: the HTTP server itself, or its TLS front end. */
   private readonly listeningServer: NetServer;
   private readonly sockets = new Set<Socket>();
+  private readonly handlersByPath = new Map<string, HttpHandler>();
 
-  private constructor(server: Server, tls: TlsPorts | undefined) {
+  private constructor(tls: TlsPorts | undefined) {
+    const server = createServer((request, response) => {
+      this.route(request, response).catch((error: unknown) => {
+        if (response.headersSent) response.destroy();
+        else sendText(response, 500, messageOf(error));
+      });
+    });
     this.listeningServer =
       tls?.createListener(server, {
         sockets: { noDelay: true },
@@ -74,69 +85,27 @@ export class HttpEndpoint {
    * Starts the HTTP server. If the port is in use, rejects with a message that names the address
    * and the remedy.
    */
-  static async open({
-    address,
-    metrics,
-    notReadyReason,
-    authenticate,
-    tls,
-    budget,
-  }: HttpEndpointOptions): Promise<HttpEndpoint> {
-    const handleRequest = async (
-      path: string,
-      authorization: string | undefined,
-    ): Promise<{ status: number; type: string; body: string }> => {
-      const plain = (status: number, body: string) => ({
-        status,
-        type: 'text/plain',
-        body: `${body}\n`,
-      });
-      if (path === '/metrics') {
-        try {
-          authenticate(authorization);
-        } catch (error) {
-          return plain(401, messageOf(error));
-        }
-        return { status: 200, type: metrics.contentType, body: await metrics.text() };
-      }
-      // /healthz reports that the process responds. /readyz reports that the node can serve reads
-      // and writes, locally or by forwarding.
-      if (path === '/healthz') return plain(200, 'ok');
-      if (path === '/readyz') {
-        const reason = notReadyReason();
-        return reason === undefined ? plain(200, 'ready') : plain(503, reason);
-      }
-      return plain(404, 'see /metrics, /healthz, /readyz');
-    };
-    const server = createServer((request, response) => {
-      handleRequest(stripQuery(request.url), request.headers.authorization).then(
-        ({ status, type, body }) => {
-          // This header makes browsers prompt for credentials; the password is the token.
-          if (status === 401) response.setHeader('www-authenticate', 'Basic realm="quorate"');
-          response.writeHead(status, { 'content-type': type }).end(body);
-        },
-        (error: unknown) => response.writeHead(500).end(`${String(error)}\n`),
-      );
-    });
-    const endpoint = new HttpEndpoint(server, tls);
+  static async open({ address, tls, budget }: HttpEndpointOptions): Promise<HttpEndpoint> {
+    const endpoint = new HttpEndpoint(tls);
     budget?.watch(endpoint.listeningServer);
     await new Promise<void>((resolve, reject) => {
       // Keep this listener attached, so that a later accept error, such as running out of file
       // descriptors, does not crash the process.
       endpoint.listeningServer.on('error', (error: NodeJS.ErrnoException) => {
-        reject(
+        const problem =
           error.code === 'EADDRINUSE'
-            ? new Error(
-                `HTTP address ${formatAddress(address)} is in use by another process: ` +
-                  'stop it, or choose another port with --http-address',
-                { cause: error },
-              )
-            : error,
-        );
+            ? 'is in use by another process: stop it, or choose another port with --http-address'
+            : `cannot be opened (${error.message}): use an address of this machine, or --advertise-host with --listen-host`;
+        reject(new Error(`HTTP address ${formatAddress(address)} ${problem}`, { cause: error }));
       });
       endpoint.listeningServer.listen({ host: address.host, port: address.port }, resolve);
     });
     return endpoint;
+  }
+
+  /** Routes a path such as `/ui`, and all paths below it, to `handler`, replacing an earlier one. */
+  mount(path: string, handler: HttpHandler): void {
+    this.handlersByPath.set(path, handler);
   }
 
   get port(): number {
@@ -152,9 +121,48 @@ export class HttpEndpoint {
       for (const socket of this.sockets) socket.destroy();
     });
   }
+
+  private async route(request: IncomingMessage, response: ServerResponse): Promise<void> {
+    // Scrapers and probes may add a query string, which is ignored.
+    const path = (request.url ?? '/').replace(/\?.*$/s, '');
+    const handler = this.handlersByPath.get(path.split('/', 2).join('/'));
+    if (handler !== undefined) await handler(request, response);
+    else if (path === '/healthz') sendText(response, 200, 'ok');
+    else if (path === '/readyz' || path === '/metrics') {
+      // Until `/metrics` is mounted, it fails for the same reason as `/readyz`.
+      const reason = this.notReadyReason();
+      sendText(response, reason === undefined ? 200 : 503, reason ?? 'ready');
+    } else {
+      const paths = [...this.handlersByPath.keys(), '/healthz', '/readyz'];
+      sendText(response, 404, `see ${paths.join(', ')}`);
+    }
+  }
 }
 
-/** Removes the query string from a URL. Scrapers and probes may add one, and it is ignored. */
-function stripQuery(target = '/'): string {
-  return target.replace(/\?.*$/s, '');
+/**
+ * Creates the handler of `/metrics`. `authenticate` checks the `authorization` header, and throws if
+ * permissions are enabled and the user is unknown.
+ */
+export function createMetricsHandler(
+  metrics: Metrics,
+  authenticate: (authorization: string | undefined) => void,
+): HttpHandler {
+  return async (request, response) => {
+    try {
+      authenticate(request.headers.authorization);
+    } catch (error) {
+      // This header makes browsers prompt for credentials; the password is the token.
+      response.setHeader('www-authenticate', 'Basic realm="quorate"');
+      sendText(response, 401, messageOf(error));
+      return;
+    }
+    const text = await metrics.text();
+    response.writeHead(200, { 'content-type': metrics.contentType }).end(text);
+  };
+}
+
+function sendText(response: ServerResponse, status: number, text: string): void {
+  // The text may quote a peer, so browsers must not guess another content type.
+  const headers = { 'content-type': 'text/plain', 'x-content-type-options': 'nosniff' };
+  response.writeHead(status, headers).end(`${text}\n`);
 }

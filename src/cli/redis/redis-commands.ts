@@ -2,7 +2,7 @@
 import { Command } from 'commander';
 import { defaultNodeName } from '../../auth/identity.js';
 import { readTlsFiles } from '../../client/tls.js';
-import { formatAddress, parseAddress, type Address } from '../../config/address.js';
+import { defaultPorts, formatAddress, parseAddress, type Address } from '../../config/address.js';
 import {
   readCredentials,
   parseEndpoints,
@@ -127,8 +127,8 @@ function buildTargetOptions(flags: ImportFlags, timeoutMs: number): ServerOption
 
 function findTargetAddress({ to, endpoints }: ImportFlags): Address {
   if (to !== undefined) {
-    const target = parseAddress(to);
-    if (target === undefined) throw new UsageError(`--to: '${to}' is not host:port`);
+    const target = parseAddress(to, defaultPorts.redis);
+    if (target === undefined) throw new UsageError(`--to: '${to}' is not host:port or a host`);
     return target;
   }
   const [first = ''] = parseEndpoints(endpoints);

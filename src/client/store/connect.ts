@@ -16,7 +16,7 @@ import {
 import { executeAsBytes, executeAsText, type RedisArgument, type RedisReply } from './redis.js';
 
 export interface ConnectOptions {
-  /** The `host:port` of one or more nodes, as an array or comma-separated. Default: QUORATE_ENDPOINTS, or 127.0.0.1:7400. */
+  /** The `host[:port]` of one or more nodes, as an array or comma-separated. Default: QUORATE_ENDPOINTS, or 127.0.0.1:7400. */
   readonly endpoints?: readonly string[] | string | undefined;
   /** A directory written by `quorate cert user`, or the PEM text of its files. Default: QUORATE_TLS, or no TLS. */
   readonly tls?: string | TlsFiles | undefined;

@@ -368,7 +368,7 @@ function testInvalidInput(): void {
   it('rejects arguments of the wrong type, and stores nothing', async () => {
     for (const [text, call] of [
       ['plain object', () => connect(untyped('127.0.0.1:7400'))],
-      ['host:port', () => connect({ endpoints: 'localhost' })],
+      ['host:port', () => connect({ endpoints: 'localhost:' })],
       ['key must be a string', () => kv.get(untyped(7))],
       ['surrogate', () => kv.put('\uD800', '1')],
       ['key', () => kv.put('', '1')],

@@ -1,0 +1,88 @@
+import { expect } from 'chai';
+import { groupId, nodeId, type GroupId, type NodeId } from '../../raft/index.js';
+import type { ReadOutcome } from '../../src/group/group.js';
+import { metadataGroup } from '../../src/meta/topology/topology.js';
+import { Readiness } from '../../src/node/readiness.js';
+import { ManualClock } from '../support/manual-clock.js';
+
+const caughtUp: ReadOutcome = { kind: 'ready', index: 9, isLeaseValid: () => true };
+
+class FakeReplica {
+  readonly id: GroupId;
+  leaderNode: NodeId | undefined = nodeId(2);
+  private readonly reads: ((outcome: ReadOutcome) => void)[] = [];
+
+  constructor(id: GroupId) {
+    this.id = id;
+  }
+
+  readIndex(_options: unknown, done: (outcome: ReadOutcome) => void): void {
+    this.reads.push(done);
+  }
+
+  answer(outcome: ReadOutcome): void {
+    expect(this.reads).to.have.length(1);
+    this.reads.pop()?.(outcome);
+  }
+}
+
+/** Starts a node whose peers are `connected`, `down`, or reject it with a code. */
+function start(
+  replicas: readonly FakeReplica[],
+  states: readonly string[] = [],
+): { readonly readiness: Readiness; readonly clock: ManualClock } {
+  const clock = new ManualClock();
+  const peers = states.map((code, at) => ({
+    node: nodeId(at + 2),
+    connected: code === 'connected',
+    rejection: /^[A-Z]/.test(code) ? { code, message: 'why' } : undefined,
+  }));
+  const infrastructure = { host: { allGroups: () => replicas }, transport: { peers: () => peers } };
+  const readiness = new Readiness({ clock, infrastructure }, { notReadyReason: () => undefined });
+  readiness.start();
+  return { readiness, clock };
+}
+
+describe('the readiness of a node', () => {
+  it('waits until each replica has applied what was committed before the start', () => {
+    const [one, two] = [new FakeReplica(groupId(1)), new FakeReplica(groupId(2))];
+    const { readiness, clock } = start([one, two]);
+    one.answer(caughtUp);
+    two.answer({ kind: 'notReady', reason: 'noQuorum' });
+    clock.jump(3_600_000);
+    expect(readiness.notReadyReason()).to.equal('its replica of shard 2 is catching up');
+    two.answer(caughtUp);
+    expect(readiness.notReadyReason()).to.equal(undefined);
+    readiness.markStopping();
+    expect(readiness.notReadyReason()).to.equal('the node is shutting down');
+  });
+
+  it('does not wait for a replica that has been removed', () => {
+    const replica = new FakeReplica(groupId(1));
+    const { readiness } = start([replica]);
+    replica.answer({ kind: 'notReady', reason: 'closed' });
+    expect(readiness.notReadyReason()).to.equal(undefined);
+  });
+
+  it('waits for the metadata replica, but not through an outage of its group', () => {
+    const replica = new FakeReplica(metadataGroup);
+    replica.leaderNode = undefined;
+    const { readiness, clock } = start([replica]);
+    expect(readiness.notReadyReason()).to.contain('metadata');
+    clock.jump(10_000);
+    expect(readiness.notReadyReason()).to.equal(undefined);
+    replica.leaderNode = nodeId(2);
+    expect(readiness.notReadyReason()).to.contain('metadata');
+  });
+
+  for (const [peers, reason] of [
+    [['OTHER_DIRECTORY', 'down'], 'node 2 rejects this node: why'],
+    [['connected', 'OTHER_DIRECTORY'], 'node 3 rejects this node: why'],
+    [['UNKNOWN_NODE', 'UNKNOWN_NODE'], 'node 2 rejects this node: why'],
+    [['connected', 'connected', 'UNKNOWN_NODE'], undefined],
+    [['connected', 'OTHER_CLUSTER'], undefined],
+  ] as const)
+    it(`${reason === undefined ? 'holds' : 'fails'} with the peers ${peers.join(', ')}`, () => {
+      expect(start([], peers).readiness.notReadyReason()).to.equal(reason);
+    });
+});
