@@ -40,6 +40,7 @@ import { readCpuSeconds, readRssMiB } from './bench/process-figures.js';
 import { warmUpSeconds } from './bench/warm-up.js';
 import type { LoadResult, LoadSpec } from './bench/load/load-generator.js';
 import { tracePut } from './bench/scenarios/trace.js';
+import { measureViewers } from './bench/scenarios/viewers.js';
 
 const execFileAsync = promisify(execFile);
 const benchmarkShardId = 1;
@@ -112,6 +113,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
   trace: tracePut,
   failover: (options) => withCluster((cluster) => measureRecovery(cluster, options)),
   'catch-up': measureCatchUp,
+  viewers: measureViewers,
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
 

@@ -8,8 +8,8 @@ import { projectRoot } from './project-root.js';
 
 /** The layers, lowest first. A file may import from its own directory and from lower layers. */
 const layers: readonly (readonly string[])[] = [
-  ['src/errors.ts', 'src/bytes.ts'],
-  ['raft', 'proto', 'src/slots', 'src/observe', 'src/config'],
+  ['src/errors.ts', 'src/command-errors.ts', 'src/bytes.ts', 'proto'],
+  ['raft', 'src/slots', 'src/observe', 'src/config'],
   ['src/auth', 'src/overview'],
   ['storage', 'src/wire', 'src/api/http2'],
   ['src/transport'],

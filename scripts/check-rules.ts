@@ -8,8 +8,8 @@ import { basename, join } from 'node:path';
 import { projectRoot } from './project-root.js';
 
 const rulesPagePath = 'docs/rules.md';
-const ruleCodePattern = /\b[DR]\d{2}\b/g;
-const ruleDefinitionPattern = /^\| ([DR]\d{2}) \| .+ \| `(.+)` \|$/gm;
+const ruleCodePattern = /\b[DR]\d{2,3}\b/g;
+const ruleDefinitionPattern = /^\| ([DR]\d{2,3}) \| .+ \| `(.+)` \|$/gm;
 const testTitlePattern = /\b(?:it|describe)\(\s*(['"`])((?:\\.|(?!\1)[\s\S])*?)\1/g;
 
 /** Lists hand-written files only, because recorded data may contain such codes by chance. */

@@ -3,6 +3,7 @@ import { backupMutants } from './backup-mutants.js';
 import { clientMutants } from './client-mutants.js';
 import { chunkMutants } from './chunk-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
+import { dashboardMutants } from './dashboard-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
@@ -34,6 +35,7 @@ export const allMutants: readonly Mutant[] = [
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,

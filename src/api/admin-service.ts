@@ -25,6 +25,12 @@ import type {
   TopologyReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
+import type {
+  PreviewChangeReply,
+  PreviewChangeRequest,
+  StatsReply,
+  StatsRequest,
+} from '../../proto/dashboard-messages.js';
 import { openMigrationsMax as migrationsOpenMax } from '../meta/commands/migration-commands.js';
 import { listOpenMigrations } from '../meta/topology/migrations.js';
 import { decodePinKey } from '../meta/topology/pins.js';
@@ -61,6 +67,9 @@ export interface AdminServiceOptions {
     request: ChangeClusterRequest,
     forwarded: boolean,
   ) => Promise<ChangeClusterReply>;
+  /** Previews a command that is given as JSON. Throws KvError if it would be rejected. */
+  readonly previewChange: (command: string) => PreviewChangeReply;
+  readonly stats: (afterMs: number | undefined) => StatsReply;
   /** Returns the users and their permissions. */
   readonly rights: () => Permissions;
   /** Returns the node-level fields of the Status reply, without the Raft groups. */
@@ -81,6 +90,11 @@ export function createAdminMethods(options: AdminServiceOptions): AdminMethods {
     },
     ChangeCluster: (request, forwarded) =>
       options.changeCluster(request as ChangeClusterRequest, forwarded),
+    PreviewChange: (request) =>
+      new Promise((resolve) => {
+        resolve(options.previewChange((request as PreviewChangeRequest).command));
+      }),
+    Stats: (request) => Promise.resolve(options.stats((request as StatsRequest).afterMs)),
     GetTopology: (request) =>
       Promise.resolve(buildTopologyUpdate(options, request as GetTopologyRequest)),
     GetRights: () => Promise.resolve({ document: JSON.stringify(options.rights()) }),
@@ -102,7 +116,7 @@ export function createAdminMethods(options: AdminServiceOptions): AdminMethods {
 }
 
 /** Builds the reply to PlanRebalance. Throws KvError if the options are invalid. */
-function buildRebalanceReply(
+export function buildRebalanceReply(
   topology: Topology,
   { weights, thresholdPercent }: PlanRebalanceRequest,
 ): PlanRebalanceReply {
@@ -170,10 +184,14 @@ export function buildTopologyUpdate(
  * Converts a topology to the full reply message, including the JSON document that other nodes use.
  */
 export function buildTopologyReply(topology: Topology): TopologyReply {
+  return { ...buildOperatorReply(topology), document: JSON.stringify(topology) };
+}
+
+/** Converts a topology to a reply that has all fields except the JSON document. */
+export function buildOperatorReply(topology: Topology): TopologyReply {
   const { operations, settings } = topology;
   return {
     ...buildRoutingReply(topology),
-    document: JSON.stringify(topology),
     operations: operations.map(({ id, kind, what, state, progress, sinceMs, node }) => ({
       operationId: id,
       kind,

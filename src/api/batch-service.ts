@@ -79,6 +79,8 @@ interface RoutedOperation<T> {
 export interface BatchServiceOptions extends RpcEnvironment {
   /** Routes each sub-batch to its shard. */
   readonly dispatch: Dispatch;
+  /** Called for each batch from a client. The result is called with the number of failures. */
+  readonly onBatch?: (operations: number) => (errors: number) => void;
 }
 
 export class BatchService {
@@ -139,9 +141,16 @@ export class BatchService {
     } else if (operations.length > batchLengthMax) {
       reject(overLimitError('number of operations', operations.length, batchLengthMax), undefined);
     } else {
-      new BatchExecution(this.options.dispatch, this.options.limits, request, call, done).start(
-        reject,
-      );
+      const { dispatch, limits, onBatch } = this.options;
+      const record = call.forwarded ? undefined : onBatch?.(operations.length);
+      const onReply = (reply: BatchReply): void => {
+        record?.((reply.results ?? []).reduce((sum, { error }) => sum + (error ? 1 : 0), 0));
+        done(reply);
+      };
+      new BatchExecution(dispatch, limits, request, call, onReply).start((error) => {
+        record?.(operations.length);
+        reject(error, undefined);
+      });
     }
   }
 }

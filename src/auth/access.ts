@@ -44,7 +44,8 @@ export class CertificateExpired extends KvError {
 /** The permissions of one user at one version. The `require` methods throw KvError if one is missing. */
 export class UserPermissions {
   readonly user: string;
-  /** The key prefixes that the user may read. */
+  /** The key prefixes that the user may read, in base64 and as a set. */
+  readonly readablePrefixes: readonly string[];
   private readonly read: PrefixSet;
   /** The key prefixes that the user may write. */
   private readonly write: PrefixSet;
@@ -57,6 +58,7 @@ export class UserPermissions {
     const prefixes = (kind: 'read' | 'write'): PrefixSet =>
       new PrefixSet(roles.flatMap((role) => role[kind]).map((text) => Buffer.from(text, 'base64')));
     this.user = user;
+    this.readablePrefixes = [...new Set(roles.flatMap((role) => role.read))];
     this.read = prefixes('read');
     this.write = prefixes('write');
     this.globalPermissions = new Set(

@@ -24,7 +24,7 @@ import {
   type Topology,
 } from '../meta/topology/topology.js';
 import type { LocalReplica, MetadataReplica } from './local-shards.js';
-import { prepareProposal, type LeaderState } from './proposal.js';
+import { prepareProposal, type LeaderState, type Proposal } from './proposal.js';
 import { findPreviousResult } from './repeated-commands.js';
 
 type SuccessResult = Extract<MetaResult, { kind: 'done' }>;
@@ -167,6 +167,12 @@ export class MetadataService implements MetadataReplica {
     return this.machine?.topology ?? emptyTopology;
   }
 
+  /** Makes the checks that precede a proposal, which a preview needs too. Throws KvError. */
+  prepare(proposal: Proposal, topology: Topology): Proposal {
+    const { getNodeLevel, hasTls } = this.options;
+    return prepareProposal(proposal, { topology, getNodeLevel, hasTls });
+  }
+
   private propose(command: MetaCommand, ifVersion: number): Promise<AppliedCommand> {
     return new Promise((resolve, reject) => {
       const { group } = this;
@@ -179,9 +185,7 @@ export class MetadataService implements MetadataReplica {
         reject(recoveryUnrecordedError());
         return;
       }
-      const { getNodeLevel, hasTls } = this.options;
-      const leaderState = { topology: this.topology, getNodeLevel, hasTls };
-      const proposal = prepareProposal({ command, ifVersion }, leaderState);
+      const proposal = this.prepare({ command, ifVersion }, this.topology);
       const version = proposal.ifVersion === 0 ? undefined : proposal.ifVersion;
       const bytes = encodeMetaCommand(proposal.command, version);
       group.propose(bytes, (outcome) => {

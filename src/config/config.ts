@@ -218,7 +218,19 @@ const configSchema = z
       ),
     httpAddress: addressOption(defaultPorts.http)
       .default({ host: '127.0.0.1', port: defaultPorts.http })
-      .describe('host:port of /metrics, /healthz and /readyz'),
+      .describe('host:port of the dashboard, /metrics, /healthz and /readyz'),
+    httpAllowedHosts: patternOption(
+      /^[\w.-]+(, *[\w.-]+)*$/,
+      'must list host names without ports, separated by commas',
+    )
+      .transform((text): readonly string[] => text.toLowerCase().split(/, */))
+      .default([])
+      .describe('further host names under which browsers may reach the dashboard (default: none)'),
+    dashboard: enumOption(['off', 'view', 'full'])
+      .optional()
+      .describe(
+        'off, view, or full for keys and actions too (default: full with access control, else view)',
+      ),
     redisAddress: redisAddressOption
       .optional()
       .describe('host:port for Redis Cluster clients, or off (default: the client port minus 21)'),

@@ -111,7 +111,8 @@ export class ClientPort {
       grpcEndpoint,
       tls: infrastructure.tls.ports,
       budget: infrastructure.budget,
-      onCall: (path) => infrastructure.meters.startRpc(toMethodLabel(path)),
+      onCall: (path, isForwarded) =>
+        infrastructure.meters.startRpc(toMethodLabel(path), isForwarded),
     });
     await this.redis.open();
     this.readiness.start();

@@ -60,7 +60,13 @@ export class ClientServices {
     const deadlines = new Deadlines(clock);
     const dispatch = this.createDispatch();
     const kv = new KvService({ dispatch, limits });
-    const batches = new BatchService({ dispatch, limits, clock, deadlines });
+    const batches = new BatchService({
+      dispatch,
+      limits,
+      clock,
+      deadlines,
+      onBatch: (operations) => components.infrastructure.meters.startBatch(operations),
+    });
     const scans = new ScanService({ dispatch, limits, clock, deadlines });
     const relay = new PubSubRelay({
       calls: components.infrastructure.forwarder,
@@ -95,7 +101,7 @@ export class ClientServices {
       environment: { limits: this.limits, clock, deadlines: this.deadlines },
       unaryMethods: this.unaryMethods,
       accessControl,
-      onCall: (path) => meters.startRpc(toMethodLabel(path)),
+      onCall: (path) => meters.startRpc(toMethodLabel(path), true),
     });
     transport.callHandlers = {
       onOutgoing: (node, channel) => peerForwarder.attach(node, channel),

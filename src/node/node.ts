@@ -23,9 +23,11 @@ import { AddressAnnouncer } from '../cluster/address-announcer.js';
 import { PinDrivers } from '../cluster/migration/pin-drivers.js';
 import { RecoveryReporter } from '../cluster/recovery-reporter.js';
 import { formatAddress } from '../config/address.js';
+import { ActivityHistory } from '../observe/activity.js';
 import type { Topology } from '../meta/topology/topology.js';
 import { openPortSecurity, type InfrastructureOptions } from './infrastructure.js';
 import { openComponents, type NodeComponents } from './components.js';
+import { createClusterSource, mountDashboard, previewJsonCommand } from './dashboard-port.js';
 import { NodeStatus, type MigrationStatsSource } from './node-status.js';
 import { ReplicaAdmin } from './replica-admin.js';
 
@@ -59,6 +61,8 @@ export class QuorateNode {
   private readonly migrationDrivers: MigrationDrivers;
   private readonly pinDrivers: PinDrivers;
   private readonly backupService: BackupService;
+  private readonly history: ActivityHistory;
+  private readonly adminMethods: AdminMethods;
 
   private constructor(
     components: NodeComponents,
@@ -104,12 +108,14 @@ export class QuorateNode {
       topologies: topologyService,
       leaderCalls,
     });
-    const { services } = this;
+    this.history = new ActivityHistory(infrastructure.meters.activity, clock);
+    this.adminMethods = this.buildAdminMethods();
+    const { services, adminMethods } = this;
     this.clientPort = createPort({
       components,
       status,
       services,
-      adminMethods: this.buildAdminMethods(),
+      adminMethods,
       http,
     });
     this.controller = this.createController();
@@ -131,6 +137,7 @@ export class QuorateNode {
     const onWaiting = (reason: string): void => {
       if (http !== undefined) http.notReadyReason = () => reason;
     };
+    const dashboard = http && mountDashboard(http, options);
     let node: QuorateNode;
     try {
       const components = await openComponents({ ...options, tls, budget, onWaiting });
@@ -138,6 +145,9 @@ export class QuorateNode {
       node.controller.start();
       await components.infrastructure.host.start();
       await node.clientPort.open();
+      // A simulated node needs no history, and its timer would only slow the simulation.
+      if (http !== undefined) node.history.start();
+      dashboard?.attach(createClusterSource(components, node.services, node.adminMethods));
     } catch (error) {
       await http?.close();
       throw error;
@@ -178,6 +188,7 @@ export class QuorateNode {
     this.migrationDrivers.close();
     this.pinDrivers.close();
     this.backupService.close();
+    this.history.close();
     this.controller.close();
     // The client port stays open during the leadership transfer, and forwards requests to the new
     // leaders.
@@ -319,6 +330,8 @@ export class QuorateNode {
       topology: () => view.topology,
       patchesSince: (version, digest) => this.topologyService.patchesSince(version, digest),
       rights: () => permissions.current,
+      previewChange: (command) => previewJsonCommand(this.components, command),
+      stats: (afterMs) => this.history.read(afterMs),
       initCluster: (request, forwarded) => admission.init(request, forwarded),
       join: (request, forwarded) => admission.join(request, forwarded),
       changeCluster: ({ command, ifVersion }, forwarded) =>

@@ -3,13 +3,30 @@
  */
 import { Counter } from 'prom-client';
 import { KiB } from '../bytes.js';
+import { ActivityCounter, type ActivityCounters } from './activity.js';
 import type { Clock } from './clock.js';
 import { CommandCounts } from './command-counts.js';
 import { FastHistogram } from './buckets.js';
 
 const latencyBuckets = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10];
 
+/** The RPCs that are one key-value operation. The batch service counts the operations of batches. */
+const singleOperationMethods: ReadonlySet<string> = new Set([
+  'Get',
+  'Put',
+  'Delete',
+  'Increment',
+  'Txn',
+  'ScanPage',
+  'Command',
+]);
+
 export class Meters {
+  readonly activity: ActivityCounters = {
+    grpc: new ActivityCounter(),
+    redis: new ActivityCounter(),
+    fsync: new ActivityCounter(),
+  };
   readonly commandCounts = new CommandCounts();
   /** Counts completed gRPC requests. */
   readonly calls = new Counter({
@@ -84,7 +101,9 @@ export class Meters {
     const startMs = this.clock.monotonicMs();
     this.syncBytes.add(bytes);
     return () => {
-      this.syncSeconds.add((this.clock.monotonicMs() - startMs) / 1000);
+      const ms = this.clock.monotonicMs() - startMs;
+      this.syncSeconds.add(ms / 1000);
+      this.activity.fsync.add(ms, 1, 0);
     };
   }
 
@@ -98,19 +117,32 @@ export class Meters {
       const seconds = (this.clock.monotonicMs() - startMs) / 1000;
       this.commandCounts.add(command, error, seconds);
       this.commandSeconds.add(seconds, command);
+      // A redirected command is counted by the node to which the client sends it next.
+      if (error !== 'MOVED') this.activity.redis.add(seconds * 1000, 1, error === '' ? 0 : 1);
     };
   }
 
   /**
    * Starts timing an RPC. Call the returned function with the gRPC status code when the RPC ends.
    */
-  startRpc(method: string): (code: string) => void {
+  startRpc(method: string, isForwarded: boolean): (code: string) => void {
     const startMs = this.clock.monotonicMs();
     return (code) => {
       if (code === 'OK')
         this.successesSinceScrape.set(method, (this.successesSinceScrape.get(method) ?? 0) + 1);
       else this.calls.inc({ method, code });
-      this.callSeconds.add((this.clock.monotonicMs() - startMs) / 1000, method);
+      const ms = this.clock.monotonicMs() - startMs;
+      this.callSeconds.add(ms / 1000, method);
+      if (!isForwarded && singleOperationMethods.has(method))
+        this.activity.grpc.add(ms, 1, code === 'OK' ? 0 : 1);
+    };
+  }
+
+  /** Starts timing a client's batch. Call the returned function with the number that failed. */
+  startBatch(operations: number): (errors: number) => void {
+    const startMs = this.clock.monotonicMs();
+    return (errors) => {
+      this.activity.grpc.add(this.clock.monotonicMs() - startMs, operations, errors);
     };
   }
 }

@@ -47,14 +47,7 @@ export class MetadataCalls {
     forwarded: boolean,
     ifVersion = 0,
   ): Promise<ChangeClusterReply> {
-    let command: MetaCommand;
-    try {
-      const fields: unknown = JSON.parse(text);
-      const nowMs = Math.floor(this.options.clock.wallMs());
-      command = parseMetaCommand(fields, nowMs);
-    } catch (error) {
-      throw invalid(`the command is malformed: ${formatValidationError(error)}`);
-    }
+    const command = parseJsonCommand(text, this.options.clock);
     const reply = await this.submitCommand(command, { command: text, ifVersion }, forwarded);
     await this.waitForVersion(reply.version);
     return reply;
@@ -101,6 +94,15 @@ export class MetadataCalls {
     const sorted = leader === undefined ? nodes : [leader, ...nodes.filter((n) => n !== leader)];
     const [best, others] = [sorted.map((n) => listAddresses(n)[0]), sorted.flatMap(listAddresses)];
     return [...new Set([...best, ...others])].filter((each) => each !== undefined);
+  }
+}
+
+/** Parses an operator's command and adds the current time. Throws KV_INVALID if it is malformed. */
+export function parseJsonCommand(text: string, clock: Clock): MetaCommand {
+  try {
+    return parseMetaCommand(JSON.parse(text), Math.floor(clock.wallMs()));
+  } catch (error) {
+    throw invalid(`the command is malformed: ${formatValidationError(error)}`);
   }
 }
 

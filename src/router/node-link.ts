@@ -86,7 +86,7 @@ export class NodeLink {
     return this.call(address, rpc.stepMigration, request, { withinMs });
   }
 
-  private call<Q extends object, R extends object>(
+  call<Q extends object, R extends object>(
     address: string,
     { path, request, reply }: RpcMethod<Q, R>,
     message: Q,

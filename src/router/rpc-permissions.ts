@@ -35,11 +35,13 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     GetTopology: 'user',
     PlanRebalance: 'user',
     ShardFigures: 'user',
+    Stats: 'user',
     ReplicaHash: 'operate',
     TakeHash: 'operate',
     TransferLeader: 'operate',
     InitCluster: 'operate',
     ChangeCluster: 'operate',
+    PreviewChange: 'operate',
     GetRights: 'operate',
     // Restoring a backup also uses this RPC.
     StepMigration: 'operate',

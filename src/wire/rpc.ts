@@ -4,6 +4,7 @@
  */
 import { lookupRpcMethod } from '../../proto/definitions.js';
 import type * as backup from '../../proto/backup-messages.js';
+import type * as dashboard from '../../proto/dashboard-messages.js';
 import type * as message from '../../proto/messages.js';
 
 export const rpc = {
@@ -29,6 +30,10 @@ export const rpc = {
   changeCluster: lookupRpcMethod<message.ChangeClusterRequest, message.ChangeClusterReply>(
     'Admin/ChangeCluster',
   ),
+  previewChange: lookupRpcMethod<dashboard.PreviewChangeRequest, dashboard.PreviewChangeReply>(
+    'Admin/PreviewChange',
+  ),
+  stats: lookupRpcMethod<dashboard.StatsRequest, dashboard.StatsReply>('Admin/Stats'),
   planRebalance: lookupRpcMethod<message.PlanRebalanceRequest, message.PlanRebalanceReply>(
     'Admin/PlanRebalance',
   ),

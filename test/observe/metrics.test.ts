@@ -112,7 +112,7 @@ describe('the Prometheus metrics of a node', () => {
 
   it('record durations in seconds, in histogram buckets', () =>
     withMetrics(async ({ scrape, meters, clock }) => {
-      const ended = meters.startRpc('Put');
+      const ended = meters.startRpc('Put', false);
       const durable = meters.startLogWrite(5000);
       clock.jump(15);
       ended('OK');

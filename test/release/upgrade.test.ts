@@ -5,6 +5,7 @@ import { defaultServerEntryPoint, type LocalCluster } from '../../src/testing/lo
 import * as client from '../../src/client/index.js';
 import { withCluster } from '../processes/support/fixture.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
+import { DashboardClient } from '../support/dashboard-client.js';
 import { RedisClient } from '../support/redis-client.js';
 import { Counting } from './counting.js';
 
@@ -111,6 +112,30 @@ for (const [version, commit] of Object.entries(releases))
           expect(await redis.ask('PING')).to.equal('PONG');
           redis.close();
         }
+      }));
+
+    it('serves the dashboard from the first upgraded node', () =>
+      withCluster({ shards: 3, program: released.server }, async ({ cluster, client: kv }) => {
+        const key = Buffer.from('a');
+        await kv.put({ key, value: key });
+        cluster.program = defaultServerEntryPoint;
+        await cluster.terminate(3);
+        cluster.startNode(3, { dashboard: 'full' });
+        await cluster.waitUntilReady(30_000);
+        const page = new DashboardClient(cluster.node(3).httpAddress);
+        expect((await page.overview()).nodes.map(({ error }) => error).join('')).to.equal('');
+        const { missing } = await page.call('GET api/charts');
+        expect(missing.map(({ node, reason }) => `${node} ${reason}`).join()).to.match(
+          /^1 runs an older.*,2 runs an older/,
+        );
+        expect((await page.call('POST api/key', { key: key.toString('base64') })).type).to.equal(
+          'string',
+        );
+        await cluster.waitFor('an action', 30_000, async () => {
+          const confirmation = await page.prepare({ kind: 'createShard', replicas: 1 });
+          return (await page.outcome('POST api/confirm', confirmation)) === 'ok';
+        });
+        expect((await page.overview()).groups).to.have.length(5);
       }));
 
     it('can be rolled back node by node without data loss', () =>

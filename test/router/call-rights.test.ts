@@ -29,6 +29,8 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/GetTopology': 'user',
   'Admin/PlanRebalance': 'user',
   'Admin/ShardFigures': 'user',
+  'Admin/Stats': 'user',
+  'Admin/PreviewChange': 'operate',
   'Admin/ReplicaHash': 'operate',
   'Admin/TakeHash': 'operate',
   'Admin/TransferLeader': 'operate',

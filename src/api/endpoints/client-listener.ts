@@ -23,7 +23,7 @@ import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
 import { TokenBucket, describeResetLimit } from '../http2/limits.js';
 import { RequestBudget } from './request-budget.js';
 import { closeForOverload, firstHeaderValue, UnaryEndpoint } from './unary-endpoint.js';
-import type { RpcEnvironment, UnaryMethods } from '../../router/unary.js';
+import { forwardedHeader, type RpcEnvironment, type UnaryMethods } from '../../router/unary.js';
 import type { StreamMethods } from './stream-methods.js';
 
 /**
@@ -62,7 +62,7 @@ export interface ClientListenerOptions {
    * A metrics hook, called when a call starts. The returned function is called with the name of the
    * call's final gRPC status.
    */
-  readonly onCall: (path: string) => (code: string) => void;
+  readonly onCall: (path: string, isForwarded: boolean) => (code: string) => void;
   /** The TLS settings. Without them the port accepts only plaintext. */
   readonly tls?: TlsPorts | undefined;
   /** The node's limit on open connections, shared by all its ports. */
@@ -175,7 +175,7 @@ export class ClientListener implements ListeningPort {
     });
     this.server.on('stream', (stream, headers) => {
       const path = headers[':path'] ?? '';
-      const recordStatus = onCall(path);
+      const recordStatus = onCall(path, headers[forwardedHeader] !== undefined);
       const { session } = stream;
       stream.once('close', () => {
         recordStatus(getSentStatus(stream));

@@ -168,8 +168,8 @@ export class LeanListener implements ListeningPort {
   ): StreamConsumer {
     const { unaryMethods, pipeline, terms, onCall } = this.options;
     const budget = this.requestBudget;
-    const recordStatus = onCall(head.path);
     const incoming = extractGrpcCallHeaders(head);
+    const recordStatus = onCall(head.path, incoming.forwarded);
     let access: UserPermissions | undefined;
     try {
       access = interceptor.authorize(incoming);

@@ -11,6 +11,7 @@ import {
   type CreatedToken,
 } from '../security/auth-steps.js';
 import { runClusterCheck, type CheckFlags } from './cluster-check.js';
+import { rebalanceThresholdPercent } from '../../overview/slot-moves.js';
 import { formatShardSlots, fetchTopology } from './cluster-overview.js';
 import { runRebalance, type RebalanceFlags } from '../resharding/cluster-rebalance.js';
 import { runClusterStatus, runClusterVersion } from './cluster-status.js';
@@ -157,7 +158,11 @@ function addRebalanceCommand(cluster: Command): void {
       '--weights <list>',
       'weights of shards, e.g. 1=100,2=50; a shard with weight 0 gets no slots',
     )
-    .option('--threshold <percent>', 'allowed difference of a shard from its share, 0 to 100', '2')
+    .option(
+      '--threshold <percent>',
+      'allowed difference of a shard from its share, 0 to 100',
+      String(rebalanceThresholdPercent),
+    )
     .option('--dry-run', 'show the plan; change nothing')
     .option('--wait', 'show the progress until all slots have moved')
     .addHelpText(

@@ -7,7 +7,8 @@ import { decodeClusterLevel } from '../../config/level.js';
 import { formatShardSlots, fetchClusterOverview } from './cluster-overview.js';
 import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
 import { listProblems, makesUnhealthy, type Problem } from '../../overview/problems.js';
-import { isUnfinished, formatMovedSlots, sumProgress } from '../resharding/migration-progress.js';
+import { isUnfinished } from '../../overview/slot-moves.js';
+import { formatMovedSlots, sumProgress } from '../resharding/migration-progress.js';
 import type { ClientFlags } from '../options.js';
 import {
   ExitCode,

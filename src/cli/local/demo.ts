@@ -48,6 +48,7 @@ export async function runDemo(options: DemoOptions): Promise<void> {
     directory,
     basePort,
     redis: true,
+    flags: { dashboard: 'full' },
   });
   const client = new QuorateClient({ endpoints: cluster.endpoints });
   const steps = options.reshard
@@ -132,7 +133,8 @@ async function measureWriteGap(client: QuorateClient, kill: () => Promise<void>)
 function printUsageHints(cluster: LocalCluster): void {
   const list = cluster.endpoints.join(',');
   const run = 'npx quorate';
-  console.log(`\nclients: ${list}`);
+  console.log(`\ndashboard: ${paint.bold(`http://${cluster.node(1).httpAddress}/ui/`)}`);
+  console.log(`clients: ${list}`);
   console.log(
     `metrics: ${cluster.nodes.map((node) => `http://${node.httpAddress}/metrics`).join(' ')}`,
   );

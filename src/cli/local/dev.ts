@@ -76,7 +76,11 @@ async function runDev(flags: DevFlags): Promise<void> {
     directory,
     redis: true,
     firstRedis: readRedisAddresses(process.env),
-    flags: { 'redis-flush': 'true', ...(certificates && { tls: certificates.node }) },
+    flags: {
+      'redis-flush': 'true',
+      dashboard: 'full',
+      ...(certificates && { tls: certificates.node }),
+    },
     ...(network && { network }),
   }).catch((error: unknown) => {
     // Ctrl-C also stops the node processes, so report the interruption instead of their exit.
@@ -117,6 +121,7 @@ async function finishSetup(
   });
   const token = certificates && (await enableAccessControl(cluster, certificates));
   for (const node of cluster.nodes) print(describeNode(node));
+  print(`dashboard: ${certificates ? 'https' : 'http'}://${cluster.node(1).httpAddress}/ui/`);
   if (token !== undefined)
     print(`the user admin may do everything; its token, shown only now: ${token}`);
   const [first = '', ...others] = listExampleCommands(cluster, certificates);

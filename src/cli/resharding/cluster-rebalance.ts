@@ -9,6 +9,7 @@ import type {
   SlotFigures,
 } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
+import { sumSlotFigures } from '../../overview/slot-moves.js';
 import { countSlots, mergeSpans } from '../../slots/slot-spans.js';
 import { submitMetadataChange } from '../cluster/metadata-change.js';
 import { followMigrations } from './migration-progress.js';
@@ -21,7 +22,7 @@ import {
   printTable,
   UsageError,
 } from '../output.js';
-import { formatSlotRanges } from './slot-list.js';
+import { formatSlotRanges } from '../../overview/slot-list.js';
 
 export interface RebalanceFlags extends ClientFlags {
   readonly weights?: string;
@@ -101,10 +102,7 @@ async function fetchMoveSizes(
   }
   return moves.map(({ source, slots }) => {
     const known = sizes.get(source);
-    if (known === undefined) return undefined;
-    return known
-      .filter(({ slot }) => slots.some(({ first, last }) => slot >= first && slot <= last))
-      .reduce((sum, { bytes }) => sum + bytes, 0);
+    return known && sumSlotFigures(known, slots).bytes;
   });
 }
 

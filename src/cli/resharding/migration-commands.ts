@@ -5,16 +5,15 @@
 import { Command } from 'commander';
 import type { ExportFigures, MigrationInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import { countSlots, mergeSpans, intersectRanges, type SlotSpan } from '../../slots/slot-spans.js';
+import { estimateRemainingMs, groupMovesByOwner, isUnfinished } from '../../overview/slot-moves.js';
+import { countSlots, type SlotSpan } from '../../slots/slot-spans.js';
 import { requireShard, fetchTopology } from '../cluster/cluster-overview.js';
 import { submitMetadataChange, applyMetadataChange } from '../cluster/metadata-change.js';
 import {
   followMigrations,
-  isUnfinished,
   fetchLiveStats,
   formatMovedSlots,
   sumProgress,
-  estimateRemainingMs,
 } from './migration-progress.js';
 import {
   parseBytes,
@@ -31,7 +30,7 @@ import {
   printTable,
   UsageError,
 } from '../output.js';
-import { formatSlotRanges, parseSlots } from './slot-list.js';
+import { formatSlotRanges, parseSlots } from '../../overview/slot-list.js';
 import { paint } from '../terminal.js';
 
 interface StartFlags extends ClientFlags {
@@ -126,37 +125,6 @@ async function startMigrations(
     moves,
   });
   if (flags.wait === true) await followMigrations(client, flags, migrations);
-}
-
-/**
- * Groups the slots into one move for each current owner, skipping the slots that the target already
- * owns.
- */
-function groupMovesByOwner(
-  { slots: map, pins }: TopologyReply,
-  slots: readonly SlotSpan[],
-  target: number,
-): readonly { slots: readonly SlotSpan[]; source: number; target: number }[] {
-  const pinned = pins.map(({ slot, shardId, epoch }) => ({
-    first: slot,
-    last: slot,
-    shardId,
-    epoch,
-  }));
-  const parts = intersectRanges([...map, ...pinned], slots);
-  if (countSlots(parts) < countSlots(slots))
-    throw new UsageError(
-      '--slots: not all of these slots exist. Hash slots are 0 to 16383; the pins above them are listed by ' +
-        'quorate slot map',
-    );
-  const sources = [...new Set(parts.map(({ shardId }) => shardId))].sort((a, b) => a - b);
-  return sources
-    .filter((source) => source !== target)
-    .map((source) => ({
-      slots: mergeSpans(parts.filter(({ shardId }) => shardId === source)),
-      source,
-      target,
-    }));
 }
 
 function addInspectionCommands(migration: Command): void {
@@ -266,7 +234,7 @@ function formatLiveRows(
   live: ExportFigures,
 ): readonly [string, string][] {
   const { slotsLeft, keysLeft, bytesLeft } = live;
-  const eta = estimateRemainingMs(migration, bytesLeft);
+  const eta = estimateRemainingMs(migration, bytesLeft, Date.now());
   return [
     [
       'left',

@@ -6,6 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { SingleBar } from 'cli-progress';
 import type { ExportFigures, MigrationInfo } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
+import { estimateRemainingMs, isUnfinished } from '../../overview/slot-moves.js';
 import type { ClientFlags } from '../options.js';
 import { formatDuration, formatBytes, formatCount, Unhealthy } from '../output.js';
 import { startProgressBar, escapeControls } from '../terminal.js';
@@ -18,19 +19,8 @@ const [pollIntervalMsMin, pollIntervalMsMax] = [500, 2000];
  */
 const propagationTimeoutMs = 10_000;
 
-/**
- * The fixed cost of migrating a slot, expressed as the number of bytes that could be copied in the
- * same time.
- */
-const slotOverheadBytes = 4096;
 /** The timeout for fetching live statistics. After it, progress is shown without them. */
 const liveStatsTimeoutMs = 1000;
-
-const finalStates: readonly string[] = ['done', 'cancelled', 'failed'];
-
-export function isUnfinished({ state }: MigrationInfo): boolean {
-  return !finalStates.includes(state);
-}
 
 export interface MigrationProgress {
   /** The total number of slots to migrate. */
@@ -76,20 +66,6 @@ export async function fetchLiveStats(
     }),
   );
   return new Map(replies.flat().map((stats) => [stats.migrationId, stats]));
-}
-
-/**
- * Estimates a migration's remaining time from its speed so far. Returns undefined until the first
- * slot has moved.
- */
-export function estimateRemainingMs(
-  { moved, slotCount, bytes, sinceMs }: MigrationInfo,
-  bytesLeft: number,
-): number | undefined {
-  if (moved === 0) return undefined;
-  const done = bytes + moved * slotOverheadBytes;
-  const left = bytesLeft + (slotCount - moved) * slotOverheadBytes;
-  return ((Date.now() - sinceMs) * left) / done;
 }
 
 /** Formats the number of moved slots, such as '12 of 100 (12 %)'. */
@@ -206,7 +182,10 @@ function formatDetails(
   });
   const { keys, bytes } = progress;
   const remaining = migrations
-    .map((each) => estimateRemainingMs(each, live.get(each.migrationId)?.bytesLeft ?? 0) ?? 0)
+    .map(
+      (each) =>
+        estimateRemainingMs(each, live.get(each.migrationId)?.bytesLeft ?? 0, Date.now()) ?? 0,
+    )
     .filter((ms) => ms > 0);
   const eta =
     remaining.length === 0 ? '' : `, about ${formatDuration(Math.max(...remaining))} left`;

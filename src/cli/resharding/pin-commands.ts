@@ -8,7 +8,7 @@ import type { MigrationInfo, PinInfo, TopologyReply } from '../../../proto/messa
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { slotCount } from '../../slots/slot.js';
 import { submitMetadataChange } from '../cluster/metadata-change.js';
-import { isUnfinished } from './migration-progress.js';
+import { isUnfinished } from '../../overview/slot-moves.js';
 import { parseInteger, withClient, withClientFlags, type ClientFlags } from '../options.js';
 import {
   formatBytes,

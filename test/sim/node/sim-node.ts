@@ -335,6 +335,7 @@ export class SimNode {
       clientAddress: at(7400),
       peerAddress: at(7401),
       listenHost: '',
+      httpAllowedHosts: [],
       httpAddress: at(7402),
       redisFlush: false,
       tlsMode: 'require',

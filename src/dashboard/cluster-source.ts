@@ -1,0 +1,34 @@
+/** What the dashboard needs from the node that serves it. */
+import type { RpcMethod } from '../../proto/definitions.js';
+import type { PreviewChangeReply } from '../../proto/dashboard-messages.js';
+import type { ChangeClusterReply } from '../../proto/messages.js';
+import type { AccessControl, UserPermissions } from '../auth/access.js';
+import type { Topology } from '../meta/topology/topology.js';
+
+export interface ClusterSource {
+  /** The id of the serving node. */
+  readonly node: number;
+  readonly accessControl: AccessControl;
+  /** Returns this node's copy of the topology. */
+  topology(): Topology;
+  locateKey(key: Uint8Array): { readonly slot: number; readonly shard: number };
+  /**
+   * Sends an Admin RPC to a node, which may be this one, with the authority of a node. The caller
+   * must have checked the user's permissions. Rejects with KvError.
+   */
+  callNode<Q extends object, R extends object>(
+    node: number,
+    method: RpcMethod<Q, R>,
+    request: Q,
+  ): Promise<R>;
+  /** Executes a KV RPC that only reads, with a user's permissions. Rejects with KvError. */
+  read<Q extends object, R extends object>(
+    method: RpcMethod<Q, R>,
+    request: Q,
+    access: UserPermissions | undefined,
+  ): Promise<R>;
+  /** Previews a metadata command on the current `topology()`. Throws KvError. */
+  previewChange(command: object): PreviewChangeReply;
+  /** Executes a metadata command. An `ifVersion` of 0 sets no condition. Rejects with KvError. */
+  changeCluster(command: object, ifVersion: number): Promise<ChangeClusterReply>;
+}

@@ -1,0 +1,152 @@
+/** Gathers the status of all nodes and shards, and builds the reply for the overview page. */
+import type { ShardFiguresReply, StatusReply } from '../../proto/messages.js';
+import { buildOperatorReply } from '../api/admin-service.js';
+import { decodeClusterLevel } from '../config/level.js';
+import type { Clock } from '../observe/clock.js';
+import { gatherOverview, type ClusterOverview, type GroupOverview } from '../overview/overview.js';
+import { hasQuorum, listProblems } from '../overview/problems.js';
+import { isUnfinished } from '../overview/slot-moves.js';
+import { rpc } from '../wire/rpc.js';
+import { unlessUnavailable } from './api-error.js';
+import type { ClusterSource } from './cluster-source.js';
+import type { GroupSummary, NodeProcess, NodeSummary, Overview, ReplicaRole } from './protocol.js';
+import { SharedResult } from './shared-result.js';
+
+export const statusLifetimeMs = 2000;
+const problemsMax = 100;
+/** The number of shards that one query asks at a time, so that it leaves room for client requests. */
+const parallelShardsMax = 16;
+
+export interface StatusSnapshot extends ClusterOverview {
+  readonly reply: Overview;
+}
+
+export class ClusterStatus {
+  readonly snapshot: SharedResult<StatusSnapshot>;
+  private readonly source: ClusterSource;
+  private readonly clock: Clock;
+  /** The last answer of each node, which is still shown while the node is unreachable. */
+  private readonly processes = new Map<number, NodeProcess>();
+
+  constructor(source: ClusterSource, clock: Clock) {
+    this.source = source;
+    this.clock = clock;
+    this.snapshot = new SharedResult(clock, statusLifetimeMs, () => this.gather());
+  }
+
+  /** Asks the leaders of these shards for their figures, and omits those that do not answer. */
+  async fetchFigures(
+    shards: Iterable<number>,
+    withSlots: boolean,
+  ): Promise<ReadonlyMap<number, ShardFiguresReply>> {
+    const wanted = new Set(shards);
+    const { groups } = await this.snapshot.get();
+    const queue = groups.filter(({ id }) => wanted.has(id)).values();
+    const figures = new Map<number, ShardFiguresReply>();
+    const work = async (): Promise<void> => {
+      for (const { id: shardId, leader } of queue) {
+        if (leader === undefined) continue;
+        const call = this.source.callNode(leader.node, rpc.shardFigures, { shardId, withSlots });
+        const reply = await unlessUnavailable(call);
+        if (reply !== undefined) figures.set(shardId, reply);
+      }
+    };
+    await Promise.all(Array.from({ length: parallelShardsMax }, work));
+    return figures;
+  }
+
+  private async gather(): Promise<StatusSnapshot> {
+    const { source } = this;
+    const gatheredAtMs = this.clock.wallMs();
+    const overview = await gatherOverview(buildOperatorReply(source.topology()), ({ nodeId }) =>
+      source.callNode(nodeId, rpc.status, {}),
+    );
+    const { topology, nodes, groups } = overview;
+    for (const { node, reply } of nodes)
+      if (reply !== undefined) this.processes.set(node.nodeId, toProcess(reply, gatheredAtMs));
+    const problems = listProblems(overview);
+    const reply: Overview = {
+      kind: 'cluster',
+      gatheredAtMs,
+      clusterId: topology.clusterId,
+      mapVersion: topology.version,
+      level: decodeClusterLevel(topology.level),
+      servingNode: source.node,
+      hasQuorum: groups.slice(0, 1).every(hasQuorum),
+      problems: problems.slice(0, problemsMax),
+      problemsOmitted: Math.max(0, problems.length - problemsMax),
+      nodes: this.summarizeNodes(overview),
+      groups: summarizeGroups(overview),
+      openMigrations: topology.migrations.filter(isUnfinished).length,
+      runningOperations: topology.operations.filter(({ state }) => state === 'running').length,
+    };
+    return { ...overview, reply };
+  }
+
+  private summarizeNodes({ nodes, groups }: ClusterOverview): NodeSummary[] {
+    const replicas = sumById(groups.flatMap((group) => group.nodes.map((node) => [node, 1])));
+    const leads = sumById(groups.map(({ leader }) => [leader?.node ?? 0, 1]));
+    return nodes.map(({ node, error }) => {
+      const { nodeId: id, state, stateSinceMs, clientAddress, peerAddress, labels, weight } = node;
+      return {
+        id,
+        state,
+        stateSinceMs,
+        clientAddress,
+        peerAddress,
+        labels,
+        weight,
+        replicas: replicas.get(id) ?? 0,
+        leads: leads.get(id) ?? 0,
+        error,
+        process: this.processes.get(id) ?? null,
+      };
+    });
+  }
+}
+
+function sumById(amounts: readonly (readonly [number, number])[]): ReadonlyMap<number, number> {
+  const sums = new Map<number, number>();
+  for (const [id, amount] of amounts) sums.set(id, (sums.get(id) ?? 0) + amount);
+  return sums;
+}
+
+function toProcess(reply: StatusReply, gatheredAtMs: number): NodeProcess {
+  const { version, uptimeMs, rssBytes, raftLogBytes, diskFreeBytes, diskFull } = reply;
+  const tls = reply.tls || 'off';
+  return { gatheredAtMs, version, uptimeMs, rssBytes, raftLogBytes, diskFreeBytes, diskFull, tls };
+}
+
+function summarizeGroups({ topology, nodes, groups }: ClusterOverview): GroupSummary[] {
+  const slots = sumById(
+    topology.slots.map(({ shardId, first, last }) => [shardId, last - first + 1]),
+  );
+  const answering = new Set(nodes.flatMap(({ node, reply }) => (reply ? [node.nodeId] : [])));
+  return groups.map((group) => {
+    const { id, leader, replication, replicas, problem } = group;
+    const statuses = [...replicas.values()];
+    const commitIndex = Math.max(0, ...statuses.map((status) => status.commitIndex));
+    return {
+      id,
+      health: problem === '' ? 'healthy' : hasQuorum(group) ? 'degraded' : 'critical',
+      leader: leader?.node ?? 0,
+      replication,
+      slots: slots.get(id) ?? 0,
+      keys: (leader?.status ?? statuses[0])?.keys ?? null,
+      replicas: [...new Set([...group.nodes, ...replicas.keys()])].map((node) => [
+        node,
+        answering.has(node) ? findRole(group, node) : 'unreachable',
+        commitIndex - (replicas.get(node)?.appliedIndex ?? commitIndex),
+      ]),
+    };
+  });
+}
+
+function findRole({ replicas, leader }: GroupOverview, node: number): ReplicaRole {
+  const status = replicas.get(node);
+  if (status === undefined) return 'missing';
+  if (status.restoring) return 'restoring';
+  if (leader?.node === node) return 'leader';
+  if ((leader?.status ?? status).learners.includes(node)) return 'learner';
+  return status.role === 'candidate' || status.role === 'preCandidate' ? 'candidate' : 'follower';
+}

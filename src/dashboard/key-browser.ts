@@ -1,0 +1,198 @@
+/**
+ * The read-only key browser. Every read is an ordinary linearizable KV request with the user's
+ * permissions, so it is checked and routed like a client's request.
+ */
+import type { KeyValueMessage, ReplyHeader } from '../../proto/messages.js';
+import type { UserPermissions } from '../auth/access.js';
+import { KiB, MiB } from '../bytes.js';
+import { KvError } from '../errors.js';
+import type { Clock } from '../observe/clock.js';
+import type { Reply } from '../resp/protocol/reply.js';
+import { decodeReply } from '../resp/protocol/reply-reader.js';
+import { decodeCursor } from '../shard/scan-cursor.js';
+import { parseCollectionType, type CollectionType } from '../shard/values/collection-type.js';
+import { slotCount, slotOf } from '../slots/slot.js';
+import { rpc } from '../wire/rpc.js';
+import { ApiError } from './api-error.js';
+import type { ClusterSource } from './cluster-source.js';
+import type {
+  Excerpt,
+  KeyContent,
+  KeyDetail,
+  KeyElement,
+  KeyPage,
+  KeySummary,
+} from './protocol.js';
+
+const keysPerPage = 100;
+/** A scan ends at each shard boundary, so one page continues it up to these limits. */
+const scansPerPageMax = 64;
+const pageMsMax = 250;
+const valueBytesMax = 16 * KiB;
+const fieldBytesMax = KiB;
+const elementsMax = 100;
+/** This many elements are read first, so that a collection of huge elements is not read further. */
+const probedElements = 2;
+
+type Words = readonly (string | Uint8Array)[];
+
+interface CollectionReader {
+  readonly lengthCommand: string;
+  readonly listElements: (key: Uint8Array, count: number) => Words;
+  /** The number of strings in the reply for each element. */
+  readonly width: 1 | 2;
+}
+
+const collectionReaders: Readonly<Record<CollectionType, CollectionReader>> = {
+  hash: {
+    lengthCommand: 'HLEN',
+    listElements: (key, count) => ['HSCAN', key, '0', 'COUNT', `${count}`],
+    width: 2,
+  },
+  set: {
+    lengthCommand: 'SCARD',
+    listElements: (key, count) => ['SSCAN', key, '0', 'COUNT', `${count}`],
+    width: 1,
+  },
+  list: {
+    lengthCommand: 'LLEN',
+    listElements: (key, count) => ['LRANGE', key, '0', `${count - 1}`],
+    width: 1,
+  },
+  zset: {
+    lengthCommand: 'ZCARD',
+    listElements: (key, count) => ['ZRANGE', key, '0', `${count - 1}`, 'WITHSCORES'],
+    width: 2,
+  },
+};
+
+interface Elements {
+  readonly length: number;
+  readonly strings: readonly Uint8Array[];
+}
+
+export class KeyBrowser {
+  private readonly source: ClusterSource;
+  private readonly clock: Clock;
+  private readonly access: UserPermissions | undefined;
+
+  constructor(source: ClusterSource, clock: Clock, access: UserPermissions | undefined) {
+    this.source = source;
+    this.clock = clock;
+    this.access = access;
+  }
+
+  async search(prefix: Uint8Array, start: Uint8Array): Promise<KeyPage> {
+    const untilMs = this.clock.monotonicMs() + pageMsMax;
+    const keys: KeySummary[] = [];
+    let cursor = start;
+    for (let scans = 1; ; scans++) {
+      const limit = keysPerPage - keys.length;
+      const request = { prefix, cursor, limit, pageBytes: MiB, keysOnly: true, collections: true };
+      const page = await this.source.read(rpc.scanPage, request, this.access);
+      keys.push(...(page.kvs ?? []).map((kv) => this.summarize(kv, page.header)));
+      if (page.done === true || page.cursor === undefined)
+        return { keys, cursor: null, progress: 1 };
+      cursor = page.cursor;
+      const isLate = scans >= scansPerPageMax || this.clock.monotonicMs() >= untilMs;
+      if (keys.length >= keysPerPage || isLate)
+        return { keys, cursor: toBase64(cursor), progress: decodeCursor(cursor).slot / slotCount };
+    }
+  }
+
+  async show(key: Uint8Array): Promise<KeyDetail> {
+    // Get rejects a collection. A scan describes a key of any type, and finds the key itself first.
+    const request = { prefix: key, slot: slotOf(key), limit: 1, collections: true };
+    const { kvs = [], header } = await this.source.read(rpc.scanPage, request, this.access);
+    const kv = kvs.find((found) => found.key.length === key.length);
+    if (kv === undefined)
+      throw new ApiError('notFound', 'the key does not exist: it may have expired or been deleted');
+    const summary = this.summarize(kv, header);
+    const content: KeyContent =
+      summary.type === 'string'
+        ? { kind: 'string', value: excerpt(kv.value, valueBytesMax) }
+        : await this.readCollection(key, summary.type);
+    return { ...summary, ...this.source.locateKey(key), revision: kv.revision, content };
+  }
+
+  private summarize(kv: KeyValueMessage, header: ReplyHeader | null | undefined): KeySummary {
+    // Only a shard's leader reports its log time, which normally equals the wall clock.
+    const nowMs = header?.logTimeMs || this.clock.wallMs();
+    return {
+      key: toBase64(kv.key),
+      type: kv.type ? parseCollectionType(kv.type) : 'string',
+      ttlMs: kv.expiresAtMs === 0 ? null : Math.max(0, kv.expiresAtMs - nowMs),
+    };
+  }
+
+  private async readCollection(key: Uint8Array, type: CollectionType): Promise<KeyContent> {
+    const reader = collectionReaders[type];
+    let found = await this.readElements(key, reader, probedElements);
+    const bytes = found.strings.reduce((sum, each) => sum + each.length, 0);
+    if (bytes < valueBytesMax && found.strings.length < found.length * reader.width)
+      found = await this.readElements(key, reader, elementsMax).catch((error: unknown) => {
+        if (error instanceof KvError && error.code === 'KV_TOO_LARGE') return found;
+        throw error;
+      });
+    return { kind: 'elements', length: found.length, elements: toElements(type, found.strings) };
+  }
+
+  private async readElements(
+    key: Uint8Array,
+    reader: CollectionReader,
+    count: number,
+  ): Promise<Elements> {
+    const commands = [[reader.lengthCommand, key], reader.listElements(key, count)].map(
+      (words) => ({
+        words: words.map((word) => (typeof word === 'string' ? Buffer.from(word) : word)),
+      }),
+    );
+    const { replies = [] } = await this.source.read(
+      rpc.command,
+      { commands, protocol: 2 },
+      this.access,
+    );
+    const [length, list] = replies.map((bytes) => decodeReply({ kind: 'encoded', bytes }));
+    if (length?.kind !== 'integer' || list?.kind !== 'array')
+      throw new ApiError('unavailable', 'the key has changed its type meanwhile: load it again');
+    return { length: Number(length.value), strings: listStrings(list.items) };
+  }
+}
+
+function listStrings(items: readonly Reply[]): Uint8Array[] {
+  // HSCAN and SSCAN reply with a cursor and a nested list.
+  const [, nested] = items;
+  if (nested?.kind === 'array') return listStrings(nested.items);
+  return items.flatMap((item) => (item.kind === 'bulk' ? [item.value] : []));
+}
+
+function toElements(type: CollectionType, strings: readonly Uint8Array[]): KeyElement[] {
+  const elements: KeyElement[] = [];
+  let bytesLeft = valueBytesMax;
+  const take = (bytes: Uint8Array = new Uint8Array(), bytesMax = bytesLeft): Excerpt => {
+    const length = Math.min(bytes.length, bytesMax, bytesLeft);
+    bytesLeft -= length;
+    return excerpt(bytes, length);
+  };
+  const { width } = collectionReaders[type];
+  for (
+    let at = 0;
+    at < Math.min(strings.length, elementsMax * width) && bytesLeft > 0;
+    at += width
+  ) {
+    const [first, second] = [strings[at], strings[at + 1]];
+    if (type === 'hash') elements.push({ field: take(first, fieldBytesMax), value: take(second) });
+    else if (type === 'zset')
+      elements.push({ value: take(first), score: Buffer.from(second ?? []).toString() });
+    else elements.push({ value: take(first) });
+  }
+  return elements;
+}
+
+function excerpt(bytes: Uint8Array, bytesMax: number): Excerpt {
+  return { bytes: toBase64(bytes.subarray(0, bytesMax)), size: bytes.length };
+}
+
+function toBase64(bytes: Uint8Array): string {
+  return Buffer.from(bytes).toString('base64');
+}

@@ -1,0 +1,89 @@
+/** Builds the reply for the page of migrations and long-running operations. */
+import type { ExportFigures, MigrationInfo, OperationInfo } from '../../proto/messages.js';
+import type { Clock } from '../observe/clock.js';
+import { formatSlotRanges } from '../overview/slot-list.js';
+import { estimateRemainingMs, isUnfinished } from '../overview/slot-moves.js';
+import { statusLifetimeMs, type ClusterStatus } from './cluster-status.js';
+import type { LiveMigration, Migration, Migrations, Operation } from './protocol.js';
+import { SharedResult } from './shared-result.js';
+
+const endedShownMax = 20;
+
+export class MigrationsPage {
+  readonly reply: SharedResult<Migrations>;
+  private readonly status: ClusterStatus;
+  private readonly clock: Clock;
+  /** The previous figures by migration id, from which the speed follows. */
+  private previous = { atMs: 0, exports: new Map<number, ExportFigures>() };
+
+  constructor(status: ClusterStatus, clock: Clock) {
+    this.status = status;
+    this.clock = clock;
+    this.reply = new SharedResult(clock, statusLifetimeMs, () => this.gather());
+  }
+
+  private async gather(): Promise<Migrations> {
+    const { migrations, operations } = (await this.status.snapshot.get()).topology;
+    const open = migrations.filter(isUnfinished);
+    const sources = open.filter(({ hasRun }) => hasRun).map(({ source }) => source);
+    const figures = [...(await this.status.fetchFigures(sources, false)).values()];
+    const exports = new Map(
+      figures.flatMap((shard) => shard.exports).map((each) => [each.migrationId, each]),
+    );
+    const ended = migrations.filter((each) => !isUnfinished(each));
+    const endedOperations = operations.filter(({ state }) => state !== 'running');
+    const reply = {
+      gatheredAtMs: this.clock.wallMs(),
+      migrations: [
+        ...open.map((each) => toMigration(each, this.toLive(each, exports.get(each.migrationId)))),
+        ...ended
+          .sort((a, b) => b.endedMs - a.endedMs)
+          .slice(0, endedShownMax)
+          .map((each) => toMigration(each, null)),
+      ],
+      operations: [
+        ...operations.filter(({ state }) => state === 'running'),
+        ...endedOperations.slice(-endedShownMax).reverse(),
+      ].map(toOperation),
+    };
+    this.previous = { atMs: this.clock.monotonicMs(), exports };
+    return reply;
+  }
+
+  private toLive(migration: MigrationInfo, live: ExportFigures | undefined): LiveMigration | null {
+    if (live === undefined) return null;
+    const { keysLeft, bytesLeft, bytesSent, lag, freezes, freezeMsMedian, freezeMsP99 } = live;
+    const sentBefore = this.previous.exports.get(live.migrationId)?.bytesSent ?? Infinity;
+    const elapsedMs = Math.max(1, this.clock.monotonicMs() - this.previous.atMs);
+    const remainingMs = estimateRemainingMs(migration, bytesLeft, this.clock.wallMs());
+    return {
+      keysLeft,
+      bytesLeft,
+      bytesSent,
+      // The count starts again at a new leader of the source.
+      bytesPerSecond: bytesSent < sentBefore ? null : (1000 * (bytesSent - sentBefore)) / elapsedMs,
+      remainingMs: migration.state === 'running' ? (remainingMs ?? null) : null,
+      lag,
+      freezes,
+      freezeMsMedian,
+      freezeMsP99,
+      trouble: live.trouble,
+    };
+  }
+}
+
+function toMigration(migration: MigrationInfo, live: LiveMigration | null): Migration {
+  const { migrationId, slots, bytesPerSecond, bytesPerSecondNow, hasRun: _, ...rest } = migration;
+  return {
+    ...rest,
+    id: migrationId,
+    slots: formatSlotRanges(slots),
+    limitBytesPerSecond: bytesPerSecondNow,
+    hasOwnLimit: bytesPerSecond > 0,
+    live,
+  };
+}
+
+function toOperation({ operationId: id, node: _, ...rest }: OperationInfo): Operation {
+  return { id, ...rest };
+}

@@ -1,0 +1,130 @@
+/** The routes of the JSON API: what each one requires of the viewer, and how it is answered. */
+import { z } from 'zod';
+import { buildRoutingReply } from '../api/admin-service.js';
+import { defaultNodeName } from '../auth/identity.js';
+import type { Config } from '../config/config.js';
+import { shellQuote } from '../config/shell-quote.js';
+import type { Clock } from '../observe/clock.js';
+import type { Log } from '../observe/log.js';
+import { buildServerArgv, newNodeDefaults } from '../overview/new-node.js';
+import { rpc } from '../wire/rpc.js';
+import { actionSchema } from './action-plans.js';
+import { Actions } from './actions.js';
+import { ChartsPage } from './charts-page.js';
+import type { ClusterSource } from './cluster-source.js';
+import { ClusterStatus } from './cluster-status.js';
+import { mayReadKey, type Viewer } from './guards.js';
+import { KeyBrowser } from './key-browser.js';
+import { MigrationsPage } from './migrations-page.js';
+import type { Routes } from './protocol.js';
+import { SlotsPage } from './slots-page.js';
+
+export interface ApiRequest {
+  readonly viewer: Viewer;
+  readonly query: URLSearchParams;
+  readonly body: unknown;
+  /** The IP address of the sender, for the audit log. */
+  readonly address: string | undefined;
+}
+
+export interface Route<R extends object = object> {
+  readonly mode: Viewer['mode'];
+  /** The RPC whose permission the user needs. */
+  readonly like: { readonly path: string };
+  readonly answer: (request: ApiRequest) => Promise<R>;
+}
+
+type RouteTable = {
+  readonly [Name in Exclude<keyof Routes, 'GET api/session'>]: Route<Routes[Name]['reply']>;
+};
+
+export interface RouteOptions {
+  readonly config: Pick<Config, 'tls' | 'tlsName'>;
+  readonly clock: Clock;
+  readonly log: Log;
+}
+
+const bytesSchema = z.base64().transform((text) => Buffer.from(text, 'base64'));
+const nodeQuerySchema = z.coerce.number().int().min(0);
+const searchSchema = z.strictObject({ prefix: bytesSchema, cursor: bytesSchema.prefault('') });
+const keySchema = z.strictObject({ key: bytesSchema });
+const previewSchema = z.strictObject({ action: actionSchema });
+const confirmationSchema = previewSchema.extend({
+  digest: z.string().max(64),
+  typedId: z.string().exactOptional(),
+  requestId: z.string().max(64).exactOptional(),
+});
+const newNodeSchema = z.strictObject({
+  host: z.string().max(255),
+  port: z.int().min(1).max(65_533).default(newNodeDefaults.port),
+  dataDirectory: z.string().min(1).max(4096).default(newNodeDefaults.dataDirectory),
+  labels: z.string().min(1).max(4096).optional(),
+});
+
+export function createRoutes(source: ClusterSource, options: RouteOptions): RouteTable {
+  const { clock, log } = options;
+  const status = new ClusterStatus(source, clock);
+  const migrations = new MigrationsPage(status, clock);
+  const slots = new SlotsPage(status, clock);
+  const charts = new ChartsPage(source, clock);
+  const actions = new Actions(source, status, clock);
+  return {
+    'GET api/overview': view(rpc.status, async () => (await status.snapshot.get()).reply),
+    'GET api/migrations': view(rpc.shardFigures, () => migrations.reply.get()),
+    'GET api/slots': view(rpc.shardFigures, ({ viewer }) =>
+      slots.get((key) => mayReadKey(viewer, key)),
+    ),
+    'GET api/charts': view(rpc.stats, ({ query }) =>
+      charts.get(nodeQuerySchema.parse(query.get('node'))),
+    ),
+    'POST api/keys': full(rpc.scanPage, ({ viewer, body }) => {
+      const { prefix, cursor } = searchSchema.parse(body);
+      return new KeyBrowser(source, clock, viewer.access).search(prefix, cursor);
+    }),
+    'POST api/key': full(rpc.scanPage, ({ viewer, body }) =>
+      new KeyBrowser(source, clock, viewer.access).show(keySchema.parse(body).key),
+    ),
+    'POST api/preview': full(rpc.previewChange, ({ body }) =>
+      actions.preview(previewSchema.parse(body).action),
+    ),
+    'POST api/confirm': full(rpc.changeCluster, async ({ viewer, body, address }) => {
+      const user = viewer.access?.user ?? '';
+      try {
+        return await actions.confirm(confirmationSchema.parse(body), user, (call, request) => {
+          log(
+            'info',
+            { user, call, request, via: 'dashboard', address },
+            'a change of the cluster',
+          );
+        });
+      } finally {
+        status.snapshot.invalidate();
+        migrations.reply.invalidate();
+      }
+    }),
+    'POST api/add-node': full(rpc.getTopology, ({ body }) =>
+      Promise.resolve({ command: formatStartCommand(source, options, body) }),
+    ),
+  };
+}
+
+function view<R extends object>(like: Route['like'], answer: Route<R>['answer']): Route<R> {
+  return { mode: 'view', like, answer };
+}
+
+function full<R extends object>(like: Route['like'], answer: Route<R>['answer']): Route<R> {
+  return { mode: 'full', like, answer };
+}
+
+function formatStartCommand(
+  source: ClusterSource,
+  { config }: RouteOptions,
+  body: unknown,
+): string {
+  const argv = buildServerArgv(buildRoutingReply(source.topology()), {
+    ...newNodeSchema.parse(body),
+    hasTls: config.tls !== undefined,
+    tlsName: config.tlsName === defaultNodeName ? undefined : config.tlsName,
+  });
+  return argv.map(shellQuote).join(' ');
+}

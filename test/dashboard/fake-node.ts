@@ -1,0 +1,160 @@
+/** Serves the real dashboard over HTTP, for an imaginary cluster that has the real metadata commands. */
+import { once } from 'node:events';
+import { createServer, type Server } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import type { RpcMethod } from '../../proto/definitions.js';
+import type { PreviewChangeReply, StatsSample } from '../../proto/dashboard-messages.js';
+import type {
+  ChangeClusterReply,
+  ShardFiguresRequest,
+  TopologyReply,
+} from '../../proto/messages.js';
+import { buildOperatorReply } from '../../src/api/admin-service.js';
+import { previewChange } from '../../src/api/change-preview.js';
+import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
+import type { ClusterSource } from '../../src/dashboard/cluster-source.js';
+import { Dashboard, type DashboardOptions } from '../../src/dashboard/dashboard.js';
+import { invalid, KvError } from '../../src/errors.js';
+import { applyCommand } from '../../src/meta/commands/apply-command.js';
+import { parseMetaCommand } from '../../src/meta/commands/schema.js';
+import type { Topology } from '../../src/meta/topology/topology.js';
+import { iterateSlots } from '../../src/slots/slot-spans.js';
+import { rpc } from '../../src/wire/rpc.js';
+import { TestControl } from '../auth/sample-permissions.js';
+import { createStatus, createTopology } from '../overview/fake-cluster.js';
+import { DashboardClient } from '../support/dashboard-client.js';
+import { ManualClock } from '../support/manual-clock.js';
+
+export interface FakeNodeOptions {
+  readonly mode?: DashboardOptions['mode'];
+  readonly rights?: Permissions;
+  readonly nodes?: number;
+  readonly shards?: number;
+}
+
+export class FakeNode implements ClusterSource {
+  readonly node = 1;
+  readonly clock = new ManualClock();
+  readonly auth: { rights: Permissions };
+  readonly accessControl: TestControl;
+  readonly logLines: object[] = [];
+  /** The name of each RPC that the dashboard has sent. */
+  readonly calls: string[] = [];
+  /** The error with which a node answers every call. */
+  readonly failures = new Map<number, KvError>();
+  readonly samples = new Map<number, StatsSample[]>();
+  readonly server: Server;
+  state: Topology;
+  /** Runs when a change arrives, before it is applied. It may throw or wait. */
+  beforeChange: () => void | Promise<void> = () => undefined;
+  private reply: TopologyReply | undefined;
+
+  constructor({ mode, rights = emptyPermissions, nodes = 4, shards = 4 }: FakeNodeOptions) {
+    this.state = createTopology(nodes, shards);
+    this.auth = { rights };
+    this.accessControl = new TestControl(this.auth);
+    const dashboard = new Dashboard({
+      config: { clusterId: 'test', tlsName: 'node.quorate' },
+      clock: this.clock,
+      log: (_level, fields) => this.logLines.push(fields),
+      mode,
+      hosts: { own: ['q1'], listed: ['proxy.example'] },
+      notReadyReason: () => 'waiting for seed q2',
+    });
+    dashboard.attach(this);
+    this.server = createServer((request, response) => void dashboard.handle(request, response));
+  }
+
+  get port(): number {
+    return (this.server.address() as AddressInfo).port;
+  }
+
+  connect(token?: string): DashboardClient {
+    return new DashboardClient(`127.0.0.1:${this.port}`, token === undefined ? {} : { token });
+  }
+
+  topology(): Topology {
+    return this.state;
+  }
+
+  locateKey(): { slot: number; shard: number } {
+    return { slot: 0, shard: 1 };
+  }
+
+  callNode<Q extends object, R extends object>(
+    node: number,
+    { path }: RpcMethod<Q, R>,
+    request: Q,
+  ): Promise<R> {
+    this.calls.push(path.replace(/.*\//, ''));
+    const failure = this.failures.get(node);
+    return failure
+      ? Promise.reject(failure)
+      : Promise.resolve(this.answer(node, path, request) as R);
+  }
+
+  read<R>(): Promise<R> {
+    return Promise.resolve({ done: true } as R);
+  }
+
+  previewChange(command: object): PreviewChangeReply {
+    return previewChange(this.state, parseMetaCommand(command, 1), this.auth.rights);
+  }
+
+  async changeCluster(command: object, ifVersion: number): Promise<ChangeClusterReply> {
+    this.calls.push('ChangeCluster');
+    await this.beforeChange();
+    return this.apply(command, ifVersion);
+  }
+
+  apply(fields: object, ifVersion = 0): ChangeClusterReply {
+    const command = parseMetaCommand(fields, 1);
+    const { topology, result } = applyCommand(this.state, {
+      command,
+      ...(ifVersion > 0 && { ifVersion }),
+    });
+    if (result.kind === 'refused') throw invalid(result.message);
+    this.state = topology;
+    return { ...result, issued: JSON.stringify(result.issued) };
+  }
+
+  count(call: string): number {
+    return this.calls.filter((each) => each === call).length;
+  }
+
+  /** Every slot has one key of 10 bytes, and its number is its load. */
+  private answer(node: number, path: string, request: object): object {
+    if (this.reply?.version !== this.state.version) this.reply = buildOperatorReply(this.state);
+    if (path === rpc.status.path) return createStatus(this.reply, node);
+    if (path === rpc.stats.path) return { samples: this.samples.get(node) ?? [] };
+    if (path === rpc.transferLeader.path) return { leaderNode: 0 };
+    const { shardId } = request as ShardFiguresRequest;
+    const owned = iterateSlots(this.reply.slots.filter((range) => range.shardId === shardId));
+    const slots = Array.from(owned, (slot) => ({
+      slot,
+      keys: 1,
+      bytes: 10,
+      operationsPerSecond: slot,
+    }));
+    return { slots, exports: [] };
+  }
+}
+
+export const unreachable = new KvError('refused', {
+  code: 'KV_UNAVAILABLE',
+  outcome: 'notApplied',
+});
+
+export async function withFakeNode(
+  options: FakeNodeOptions,
+  run: (node: FakeNode, page: DashboardClient) => Promise<void>,
+): Promise<void> {
+  const node = new FakeNode(options);
+  await once(node.server.listen(0, '127.0.0.1'), 'listening');
+  try {
+    await run(node, node.connect());
+  } finally {
+    node.server.close();
+    node.server.closeAllConnections();
+  }
+}

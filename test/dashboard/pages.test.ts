@@ -1,0 +1,109 @@
+import { expect } from 'chai';
+import type { StatsSample } from '../../proto/dashboard-messages.js';
+import { KiB } from '../../src/bytes.js';
+import { KvError } from '../../src/errors.js';
+import { ActivityCounter } from '../../src/observe/activity.js';
+import { unreachable, withFakeNode } from './fake-node.js';
+
+function createSample(endMs: number, latencyMs: number, count: number): StatsSample {
+  const counter = new ActivityCounter();
+  counter.add(latencyMs, count, 5);
+  return { endMs, durationMs: 5000, grpc: counter.take() };
+}
+
+describe('the pages of the dashboard', () => {
+  it('gather only on request: status once per 2 s and slot figures once per 10 s, for all viewers', () =>
+    withFakeNode({}, async (node, page) => {
+      node.clock.jump(60_000);
+      expect(node.calls).to.deep.equal([]);
+      for (let second = 0; second < 10; second++) {
+        const routes = ['overview', 'slots', 'migrations', 'charts', 'overview', 'slots'];
+        await Promise.all(routes.map((name) => page.send(`GET api/${name}`)));
+        node.clock.jump(1000);
+      }
+      expect(['Status', 'ShardFigures', 'Stats'].map((call) => node.count(call))).to.deep.equal([
+        5 * 4,
+        4,
+        2 * 4,
+      ]);
+    }));
+
+  it('show what is known without a quorum, with its age', () =>
+    withFakeNode({ nodes: 3, shards: 3 }, async (node, page) => {
+      const { gatheredAtMs } = await page.call('GET api/slots');
+      for (const id of [2, 3]) node.failures.set(id, unreachable);
+      node.clock.jump(10_000);
+      const { hasQuorum, nodes, groups, problems } = await page.overview();
+      expect(hasQuorum).to.equal(false);
+      expect(problems[0]?.severity).to.equal('critical');
+      expect(nodes.map(({ process }) => (process?.gatheredAtMs ?? 0) - gatheredAtMs)).to.deep.equal(
+        [10_000, 0, 0],
+      );
+      expect(groups[0]?.replicas.map(([, role]) => role)).to.deep.equal([
+        'leader',
+        'unreachable',
+        'unreachable',
+      ]);
+      const { staleShards, keys } = await page.call('GET api/slots');
+      expect(staleShards.map(({ asOfMs }) => asOfMs)).to.deep.equal([gatheredAtMs, gatheredAtMs]);
+      expect(new Set(keys)).to.deep.equal(new Set([1]));
+    }));
+
+  it('show the busiest slots, and the slots that have yet to move', () =>
+    withFakeNode({}, async (node, page) => {
+      node.apply({
+        kind: 'startMigrations',
+        moves: [{ slots: [{ first: 0, last: 9 }], source: 1, target: 2 }],
+      });
+      node.apply({
+        kind: 'moveSlots',
+        id: 1,
+        slots: [{ first: 0, last: 3 }],
+        keys: 1,
+        bytes: 1,
+        freezeMs: 1,
+      });
+      const { hot, moving, owners } = await page.call('GET api/slots');
+      expect(hot.map(({ slot }) => slot)).to.deep.equal(
+        Array.from({ length: 20 }, (_, n) => 16_383 - n),
+      );
+      expect([owners[0], moving]).to.deep.equal([[0, 3, 2], [[4, 9, 2]]]);
+      expect((await page.call('GET api/migrations')).migrations[0]).to.include({
+        id: 1,
+        moved: 4,
+        slots: '0-9',
+      });
+    }));
+
+  it('merge the histograms of the nodes instead of their percentiles, and name nodes without history', () =>
+    withFakeNode({}, async (node, page) => {
+      const endMs = node.clock.wallMs();
+      node.samples.set(1, [createSample(endMs, 1, 9950)]).set(2, [createSample(endMs, 1000, 50)]);
+      node.failures.set(3, new KvError('', { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' }));
+      node.clock.jump(2000);
+      const { timesMs, grpc, redis, missing } = await page.call('GET api/charts');
+      expect([timesMs.length, timesMs.at(-1)]).to.deep.equal([180, endMs]);
+      expect(grpc.perSecond.slice(-2)).to.deep.equal([null, 2000]);
+      expect(grpc.errorsPerSecond.at(-1)).to.equal(2);
+      expect(grpc.p99Ms.at(-1)).to.be.within(0.7, 1);
+      expect([redis.perSecond.at(-1), redis.p50Ms.at(-1)]).to.deep.equal([0, null]);
+      expect(missing).to.deep.equal([
+        { node: 3, reason: 'runs an older release, which keeps no history' },
+      ]);
+      const slow = await page.call('GET api/charts', undefined, '?node=2');
+      expect(slow.grpc.p50Ms.at(-1)).to.be.within(720, 1024);
+      expect(await page.outcome('GET api/charts?node=9')).to.match(/^notFound/);
+    }));
+
+  it('stay small with 1,024 shards on 256 nodes, half of which are down', function () {
+    this.timeout(20_000);
+    return withFakeNode({ nodes: 256, shards: 1024 }, async (node, page) => {
+      for (let id = 2; id <= 256; id += 2) node.failures.set(id, unreachable);
+      const { groups, problems, problemsOmitted } = await page.overview();
+      expect([groups.length, problems.length]).to.deep.equal([1025, 100]);
+      expect(problemsOmitted).to.be.above(100);
+      for (const name of ['overview', 'slots', 'charts'])
+        expect((await page.send(`GET api/${name}`)).bytes, name).to.be.within(500, 64 * KiB);
+    });
+  });
+});
