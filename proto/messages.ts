@@ -468,6 +468,8 @@ export interface StatusReply {
   tls?: string;
   plainConnections?: number;
   warnings?: string[];
+  identityConflict?: string;
+  mayBootstrap?: boolean;
 }
 
 export interface TransferLeaderRequest {

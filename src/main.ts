@@ -43,8 +43,10 @@ function parseArguments(args: readonly string[]): { config: Config; print: boole
     .option('--print-config', 'print the options in force as JSON, and exit')
     .showHelpAfterError('(--help lists the options)')
     .exitOverride();
-  for (const name of optionNames)
-    command.option(`--${toKebabCase(name)} <value>`, describeOption(name));
+  for (const name of optionNames) {
+    const value = name === 'bootstrap' ? '[value]' : '<value>';
+    command.option(`--${toKebabCase(name)} ${value}`, describeOption(name));
+  }
   command.parse([...args], { from: 'user' });
   const { config: file, printConfig, ...flags } = command.opts<Record<string, unknown>>();
   const config = loadConfig({

@@ -1,5 +1,6 @@
 import { admissionMutants } from './admission-mutants.js';
 import { backupMutants } from './backup-mutants.js';
+import { bootstrapMutants } from './bootstrap-mutants.js';
 import { clientMutants } from './client-mutants.js';
 import { chunkMutants } from './chunk-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
@@ -34,6 +35,7 @@ export const allMutants: readonly Mutant[] = [
   ...redisMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...bootstrapMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -58,6 +58,8 @@ export interface AdminServiceOptions {
    * KV_NOT_LEADER.
    */
   readonly initCluster: (request: InitClusterRequest, forwarded: boolean) => Promise<Topology>;
+  /** Describes this node to one that looks for its cluster. */
+  readonly discover: () => object;
   /** Handles a new node's request to join the cluster. */
   readonly join: (
     request: JoinRequest,
@@ -84,6 +86,7 @@ export function createAdminMethods(options: AdminServiceOptions): AdminMethods {
       Promise.resolve({ ...nodeStatus(), groups: groups().map((group) => group.status()) }),
     InitCluster: async (request, forwarded) =>
       buildTopologyReply(await options.initCluster(request as InitClusterRequest, forwarded)),
+    Discover: () => Promise.resolve(options.discover()),
     Join: async (request, forwarded) => {
       const { nodeId, topology } = await options.join(request as JoinRequest, forwarded);
       return { nodeId, topology: buildTopologyReply(topology) };

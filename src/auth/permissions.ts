@@ -15,6 +15,15 @@ export interface Role {
   readonly operate: boolean;
 }
 
+/** The role of a cluster's first user. The `init` command stores it, so it must not change (D16). */
+export const adminRole: Role = {
+  name: 'admin',
+  read: [''],
+  write: [''],
+  backup: true,
+  operate: true,
+};
+
 export interface User {
   readonly name: string;
   readonly roles: readonly string[];

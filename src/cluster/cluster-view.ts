@@ -28,6 +28,8 @@ export interface SlotOwner {
 const initialEpoch = 1;
 
 export class ClusterView {
+  /** The client addresses that seeds have reported and the topology does not have yet, by node id. */
+  readonly movedNodes = new Map<number, string>();
   topology: Topology = emptyTopology;
   /** Called after the view has adopted a newer topology. */
   onUpdate: () => void = () => undefined;
@@ -122,7 +124,7 @@ export class ClusterView {
 
   /** Returns a node's client address, or undefined if the node is unknown. */
   findClientAddress(node: number): string | undefined {
-    return findNode(this.topology, node)?.clientAddress;
+    return this.movedNodes.get(node) ?? findNode(this.topology, node)?.clientAddress;
   }
 
   /** Returns the nodes to forward to when this node has no serving replica of the shard. */

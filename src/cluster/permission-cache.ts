@@ -22,6 +22,8 @@ export interface PermissionCacheOptions {
   readonly log: Log;
   /** The permissions that an earlier run saved in the data directory. */
   readonly stored: Permissions | undefined;
+  /** True if the cluster is to be created with permissions. Users are denied until it is known. */
+  readonly areExpected?: boolean;
   /** Saves the permissions in the data directory. */
   readonly write: (rights: Permissions) => void;
   /** Returns the version of the permissions according to this node's topology. */
@@ -58,7 +60,9 @@ export class PermissionCache {
    * copy.
    */
   get areMissing(): boolean {
-    return !this.hasCopy && this.options.requiredVersion() > 0;
+    return (
+      !this.hasCopy && (this.options.areExpected === true || this.options.requiredVersion() > 0)
+    );
   }
 
   get isCurrent(): boolean {
@@ -84,7 +88,9 @@ export class PermissionCache {
    */
   refresh(local?: Permissions): void {
     if (this.isCurrent) {
+      const wereMissing = this.areMissing;
       this.hasCopy = true;
+      if (wereMissing) this.onChange();
       return;
     }
     if (local !== undefined) this.adopt(local);

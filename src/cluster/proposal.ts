@@ -127,11 +127,11 @@ function withInitialLevel(
     throw unavailableError(`node ${id} has not connected yet: start it, then try again`);
   });
   const level = Math.min(supportedClusterLevel, ...levels);
-  const error = checkClusterLevel('a restore', {
+  const error = checkClusterLevel(plain.admin === undefined ? 'a restore' : '--bootstrap-admin', {
     has: level,
     needs: requiredCommandVersion(plain),
   });
-  if (error !== undefined && plain.restoring !== undefined) throw error;
+  if (error !== undefined) throw error;
   return level > baseClusterLevel ? { ...plain, level } : plain;
 }
 

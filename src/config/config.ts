@@ -15,6 +15,7 @@ import {
   type Resources,
   type SizingOptions,
 } from './resources.js';
+import { validateSeedOptions } from './seed-options.js';
 
 /**
  * A bootstrap member of the cluster, from --initial-cluster. Every bootstrap member gets the same
@@ -190,7 +191,7 @@ const configSchema = z
     nodeId: integerOption(0, 0xffff_ffff)
       .default(0)
       .describe(
-        'id of this node in --initial-cluster; 0 with --join, where the cluster assigns it',
+        'id of this node in --initial-cluster; 0 with --seeds or --join, where the cluster assigns it',
       ),
     dataDirectory: patternOption(/./, 'must name a directory').describe(
       'directory for the data of this node (required)',
@@ -256,10 +257,28 @@ const configSchema = z
     tlsName: patternOption(/^[a-z0-9-]+(\.[a-z0-9-]+)+$/, 'must be a DNS name in lower case')
       .default('node.quorate')
       .describe('DNS name that identifies a node in its certificate'),
+    seeds: addressListOption
+      .default([])
+      .describe(
+        'advertised client addresses of the first nodes, the same list on every node; an empty node joins their cluster or forms one with them (default: none)',
+      ),
+    bootstrap: booleanOption
+      .default(false)
+      .describe('whether empty seeds create the cluster without waiting for `cluster init`'),
+    bootstrapShards: integerOption(1, 1024).default(8).describe('shards that --bootstrap creates'),
+    bootstrapReplicas: integerOption(1, 7)
+      .optional()
+      .describe('replicas of each such shard (default: 3, or the number of seeds if that is less)'),
+    bootstrapAdmin: patternOption(/./, 'must name a user')
+      .optional()
+      .describe('with --tls, the certificate user who gets all permissions (default: admin)'),
+    expectCluster: patternOption(/^.+\/[0-9a-f]{12}$/, 'must be an identity from `cluster status`')
+      .optional()
+      .describe('identity of the only cluster that this node may join or serve; forbids a new one'),
     initialCluster: membersOption
       .default([])
       .describe(
-        'bootstrap members of a new cluster, as ID=PEER-ADDRESS/CLIENT-ADDRESS,... (required without --join)',
+        'bootstrap members of a new cluster, as ID=PEER-ADDRESS/CLIENT-ADDRESS,... (required without --seeds or --join)',
       ),
     join: addressListOption
       .default([])
@@ -382,12 +401,18 @@ const configSchema = z
     }
     const ids = config.initialCluster.map((member) => member.node);
     if (new Set(ids).size !== ids.length) problem('initialCluster', 'names a node id twice');
-    if (config.join.length > 0) {
-      if (ids.length > 0) problem('join', 'excludes initialCluster: set one of them');
+    validateSeedOptions(config, problem);
+    const [source, second] = (['seeds', 'join'] as const).filter((name) => config[name].length > 0);
+    if (source !== undefined) {
+      if (second !== undefined) problem(source, 'excludes join: set one of them');
+      if (ids.length > 0) problem(source, 'excludes initialCluster: set one of them');
       if (config.nodeId !== 0)
-        problem('join', 'excludes nodeId: leave it out, the cluster assigns it');
+        problem(source, 'excludes nodeId: leave it out, the cluster assigns it');
     } else if (ids.length === 0) {
-      problem('initialCluster', 'is missing: list the first nodes, or name running ones with join');
+      problem(
+        'initialCluster',
+        'is missing: list the first nodes here or in seeds, or running ones in join',
+      );
     } else if (!ids.includes(config.nodeId)) {
       problem('initialCluster', `does not name this node (nodeId ${config.nodeId})`);
     }

@@ -37,11 +37,13 @@ export function instanceConfig(host: Config, instance: number): Config {
       : { ...address, port: address.port + portOffsetPerInstance * (instance - 1) };
   const { redisAddress, redisAnnounce, redisPlainAddress } = host;
   const known = [host.clientAddress, ...host.initialCluster.map(({ client }) => client)];
+  const members = [...new Set([...known.map(formatAddress), ...host.join, ...host.seeds])];
   return {
     ...host,
     nodeId: 0,
     initialCluster: [],
-    join: [...new Set([...known.map(formatAddress), ...host.join])],
+    // With seeds, an instance waits without a time limit. It is no seed itself, so it only joins.
+    ...(host.seeds.length > 0 ? { seeds: members, bootstrap: false } : { join: members }),
     dataDirectory: instanceDirectory(host.dataDirectory, instance),
     clientAddress: shift(host.clientAddress),
     peerAddress: shift(host.peerAddress),

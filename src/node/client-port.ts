@@ -186,6 +186,7 @@ export class ClientPort {
         plain_connections: () => tls.plainConnections,
         exposed_without_tls: () => Number(tls.isExposed),
         certificate_days_left: () => tls.daysLeft,
+        cluster_identity_conflict: () => Number(infrastructure.clusterIdentity.conflict !== ''),
         disk_free_bytes: () => disk.freeBytes,
         disk_reserve_bytes: () => disk.reserveBytes,
       },

@@ -1,69 +1,108 @@
 /**
- * Handles the InitCluster and Join RPCs, which bootstrap a cluster and add a node to it. Any node
- * can serve them.
+ * Handles the InitCluster, Discover and Join RPCs, which create a cluster and add a node to it. Any
+ * node can serve them.
  */
-import type { InitClusterRequest, JoinRequest } from '../../proto/messages.js';
-import type { ClusterView } from '../cluster/cluster-view.js';
+import type { JoinRequest } from '../../proto/messages.js';
 import { admitNode } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
-import type { Config } from '../config/config.js';
-import type { Identity } from '../config/identity.js';
-import { invalid, KvError } from '../errors.js';
+import { invalid, KvError, messageOf } from '../errors.js';
 import { decodeClusterLevel } from '../config/level.js';
-import type { Topology } from '../meta/topology/topology.js';
+import { digestInitCommand } from '../meta/commands/init-command.js';
+import { findNode, type Topology } from '../meta/topology/topology.js';
+import { formatClusterIdentity } from '../router/cluster-guard.js';
 import type { MetadataCalls } from '../router/metadata-calls.js';
-import type { NodeLink } from '../router/node-link.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
+import type { NodeComponents } from './components.js';
+import { buildInitCommand, buildReport, fetchReport, parseLabels } from './seeds/report.js';
+import type { InitialNode, InitOptions, NodeReport } from './seeds/report.js';
 
 /** How long a Join waits for the status of other nodes. The joining node gives up after 2 s. */
 const statusTimeoutMs = 1000;
-
-export interface ClusterAdmissionOptions {
-  readonly config: Config;
-  readonly identity: Pick<Identity, 'nodeId' | 'directoryId' | 'findDirectoryId'>;
-  /** Submits commands to the leader of the metadata group. */
-  readonly metadataCalls: MetadataCalls;
-  readonly view: ClusterView;
-  readonly link: Pick<NodeLink, 'getStatus'>;
-}
+/** The weight of an initial node whose release cannot report it. */
+const defaultWeight = 100;
 
 export class ClusterAdmission {
-  private readonly options: ClusterAdmissionOptions;
+  private readonly components: NodeComponents;
+  /** Submits commands to the leader of the metadata group. */
+  private readonly metadataCalls: MetadataCalls;
 
-  constructor(options: ClusterAdmissionOptions) {
-    this.options = options;
+  constructor(components: NodeComponents, metadataCalls: MetadataCalls) {
+    this.components = components;
+    this.metadataCalls = metadataCalls;
   }
 
-  async init(
-    { shards, replicas, restoring = '' }: InitClusterRequest,
-    forwarded: boolean,
-  ): Promise<Topology> {
-    const { config, metadataCalls, view } = this.options;
-    const command = {
-      kind: 'init',
-      clusterId: config.clusterId,
-      nodes: config.initialCluster.map(({ node, peer, client }) => ({
-        id: node,
-        directoryId: this.requireDirectoryId(node),
-        peerAddress: formatAddress(peer),
-        clientAddress: formatAddress(client),
-        labels: {},
-        weight: 100,
-      })),
-      metadata: config.initialCluster.map(({ node }) => ({ replica: node, node })),
-      shards,
-      replication: replicas,
-      ...(restoring === '' ? {} : { restoring }),
-    };
-    await metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
+  /** This node's reply to Discover. */
+  get report(): NodeReport {
+    const { config, view, infrastructure } = this.components;
+    return buildReport(config, {
+      directoryId: infrastructure.identity.directoryId,
+      nodeId: infrastructure.node,
+      identity: formatClusterIdentity(view.topology),
+      record: infrastructure.seedRecord,
+    });
+  }
+
+  async init(options: InitOptions, forwarded: boolean): Promise<Topology> {
+    const { config, view } = this.components;
+    if (view.version === 0 && config.expectCluster !== undefined)
+      throw invalid(
+        `--expect-cluster forbids a new cluster: this node waits for ${config.expectCluster}`,
+      );
+    const command = buildInitCommand(
+      config.clusterId,
+      await this.listInitialNodes(options),
+      options,
+    );
+    await this.metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
     return view.topology;
+  }
+
+  /** Returns the founders, or the nodes of `--initial-cluster` with their labels and weights. */
+  private async listInitialNodes(options: InitOptions): Promise<readonly InitialNode[]> {
+    const { config, view, infrastructure } = this.components;
+    const { founders } = infrastructure.seedRecord;
+    if (founders.length > 0) return founders.map((node, at) => ({ ...node, id: at + 1 }));
+    const plain = config.initialCluster.map(({ node, peer, client }) => ({
+      id: node,
+      directoryId: this.requireDirectoryId(node),
+      peerAddress: formatAddress(peer),
+      clientAddress: formatAddress(client),
+      labels: [],
+      weight: defaultWeight,
+    }));
+    // A repeated init must equal the first one (D40), which has no labels if release 0.2.0 sent it.
+    const digest = digestInitCommand(buildInitCommand(config.clusterId, plain, options));
+    if (digest === view.topology.birth) return plain;
+    return Promise.all(plain.map((node) => this.addLabelsAndWeight(node)));
+  }
+
+  private async addLabelsAndWeight(node: InitialNode): Promise<InitialNode> {
+    const { view, infrastructure } = this.components;
+    try {
+      const report =
+        node.id === infrastructure.node
+          ? this.report
+          : await fetchReport(infrastructure.link, node.clientAddress);
+      if (report === undefined) return node;
+      const { directoryId, labels, weight } = report.node;
+      if (directoryId !== node.directoryId) throw new Error('another node has its client address');
+      return { ...node, labels, weight };
+    } catch (error) {
+      // Once the cluster exists, a node that is down must not fail a repeated init.
+      const known = findNode(view.topology, node.id);
+      if (known === undefined)
+        throw unavailableError(`node ${node.id} has not reported its labels: ${messageOf(error)}`);
+      const labels = Object.entries(known.labels).map((pair) => pair.join('='));
+      return { ...node, labels, weight: known.weight };
+    }
   }
 
   async join(
     request: JoinRequest,
     forwarded: boolean,
   ): Promise<{ nodeId: number; topology: Topology }> {
-    const { config, metadataCalls, view, link } = this.options;
+    const { metadataCalls } = this;
+    const { config, view, infrastructure } = this.components;
     const { clusterId, directoryId, peerAddress, clientAddress, labels, weight, level } = request;
     if (clusterId !== config.clusterId) {
       throw invalid(
@@ -76,12 +115,12 @@ export class ClusterAdmission {
       directoryId: Buffer.from(directoryId).toString('hex'),
       peerAddress,
       clientAddress,
-      labels: Object.fromEntries(labels.map(splitLabel)),
+      labels: parseLabels(labels),
       weight,
     };
     const nodeId = await admitNode(joining, {
       topology: view.topology,
-      fetchStatus: (address) => link.getStatus(address, statusTimeoutMs),
+      fetchStatus: (address) => infrastructure.link.getStatus(address, statusTimeoutMs),
       submit: async (command) => {
         const reply = await metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
         return (JSON.parse(reply.issued) as IssuedIds).node ?? 0;
@@ -95,20 +134,15 @@ export class ClusterAdmission {
    * never connected, because `init` needs the ids of all initial nodes.
    */
   private requireDirectoryId(node: number): string {
-    const { identity } = this.options;
+    const { identity } = this.components.infrastructure;
     const known = node === identity.nodeId ? identity.directoryId : identity.findDirectoryId(node);
     if (known !== undefined) return Buffer.from(known).toString('hex');
-    throw new KvError(`node ${node} has not connected yet: start it, then try again`, {
-      code: 'KV_UNAVAILABLE',
-      outcome: 'notApplied',
-      retryAfterMs: 200,
-    });
+    throw unavailableError(`node ${node} has not connected yet: start it, then try again`);
   }
 }
 
-function splitLabel(label: string): [name: string, value: string] {
-  const [name = '', value = ''] = label.split('=', 2);
-  return [name, value];
+function unavailableError(message: string): KvError {
+  return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 });
 }
 
 function binaryTooOldError(supportedLevel: number, clusterLevel: number): KvError {

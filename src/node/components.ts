@@ -7,7 +7,6 @@ import { identifyPeer } from '../auth/identity.js';
 import { DenialLog } from '../auth/denial-log.js';
 import type { Permissions } from '../auth/permissions.js';
 import { MiB } from '../bytes.js';
-import { formatClusterIdentity as clusterIdentityOf } from '../router/cluster-guard.js';
 import { nodeId, replicaId } from '../../raft/index.js';
 import { EngineClosed } from '../../storage/index.js';
 import { ClusterView } from '../cluster/cluster-view.js';
@@ -19,6 +18,7 @@ import { PermissionCache } from '../cluster/permission-cache.js';
 import { TopologyCacheWriter } from '../cluster/topology-cache.js';
 import { formatAddress } from '../config/address.js';
 import type { Config } from '../config/config.js';
+import { resolveBootstrapOptions } from '../config/seed-options.js';
 import {
   openInfrastructure,
   collectPeerAddresses,
@@ -75,7 +75,7 @@ export interface NodeComponents {
 export async function openComponents(options: SecuredOptions): Promise<NodeComponents> {
   const { config, clock, log, onFatal } = options;
   const infrastructure = await openInfrastructure(options);
-  const { node: own, host, engine, raftLog, transport } = infrastructure;
+  const { node: own, host, raftLog, transport, initialNodes } = infrastructure;
   const disk = await openDiskSpace(options, infrastructure);
   const view = new ClusterView(own);
   const topologyCache = createTopologyCacheWriter(options, infrastructure);
@@ -84,43 +84,31 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
   // before client writes are rejected.
   host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
   host.getKnownGeneration = (group) => getGroupGeneration(view.topology, group);
-  infrastructure.forwarder.cluster = () => clusterIdentityOf(view.topology);
   const onTopology = (topology: Topology, local?: Permissions): void => {
+    const mismatch = infrastructure.clusterIdentity.adopt(topology);
+    if (mismatch !== undefined) return onFatal(mismatch);
     const isNewer = updateView(view, topology, own, log);
     // Refresh even if the topology is not new: another node may have delivered it before the local
     // metadata replica had the permissions.
     permissions.refresh(local);
     if (!isNewer) return;
-    transport.updatePeers(collectPeerAddresses(config, topology), topology.level);
+    transport.updatePeers(collectPeerAddresses(initialNodes, topology), topology.level);
     shards.applyTopology(topology);
     topologyCache.save(topology);
   };
   const announced = getAnnouncedAddresses(config, infrastructure.identity, own);
   const addressesOf = (node: number): readonly string[] =>
-    clientAddressesOf(node, { view, config, announced });
+    clientAddressesOf(node, { view, config, announced, infrastructure });
   const addressOf = (node: number): string | undefined => addressesOf(node)[0];
   const metadata = createMetadataService(config, infrastructure, addressOf, onTopology);
-  const shards = new LocalShards({
-    node: own,
-    host,
-    engine,
-    clock,
-    log,
-    onFatal: options.onFatal,
-    isConnected: (node) => transport.peers().some((peer) => peer.node === node && peer.connected),
-    isDiskFull: (node) => (node === own ? disk.full : transport.isDiskFullAt(node)),
-    metadata,
-    onOwner: (slot, owner) => {
-      view.learnOwner(slot, owner);
-    },
-  });
+  const shards = createLocalShards(options, infrastructure, { disk, metadata, view });
   disk.getStoredBytes = () => shards.all().reduce((sum, { machine }) => sum + machine.bytes, 0);
   // Reopen the replicas without waiting for a topology, so that they can vote and serve at once.
   await shards.recover(raftLog.recovered);
   // The initial nodes are the first voters of the metadata group. A joining node gets a metadata
   // replica only if the topology assigns one.
-  if (config.join.length === 0)
-    await shards.bootstrapMetadata(replicaId(own), listInitialMetadataVoters(config));
+  if (initialNodes.length > 0)
+    await shards.bootstrapMetadata(replicaId(own), listInitialMetadataVoters(infrastructure));
   if (infrastructure.topology !== undefined) onTopology(infrastructure.topology);
   return {
     config,
@@ -155,12 +143,36 @@ function updateView(view: ClusterView, topology: Topology, own: number, log: Log
   return true;
 }
 
+function createLocalShards(
+  { clock, log, onFatal }: InfrastructureOptions,
+  { node: own, host, engine, transport }: NodeInfrastructure,
+  { disk, metadata, view }: Pick<NodeComponents, 'disk' | 'metadata' | 'view'>,
+): LocalShards {
+  return new LocalShards({
+    node: own,
+    host,
+    engine,
+    clock,
+    log,
+    onFatal,
+    isConnected: (node) => transport.peers().some((peer) => peer.node === node && peer.connected),
+    isDiskFull: (node) => (node === own ? disk.full : transport.isDiskFullAt(node)),
+    metadata,
+    onOwner: (slot, owner) => {
+      view.learnOwner(slot, owner);
+    },
+  });
+}
+
 function createMetadataService(
   config: Config,
-  { node: own, host, engine, transport }: NodeInfrastructure,
+  { node: own, host, engine, transport, seedRecord, clusterIdentity }: NodeInfrastructure,
   findClientAddress: NodeComponents['findClientAddress'],
   onTopology: (topology: Topology, local?: Permissions) => void,
 ): MetadataService {
+  // A founder may be down or lost when the others create the cluster, so use its reported level.
+  const findFounderLevel = (node: number): number | undefined =>
+    clusterIdentity.identity === '' ? seedRecord.founders[node - 1]?.level : undefined;
   return new MetadataService({
     host,
     engine,
@@ -168,16 +180,16 @@ function createMetadataService(
     getNodeLevel: (node) =>
       node === own
         ? supportedClusterLevel
-        : transport.peers().find((peer) => peer.node === node)?.level,
+        : (transport.peers().find((peer) => peer.node === node)?.level ?? findFounderLevel(node)),
     hasTls: config.tls !== undefined,
     onTopology,
   });
 }
 
 function listInitialMetadataVoters({
-  initialCluster,
-}: Config): Parameters<LocalShards['bootstrapMetadata']>[1] {
-  return initialCluster.map(({ node }) => ({ replica: replicaId(node), node: nodeId(node) }));
+  initialNodes,
+}: NodeInfrastructure): Parameters<LocalShards['bootstrapMetadata']>[1] {
+  return initialNodes.map(({ node }) => ({ replica: replicaId(node), node: nodeId(node) }));
 }
 
 function createAccessControl(
@@ -229,6 +241,7 @@ function createPermissionCache(
     clock,
     log,
     stored: platform.readPermissions(config),
+    areExpected: resolveBootstrapOptions(config)?.admin !== undefined,
     write: (known) => {
       writeCacheFile('rights', options, () => {
         platform.writePermissions(config, known);
@@ -321,11 +334,13 @@ function getAnnouncedAddresses(
 
 function clientAddressesOf(
   node: number,
-  { view, config, announced }: Pick<NodeComponents, 'view' | 'config' | 'announced'>,
+  sources: Pick<NodeComponents, 'view' | 'config' | 'announced' | 'infrastructure'>,
 ): readonly string[] {
+  const { view, config, announced, infrastructure } = sources;
   const member = config.initialCluster.find((each) => each.node === node);
   const configured = member === undefined ? undefined : formatAddress(member.client);
-  const known = view.findClientAddress(node);
+  const founder = infrastructure.seedRecord.founders[node - 1];
+  const known = view.findClientAddress(node) ?? founder?.clientAddress;
   // If this node's address has changed, the other nodes may have moved too, so prefer the
   // configured address over the topology's.
   const both = hasAddressChanged(view.topology, announced)

@@ -10,14 +10,16 @@ import { DenialLog } from '../auth/denial-log.js';
 import { KiB, MiB } from '../bytes.js';
 import type { RpcForwarder } from '../router/forwarder.js';
 import { PeerForwarder } from '../router/peer-forwarder.js';
-import { fetchTopology, joinCluster, type JoinResult } from './join.js';
+import { ClusterIdentity } from './cluster-identity.js';
+import { rememberFounders, resolveMembership, type Membership } from './join.js';
+import { emptySeedRecord } from './seeds/report.js';
+import { readSeedRecord } from './seeds/seed-file.js';
 import { stepBytesMax } from '../config/limits.js';
 import { NodeLink } from '../router/node-link.js';
 import { sampleGroupMetrics } from '../cluster/group-metrics.js';
-import { formatAddress, parseAddress, type Address } from '../config/address.js';
-import type { Config } from '../config/config.js';
-import { KvError } from '../errors.js';
-import { Host, type RaftSettings } from '../group/host.js';
+import { parseAddress, type Address } from '../config/address.js';
+import type { ClusterMember, Config } from '../config/config.js';
+import { Host, type HostOptions, type RaftSettings } from '../group/host.js';
 import { DiskOutdated } from '../group/recover.js';
 import { hasKeys } from '../group/removed-replicas.js';
 import { supportedClusterLevel } from '../config/level.js';
@@ -48,7 +50,7 @@ export interface InfrastructureOptions {
 }
 
 /** The storage and networking components on which a node's services are built. */
-export interface NodeInfrastructure {
+export interface NodeInfrastructure extends Membership {
   readonly node: NodeId;
   readonly identity: NodeIdentity;
   readonly engine: Engine;
@@ -64,8 +66,9 @@ export interface NodeInfrastructure {
   readonly link: NodeLink;
   /** The counters and histograms behind `/metrics`. */
   readonly meters: Meters;
-  /** The topology known at startup, either saved by an earlier run or received when joining. */
-  readonly topology: Topology | undefined;
+  readonly clusterIdentity: ClusterIdentity;
+  /** The peer addresses to try besides the topology's: from the options, or reported by seeds. */
+  readonly startPeers: Map<NodeId, Address>;
   readonly platform: Platform;
   readonly tls: NodeTls;
   /** Limits the number of connections that the node accepts. */
@@ -73,10 +76,9 @@ export interface NodeInfrastructure {
 }
 
 /** A node's persistent state, and the topology that it starts with. */
-interface Storage {
+interface Storage extends Membership {
   readonly engine: Engine;
   readonly identity: NodeIdentity;
-  readonly topology: Topology | undefined;
   readonly raftLog: RaftLog;
 }
 
@@ -88,7 +90,7 @@ interface Storage {
  */
 async function openStorage(
   options: InfrastructureOptions,
-  { link, meters }: { readonly link: NodeLink; readonly meters: Meters },
+  { link, meters, tls, budget }: Pick<NodeInfrastructure, 'link' | 'meters'> & PortSecurity,
 ): Promise<Storage> {
   const { config, platform = realPlatform } = options;
   options.onWaiting?.('the node is opening its storage engine');
@@ -98,8 +100,12 @@ async function openStorage(
   try {
     const cachedTopology = platform.readTopology(config);
     const hasData = cachedTopology !== undefined || (await hasKeys(engine));
-    const identity = platform.openIdentity(config, hasData);
-    const topology = await loadInitialTopology(options, { identity, cachedTopology, link });
+    const seedRecord =
+      config.seeds.length > 0 ? readSeedRecord(config.dataDirectory) : emptySeedRecord;
+    const identity = platform.openIdentity(config, hasData || seedRecord.hasStarted);
+    const port = { ...resolveListenAddress(config, config.clientAddress), tls: tls.ports, budget };
+    const stored = { identity, topology: cachedTopology, seedRecord };
+    const membership = await resolveMembership({ ...options, link, port }, stored);
     options.onIdentity(identity.nodeId);
     options.onWaiting?.('the node is recovering its Raft log and replicas');
     const raftLog = await RaftLog.open(
@@ -114,7 +120,8 @@ async function openStorage(
       },
       platform.raftLog,
     );
-    return { engine, identity, topology, raftLog };
+    rememberFounders(identity, membership.seedRecord);
+    return { engine, identity, raftLog, ...membership };
   } catch (error) {
     await engine.close();
     throw error;
@@ -139,49 +146,6 @@ export function segmentSizes({
   };
 }
 
-/**
- * Returns the saved topology, or fetches one from the `--join` addresses. On its first start a
- * joining node also receives and stores its node id.
- */
-async function loadInitialTopology(
-  { config, log, clock, onWaiting }: InfrastructureOptions,
-  {
-    identity,
-    cachedTopology,
-    link,
-  }: {
-    readonly identity: NodeIdentity;
-    readonly cachedTopology: Topology | undefined;
-    readonly link: NodeLink;
-  },
-): Promise<Topology | undefined> {
-  const { clusterId, join: addresses } = config;
-  // An initial node without a saved topology fetches it from the others after startup
-  // (api/topology-feed.ts).
-  if (addresses.length === 0) return cachedTopology;
-  const joining = { addresses, link, clock, log };
-  onWaiting?.(`the node is waiting to join the cluster at ${addresses.join(', ')}`);
-  if (identity.nodeId > 0) return cachedTopology ?? (await fetchTopology(joining));
-  const joined: JoinResult = await joinCluster(
-    {
-      clusterId,
-      directoryId: identity.directoryId,
-      peerAddress: formatAddress(config.peerAddress),
-      clientAddress: formatAddress(config.clientAddress),
-      labels: [...config.labels],
-      weight: config.weight,
-      level: supportedClusterLevel,
-    },
-    joining,
-  ).catch((error: unknown) => {
-    if (error instanceof KvError && error.code === 'KV_INVALID') identity.deleteIfNew();
-    throw error;
-  });
-  identity.assignNodeId(joined.nodeId);
-  log('info', { joined: joined.nodeId }, 'joined the cluster');
-  return joined.topology;
-}
-
 /** Returns the address to bind for an announced address, taking `--listen-host` into account. */
 export function resolveListenAddress({ listenHost }: Config, { host, port }: Address): Address {
   return { host: listenHost === '' ? host : listenHost, port };
@@ -192,11 +156,11 @@ export function resolveListenAddress({ listenHost }: Config, { host, port }: Add
  * nodes.
  */
 export function collectPeerAddresses(
-  config: Config,
+  initialNodes: readonly ClusterMember[],
   topology: Topology | undefined,
-): ReadonlyMap<NodeId, Address> {
+): Map<NodeId, Address> {
   const addresses = new Map<NodeId, Address>(
-    config.initialCluster.map(({ node, peer }) => [nodeId(node), peer]),
+    initialNodes.map(({ node, peer }) => [nodeId(node), peer]),
   );
   for (const { id, peerAddress, state } of topology?.nodes ?? []) {
     const address = parseAddress(peerAddress);
@@ -234,7 +198,11 @@ export async function openInfrastructure(options: SecuredOptions): Promise<NodeI
   const meters = new Meters(createStopwatch(clock));
   const forwarder = platform.openForwarder(clock, tls.dial);
   const link = new NodeLink(forwarder, clock);
-  const { engine, identity, topology, raftLog } = await openStorage(options, { link, meters });
+  const cluster = new ClusterIdentity(config.expectCluster, clock, log);
+  forwarder.cluster = () => cluster.identity;
+  const storage = await openStorage(options, { link, meters, tls, budget });
+  const { engine, identity, topology, raftLog, initialNodes } = storage;
+  const startPeers = collectPeerAddresses(initialNodes, undefined);
   const own = {
     clusterId: config.clusterId,
     nodeId: nodeId(identity.nodeId),
@@ -244,8 +212,9 @@ export async function openInfrastructure(options: SecuredOptions): Promise<NodeI
   const transport = platform.createTransport({
     own,
     listen: resolveListenAddress(config, config.peerAddress),
-    peers: collectPeerAddresses(config, topology),
-    startPeers: collectPeerAddresses(config, undefined),
+    peers: collectPeerAddresses(initialNodes, topology),
+    startPeers,
+    cluster,
     clock,
     log,
     registry: identity,
@@ -264,12 +233,7 @@ export async function openInfrastructure(options: SecuredOptions): Promise<NodeI
     clock,
     tickMs: config.tickMs,
     raft: buildRaftSettings(config),
-    limits: {
-      proposalsMax: 100_000,
-      readsMax: 100_000,
-      durableMarkBytes: Math.min(8, config.logKeptMib / 2) * MiB,
-      logKeptBytes: config.logKeptMib * MiB,
-    },
+    limits: buildHostLimits(config),
     bulkBytesPerSecond: config.bulkMibPerSecond * MiB,
     logLine: log,
     seed: platform.randomSeed(),
@@ -281,8 +245,17 @@ export async function openInfrastructure(options: SecuredOptions): Promise<NodeI
   });
   const atEndOfTick = host.beforePass.bind(host);
   const peerForwarder = new PeerForwarder({ clock, fallback: forwarder, atEndOfTick });
-  const core = { node: own.nodeId, identity, engine, raftLog, transport, host, peerForwarder };
-  return { ...core, forwarder, link, meters, topology, platform, tls, budget };
+  const core = { ...storage, node: own.nodeId, transport, host, peerForwarder, startPeers };
+  return { ...core, forwarder, link, meters, platform, tls, budget, clusterIdentity: cluster };
+}
+
+function buildHostLimits({ logKeptMib }: Config): HostOptions['limits'] {
+  return {
+    proposalsMax: 100_000,
+    readsMax: 100_000,
+    durableMarkBytes: Math.min(8, logKeptMib / 2) * MiB,
+    logKeptBytes: logKeptMib * MiB,
+  };
 }
 
 function buildRaftSettings(config: Config): RaftSettings {
@@ -314,11 +287,13 @@ function buildRaftSettings(config: Config): RaftSettings {
  * infrastructure.
  */
 export function createMetricsSource(
-  { host, transport, raftLog, engine, forwarder, peerForwarder, budget }: NodeInfrastructure,
+  infrastructure: NodeInfrastructure,
   rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues' | 'shardTimes'>,
 ): MetricsSource {
+  const { host, transport, raftLog, engine, forwarder, peerForwarder, budget } = infrastructure;
   return {
     ...rest,
+    clusterIdentity: () => infrastructure.clusterIdentity.identity,
     shards: () => host.allGroups().map(sampleGroupMetrics),
     peers: () => transport.peers(),
     queues: () => [...host.queues(), ...transport.queues(), ...budget.queues(), ...rest.queues()],

@@ -1,57 +1,125 @@
 /**
- * Joins a new node to a cluster, by trying the `--join` addresses in turn until one of them
- * answers.
+ * Finds out who a starting node is. With `--initial-cluster` its options say so. Otherwise a
+ * directory with a node id resumes as that node, and an empty one gets its id from the seeds or
+ * from the `--join` addresses.
  */
-import type { JoinRequest } from '../../proto/messages.js';
+import { parseAddress } from '../config/address.js';
+import type { ClusterMember, Config } from '../config/config.js';
 import { KvError } from '../errors.js';
 import { parseTopology, type Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { NodeLink } from '../router/node-link.js';
 import { toKvError } from '../wire/status.js';
+import type { NodeIdentity } from './platform.js';
+import { Discovery, requestJoin, type DiscoveryResult } from './seeds/discovery.js';
+import { buildReport, emptySeedRecord, type SeedRecord } from './seeds/report.js';
+import { writeSeedRecord } from './seeds/seed-file.js';
+import { openWaitingPort, type WaitingPortOptions } from './seeds/waiting-port.js';
 
 const retryDelayMs = 500;
 const joinTimeoutMs = 60_000;
 
-export interface JoinResult {
-  readonly nodeId: number;
-  readonly topology: Topology;
-}
-
 export interface JoinOptions {
-  readonly addresses: readonly string[];
+  readonly config: Config;
   /** The client for admin RPCs to other nodes. */
   readonly link: NodeLink;
+  /** Where and how the node answers Discover while it has no id. */
+  readonly port: Pick<WaitingPortOptions, 'host' | 'port' | 'tls' | 'budget'>;
   readonly clock: Clock;
   readonly log: Log;
+  readonly onWaiting?: (reason: string) => void;
+}
+
+export interface Membership {
+  /** The topology known at startup, either saved by an earlier run or received when joining. */
+  readonly topology: Topology | undefined;
+  /** The list of founders. It is empty unless this node is one of them. */
+  readonly seedRecord: SeedRecord;
+  /** The first voters of the metadata group. The list is empty unless this node is one of them. */
+  readonly initialNodes: readonly ClusterMember[];
+}
+
+interface StoredState {
+  readonly identity: NodeIdentity;
+  readonly topology: Topology | undefined;
+  readonly seedRecord: SeedRecord;
 }
 
 /**
- * Sends the Join RPC until it is answered. Retries are idempotent, because the cluster identifies
- * the node by its directory id (D40). Rejects with KvError if the cluster rejects the node, or if
- * no node answers within a minute.
+ * Gives the node an id if it has none. Rejects with KvError if the cluster rejects the node, or if
+ * no `--join` address answers within a minute. A node that still has no topology afterwards fetches
+ * it while it runs (api/topology-feed.ts).
  */
-export function joinCluster(request: JoinRequest, options: JoinOptions): Promise<JoinResult> {
-  return retryAcrossAddresses(options, async (address) => {
-    const { nodeId, topology } = await options.link.join(address, request);
-    return { nodeId, topology: parseTopology(topology?.document ?? '') };
+export async function resolveMembership(
+  options: JoinOptions,
+  stored: StoredState,
+): Promise<Membership> {
+  const { config, link, log } = options;
+  const { identity } = stored;
+  let { topology, seedRecord } = stored;
+  if (identity.nodeId === 0) {
+    const found = await obtainNodeId(options, stored).catch((error: unknown) => {
+      if (error instanceof KvError && error.code === 'KV_INVALID') identity.deleteIfNew();
+      throw error;
+    });
+    identity.assignNodeId(found.nodeId);
+    ({ topology, seedRecord } = found);
+    if (topology !== undefined) log('info', { joined: found.nodeId }, 'joined the cluster');
+  } else if (config.join.length > 0) {
+    topology ??= await retryAcrossAddresses(options, async (address) =>
+      parseTopology((await link.getTopology(address)).document),
+    );
+  }
+  if (!seedRecord.hasStarted)
+    return { topology, seedRecord: emptySeedRecord, initialNodes: config.initialCluster };
+  const initialNodes = seedRecord.founders.flatMap(({ peerAddress, clientAddress }, at) => {
+    const [peer, client] = [parseAddress(peerAddress), parseAddress(clientAddress)];
+    return peer && client ? { node: at + 1, peer, client } : [];
   });
+  return { topology, seedRecord, initialNodes };
 }
 
 /**
- * Fetches the topology from the first node that answers. Rejects after a minute without an answer.
+ * Binds each founder's id to its data directory, instead of trusting the first one that connects
+ * (D93). Called once the Raft log exists, because a node with known peers must have one (R24).
  */
-export function fetchTopology(options: JoinOptions): Promise<Topology> {
-  return retryAcrossAddresses(options, async (address) =>
-    parseTopology((await options.link.getTopology(address)).document),
-  );
+export function rememberFounders(identity: NodeIdentity, { founders }: SeedRecord): void {
+  for (const [at, { directoryId }] of founders.entries())
+    if (at + 1 !== identity.nodeId && identity.findDirectoryId(at + 1) === undefined)
+      identity.remember(at + 1, Buffer.from(directoryId, 'hex'));
+}
+
+async function obtainNodeId(
+  options: JoinOptions,
+  { identity: { directoryId }, seedRecord: record }: StoredState,
+): Promise<DiscoveryResult & Pick<Membership, 'seedRecord'>> {
+  const { config, link, clock, port, onWaiting = () => undefined } = options;
+  const { dataDirectory } = config;
+  if (config.seeds.length === 0) {
+    const own = buildReport(config, { directoryId, record, identity: '', nodeId: 0 });
+    const joined = await retryAcrossAddresses(options, (address) =>
+      requestJoin(link, address, own),
+    );
+    return { ...joined, seedRecord: record };
+  }
+  const store = (next: SeedRecord): void => {
+    writeSeedRecord(dataDirectory, next);
+  };
+  const discovery = new Discovery({ ...options, directoryId, record, store, onWaiting });
+  onWaiting(discovery.reason);
+  const closePort = await openWaitingPort({ ...port, clock, dataDirectory, source: discovery });
+  const found = await discovery.run().finally(closePort);
+  return { ...found, seedRecord: discovery.record };
 }
 
 async function retryAcrossAddresses<T>(
-  { addresses, clock, log }: JoinOptions,
+  { config: { join: addresses }, clock, log, onWaiting }: JoinOptions,
   request: (address: string) => Promise<T>,
 ): Promise<T> {
+  const waiting = `the node is waiting to join the cluster at ${addresses.join(', ')}`;
   const deadline = clock.monotonicMs() + joinTimeoutMs;
+  onWaiting?.(waiting);
   for (let attempt = 0; ; attempt++) {
     const address = addresses[attempt % addresses.length] ?? '';
     try {
@@ -67,6 +135,7 @@ async function retryAcrossAddresses<T>(
         );
       }
       log('warn', { address, error: problem.message }, 'joining: no answer yet');
+      onWaiting?.(`${waiting}: ${problem.message}`);
       await new Promise<void>((resolve) => {
         clock.after(retryDelayMs, resolve);
       });

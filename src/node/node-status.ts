@@ -12,6 +12,7 @@ import { describeRemoval } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
 import { listCatchUpWarnings } from './catch-up-warnings.js';
 import { detectResources, divideResources } from '../config/resources.js';
+import { resolveBootstrapOptions } from '../config/seed-options.js';
 import { listIndexMemoryWarnings } from './index-memory.js';
 import { collectPeerAddresses } from './infrastructure.js';
 import { findClockRange } from '../group/clock-range.js';
@@ -40,6 +41,8 @@ const permissionsOffWarning =
   'then run `quorate auth enable`';
 
 export class NodeStatus {
+  /** Why a node with `--seeds` knows no cluster yet, unless it only waits for `cluster init`. */
+  bootstrapReason: string | undefined;
   private readonly components: NodeComponents;
   private readonly listMigrationStats: MigrationStatsSource;
   private readonly startedMs: number;
@@ -59,7 +62,8 @@ export class NodeStatus {
     const { view, shards, infrastructure } = this.components;
     const removal = describeRemoval(view.topology, infrastructure.node);
     if (removal !== undefined) return removal;
-    if (view.version === 0) return 'no cluster exists yet: create one with quorate cluster init';
+    if (view.version === 0)
+      return this.bootstrapReason ?? 'no cluster exists yet: create one with quorate cluster init';
     for (const { id, group } of shards.all()) {
       if (group.isRestoring) return `its replica of shard ${id} is being rebuilt`;
       if (group.leaderNode === undefined) return `shard ${id} has no leader`;
@@ -170,7 +174,7 @@ export class NodeStatus {
   nodeStatus(): Omit<StatusReply, 'groups'> {
     const { config, clock, infrastructure, view, disk, findClientAddress } = this.components;
     const { transport, raftLog } = infrastructure;
-    const peers = collectPeerAddresses(config, view.topology);
+    const peers = collectPeerAddresses(infrastructure.initialNodes, view.topology);
     const tls = infrastructure.tls.status();
     const isOpen =
       tls.tls === 'require' && view.version > 0 && !this.components.accessControl.isEnabled;
@@ -197,6 +201,8 @@ export class NodeStatus {
       diskFull: disk.full,
       level: supportedClusterLevel,
       redisAddress: transport.redisAddress,
+      identityConflict: infrastructure.clusterIdentity.conflict,
+      mayBootstrap: resolveBootstrapOptions(config) !== undefined,
       ...tls,
       warnings: [
         ...tls.warnings,

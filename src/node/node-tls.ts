@@ -63,7 +63,8 @@ export class NodeTls {
     await this.credentials?.verify();
     const problem = this.credentials?.problem;
     if (problem === undefined) return;
-    if (config.initialCluster.length > 1 || config.join.length > 0) {
+    const otherSeeds = config.seeds.filter((seed) => seed !== formatAddress(config.clientAddress));
+    if (config.initialCluster.length > 1 || config.join.length > 0 || otherSeeds.length > 0) {
       this.close();
       throw new CertificateError(problem);
     }

@@ -30,6 +30,7 @@ import { openComponents, type NodeComponents } from './components.js';
 import { createClusterSource, mountDashboard, previewJsonCommand } from './dashboard-port.js';
 import { NodeStatus, type MigrationStatsSource } from './node-status.js';
 import { ReplicaAdmin } from './replica-admin.js';
+import { SeedWatcher } from './seeds/seed-watcher.js';
 
 const leadershipTransferTimeoutMs = 2000;
 
@@ -63,6 +64,8 @@ export class QuorateNode {
   private readonly backupService: BackupService;
   private readonly history: ActivityHistory;
   private readonly adminMethods: AdminMethods;
+  private readonly admission: ClusterAdmission;
+  private readonly seedWatcher: SeedWatcher;
 
   private constructor(
     components: NodeComponents,
@@ -84,6 +87,8 @@ export class QuorateNode {
       link,
       clock,
     });
+    this.admission = new ClusterAdmission(components, this.metadataCalls);
+    this.seedWatcher = new SeedWatcher(components, this.admission, this.status);
     this.leaderCalls = new LeaderCalls({
       groups: () => this.replicaAdmin.groups(),
       view,
@@ -144,6 +149,7 @@ export class QuorateNode {
       node = new QuorateNode(components, createPort ?? createSocketPort, http);
       node.controller.start();
       await components.infrastructure.host.start();
+      node.seedWatcher.start();
       await node.clientPort.open();
       // A simulated node needs no history, and its timer would only slow the simulation.
       if (http !== undefined) node.history.start();
@@ -185,6 +191,7 @@ export class QuorateNode {
     this.topologyService.close();
     this.recoveryReporter.close();
     this.addressAnnouncer.close();
+    this.seedWatcher.close();
     this.migrationDrivers.close();
     this.pinDrivers.close();
     this.backupService.close();
@@ -215,9 +222,12 @@ export class QuorateNode {
       node,
       clusterId: config.clusterId,
       directoryId: Buffer.from(infrastructure.identity.directoryId).toString('hex'),
-      initialAddresses: config.initialCluster
-        .filter((member) => member.node !== node)
-        .map(({ client }) => formatAddress(client)),
+      initialAddresses: [
+        ...config.initialCluster
+          .filter((member) => member.node !== node)
+          .map(({ client }) => formatAddress(client)),
+        ...config.seeds.filter((seed) => seed !== formatAddress(config.clientAddress)),
+      ],
       view,
       link,
       hasLocalSource: () => metadata.hasKnownLeader,
@@ -319,10 +329,8 @@ export class QuorateNode {
   }
 
   private buildAdminMethods(): AdminMethods {
-    const { config, view, permissions, infrastructure } = this.components;
-    const { status, metadataCalls } = this;
-    const { identity, link } = infrastructure;
-    const admission = new ClusterAdmission({ config, identity, metadataCalls, view, link });
+    const { view, permissions } = this.components;
+    const { status, metadataCalls, admission } = this;
     const methods = createAdminMethods({
       groups: () => this.replicaAdmin.groups(),
       leaderCalls: this.leaderCalls,
@@ -333,6 +341,7 @@ export class QuorateNode {
       previewChange: (command) => previewJsonCommand(this.components, command),
       stats: (afterMs) => this.history.read(afterMs),
       initCluster: (request, forwarded) => admission.init(request, forwarded),
+      discover: () => admission.report,
       join: (request, forwarded) => admission.join(request, forwarded),
       changeCluster: ({ command, ifVersion }, forwarded) =>
         metadataCalls.submitJsonCommand(command, forwarded, ifVersion),

@@ -119,8 +119,8 @@ export const realPlatform: Platform = {
       backgroundThreads: engineThreads,
     });
   },
-  openIdentity({ clusterId, nodeId, dataDirectory: directory, join: addresses }, hasData) {
-    return addresses.length === 0
+  openIdentity({ clusterId, nodeId, dataDirectory: directory, initialCluster }, hasData) {
+    return initialCluster.length > 0
       ? Identity.open({ directory, clusterId, nodeId, hasData })
       : Identity.openToJoin({ directory, clusterId, hasData });
   },

@@ -57,6 +57,8 @@ export interface MetricsSource {
   readonly gauges: Readonly<Record<NodeGauge, () => number>>;
   /** Returns the number of requests that this node has forwarded to other nodes. */
   readonly forwarded: () => number;
+  /** Returns the identity of the node's cluster, or an empty string while it knows none. */
+  readonly clusterIdentity: () => string;
   readonly loopDelay: { read(): LoopDelay };
 }
 
@@ -83,6 +85,8 @@ export const nodeGaugeHelp = {
   exposed_without_tls: '1 if other machines can reach this node without TLS, otherwise 0',
   certificate_days_left:
     "Days until the node's certificate or a CA in its chain expires; +Inf without TLS",
+  cluster_identity_conflict:
+    '1 if the node has met a node of another cluster with the same name in the last 30 s, otherwise 0',
   disk_free_bytes: 'Free space on the file system of the data directory',
   disk_reserve_bytes:
     'Free space below which the node transfers its leaderships (--disk-reserve-mib)',
@@ -202,6 +206,15 @@ export class Metrics {
     this.registerEventLoopMetrics();
     for (const name of Object.keys(nodeGaugeHelp) as NodeGauge[])
       this.addGauge(name, nodeGaugeHelp[name], source.gauges[name]);
+    this.addGaugeFamily({
+      name: 'cluster_info',
+      help: "Always 1. The label is the cluster's identity, which --expect-cluster takes",
+      labels: ['identity'],
+      read: (add) => {
+        const identity = source.clusterIdentity();
+        if (identity !== '') add({ identity }, 1);
+      },
+    });
     this.addCounter(
       'forwarded_requests_total',
       'Requests that this node forwarded to other nodes',

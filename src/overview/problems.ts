@@ -28,6 +28,7 @@ const severityOrder: readonly Severity[] = ['critical', 'degraded', 'warning'];
 export function listProblems({ nodes, groups }: ClusterOverview): readonly Problem[] {
   const silent = new Set(nodes.flatMap(({ node, reply }) => (reply ? [] : [node.nodeId])));
   return [
+    ...nodes.flatMap(listIdentityConflicts),
     ...nodes.flatMap(listNodeProblems),
     ...groups.flatMap((group) => listGroupProblems(group, silent)),
     ...nodes.flatMap(listNodeWarnings),
@@ -36,6 +37,13 @@ export function listProblems({ nodes, groups }: ClusterOverview): readonly Probl
 
 export function makesUnhealthy({ severity }: Problem): boolean {
   return severity !== 'warning';
+}
+
+function listIdentityConflicts({ node: { nodeId: id }, reply }: NodeStatus): Problem[] {
+  const conflict = reply?.identityConflict ?? '';
+  if (conflict === '') return [];
+  const text = `node ${id} ${conflict}`;
+  return [{ severity: 'critical', subject: { kind: 'node', id }, text, remedy: '' }];
 }
 
 function listNodeProblems({ node, reply, error }: NodeStatus): Problem[] {

@@ -1,5 +1,6 @@
 /** The client for admin RPCs to other nodes. It shares its connections with forwarded requests. */
 import { type RpcMethod } from '../../proto/definitions.js';
+import type { DiscoverReply } from '../../proto/discover-messages.js';
 import type {
   ChangeClusterReply,
   ChangeClusterRequest,
@@ -37,6 +38,10 @@ export class NodeLink {
   constructor(forwarder: RpcForwarder, clock: Clock) {
     this.forwarder = forwarder;
     this.clock = clock;
+  }
+
+  discover(address: string): Promise<DiscoverReply> {
+    return this.call(address, rpc.discover, {}, { asOrigin: true });
   }
 
   join(address: string, request: JoinRequest): Promise<JoinReply> {

@@ -45,6 +45,7 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     GetRights: 'operate',
     // Restoring a backup also uses this RPC.
     StepMigration: 'operate',
+    Discover: 'node',
     Join: 'node',
     FlushShard: 'node',
   },

@@ -13,6 +13,9 @@ import { decodeClusterLevel } from '../config/level.js';
  */
 export const peerProtocolVersion = 3;
 
+/** A valid cluster identity is shorter. The limit keeps a stranger's text out of logs and replies. */
+const identityLengthMax = 100;
+
 export interface Hello {
   /** The sender's version of the peer protocol. */
   protocol: number;
@@ -27,6 +30,8 @@ export interface Hello {
   clockMs: number;
   /** The highest cluster level (data format version) that the sender's binary supports. */
   level?: number;
+  /** The identity of the sender's cluster. It is empty if the sender knows none, or is too old. */
+  identity?: string;
 }
 
 export interface HelloReply {
@@ -41,6 +46,8 @@ export interface HelloReply {
   clockMs: number;
   /** The highest cluster level (data format version) that the replying node's binary supports. */
   level?: number;
+  /** The identity of the replying node's cluster, or an empty string. */
+  identity?: string;
 }
 
 export const helloCodec = createCodec<Hello>('quorate.v1.Hello');
@@ -62,9 +69,18 @@ export interface OwnIdentity {
   readonly level: number;
 }
 
+/** Tells this node's cluster from another one with the same name. */
+export interface ClusterCheck {
+  /** The identity of this node's cluster, or an empty string while it is unknown. */
+  readonly identity: string;
+  /** Called for each handshake in which the other node presents a different identity. */
+  onConflict(other: string): void;
+}
+
 /** The information that a node needs to validate its peers. */
 export interface KnownPeers {
   readonly registry: DirectoryRegistry;
+  readonly cluster?: ClusterCheck | undefined;
   /**
    * Returns the cluster level, which is the newest data format in use. A peer with an older binary
    * is rejected, because it would stop at the first log entry that it cannot decode.
@@ -111,6 +127,8 @@ export function validateHello(
       message: `this is cluster '${own.clusterId}', not '${hello.clusterId}': check --cluster-id`,
     };
   }
+  const conflict = validateClusterIdentity(hello.identity, peers);
+  if (conflict !== undefined) return conflict;
   if (hello.toNodeId !== own.nodeId) {
     return {
       code: 'OTHER_NODE',
@@ -151,6 +169,8 @@ export function validateHelloReply(
   node: NodeId,
   peers: KnownPeers,
 ): { readonly code: string; readonly message: string } | undefined {
+  const conflict = validateClusterIdentity(reply.identity, peers);
+  if (conflict !== undefined) return conflict;
   if (!reply.accepted) return reply;
   // Check the node id first, so that another node's directory id is never recorded for `node`.
   if (reply.nodeId !== node) {
@@ -163,6 +183,21 @@ export function validateHelloReply(
     validateLevel(node, reply.level, peers) ??
     validateDirectoryId(node, reply.directoryId, peers.registry)
   );
+}
+
+/** Rejects a node of another cluster, if both ends know their cluster's identity (D95). */
+function validateClusterIdentity(
+  presented: string | undefined,
+  { cluster }: KnownPeers,
+): HandshakeRejection | undefined {
+  const other = presented?.slice(0, identityLengthMax) ?? '';
+  if (cluster === undefined || cluster.identity === '' || other === '') return undefined;
+  if (other === cluster.identity) return undefined;
+  cluster.onConflict(other);
+  return {
+    code: 'OTHER_CLUSTER',
+    message: `clusters ${cluster.identity} and ${other} were created separately, and cannot be merged`,
+  };
 }
 
 function validateLevel(

@@ -225,6 +225,8 @@ export class IncomingConnection {
       directoryId: own.directoryId,
       clockMs: Math.floor(clock.wallMs()),
       level: own.level,
+      // A cluster with another name is an ordinary mistake, which must not count as a conflict.
+      identity: hello.clusterId === own.clusterId ? (this.options.cluster?.identity ?? '') : '',
     });
     const frame = encodeFrame(FrameKind.hello, reply);
     if (rejection !== undefined) {

@@ -82,7 +82,7 @@ export interface OutgoingOptions extends KnownPeers {
 
 /** Encodes this node's Hello frame for a Raft or snapshot connection. */
 export function encodeHelloFrame(
-  options: Pick<OutgoingOptions, 'own' | 'node' | 'clock'>,
+  options: Pick<OutgoingOptions, 'own' | 'node' | 'clock' | 'cluster'>,
   purpose: 'raft' | 'snapshot',
 ): Buffer {
   const { own, node, clock } = options;
@@ -97,6 +97,7 @@ export function encodeHelloFrame(
       purpose,
       clockMs: Math.floor(clock.wallMs()),
       level: own.level,
+      identity: options.cluster?.identity ?? '',
     }),
   );
 }

@@ -25,7 +25,7 @@ export interface SnapshotResult {
 
 export type SenderOptions = Pick<
   OutgoingOptions,
-  'own' | 'node' | 'address' | 'dial' | 'clock' | 'registry' | 'levelMin' | 'limits'
+  'own' | 'node' | 'address' | 'dial' | 'clock' | 'registry' | 'cluster' | 'levelMin' | 'limits'
 >;
 
 export class SnapshotSender {

@@ -11,7 +11,7 @@ import { baseClusterLevel } from '../config/level.js';
 import { runAsMicrotask, type Cancel, type Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { CallHandlers } from './call-channel.js';
-import type { DirectoryRegistry, OwnIdentity } from './handshake.js';
+import type { ClusterCheck, DirectoryRegistry, OwnIdentity } from './handshake.js';
 import { IncomingConnection, type IncomingOptions } from './incoming-connection.js';
 import {
   OutgoingConnection,
@@ -60,6 +60,7 @@ export interface TcpTransportOptions {
   readonly clock: Clock;
   readonly log: Log;
   readonly registry: DirectoryRegistry;
+  readonly cluster?: ClusterCheck | undefined;
   readonly limits?: ConnectionLimits;
   /** A metrics hook, called with the size of each frame sent. */
   readonly onFrame?: (bytes: number) => void;
@@ -260,6 +261,7 @@ export class TcpTransport implements Transport {
       node,
       clock,
       registry,
+      cluster: this.options.cluster,
       levelMin: () => this.clusterLevel,
       log,
       limits: this.limits,
@@ -284,6 +286,7 @@ export class TcpTransport implements Transport {
     return {
       own,
       registry,
+      cluster: this.options.cluster,
       levelMin: () => this.clusterLevel,
       receiver,
       callHandlers: this.callHandlers,

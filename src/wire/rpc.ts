@@ -5,6 +5,7 @@
 import { lookupRpcMethod } from '../../proto/definitions.js';
 import type * as backup from '../../proto/backup-messages.js';
 import type * as dashboard from '../../proto/dashboard-messages.js';
+import type * as discovery from '../../proto/discover-messages.js';
 import type * as message from '../../proto/messages.js';
 
 export const rpc = {
@@ -19,6 +20,7 @@ export const rpc = {
   scanPage: lookupRpcMethod<message.ScanRequest, message.ScanReply>('KV/ScanPage'),
 
   status: lookupRpcMethod<message.StatusRequest, message.StatusReply>('Admin/Status'),
+  discover: lookupRpcMethod<discovery.DiscoverRequest, discovery.DiscoverReply>('Admin/Discover'),
   join: lookupRpcMethod<message.JoinRequest, message.JoinReply>('Admin/Join'),
   initCluster: lookupRpcMethod<message.InitClusterRequest, message.TopologyReply>(
     'Admin/InitCluster',

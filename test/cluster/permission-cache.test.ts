@@ -10,10 +10,11 @@ describe("a node's cache of access permissions", () => {
   const state = { wanted: 0, answer: emptyPermissions };
   const clock = new ManualClock();
 
-  const keeper = (kept?: Permissions): PermissionCache =>
+  const keeper = (kept?: Permissions, areExpected = false): PermissionCache =>
     new PermissionCache({
       clock,
       stored: kept,
+      areExpected,
       log: () => undefined,
       write: () => undefined,
       requiredVersion: () => state.wanted,
@@ -36,6 +37,16 @@ describe("a node's cache of access permissions", () => {
     clock.jump(300);
     await nextTurn();
     expect([node.areMissing, node.current.version]).to.deep.equal([false, 5]);
+  });
+
+  it('D96: denies users before a bootstrap with permissions, and admits them if the cluster has none', () => {
+    state.wanted = 0;
+    const node = keeper(undefined, true);
+    expect(node.areMissing).to.equal(true);
+    const seen: boolean[] = [];
+    node.onChange = () => seen.push(node.areMissing);
+    node.refresh();
+    expect(seen).to.deep.equal([false]);
   });
 
   it('reports permissions as missing until the first fetch succeeds, if the cluster has some and the node has no saved copy', async () => {

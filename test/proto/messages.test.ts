@@ -7,7 +7,12 @@ import { protoFiles, protoDirectory, lookupMessageType } from '../../proto/defin
  * The source text of the message interfaces. Types do not exist at run time, so the tests parse the
  * text, which the formatter keeps at one field per line.
  */
-const source = ['messages.ts', 'dashboard-messages.ts', 'backup-messages.ts']
+const source = [
+  'messages.ts',
+  'dashboard-messages.ts',
+  'backup-messages.ts',
+  'discover-messages.ts',
+]
   .map((file) => readFileSync(join(protoDirectory, file), 'utf8'))
   .join('\n');
 

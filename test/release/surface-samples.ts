@@ -54,6 +54,17 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     advertiseHost: 'db4.example.com',
     join: '10.0.0.1:7500,10.0.0.2:7500',
   },
+  {
+    clusterId: 'prod',
+    dataDirectory: 'elsewhere',
+    seeds: '10.0.0.1:7500,10.0.0.2:7500',
+    tls: 'certificates',
+    bootstrap: true,
+    bootstrapShards: 4,
+    bootstrapReplicas: 1,
+    bootstrapAdmin: 'root',
+    expectCluster: 'prod/0123456789ab',
+  },
 ];
 
 /**

@@ -5,6 +5,7 @@ import { defaultServerEntryPoint, type LocalCluster } from '../../src/testing/lo
 import * as client from '../../src/client/index.js';
 import { withCluster } from '../processes/support/fixture.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
+import { SeedNodes } from '../processes/support/seed-nodes.js';
 import { DashboardClient } from '../support/dashboard-client.js';
 import { RedisClient } from '../support/redis-client.js';
 import { Counting } from './counting.js';
@@ -136,6 +137,22 @@ for (const [version, commit] of Object.entries(releases))
           return (await page.outcome('POST api/confirm', confirmation)) === 'ok';
         });
         expect((await page.overview()).groups).to.have.length(5);
+      }));
+
+    it('admits a node with --seeds, which the release can then run', () =>
+      withCluster({ nodes: 1, program: released.server }, async ({ cluster, client: admin }) => {
+        const nodes = new SeedNodes('local');
+        try {
+          await nodes.choosePorts(1);
+          nodes.start(0, ['--seeds', cluster.endpoints.join(), '--bootstrap']);
+          await nodes.ready(0);
+          expect((await admin.status(nodes.address(0))).nodeId).to.equal(2);
+          await nodes.kill(0);
+          nodes.start(0, ['--join', cluster.endpoints.join()], [released.server]);
+          await nodes.ready(0);
+        } finally {
+          await nodes.close();
+        }
       }));
 
     it('can be rolled back node by node without data loss', () =>

@@ -13,6 +13,7 @@ import { FrameKind, FrameParser, encodeFrame, type Frame } from '../../src/trans
 import {
   helloCodec,
   helloReplyCodec,
+  type ClusterCheck,
   type DirectoryRegistry,
   type Hello,
   type HelloReply,
@@ -108,6 +109,7 @@ export interface NodeOptions {
   readonly limits?: Partial<ConnectionLimits>;
   readonly clock?: Clock;
   readonly clusterId?: string;
+  readonly cluster?: ClusterCheck;
   readonly directoryId?: Uint8Array;
   /** The highest cluster level that the node supports. */
   readonly level?: number;
@@ -162,6 +164,7 @@ export class TestNode {
         this.lines.push({ level, text: `${message} ${JSON.stringify(fields)}` });
       },
       registry: this.registry,
+      cluster: options.cluster,
       dial: options.dial,
       tls: options.tls,
       limits: { ...quickLimits, ...options.limits },

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { FrameKind } from '../../src/transport/frame.js';
-import type { Hello, HelloReply } from '../../src/transport/handshake.js';
+import type { ClusterCheck, Hello, HelloReply } from '../../src/transport/handshake.js';
 import {
   directoryOf,
   numbered,
@@ -221,6 +221,28 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     const fake = await stage.fakePeer();
     const node = await stage.node(1, { peers: { 2: 1 }, startPeers: { 2: fake.port } });
     await until('it is connected', () => node.isConnected(2));
+  });
+
+  it('D95: nodes of two clusters with one name refuse each other, and both report it', async () => {
+    const conflicts = new Set<string>();
+    const cluster = (identity: string): ClusterCheck => ({
+      identity,
+      onConflict: (other) => conflicts.add(`${identity} met ${other}`),
+    });
+    const fresh = await stage.node(1, { cluster: cluster('c1/new') });
+    const survivor = await stage.node(4, { cluster: cluster('c1/old'), peers: { 1: fresh.port } });
+    await until('both have noticed', () => conflicts.size === 2);
+    expect([...conflicts]).to.have.members(['c1/new met c1/old', 'c1/old met c1/new']);
+    expect(survivor.receiver.connections).to.deep.equal([]);
+    expect(survivor.registry.findDirectoryId(1)).to.equal(undefined);
+  });
+
+  it('D95: accepts a peer that sends no cluster identity, as release 0.2.0 does', async () => {
+    const cluster = { identity: 'c1/old', onConflict: () => expect.fail('a conflict') };
+    const node = await stage.node(1, { cluster, peers: { 2: 1 } });
+    const peer = await stage.rawPeer(node.port);
+    peer.hello();
+    expect(await peer.reply()).to.include({ accepted: true, identity: 'c1/old' });
   });
 
   it('times out if the connecting side stays silent', async () => {

@@ -83,6 +83,10 @@ function printStatus(overview: ClusterOverview, problems: readonly Problem[]): v
   const healthyShards = overview.groups.slice(1).filter(({ problem }) => problem === '').length;
   console.log('');
   printProblems(problems);
+  if (nodes.some(({ reply }) => reply?.mayBootstrap === true))
+    console.log(
+      `Add --expect-cluster ${topology.identity} to the servers' options, so that they create no new cluster if all seeds lose their disks.`,
+    );
   console.log(
     `cluster '${topology.clusterId}', map version ${topology.version}: ` +
       `${answering} of ${nodes.length} nodes answer, ` +
@@ -188,6 +192,7 @@ function formatStatusJson(
   const { clusterId, version, operations } = topology;
   return {
     clusterId,
+    identity: topology.identity ?? '',
     mapVersion: version,
     healthy: !problems.some(makesUnhealthy),
     problems: problems.filter(makesUnhealthy).map(({ text }) => text),

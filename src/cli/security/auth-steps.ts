@@ -7,6 +7,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { hashToken } from '../../auth/access.js';
 import { parseIdentity } from '../../auth/identity.js';
+import { adminRole } from '../../auth/permissions.js';
 import type { QuorateClient } from '../../client/index.js';
 import { isSecondaryInstance } from '../../config/instance-label.js';
 import { KvError } from '../../errors.js';
@@ -98,9 +99,8 @@ export async function bootstrapPermissions(
   const isUnfinished = tokens.some(({ id }) => id.endsWith(formatVersionSuffix(version)));
   if (enabled || (tokens.length > 0 && !isUnfinished && !evenWithTokens)) return undefined;
   if ((await findNodesWithoutTls(client)).length > 0) return undefined;
-  const role = { name: 'admin', read: [''], write: [''], backup: true, operate: true };
-  await client.changeCluster({ kind: 'setRole', ...role });
-  const token = await addFirstToken(client, user, role.name);
+  await client.changeCluster({ kind: 'setRole', ...adminRole });
+  const token = await addFirstToken(client, user, adminRole.name);
   await client.changeCluster({ kind: 'enableRights', enabled: true });
   return token;
 }

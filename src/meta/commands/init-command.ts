@@ -4,12 +4,14 @@
  */
 import { createHash } from 'node:crypto';
 import { groupId, nodeId, replicaId, type NodeId } from '../../../raft/index.js';
+import { adminRole, emptyPermissions } from '../../auth/permissions.js';
 import { baseClusterLevel } from '../../config/level.js';
 import type { SlotRange } from '../../slots/slot-map.js';
 import { slotCount } from '../../slots/slot.js';
 import type { CommandOf, Rejection } from './schema.js';
 import { changed, isRejection, rejected, unchanged, type CommandEffect } from './effect.js';
 import { checkAddressesFree, nodesMax, validateNode, sortedLabels } from './node-commands.js';
+import { changePermissions } from './permission-commands.js';
 import { Placement } from '../topology/placement.js';
 import { initialSettings } from '../topology/settings.js';
 import type { ReplicaRecord, ShardRecord, Topology } from '../topology/topology.js';
@@ -42,7 +44,17 @@ export function applyInit(topology: Topology, command: InitCommand): CommandEffe
   const placement = Placement.fromTopology(nodes);
   if (command.replication > placement.hostCount)
     return rejectTooFewHosts(command.replication, placement.hostCount);
-  return changed(withInitialShards({ ...nodes, birth }, command, placement));
+  const created = withInitialShards({ ...nodes, birth }, command, placement);
+  return command.admin === undefined ? changed(created) : withAdmin(created, command.admin);
+}
+
+/** Enables permissions in the entry that creates the cluster, so that it is never open (D96). */
+function withAdmin(topology: Topology, name: string): CommandEffect {
+  const rights = changePermissions(
+    { ...emptyPermissions, enabled: true, roles: [adminRole] },
+    { kind: 'setUser', name, roles: [adminRole.name] },
+  );
+  return isRejection(rights) ? rights : { kind: 'changed', topology, rights, issued: {} };
 }
 
 export function validateReplication(replication: number): Rejection | undefined {
@@ -198,16 +210,17 @@ function isValidInitialId(id: number): boolean {
 
 /**
  * Hashes the operator's choices in `init`, to recognize a repeated command. Timestamp and cluster
- * level are left out, because they differ between attempts.
+ * level are left out, because they differ between attempts. So is the first user, whom
+ * `cluster init` creates with later commands.
  */
-function digestInitCommand({
+export function digestInitCommand({
   clusterId,
   nodes,
   metadata,
   shards,
   replication,
   restoring,
-}: InitCommand): string {
+}: Omit<InitCommand, 'nowMs'>): string {
   const operatorChoices = [
     clusterId,
     nodes

@@ -20,7 +20,7 @@ import { messageOf } from '../../errors.js';
  *
  * Version 2 added migrations, their settings, and the members of a recovered group. Version 3 added
  * pins, and skips pin ids after a recovery of the metadata group. From version 4 on, a version
- * requires the cluster level with the same number. Version 5 added `replaceNode`.
+ * requires the cluster level with the same number. Version 5 added `replaceNode`, and `admin` in `init`.
  */
 export const commandVersion = 5;
 
@@ -57,6 +57,8 @@ const initCommandSchema = z.strictObject({
    * imported them.
    */
   restoring: stringSchema.exactOptional(),
+  /** If set, permissions are enabled, and this user has all of them. */
+  admin: stringSchema.exactOptional(),
   nowMs: timestampSchema,
 });
 const addNodeCommandSchema = z.strictObject({
@@ -519,7 +521,7 @@ export function requiredCommandVersion(command: MetaCommand): number {
 }
 
 function requiresVersion5(command: MetaCommand): boolean {
-  return command.kind === 'replaceNode';
+  return command.kind === 'replaceNode' || (command.kind === 'init' && command.admin !== undefined);
 }
 
 function requiresVersion4(command: MetaCommand): boolean {

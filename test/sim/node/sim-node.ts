@@ -340,6 +340,9 @@ export class SimNode {
       redisFlush: false,
       tlsMode: 'require',
       tlsName: 'node.quorate',
+      seeds: [],
+      bootstrap: false,
+      bootstrapShards: 8,
       initialCluster:
         this.joins.length > 0
           ? []

@@ -1,0 +1,72 @@
+/** Interprets and validates the options that go with `--seeds`. */
+
+export interface SeedOptions {
+  /** The client addresses of the first nodes, as host:port. */
+  readonly seeds: readonly string[];
+  readonly bootstrap: boolean;
+  readonly bootstrapShards: number;
+  readonly bootstrapReplicas?: number | undefined;
+  readonly bootstrapAdmin?: string | undefined;
+  readonly expectCluster?: string | undefined;
+  readonly tls?: string | undefined;
+  readonly tlsMode: 'prefer' | 'require';
+}
+
+export interface BootstrapOptions {
+  readonly shards: number;
+  readonly replicas: number;
+  /** The certificate user who gets all permissions. Without one, permissions stay off. */
+  readonly admin: string | undefined;
+}
+
+/** The seeds are the first voters of the metadata group, which has at most this many. */
+const seedsMax = 7;
+const defaultReplicas = 3;
+
+/** Returns the cluster that this node would create, or undefined if it never creates one itself. */
+export function resolveBootstrapOptions(options: SeedOptions): BootstrapOptions | undefined {
+  if (!options.bootstrap || options.expectCluster !== undefined) return undefined;
+  return {
+    shards: options.bootstrapShards,
+    replicas: options.bootstrapReplicas ?? Math.min(defaultReplicas, options.seeds.length),
+    admin: requiresTls(options) ? (options.bootstrapAdmin ?? 'admin') : undefined,
+  };
+}
+
+/** Formats the options that must be equal on all seeds of a new cluster. */
+export function formatSeedOptions(options: SeedOptions): string {
+  const { seeds, expectCluster } = options;
+  const bootstrap = resolveBootstrapOptions(options);
+  return [
+    `--seeds ${seeds.join()}`,
+    expectCluster && `--expect-cluster ${expectCluster}`,
+    bootstrap &&
+      `--bootstrap --bootstrap-shards ${bootstrap.shards} --bootstrap-replicas ${bootstrap.replicas}`,
+    bootstrap?.admin && `--bootstrap-admin ${bootstrap.admin}`,
+  ]
+    .filter(Boolean)
+    .join(' ');
+}
+
+/** Reports each combination of options that cannot work, with the name of the option to change. */
+export function validateSeedOptions(
+  options: SeedOptions & { readonly clusterId: string },
+  problem: (option: keyof SeedOptions, message: string) => void,
+): void {
+  const { seeds, bootstrap, bootstrapReplicas = 0, clusterId, expectCluster } = options;
+  if (seeds.length > seedsMax)
+    problem('seeds', `must list at most ${seedsMax} nodes: the others join through them`);
+  if (new Set(seeds).size < seeds.length) problem('seeds', 'names an address twice');
+  if (expectCluster !== undefined && !expectCluster.startsWith(`${clusterId}/`))
+    problem('expectCluster', `must be an identity of cluster '${clusterId}', got ${expectCluster}`);
+  if (!bootstrap) return;
+  if (seeds.length === 0) problem('bootstrap', 'needs seeds: list the first nodes');
+  else if (bootstrapReplicas > seeds.length)
+    problem('bootstrapReplicas', `must be at most the number of seeds (${seeds.length})`);
+  if (options.bootstrapAdmin !== undefined && !requiresTls(options))
+    problem('bootstrapAdmin', 'needs tls, with tlsMode require: users log in by certificate');
+}
+
+function requiresTls({ tls, tlsMode }: SeedOptions): boolean {
+  return tls !== undefined && tlsMode === 'require';
+}

@@ -1,0 +1,130 @@
+/** What a node reports about itself in Admin.Discover, and the `init` command that is built from it. */
+import { z } from 'zod';
+import { formatAddress, parseAddress } from '../../config/address.js';
+import type { Config } from '../../config/config.js';
+import { supportedClusterLevel } from '../../config/level.js';
+import { formatSeedOptions } from '../../config/seed-options.js';
+import { KvError } from '../../errors.js';
+import type { CommandOf } from '../../meta/commands/schema.js';
+import type { NodeLink } from '../../router/node-link.js';
+
+const addressSchema = z.string().refine((text) => parseAddress(text) !== undefined);
+
+const nodeSchema = z.object({
+  /** The id of the node's data directory, in hexadecimal. */
+  directoryId: z.string(),
+  peerAddress: addressSchema,
+  clientAddress: addressSchema,
+  /** Each label has the form "name=value". */
+  labels: z.array(z.string()).readonly(),
+  weight: z.number(),
+  /** The highest cluster level that the node's binary supports. */
+  level: z.number(),
+});
+
+/** The durable state of the bootstrap protocol. */
+export const seedRecordSchema = z.object({
+  /** The list that this node has accepted, or an empty one. A founder's id is its position from 1. */
+  founders: z.array(nodeSchema).readonly(),
+  /** True once this node, as one of the founders, has seen that all seeds accepted the list. */
+  hasStarted: z.boolean(),
+});
+
+const reportSchema = seedRecordSchema.extend({
+  clusterId: z.string(),
+  /** The identity of the node's cluster, or an empty string while it knows none. */
+  identity: z.string(),
+  /** The node's id, or 0 while it has none. */
+  nodeId: z.number(),
+  node: nodeSchema,
+  /** The options that must be equal on all seeds, as command-line flags. */
+  options: z.string(),
+});
+
+export type NodeDescription = Readonly<z.output<typeof nodeSchema>>;
+export type SeedRecord = Readonly<z.output<typeof seedRecordSchema>>;
+export type NodeReport = Readonly<z.output<typeof reportSchema>>;
+
+export const emptySeedRecord: SeedRecord = { founders: [], hasStarted: false };
+
+export interface NodeState extends Pick<NodeReport, 'identity' | 'nodeId'> {
+  readonly directoryId: Uint8Array;
+  readonly record: SeedRecord;
+}
+
+export function buildReport(config: Config, state: NodeState): NodeReport {
+  const { clusterId, labels, weight } = config;
+  const node = {
+    directoryId: Buffer.from(state.directoryId).toString('hex'),
+    peerAddress: formatAddress(config.peerAddress),
+    clientAddress: formatAddress(config.clientAddress),
+    labels,
+    weight,
+    level: supportedClusterLevel,
+  };
+  const { identity, nodeId, record } = state;
+  return { clusterId, identity, nodeId, node, options: formatSeedOptions(config), ...record };
+}
+
+/**
+ * Asks a node for its report. Resolves to undefined if it runs release 0.2.0 or older, which has no
+ * Discover. Rejects with KvError.
+ */
+export async function fetchReport(
+  link: Pick<NodeLink, 'discover'>,
+  address: string,
+): Promise<NodeReport | undefined> {
+  const reply = await link.discover(address).catch((error: unknown) => {
+    if (error instanceof KvError && error.code === 'KV_UNIMPLEMENTED') return undefined;
+    throw error;
+  });
+  if (reply === undefined) return undefined;
+  const { data: report } = reportSchema.safeParse(reply);
+  if (report !== undefined) return report;
+  throw new KvError(`the Discover reply of ${address} is malformed`, {
+    code: 'KV_UNAVAILABLE',
+    outcome: 'notApplied',
+  });
+}
+
+export type InitialNode = Omit<NodeDescription, 'level'> & { readonly id: number };
+
+export interface InitOptions {
+  readonly shards: number;
+  readonly replicas: number;
+  readonly restoring?: string | undefined;
+  readonly admin?: string | undefined;
+}
+
+export function buildInitCommand(
+  clusterId: string,
+  nodes: readonly InitialNode[],
+  { shards, replicas, restoring = '', admin }: InitOptions,
+): Omit<CommandOf<'init'>, 'nowMs'> {
+  return {
+    kind: 'init',
+    clusterId,
+    nodes: nodes.map(({ id, directoryId, peerAddress, clientAddress, labels, weight }) => ({
+      id,
+      directoryId,
+      peerAddress,
+      clientAddress,
+      labels: parseLabels(labels),
+      weight,
+    })),
+    metadata: nodes.map(({ id }) => ({ replica: id, node: id })),
+    shards,
+    replication: replicas,
+    ...(restoring === '' ? {} : { restoring }),
+    ...(admin === undefined ? {} : { admin }),
+  };
+}
+
+export function parseLabels(labels: readonly string[]): Record<string, string> {
+  return Object.fromEntries(
+    labels.map((label) => {
+      const [name = '', value = ''] = label.split('=', 2);
+      return [name, value];
+    }),
+  );
+}

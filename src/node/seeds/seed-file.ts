@@ -1,0 +1,30 @@
+/**
+ * Manages founders.json, the durable state of the bootstrap protocol. It is separate from
+ * identity.json, because release 0.2.0 rejects unknown fields there.
+ */
+import { existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { writeFileDurably } from '../../config/durable-file.js';
+import { IdentityMismatch } from '../../config/identity.js';
+import { messageOf } from '../../errors.js';
+import { emptySeedRecord, seedRecordSchema, type SeedRecord } from './report.js';
+
+const fileName = 'founders.json';
+
+/** Throws IdentityMismatch if the file is damaged: the seed must not accept a second list (D91). */
+export function readSeedRecord(directory: string): SeedRecord {
+  const path = join(directory, fileName);
+  if (!existsSync(path)) return emptySeedRecord;
+  try {
+    return seedRecordSchema.parse(JSON.parse(readFileSync(path, 'utf8')));
+  } catch (error) {
+    throw new IdentityMismatch(
+      `${path} is damaged: ${messageOf(error)}\nEmpty the data directory, so that the node joins as a new one`,
+      { cause: error },
+    );
+  }
+}
+
+export function writeSeedRecord(directory: string, record: SeedRecord): void {
+  writeFileDurably(join(directory, fileName), `${JSON.stringify(record, undefined, 2)}\n`);
+}

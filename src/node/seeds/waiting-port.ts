@@ -1,0 +1,70 @@
+/**
+ * The client port of a node that has no id yet. It answers Admin.Discover, and refuses every other
+ * RPC with a retryable error that says what the node is waiting for.
+ */
+import { serviceDefinition } from '../../../proto/definitions.js';
+import { ClientListener, type ListeningPort } from '../../api/endpoints/client-listener.js';
+import type { ClientListenerOptions } from '../../api/endpoints/client-listener.js';
+import { GrpcEndpoint } from '../../api/endpoints/relay/grpc-endpoint.js';
+import { createGrpcServer } from '../../api/endpoints/relay/grpc-server.js';
+import { defaultLimits } from '../../config/limits.js';
+import { KvError } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
+import { Deadlines } from '../../router/deadlines.js';
+import type { UnaryMethod } from '../../router/unary.js';
+import type { NodeReport } from './report.js';
+
+const closeGraceMs = 200;
+
+export interface WaitingPortOptions extends Pick<
+  ClientListenerOptions,
+  'host' | 'port' | 'tls' | 'budget'
+> {
+  readonly clock: Clock;
+  readonly dataDirectory: string;
+  /** The node's current report, and what it is waiting for. */
+  readonly source: { readonly report: NodeReport; readonly reason: string };
+}
+
+/** Opens the port, and returns the function that closes it. Rejects if the address is in use. */
+export async function openWaitingPort(options: WaitingPortOptions): Promise<() => Promise<void>> {
+  const { clock, dataDirectory, source } = options;
+  const createError = (): KvError =>
+    new KvError(`this node is not in a cluster yet: ${source.reason}`, {
+      code: 'KV_UNAVAILABLE',
+      outcome: 'notApplied',
+      retryAfterMs: 200,
+    });
+  const refuse = (): Promise<never> => Promise.reject(createError());
+  const refuseUnary: UnaryMethod = (_request, _call, done) => {
+    done(createError(), undefined);
+  };
+  const unaryMethods = new Map(
+    Object.values(serviceDefinition('KV'))
+      .filter(({ responseStream }) => !responseStream)
+      .map(({ path }) => [path, refuseUnary]),
+  );
+  const adminNames = Object.keys({ ...serviceDefinition('Admin'), ...serviceDefinition('Backup') });
+  const terms = { limits: defaultLimits, clock, deadlines: new Deadlines(clock) };
+  const grpc = createGrpcServer({
+    ...terms,
+    unaryMethods,
+    streamMethods: { scan: refuse, pipeline: refuse, watch: refuse },
+    adminMethods: {
+      ...Object.fromEntries(adminNames.map((name) => [name, refuse])),
+      Discover: () => Promise.resolve(source.report),
+    },
+  });
+  const listener: ListeningPort = await ClientListener.open({
+    ...options,
+    terms,
+    unaryMethods,
+    grpcEndpoint: new GrpcEndpoint({ ...grpc, dataDirectory }),
+    onCall: () => () => undefined,
+  });
+  return async () => {
+    grpc.health.close();
+    await listener.close(closeGraceMs);
+    terms.deadlines.close();
+  };
+}
