@@ -14,6 +14,7 @@ import {
   type Config,
 } from './config/config.js';
 import { CertificateError } from './auth/credentials.js';
+import { requireBinding, UnsupportedPlatform } from './config/host-platform.js';
 import { IdentityMismatch } from './config/identity.js';
 import { KvError, messageOf } from './errors.js';
 import { serveSupervisor, exitWithSupervisor, readSupervisorOptions } from './instances/channel.js';
@@ -21,9 +22,10 @@ import { planInstances, runInstances } from './instances/service.js';
 import { openLog, type Log } from './observe/log.js';
 import { systemClock } from './observe/clock.js';
 import type { QuorateNode } from './node/node.js';
+import { detectResources, listMemoryWarnings } from './config/resources.js';
 import { tuneRuntime } from './config/runtime.js';
 
-/** The server exits with 1 after a failure at run time, and with 2 for invalid options. */
+/** The server exits with 1 after a failure at run time, and with 2 for invalid options or an unsupported platform. */
 const exitCode = { failed: 1, usage: 2 } as const;
 
 const toKebabCase = (name: string): string =>
@@ -66,8 +68,10 @@ export async function runServer(args: readonly string[]): Promise<void> {
   try {
     parsed = parseArguments(args);
     plan = planInstances(parsed.config);
+    if (!parsed.print && parsed.config.engine === 'rocksdb') requireBinding();
   } catch (error) {
-    if (error instanceof ConfigInvalid) process.stderr.write(`${error.message}\n`);
+    if (error instanceof ConfigInvalid || error instanceof UnsupportedPlatform)
+      process.stderr.write(`${error.message}\n`);
     else if (!(error instanceof CommanderError)) throw error;
     // Commander has already printed the usage error or the requested help.
     else if (error.exitCode === 0) return;
@@ -93,6 +97,7 @@ export async function runServer(args: readonly string[]): Promise<void> {
       { variables },
       'these environment variables match no option and are ignored: check their spelling',
     );
+  for (const warning of listMemoryWarnings(config, detectResources())) log('warn', {}, warning);
   if (plan !== undefined) {
     const options = { ...plan, config, log, clock: systemClock, program: import.meta.filename };
     const isClean = await runInstances(options).catch((error: unknown) =>

@@ -10,6 +10,7 @@ export * from './replica-markers.js';
 export * from './rocks-engine.js';
 export { EngineLocked, fileLimitRemedy } from './rocks-errors.js';
 export * from './snapshot-stream.js';
+export * from './socket-lock.js';
 export * from './range-hash.js';
 export * from './key-hash.js';
 export * from './scratch.js';

@@ -6,7 +6,6 @@
  * exception and never settles. This class also adds two guarantees that the binding lacks: `close` first
  * closes open iterators, and a failed write breaks the engine permanently.
  */
-import rocksdb from 'rocksdb';
 import type { RocksBatch, RocksIterator, RocksLevel } from 'rocksdb';
 import {
   EngineClosed,
@@ -102,6 +101,8 @@ export class RocksEngine implements Engine {
    */
   static async open(options: RocksEngineOptions): Promise<RocksEngine> {
     const { directory } = options;
+    // The binding is an optional dependency, so it is loaded only when a database is opened.
+    const { default: rocksdb } = await import('rocksdb');
     const db = new rocksdb.RocksLevel(directory, toBindingOptions(options));
     try {
       await db.open();

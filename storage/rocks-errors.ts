@@ -23,17 +23,19 @@ function describeError(error: unknown): string {
   return error.cause instanceof Error ? `${error.message}: ${error.cause.message}` : error.message;
 }
 
+export function createLockedError(directory: string, options?: ErrorOptions): EngineLocked {
+  const pid = findLockHolder(join(directory, 'LOCK'));
+  const holder = pid === undefined ? 'another process' : `another process (pid ${pid})`;
+  return new EngineLocked(
+    `data directory: ${directory} is in use by ${holder}: stop the node that runs there, or ` +
+      'give this one a directory of its own (--data-directory)',
+    options,
+  );
+}
+
 export function createOpenError(directory: string, error: unknown): Error {
   const text = describeError(error);
-  if (/\block (file|hold)\b/i.test(text)) {
-    const pid = findLockHolder(join(directory, 'LOCK'));
-    const holder = pid === undefined ? 'another process' : `another process (pid ${pid})`;
-    return new EngineLocked(
-      `data directory: ${directory} is in use by ${holder}: stop the node that runs there, or ` +
-        'give this one a directory of its own (--data-directory)',
-      { cause: error },
-    );
-  }
+  if (/\block (file|hold)\b/i.test(text)) return createLockedError(directory, { cause: error });
   let remedy = '';
   if (/no space left|quota exceeded/i.test(text))
     remedy = '. The disk (or quota) is full: free space there, then start the node again';

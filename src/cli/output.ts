@@ -3,6 +3,7 @@ import { createRequire } from 'node:module';
 import type CliTable from 'cli-table3';
 import type { KeyValueMessage } from '../../proto/messages.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
+import { UnsupportedPlatform } from '../config/host-platform.js';
 import { KvError, messageOf } from '../errors.js';
 import { paint, escapeControls, escapeExceptColours, escapeJsonControls } from './terminal.js';
 
@@ -129,7 +130,7 @@ export function reportError(error: unknown, outputFormat: OutputFormat = 'table'
   }
   if (error instanceof KvError)
     return error.outcome === 'unknown' ? ExitCode.unknownOutcome : ExitCode.error;
-  if (error instanceof UsageError) return ExitCode.usage;
+  if (error instanceof UsageError || error instanceof UnsupportedPlatform) return ExitCode.usage;
   return error instanceof Unhealthy ? ExitCode.unhealthy : ExitCode.error;
 }
 

@@ -30,6 +30,11 @@ const commands: readonly LazyCommand[] = [
     load: async () => (await import('./server-command.js')).serverCommand(),
   },
   {
+    name: 'probe',
+    summary: 'check that the local server is ready, for container health checks',
+    load: async () => (await import('./probe-command.js')).probeCommand(),
+  },
+  {
     name: 'get',
     summary: 'print the value of a key',
     load: async () => (await import('./kv/kv-commands.js')).getCommand(),

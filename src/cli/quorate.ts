@@ -28,6 +28,8 @@ async function main(): Promise<void> {
       process.exitCode = error.exitCode === 0 ? ExitCode.ok : ExitCode.usage;
     else process.exitCode = reportError(error, outputFormat);
   }
+  // Docker's HEALTHCHECK allows only the exit codes 0 and 1.
+  if (process.argv[2] === 'probe' && process.exitCode) process.exitCode = ExitCode.error;
 }
 
 process.stdout.on('error', (error: NodeJS.ErrnoException) => {

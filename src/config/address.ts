@@ -11,6 +11,13 @@ export interface Address {
 export const redisPortOffset = 21;
 
 /**
+ * The port offset between consecutive instances. By default the client, peer and HTTP ports are
+ * consecutive and the Redis port is 21 lower. These four differ modulo 4, so the ports of different
+ * instances never collide.
+ */
+export const portOffsetPerInstance = 4;
+
+/**
  * The ports of addresses that are given without one. `redisPlain`, for Redis clients without
  * cluster mode, is the usual port of Redis.
  */
@@ -56,4 +63,18 @@ export function completeClientAddress(text: string): string | undefined {
 
 export function formatAddress({ host, port }: Address): string {
   return host.includes(':') ? `[${host}]:${port}` : `${host}:${port}`;
+}
+
+/**
+ * Returns the address on which the HTTP port listens. It obeys --listen-host only if it is on the
+ * advertised host, so that an HTTP port on loopback stays private.
+ */
+export function resolveHttpListenAddress(options: {
+  readonly httpAddress: Address;
+  readonly advertiseHost?: string | undefined;
+  readonly listenHost: string;
+}): Address {
+  const { httpAddress, advertiseHost, listenHost } = options;
+  const obeys = listenHost !== '' && httpAddress.host === advertiseHost;
+  return obeys ? { ...httpAddress, host: listenHost } : httpAddress;
 }

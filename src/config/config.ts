@@ -11,6 +11,7 @@ import { completeClientAddress, defaultPorts, formatAddress } from './address.js
 import { isWildcardHost, parseAddress, parseHost, type Address } from './address.js';
 import {
   detectResources,
+  engineMemoryMibRange,
   resolveSizingOptions,
   type Resources,
   type SizingOptions,
@@ -60,15 +61,19 @@ const booleanOption = z.unknown().transform((value, context) => {
 /** The limit on --instances equals the maximum number of nodes in a cluster. */
 const instancesMax = 256;
 
-const instanceCountOption = z.unknown().transform((value, context): number | 'auto' => {
-  const count = value === 'auto' ? value : integerOption(1, instancesMax).safeParse(value).data;
-  if (count !== undefined) return count;
-  context.addIssue({
-    code: 'custom',
-    message: `must be auto or an integer from 1 to ${instancesMax}, got ${formatValue(value)}`,
+const integerOrAutoOption = (
+  min: number,
+  max: number,
+): z.ZodPipe<z.ZodUnknown, z.ZodTransform<number | 'auto', unknown>> =>
+  z.unknown().transform((value, context) => {
+    const parsed = value === 'auto' ? value : integerOption(min, max).safeParse(value).data;
+    if (parsed !== undefined) return parsed;
+    context.addIssue({
+      code: 'custom',
+      message: `must be auto or an integer from ${min} to ${max}, got ${formatValue(value)}`,
+    });
+    return z.NEVER;
   });
-  return z.NEVER;
-});
 
 const addressOption = (
   defaultPort: number,
@@ -196,7 +201,7 @@ const configSchema = z
     dataDirectory: patternOption(/./, 'must name a directory').describe(
       'directory for the data of this node (required)',
     ),
-    instances: instanceCountOption
+    instances: integerOrAutoOption(1, instancesMax)
       .optional()
       .describe(
         'number of nodes to run as one service, or auto for one per core (default: one node)',
@@ -326,10 +331,10 @@ const configSchema = z
     segmentMib: integerOption(1, 4096)
       .default(64)
       .describe('size of a Raft log segment file, in MiB; values above 2048 act as 2048'),
-    engineMemoryMib: integerOption(8, 1024 * 1024)
+    engineMemoryMib: integerOrAutoOption(...engineMemoryMibRange)
       .optional()
       .describe(
-        "memory for the memtables and block cache of RocksDB, in MiB (default: a 16th of the node's memory, from 128 to 768)",
+        "memory for the memtables and block cache of RocksDB, in MiB, or auto for a quarter of the node's memory or container limit (default: a 16th, from 128 to 768)",
       ),
     engineThreads: integerOption(2, 64)
       .optional()
@@ -490,13 +495,22 @@ export function readEnvironmentVariable(
 const nonOptionVariables = ['QUORATE_CONFIG', 'QUORATE_ENDPOINTS', 'QUORATE_TOKEN'];
 
 /**
- * Lists QUORATE_* variables that match no option. They are probably misspelled, but they only cause
- * a warning, because Kubernetes sets QUORATE_PORT and similar variables for a service named
- * "quorate".
+ * Matches NAME=VALUE of the variables that Kubernetes sets for each Service whose name starts with
+ * "quorate", such as QUORATE_SERVICE_HOST and QUORATE_CLIENT_PORT=tcp://10.0.0.1:7400. No option
+ * may have such a name.
  */
+const serviceLinkPattern =
+  /^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT_\d+_(TCP|UDP|SCTP)\w*=|PORT=(tcp|udp|sctp):)/;
+
+/** Lists QUORATE_* variables that match no option, and so are probably misspelled. */
 export function findUnknownVariables(environment: ConfigSources['environment']): readonly string[] {
   const known = new Set([...optionNames.map(toEnvironmentVariableName), ...nonOptionVariables]);
-  return Object.keys(environment).filter((name) => name.startsWith('QUORATE_') && !known.has(name));
+  return Object.keys(environment).filter(
+    (name) =>
+      name.startsWith('QUORATE_') &&
+      !known.has(name) &&
+      !serviceLinkPattern.test(`${name}=${environment[name]}`),
+  );
 }
 
 /**
@@ -544,19 +558,6 @@ function listAdvertisedAddresses(given: Record<string, unknown>): Record<string,
     peerAddress: formatAddress({ host, port: defaultPorts.peer }),
     httpAddress: formatAddress({ host, port: defaultPorts.http }),
   };
-}
-
-/**
- * Returns the address on which the HTTP port listens. It obeys --listen-host only if it is on the
- * advertised host, so that an HTTP port on loopback stays private.
- */
-export function resolveHttpListenAddress({
-  httpAddress,
-  advertiseHost,
-  listenHost,
-}: Pick<Config, 'httpAddress' | 'advertiseHost' | 'listenHost'>): Address {
-  const obeys = listenHost !== '' && httpAddress.host === advertiseHost;
-  return obeys ? { ...httpAddress, host: listenHost } : httpAddress;
 }
 
 function readConfigFile(path: string | undefined, problems: string[]): Record<string, unknown> {

@@ -6,6 +6,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { availableParallelism, totalmem } from 'node:os';
 import { MiB } from '../bytes.js';
+import { readCgroupMemoryLimit } from './cgroup.js';
 import { recordCacheMib } from './limits.js';
 
 /**
@@ -21,6 +22,12 @@ const processOverheadMib = 384;
 const cgroupCpuQuotaFile = '/sys/fs/cgroup/cpu.max';
 /** By default the engine takes this part of a node's memory. The rest is left to the page cache. */
 const engineMemoryFraction = 1 / 16;
+/** `--engine-memory-mib auto` takes this part of a node's memory. */
+const autoEngineMemoryFraction = 1 / 4;
+/** The least memory in which a node fits with `auto`: the engine and the record cache take 3/8. */
+const autoNodeMibMin = Math.ceil(processOverheadMib / (1 - 1.5 * autoEngineMemoryFraction));
+/** The range of `--engine-memory-mib`. */
+export const engineMemoryMibRange = [8, 1024 * 1024] as const;
 const defaultEngineMemoryMibMin = 128;
 /** This gives memtables of 64 MiB. Larger ones would make a restart replay more of RocksDB's WAL. */
 const defaultEngineMemoryMibMax = 768;
@@ -42,9 +49,12 @@ export interface SizingOptions {
 }
 
 /** The options that the user gave. Those that are left out are undefined. */
-type GivenOptions = { readonly [Name in keyof SizingOptions]?: number | undefined } & {
+interface GivenOptions {
   readonly instances?: number | 'auto' | undefined;
-};
+  readonly engineMemoryMib?: number | 'auto' | undefined;
+  readonly engineThreads?: number | undefined;
+  readonly diskReserveMib?: number | undefined;
+}
 
 /**
  * Returns the available cores and memory, respecting container limits. The CPU quota is read from
@@ -56,7 +66,7 @@ export function detectResources(): Resources {
     : Infinity;
   return {
     cores: Math.min(availableParallelism(), quota),
-    memoryMib: Math.floor(Math.min(totalmem(), process.constrainedMemory() || Infinity) / MiB),
+    memoryMib: Math.floor(Math.min(totalmem(), readCgroupMemoryLimit()) / MiB),
   };
 }
 
@@ -77,8 +87,26 @@ export function countFittingInstances(
   { engineMemoryMib = defaultEngineMemoryMibMin }: GivenOptions,
   { cores, memoryMib }: Resources,
 ): number {
-  const eachMib = engineMemoryMib + recordCacheMib(engineMemoryMib) + processOverheadMib;
+  const eachMib = engineMemoryMib === 'auto' ? autoNodeMibMin : estimateNodeMib(engineMemoryMib);
   return Math.max(1, Math.min(cores, Math.floor(memoryMib / eachMib)));
+}
+
+function estimateNodeMib(engineMemoryMib: number): number {
+  return Math.ceil(engineMemoryMib + recordCacheMib(engineMemoryMib) + processOverheadMib);
+}
+
+/** Returns a warning if a busy node would need more than its share of the machine's memory. */
+export function listMemoryWarnings(
+  options: GivenOptions & SizingOptions,
+  machine: Resources,
+): readonly string[] {
+  const neededMib = estimateNodeMib(options.engineMemoryMib);
+  const { memoryMib } = divideResources(options, machine);
+  if (neededMib <= memoryMib) return [];
+  return [
+    `a busy node needs about ${neededMib} MiB of memory, but this one is limited to ${memoryMib} MiB and ` +
+      `may be killed: raise the limit, or lower --engine-memory-mib (${options.engineMemoryMib})`,
+  ];
 }
 
 export function resolveInstanceCount(options: GivenOptions, machine: Resources): number {
@@ -100,12 +128,16 @@ export function divideResources(options: GivenOptions, machine: Resources): Reso
 /** Fills in the sizing options that the user left out. */
 export function resolveSizingOptions(given: GivenOptions, machine: Resources): SizingOptions {
   const { cores, memoryMib } = divideResources(given, machine);
+  const engineMemoryMib =
+    given.engineMemoryMib === 'auto'
+      ? clamp(Math.floor(memoryMib * autoEngineMemoryFraction), ...engineMemoryMibRange)
+      : (given.engineMemoryMib ??
+        clamp(
+          Math.floor(memoryMib * engineMemoryFraction),
+          defaultEngineMemoryMibMin,
+          defaultEngineMemoryMibMax,
+        ));
   const {
-    engineMemoryMib = clamp(
-      Math.floor(memoryMib * engineMemoryFraction),
-      defaultEngineMemoryMibMin,
-      defaultEngineMemoryMibMax,
-    ),
     engineThreads = clamp(cores, defaultEngineThreadsMin, defaultEngineThreadsMax),
     // A compaction writes its output before it deletes its input, and both grow with the memtables.
     diskReserveMib = clamp(engineMemoryMib, defaultDiskReserveMibMin, defaultEngineMemoryMibMax),

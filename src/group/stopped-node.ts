@@ -19,6 +19,7 @@ import {
   type LogWrite,
   type RecoveredGroup,
 } from '../../storage/index.js';
+import { requireBinding } from '../config/host-platform.js';
 import { MiB } from '../bytes.js';
 import { recoverReplica, ReplicaDamaged, type Recovery } from './recover.js';
 import type { PlannedRecovery, ReplicaListing } from './recovery-plan.js';
@@ -72,6 +73,7 @@ export class StoppedNode {
         `${state} is missing: this node has no state (one with --engine memory keeps none)`,
       );
     }
+    requireBinding();
     // Open the engine first, as a node does: its lock excludes a running node.
     const engine = await RocksEngine.open({ directory: state, memoryBytesMax: 16 * MiB });
     let fail: (error: Error) => void = () => undefined;

@@ -6,14 +6,9 @@
  */
 import { join } from 'node:path';
 import { formatAddress, isWildcardHost, redisPortOffset, type Address } from '../config/address.js';
-import { resolveHttpListenAddress, type Config } from '../config/config.js';
+import { portOffsetPerInstance, resolveHttpListenAddress } from '../config/address.js';
+import type { Config } from '../config/config.js';
 
-/**
- * The port offset between consecutive instances. By default the client, peer and HTTP ports are
- * consecutive and the Redis port is 21 lower. These four differ modulo 4, so the ports of different
- * instances never collide.
- */
-const portOffsetPerInstance = 4;
 const portMax = 65_535;
 
 export interface InstancePort extends Address {

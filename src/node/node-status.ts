@@ -11,7 +11,7 @@ import type { MigrationStats } from '../cluster/migration/spec.js';
 import { describeRemoval } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
 import { listCatchUpWarnings } from './catch-up-warnings.js';
-import { detectResources, divideResources } from '../config/resources.js';
+import { detectResources, divideResources, listMemoryWarnings } from '../config/resources.js';
 import { resolveBootstrapOptions } from '../config/seed-options.js';
 import { listIndexMemoryWarnings } from './index-memory.js';
 import { collectPeerAddresses } from './infrastructure.js';
@@ -49,12 +49,15 @@ export class NodeStatus {
   private readonly statusRequests = new Map<string, Promise<StatusReply>>();
   /** This node's share of the machine's memory. */
   private readonly memoryMib: number;
+  private readonly memoryWarnings: readonly string[];
 
   constructor(components: NodeComponents, listMigrationStats: MigrationStatsSource) {
     this.components = components;
     this.listMigrationStats = listMigrationStats;
     this.startedMs = components.clock.monotonicMs();
-    this.memoryMib = divideResources(components.config, detectResources()).memoryMib;
+    const machine = detectResources();
+    this.memoryMib = divideResources(components.config, machine).memoryMib;
+    this.memoryWarnings = listMemoryWarnings(components.config, machine);
   }
 
   /** Returns the reason why this node cannot serve requests now, or undefined if it is ready. */
@@ -208,6 +211,7 @@ export class NodeStatus {
         ...tls.warnings,
         ...(isOpen ? [permissionsOffWarning] : []),
         ...listCatchUpWarnings(infrastructure.host),
+        ...this.memoryWarnings,
         ...listIndexMemoryWarnings(infrastructure.engine.statistics(), this.memoryMib),
         ...this.listClockWarnings(),
         ...listSplitAdvice(this.components.shards.all()),

@@ -8,6 +8,7 @@ import { join } from 'node:path';
 import type { Dial } from '../../proto/dial.js';
 import { watchTopology, type TopologyWatchOptions } from '../../proto/topology-watch.js';
 import { MemoryEngine, RocksEngine, defaultDependencies as realLog } from '../../storage/index.js';
+import { lockWithSocket, type DirectoryLock } from '../../storage/index.js';
 import type { Engine, RaftLogDependencies } from '../../storage/index.js';
 import type { Permissions } from '../auth/permissions.js';
 import { MiB } from '../bytes.js';
@@ -15,6 +16,7 @@ import { Forwarder, type RpcForwarder } from '../router/forwarder.js';
 import { readPermissionsFile, writePermissionsFile } from '../cluster/permission-cache.js';
 import { readTopologyCache, writeTopologyCache } from '../cluster/topology-cache.js';
 import type { Config } from '../config/config.js';
+import { tryLoadBinding } from '../config/host-platform.js';
 import { Identity, makeDataDirectory } from '../config/identity.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
@@ -79,14 +81,11 @@ export interface Platform {
   randomSeed(): number;
 }
 
-/**
- * An in-memory engine that keeps a RocksDB instance open, only to hold the lock on the data
- * directory.
- */
+/** An in-memory engine that holds the lock on the data directory. */
 class LockingMemoryEngine extends MemoryEngine {
-  private readonly lockHolder: RocksEngine;
+  private readonly lockHolder: DirectoryLock;
 
-  constructor(lockHolder: RocksEngine) {
+  constructor(lockHolder: DirectoryLock) {
     super();
     this.lockHolder = lockHolder;
   }
@@ -105,9 +104,11 @@ export const realPlatform: Platform = {
     Identity.checkOwner({ directory: dataDirectory, clusterId, nodeId });
     const directory = join(dataDirectory, 'state');
     if (engine === 'memory') {
-      // RocksDB is opened only for its file lock.
+      // Where RocksDB runs, it is opened for its file lock, which also excludes nodes that use it.
       return new LockingMemoryEngine(
-        await RocksEngine.open({ directory, memoryBytesMax: 8 * MiB }),
+        tryLoadBinding() === undefined
+          ? await RocksEngine.open({ directory, memoryBytesMax: 8 * MiB })
+          : await lockWithSocket(directory),
       );
     }
     const memoryBytesMax = engineMemoryMib * MiB;

@@ -10,6 +10,7 @@ import { extname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { StatusReply, TopologyReply } from '../../proto/messages.js';
 import { QuorateClient } from '../client/index.js';
+import { checkPlatform } from '../config/host-platform.js';
 import { decodeClusterLevel, supportedClusterLevel } from '../config/level.js';
 import { slotCount } from '../slots/slot.js';
 import {
@@ -63,6 +64,8 @@ export class LocalCluster {
   /** Chooses ports and creates directories, but starts no node. */
   static async prepare(options: LocalClusterOptions): Promise<LocalCluster> {
     try {
+      const environment = { ...process.env, ...options.environment };
+      checkPlatform(options.flags?.['engine'] ?? environment['QUORATE_ENGINE']);
       const nodes: LocalNode[] = [];
       for (let node = 1; node <= options.nodes; node++)
         nodes.push(await prepareNode(options, node, false));

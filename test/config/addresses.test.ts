@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { parseEndpoints } from '../../src/cli/options.js';
 import { completeEndpoints } from '../../src/client/client-options.js';
-import { formatAddress } from '../../src/config/address.js';
-import { loadConfig, resolveHttpListenAddress, type Config } from '../../src/config/config.js';
+import { formatAddress, resolveHttpListenAddress } from '../../src/config/address.js';
+import { loadConfig, type Config } from '../../src/config/config.js';
 import { instanceConfig, listInstancePorts } from '../../src/instances/layout.js';
 
 const load = (flags: Readonly<Record<string, string>>): Config =>

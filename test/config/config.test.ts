@@ -7,6 +7,7 @@ import {
   ConfigInvalid,
   toEnvironmentVariableName,
   loadConfig,
+  optionNames,
   findUnknownVariables,
   type ConfigSources,
 } from '../../src/config/config.js';
@@ -149,13 +150,30 @@ describe('the server configuration', () => {
   it('lists unknown QUORATE_* variables without rejecting them', () => {
     const environment = {
       QUORATE_DATADIR: '/tmp/y',
-      QUORATE_PORT: 'tcp://10.0.0.1:7400',
+      QUORATE_PORT: '7400',
       QUORATE_TICK_MS: '12',
       QUORATE_ENDPOINTS: 'a:1',
       HOME: '/',
     };
     expect(findUnknownVariables(environment)).to.deep.equal(['QUORATE_DATADIR', 'QUORATE_PORT']);
     expect(loadConfig(sources({ environment })).tickMs).to.equal(12);
+  });
+
+  it('ignores the variables that Kubernetes sets for Services, without a warning', () => {
+    const links = Object.entries({
+      SERVICE_HOST: '10.0.0.1',
+      SERVICE_PORT: '7400',
+      SERVICE_PORT_REDIS_PLAIN: '6379',
+      PORT: 'tcp://10.0.0.1:7400',
+      PORT_7400_TCP: 'tcp://10.0.0.1:7400',
+      PORT_7400_TCP_ADDR: '10.0.0.1',
+    });
+    for (const service of ['QUORATE', 'QUORATE_CLIENT', 'QUORATE_REDIS', 'QUORATE_0']) {
+      const environment = Object.fromEntries(links.map(([name, to]) => [`${service}_${name}`, to]));
+      expect(findUnknownVariables(environment)).to.deep.equal([]);
+      expect(loadConfig(sources({ environment }))).to.deep.equal(loadConfig(sources()));
+    }
+    expect(optionNames.filter((name) => /port$|service/i.test(name))).to.deep.equal([]);
   });
 
   it('reports the position of a TOML syntax error, and does not report missing options as well', () => {

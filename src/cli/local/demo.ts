@@ -2,7 +2,7 @@
  * Implements `quorate demo` (and `npm start`). The demo starts a local cluster, loads sample
  * records, kills a leader, and verifies that no record was lost.
  */
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { once } from 'node:events';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -46,6 +46,7 @@ export async function runDemo(options: DemoOptions): Promise<void> {
     nodes: options.nodes,
     shards: shardCount,
     directory,
+    isTemporary: true,
     basePort,
     redis: true,
     flags: { dashboard: 'full' },
@@ -68,7 +69,6 @@ export async function runDemo(options: DemoOptions): Promise<void> {
     steps.catch(() => undefined);
     client.close();
     await cluster.stop();
-    rmSync(directory, { recursive: true, force: true });
   }
 }
 
