@@ -3,7 +3,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from './project-root.js';
 
-export type FileTier = 'quick' | 'full' | 'integration' | 'compat';
+export type FileTier = 'quick' | 'full' | 'integration' | 'compat' | 'browser';
 
 /**
  * Names of test files, without `test/` and `.test.ts`; a name that ends with a slash is a directory. The first match
@@ -11,6 +11,7 @@ export type FileTier = 'quick' | 'full' | 'integration' | 'compat';
  */
 const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
   ['quick', ['processes/cluster/smoke', 'release/codes']],
+  ['browser', ['browser/']],
   [
     'compat',
     [

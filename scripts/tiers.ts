@@ -93,6 +93,7 @@ export const tiers = {
     ],
   ],
   integration: [[[defineMochaPart('integration', listFilesInTier('integration'))]]],
+  browser: [[[defineMochaPart('browser', listFilesInTier('browser'))]]],
   compat: [
     [[defineMochaPart('compat', listFilesInTier('compat'))]],
     [

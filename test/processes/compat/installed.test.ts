@@ -137,6 +137,10 @@ describe('an installed package', function () {
       expect((await execute('sh', ['-ec', session.code], options)).stdout).to.equal(session.output);
       expect((await execute('node', ['readme.mjs'], options)).stdout).to.equal(example.output);
       expect(await run(app, 'node', 'program.mjs', `127.0.0.1:${port}`)).to.equal('hello\n');
+      for (const asset of ['', 'app.js', 'app.css', 'licenses.txt'])
+        expect((await fetch(`http://127.0.0.1:${port + 2}/ui/${asset}`)).status, asset).to.equal(
+          200,
+        );
     } finally {
       const ended = once(dev, 'close');
       // Signal the whole process group, as Ctrl-C in a terminal does.
@@ -178,9 +182,9 @@ describe('an installed package', function () {
     const repository = join(directory, 'repository');
     const listed = await run(projectRoot, 'git', 'ls-files', '-co', '--exclude-standard');
     for (const file of listed.trim().split('\n')) {
-      // Leave out tests and scripts. The package does not contain them, and npm would compile them
-      // all.
-      const isOurs = /^(test|jepsen|scripts)\/.*\.ts$/.test(file);
+      // Leave out tests, and the scripts that the build does not run. The package does not contain
+      // them, and npm would compile them all.
+      const isOurs = /^(test|jepsen|scripts)\/(?!build-dashboard|project-root).*\.ts$/.test(file);
       if (!isOurs && existsSync(join(projectRoot, file)))
         cpSync(join(projectRoot, file), join(repository, file));
     }

@@ -1,5 +1,6 @@
 /** The pages of one node and of one shard, with their actions. */
 import type { JSX } from 'preact';
+import { formatSpans } from '../../../slots/slot-spans.js';
 import type { GroupSummary, NodeSummary, Problem } from '../../protocol.js';
 import { ActionButton } from '../actions/action-dialog.js';
 import * as forms from '../actions/forms.js';
@@ -18,15 +19,18 @@ import { PageHeader } from '../components/page-header.js';
 import { Empty } from '../components/status.js';
 import { Table, type Column } from '../components/table.js';
 import { useDashboard } from '../state/context.js';
+import { usePolling } from '../state/polling.js';
 import { escapeText } from '../text/escape.js';
 import {
   formatBytes,
   formatCount,
   formatDuration,
   formatIfKnown,
+  formatRate,
   unknownFigure,
 } from '../text/format.js';
 import { Problems } from './problems.js';
+import { addFigures, slotsIntervalMs } from './slots.js';
 
 interface Replica {
   readonly group: GroupSummary;
@@ -139,6 +143,33 @@ function NodeFacts(props: { readonly node: NodeSummary; readonly nowMs: number }
   );
 }
 
+function ShardFacts({ group }: { readonly group: GroupSummary }): JSX.Element {
+  const { reply: slots } = usePolling('api/slots', slotsIntervalMs);
+  const spans = (slots?.owners ?? []).flatMap(([first, last, shard]) =>
+    shard === group.id ? [{ first, last }] : [],
+  );
+  const isCurrent = slots?.staleShards.every(({ shard }) => shard !== group.id);
+  const figures = isCurrent && slots !== undefined ? addFigures(slots, spans) : undefined;
+  const facts = {
+    Leader: group.leader === 0 ? 'None' : <NodeLink id={group.leader} />,
+    'Desired replicas': group.replication,
+    ...(group.id !== metadataGroupId && {
+      Slots: formatCount(group.slots),
+      Keys: formatIfKnown(group.keys, formatCount),
+      Size: formatIfKnown(figures?.bytes, formatBytes),
+      Load: formatIfKnown(figures?.operationsPerSecond, formatRate),
+    }),
+  };
+  return (
+    <Card title="Details">
+      <div class="card-body">
+        <Facts facts={facts} />
+      </div>
+      {spans.length > 0 && <p class="card-footer">Slot ranges: {formatSpans(spans)}</p>}
+    </Card>
+  );
+}
+
 function ReplicaActions({ group, replica: [node, role] }: Replica): JSX.Element {
   return (
     <span class="row">
@@ -163,14 +194,6 @@ export function ShardPage({ id }: { readonly id: number }): JSX.Element {
   ];
   if (isShard && session.mayOperate)
     columns.push(['Actions', (row) => <ReplicaActions {...row} />, 'number']);
-  const facts = {
-    Leader: group.leader === 0 ? 'None' : <NodeLink id={group.leader} />,
-    'Desired replicas': group.replication,
-    ...(isShard && {
-      Slots: formatCount(group.slots),
-      Keys: formatIfKnown(group.keys, formatCount),
-    }),
-  };
   const adding = (
     <ActionButton form={() => forms.addReplica(overview, group)}>Add replica</ActionButton>
   );
@@ -188,11 +211,7 @@ export function ShardPage({ id }: { readonly id: number }): JSX.Element {
         )}
       </PageHeader>
       <OwnProblems kind="group" id={id} />
-      <Card title="Details">
-        <div class="card-body">
-          <Facts facts={facts} />
-        </div>
-      </Card>
+      <ShardFacts group={group} />
       <Card title="Replicas" remark={group.replicas.length} controls={isShard && adding}>
         <Table
           label="Replicas"

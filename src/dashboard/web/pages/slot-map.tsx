@@ -63,6 +63,7 @@ function paintCells(canvas: HTMLCanvasElement, slots: Slots, colouring: Colourin
   const context = canvas.getContext('2d');
   if (context === null) return;
   const cell = canvas.width / side;
+  context.globalAlpha = colouring === 'shard' ? 0.8 : 1;
   const heat = readHeat(slots, colouring);
   const hottest = Math.max(...heat);
   for (const [first, last, shard] of slots.owners)

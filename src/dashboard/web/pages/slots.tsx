@@ -26,7 +26,7 @@ import {
 } from '../text/format.js';
 import { pickShardColour, SlotMap, type Colouring } from './slot-map.js';
 
-const slotsIntervalMs = 4000;
+export const slotsIntervalMs = 4000;
 const colourings: readonly Choice<Colouring>[] = [
   ['shard', 'Shard'],
   ['size', 'Size'],
@@ -42,7 +42,7 @@ const figureColumns: readonly Column<Figures>[] = [
   ['Load', ({ operationsPerSecond }) => formatRate(operationsPerSecond), 'number'],
 ];
 
-function addFigures(slots: Slots, spans: readonly SlotSpan[]): Figures {
+export function addFigures(slots: Slots, spans: readonly SlotSpan[]): Figures {
   const add = (values: readonly number[]): number =>
     sum(spans.map(({ first, last }) => sum(values.slice(first, last + 1))));
   return {
