@@ -30,7 +30,7 @@ describe('quorate dev (runs a local development cluster)', function () {
     const whileServing = async (child: ChildProcess): Promise<void> => {
       try {
         const inUse = /data directory: .+ is in use by another process[^]*already runs here/;
-        await command.expect(dev('a', port), 1, inUse);
+        await command.expect(dev('a', port), 1, /HTTP address \S+ is in use[^]*already runs here/);
         await command.expect(dev('a', port + 10), 1, inUse);
         await command.expect(dev('b', port), 1, /address \S+ is in use by another process/);
       } finally {
