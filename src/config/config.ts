@@ -279,7 +279,9 @@ const configSchema = z
       .describe('with --tls, the certificate user who gets all permissions (default: admin)'),
     expectCluster: patternOption(/^.+\/[0-9a-f]{12}$/, 'must be an identity from `cluster status`')
       .optional()
-      .describe('identity of the only cluster that this node may join or serve; forbids a new one'),
+      .describe(
+        'identity of the only cluster that this node may join or serve; forbids a new one (default: none)',
+      ),
     initialCluster: membersOption
       .default([])
       .describe(

@@ -38,6 +38,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/ChangeCluster': 'operate',
   'Admin/GetRights': 'operate',
   'Admin/StepMigration': 'operate',
+  'Admin/Discover': 'node',
   'Admin/Join': 'node',
   'Admin/FlushShard': 'node',
   'Backup/Open': 'backup',
