@@ -17,6 +17,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
     [
       'release/',
       'processes/compat/installed',
+      'processes/deploy/',
       'processes/compat/client-package',
       'processes/compat/stock-clients',
       'processes/compat/other-language',

@@ -12,6 +12,18 @@ const allowedSkips: readonly { readonly title: string; readonly reason: string }
     title: 'describes its services to grpcurl',
     reason: 'grpcurl is not in Debian, and a machine may have no access to conda-forge.',
   },
+  {
+    title: 'compose.yaml',
+    reason: 'docker-compose comes from conda-forge, to which a machine may have no access.',
+  },
+  {
+    title: 'the Helm chart',
+    reason: 'helm and kube-apiserver come from conda-forge, to which a machine may have no access.',
+  },
+  {
+    title: 'the image of the Dockerfile',
+    reason: 'buildah needs the right to mount, which root lacks in an unprivileged container.',
+  },
 ];
 
 export function isAllowedSkip(fullTitle: string): boolean {

@@ -1,0 +1,172 @@
+# Prometheus alerting rules. List this file under `rule_files`, or use it as the `spec` of a
+# PrometheusRule. Scrape each cluster as one job whose name contains "quorate".
+# Shard 0 is the metadata group.
+groups:
+  - name: quorate-availability
+    rules:
+      - alert: QuorateNodeDown
+        expr: up{job=~".*quorate.*"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Prometheus cannot scrape {{ $labels.instance }}
+          description: Check that the node runs, and that the token and CA of the scrape job are valid.
+
+      - alert: QuorateShardHasNoLeader
+        expr: count by (job, shard) (quorate_shard_term) unless on (job, shard) quorate_shard_role{role="leader"}
+        for: 10s
+        labels: { severity: critical }
+        annotations:
+          summary: Shard {{ $labels.shard }} has no leader and accepts no writes
+          description: Restart its nodes. If most of their disks are lost, force a recovery with `quorate recover`.
+
+      - alert: QuorateClusterIdentityChanged
+        expr: count by (job) (count by (job, identity) (last_over_time(quorate_cluster_info[6h]))) > 1
+        labels: { severity: critical }
+        annotations:
+          summary: The nodes of {{ $labels.job }} have reported different cluster identities within 6 hours
+          description: Seeds with empty disks have formed a new cluster. Stop them, bring back their disks or restore a backup, and set --expect-cluster.
+
+      - alert: QuorateClusterIdentityConflict
+        expr: quorate_cluster_identity_conflict == 1
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} meets nodes of another cluster with the same cluster id'
+          description: 'Only one of the two has your data. `quorate cluster status` names the other nodes: stop them.'
+
+      - alert: QuoratePeerUnreachable
+        expr: quorate_peer_connected == 0
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} cannot reach node {{ $labels.peer }}'
+          description: Check that node and the network. `quorate cluster status` shows the affected shards.
+
+      - alert: QuorateRepeatedElections
+        expr: increase(quorate_shard_term[10m]) > 3
+        labels: { severity: warning }
+        annotations:
+          summary: Shard {{ $labels.shard }} has repeated elections
+          description: Look for a slow disk, a slow network or stalls of the event loop.
+
+      - alert: QuorateGrpcErrors
+        expr: rate(quorate_client_requests_total{code!~"OK|CANCELLED"}[5m]) > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: gRPC clients of {{ $labels.instance }} get {{ $labels.code }} for {{ $labels.method }}
+          description: Run `quorate cluster status`, and read the logs of the clients.
+
+      - alert: QuorateRedisErrors
+        expr: rate(quorate_redis_commands_total{error=~"CLUSTERDOWN|TRYAGAIN|UNKNOWN|OOM"}[5m]) > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Redis clients of {{ $labels.instance }} get {{ $labels.error }} for {{ $labels.command }}
+          description: These errors come from the server. Run `quorate cluster status`.
+
+  - name: quorate-replication
+    rules:
+      - alert: QuorateApplyLag
+        expr: quorate_shard_apply_lag_entries > 10000
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The state machine of shard {{ $labels.shard }} on {{ $labels.instance }} is falling behind
+          description: Check the disk and CPU of the node, or split the shard.
+
+      - alert: QuorateReplicaLag
+        expr: quorate_shard_log_lag_entries > 100000
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A replica of shard {{ $labels.shard }} is far behind, or its node is down
+          description: '`quorate status` shows the log index of each replica.'
+
+      - alert: QuorateExpiryLag
+        expr: quorate_shard_expiry_lag_seconds > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Shard {{ $labels.shard }} is falling behind with the cleanup of expired keys or deleted collections
+          description: Their disk space returns late. Reduce the load, or split the shard.
+
+      - alert: QuorateClockSkew
+        expr: abs(quorate_clock_offset_seconds) > 2
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The clock of {{ $labels.instance }} is off by {{ $value | humanizeDuration }}
+          description: Run NTP on every node.
+
+      - alert: QuorateLogTimeAhead
+        expr: quorate_shard_log_time_ahead_seconds > 2
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The log time of shard {{ $labels.shard }} is ahead of its clocks
+          description: Most of its clocks were ahead or are now behind. See "Expiry" in docs/guarantees.md.
+
+  - name: quorate-resources
+    rules:
+      - alert: QuorateQueueFilling
+        expr: quorate_queue_length / quorate_queue_limit > 0.5
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: The queue {{ $labels.queue }} of {{ $labels.instance }} is {{ $value | humanizePercentage }} full
+          description: The node rejects requests beyond the limit. Reduce the load, or add nodes.
+
+      - alert: QuorateSlowDisk
+        expr: histogram_quantile(0.99, rate(quorate_raft_log_sync_duration_seconds_bucket[5m])) > 0.05
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 1% of the log syncs of {{ $labels.instance }} take over {{ $value | humanizeDuration }}
+          description: A slow disk delays every write. Give the node an SSD of its own.
+
+      - alert: QuorateEventLoopStalls
+        expr: quorate_event_loop_delay_seconds{quantile="0.999"} > 0.2
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Stalls of {{ $labels.instance }} reach half an election timeout
+          description: The node has too much load or too few cores. Remove any CPU limit.
+
+      - alert: QuorateDiskFilling
+        expr: quorate_disk_free_bytes < 4 * quorate_disk_reserve_bytes
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space'
+          description: At --disk-reserve-mib the node rejects writes. Grow the disk, or add nodes.
+
+      - alert: QuorateFileDescriptorsLow
+        expr: process_open_fds / process_max_fds > 0.7 and on (job, instance) quorate_disk_free_bytes
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors'
+          description: At the limit the node stops. Raise `ulimit -n` or --engine-memory-mib.
+
+      - alert: QuorateEngineStalled
+        expr: quorate_engine_write_stopped == 1 or quorate_engine_background_errors > 0
+        labels: { severity: critical }
+        annotations:
+          summary: RocksDB on {{ $labels.instance }} has stalled or failed
+          description: Read the log of the node, and check its disk.
+
+  - name: quorate-security
+    rules:
+      - alert: QuorateCertificateExpiring
+        expr: quorate_certificate_days_left < 30
+        labels: { severity: warning }
+        annotations:
+          summary: The certificate of {{ $labels.instance }} or a CA in its chain expires in {{ $value | printf "%.0f" }} days
+          description: See "Renew a certificate" in docs/security.md.
+
+      - alert: QuorateExposedWithoutTls
+        expr: quorate_exposed_without_tls == 1
+        labels: { severity: warning }
+        annotations:
+          summary: Other machines can reach {{ $labels.instance }} without TLS
+          description: Anyone who reaches its ports can read and change everything. See docs/security.md.

@@ -1,0 +1,70 @@
+# Three nodes on one machine, without TLS. In a clone, after `npm ci`:
+#
+#   npm pack --pack-destination docs/deploy
+#   cd docs/deploy && docker compose up --build --wait
+#   docker compose exec q0 quorate cluster status
+#
+# The nodes advertise the names q0, q1 and q2, which only containers in this network can resolve.
+# From the host, use the published ports, where each node forwards requests to the leaders:
+#
+#   redis-cli -p 6379 set greeting hello      (Redis without cluster mode)
+#   quorate get greeting                      (gRPC, port 7400)
+#   http://localhost:7402/ui/                 (dashboard)
+#
+# Anyone who reaches these ports can read and change everything, so keep them on 127.0.0.1.
+name: quorate
+
+x-environment: &environment
+  QUORATE_CLUSTER_ID: compose
+  QUORATE_SEEDS: q0,q1,q2
+  QUORATE_BOOTSTRAP: 'true'
+  # After the first start, put the identity that `cluster status` shows into the file `.env`.
+  QUORATE_EXPECT_CLUSTER: ${QUORATE_EXPECT_CLUSTER:-}
+  QUORATE_REDIS_PLAIN_ADDRESS: 0.0.0.0:6379
+  QUORATE_DASHBOARD: full
+
+x-node: &node
+  image: quorate:0.3.0
+  platform: linux/amd64
+  # The image is built here, and no registry has it.
+  pull_policy: never
+  restart: unless-stopped
+  stop_grace_period: 60s
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ['no-new-privileges:true']
+  # The storage engine takes a quarter of this.
+  mem_limit: 2g
+  ulimits:
+    nofile: 524288
+  logging:
+    driver: local
+
+services:
+  q0:
+    <<: *node
+    build: .
+    environment:
+      <<: *environment
+      QUORATE_ADVERTISE_HOST: q0
+    volumes: ['q0:/data']
+    ports: ['127.0.0.1:6379:6379', '127.0.0.1:7400:7400', '127.0.0.1:7402:7402']
+  q1:
+    <<: *node
+    environment:
+      <<: *environment
+      QUORATE_ADVERTISE_HOST: q1
+    volumes: ['q1:/data']
+    ports: ['127.0.0.1:6380:6379', '127.0.0.1:7410:7400', '127.0.0.1:7412:7402']
+  q2:
+    <<: *node
+    environment:
+      <<: *environment
+      QUORATE_ADVERTISE_HOST: q2
+    volumes: ['q2:/data']
+    ports: ['127.0.0.1:6381:6379', '127.0.0.1:7420:7400', '127.0.0.1:7422:7402']
+
+volumes:
+  q0:
+  q1:
+  q2:

@@ -1,0 +1,75 @@
+{{/* The name of the StatefulSet. Kubernetes appends 11 characters to it in a label of at most 63. */}}
+{{- define "quorate.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-quorate" .Release.Name) (contains "quorate" .Release.Name) -}}
+{{- $name | trunc 52 | trimSuffix "-" -}}
+{{- end -}}
+
+{{/* The domain of the headless Service, in which each pod has a stable name. */}}
+{{- define "quorate.nodesDomain" -}}
+{{ include "quorate.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end -}}
+
+{{- define "quorate.selectorLabels" -}}
+app.kubernetes.io/name: quorate
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{- define "quorate.labels" -}}
+{{ include "quorate.selectorLabels" . }}
+app.kubernetes.io/version: {{ .Values.image.tag | default .Chart.AppVersion | splitList "@" | first | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{- end -}}
+
+{{/* The seeds are the first pods. The list does not grow beyond three, so scaling restarts no pod. */}}
+{{- define "quorate.seeds" -}}
+{{- $seeds := list -}}
+{{- range until (int (min .Values.replicaCount (max 3 .Values.bootstrap.replicas))) -}}
+{{- $seeds = append $seeds (printf "%s-%d.%s" (include "quorate.name" $) . (include "quorate.nodesDomain" $)) -}}
+{{- end -}}
+{{- join "," $seeds -}}
+{{- end -}}
+
+{{/* The server options as environment variables. The value `options` overrides the chart's own. */}}
+{{- define "quorate.environment" -}}
+{{- $name := include "quorate.name" . -}}
+{{- $service := printf "%s.%s" $name .Release.Namespace -}}
+{{- $hosts := list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) -}}
+{{- $options := dict
+  "cluster-id" (.Values.clusterId | default $name)
+  "expect-cluster" .Values.expectCluster
+  "seeds" (include "quorate.seeds" .)
+  "advertise-host" (printf "$(POD_NAME).%s" (include "quorate.nodesDomain" .))
+  "listen-host" "0.0.0.0"
+  "redis-plain-address" "0.0.0.0:6379"
+  "http-allowed-hosts" (concat $hosts .Values.httpAllowedHosts | join ",")
+  "data-directory" "/data"
+  "engine-memory-mib" "auto"
+  "stop-delay-ms" .Values.stopDelayMs
+-}}
+{{- if .Values.tls.secretName -}}
+{{- $_ := set $options "tls" "/etc/quorate/tls" -}}
+{{- end -}}
+{{- if .Values.bootstrap.enabled -}}
+{{- $_ := set $options "bootstrap" true -}}
+{{- $_ := set $options "bootstrap-shards" .Values.bootstrap.shards -}}
+{{- $_ := set $options "bootstrap-replicas" .Values.bootstrap.replicas -}}
+{{- if .Values.tls.secretName -}}
+{{- $_ := set $options "bootstrap-admin" .Values.bootstrap.admin -}}
+{{- end -}}
+{{- end -}}
+{{- range $flag, $value := .Values.options -}}
+{{- $_ := set $options $flag $value -}}
+{{- end -}}
+- name: POD_NAME
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.name
+{{- range $flag, $value := $options }}
+{{- /* toJson keeps a large number out of scientific notation. */}}
+{{- with ternary $value (toJson $value) (kindIs "string" $value) }}
+- name: QUORATE_{{ $flag | replace "-" "_" | upper }}
+  value: {{ quote . }}
+{{- end }}
+{{- end }}
+{{- end -}}

@@ -1,0 +1,92 @@
+image:
+  # Required. No registry has the image: build it from ../Dockerfile, and push it to your own.
+  repository: ''
+  # Defaults to the chart's appVersion.
+  tag: ''
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The number of nodes. Before you lower it, run `quorate node decommission` for the last pods.
+replicaCount: 3
+
+# Defaults to the name of the StatefulSet. It cannot change later.
+clusterId: ''
+# After the first start, set the identity that `quorate cluster status` shows. Pods that have all
+# lost their volumes then wait, instead of forming an empty cluster.
+expectCluster: ''
+clusterDomain: cluster.local
+
+# These values apply to the first start only.
+bootstrap:
+  # If false, the pods wait for `quorate cluster init` or `quorate backup restore`.
+  enabled: true
+  shards: 8
+  # The number of replicas of each shard.
+  replicas: 3
+  # With TLS, the certificate user who gets all permissions.
+  admin: admin
+
+tls:
+  # A Secret with the ca.crt, tls.crt and tls.key of a node, which all pods share. They pick up a
+  # renewed certificate without a restart. Without TLS, any pod can read and change everything.
+  #   quorate cert ca && quorate cert node node && quorate cert user admin
+  #   kubectl create secret generic quorate-tls --from-file=node
+  secretName: ''
+
+# Host names under which browsers reach the dashboard, such as that of an Ingress. The names of the
+# client Service and `localhost` are always allowed.
+httpAllowedHosts: []
+
+# Further server options, by the names of their flags, such as `log-level: debug`.
+options: {}
+
+# Kubernetes does not allow changes to these values after the installation.
+persistence:
+  size: 20Gi
+  # Defaults to the cluster's default class. Every write waits for an fsync, so choose SSDs.
+  storageClassName: ''
+
+# A node uses about one core. A CPU limit would stall it and cause elections. The storage engine
+# takes a quarter of the memory limit.
+resources:
+  requests:
+    cpu: 1
+    memory: 2Gi
+  limits:
+    memory: 2Gi
+
+# The client Service.
+service:
+  type: ClusterIP
+  annotations: {}
+
+# A stopping pod keeps serving this long, until the Service has stopped sending it connections.
+stopDelayMs: 5000
+# This covers the stop delay and the handover of leaderships, with a wide margin.
+terminationGracePeriodSeconds: 60
+# A rolling update pauses this long after each pod, until DNS caches have its new address.
+minReadySeconds: 30
+
+# `required` puts each pod on its own machine. `preferred` suits a test cluster with fewer machines,
+# where one failure can take several replicas of a shard.
+podAntiAffinity: required
+# Defaults to an even spread over zones, where the scheduler can achieve it.
+topologySpreadConstraints: []
+# The storage engine runs only on x64.
+nodeSelector:
+  kubernetes.io/os: linux
+  kubernetes.io/arch: amd64
+tolerations: []
+priorityClassName: ''
+podAnnotations: {}
+podLabels: {}
+
+# On OpenShift, set the three ids to null.
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 10001
+  runAsGroup: 10001
+  fsGroup: 10001
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault

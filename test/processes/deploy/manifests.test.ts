@@ -1,0 +1,179 @@
+/** Checks the Compose file, the systemd unit and the Helm chart with their platforms' own validators. */
+import { expect } from 'chai';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { projectRoot } from '../../../scripts/project-root.js';
+import { packageVersion } from '../../../src/config/package-version.js';
+import {
+  chartDirectory,
+  execute,
+  findStatefulSet,
+  isInstalled,
+  readChartWorkloads,
+  readComposeServices,
+  readDeployFile,
+  renderChart,
+  toHelmFlags,
+  type Manifest,
+} from './deploy-files.js';
+import { KubernetesApi } from './kubernetes-api.js';
+
+const readFailure = (promise: Promise<unknown>): Promise<string> =>
+  promise.then(() => 'no failure', String);
+
+describe('the files of docs/deploy', () => {
+  it('name the version of the package', () => {
+    const texts = [
+      ...['Dockerfile', 'compose.yaml', 'quorate.service', 'helm/Chart.yaml'].map(readDeployFile),
+      readFileSync(join(projectRoot, 'docs/deployment.md'), 'utf8'),
+    ];
+    const versions = texts.join().match(/(?<=(quorate[-:]|version(=|: )))\d+\.\d+\.\d+/gi);
+    expect([...new Set(versions)]).to.deep.equal([packageVersion]);
+  });
+});
+
+describe('compose.yaml', () => {
+  it('is valid, gives each node its own volume, and publishes distinct ports on loopback only', async function () {
+    if (!isInstalled('docker-compose')) this.skip();
+    const services = Object.values(await readComposeServices());
+    const volumes = services.flatMap(({ volumes }) => volumes.map(({ source }) => source));
+    expect(volumes).to.deep.equal(['q0', 'q1', 'q2']);
+    const ports = services.flatMap(({ ports }) => ports);
+    expect(ports.filter((port) => port.host_ip !== '127.0.0.1')).to.deep.equal([]);
+    expect(new Set(ports.map(({ published }) => published)).size).to.equal(9);
+  });
+});
+
+describe('quorate.service', () => {
+  let directory = '';
+
+  before(function () {
+    if (!isInstalled('systemd-analyze')) this.skip();
+    directory = mkdtempSync(join(tmpdir(), 'quorate-unit-'));
+  });
+
+  after(() => {
+    rmSync(directory, { recursive: true, force: true });
+  });
+
+  /** Returns systemd's complaints. It exits with 0 for a key that it ignores. */
+  async function verify(unit: string): Promise<string> {
+    // The program must exist, and the package is not installed here.
+    const text = unit.replace('ExecStart=/opt/quorate/node_modules/.bin/quorate', 'ExecStart=env');
+    writeFileSync(join(directory, 'quorate.service'), text);
+    const args = ['verify', '--man=no', './quorate.service'];
+    const { stderr } = await execute('systemd-analyze', args, { cwd: directory });
+    return (stderr.match(/.*quorate\.service.*/g) ?? []).join('\n');
+  }
+
+  it('passes systemd-analyze verify, which notices a misspelt key', async () => {
+    const unit = readDeployFile('quorate.service');
+    expect(await verify(unit)).to.equal('');
+    expect(await verify(unit.replace('KillMode', 'KilMode'))).to.contain('KilMode');
+  });
+});
+
+/** Sets every value that the templates treat as optional. */
+const allValues = [
+  'replicaCount=5',
+  'image.tag=custom',
+  'image.pullSecrets[0].name=registry',
+  'clusterId=prod',
+  'expectCluster=prod/3f9ac21b77e0',
+  'bootstrap.enabled=false',
+  'tls.secretName=quorate-tls',
+  'httpAllowedHosts[0]=quorate.example',
+  'options.request-bytes-max=8388608',
+  'options.leases=false',
+  'options.engine-memory-mib=256',
+  'persistence.storageClassName=ssd',
+  'service.type=LoadBalancer',
+  'service.annotations.team=storage',
+  'podAntiAffinity=preferred',
+  'topologySpreadConstraints[0].topologyKey=rack',
+  'topologySpreadConstraints[0].maxSkew=1',
+  'topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule',
+  'topologySpreadConstraints[0].labelSelector.matchLabels.team=storage',
+  'tolerations[0].operator=Exists',
+  'priorityClassName=system-cluster-critical',
+  'podAnnotations.team=storage',
+  'podLabels.team=storage',
+];
+
+describe('the Helm chart', function () {
+  this.timeout(180_000);
+
+  before(function () {
+    if (!isInstalled('helm')) this.skip();
+  });
+
+  it('passes helm lint', async () => {
+    for (const values of [[], allValues]) {
+      const args = ['lint', '--strict', chartDirectory, ...toHelmFlags(values)];
+      expect((await execute('helm', args)).stdout).to.contain('0 chart(s) failed');
+    }
+  });
+
+  it('rejects a misspelt value, a missing image, and fewer pods than replicas', async () => {
+    expect(await readFailure(renderChart('replicas=5'))).to.match(/additional propert.*replicas/i);
+    expect(await readFailure(renderChart('image.repository='))).to.contain('build the image');
+    expect(await readFailure(renderChart('replicaCount=2'))).to.contain('needs its own pod');
+  });
+
+  it('keeps the pod template when it scales, so that no pod restarts', async () => {
+    const three = findStatefulSet(await renderChart());
+    const five = findStatefulSet(await renderChart('replicaCount=5'));
+    expect(five.spec).to.deep.equal({ ...three.spec, replicas: 5 });
+  });
+
+  it('passes further options to the server, in preference to its own', async () => {
+    const [pod] = await readChartWorkloads(...allValues);
+    expect(pod?.env)
+      .to.include({
+        QUORATE_REQUEST_BYTES_MAX: '8388608',
+        QUORATE_LEASES: 'false',
+        QUORATE_ENGINE_MEMORY_MIB: '256',
+        QUORATE_EXPECT_CLUSTER: 'prod/3f9ac21b77e0',
+      })
+      .and.not.to.have.property('QUORATE_BOOTSTRAP');
+  });
+
+  describe('on a Kubernetes API server', () => {
+    let api: KubernetesApi;
+
+    before(async function () {
+      api = new KubernetesApi();
+      if (!isInstalled('kube-apiserver') || !isInstalled('etcd')) this.skip();
+      await api.start();
+    });
+
+    after(() => api.stop());
+
+    /** Returns the first pod of the StatefulSet, which admission checks more strictly. */
+    function createPod(manifests: readonly Manifest[], change: object = {}): Manifest {
+      const { metadata, spec } = findStatefulSet(manifests);
+      const claim = { name: 'data', persistentVolumeClaim: { claimName: 'data' } };
+      const volumes = [claim, ...(spec.template.spec.volumes ?? [])];
+      const podSpec = { ...spec.template.spec, volumes, ...change };
+      return { apiVersion: 'v1', kind: 'Pod', metadata, spec: podSpec };
+    }
+
+    it('passes a strict dry run, and its pods meet the restricted security standard', async () => {
+      for (const values of [[], allValues]) {
+        const manifests = await renderChart(...values);
+        const kinds = ['PodDisruptionBudget', 'Service', 'Service', 'StatefulSet'];
+        expect(manifests.map(({ kind }) => kind)).to.have.members(kinds);
+        for (const manifest of [...manifests, createPod(manifests)]) await api.dryRun(manifest);
+      }
+    });
+
+    it('would fail with a misspelt field, or with a pod that may run as root', async () => {
+      const manifests = await renderChart();
+      const tryPod = (change: object): Promise<string> =>
+        readFailure(api.dryRun(createPod(manifests, change)));
+      expect(await tryPod({ nodeSelecter: {} })).to.contain('unknown field');
+      expect(await tryPod({ securityContext: {} })).to.contain('violates PodSecurity');
+    });
+  });
+});
