@@ -3,12 +3,10 @@
  * leaders.
  */
 import { Command } from 'commander';
-import type { QuorateClient } from '../../client/index.js';
 import {
   requireShard,
   formatShardSlots,
   fetchClusterOverview,
-  fetchTopology,
 } from '../cluster/cluster-overview.js';
 import type { GroupOverview, ClusterOverview } from '../../overview/overview.js';
 import { formatGroupRow } from '../cluster/cluster-status.js';
@@ -22,6 +20,7 @@ import {
 } from '../options.js';
 import { ExitCode, formatCount, printJson, printTable } from '../output.js';
 import { addSplitMergeCommands } from './split-merge.js';
+import { transferLeadership } from './transfer-leader.js';
 
 interface NodeFlags extends ClientFlags {
   readonly node: string;
@@ -143,26 +142,14 @@ function addTransferLeaderCommand(shard: Command): void {
     .option('--to <node>', 'new leader (default: most up-to-date replica)')
     .addHelpText('after', '\nLeadership returns to that node whenever it can lead.')
     .action((id: string, flags: TransferFlags) =>
-      withClient(flags, (client) => transferLeadership(client, parseShardId(id), flags)),
+      withClient(flags, async (client) => {
+        const shardId = parseShardId(id);
+        const to = flags.to === undefined ? undefined : parseNodeId('--to', flags.to);
+        const leader = await transferLeadership(client, shardId, to);
+        if (flags.output === 'json') printJson({ shard: shardId, leader });
+        else console.log(`ok, node ${leader} leads shard ${shardId}`);
+      }),
     );
-}
-
-async function transferLeadership(
-  client: QuorateClient,
-  id: number,
-  flags: TransferFlags,
-): Promise<void> {
-  const topology = await fetchTopology(client);
-  const { nodes, replicas } = requireShard({ topology }, id);
-  const to = flags.to === undefined ? 0 : parseNodeId('--to', flags.to);
-  // Record the preferred leader first. Otherwise the shard would transfer leadership back to the
-  // previously preferred node.
-  if (to > 0) await client.changeCluster({ kind: 'setLeader', shard: id, node: to });
-  const toReplica = to > 0 ? (replicas[nodes.indexOf(to)] ?? 0) : 0;
-  const { leaderNode } = await client.transferLeader({ groupId: id, toReplica });
-  if (to === 0) await client.changeCluster({ kind: 'setLeader', shard: id, node: leaderNode });
-  if (flags.output === 'json') printJson({ shard: id, leader: leaderNode });
-  else console.log(`ok, node ${leaderNode} leads shard ${id}`);
 }
 
 function addCreateAndReplicaCommands(shard: Command): void {
