@@ -140,3 +140,14 @@ export function messageOf(error: unknown): string {
 export function invalid(message: string): KvError {
   return new KvError(message, { code: 'KV_INVALID', outcome: 'notApplied' });
 }
+
+/**
+ * Returns whether an error names another node to ask: the shard's leader, or the leader of the
+ * shard that owns the slot.
+ */
+export function isRedirect(
+  code: string,
+  { leaderAddress = '' }: { readonly leaderAddress?: string | undefined },
+): boolean {
+  return (code === 'KV_NOT_LEADER' || code === 'KV_WRONG_SHARD') && leaderAddress !== '';
+}

@@ -7,7 +7,7 @@
  * The operations of a batch execute in no particular order. For example, a get may or may not see a
  * put in the same batch.
  */
-import { invalid, messageOf } from '../errors.js';
+import { invalid, isRedirect, messageOf } from '../errors.js';
 import {
   type BatchReply,
   type BatchRequest,
@@ -79,8 +79,8 @@ interface RoutedOperation<T> {
 export interface BatchServiceOptions extends RpcEnvironment {
   /** Routes each sub-batch to its shard. */
   readonly dispatch: Dispatch;
-  /** Called for each batch from a client. The result is called with the number of failures. */
-  readonly onBatch?: (operations: number) => (errors: number) => void;
+  /** Called for each batch from a client. The result is called when it ends. */
+  readonly onBatch?: () => (operations: number, errors: number) => void;
 }
 
 export class BatchService {
@@ -142,13 +142,19 @@ export class BatchService {
       reject(overLimitError('number of operations', operations.length, batchLengthMax), undefined);
     } else {
       const { dispatch, limits, onBatch } = this.options;
-      const record = call.forwarded ? undefined : onBatch?.(operations.length);
+      const record = call.forwarded ? undefined : onBatch?.();
       const onReply = (reply: BatchReply): void => {
-        record?.((reply.results ?? []).reduce((sum, { error }) => sum + (error ? 1 : 0), 0));
+        let [answered, errors] = [operations.length, 0];
+        for (const { error } of reply.results ?? []) {
+          if (error && isRedirect(error.code, error)) answered--;
+          else if (error) errors++;
+        }
+        record?.(answered, errors);
         done(reply);
       };
       new BatchExecution(dispatch, limits, request, call, onReply).start((error) => {
-        record?.(operations.length);
+        if (!isRedirect(error?.code ?? '', error?.fields ?? {}))
+          record?.(operations.length, operations.length);
         reject(error, undefined);
       });
     }

@@ -3,7 +3,13 @@
  * builds the final error. If any attempt of a write has an unknown outcome, so does the write,
  * unless a later reply reveals the outcome (D04).
  */
-import { KvError, type ErrorCode, type FailedAttempt, type Outcome } from '../errors.js';
+import {
+  isRedirect,
+  KvError,
+  type ErrorCode,
+  type FailedAttempt,
+  type Outcome,
+} from '../errors.js';
 
 /** The timeout of a single attempt. After it, the client tries another node. */
 export const attemptMsMax = 2000;
@@ -124,19 +130,10 @@ export class Attempts {
   }
 
   private waitMs(error: KvError): number {
-    if (isRedirect(error)) {
+    if (isRedirect(error.code, error.fields)) {
       this.redirectCount += 1;
       if (this.redirectCount <= redirectsMax) return 0;
     }
     return Math.max(error.fields.retryAfterMs ?? 0, retryDelayMs);
   }
-}
-
-/**
- * Returns whether the error names another node to ask: the shard's leader, or the leader of the
- * shard that owns the slot.
- */
-export function isRedirect({ code, fields }: KvError): boolean {
-  const misdirected = code === 'KV_NOT_LEADER' || code === 'KV_WRONG_SHARD';
-  return misdirected && (fields.leaderAddress ?? '') !== '';
 }

@@ -16,6 +16,7 @@ import {
   type Resources,
   type SizingOptions,
 } from './resources.js';
+import { isLabel } from './labels.js';
 import { validateSeedOptions } from './seed-options.js';
 
 /**
@@ -165,7 +166,7 @@ const addressListOption = z.unknown().transform((value, context): readonly strin
 /** Parses a comma-separated list of labels, such as "host=a,zone=b". */
 const labelListOption = z.unknown().transform((value, context): readonly string[] => {
   const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [''];
-  const bad = parts.find((part) => !/^[a-z][a-z0-9-]{0,31}=[^=,]{1,64}$/.test(part));
+  const bad = parts.find((part) => !isLabel(part));
   if (bad === undefined) return parts;
   context.addIssue({
     code: 'custom',

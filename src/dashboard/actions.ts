@@ -22,8 +22,9 @@ import { toKvError } from '../wire/status.js';
 import { planAction, type ActionPlan } from './action-plans.js';
 import { ApiError, toApiError } from './api-error.js';
 import type { ClusterSource } from './cluster-source.js';
-import type { ClusterStatus } from './cluster-status.js';
+import type { ClusterStatus, StatusSnapshot } from './cluster-status.js';
 import type { Action, ActionResult, Confirmation, Preview, SlotMove } from './protocol.js';
+import { RequestLimit } from './request-limit.js';
 
 const listedItemsMax = 100;
 const rememberedOutcomesMax = 256;
@@ -47,6 +48,7 @@ export class Actions {
   private readonly source: ClusterSource;
   private readonly status: ClusterStatus;
   private readonly clock: Clock;
+  private readonly confirmations = new RequestLimit();
   private readonly outcomes = new LRUCache<string, Promise<ActionResult>>({
     max: rememberedOutcomesMax,
   });
@@ -59,8 +61,9 @@ export class Actions {
 
   async preview(action: Action): Promise<Preview> {
     const { cli, idToType, warnings = [], effect, digest } = this.prepare(action);
-    const moves = await this.measureMoves(effect.moves);
-    const { groups, reply } = await this.status.snapshot.get();
+    const snapshot = await this.status.snapshot.get();
+    const moves = await this.measureMoves(snapshot, effect.moves);
+    const { groups, reply } = snapshot;
     const changes = [...effect.changes];
     if (action.kind === 'transferLeader') {
       const leader = groups.find(({ id }) => id === action.shard)?.leader?.node;
@@ -92,9 +95,11 @@ export class Actions {
   /** Executes an action, or returns the earlier outcome if the browser has resent the request. */
   confirm(confirmation: Confirmation, user: string, audit: Audit): Promise<ActionResult> {
     const { requestId, digest } = confirmation;
-    if (requestId === undefined) return this.execute(confirmation, audit);
+    const start = (): Promise<ActionResult> =>
+      this.confirmations.run(() => this.execute(confirmation, audit));
+    if (requestId === undefined) return start();
     const key = JSON.stringify([user, requestId, digest]);
-    const outcome = this.outcomes.get(key) ?? this.execute(confirmation, audit);
+    const outcome = this.outcomes.get(key) ?? start();
     this.outcomes.set(key, outcome);
     return outcome;
   }
@@ -193,9 +198,12 @@ export class Actions {
     }
   }
 
-  private async measureMoves(moves: readonly PlannedMove[]): Promise<SlotMove[]> {
+  private async measureMoves(
+    snapshot: StatusSnapshot,
+    moves: readonly PlannedMove[],
+  ): Promise<SlotMove[]> {
     const sources = moves.map(({ source }) => source);
-    const figures = await this.status.fetchFigures(sources, true);
+    const figures = await this.status.fetchFigures(snapshot, sources, true);
     return moves.map(({ source, target, slots }) => {
       const known = figures.get(source)?.slots;
       const size = known === undefined ? { keys: null, bytes: null } : sumSlotFigures(known, slots);

@@ -56,13 +56,3 @@ export function toApiError(error: unknown): ApiError {
   }
   return new ApiError('internal', `internal error: ${messageOf(error)}`);
 }
-
-/** Resolves to undefined if the call fails with KvError, so that a page can show the rest. */
-export async function unlessUnavailable<T>(call: Promise<T>): Promise<T | undefined> {
-  try {
-    return await call;
-  } catch (error) {
-    if (error instanceof KvError) return undefined;
-    throw error;
-  }
-}

@@ -43,7 +43,11 @@ export class ChartsPage {
   constructor(source: ClusterSource, clock: Clock) {
     this.source = source;
     this.clock = clock;
-    this.gathering = new SharedResult(clock, sampleIntervalMs, () => this.gather());
+    this.gathering = new SharedResult(
+      clock,
+      () => sampleIntervalMs,
+      () => this.gather(),
+    );
   }
 
   /** Returns the charts of one node, or of the whole cluster for the id 0. */

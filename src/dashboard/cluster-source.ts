@@ -4,6 +4,7 @@ import type { PreviewChangeReply } from '../../proto/dashboard-messages.js';
 import type { ChangeClusterReply } from '../../proto/messages.js';
 import type { AccessControl, UserPermissions } from '../auth/access.js';
 import type { Topology } from '../meta/topology/topology.js';
+import type { ScanPosition } from '../shard/scan-cursor.js';
 
 export interface ClusterSource {
   /** The id of the serving node. */
@@ -12,6 +13,8 @@ export interface ClusterSource {
   /** Returns this node's copy of the topology. */
   topology(): Topology;
   locateKey(key: Uint8Array): { readonly slot: number; readonly shard: number };
+  /** Returns the shard that a scan reads at this position, which is a pin's shard if it is in a pin. */
+  locateScan(position: ScanPosition): number;
   /**
    * Sends an Admin RPC to a node, which may be this one, with the authority of a node. The caller
    * must have checked the user's permissions. Rejects with KvError.

@@ -2,18 +2,23 @@
 import type { ShardFiguresReply, StatusReply } from '../../proto/messages.js';
 import { buildOperatorReply } from '../api/admin-service.js';
 import { decodeClusterLevel } from '../config/level.js';
+import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
-import { gatherOverview, type ClusterOverview, type GroupOverview } from '../overview/overview.js';
-import { hasQuorum, listProblems } from '../overview/problems.js';
+import {
+  gatherOverview,
+  metadataGroupId,
+  type ClusterOverview,
+  type GroupOverview,
+} from '../overview/overview.js';
+import { hasQuorum, listProblems, type Problem } from '../overview/problems.js';
 import { isUnfinished } from '../overview/slot-moves.js';
 import { rpc } from '../wire/rpc.js';
-import { unlessUnavailable } from './api-error.js';
 import type { ClusterSource } from './cluster-source.js';
 import type { GroupSummary, NodeProcess, NodeSummary, Overview, ReplicaRole } from './protocol.js';
 import { SharedResult } from './shared-result.js';
 
 export const statusLifetimeMs = 2000;
-const problemsMax = 100;
+const shardProblemsMax = 100;
 /** The number of shards that one query asks at a time, so that it leaves room for client requests. */
 const parallelShardsMax = 16;
 
@@ -31,24 +36,36 @@ export class ClusterStatus {
   constructor(source: ClusterSource, clock: Clock) {
     this.source = source;
     this.clock = clock;
-    this.snapshot = new SharedResult(clock, statusLifetimeMs, () => this.gather());
+    this.snapshot = new SharedResult(
+      clock,
+      () => statusLifetimeMs,
+      () => this.gather(),
+    );
   }
 
-  /** Asks the leaders of these shards for their figures, and omits those that do not answer. */
+  /**
+   * Asks the leaders of these shards for their figures, and omits those that do not answer. A node
+   * that hangs is not asked again, so it costs one timeout however many shards it leads.
+   */
   async fetchFigures(
+    { groups }: ClusterOverview,
     shards: Iterable<number>,
     withSlots: boolean,
   ): Promise<ReadonlyMap<number, ShardFiguresReply>> {
     const wanted = new Set(shards);
-    const { groups } = await this.snapshot.get();
     const queue = groups.filter(({ id }) => wanted.has(id)).values();
     const figures = new Map<number, ShardFiguresReply>();
+    const hanging = new Set<number>();
     const work = async (): Promise<void> => {
       for (const { id: shardId, leader } of queue) {
-        if (leader === undefined) continue;
-        const call = this.source.callNode(leader.node, rpc.shardFigures, { shardId, withSlots });
-        const reply = await unlessUnavailable(call);
-        if (reply !== undefined) figures.set(shardId, reply);
+        if (leader === undefined || hanging.has(leader.node)) continue;
+        try {
+          const request = { shardId, withSlots };
+          figures.set(shardId, await this.source.callNode(leader.node, rpc.shardFigures, request));
+        } catch (error) {
+          if (!(error instanceof KvError)) throw error;
+          if (error.code === 'KV_DEADLINE') hanging.add(leader.node);
+        }
       }
     };
     await Promise.all(Array.from({ length: parallelShardsMax }, work));
@@ -65,6 +82,8 @@ export class ClusterStatus {
     for (const { node, reply } of nodes)
       if (reply !== undefined) this.processes.set(node.nodeId, toProcess(reply, gatheredAtMs));
     const problems = listProblems(overview);
+    // The problems of nodes are never omitted, because they are the causes of the shards' problems.
+    const omitted = new Set(problems.filter(isAboutShard).slice(shardProblemsMax));
     const reply: Overview = {
       kind: 'cluster',
       gatheredAtMs,
@@ -73,10 +92,10 @@ export class ClusterStatus {
       level: decodeClusterLevel(topology.level),
       servingNode: source.node,
       hasQuorum: groups.slice(0, 1).every(hasQuorum),
-      problems: problems.slice(0, problemsMax),
-      problemsOmitted: Math.max(0, problems.length - problemsMax),
+      problems: problems.filter((problem) => !omitted.has(problem)),
+      problemsOmitted: omitted.size,
       nodes: this.summarizeNodes(overview),
-      groups: summarizeGroups(overview),
+      groups: summarizeGroups(overview, problems),
       openMigrations: topology.migrations.filter(isUnfinished).length,
       runningOperations: topology.operations.filter(({ state }) => state === 'running').length,
     };
@@ -105,6 +124,10 @@ export class ClusterStatus {
   }
 }
 
+function isAboutShard({ subject }: Problem): boolean {
+  return subject.kind === 'group' && subject.id !== metadataGroupId;
+}
+
 function sumById(amounts: readonly (readonly [number, number])[]): ReadonlyMap<number, number> {
   const sums = new Map<number, number>();
   for (const [id, amount] of amounts) sums.set(id, (sums.get(id) ?? 0) + amount);
@@ -117,18 +140,26 @@ function toProcess(reply: StatusReply, gatheredAtMs: number): NodeProcess {
   return { gatheredAtMs, version, uptimeMs, rssBytes, raftLogBytes, diskFreeBytes, diskFull, tls };
 }
 
-function summarizeGroups({ topology, nodes, groups }: ClusterOverview): GroupSummary[] {
+function summarizeGroups(
+  { topology, nodes, groups }: ClusterOverview,
+  problems: readonly Problem[],
+): GroupSummary[] {
+  const problemByGroup = new Map<number, Problem>();
+  for (const each of problems)
+    if (each.subject.kind === 'group') problemByGroup.set(each.subject.id, each);
   const slots = sumById(
     topology.slots.map(({ shardId, first, last }) => [shardId, last - first + 1]),
   );
   const answering = new Set(nodes.flatMap(({ node, reply }) => (reply ? [node.nodeId] : [])));
   return groups.map((group) => {
-    const { id, leader, replication, replicas, problem } = group;
+    const { id, leader, replication, replicas } = group;
+    const problem = problemByGroup.get(id);
     const statuses = [...replicas.values()];
     const commitIndex = Math.max(0, ...statuses.map((status) => status.commitIndex));
     return {
       id,
-      health: problem === '' ? 'healthy' : hasQuorum(group) ? 'degraded' : 'critical',
+      health: problem === undefined ? 'healthy' : hasQuorum(group) ? 'degraded' : 'critical',
+      ...(problem && { problem }),
       leader: leader?.node ?? 0,
       replication,
       slots: slots.get(id) ?? 0,

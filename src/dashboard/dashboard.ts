@@ -20,12 +20,11 @@ import {
 } from './guards.js';
 import { encodeJson, encodeText, loadAssets, readJson, type Body } from './http-body.js';
 import type { ErrorReply, Waiting } from './protocol.js';
+import { busyError } from './request-limit.js';
 import { createRoutes, type Route, type RouteOptions } from './routes.js';
 
 /** The limit for API requests whose reply has not been sent completely. */
 export const openRequestsMax = 256;
-/** The limit for key reads and actions in progress, whose work viewers do not share. */
-export const unsharedRequestsMax = 8;
 /** A request that takes longer, for example because its sender stalls, loses its connection. */
 export const requestMsMax = 30_000;
 
@@ -44,7 +43,6 @@ export class Dashboard {
   private routes: ReadonlyMap<string, Route> = new Map();
   private assets: Promise<ReadonlyMap<string, Body>> | undefined;
   private readonly openResponses = new Set<ServerResponse>();
-  private unsharedRequests = 0;
 
   constructor(options: DashboardOptions) {
     this.options = options;
@@ -107,14 +105,8 @@ export class Dashboard {
     const address = request.socket.remoteAddress;
     if (request.method === 'GET') return route.answer({ viewer, query, body: undefined, address });
     const body = await readJson(request);
-    if (this.unsharedRequests >= unsharedRequestsMax) throw busyError(unsharedRequestsMax);
-    this.unsharedRequests++;
-    try {
-      // The token may have been revoked while the body arrived.
-      return await route.answer({ viewer: this.authorize(request, route), query, body, address });
-    } finally {
-      this.unsharedRequests--;
-    }
+    // The token may have been revoked while the body arrived.
+    return route.answer({ viewer: this.authorize(request, route), query, body, address });
   }
 
   /** The reason is no secret, because `/readyz` tells it to everyone. */
@@ -149,10 +141,7 @@ export class Dashboard {
       this.openResponses.delete(response);
     };
     response.on('close', release);
-    socket.on('close', release);
+    // Each pipelined request adds a listener, which Node would report as a leak from the tenth on.
+    socket.setMaxListeners(2 * openRequestsMax).on('close', release);
   }
-}
-
-function busyError(limit: number): ApiError {
-  return new ApiError('busy', `${limit} requests are in progress, which is the limit: try again`);
 }

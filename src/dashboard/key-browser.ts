@@ -2,18 +2,18 @@
  * The read-only key browser. Every read is an ordinary linearizable KV request with the user's
  * permissions, so it is checked and routed like a client's request.
  */
-import type { KeyValueMessage, ReplyHeader } from '../../proto/messages.js';
+import type { KeyValueMessage, ReplyHeader, ScanReply } from '../../proto/messages.js';
 import type { UserPermissions } from '../auth/access.js';
 import { KiB, MiB } from '../bytes.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Reply } from '../resp/protocol/reply.js';
 import { decodeReply } from '../resp/protocol/reply-reader.js';
-import { decodeCursor } from '../shard/scan-cursor.js';
+import { decodeCursor, encodeCursor, findScanStart } from '../shard/scan-cursor.js';
 import { parseCollectionType, type CollectionType } from '../shard/values/collection-type.js';
-import { slotCount, slotOf } from '../slots/slot.js';
+import { slot as toSlot, slotCount, slotOf } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';
-import { ApiError } from './api-error.js';
+import { ApiError, toApiError } from './api-error.js';
 import type { ClusterSource } from './cluster-source.js';
 import type {
   Excerpt,
@@ -89,7 +89,13 @@ export class KeyBrowser {
     for (let scans = 1; ; scans++) {
       const limit = keysPerPage - keys.length;
       const request = { prefix, cursor, limit, pageBytes: MiB, keysOnly: true, collections: true };
-      const page = await this.source.read(rpc.scanPage, request, this.access);
+      let page: ScanReply;
+      try {
+        page = await this.source.read(rpc.scanPage, request, this.access);
+      } catch (error) {
+        if (toApiError(error).kind !== 'unavailable') throw error;
+        return { keys, ...this.skipShard(prefix, cursor) };
+      }
       keys.push(...(page.kvs ?? []).map((kv) => this.summarize(kv, page.header)));
       if (page.done === true || page.cursor === undefined)
         return { keys, cursor: null, progress: 1 };
@@ -113,6 +119,25 @@ export class KeyBrowser {
         ? { kind: 'string', value: excerpt(kv.value, valueBytesMax) }
         : await this.readCollection(key, summary.type);
     return { ...summary, ...this.source.locateKey(key), revision: kv.revision, content };
+  }
+
+  /** Moves a cursor past the adjacent slots of its shard, so that the other shards stay searchable. */
+  private skipShard(prefix: Uint8Array, cursor: Uint8Array): Omit<KeyPage, 'keys'> {
+    const start = findScanStart({
+      prefix,
+      cursor: cursor.length === 0 ? undefined : cursor,
+      slot: undefined,
+      afterKey: undefined,
+    });
+    const shard = this.source.locateScan(start);
+    const skippedShards = [shard];
+    for (let next = start.slot + 1; next < slotCount; next++) {
+      const slot = toSlot(next);
+      if (this.source.locateScan({ slot, from: prefix }) === shard) continue;
+      const resumed = encodeCursor({ slot, from: new Uint8Array() });
+      return { cursor: toBase64(resumed), progress: slot / slotCount, skippedShards };
+    }
+    return { cursor: null, progress: 1, skippedShards };
   }
 
   private summarize(kv: KeyValueMessage, header: ReplyHeader | null | undefined): KeySummary {

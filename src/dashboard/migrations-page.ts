@@ -19,14 +19,19 @@ export class MigrationsPage {
   constructor(status: ClusterStatus, clock: Clock) {
     this.status = status;
     this.clock = clock;
-    this.reply = new SharedResult(clock, statusLifetimeMs, () => this.gather());
+    this.reply = new SharedResult(
+      clock,
+      () => statusLifetimeMs,
+      () => this.gather(),
+    );
   }
 
   private async gather(): Promise<Migrations> {
-    const { migrations, operations } = (await this.status.snapshot.get()).topology;
+    const snapshot = await this.status.snapshot.get();
+    const { migrations, operations } = snapshot.topology;
     const open = migrations.filter(isUnfinished);
     const sources = open.filter(({ hasRun }) => hasRun).map(({ source }) => source);
-    const figures = [...(await this.status.fetchFigures(sources, false)).values()];
+    const figures = [...(await this.status.fetchFigures(snapshot, sources, false)).values()];
     const exports = new Map(
       figures.flatMap((shard) => shard.exports).map((each) => [each.migrationId, each]),
     );

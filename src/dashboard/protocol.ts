@@ -14,7 +14,7 @@ export interface Routes {
   'GET api/overview': { readonly reply: Overview | Waiting };
   /** Changes at most every 2 s, and after an action. */
   'GET api/migrations': { readonly reply: Migrations };
-  /** The owners change at most every 2 s, and the figures every 10 s. */
+  /** The owners change at most every 2 s, and the figures every 10 s, or less often above 200 shards. */
   'GET api/slots': { readonly reply: Slots };
   /** Changes every 5 s. The query `?node=ID` selects one node instead of the whole cluster. */
   'GET api/charts': { readonly reply: Charts };
@@ -85,7 +85,7 @@ export interface Overview extends Gathered {
   readonly servingNode: number;
   /** False if no metadata leader is reachable. The topology may then be old, and actions fail. */
   readonly hasQuorum: boolean;
-  /** The most severe problems first, and at most 100. */
+  /** The most severe problems first. Of the problems of shards, it has at most 100. */
   readonly problems: readonly Problem[];
   readonly problemsOmitted: number;
   /** All nodes except the removed ones. */
@@ -150,6 +150,8 @@ export type ReplicaRole =
 export interface GroupSummary {
   readonly id: number;
   readonly health: 'healthy' | 'degraded' | 'critical';
+  /** It is set unless the group is healthy, even if `Overview.problems` omits it. */
+  readonly problem?: Problem;
   /** The leader's node, or 0 if none is reachable. */
   readonly leader: number;
   /** The desired number of replicas. */
@@ -261,6 +263,7 @@ export interface Charts extends Gathered {
   readonly timesMs: readonly number[];
   /** Key-value operations over gRPC. Like `redis`, it counts them where they enter the cluster. */
   readonly grpc: ChartSeries;
+  /** Redis commands, except the blocking ones. */
   readonly redis: ChartSeries;
   /** Writes of the Raft log with their sync. A failed one stops the node, so errors are 0. */
   readonly fsync: ChartSeries;
@@ -289,6 +292,8 @@ export interface KeyPage {
   readonly cursor: Base64 | null;
   /** The share of the slots that the search has covered, from 0 to 1. */
   readonly progress: number;
+  /** The shards that did not answer. The search has passed over some of their keys. */
+  readonly skippedShards?: readonly number[];
 }
 
 export type KeyType = 'string' | 'hash' | 'list' | 'set' | 'zset';

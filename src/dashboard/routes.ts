@@ -17,6 +17,7 @@ import { mayReadKey, type Viewer } from './guards.js';
 import { KeyBrowser } from './key-browser.js';
 import { MigrationsPage } from './migrations-page.js';
 import type { Routes } from './protocol.js';
+import { RequestLimit } from './request-limit.js';
 import { SlotsPage } from './slots-page.js';
 
 export interface ApiRequest {
@@ -39,7 +40,7 @@ type RouteTable = {
 };
 
 export interface RouteOptions {
-  readonly config: Pick<Config, 'tls' | 'tlsName'>;
+  readonly config: Pick<Config, 'tls' | 'tlsName' | 'redisAddress'>;
   readonly clock: Clock;
   readonly log: Log;
 }
@@ -68,6 +69,8 @@ export function createRoutes(source: ClusterSource, options: RouteOptions): Rout
   const slots = new SlotsPage(status, clock);
   const charts = new ChartsPage(source, clock);
   const actions = new Actions(source, status, clock);
+  const keyReads = new RequestLimit();
+  const previews = new RequestLimit();
   return {
     'GET api/overview': view(rpc.status, async () => (await status.snapshot.get()).reply),
     'GET api/migrations': view(rpc.shardFigures, () => migrations.reply.get()),
@@ -79,13 +82,17 @@ export function createRoutes(source: ClusterSource, options: RouteOptions): Rout
     ),
     'POST api/keys': full(rpc.scanPage, ({ viewer, body }) => {
       const { prefix, cursor } = searchSchema.parse(body);
-      return new KeyBrowser(source, clock, viewer.access).search(prefix, cursor);
+      return keyReads.run(() =>
+        new KeyBrowser(source, clock, viewer.access).search(prefix, cursor),
+      );
     }),
     'POST api/key': full(rpc.scanPage, ({ viewer, body }) =>
-      new KeyBrowser(source, clock, viewer.access).show(keySchema.parse(body).key),
+      keyReads.run(() =>
+        new KeyBrowser(source, clock, viewer.access).show(keySchema.parse(body).key),
+      ),
     ),
     'POST api/preview': full(rpc.previewChange, ({ body }) =>
-      actions.preview(previewSchema.parse(body).action),
+      previews.run(() => actions.preview(previewSchema.parse(body).action)),
     ),
     'POST api/confirm': full(rpc.changeCluster, async ({ viewer, body, address }) => {
       const user = viewer.access?.user ?? '';
@@ -123,6 +130,7 @@ function formatStartCommand(
 ): string {
   const argv = buildServerArgv(buildRoutingReply(source.topology()), {
     ...newNodeSchema.parse(body),
+    isRedisOff: config.redisAddress === 'off',
     hasTls: config.tls !== undefined,
     tlsName: config.tlsName === defaultNodeName ? undefined : config.tlsName,
   });

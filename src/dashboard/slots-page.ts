@@ -8,7 +8,9 @@ import type { ClusterStatus } from './cluster-status.js';
 import type { Pin, SlotLoad, Slots } from './protocol.js';
 import { SharedResult } from './shared-result.js';
 
-const figuresLifetimeMs = 10_000;
+const figuresLifetimeMsMin = 10_000;
+/** The figures cost one call per shard, so a large cluster refreshes them less often. */
+const callsPerSecondMax = 20;
 const hotSlotsMax = 20;
 
 type Figures = Omit<Slots, 'owners' | 'moving' | 'pins'> & {
@@ -23,11 +25,16 @@ export class SlotsPage {
   private readonly answers = new Map<number, { slots: readonly SlotFigures[]; asOfMs: number }>();
   /** The replies for the latest figures and map version, by the set of pins whose keys they show. */
   private cached: { figures: Figures; version: number; replies: Map<string, Slots> } | undefined;
+  private lifetimeMs = figuresLifetimeMsMin;
 
   constructor(status: ClusterStatus, clock: Clock) {
     this.status = status;
     this.clock = clock;
-    this.figures = new SharedResult(clock, figuresLifetimeMs, () => this.gatherFigures());
+    this.figures = new SharedResult(
+      clock,
+      () => this.lifetimeMs,
+      () => this.gatherFigures(),
+    );
   }
 
   async get(mayRead: (key: Uint8Array) => boolean): Promise<Slots> {
@@ -46,9 +53,10 @@ export class SlotsPage {
 
   private async gatherFigures(): Promise<Figures> {
     const gatheredAtMs = this.clock.wallMs();
-    const { topology } = await this.status.snapshot.get();
-    const shards = new Set(topology.shards.map(({ shardId }) => shardId));
-    const fresh = await this.status.fetchFigures(shards, true);
+    const snapshot = await this.status.snapshot.get();
+    const shards = new Set(snapshot.topology.shards.map(({ shardId }) => shardId));
+    this.lifetimeMs = Math.max(figuresLifetimeMsMin, (1000 * shards.size) / callsPerSecondMax);
+    const fresh = await this.status.fetchFigures(snapshot, shards, true);
     for (const [shard, { slots }] of fresh) {
       // Moving the entry to the end lets the newest answer win for a slot that has migrated.
       this.answers.delete(shard);

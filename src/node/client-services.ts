@@ -65,7 +65,7 @@ export class ClientServices {
       limits,
       clock,
       deadlines,
-      onBatch: (operations) => components.infrastructure.meters.startBatch(operations),
+      onBatch: () => components.infrastructure.meters.startBatch(),
     });
     const scans = new ScanService({ dispatch, limits, clock, deadlines });
     const relay = new PubSubRelay({

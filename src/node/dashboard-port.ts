@@ -83,6 +83,7 @@ export function createClusterSource(
       const slot = view.findKeySlot(key);
       return { slot, shard: view.findOwningShard(slot)?.id ?? 0 };
     },
+    locateScan: ({ slot, from }) => view.findOwningShard(view.findScanSlot(slot, from))?.id ?? 0,
     callNode,
     read: (method, request, access) =>
       readLocally(components, services, { method, request, access }),

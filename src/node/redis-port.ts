@@ -97,7 +97,7 @@ export class RedisPorts {
       flushSlots: (slots) => services.flushSlots(slots),
       countKeys: () => services.countKeys(),
       wallMs: () => clock.wallMs(),
-      onCommand: (name) => meters.startRedisCommand(name),
+      onCommand: (name, isBlocking) => meters.startRedisCommand(name, isBlocking),
       onArityError: (name) => {
         meters.commandCounts.addMalformed(name);
       },

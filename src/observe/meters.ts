@@ -111,37 +111,42 @@ export class Meters {
    * Starts timing a Redis command. Call the returned function with the error code of the reply, or
    * '' on success.
    */
-  startRedisCommand(command: string): (error: string) => void {
+  startRedisCommand(command: string, isBlocking = false): (error: string) => void {
     const startMs = this.clock.monotonicMs();
     return (error) => {
       const seconds = (this.clock.monotonicMs() - startMs) / 1000;
       this.commandCounts.add(command, error, seconds);
       this.commandSeconds.add(seconds, command);
-      // A redirected command is counted by the node to which the client sends it next.
-      if (error !== 'MOVED') this.activity.redis.add(seconds * 1000, 1, error === '' ? 0 : 1);
+      // A redirected command is counted by the node to which the client sends it next. The time
+      // that a blocking command waits for data is not a latency.
+      if (!isBlocking && error !== 'MOVED' && error !== 'ASK')
+        this.activity.redis.add(seconds * 1000, 1, error === '' ? 0 : 1);
     };
   }
 
   /**
    * Starts timing an RPC. Call the returned function with the gRPC status code when the RPC ends.
    */
-  startRpc(method: string, isForwarded: boolean): (code: string) => void {
+  startRpc(method: string, isForwarded: boolean): (code: string, isRedirected?: boolean) => void {
     const startMs = this.clock.monotonicMs();
-    return (code) => {
+    return (code, isRedirected = false) => {
       if (code === 'OK')
         this.successesSinceScrape.set(method, (this.successesSinceScrape.get(method) ?? 0) + 1);
       else this.calls.inc({ method, code });
       const ms = this.clock.monotonicMs() - startMs;
       this.callSeconds.add(ms / 1000, method);
-      if (!isForwarded && singleOperationMethods.has(method))
+      if (!isForwarded && !isRedirected && singleOperationMethods.has(method))
         this.activity.grpc.add(ms, 1, code === 'OK' ? 0 : 1);
     };
   }
 
-  /** Starts timing a client's batch. Call the returned function with the number that failed. */
-  startBatch(operations: number): (errors: number) => void {
+  /**
+   * Starts timing a client's batch. Call the returned function with the number of operations that
+   * were not redirected, and with the number of those that failed.
+   */
+  startBatch(): (operations: number, errors: number) => void {
     const startMs = this.clock.monotonicMs();
-    return (errors) => {
+    return (operations, errors) => {
       this.activity.grpc.add(this.clock.monotonicMs() - startMs, operations, errors);
     };
   }

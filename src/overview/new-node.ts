@@ -1,10 +1,14 @@
 /** Builds the command line that starts a new node, for `quorate node add` and the dashboard. */
 import type { TopologyReply } from '../../proto/messages.js';
 import { UsageError } from '../command-errors.js';
-import { parseAddress } from '../config/address.js';
+import { defaultPorts, formatAddress, isWildcardHost, parseHost } from '../config/address.js';
+import { isLabel } from '../config/labels.js';
+import { decodeClusterLevel } from '../config/level.js';
 
-/** The maximum number of addresses printed after --join. One reachable node is enough to join. */
-const joinAddressesMax = 3;
+/** The maximum number of nodes that the command lists. One reachable node is enough to join. */
+const contactsMax = 3;
+/** Below this level, the cluster may run a release that has neither --seeds nor --advertise-host. */
+const seedsLevel = 5;
 
 export const newNodeDefaults = { port: 7400, dataDirectory: '/var/lib/quorate' } as const;
 
@@ -14,41 +18,44 @@ export interface NewNodeOptions {
   readonly port: number;
   readonly dataDirectory: string;
   readonly hasTls: boolean;
+  readonly isRedisOff?: boolean;
   readonly tlsName?: string | undefined;
   readonly labels?: string | undefined;
   readonly weight?: number | undefined;
 }
 
-/** Throws UsageError if an address is malformed or belongs to another node. */
+/** Throws UsageError if an option is malformed, or if an address belongs to another node. */
 export function buildServerArgv(
   topology: TopologyReply,
   options: NewNodeOptions,
 ): readonly string[] {
-  const [client = '', peer = '', http = ''] = [0, 1, 2].map(
-    (n) => `${options.host}:${options.port + n}`,
-  );
-  if (parseAddress(client) === undefined)
+  const { port, hasTls, tlsName, labels, weight, isRedisOff = false } = options;
+  const host = parseHost(options.host);
+  if (host === undefined || isWildcardHost(host))
     throw new UsageError(`--host must be a name or an address, got '${options.host}'`);
+  if (labels?.split(',').every((label) => isLabel(label.trim())) === false)
+    throw new UsageError(`--labels must list name=value, separated by commas, got '${labels}'`);
+  const [client = '', peer = '', http = ''] = [0, 1, 2].map((n) =>
+    formatAddress({ host, port: port + n }),
+  );
   const present = topology.nodes.filter(({ state }) => state !== 'removed');
   for (const address of [client, peer, http]) rejectUsedAddress(present, address);
-  const { hasTls, tlsName, labels, weight } = options;
-  const join = present.filter(({ state }) => state === 'up').slice(0, joinAddressesMax);
+  const contacts = present.filter(({ state }) => state === 'up').slice(0, contactsMax);
+  const hasSeeds = decodeClusterLevel(topology.level) >= seedsLevel;
   return [
     'npx',
     'quorate',
     'server',
     '--cluster-id',
     topology.clusterId,
-    '--join',
-    join.map(({ clientAddress }) => clientAddress).join(','),
+    hasSeeds ? '--seeds' : '--join',
+    contacts.map(({ clientAddress }) => clientAddress).join(','),
     '--data-directory',
     options.dataDirectory,
-    '--client-address',
-    client,
-    '--peer-address',
-    peer,
-    '--http-address',
-    http,
+    ...(hasSeeds && port === defaultPorts.client
+      ? ['--advertise-host', host]
+      : ['--client-address', client, '--peer-address', peer, '--http-address', http]),
+    ...(isRedisOff ? ['--redis-address', 'off'] : []),
     ...(hasTls ? ['--tls', 'node'] : []),
     ...(tlsName === undefined ? [] : ['--tls-name', tlsName]),
     ...(labels === undefined ? [] : ['--labels', labels]),

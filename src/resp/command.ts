@@ -88,7 +88,7 @@ export interface CommandContext {
    * Called when a command starts. The returned function is called with the command's error code, or
    * with '' on success.
    */
-  readonly onCommand?: (name: string) => (error: string) => void;
+  readonly onCommand?: (name: string, isBlocking: boolean) => (error: string) => void;
   /** Called when a command is rejected for having the wrong number of arguments. */
   readonly onArityError?: (name: string) => void;
   /** Resets the command statistics that INFO reports. */

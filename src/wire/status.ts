@@ -6,7 +6,7 @@
 import type { IncomingHttpHeaders } from 'node:http2';
 import { createCodec } from '../../proto/definitions.js';
 import { OutcomeCode, type ErrorDetail } from '../../proto/messages.js';
-import { KvError, type ErrorCode, messageOf } from '../errors.js';
+import { isRedirect, KvError, type ErrorCode, messageOf } from '../errors.js';
 import { decodeGrpcMessage } from './grpc-frame.js';
 
 /** The status codes of the gRPC specification. */
@@ -221,6 +221,13 @@ export function detailToError(detail: ErrorDetail): KvError {
     ...(pinSlot > 0 ? { pinSlot } : {}),
     ...(typeof succeeded === 'boolean' ? { succeeded, revision } : {}),
   });
+}
+
+/** Returns whether the headers or trailers that ended a call, if any, redirect the client. */
+export function hasRedirectDetail(status: Readonly<Record<string, unknown>> | undefined): boolean {
+  const header = status?.['grpc-status-details-bin'];
+  const detail = typeof header === 'string' ? decodeDetail(header) : undefined;
+  return detail !== undefined && isRedirect(detail.code, detail);
 }
 
 function decodeDetail(header: string): ErrorDetail | undefined {

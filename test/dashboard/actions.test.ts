@@ -159,7 +159,13 @@ describe('the actions of the dashboard', () => {
         host: 'q9',
         dataDirectory: '/a b',
       });
-      expect(command).to.contain("--data-directory '/a b'").and.contain('q9');
+      expect(command).to.equal(
+        "npx quorate server --cluster-id test --seeds q1:7400,q2:7400,q3:7400 --data-directory '/a b' --advertise-host q9",
+      );
+      for (const wrong of [{ labels: 'zone' }, { host: '0.0.0.0' }, { host: 'q9:1' }])
+        expect(await page.outcome('POST api/add-node', { host: 'q9', ...wrong })).to.match(
+          /^invalid: (labels|host) must/,
+        );
       expect(await page.outcome('POST api/add-node', { host: 'q1' })).to.match(
         /^invalid: node 1 already/,
       );

@@ -6,6 +6,7 @@ import type { RpcMethod } from '../../proto/definitions.js';
 import type { PreviewChangeReply, StatsSample } from '../../proto/dashboard-messages.js';
 import type {
   ChangeClusterReply,
+  ScanRequest,
   ShardFiguresRequest,
   TopologyReply,
 } from '../../proto/messages.js';
@@ -18,6 +19,8 @@ import { invalid, KvError } from '../../src/errors.js';
 import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import { parseMetaCommand } from '../../src/meta/commands/schema.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
+import { decodeCursor, encodeCursor, type ScanPosition } from '../../src/shard/scan-cursor.js';
+import { slot as toSlot, slotCount } from '../../src/slots/slot.js';
 import { iterateSlots } from '../../src/slots/slot-spans.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { TestControl } from '../auth/sample-permissions.js';
@@ -47,6 +50,9 @@ export class FakeNode implements ClusterSource {
   state: Topology;
   /** Runs when a change arrives, before it is applied. It may throw or wait. */
   beforeChange: () => void | Promise<void> = () => undefined;
+  /** Runs when an Admin RPC is sent, or when a shard is read. It may throw or wait. */
+  beforeCall: (node: number, call: string) => void | Promise<void> = () => undefined;
+  beforeRead: (shard: number) => void | Promise<void> = () => undefined;
   private reply: TopologyReply | undefined;
 
   constructor({ mode, rights = emptyPermissions, nodes = 4, shards = 4 }: FakeNodeOptions) {
@@ -81,20 +87,36 @@ export class FakeNode implements ClusterSource {
     return { slot: 0, shard: 1 };
   }
 
-  callNode<Q extends object, R extends object>(
+  locateScan({ slot }: ScanPosition): number {
+    return 1 + Math.floor((slot * this.state.shards.length) / slotCount);
+  }
+
+  async callNode<Q extends object, R extends object>(
     node: number,
     { path }: RpcMethod<Q, R>,
     request: Q,
   ): Promise<R> {
-    this.calls.push(path.replace(/.*\//, ''));
+    const call = path.replace(/.*\//, '');
+    this.calls.push(call);
+    await this.beforeCall(node, call);
     const failure = this.failures.get(node);
-    return failure
-      ? Promise.reject(failure)
-      : Promise.resolve(this.answer(node, path, request) as R);
+    if (failure) throw failure;
+    return this.answer(node, path, request) as R;
   }
 
-  read<R>(): Promise<R> {
-    return Promise.resolve({ done: true } as R);
+  /** Scans one shard, which has one key: its id. */
+  async read<Q extends object, R extends object>(_method: RpcMethod<Q, R>, request: Q): Promise<R> {
+    const { cursor = new Uint8Array() } = request as ScanRequest;
+    const from = new Uint8Array();
+    const shard = this.locateScan(
+      cursor.length > 0 ? decodeCursor(cursor) : { slot: toSlot(0), from },
+    );
+    await this.beforeRead(shard);
+    const kvs = [{ key: Buffer.from(`${shard}`), value: from, expiresAtMs: 0 }];
+    const next = (shard * slotCount) / this.state.shards.length;
+    const rest =
+      next < slotCount ? { cursor: encodeCursor({ slot: toSlot(next), from }) } : { done: true };
+    return { kvs, ...rest } as R;
   }
 
   previewChange(command: object): PreviewChangeReply {

@@ -1,13 +1,11 @@
 import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
+import { text } from 'node:stream/consumers';
 import { expect } from 'chai';
-import {
-  openRequestsMax,
-  requestMsMax,
-  unsharedRequestsMax,
-} from '../../src/dashboard/dashboard.js';
+import { openRequestsMax, requestMsMax } from '../../src/dashboard/dashboard.js';
 import { identifyViewer, requireMode } from '../../src/dashboard/guards.js';
 import { requestBytesMax } from '../../src/dashboard/http-body.js';
+import { unsharedRequestsMax } from '../../src/dashboard/request-limit.js';
 import { emptyTopology } from '../../src/meta/topology/topology.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 import { base64, type Headers } from '../support/dashboard-client.js';
@@ -29,6 +27,30 @@ async function beginPost(node: FakeNode, body: string, token = ''): Promise<Sock
   );
   await once(node.server, 'request');
   return socket;
+}
+
+/** Sends as many requests as the limit allows, and holds them until the returned function is called. */
+async function fillLimit(
+  install: (hold: () => Promise<void>) => unknown,
+  send: (index: number) => Promise<string>,
+): Promise<() => Promise<unknown>> {
+  const releases: (() => void)[] = [];
+  const full = new Promise<void>((onFull) => {
+    install(
+      () =>
+        new Promise((resolve) => {
+          const held = releases.push(resolve);
+          if (held === unsharedRequestsMax) onFull();
+          else if (held > unsharedRequestsMax) resolve();
+        }),
+    );
+  });
+  const pending = Array.from({ length: unsharedRequestsMax }, (_, index) => send(index));
+  await full;
+  return () => {
+    for (const release of releases) release();
+    return Promise.all(pending);
+  };
 }
 
 describe('the guards of the dashboard', () => {
@@ -207,25 +229,41 @@ describe('the guards of the dashboard', () => {
       expect(await page.outcome('GET api/overview')).to.equal('ok');
     }));
 
-  it('limit the actions in progress, and keep serving the shared pages meanwhile', () =>
+  it('limit the actions in progress, but not a resent one, previews, key reads or pages', () =>
     withFakeNode({ mode: 'full' }, async (node, page) => {
       const confirmation = await page.prepare({ kind: 'undrainNode', node: 1 });
-      const releases: (() => void)[] = [];
-      const full = new Promise<void>((onFull) => {
-        node.beforeChange = () =>
-          new Promise((resolve) => {
-            if (releases.push(resolve) === unsharedRequestsMax) onFull();
-          });
-      });
-      const pending = Array.from({ length: unsharedRequestsMax }, () =>
-        page.outcome('POST api/confirm', confirmation),
-      );
-      await full;
-      expect(await page.outcome('POST api/keys', { prefix: '' })).to.match(/^busy/);
-      expect(await page.outcome('GET api/overview')).to.equal('ok');
-      for (const release of releases) release();
-      await Promise.all(pending);
+      const confirm = (id: number): Promise<string> =>
+        page.outcome('POST api/confirm', { ...confirmation, requestId: `${id}` });
+      expect(await confirm(-1)).to.equal('ok');
+      const finish = await fillLimit((hold) => (node.beforeChange = hold), confirm);
+      expect(await confirm(-2)).to.match(/^busy/);
+      expect(await confirm(-1)).to.equal('ok');
+      expect(await page.outcome('POST api/preview', { action })).to.equal('ok');
       expect(await page.outcome('POST api/keys', { prefix: '' })).to.equal('ok');
+      expect(await page.outcome('GET api/overview')).to.equal('ok');
+      await finish();
+      expect(await confirm(-2)).to.equal('ok');
+    }));
+
+  it('limit the key reads in progress, which cannot lock out an operator', () =>
+    withFakeNode({ mode: 'full' }, async (node, page) => {
+      const search = (): Promise<string> => page.outcome('POST api/keys', { prefix: '' });
+      const finish = await fillLimit((hold) => (node.beforeRead = hold), search);
+      expect(await search()).to.match(/^busy/);
+      expect((await page.execute(action)).message).to.equal('Created shard 5.');
+      await finish();
+    }));
+
+  it('serve pipelined requests without a warning about listeners', () =>
+    withFakeNode({}, async (node) => {
+      const warnings: Error[] = [];
+      const onWarning = (warning: Error): void => void warnings.push(warning);
+      process.on('warning', onWarning);
+      const head = 'GET /ui/api/overview HTTP/1.1\r\nhost: q1\r\nx-quorate-dashboard: 1\r\n';
+      const socket = connect(node.port, '127.0.0.1');
+      socket.write(`${`${head}\r\n`.repeat(15)}${head}connection: close\r\n\r\n`);
+      const replies = await text(socket).finally(() => process.off('warning', onWarning));
+      expect([replies.match(/HTTP\/1.1 200/g)?.length, warnings]).to.deep.equal([16, []]);
     }));
 });
 

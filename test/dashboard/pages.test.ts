@@ -1,9 +1,13 @@
 import { expect } from 'chai';
 import type { StatsSample } from '../../proto/dashboard-messages.js';
 import { KiB } from '../../src/bytes.js';
-import { KvError } from '../../src/errors.js';
+import type { KeyPage } from '../../src/dashboard/protocol.js';
+import { invalid, KvError } from '../../src/errors.js';
 import { ActivityCounter } from '../../src/observe/activity.js';
+import { base64 } from '../support/dashboard-client.js';
 import { unreachable, withFakeNode } from './fake-node.js';
+
+const timeout = new KvError('no answer', { code: 'KV_DEADLINE', outcome: 'unknown' });
 
 function createSample(endMs: number, latencyMs: number, count: number): StatsSample {
   const counter = new ActivityCounter();
@@ -100,10 +104,69 @@ describe('the pages of the dashboard', () => {
     return withFakeNode({ nodes: 256, shards: 1024 }, async (node, page) => {
       for (let id = 2; id <= 256; id += 2) node.failures.set(id, unreachable);
       const { groups, problems, problemsOmitted } = await page.overview();
-      expect([groups.length, problems.length]).to.deep.equal([1025, 100]);
+      // Every dead node and the metadata group are listed, and every unhealthy shard has its problem.
+      expect([groups.length, problems.length]).to.deep.equal([1025, 128 + 1 + 100]);
+      expect(problems.filter(({ subject }) => subject.kind === 'node')).to.have.length(128);
+      expect(groups.filter(({ problem }) => problem?.remedy)).to.have.length(101 + problemsOmitted);
       expect(problemsOmitted).to.be.above(100);
       for (const name of ['overview', 'slots', 'charts'])
         expect((await page.send(`GET api/${name}`)).bytes, name).to.be.within(500, 64 * KiB);
     });
   });
+
+  it('ask at most 20 shards a second for their slot figures', () =>
+    withFakeNode({ shards: 256 }, async (node, page) => {
+      const counts: number[] = [];
+      for (const ms of [0, 12_799, 1]) {
+        node.clock.jump(ms);
+        await page.call('GET api/slots');
+        counts.push(node.count('ShardFigures'));
+      }
+      expect(counts).to.deep.equal([256, 256, 512]);
+    }));
+
+  it('share a status that had to wait for a hanging node', () =>
+    withFakeNode({ mode: 'full' }, async (node, page) => {
+      node.beforeCall = async (id, call) => {
+        if (id !== 4 || call !== 'Status') return;
+        await Promise.resolve();
+        node.clock.jump(2000);
+        throw timeout;
+      };
+      await page.call('POST api/preview', { action: { kind: 'splitShard', shard: 1, into: 2 } });
+      for (const name of ['overview', 'slots', 'migrations']) await page.send(`GET api/${name}`);
+      expect(node.count('Status')).to.equal(4);
+    }));
+
+  it('stop asking a leader for figures after its first timeout', () =>
+    withFakeNode({ nodes: 3, shards: 192 }, async (node, page) => {
+      let timeouts = 0;
+      node.beforeCall = (id, call) => {
+        if (id !== 2 || call !== 'ShardFigures') return;
+        timeouts++;
+        throw timeout;
+      };
+      expect((await page.call('GET api/slots')).staleShards).to.have.length(64);
+      expect(timeouts).to.be.within(1, 16);
+    }));
+
+  it('search for keys past the shards that do not answer, and name them', () =>
+    withFakeNode({ mode: 'full' }, async (node, page) => {
+      const search = async (dead: readonly number[]): Promise<unknown[]> => {
+        node.beforeRead = (shard) => {
+          if (dead.includes(shard)) throw timeout;
+        };
+        const found: unknown[] = [];
+        for (let cursor: string | null = ''; cursor !== null;) {
+          const reply: KeyPage = await page.call('POST api/keys', { prefix: '', cursor });
+          found.push(...reply.keys.map(({ key }) => key), ...(reply.skippedShards ?? []));
+          ({ cursor } = reply);
+        }
+        return found;
+      };
+      expect(await search([2, 4])).to.deep.equal([base64('1'), 2, base64('3'), 4]);
+      expect(await search([1, 2])).to.deep.equal([1, 2, base64('3'), base64('4')]);
+      node.beforeRead = () => Promise.reject(invalid('too long'));
+      expect(await page.outcome('POST api/keys', { prefix: '' })).to.equal('invalid: too long');
+    }));
 });

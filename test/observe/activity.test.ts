@@ -29,14 +29,16 @@ describe('the history of rates and latencies', () => {
     expect(estimatePercentileMs([], 0.5)).to.equal(null);
   });
 
-  it('counts the operations of clients, but no forwarded, redirected or administrative request', () => {
+  it('counts the operations of clients, but no forwarded, redirected, blocking or administrative request', () => {
     const meters = new Meters(new ManualClock());
     meters.startRpc('Put', false)('OK');
     meters.startRpc('Get', false)('UNAVAILABLE');
-    meters.startBatch(10)(2);
+    meters.startBatch()(10, 2);
+    meters.startRpc('Put', false)('UNAVAILABLE', true);
+    meters.startRedisCommand('blpop', true)('');
     meters.startRpc('Put', true)('OK');
     for (const method of ['Status', 'Batch', 'Pipeline']) meters.startRpc(method, false)('OK');
-    for (const error of ['', 'MOVED', 'WRONGTYPE']) meters.startRedisCommand('get')(error);
+    for (const error of ['', 'MOVED', 'ASK', 'WRONGTYPE']) meters.startRedisCommand('get')(error);
     expect(summarize(meters.activity.grpc.take())).to.deep.equal([12, 3]);
     expect(summarize(meters.activity.redis.take())).to.deep.equal([2, 1]);
   });

@@ -16,7 +16,7 @@ import { serviceDefinition } from '../../../proto/definitions.js';
 import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { clusterHeader } from '../../router/cluster-guard.js';
-import { toKvError } from '../../wire/status.js';
+import { hasRedirectDetail, toKvError } from '../../wire/status.js';
 import { AuthInterceptor, type ClosableConnection } from './auth-interceptor.js';
 import type { GrpcEndpoint } from './relay/grpc-endpoint.js';
 import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
@@ -60,9 +60,12 @@ export interface ClientListenerOptions {
   readonly grpcEndpoint: GrpcEndpoint;
   /**
    * A metrics hook, called when a call starts. The returned function is called with the name of the
-   * call's final gRPC status.
+   * call's final gRPC status, and with true if the client was redirected to another node.
    */
-  readonly onCall: (path: string, isForwarded: boolean) => (code: string) => void;
+  readonly onCall: (
+    path: string,
+    isForwarded: boolean,
+  ) => (code: string, isRedirected?: boolean) => void;
   /** The TLS settings. Without them the port accepts only plaintext. */
   readonly tls?: TlsPorts | undefined;
   /** The node's limit on open connections, shared by all its ports. */
@@ -178,7 +181,10 @@ export class ClientListener implements ListeningPort {
       const recordStatus = onCall(path, headers[forwardedHeader] !== undefined);
       const { session } = stream;
       stream.once('close', () => {
-        recordStatus(getSentStatus(stream));
+        recordStatus(
+          getSentStatus(stream),
+          hasRedirectDetail(stream.sentTrailers ?? stream.sentHeaders),
+        );
         if (stream.rstCode !== constants.NGHTTP2_NO_ERROR) this.countReset(session);
       });
       const interceptor = session && this.sessions.get(session)?.interceptor;

@@ -6,7 +6,7 @@
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import type { ClientHttp2Stream, OutgoingHttpHeaders } from 'node:http2';
 import { status as statusCodes } from '@grpc/grpc-js';
-import { KvError } from '../../errors.js';
+import { isRedirect, KvError } from '../../errors.js';
 import type { UserPermissions } from '../../auth/access.js';
 import { extractGrpcCallHeaders, type GrpcCallHeaders } from './call-fields.js';
 import {
@@ -298,7 +298,7 @@ interface UnaryStreamOptions {
   /** Limits the memory that tiny DATA frames use on this connection. */
   readonly fragments: FragmentBudget;
   /** Reports the name of the call's final gRPC status to the metrics. */
-  readonly recordStatus: (code: string) => void;
+  readonly recordStatus: (code: string, isRedirected?: boolean) => void;
 }
 
 /**
@@ -309,7 +309,7 @@ class UnaryStream implements StreamConsumer, UnaryResponder {
   readonly call: UnaryCall;
   private readonly stream: ServerStream;
   private readonly fragmentBudget: FragmentBudget;
-  private readonly recordStatus: (code: string) => void;
+  private readonly recordStatus: (code: string, isRedirected?: boolean) => void;
   /** The cost that this call has charged to the connection's fragment budget. */
   private chargedFragmentBytes = 0;
   private readonly requestBudget: RequestBudget;
@@ -358,7 +358,7 @@ class UnaryStream implements StreamConsumer, UnaryResponder {
   }
 
   sendError(error: KvError): void {
-    this.recordStatus(toGrpcStatusName(error.code));
+    this.recordStatus(toGrpcStatusName(error.code), isRedirect(error.code, error.fields));
     this.releaseFragmentBudget();
     this.stream.end(encodeErrorResponse(error));
   }

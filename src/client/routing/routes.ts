@@ -11,10 +11,9 @@ import type {
   TopologyChange,
   TopologyReply,
 } from '../../../proto/messages.js';
-import type { ErrorCode, KvError } from '../../errors.js';
+import { isRedirect, type ErrorCode, type KvError } from '../../errors.js';
 import { isPin, Pins } from '../../slots/pins.js';
 import { toSlotOrPin, pinSlotOr, slotOf, type Slot } from '../../slots/slot.js';
-import { isRedirect } from '../attempts.js';
 import { SlotRanges } from './slot-ranges.js';
 
 /**
@@ -167,7 +166,7 @@ export class Routes {
     const isStale = slot !== undefined && !this.recordOwnerHint(slot, fields);
     const shardOrSlot = slot === undefined ? undefined : (this.findShard(slot) ?? slot);
     if (unreachable || code === 'KV_WRONG_CLUSTER') this.avoidEndpoint(endpoint);
-    else if (isRedirect(error) && shardOrSlot !== undefined && !isStale) {
+    else if (isRedirect(error.code, error.fields) && shardOrSlot !== undefined && !isStale) {
       // Ignore a leader address that recently failed. Other nodes forward the requests in the
       // meantime.
       if (!this.isAvoided(leaderAddress)) this.leaders.set(shardOrSlot, leaderAddress);

@@ -424,7 +424,7 @@ export class RespConnection implements ClientState {
     const weight = runsAlone ? this.limits.keysInFlightMax : Math.max(1, keys.length);
     this.keysInFlight += weight;
     const inFlight = this.commandOrder.beginCommand(slots);
-    const recordResult = this.context.onCommand?.(command.name);
+    const recordResult = this.context.onCommand?.(command.name, isBlocked);
     const done = (answer: Reply): void => {
       recordResult?.(getErrorCode(answer));
       pending.reply = encodeReply(answer, version);

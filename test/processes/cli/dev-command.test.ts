@@ -4,12 +4,36 @@ import { once } from 'node:events';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { promisify } from 'node:util';
+import { promisify, stripVTControlCharacters } from 'node:util';
 import { findFreeBasePort } from '../../../src/cli/local/demo-steps.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { wasCreatedSecure } from '../../../src/cli/local/secure.js';
+import { DashboardClient } from '../../support/dashboard-client.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { argv, quorate, QuorateCommand } from '../support/quorate-command.js';
+
+/** Checks that the printed address serves the page, and its API with keys and actions. */
+async function expectDashboard(out: string, nodeCount: number): Promise<void> {
+  const url = new URL(/^dashboard: (\S+)$/m.exec(stripVTControlCharacters(out))?.[1] ?? '');
+  expect(await (await fetch(url)).text()).to.contain('app.js');
+  const page = new DashboardClient(url.host);
+  expect(await page.call('GET api/session')).to.include({ mode: 'full', mayOperate: true });
+  expect((await page.overview()).nodes).to.have.length(nodeCount);
+}
+
+describe('npm start', function () {
+  this.timeout(180_000);
+
+  it('prints the address of a dashboard that works after the demo has killed a node', async () => {
+    let tried: Promise<void> | undefined;
+    const { code, err } = await new QuorateCommand().run(['demo', '--keep'], '', (out, child) => {
+      if (out.includes('Try this'))
+        tried ??= expectDashboard(out, 3).finally(() => child.kill('SIGINT'));
+    });
+    await (tried ?? expect.fail(err));
+    expect(code, err).to.equal(0);
+  });
+});
 
 describe('quorate dev (runs a local development cluster)', function () {
   this.timeout(180_000);
@@ -89,7 +113,7 @@ describe('quorate dev (runs a local development cluster)', function () {
     expect(wasCreatedSecure(directory)).to.equal(true);
   });
 
-  it("prints each node's non-cluster Redis port, and takes the first node's port from an environment variable", async () => {
+  it("prints the dashboard's address and each node's non-cluster Redis port, and takes the first node's port from an environment variable", async () => {
     const port = await findFreeBasePort(2);
     const [chosen = 0] = await freePorts(1);
     const args = ['dev', '--nodes', '2', '--shards', '1', '--data', directory, '--port', `${port}`];
@@ -102,6 +126,7 @@ describe('quorate dev (runs a local development cluster)', function () {
         out += String(piece);
         if (out.includes('serving until Ctrl-C')) break;
       }
+      await expectDashboard(out, 2);
       const ports = Array.from(out.matchAll(/without cluster mode \S+:(\d+)/g), ([, at]) =>
         Number(at),
       );

@@ -73,7 +73,7 @@ describe('the operator commands', function () {
         quorate.expect(
           'node add --host 10.0.0.9 --labels host=d',
           0,
-          /^npx quorate server --cluster-id local --join \S+,\S+,\S+ .* --labels host=d\n$/,
+          /^npx quorate server --cluster-id local --seeds \S+,\S+,\S+ .* --advertise-host 10.0.0.9 --labels host=d\n$/,
         ),
       ]);
       const status = await quorate.json('cluster status');

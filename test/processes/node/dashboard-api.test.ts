@@ -100,7 +100,18 @@ describe("the dashboard's API on a node without replicas", function () {
       { operations: [{ put }, { put }, { put }] },
       termsFor(4),
     );
-    await redis.askAll(['SET counted 1', 'HSET counted f 1']);
+    const header = { redirect: true };
+    const redirected = await callUnary(connections, rpc.put, { ...put, header }, termsFor(4)).catch(
+      toKvError,
+    );
+    expect(toKvError(redirected).code).to.be.oneOf(['KV_NOT_LEADER', 'KV_WRONG_SHARD']);
+    await callUnary(
+      connections,
+      rpc.batch,
+      { header, operations: [{ put }, { put }] },
+      termsFor(4),
+    );
+    await redis.askAll(['SET counted 1', 'HSET counted f 1', 'BLPOP empty 0.01']);
     const afterMs = Date.now();
     let replies: StatsReply[] = [];
     await running.cluster.waitFor('the next sample', waitMsMax, async () => {
@@ -288,12 +299,14 @@ describe("the dashboard's API on a node without replicas", function () {
     const action = { kind: 'createShard', replicas: 1 } as const;
     const { warnings, digest } = await page.call('POST api/preview', { action });
     expect(warnings[0]).to.contain('no quorum');
+    const search = page.call('POST api/keys', { prefix: '' });
     const outcomes = await Promise.all([
       page.outcome('GET api/slots'),
       page.outcome('POST api/key', { key: base64('text') }),
       page.outcome('POST api/confirm', { action, digest }),
     ]);
     expect(outcomes.join('\n')).to.match(/^ok\nunavailable.*\n(unavailable|unknownOutcome)/);
+    expect((await search).skippedShards).to.deep.equal([1]);
   });
 });
 

@@ -1,0 +1,21 @@
+/** Limits the requests of one kind in progress, so that one kind cannot lock out another. */
+import { ApiError } from './api-error.js';
+
+/** Key reads, previews and confirmations each have this limit, because viewers do not share them. */
+export const unsharedRequestsMax = 8;
+
+export class RequestLimit {
+  private running = 0;
+
+  /** Starts the work, or throws the error `busy` without starting it. */
+  run<T>(work: () => Promise<T>): Promise<T> {
+    if (this.running >= unsharedRequestsMax) throw busyError(unsharedRequestsMax);
+    const result = work();
+    this.running++;
+    return result.finally(() => this.running--);
+  }
+}
+
+export function busyError(limit: number): ApiError {
+  return new ApiError('busy', `${limit} requests are in progress, which is the limit: try again`);
+}
