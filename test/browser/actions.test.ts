@@ -193,6 +193,17 @@ describe("the dashboard's actions", function () {
       expect([confirmations, await listShardIds()]).to.deep.equal([1, [1, 2, 3, 6]]);
     }));
 
+  it('offers to repeat a preview that got no reply', () =>
+    withTab(url, async (tab) => {
+      tab.allow(/ERR_CONNECTION_RESET/);
+      await tab.page.route('**/api/preview', (route) => route.abort('connectionreset'), {
+        times: 1,
+      });
+      await tab.click('Create shard');
+      await tab.click('Try again', tab.dialog);
+      await tab.see('quorate shard create', tab.dialog);
+    }));
+
   it('shows the command that adds a node', () =>
     withTab(url, async (tab) => {
       await tab.click('Add node');

@@ -86,7 +86,7 @@ describe("the dashboard's pages", function () {
       await search(tab, 'none');
       await tab.see('No key begins with this prefix');
       await search(tab, 'long:');
-      await tab.click(`long:${'k'.repeat(300)}`);
+      await tab.page.getByRole('button', { name: /^long:k{250} ?…$/ }).click();
       await tab.see('The first 16 KiB of 29.3 KiB');
       await tab.see(/^日+…$/);
       await tab.expectAccessible();
@@ -180,6 +180,7 @@ describe("the dashboard's pages", function () {
       await tab.see('No quorum');
       await tab.see('Unavailable', tab.row('Shards', 'Shard 2'));
       await tab.see('quorate recover', problems);
+      await tab.see('From 1 of 3 nodes');
       await tab.expectAccessible();
 
       tab.allow(/ERR_CONNECTION_|ERR_EMPTY_RESPONSE/);

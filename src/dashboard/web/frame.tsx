@@ -1,6 +1,6 @@
 /** The frame around all pages: navigation, warnings about the whole view, dialogs and toasts. */
 import type { JSX } from 'preact';
-import { useEffect, useErrorBoundary, useState } from 'preact/hooks';
+import { useEffect, useErrorBoundary, useRef, useState } from 'preact/hooks';
 import type { Overview, Session } from '../protocol.js';
 import { Icon, IconButton, type IconName } from './components/icon.js';
 import { Age, Badge, Empty, Notice } from './components/status.js';
@@ -48,6 +48,8 @@ export function Frame(props: FrameProps): JSX.Element {
     return () => clearTimeout(timer);
   }, [toast]);
   useEffect(() => void scrollTo(0, 0), [route]);
+  const quorumSeenAtMs = useRef<number>(null);
+  if (overview.hasQuorum) quorumSeenAtMs.current = receivedAtMs;
   const isDisconnected = error !== undefined;
   return (
     <DashboardContext.Provider
@@ -64,8 +66,13 @@ export function Frame(props: FrameProps): JSX.Element {
           )}
           {error === undefined && !overview.hasQuorum && (
             <Notice tone="bad" title="No quorum.">
-              Node {overview.servingNode} cannot reach a metadata leader. It shows what it last knew
-              and what the other nodes still report. Actions fail until the quorum is back.
+              Node {overview.servingNode} cannot reach a metadata leader, so actions fail and the
+              topology may be old.{' '}
+              {quorumSeenAtMs.current !== null && (
+                <>
+                  It was last current <Age sinceMs={quorumSeenAtMs.current} /> ago.
+                </>
+              )}
             </Notice>
           )}
           <Page key={route} route={route} />

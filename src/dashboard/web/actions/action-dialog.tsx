@@ -8,7 +8,7 @@ import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { Confirmation } from '../../protocol.js';
 import { Dialog } from '../components/dialog.js';
 import { Field } from '../components/fields.js';
-import { Notice, Skeleton } from '../components/status.js';
+import { Notice, Refusal, Skeleton } from '../components/status.js';
 import { Sentence } from '../components/text.js';
 import { apiEvents, post, toApiError, type ApiError } from '../state/api.js';
 import { useDashboard } from '../state/context.js';
@@ -77,22 +77,13 @@ function ActionDialog({ form }: { readonly form: ActionForm }): JSX.Element {
   const isOver = error !== undefined && isOutcomeUnknown(error);
   const built = form.build(...values.map((value) => value.trim()));
   const action = typeof built === 'string' || isOver ? undefined : built;
-  const { reply: preview, error: refusal } = useRequest(
+  const previewed = useRequest(
     JSON.stringify([action, failures]),
     action && (() => post('api/preview', { action })),
     fields.length === 0 ? 0 : typingPauseMs,
   );
-  if (isOver)
-    return (
-      <Dialog title={title} summary={summary}>
-        <Notice tone="bad" title="The outcome is unknown.">
-          {unknownOutcomeAdvice}
-          <p class="small">
-            <Sentence text={error.message} />
-          </p>
-        </Notice>
-      </Dialog>
-    );
+  const { reply: preview, error: refusal } = previewed;
+  if (isOver) return <UnknownOutcome form={form} error={error} />;
   const idToType = preview?.idToType ?? null;
   const isReady = !isSending && preview?.changesAnything && (idToType ?? typedId) === typedId;
   const submit = (
@@ -118,7 +109,7 @@ function ActionDialog({ form }: { readonly form: ActionForm }): JSX.Element {
       </div>
       {error !== undefined && <FailedConfirmation error={error} />}
       {typeof built === 'string' && <p class="placeholder">{built}</p>}
-      {refusal !== undefined && <Refusal error={refusal} />}
+      {refusal !== undefined && <Refusal error={refusal} onRepeat={previewed.repeat} />}
       {action !== undefined && (preview ?? refusal) === undefined && <Skeleton />}
       {preview !== undefined && <PreviewDetails preview={preview} />}
       {idToType !== null && (
@@ -130,11 +121,19 @@ function ActionDialog({ form }: { readonly form: ActionForm }): JSX.Element {
   );
 }
 
-export function Refusal({ error }: { readonly error: ApiError }): JSX.Element {
+function UnknownOutcome(props: {
+  readonly form: ActionForm;
+  readonly error: ApiError;
+}): JSX.Element {
   return (
-    <Notice tone="bad">
-      <Sentence text={error.message} />
-    </Notice>
+    <Dialog title={props.form.title} summary={props.form.summary}>
+      <Notice tone="bad" title="The outcome is unknown.">
+        {unknownOutcomeAdvice}
+        <p class="small">
+          <Sentence text={props.error.message} />
+        </p>
+      </Notice>
+    </Dialog>
   );
 }
 

@@ -5,12 +5,12 @@ import type { NewNode } from '../../protocol.js';
 import { Dialog } from '../components/dialog.js';
 import { Field } from '../components/fields.js';
 import { Icon } from '../components/icon.js';
-import { Skeleton } from '../components/status.js';
+import { Refusal, Skeleton } from '../components/status.js';
 import { Command } from '../components/text.js';
 import { post } from '../state/api.js';
 import { useDashboard } from '../state/context.js';
 import { useRequest } from '../state/polling.js';
-import { Refusal, typingPauseMs } from './action-dialog.js';
+import { typingPauseMs } from './action-dialog.js';
 
 function AddNodeDialog(): JSX.Element {
   const [host, setHost] = useState('');
@@ -24,7 +24,7 @@ function AddNodeDialog(): JSX.Element {
     dataDirectory,
     ...(labels !== '' && { labels }),
   };
-  const { reply, error } = useRequest(
+  const { reply, error, repeat } = useRequest(
     JSON.stringify([node, isComplete]),
     isComplete ? () => post('api/add-node', node) : undefined,
     typingPauseMs,
@@ -46,7 +46,7 @@ function AddNodeDialog(): JSX.Element {
         <p class="placeholder">Enter the host, port and directory of the new node.</p>
       )}
       {isComplete && (reply ?? error) === undefined && <Skeleton />}
-      {error !== undefined && <Refusal error={error} />}
+      {error !== undefined && <Refusal error={error} onRepeat={repeat} />}
       {reply !== undefined && <Command text={reply.command} />}
     </Dialog>
   );

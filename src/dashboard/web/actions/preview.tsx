@@ -45,7 +45,7 @@ export function PreviewDetails({ preview }: { readonly preview: Preview }): JSX.
               <Icon name="migrations" />
               <div>
                 {move.slotCount === 1 ? `Slot ${move.slots} moves` : `Slots ${move.slots} move`}{' '}
-                from shard {move.source} to shard {move.target}.
+                from shard&nbsp;{move.source} to shard&nbsp;{move.target}.
                 <p class="muted">{describeSize(move)}</p>
               </div>
             </li>

@@ -16,6 +16,7 @@ const paths = {
   neutral: `${ring}M8 7.5v3.5M8 5.2h.01`,
   check: 'M3.5 8.5l3 3l6-7',
   copy: 'M5.5 5.5h8v8h-8zM10.5 3v-.5h-8v8H3',
+  reload: 'M13 9a5.1 5.1 0 1 1-.8-3.9M13 2.5V6H9.5',
   plus: 'M8 3.5v9M3.5 8h9',
   arrow: 'M3 8h10M9.5 4.5L13 8l-3.5 3.5',
   left: 'M10 4L6 8l4 4',

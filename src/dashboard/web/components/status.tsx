@@ -1,5 +1,6 @@
 /** Shows states. Each tone has its own icon and text, so colour is never the only signal. */
 import type { ComponentChildren, JSX } from 'preact';
+import type { ApiError } from '../state/api.js';
 import { useNow } from '../state/browser.js';
 import { useDashboard } from '../state/context.js';
 import type { Polled } from '../state/polling.js';
@@ -36,6 +37,30 @@ export function Notice(props: ToneProps & { readonly title?: string }): JSX.Elem
         {props.children}
       </div>
     </div>
+  );
+}
+
+interface RefusalProps {
+  readonly error: ApiError;
+  /** Repeats a request that only reads. It is offered if the error may be temporary. */
+  readonly onRepeat?: () => void;
+}
+
+export function Refusal({ error, onRepeat }: RefusalProps): JSX.Element {
+  const isTemporary = error.kind !== 'invalid' && error.kind !== 'forbidden';
+  return (
+    <Notice tone="bad">
+      <div class="row spread">
+        <span>
+          <Sentence text={error.message} />
+        </span>
+        {isTemporary && onRepeat !== undefined && (
+          <button type="button" class="button" onClick={onRepeat}>
+            Try again
+          </button>
+        )}
+      </div>
+    </Notice>
   );
 }
 

@@ -1,6 +1,6 @@
 /** Shows text that users or servers wrote, with hidden characters escaped. */
 import type { JSX } from 'preact';
-import { useEffect, useRef, useState } from 'preact/hooks';
+import { useEffect, useMemo, useRef, useState } from 'preact/hooks';
 import type { Base64 } from '../../protocol.js';
 import { decodeBase64, decodeUtf8, escapeText, formatHex, splitAtEscapes } from '../text/escape.js';
 import { IconButton } from './icon.js';
@@ -14,7 +14,13 @@ interface BytesProps {
 }
 
 /** Shows a key or a value as text, or as hexadecimal if it is not valid UTF-8. */
-export function Bytes({ base64, isCutOff, isMultiline, isHex }: BytesProps): JSX.Element {
+export function Bytes(props: BytesProps): JSX.Element {
+  // Every poll renders the page again, and a list can have thousands of keys.
+  const { base64, isCutOff, isMultiline, isHex } = props;
+  return useMemo(() => renderBytes(props), [base64, isCutOff, isMultiline, isHex]);
+}
+
+function renderBytes({ base64, isCutOff, isMultiline, isHex }: BytesProps): JSX.Element {
   const bytes = decodeBase64(base64);
   const text = isHex ? undefined : decodeUtf8(bytes, isCutOff);
   const pieces =

@@ -1,6 +1,6 @@
 /** The Charts page: rates, errors and latencies of the last 15 minutes. */
 import type { JSX } from 'preact';
-import { useState } from 'preact/hooks';
+import { useMemo, useState } from 'preact/hooks';
 import type { Charts, ChartSeries } from '../../protocol.js';
 import { Options, type Choice } from '../components/fields.js';
 import { PageHeader } from '../components/page-header.js';
@@ -21,7 +21,7 @@ export function ChartsPage(): JSX.Element {
   const choices = overview.nodes.map(({ id }): Choice => [`?node=${id}`, `Node ${id}`]);
   return (
     <>
-      <PageHeader title="Charts" summary="The last 15 minutes, in steps of 5 seconds.">
+      <PageHeader title="Charts" summary="Up to 15 minutes of history, in steps of 5 seconds.">
         <select
           aria-label="Nodes to include"
           value={query}
@@ -53,7 +53,10 @@ export function ChartsPage(): JSX.Element {
   );
 }
 
-function ChartGrid({ timesMs, grpc, redis, fsync }: Charts): JSX.Element {
+function ChartGrid({ timesMs: allTimesMs, grpc, redis, fsync }: Charts): JSX.Element {
+  // The charts begin at the first sample, so that those of a young cluster fill their width.
+  const first = grpc.perSecond.findIndex((rate) => rate !== null);
+  const timesMs = useMemo(() => allTimesMs.slice(first), [allTimesMs]);
   if (timesMs.length < 2)
     return (
       <div class="card">
@@ -63,12 +66,12 @@ function ChartGrid({ timesMs, grpc, redis, fsync }: Charts): JSX.Element {
       </div>
     );
   const byProtocol = (figure: keyof ChartSeries): readonly Line[] => [
-    { name: 'gRPC', values: grpc[figure] },
-    { name: 'Redis', values: redis[figure] },
+    { name: 'gRPC', values: grpc[figure].slice(first) },
+    { name: 'Redis', values: redis[figure].slice(first) },
   ];
   const byPercentile = ({ p50Ms, p99Ms }: ChartSeries): readonly Line[] => [
-    { name: 'p99', values: p99Ms },
-    { name: 'p50', values: p50Ms },
+    { name: 'p99', values: p99Ms.slice(first) },
+    { name: 'p50', values: p50Ms.slice(first) },
   ];
   const rate = { timesMs, unit: 'per second', format: formatRate };
   const latency = { timesMs, unit: 'percentiles', format: formatLatency };
@@ -78,7 +81,11 @@ function ChartGrid({ timesMs, grpc, redis, fsync }: Charts): JSX.Element {
       <TimeChart {...rate} title="Errors" lines={byProtocol('errorsPerSecond')} />
       <TimeChart {...latency} title="gRPC latency" lines={byPercentile(grpc)} />
       <TimeChart {...latency} title="Redis latency" lines={byPercentile(redis)} />
-      <TimeChart {...rate} title="Log syncs" lines={[{ name: 'fsync', values: fsync.perSecond }]} />
+      <TimeChart
+        {...rate}
+        title="Log syncs"
+        lines={[{ name: 'fsync', values: fsync.perSecond.slice(first) }]}
+      />
       <TimeChart {...latency} title="Log sync latency" lines={byPercentile(fsync)} />
     </div>
   );

@@ -1,7 +1,7 @@
 /** The pages of one node and of one shard, with their actions. */
 import type { JSX } from 'preact';
 import { formatSpans } from '../../../slots/slot-spans.js';
-import type { GroupSummary, NodeSummary, Problem } from '../../protocol.js';
+import type { GroupSummary, NodeSummary } from '../../protocol.js';
 import { ActionButton } from '../actions/action-dialog.js';
 import * as forms from '../actions/forms.js';
 import { Card, Facts } from '../components/card.js';
@@ -64,12 +64,6 @@ export function NotFound({ what }: { readonly what: string }): JSX.Element {
   );
 }
 
-function OwnProblems(props: { readonly kind: 'node' | 'group'; readonly id: number }): JSX.Element {
-  const isOwn = ({ subject }: Problem): boolean =>
-    subject.kind === props.kind && subject.id === props.id;
-  return <Problems problems={useDashboard().overview.problems.filter(isOwn)} />;
-}
-
 export function NodePage({ id }: { readonly id: number }): JSX.Element {
   const { overview } = useDashboard();
   const node = overview.nodes.find((each) => each.id === id);
@@ -94,7 +88,11 @@ export function NodePage({ id }: { readonly id: number }): JSX.Element {
           Remove
         </ActionButton>
       </PageHeader>
-      <OwnProblems kind="node" id={id} />
+      <Problems
+        problems={overview.problems.filter(
+          ({ subject }) => subject.kind === 'node' && subject.id === id,
+        )}
+      />
       <NodeFacts node={node} nowMs={overview.gatheredAtMs} />
       <Card title="Replicas" remark={formatCount(replicas.length)}>
         {replicas.length === 0 ? (
@@ -210,7 +208,7 @@ export function ShardPage({ id }: { readonly id: number }): JSX.Element {
           </>
         )}
       </PageHeader>
-      <OwnProblems kind="group" id={id} />
+      <Problems problems={group.problem === undefined ? [] : [group.problem]} />
       <ShardFacts group={group} />
       <Card title="Replicas" remark={group.replicas.length} controls={isShard && adding}>
         <Table

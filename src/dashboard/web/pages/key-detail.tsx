@@ -5,6 +5,7 @@ import type { Base64, Excerpt, KeyContent, KeyElement, KeyType } from '../../pro
 import { Card, Facts } from '../components/card.js';
 import { GroupLink } from '../components/cluster.js';
 import { Segments, type Choice } from '../components/fields.js';
+import { IconButton } from '../components/icon.js';
 import { Empty, Skeleton } from '../components/status.js';
 import { Table, type Column } from '../components/table.js';
 import { Bytes, Sentence } from '../components/text.js';
@@ -32,13 +33,16 @@ const notations: readonly Choice[] = [
 const countShownBytes = ({ bytes }: Excerpt): number => decodeBase64(bytes).length;
 
 export function KeyDetail({ name }: { readonly name: Base64 }): JSX.Element {
-  const { reply, error } = useRequest(name, () => post('api/key', { key: name }));
+  const { reply, error, repeat } = useRequest(name, () => post('api/key', { key: name }));
   const [notation, setNotation] = useState('text');
   const top = useRef<HTMLDivElement>(null);
   // On a narrow screen this card is below the list.
   useEffect(() => void top.current?.scrollIntoView({ block: 'nearest' }), [reply]);
   const controls = (
-    <Segments label="Notation" choices={notations} value={notation} onChange={setNotation} />
+    <>
+      <IconButton icon="reload" label="Read the key again" onClick={repeat} />
+      <Segments label="Notation" choices={notations} value={notation} onChange={setNotation} />
+    </>
   );
   return (
     <Card title="Key" controls={controls}>

@@ -2,18 +2,18 @@
 import type { JSX } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import type { Base64, KeyPage, KeySummary } from '../../protocol.js';
-import { Refusal } from '../actions/action-dialog.js';
+
 import { Card } from '../components/card.js';
 import { Field } from '../components/fields.js';
 import { Icon } from '../components/icon.js';
 import { PageHeader } from '../components/page-header.js';
-import { Empty, Skeleton } from '../components/status.js';
+import { Empty, Notice, Refusal, Skeleton } from '../components/status.js';
 import { Table, type Column } from '../components/table.js';
 import { Bytes } from '../components/text.js';
 import { post, toApiError, type ApiError } from '../state/api.js';
 import { useDashboard } from '../state/context.js';
 import { decodeTypedBytes, encodeTypedBytes } from '../text/escape.js';
-import { countNoun } from '../text/format.js';
+import { abbreviateList, countNoun } from '../text/format.js';
 import { formatExpiry, KeyDetail, typeNames } from './key-detail.js';
 
 const keysListedMax = 2000;
@@ -21,6 +21,9 @@ const keysListedMax = 2000;
 const keysPerClick = 50;
 const scansPerClickMax = 16;
 const prefixesShownMax = 8;
+const skippedShardsShownMax = 20;
+/** The list shows 255 bytes of a key, which are this many characters of base64. */
+const listedBase64Max = 340;
 
 interface Search extends KeyPage {
   readonly prefix: Base64;
@@ -40,9 +43,10 @@ const beginSearch = (prefix: Base64): Search => ({
 function useSearch(firstPrefix: Base64): readonly [Search, (from: Search) => void] {
   const [search, setSearch] = useState(beginSearch(firstPrefix));
   const latest = useRef(0);
-  const run = async ({ prefix, keys, cursor, progress }: Search): Promise<void> => {
+  const run = async (from: Search): Promise<void> => {
+    const { prefix, keys, cursor, progress, skippedShards = [] } = from;
     const own = ++latest.current;
-    let state: Search = { prefix, keys, cursor, progress, isRunning: true };
+    let state: Search = { prefix, keys, cursor, progress, skippedShards, isRunning: true };
     for (let scans = 1; state.isRunning; scans++) {
       setSearch(state);
       try {
@@ -55,7 +59,8 @@ function useSearch(firstPrefix: Base64): readonly [Search, (from: Search) => voi
           page.cursor !== null &&
           scans < scansPerClickMax &&
           found.length < keys.length + keysPerClick;
-        state = { ...page, prefix, keys: found, isRunning };
+        const skipped = new Set([...(state.skippedShards ?? []), ...(page.skippedShards ?? [])]);
+        state = { ...page, prefix, keys: found, skippedShards: [...skipped], isRunning };
       } catch (error) {
         state = { ...state, isRunning: false, error: toApiError(error) };
       }
@@ -106,7 +111,7 @@ function KeyBrowser({ prefixes }: { readonly prefixes: readonly Base64[] }): JSX
     select(undefined);
     continueSearch(beginSearch(encodeTypedBytes(typed)));
   };
-  const allowed = prefixes.slice(0, prefixesShownMax).map(decodeTypedBytes).join('  ');
+  const allowed = abbreviateList(prefixes.map(decodeTypedBytes), prefixesShownMax);
   const hint =
     firstPrefix === ''
       ? 'Write \\xNN for any byte, and \\\\ for a backslash.'
@@ -126,7 +131,10 @@ function KeyBrowser({ prefixes }: { readonly prefixes: readonly Base64[] }): JSX
           Search
         </button>
       </form>
-      {search.error !== undefined && <Refusal error={search.error} />}
+      {search.error !== undefined && (
+        <Refusal error={search.error} onRepeat={() => continueSearch(search)} />
+      )}
+      <SkippedShards shards={search.skippedShards ?? []} />
       <div class="columns keys">
         <Results
           search={search}
@@ -145,6 +153,15 @@ function KeyBrowser({ prefixes }: { readonly prefixes: readonly Base64[] }): JSX
         )}
       </div>
     </>
+  );
+}
+
+function SkippedShards({ shards }: { readonly shards: readonly number[] }): JSX.Element | null {
+  if (shards.length === 0) return null;
+  return (
+    <Notice tone="warn" title={`The keys of ${countNoun(shards.length, 'shard')} are missing.`}>
+      No answer from shard {abbreviateList(shards.map(String), skippedShardsShownMax)}.
+    </Notice>
   );
 }
 
@@ -167,7 +184,7 @@ function Results({ search, selected, onSelect, onMore }: ResultsProps): JSX.Elem
           aria-current={key === selected}
           onClick={() => onSelect(key)}
         >
-          <Bytes base64={key} />
+          <Bytes base64={key.slice(0, listedBase64Max)} isCutOff={key.length > listedBase64Max} />
         </button>
       ),
       'wrap',
@@ -193,14 +210,14 @@ function Results({ search, selected, onSelect, onMore }: ResultsProps): JSX.Elem
       {keys.length === 0 && isRunning && <Skeleton />}
       {keys.length === 0 && !isRunning && (
         <Empty icon="search" title={error === undefined ? 'No keys found' : 'The search failed'}>
-          {error === undefined && cursor === null
+          {error === undefined && cursor === null && !search.skippedShards?.length
             ? 'No key begins with this prefix.'
             : 'Some slots have not been searched.'}
         </Empty>
       )}
       {cursor !== null && (
         <div class="card-footer row spread">
-          Searched {Math.floor(progress * 100)}% of the slots
+          Searched {Math.floor(progress * 1000) / 10}% of the slots
           {keys.length < keysListedMax ? (
             <button type="button" class="button" onClick={() => isRunning || onMore()}>
               {isRunning ? 'Searching…' : 'Search further'}

@@ -115,7 +115,8 @@ function Tiles(): JSX.Element {
 }
 
 function RequestsTile(): JSX.Element {
-  const { reply: charts } = usePolling('api/charts', chartsIntervalMs);
+  const { nodes } = useDashboard().overview;
+  const { reply: charts, error } = usePolling('api/charts', chartsIntervalMs);
   const rates = (charts?.grpc.perSecond ?? []).flatMap((rate, at) =>
     rate === null ? [] : [rate + (charts?.redis.perSecond[at] ?? 0)],
   );
@@ -126,8 +127,14 @@ function RequestsTile(): JSX.Element {
     p99 === null
       ? 'No recent requests'
       : `${isRedis ? 'Redis' : 'gRPC'} p99 is ${formatLatency(p99)}`;
+  const missing = charts?.missing.length ?? 0;
+  let state: TileState = { remark };
+  if (error !== undefined) state = { remark: 'Not current', tone: 'warn' };
+  else if (charts === undefined) state = { remark: 'Loading' };
+  else if (missing > 0)
+    state = { remark: `From ${nodes.length - missing} of ${nodes.length} nodes`, tone: 'warn' };
   return (
-    <Tile name="Requests per second" remark={remark}>
+    <Tile name="Requests per second" {...state}>
       {formatIfKnown(rates.at(-1), formatCompact)}
       <Sparkline values={rates.slice(-sparklineSamples)} />
     </Tile>

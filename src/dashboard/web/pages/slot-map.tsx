@@ -30,17 +30,20 @@ const shardColours = [
   '#e58b6b',
   '#8795ad',
 ];
-/** The scale of sizes and loads, from the lowest to the highest. */
-const heatColours = [
-  '#6366f140',
-  '#6366f173',
-  '#6d5ff0a6',
-  '#8655ead9',
-  '#a849d4',
-  '#d1429f',
-  '#ee5060',
-  '#fb7c1e',
-];
+/** The scales of sizes and loads, from the lowest to the highest. */
+const heatColours = {
+  size: ['30', '4d', '6a', '88', 'a5', 'c3', 'e1', 'ff'].map((opacity) => `#6c70f2${opacity}`),
+  load: [
+    '#6366f140',
+    '#6366f173',
+    '#6d5ff0a6',
+    '#8655ead9',
+    '#a849d4',
+    '#d1429f',
+    '#ee5060',
+    '#fb7c1e',
+  ],
+};
 const emptyColour = '#8b8f9b26';
 const keySteps: Readonly<Record<string, number>> = {
   ArrowLeft: -1,
@@ -52,9 +55,11 @@ const keySteps: Readonly<Record<string, number>> = {
 export const pickShardColour = (shard: number): string =>
   shardColours[(shard - 1) % shardColours.length] ?? emptyColour;
 
-/** The square root keeps ordinary slots apart beside a very hot one. An unused slot is grey. */
-const pickHeatColour = (shareOfHottest: number): string =>
-  heatColours[Math.ceil(Math.sqrt(shareOfHottest) * heatColours.length) - 1] ?? emptyColour;
+/** An unused slot is grey. For loads, the square root keeps ordinary slots apart beside a hot one. */
+function pickHeatColour(scale: keyof typeof heatColours, shareOfHottest: number): string {
+  const level = scale === 'load' ? Math.sqrt(shareOfHottest) : shareOfHottest;
+  return heatColours[scale][Math.ceil(level * heatColours[scale].length) - 1] ?? emptyColour;
+}
 
 const readHeat = (slots: Slots, colouring: Colouring): readonly number[] =>
   colouring === 'size' ? slots.bytes : slots.operationsPerSecond;
@@ -71,7 +76,7 @@ function paintCells(canvas: HTMLCanvasElement, slots: Slots, colouring: Colourin
       context.fillStyle =
         colouring === 'shard'
           ? pickShardColour(shard)
-          : pickHeatColour((heat[slot] ?? 0) / hottest);
+          : pickHeatColour(colouring, (heat[slot] ?? 0) / hottest);
       context.fillRect((slot % side) * cell, Math.floor(slot / side) * cell, cell, cell);
     }
   if (cell < griddedCellPixelsMin) return;
@@ -257,7 +262,7 @@ function Legend({ slots, colouring }: Pick<SlotMapProps, 'slots' | 'colouring'>)
           <span>0</span>
           <i
             class="ramp"
-            style={{ background: `linear-gradient(to right, ${heatColours.join()})` }}
+            style={{ background: `linear-gradient(to right, ${heatColours[colouring].join()})` }}
           />
           {format(Math.max(...readHeat(slots, colouring)))}
         </>

@@ -64,13 +64,18 @@ function listShardFigures(slots: Slots): readonly ShardFigures[] {
     .sort((a, b) => a.shard - b.shard);
 }
 
-/** Returns the hash slots in a text such as '0-99,200'. It skips what is incomplete or invalid. */
+/**
+ * Returns the hash slots in a text such as '0-99,200' for the map to outline, or none if it has
+ * anything else, such as a pin or half a range. The preview of a migration explains any error.
+ */
 function parseSelection(text: string): readonly SlotSpan[] {
-  const spans = text.split(',').flatMap((part) => {
+  const spans = text.split(',').map((part) => {
     const [, first, last = first] = /^\s*(\d+)(?:-(\d+))?\s*$/.exec(part) ?? [];
-    return first === undefined ? [] : [{ first: Number(first), last: Number(last) }];
+    return { first: Number(first), last: Number(last) };
   });
-  return mergeSpans(spans.filter(({ first, last }) => first <= last && last < slotCount));
+  return spans.every(({ first, last }) => first <= last && last < slotCount)
+    ? mergeSpans(spans)
+    : [];
 }
 
 export function SlotsPage(): JSX.Element {
@@ -220,7 +225,7 @@ function HotSlots({ hot }: Pick<Slots, 'hot'>): JSX.Element {
 function PinName({ pin: { key, slot, isPrefix, state } }: { readonly pin: Pin }): JSX.Element {
   return (
     <>
-      {key === null ? `Pin ${slot}` : <Bytes base64={key} />}{' '}
+      {key !== null && <Bytes base64={key} />} <span class="muted">{slot}</span>{' '}
       {isPrefix && <Badge tone="neutral">Prefix</Badge>}{' '}
       {state !== 'pinned' && <Badge tone="active">{capitalize(state)}</Badge>}
     </>
@@ -229,8 +234,8 @@ function PinName({ pin: { key, slot, isPrefix, state } }: { readonly pin: Pin })
 
 function Pins({ pins }: Pick<Slots, 'pins'>): JSX.Element {
   const columns: readonly Column<Pin>[] = [
-    ['Key', (pin) => <PinName pin={pin} />, 'wrap'],
-    ['Slot', ({ slot }) => slot, 'secondary'],
+    ['Key and slot', (pin) => <PinName pin={pin} />, 'wrap'],
+
     ['Owner', ({ shard }) => <GroupLink id={shard} />],
     ...figureColumns.slice(1),
   ];

@@ -1,5 +1,5 @@
 /** Hooks that fetch from the API: repeatedly for the cluster's state, and once for a request. */
-import { useEffect, useState } from 'preact/hooks';
+import { useEffect, useRef, useState } from 'preact/hooks';
 import { apiEvents, get, toApiError, type ApiError, type GetPath, type GetReply } from './api.js';
 
 export interface Polled<Reply> {
@@ -57,29 +57,42 @@ export function usePolling<P extends GetPath>(
   return (lastKnown.get(url) ?? {}) as Polled<GetReply<P>>;
 }
 
+export interface Requested<Reply> extends Polled<Reply> {
+  /** Sends the request again. */
+  readonly repeat: () => void;
+}
+
 /**
  * Sends a request whenever `identity` changes and then stays the same for `delayMs`, which lets the
- * user finish typing. It never returns the answer to an earlier identity.
+ * user finish typing. It never returns the answer to an earlier identity. A node admits only a few
+ * such requests at a time, so each waits for the end of the previous one.
  */
 export function useRequest<Reply>(
   identity: string,
   request: (() => Promise<Reply>) | undefined,
   delayMs = 0,
-): Polled<Reply> {
+): Requested<Reply> {
   const [answer, setAnswer] = useState<Polled<Reply> & { readonly identity?: string }>({});
+  const [repeats, setRepeats] = useState(0);
+  const previous = useRef(Promise.resolve());
   useEffect(() => {
     let isCurrent = true;
-    const timer = setTimeout(() => {
-      request?.().then(
-        (reply) => isCurrent && setAnswer({ identity, reply }),
-        (error: unknown) => isCurrent && setAnswer({ identity, error: toApiError(error) }),
+    const send = async (): Promise<void> => {
+      if (!isCurrent || request === undefined) return;
+      const outcome = await request().then(
+        (reply) => ({ reply }),
+        (error: unknown) => ({ error: toApiError(error) }),
       );
+      if (isCurrent) setAnswer({ identity, ...outcome });
+    };
+    const timer = setTimeout(() => {
+      previous.current = previous.current.then(send);
     }, delayMs);
     return () => {
       isCurrent = false;
       clearTimeout(timer);
       setAnswer({});
     };
-  }, [identity]);
-  return answer.identity === identity ? answer : {};
+  }, [identity, repeats]);
+  return { ...(answer.identity === identity && answer), repeat: () => setRepeats(repeats + 1) };
 }

@@ -54,6 +54,11 @@ export const formatIfKnown = (
   format: (value: number) => string,
 ): string => (value === null || value === undefined ? unknownFigure : format(value));
 
+/** Joins the first items with commas, and counts the others. */
+export const abbreviateList = (items: readonly string[], shownMax: number): string =>
+  items.slice(0, shownMax).join(', ') +
+  (items.length > shownMax ? ` and ${items.length - shownMax} more` : '');
+
 export const capitalize = (text: string): string => text.charAt(0).toUpperCase() + text.slice(1);
 
 export const sum = (values: readonly number[]): number =>
