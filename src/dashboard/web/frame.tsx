@@ -1,6 +1,6 @@
 /** The frame around all pages: navigation, warnings about the whole view, dialogs and toasts. */
 import type { JSX } from 'preact';
-import { useEffect, useErrorBoundary, useRef, useState } from 'preact/hooks';
+import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { Overview, Session } from '../protocol.js';
 import { Icon, IconButton, type IconName } from './components/icon.js';
 import { Age, Badge, Empty, Notice } from './components/status.js';
@@ -47,7 +47,7 @@ export function Frame(props: FrameProps): JSX.Element {
     const timer = toast?.tone === 'good' ? setTimeout(() => showToast(undefined), toastMs) : 0;
     return () => clearTimeout(timer);
   }, [toast]);
-  useEffect(() => void scrollTo(0, 0), [route]);
+  useLayoutEffect(() => void scrollTo(0, 0), [route]);
   const quorumSeenAtMs = useRef<number>(null);
   if (overview.hasQuorum) quorumSeenAtMs.current = receivedAtMs;
   const isDisconnected = error !== undefined;

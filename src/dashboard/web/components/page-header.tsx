@@ -1,6 +1,6 @@
 /** The title of a page with its actions, or with the reason why there are none. */
 import type { ComponentChildren, JSX } from 'preact';
-import { useEffect, useRef } from 'preact/hooks';
+import { useLayoutEffect, useRef } from 'preact/hooks';
 import { useDashboard } from '../state/context.js';
 import { Dialog } from './dialog.js';
 import { Icon } from './icon.js';
@@ -15,8 +15,9 @@ interface PageHeaderProps {
 export function PageHeader({ title, summary, children }: PageHeaderProps): JSX.Element {
   const { session, overview, setDialog } = useDashboard();
   const heading = useRef<HTMLHeadingElement>(null);
-  // Moving the focus tells screen readers about the new page, and skips the navigation.
-  useEffect(() => {
+  // Moving the focus tells screen readers about the new page, and skips the navigation. A deferred
+  // effect could take the focus from a field in which the user has begun to type.
+  useLayoutEffect(() => {
     document.title = `${title} · ${overview.clusterId} · Quorate`;
     heading.current?.focus({ preventScroll: true });
   }, [title]);

@@ -1,6 +1,6 @@
 /** The Keys page: a read-only search by prefix. */
 import type { JSX } from 'preact';
-import { useEffect, useRef, useState } from 'preact/hooks';
+import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { Base64, KeyPage, KeySummary } from '../../protocol.js';
 
 import { Card } from '../components/card.js';
@@ -68,7 +68,8 @@ function useSearch(firstPrefix: Base64): readonly [Search, (from: Search) => voi
     }
     setSearch(state);
   };
-  useEffect(() => {
+  // A deferred effect could run after the user's first search, and replace it.
+  useLayoutEffect(() => {
     void run(search);
     return () => void latest.current++;
   }, []);
