@@ -3,7 +3,7 @@
  * they start.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { OperationInfo } from '../../../proto/messages.js';
+import type { OperationInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import type { ClientFlags } from '../options.js';
 import { printJson, Unhealthy } from '../output.js';
@@ -55,16 +55,27 @@ export async function applyMetadataChange(
 /**
  * Prints the progress of an operation until it finishes. Rejects with Unhealthy (exit code 3)
  * unless it succeeds.
+ *
+ * The cluster keeps the 100 ended operations that started last. A long one, such as a drain with
+ * more moves than that, therefore vanishes as it ends, and `hasSucceeded` must tell its outcome.
  */
 export async function followOperation(
   client: QuorateClient,
   flags: ClientFlags,
-  { operation: id }: IssuedIds,
+  { operation: id = 0 }: IssuedIds,
+  hasSucceeded: (topology: TopologyReply) => boolean,
 ): Promise<void> {
   let shown = '';
+  let operation: Partial<OperationInfo> = { operationId: id };
   for (;;) {
-    const operation = await fetchOperation(client, id);
-    const { what, state, progress } = operation;
+    const topology = await client.topology();
+    operation = topology.operations.find(({ operationId }) => operationId === id) ?? {
+      ...operation,
+      ...(hasSucceeded(topology)
+        ? { state: 'done', progress: 'it has reached its goal' }
+        : { state: 'failed', progress: 'it ended before its goal: see quorate cluster status' }),
+    };
+    const { what = `operation ${id}`, state, progress } = operation;
     const line = flags.output === 'json' ? JSON.stringify(operation) : `${state}: ${progress}`;
     if (line !== shown) console.log(line);
     shown = line;
@@ -74,14 +85,9 @@ export async function followOperation(
   }
 }
 
-async function fetchOperation(
-  client: QuorateClient,
-  id: number | undefined,
-): Promise<OperationInfo> {
-  const { operations } = await client.topology();
-  const found = operations.find(({ operationId }) => operationId === id);
-  if (found !== undefined) return found;
-  throw new Error(
-    `operation ${String(id)} is unknown: it ended long ago; see quorate cluster status`,
-  );
+/** Returns true if the node has no replicas and gets no new ones. */
+export function isDrained({ nodes, shards, metadataNodes }: TopologyReply, id: number): boolean {
+  const state = nodes.find(({ nodeId }) => nodeId === id)?.state;
+  const hasReplicas = metadataNodes.includes(id) || shards.some((each) => each.nodes.includes(id));
+  return (state === 'draining' || state === 'removed') && !hasReplicas;
 }

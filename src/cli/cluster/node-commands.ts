@@ -5,7 +5,8 @@ import type { QuorateClient } from '../../client/index.js';
 import { requireNode, fetchClusterOverview, fetchTopology } from './cluster-overview.js';
 import type { NodeStatus, ClusterOverview } from '../../overview/overview.js';
 import { formatNodeState } from './cluster-status.js';
-import { submitMetadataChange, applyMetadataChange, followOperation } from './metadata-change.js';
+import { submitMetadataChange, applyMetadataChange } from './metadata-change.js';
+import { followOperation, isDrained } from './metadata-change.js';
 import { registerNodeAddCommand } from './node-add.js';
 import { registerDecommissionCommand } from './node-decommission.js';
 import {
@@ -70,7 +71,7 @@ function addDrainCommands(node: Command): void {
   )
     .option('--wait', 'show the progress until the node is empty')
     .action((id: string, flags: WaitFlags) =>
-      runDrain(flags, { kind: 'drain', node: parseNodeId(id) }),
+      runDrain(flags, { node: parseNodeId(id) }),
     );
   withClientFlags(
     node.command('replace <old> <new>').description('move all replicas of OLD to NEW'),
@@ -83,7 +84,7 @@ NEW must be up, and its host must have no other replica of a shard of OLD. If NE
 waits; if NEW is down, other nodes get the remaining replicas. Then run: quorate node remove OLD`,
     )
     .action((old: string, successor: string, flags: WaitFlags) =>
-      runDrain(flags, { kind: 'drain', node: parseNodeId(old), to: parseNodeId(successor) }),
+      runDrain(flags, { node: parseNodeId(old), to: parseNodeId(successor) }),
     );
   withClientFlags(
     node.command('undrain <node>').description('allow replicas on a node again'),
@@ -94,10 +95,11 @@ waits; if NEW is down, other nodes get the remaining replicas. Then run: quorate
   );
 }
 
-function runDrain(flags: WaitFlags, command: object): Promise<void> {
+function runDrain(flags: WaitFlags, drain: { readonly node: number; readonly to?: number }): Promise<void> {
   return withClient(flags, async (client) => {
-    const issued = await submitMetadataChange(client, flags, command);
-    if (flags.wait === true) await followOperation(client, flags, issued);
+    const issued = await submitMetadataChange(client, flags, { kind: 'drain', ...drain });
+    if (flags.wait === true)
+      await followOperation(client, flags, issued, (topology) => isDrained(topology, drain.node));
   });
 }
 

@@ -89,17 +89,20 @@ export async function followMigrations(
       ? new ProgressBarDisplay()
       : new ProgressLineDisplay(flags);
   const deadline = performance.now() + propagationTimeoutMs;
-  const known = new Set<number>();
+  const known = new Map<number, MigrationInfo>();
   for (let pollMs = pollIntervalMsMin; ; pollMs = Math.min(1.1 * pollMs, pollIntervalMsMax)) {
     const { migrations } = await client.topology();
-    const found = migrations.filter(({ migrationId }) => ids.includes(migrationId));
-    const missing = ids.filter((id) => !found.some(({ migrationId }) => migrationId === id));
+    const listed = new Map(migrations.map((each) => [each.migrationId, each]));
+    // The cluster keeps only 100 ended migrations, so the first ones may vanish before the last ends.
+    for (const [id, each] of known) if (!listed.has(id) && !isUnfinished(each)) listed.set(id, each);
+    const found = [...new Set(ids)].flatMap((id) => listed.get(id) ?? []);
+    const missing = ids.filter((id) => !listed.has(id));
     const gone = missing.find((id) => known.has(id) || performance.now() > deadline);
     if (gone !== undefined) {
       display.stop();
       throw new Unhealthy(`unknown migration ${gone}: it ended long ago or never existed`);
     }
-    for (const { migrationId } of found) known.add(migrationId);
+    for (const each of found) known.set(each.migrationId, each);
     if (found.length > 0) display.show(found, await fetchLiveStats(client, found));
     if (missing.length === 0 && !found.some(isUnfinished)) {
       display.stop();

@@ -74,11 +74,18 @@ export function addSplitMergeCommands(shard: Command): void {
 async function submitAndWait(
   client: QuorateClient,
   flags: ClientFlags & { readonly wait?: boolean },
-  command: object,
+  command: { readonly kind: string; readonly shard: number },
 ): Promise<void> {
   const issued = await submitMetadataChange(client, flags, command);
   if (flags.wait !== true) return;
   const { migrations = [] } = issued;
   if (migrations.length > 0) await followMigrations(client, flags, migrations);
-  await followOperation(client, flags, issued);
+  // All slots have moved by now. That completes a split, while a merge also removes its shard.
+  await followOperation(
+    client,
+    flags,
+    issued,
+    ({ shards }) =>
+      command.kind === 'splitShard' || !shards.some(({ shardId }) => shardId === command.shard),
+  );
 }
