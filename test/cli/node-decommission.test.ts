@@ -3,7 +3,10 @@ import { buildTopologyReply } from '../../src/api/admin-service.js';
 import {
   findDecommissionObstacle,
   findNamedNodes,
+  removeIfDrained,
 } from '../../src/cli/cluster/node-decommission.js';
+import type { QuorateClient } from '../../src/client/index.js';
+import { messageOf } from '../../src/errors.js';
 import type { Topology } from '../../src/meta/topology/topology.js';
 import { gatherOverview } from '../../src/overview/overview.js';
 import { down, drain, metadataOn, spareCluster } from '../cluster/controller/decision-cases.js';
@@ -74,6 +77,13 @@ describe('quorate node decommission', () => {
       );
       expect(findDecommissionObstacle(overview, leaving) ?? 'accepted').to.match(expected);
     });
+
+  it('does not call a node removed if it lost its disk and a successor runs at its address', async () => {
+    const successor = joinOf(3, { directoryId: directoryOf(9) });
+    const replaced = spareCluster(drain(3), { ...successor, kind: 'replaceNode', node: 3 });
+    const result = removeIfDrained({} as QuorateClient, buildTopologyReply(replaced), 3);
+    expect(await result.catch(messageOf)).to.match(/node 6 .* quorate node decommission 6/);
+  });
 
   it('finds nodes by id, address and host, and prefers a member to its removed predecessor', () => {
     const successor = joinOf(3, { directoryId: directoryOf(9) });

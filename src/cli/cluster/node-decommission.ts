@@ -66,12 +66,21 @@ async function decommission(
 }
 
 /** Removes a node whose drain has ended. Returns the drain's progress if it is still running. */
-async function removeIfDrained(
+export async function removeIfDrained(
   client: QuorateClient,
   topology: TopologyReply,
   id: number,
 ): Promise<string | undefined> {
-  const { state } = requireNode({ topology }, id);
+  const { state, peerAddress } = requireNode({ topology }, id);
+  // The operator must not stop the process at this address, if it is a member under a new id.
+  const successor = topology.nodes.find(
+    (node) => node.nodeId !== id && node.state !== 'removed' && node.peerAddress === peerAddress,
+  )?.nodeId;
+  if (successor !== undefined)
+    throw new Unhealthy(
+      `node ${id} is removed, but node ${successor} has taken its address and may have replicas: ` +
+        `before you stop it, run quorate node decommission ${successor}`,
+    );
   if (state === 'removed') return undefined;
   if (state !== 'draining')
     throw new Unhealthy(`node ${id} was undrained meanwhile, and stays in the cluster`);
