@@ -12,6 +12,7 @@ import { checkAddressesFree, validateNode } from '../meta/commands/node-commands
 import type { CommandOf } from '../meta/commands/schema.js';
 import {
   findNode,
+  getNodeHost,
   listPossibleMembers,
   metadataGroup,
   type NodeRecord,
@@ -173,4 +174,32 @@ export function describeRemoval(topology: Topology, node: number): string | unde
     `node ${node} was removed from cluster '${topology.clusterId}': stop it and delete its data directory. ` +
     'With an empty directory and --seeds or --join, it joins as a new node'
   );
+}
+
+/**
+ * Tells what a node that has replaced another still lacks, or returns undefined. Until it votes in
+ * the groups that lost a replica, they may have no quorum without each of their other nodes. It must
+ * not be ready before, because a rolling restart would then stop the next node.
+ */
+export function describeRebuild(
+  topology: Topology,
+  node: number,
+  isVoter: (group: number) => boolean,
+): string | undefined {
+  const own = findNode(topology, node);
+  if (own === undefined) return 'it has joined, but has no topology that lists it yet';
+  const hasPredecessor = topology.nodes.some(
+    ({ state, peerAddress }) => state === 'removed' && peerAddress === own.peerAddress,
+  );
+  if (!hasPredecessor) return undefined;
+  const onHost = new Set(
+    topology.nodes.filter((each) => getNodeHost(each) === getNodeHost(own)).map(({ id }) => id),
+  );
+  const lacking = topology.shards.filter(({ id, replicas, replication }) =>
+    replicas.some((each) => each.node === node)
+      ? !isVoter(id)
+      : replicas.length < replication && !replicas.some((each) => onHost.has(each.node)),
+  );
+  if (lacking.length === 0) return undefined;
+  return `it has replaced a node, and the replicas of ${lacking.length} of ${topology.shards.length} shards are not rebuilt yet`;
 }

@@ -3,12 +3,12 @@
  * controller.
  */
 import type { LocalShard } from '../cluster/local-shards.js';
-import { replicaId, type GroupId } from '../../raft/index.js';
+import { groupId, replicaId, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import type { KnownLeader } from '../api/topology-service.js';
 import type { MembershipReport } from '../cluster/decisions.js';
 import type { MigrationStats } from '../cluster/migration/spec.js';
-import { describeRemoval } from '../cluster/node-replacement.js';
+import { describeRebuild, describeRemoval } from '../cluster/node-replacement.js';
 import { formatAddress } from '../config/address.js';
 import { listCatchUpWarnings } from './catch-up-warnings.js';
 import { detectResources, divideResources, listMemoryWarnings } from '../config/resources.js';
@@ -50,11 +50,14 @@ export class NodeStatus {
   /** This node's share of the machine's memory. */
   private readonly memoryMib: number;
   private readonly memoryWarnings: readonly string[];
+  /** True from a start without replicas until the node has all that its predecessor had, if any. */
+  private mayBeRebuilding: boolean;
 
   constructor(components: NodeComponents, listMigrationStats: MigrationStatsSource) {
     this.components = components;
     this.listMigrationStats = listMigrationStats;
     this.startedMs = components.clock.monotonicMs();
+    this.mayBeRebuilding = components.infrastructure.raftLog.recovered.length === 0;
     const machine = detectResources();
     this.memoryMib = divideResources(components.config, machine).memoryMib;
     this.memoryWarnings = listMemoryWarnings(components.config, machine);
@@ -71,7 +74,13 @@ export class NodeStatus {
       if (group.isRestoring) return `its replica of shard ${id} is being rebuilt`;
       if (group.leaderNode === undefined) return `shard ${id} has no leader`;
     }
-    return undefined;
+    if (!this.mayBeRebuilding) return undefined;
+    const rebuild = describeRebuild(view.topology, infrastructure.node, (id) => {
+      const group = shards.get(groupId(id))?.group;
+      return group?.status().membership.membership.incoming.includes(group.replica) === true;
+    });
+    this.mayBeRebuilding = rebuild !== undefined;
+    return rebuild;
   }
 
   /** The number of migrations that this node runs as the leader of their source shard. */

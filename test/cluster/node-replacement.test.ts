@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import { admitNode, describeRemoval, type NodeReport } from '../../src/cluster/node-replacement.js';
+import { describeRebuild } from '../../src/cluster/node-replacement.js';
 import { invalid, KvError } from '../../src/errors.js';
 import { nodesMax } from '../../src/meta/commands/node-commands.js';
 import { parseMetaCommand, type CommandOf } from '../../src/meta/commands/schema.js';
@@ -46,6 +47,18 @@ describe('the metadata command replaceNode', () => {
     const voters = wiped.shards[0]?.replicas.map(({ replica }) => replica) ?? [];
     const before = { topology, voters, metadata: { voters: [1, 2, 3] } };
     expect(decided(before).map(brief)).to.deep.equal(['shard 2: + 4']);
+  });
+
+  it('keeps the new node from being ready until it votes in every shard that lost a replica', () => {
+    const empty = after(wiped, replaceOf(3));
+    const half = after(empty, { kind: 'addReplica', shard: 1, node: 4 });
+    const full = after(half, { kind: 'addReplica', shard: 2, node: 4 });
+    expect(describeRebuild(wiped, 4, () => false)).to.contain('no topology that lists it');
+    expect(describeRebuild(empty, 4, () => false)).to.contain('2 of 2 shards');
+    expect(describeRebuild(half, 4, () => true)).to.contain('1 of 2 shards');
+    expect(describeRebuild(full, 4, (shard) => shard === 1)).to.contain('1 of 2 shards');
+    expect(describeRebuild(full, 4, () => true)).to.equal(undefined);
+    expect(describeRebuild(after(empty, joinOf(5)), 5, () => false)).to.equal(undefined);
   });
 
   it('D99: returns the same id when it is repeated, and never revives a replaced directory', () => {

@@ -70,9 +70,7 @@ function addDrainCommands(node: Command): void {
       .description('move its replicas to other nodes, so that it can be removed'),
   )
     .option('--wait', 'show the progress until the node is empty')
-    .action((id: string, flags: WaitFlags) =>
-      runDrain(flags, { node: parseNodeId(id) }),
-    );
+    .action((id: string, flags: WaitFlags) => runDrain(flags, { node: parseNodeId(id) }));
   withClientFlags(
     node.command('replace <old> <new>').description('move all replicas of OLD to NEW'),
   )
@@ -95,7 +93,10 @@ waits; if NEW is down, other nodes get the remaining replicas. Then run: quorate
   );
 }
 
-function runDrain(flags: WaitFlags, drain: { readonly node: number; readonly to?: number }): Promise<void> {
+function runDrain(
+  flags: WaitFlags,
+  drain: { readonly node: number; readonly to?: number },
+): Promise<void> {
   return withClient(flags, async (client) => {
     const issued = await submitMetadataChange(client, flags, { kind: 'drain', ...drain });
     if (flags.wait === true)

@@ -94,7 +94,8 @@ export async function followMigrations(
     const { migrations } = await client.topology();
     const listed = new Map(migrations.map((each) => [each.migrationId, each]));
     // The cluster keeps only 100 ended migrations, so the first ones may vanish before the last ends.
-    for (const [id, each] of known) if (!listed.has(id) && !isUnfinished(each)) listed.set(id, each);
+    for (const [id, each] of known)
+      if (!listed.has(id) && !isUnfinished(each)) listed.set(id, each);
     const found = [...new Set(ids)].flatMap((id) => listed.get(id) ?? []);
     const missing = ids.filter((id) => !listed.has(id));
     const gone = missing.find((id) => known.has(id) || performance.now() > deadline);

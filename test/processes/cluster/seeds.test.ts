@@ -95,7 +95,9 @@ describe('servers with --seeds', function () {
     for (const name of ['suspectAfterMs', 'downAfterMs'])
       await connect(0).changeCluster({ kind: 'setSetting', name, value: 1000 });
     await nodes.ready(2);
-    expect((await connect(2).status(nodes.address(2))).nodeId).to.equal(4);
+    const { nodeId, groups } = await connect(2).status(nodes.address(2));
+    expect(nodeId).to.equal(4);
+    expect(groups.find(({ kind }) => kind === 'shard')?.voters).to.include(4);
   });
 
   it('D94, D95: create no second cluster with --expect-cluster, and report one without it', async () => {
