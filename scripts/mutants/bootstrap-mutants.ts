@@ -82,6 +82,14 @@ export const bootstrapMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [servers('D96')],
   },
   {
+    name: 'empty-topology-counts-as-permissions',
+    breaks: 'A founder admits everyone while its cluster does not exist yet (D96)',
+    file: 'src/node/components.ts',
+    find: 'if (view.topology.version > 0) permissions.refresh(local);',
+    replace: 'permissions.refresh(local);',
+    checks: [servers('D96: deny users')],
+  },
+  {
     name: 'open-until-bootstrap',
     breaks: 'Anyone can create the cluster before --bootstrap-admin takes effect (D96)',
     file: 'src/cluster/permission-cache.ts',

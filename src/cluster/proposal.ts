@@ -3,6 +3,7 @@
  * `apply`, which must give the same result for a log entry on every node and in every release (R41,
  * D16).
  */
+import { isListenOnlyAddress } from '../config/address.js';
 import { invalid, KvError } from '../errors.js';
 import { checkClusterLevel, baseClusterLevel, supportedClusterLevel } from '../config/level.js';
 import {
@@ -86,7 +87,7 @@ function checkAddresses(command: MetaCommand): void {
   for (const node of nodes) {
     if (!('peerAddress' in node)) continue;
     for (const address of [node.peerAddress, node.clientAddress])
-      if (/^(0+(\.0+){0,3}|\[[0:]*\]):|:0$/.test(address))
+      if (isListenOnlyAddress(address))
         throw invalid(
           `other nodes cannot connect to ${address}: announce an address by which nodes and clients reach ` +
             'this node (--client-address, --peer-address, --initial-cluster); --listen-host 0.0.0.0 ' +

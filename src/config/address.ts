@@ -50,6 +50,11 @@ export function parseHost(text: string): string | undefined {
   return parseAddress(text) === undefined ? parseAddress(text, 0)?.host : undefined;
 }
 
+/** Returns true if host:port can be listened on but not connected to: a wildcard host, or port 0. */
+export function isListenOnlyAddress(address: string): boolean {
+  return /^(0+(\.0+){0,3}|\[[0:]*\]):|:0$/.test(address);
+}
+
 /** Returns true for the addresses that stand for all interfaces of a machine. */
 export function isWildcardHost(host: string): boolean {
   return host === '0.0.0.0' || host === '::';

@@ -1,4 +1,5 @@
 /** Interprets and validates the options that go with `--seeds`. */
+import { formatAddress, isListenOnlyAddress, type Address } from './address.js';
 
 export interface SeedOptions {
   /** The client addresses of the first nodes, as host:port. */
@@ -50,13 +51,25 @@ export function formatSeedOptions(options: SeedOptions): string {
 
 /** Reports each combination of options that cannot work, with the name of the option to change. */
 export function validateSeedOptions(
-  options: SeedOptions & { readonly clusterId: string },
+  options: SeedOptions & {
+    readonly clusterId: string;
+    readonly clientAddress: Address;
+    readonly peerAddress: Address;
+  },
   problem: (option: keyof SeedOptions, message: string) => void,
 ): void {
   const { seeds, bootstrap, bootstrapReplicas = 0, clusterId, expectCluster } = options;
   if (seeds.length > seedsMax)
     problem('seeds', `must list at most ${seedsMax} nodes: the others join through them`);
   if (new Set(seeds).size < seeds.length) problem('seeds', 'names an address twice');
+  // The seeds would accept such an address for good, and then fail to create the cluster with it.
+  const announced = [options.clientAddress, options.peerAddress].map(formatAddress);
+  const unreachable = announced.find(isListenOnlyAddress);
+  if (seeds.length > 0 && unreachable !== undefined)
+    problem(
+      'seeds',
+      `needs addresses that other nodes can reach, got ${unreachable}: set advertiseHost, and listenHost for all interfaces`,
+    );
   if (expectCluster !== undefined && !expectCluster.startsWith(`${clusterId}/`))
     problem('expectCluster', `must be an identity of cluster '${clusterId}', got ${expectCluster}`);
   if (!bootstrap) return;

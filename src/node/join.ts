@@ -118,7 +118,7 @@ async function retryAcrossAddresses<T>(
   request: (address: string) => Promise<T>,
 ): Promise<T> {
   const waiting = `the node is waiting to join the cluster at ${addresses.join(', ')}`;
-  const deadline = clock.monotonicMs() + joinTimeoutMs;
+  let deadline = clock.monotonicMs() + joinTimeoutMs;
   onWaiting?.(waiting);
   for (let attempt = 0; ; attempt++) {
     const address = addresses[attempt % addresses.length] ?? '';
@@ -127,10 +127,12 @@ async function retryAcrossAddresses<T>(
     } catch (error) {
       const problem = toKvError(error);
       if (problem.code === 'KV_INVALID') throw problem;
+      // A member that asks the node to wait, as before a replacement, is no wrong address.
+      if ((problem.fields.retryAfterMs ?? 0) > 0) deadline = clock.monotonicMs() + joinTimeoutMs;
       if (clock.monotonicMs() > deadline) {
         throw new KvError(
           `cannot join: none of ${addresses.join(', ')} could answer within ${joinTimeoutMs / 1000} s, the last ` +
-            `said: ${problem.message}; check --join and whether the cluster has a majority`,
+            `said: ${problem.message}; check --join, or use --seeds to wait without a limit`,
           { code: 'KV_UNAVAILABLE', outcome: 'notApplied', cause: error },
         );
       }

@@ -233,7 +233,8 @@ export function validateDirectoryId(
     code: 'OTHER_DIRECTORY',
     message:
       `node ${node} has another data directory than before: its disk was wiped or replaced, or this is an ` +
-      'impostor. It has forgotten its votes and must not come back under its old id: add it as a new node',
+      'impostor. It has forgotten its votes and must not come back under its old id: add it as a new node, ' +
+      'by emptying its data directory and starting it with --seeds or --join',
   };
 }
 

@@ -253,6 +253,8 @@ export class OutgoingConnection {
     });
     socket.on('close', () => {
       cancel();
+      // A peer that no longer answers may have changed its mind.
+      if (socket.bytesRead === 0) this.rejection = undefined;
       this.onClose();
     });
   }

@@ -26,6 +26,8 @@ describe('the options that go with --seeds', () => {
     [{ seeds: 'a,b,c,d,e,f,g,h' }, 'at most 7 nodes'],
     [{ seeds: undefined, join: 'q0' }, 'needs seeds'],
     [{ bootstrapReplicas: '5' }, 'at most the number of seeds (4)'],
+    [{ peerAddress: '0.0.0.0:7401' }, 'other nodes can reach, got 0.0.0.0:7401'],
+    [{ clientAddress: '[::]:7400' }, 'other nodes can reach, got [::]:7400'],
     [{ bootstrapAdmin: 'root' }, 'needs tls'],
     [{ expectCluster: 'prod' }, 'must be an identity from `cluster status`'],
     [{ expectCluster: 'test/0123456789ab' }, "must be an identity of cluster 'prod'"],

@@ -39,6 +39,16 @@ describe('D16: the cluster level (the feature version that all nodes must suppor
     expect(await peer.reply()).to.include({ accepted: true });
   });
 
+  it('a rejection is forgotten once the peer that gave it stops answering', async () => {
+    const one = await stage.node(1, { peers: { 2: 1 } });
+    one.transport.updatePeers(one.addresses, 4);
+    const two = await stage.node(2, { peers: { 1: one.port }, level: 3 });
+    const readRejection = (): string | undefined => two.transport.peers()[0]?.rejection?.code;
+    await until('it is rejected', () => readRejection() === 'TOO_OLD');
+    await one.transport.close();
+    await until('it has forgotten', () => readRejection() === undefined);
+  });
+
   it('raising the level disconnects only the peers that do not support the new one', async () => {
     const [one, two] = await stage.pair();
     const old = await stage.fakePeer();

@@ -4,6 +4,7 @@ import { QuorateClient, type ClientOptions } from '../../../src/client/index.js'
 import { Identity } from '../../../src/config/identity.js';
 import { makeDirectoryDurably } from '../../../src/config/durable-file.js';
 import { messageOf } from '../../../src/errors.js';
+import type { NodeDescription } from '../../../src/node/seeds/report.js';
 import { writeSeedRecord } from '../../../src/node/seeds/seed-file.js';
 import { Certificates } from '../../auth/certificates.js';
 import { bytes, text } from '../support/fixture.js';
@@ -23,6 +24,16 @@ describe('servers with --seeds', function () {
   }
 
   const cli = (node: number): QuorateCommand => new QuorateCommand([nodes.address(node)]);
+
+  /** Creates a node's data directory, and returns its entry for a list of founders. */
+  function createFounder(node: number): NodeDescription {
+    const directory = nodes.dataDirectory(node);
+    makeDirectoryDurably(directory);
+    const { directoryId } = Identity.openToJoin({ directory, clusterId: 'prod' });
+    const addresses = { clientAddress: nodes.address(node), peerAddress: nodes.address(node, 1) };
+    const rest = { labels: [], weight: 100, level: 5 };
+    return { directoryId: Buffer.from(directoryId).toString('hex'), ...addresses, ...rest };
+  }
 
   beforeEach(async () => {
     nodes = new SeedNodes();
@@ -74,14 +85,7 @@ describe('servers with --seeds', function () {
   });
 
   it('D93: go on if a disk is lost midway, and give its successor a new id', async () => {
-    const founders = [0, 1, 2].map((node) => {
-      const directory = nodes.dataDirectory(node);
-      makeDirectoryDurably(directory);
-      const { directoryId } = Identity.openToJoin({ directory, clusterId: 'prod' });
-      const addresses = { clientAddress: nodes.address(node), peerAddress: nodes.address(node, 1) };
-      const rest = { labels: [], weight: 100, level: 5 };
-      return { directoryId: Buffer.from(directoryId).toString('hex'), ...addresses, ...rest };
-    });
+    const founders = [0, 1, 2].map(createFounder);
     writeSeedRecord(nodes.dataDirectory(0), { founders, hasStarted: false });
     await nodes.wipe(2);
     for (const node of [0, 1, 2])
@@ -145,6 +149,23 @@ describe('servers with --seeds', function () {
       const stranger = connect(1, { tls: await certificates.user('admin') });
       expect(await stranger.get({ key }).catch(messageOf)).to.include("there is no user 'admin'");
       await nodes.processes.stop(0, 'SIGTERM');
+    } finally {
+      certificates.remove();
+    }
+  });
+
+  it('D96: deny users on a founder whose cluster does not exist yet', async () => {
+    const certificates = await Certificates.make();
+    try {
+      const founders = [0, 1].map(createFounder);
+      writeSeedRecord(nodes.dataDirectory(0), { founders, hasStarted: true });
+      nodes.start(0, argv`${nodes.seeds(2)} --bootstrap --tls ${certificates.anyNode}`);
+      const stranger = connect(0, { tls: await certificates.user('eve'), timeoutMs: 1000 });
+      // The first answer of the running node decides: it is a refusal, or the node's status.
+      const readStatus = (): Promise<string> =>
+        stranger.status(nodes.address(0)).then(() => 'answer: status', messageOf);
+      await nodes.until(0, /permissions|answer: status/, readStatus);
+      expect(await readStatus()).to.include('permissions');
     } finally {
       certificates.remove();
     }
