@@ -151,3 +151,7 @@ export function isRedirect(
 ): boolean {
   return (code === 'KV_NOT_LEADER' || code === 'KV_WRONG_SHARD') && leaderAddress !== '';
 }
+
+/** Names both remedies, because a restore needs nodes on which `cluster init` has not run. */
+export const noClusterMessage =
+  'no cluster exists yet: create one with `quorate cluster init`, or from a backup with `quorate backup restore`';

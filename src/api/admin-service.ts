@@ -3,7 +3,7 @@
  * commands.
  */
 import type { Permissions } from '../auth/permissions.js';
-import { invalid } from '../errors.js';
+import { invalid, noClusterMessage } from '../errors.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
 import type {
   ChangeClusterReply,
@@ -123,8 +123,7 @@ export function buildRebalanceReply(
   topology: Topology,
   { weights, thresholdPercent }: PlanRebalanceRequest,
 ): PlanRebalanceReply {
-  if (topology.version === 0)
-    throw invalid('no cluster exists yet: create one with `quorate cluster init`');
+  if (topology.version === 0) throw invalid(noClusterMessage);
   const options = {
     weights: new Map(weights.map(({ shardId, weight }) => [shardId, weight])),
     thresholdPercent,

@@ -18,7 +18,7 @@ import type { LeaderCalls } from '../router/leader-calls.js';
 import type { UnaryMethods } from '../router/unary.js';
 import type { Config } from '../config/config.js';
 import { decodeClusterLevel } from '../config/level.js';
-import { KvError } from '../errors.js';
+import { KvError, noClusterMessage } from '../errors.js';
 import type { NodeComponents } from './components.js';
 import type { Slot } from '../slots/slot.js';
 import { iterateSlots, mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
@@ -228,7 +228,7 @@ function buildApiLimits(config: Config): ApiLimits {
 function noShardError(mapVersion: number): KvError {
   const message =
     mapVersion === 0
-      ? 'no cluster exists yet: create one with quorate cluster init --shards N --replicas N'
+      ? noClusterMessage
       : 'the slot has moved to a shard that this node does not know yet: try again';
   return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 });
 }

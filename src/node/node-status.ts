@@ -24,6 +24,7 @@ import type { ShardTimeSample } from '../observe/metrics.js';
 import { skewWarningThresholdMs } from '../shard/log-time.js';
 import type { NodeComponents } from './components.js';
 import { packageVersion } from '../config/package-version.js';
+import { noClusterMessage } from '../errors.js';
 
 /**
  * Lists, by migration id, the statistics of the migrations that run on this node and have `shard`
@@ -68,8 +69,7 @@ export class NodeStatus {
     const { view, shards, infrastructure } = this.components;
     const removal = describeRemoval(view.topology, infrastructure.node);
     if (removal !== undefined) return removal;
-    if (view.version === 0)
-      return this.bootstrapReason ?? 'no cluster exists yet: create one with quorate cluster init';
+    if (view.version === 0) return this.bootstrapReason ?? noClusterMessage;
     for (const { id, group } of shards.all()) {
       if (group.isRestoring) return `its replica of shard ${id} is being rebuilt`;
       if (group.leaderNode === undefined) return `shard ${id} has no leader`;

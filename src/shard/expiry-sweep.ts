@@ -19,6 +19,15 @@ import { GarbageCollector } from './garbage-collector.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { isInPinTransfer, isServing } from './migration/slot-state.js';
 
+/** A change of leader or a shutdown rejects proposals too, which deserves no warning. */
+const routineRejections: ReadonlySet<string> = new Set([
+  '',
+  'notLeader',
+  'transferring',
+  'overwritten',
+  'closed',
+]);
+
 const sweepIntervalMs = 100;
 /** The maximum timer delay. A Node.js timer longer than 2^31 ms would fire at once. */
 const timerDelayMsMax = 3_600_000;
@@ -275,7 +284,7 @@ export class ExpirySweep {
 
   private logRejection(outcome: ProposeOutcome<CommandResult>): void {
     const reason = outcome.kind === 'notApplied' ? outcome.reason : '';
-    if (reason !== this.lastRejection && reason !== '' && reason !== 'notLeader')
+    if (reason !== this.lastRejection && !routineRejections.has(reason))
       this.options.log(
         'warn',
         { reason },

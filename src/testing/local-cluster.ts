@@ -356,9 +356,13 @@ export class LocalCluster {
   private async bootstrap(): Promise<void> {
     const { nodes, shards = 1, replicas = Math.min(nodes, 3), startMsMax } = this.options;
     // On a busy machine, a process can take longer to start than a request may wait.
-    await this.waitFor('the nodes answer', startMsMax ?? defaultStartMsMax, async () => {
-      return (await this.statuses()).length === this.activeIds.length;
-    });
+    await this.waitFor(
+      'waiting for the nodes to start; if they are running, the machine is overloaded',
+      startMsMax ?? defaultStartMsMax,
+      async () => {
+        return (await this.statuses()).length === this.activeIds.length;
+      },
+    );
     const before = await this.admin.topology({ timeoutMs: 30_000 });
     if (before.version > 0) return;
     await this.admin.initCluster({ shards, replicas }, { timeoutMs: 30_000 });

@@ -54,6 +54,15 @@ describe("the expiry sweep (the leader's background removal of expired keys)", (
     expect(served.shard.timeSample?.expiryLagMs).to.equal(0);
   });
 
+  it('logs nothing about proposals that a leadership transfer rejects', async () => {
+    const served = await withKeys(['k']);
+    served.group.propose = (_, done) => {
+      done({ kind: 'notApplied', reason: 'transferring' });
+    };
+    for (let n = 0; n < 5; n++) await served.pass(100);
+    expect(served.logged).to.deep.equal([]);
+  });
+
   it('logs one message while its proposals keep being rejected, and reports how long removal is overdue', async () => {
     const served = await withKeys(['k']);
     const propose = served.group.propose.bind(served.group);

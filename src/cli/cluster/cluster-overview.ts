@@ -3,6 +3,7 @@ import type { NodeInfo, ShardInfo, TopologyReply } from '../../../proto/messages
 import type { QuorateClient } from '../../client/index.js';
 import { gatherOverview, type ClusterOverview } from '../../overview/overview.js';
 import { Unhealthy } from '../output.js';
+import { noClusterMessage } from '../../errors.js';
 
 /** The timeout for a node's status request. */
 const statusTimeoutMs = 3000;
@@ -11,9 +12,7 @@ const statusTimeoutMs = 3000;
 export async function fetchTopology(client: QuorateClient): Promise<TopologyReply> {
   const topology = await client.topology();
   if (topology.version > 0) return topology;
-  throw new Unhealthy(
-    'no cluster exists yet: create one with quorate cluster init --shards N --replicas N',
-  );
+  throw new Unhealthy(noClusterMessage);
 }
 
 /**

@@ -173,7 +173,7 @@ describe('servers with --seeds', function () {
 
   it('wait for cluster init without --bootstrap', async () => {
     for (const node of [0, 1]) nodes.start(node, nodes.seeds(2));
-    await nodes.shows(1, '/readyz', /^503.*quorate cluster init/);
+    await nodes.shows(1, '/readyz', /^503.*quorate cluster init.*quorate backup restore/);
     await cli(1).expect('cluster init --shards 3 --replicas 2', 0, /prod/);
     expect((await connect(0).topology()).shards).to.have.length(3);
   });
