@@ -12,6 +12,15 @@ groups:
           summary: Prometheus cannot scrape {{ $labels.instance }}
           description: Check that the node runs, and that the token and CA of the scrape job are valid.
 
+      # With service discovery, a deleted pod has no `up` series that could become 0.
+      - alert: QuorateNoNodeFound
+        expr: absent(up{job=~".*quorate.*"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Prometheus finds no Quorate node to scrape
+          description: Check that the nodes exist, and that the name of their scrape job contains "quorate".
+
       - alert: QuorateShardHasNoLeader
         expr: count by (job, shard) (quorate_shard_term) unless on (job, shard) quorate_shard_role{role="leader"}
         for: 10s

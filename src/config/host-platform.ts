@@ -29,6 +29,8 @@ export interface HostPlatform {
 }
 
 const glibcMin = '2.34';
+/** RHEL 9 has the required glibc, but the binding also needs the libstdc++ of GCC 12. */
+const distributionRemedy = 'use Debian 12, Ubuntu 22.04, RHEL 10 or newer';
 const requiredCpuFlags = ['avx2', 'bmi2'];
 const require = createRequire(import.meta.url);
 
@@ -52,7 +54,9 @@ export function tryLoadBinding(): string | undefined {
     require('rocksdb');
     return undefined;
   } catch (error) {
-    return `its binding does not load (${String(error).trim().split('\n', 1).join('')})`;
+    const reason = String(error).trim().split('\n', 1).join('');
+    const remedy = reason.includes('GLIBCXX') ? `: ${distributionRemedy}` : '';
+    return `its binding does not load (${reason})${remedy}`;
   }
 }
 
@@ -61,11 +65,10 @@ export function findPlatformProblem(host: HostPlatform): string | undefined {
   if (target !== 'linux x64' && target !== 'darwin arm64')
     return `it is built for Linux on x64 and macOS on arm64, and this Node.js is for ${target}`;
   if (target === 'linux x64') {
-    const remedy = 'use Debian 12, Ubuntu 22.04, RHEL 9 or newer';
     if (glibc === undefined)
-      return `it needs glibc ${glibcMin}, and this system has another C library, such as Alpine's musl: ${remedy}`;
+      return `it needs glibc ${glibcMin}, and this system has another C library, such as Alpine's musl: ${distributionRemedy}`;
     if (rankVersion(glibc) < rankVersion(glibcMin))
-      return `it needs glibc ${glibcMin}, and this system has ${glibc}: ${remedy}`;
+      return `it needs glibc ${glibcMin}, and this system has ${glibc}: ${distributionRemedy}`;
     const missing = requiredCpuFlags.filter((flag) => !cpuFlags.includes(flag));
     if (missing.length > 0)
       return `this processor lacks ${missing.map((flag) => flag.toUpperCase()).join(' and ')}: in a virtual machine, choose the CPU type "host" or x86-64-v3`;

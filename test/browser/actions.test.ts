@@ -20,7 +20,9 @@ describe("the dashboard's actions", function () {
   let url: string;
 
   before(async () => {
-    running = await startCluster({ nodes: 4, shards: 2, flags: { dashboard: 'full' } });
+    // With the fixture's short ticks, a browser's CPU use could depose a leader that a test chose.
+    const flags = { dashboard: 'full', 'tick-ms': '100' };
+    running = await startCluster({ nodes: 4, shards: 2, flags });
     const { cluster, client } = running;
     // At the lowest copy rate, this slot keeps a migration open for a minute.
     filled = await fill(client, { count: 256, size: 16_384, prefix: prefixOf(255) });

@@ -3,13 +3,13 @@ import { withCluster } from '../processes/support/fixture.js';
 import { useBrowser } from './tab.js';
 
 describe('the dashboard of a cluster with 1,024 shards', function () {
-  this.timeout(120_000);
+  this.timeout(180_000);
   const withTab = useBrowser();
   // The default tick keeps 1,024 Raft groups cheap.
   const flags = { engine: 'memory', 'tick-ms': '100' };
 
   it('groups the healthy shards, and finds any one of them', () =>
-    withCluster({ nodes: 1, shards: 1024, flags }, ({ cluster }) =>
+    withCluster({ nodes: 1, shards: 1024, flags, startMsMax: 90_000 }, ({ cluster }) =>
       withTab(`http://${cluster.node(1).httpAddress}/ui/`, async (tab) => {
         const rows = tab.page.getByRole('table', { name: 'Shards' }).getByRole('rowheader');
         await tab.see('Leads 1,024 of 1,024');

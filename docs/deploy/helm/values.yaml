@@ -29,8 +29,9 @@ bootstrap:
 tls:
   # A Secret with the ca.crt, tls.crt and tls.key of a node, which all pods share. They pick up a
   # renewed certificate without a restart. Without TLS, any pod can read and change everything.
-  #   quorate cert ca && quorate cert node node && quorate cert user admin
-  #   kubectl create secret generic quorate-tls --from-file=node
+  #   quorate cert ca && quorate cert user admin
+  #   quorate cert node pod --host localhost,NAME.NAMESPACE.svc.cluster.local
+  #   kubectl create secret generic quorate-tls --from-file=pod
   secretName: ''
 
 # Host names under which browsers reach the dashboard, such as that of an Ingress. The names of the

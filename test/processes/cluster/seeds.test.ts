@@ -18,7 +18,12 @@ describe('servers with --seeds', function () {
   const key = bytes('k');
 
   function connect(node: number, options: Partial<ClientOptions> = {}): QuorateClient {
-    const client = new QuorateClient({ endpoints: [nodes.address(node)], ...options });
+    // A call may have to wait for a server that has just been spawned.
+    const client = new QuorateClient({
+      endpoints: [nodes.address(node)],
+      timeoutMs: 45_000,
+      ...options,
+    });
     clients.push(client);
     return client;
   }
@@ -53,7 +58,7 @@ describe('servers with --seeds', function () {
     [3, 2, 0].forEach(start);
     await nodes.shows(0, '/readyz', new RegExp(`^503.*${nodes.address(1)} does not answer`));
     await nodes.logs(3, /is not in --seeds/);
-    const refusal = await connect(0).status(nodes.address(0), { timeoutMs: 1000 }).catch(messageOf);
+    const refusal = await connect(0).status(nodes.address(0)).catch(messageOf);
     expect(refusal).to.include('a new cluster needs all seeds');
     start(1);
     await nodes.ready(0, 1, 2, 3);
@@ -160,7 +165,7 @@ describe('servers with --seeds', function () {
       const founders = [0, 1].map(createFounder);
       writeSeedRecord(nodes.dataDirectory(0), { founders, hasStarted: true });
       nodes.start(0, argv`${nodes.seeds(2)} --bootstrap --tls ${certificates.anyNode}`);
-      const stranger = connect(0, { tls: await certificates.user('eve'), timeoutMs: 1000 });
+      const stranger = connect(0, { tls: await certificates.user('eve') });
       // The first answer of the running node decides: it is a refusal, or the node's status.
       const readStatus = (): Promise<string> =>
         stranger.status(nodes.address(0)).then(() => 'answer: status', messageOf);

@@ -37,6 +37,7 @@ const vary = (
 const syncBucket = 'quorate_raft_log_sync_duration_seconds_bucket';
 const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>> = {
   NodeDown: vary('up{job="db/quorate"}', '0x9', '1x8 0', { 'up{job="other"}': '0x9' }),
+  NoNodeFound: vary('up{job="db/quorate"}', '1 stale', '1x9', { 'up{job="other"}': '1x9' }),
   // The leader of the same shard in another cluster must not silence the alert.
   ShardHasNoLeader: vary('quorate_shard_role{job="a",shard="1",role="leader"}', '1 stale', '1x9', {
     'quorate_shard_term{job="a",shard="1"}': '2x9',

@@ -31,6 +31,8 @@ export interface ClusterOptions {
   readonly flags?: Readonly<Record<string, string>>;
   /** The path of the server entry point. Default: the current build. */
   readonly program?: string;
+  /** The time limit for the start, if the cluster is unusually large. */
+  readonly startMsMax?: number;
 }
 
 export interface RunningCluster extends Fixture {
