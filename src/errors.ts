@@ -152,6 +152,9 @@ export function isRedirect(
   return (code === 'KV_NOT_LEADER' || code === 'KV_WRONG_SHARD') && leaderAddress !== '';
 }
 
-/** Names both remedies, because a restore needs nodes on which `cluster init` has not run. */
+/**
+ * The error text of an uninitialized cluster. It also names `backup restore`, because running
+ * `cluster init` first would make a restore impossible.
+ */
 export const noClusterMessage =
   'no cluster exists yet: create one with `quorate cluster init`, or from a backup with `quorate backup restore`';

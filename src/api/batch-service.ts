@@ -79,7 +79,7 @@ interface RoutedOperation<T> {
 export interface BatchServiceOptions extends RpcEnvironment {
   /** Routes each sub-batch to its shard. */
   readonly dispatch: Dispatch;
-  /** Called for each batch from a client. The result is called when it ends. */
+  /** Called when a client's batch starts. Returns a callback for the end of the batch. */
   readonly onBatch?: () => (operations: number, errors: number) => void;
 }
 

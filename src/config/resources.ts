@@ -24,7 +24,10 @@ const cgroupCpuQuotaFile = '/sys/fs/cgroup/cpu.max';
 const engineMemoryFraction = 1 / 16;
 /** `--engine-memory-mib auto` takes this part of a node's memory. */
 const autoEngineMemoryFraction = 1 / 4;
-/** The least memory in which a node fits with `auto`: the engine and the record cache take 3/8. */
+/**
+ * The smallest memory limit that suffices with `--engine-memory-mib auto`. RocksDB and the record
+ * cache then take 3/8 of the limit, and the rest must hold the process itself.
+ */
 const autoNodeMibMin = Math.ceil(processOverheadMib / (1 - 1.5 * autoEngineMemoryFraction));
 /** The range of `--engine-memory-mib`. */
 export const engineMemoryMibRange = [8, 1024 * 1024] as const;

@@ -24,7 +24,10 @@ export interface BootstrapOptions {
 const seedsMax = 7;
 const defaultReplicas = 3;
 
-/** Returns the cluster that this node would create, or undefined if it never creates one itself. */
+/**
+ * Returns the options for bootstrapping a new cluster, or undefined if this node must not bootstrap
+ * one.
+ */
 export function resolveBootstrapOptions(options: SeedOptions): BootstrapOptions | undefined {
   if (!options.bootstrap || options.expectCluster !== undefined) return undefined;
   return {

@@ -10,13 +10,18 @@
 
 export interface Routes {
   'GET api/session': { readonly reply: Session };
-  /** Changes at most every 2 s, and after an action. */
+  /** The node caches this reply for 2 s. An operator's action clears the cache. */
   'GET api/overview': { readonly reply: Overview | Waiting };
-  /** Changes at most every 2 s, and after an action. */
+  /** The node caches this reply for 2 s. An operator's action clears the cache. */
   'GET api/migrations': { readonly reply: Migrations };
-  /** The owners change at most every 2 s, and the figures every 10 s, or less often above 200 shards. */
+  /**
+   * The node caches the slot owners for 2 s, and sizes and loads for 10 s (longer above 200
+   * shards).
+   */
   'GET api/slots': { readonly reply: Slots };
-  /** Changes every 5 s. The query `?node=ID` selects one node instead of the whole cluster. */
+  /**
+   * The reply gains a sample every 5 s. `?node=ID` selects one node instead of the whole cluster.
+   */
   'GET api/charts': { readonly reply: Charts };
   /** The two key routes only read. They use POST to keep keys out of the logs of proxies. */
   'POST api/keys': { readonly request: KeySearch; readonly reply: KeyPage };
@@ -104,7 +109,7 @@ export interface Problem {
     { readonly kind: 'cluster' } | { readonly kind: 'node' | 'group'; readonly id: number };
   /** The text and the remedy may contain commands in backticks. */
   readonly text: string;
-  /** It is '' if the text already names the remedy. */
+  /** The remedy is empty if `text` already names it. */
   readonly remedy: string;
 }
 
@@ -150,7 +155,7 @@ export type ReplicaRole =
 export interface GroupSummary {
   readonly id: number;
   readonly health: 'healthy' | 'degraded' | 'critical';
-  /** It is set unless the group is healthy, even if `Overview.problems` omits it. */
+  /** The problem of an unhealthy group. It is present even if `Overview.problems` is truncated. */
   readonly problem?: Problem;
   /** The leader's node, or 0 if none is reachable. */
   readonly leader: number;
@@ -225,7 +230,7 @@ export interface Migration {
   readonly limitBytesPerSecond: number;
   readonly hasOwnLimit: boolean;
   readonly sinceMs: number;
-  /** It is 0 while the migration is open. */
+  /** The end time in Unix milliseconds, or 0 while the migration is unfinished. */
   readonly endedMs: number;
   /** Figures from the source's leader, or null if the migration is not running there. */
   readonly live: LiveMigration | null;
@@ -243,7 +248,7 @@ export interface LiveMigration {
   readonly freezes: number;
   readonly freezeMsMedian: number;
   readonly freezeMsP99: number;
-  /** Why the migration is stalled, or ''. */
+  /** The reason why the migration is stalled. It is empty while the migration makes progress. */
   readonly trouble: string;
 }
 
@@ -288,7 +293,7 @@ export interface KeySearch {
 /** At most 100 keys, in the order of their slots. A page can be empty and still have a cursor. */
 export interface KeyPage {
   readonly keys: readonly KeySummary[];
-  /** It is null after the last page. */
+  /** The cursor of the next page, or null after the last page. */
   readonly cursor: Base64 | null;
   /** The share of the slots that the search has covered, from 0 to 1. */
   readonly progress: number;
@@ -375,7 +380,10 @@ export interface Preview {
   /** The first 100 slot moves. `totals` covers all of them. */
   readonly moves: readonly SlotMove[];
   readonly totals: MoveSize & { readonly moves: number };
-  /** Risks that the operator should know about. */
+  /**
+   * One sentence for each risk of the action, such as leaving a shard with fewer than three
+   * replicas.
+   */
   readonly warnings: readonly string[];
   /** For a removal, the id that the operator must type. Otherwise it is null. */
   readonly idToType: string | null;
@@ -383,7 +391,7 @@ export interface Preview {
 
 export interface MoveSize {
   readonly slotCount: number;
-  /** These are null if the source's leader does not answer. */
+  /** The key and byte counts are null if the leader of the source shard does not answer. */
   readonly keys: number | null;
   readonly bytes: number | null;
 }

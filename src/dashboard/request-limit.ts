@@ -1,7 +1,10 @@
 /** Limits the requests of one kind in progress, so that one kind cannot lock out another. */
 import { ApiError } from './api-error.js';
 
-/** Key reads, previews and confirmations each have this limit, because viewers do not share them. */
+/**
+ * The concurrency limit for each of key reads, previews and confirmations. Unlike the other
+ * replies, these cannot be served from a cache.
+ */
 export const unsharedRequestsMax = 8;
 
 export class RequestLimit {

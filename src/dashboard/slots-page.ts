@@ -58,7 +58,8 @@ export class SlotsPage {
     this.lifetimeMs = Math.max(figuresLifetimeMsMin, (1000 * shards.size) / callsPerSecondMax);
     const fresh = await this.status.fetchFigures(snapshot, shards, true);
     for (const [shard, { slots }] of fresh) {
-      // Moving the entry to the end lets the newest answer win for a slot that has migrated.
+      // Two shards may report a slot that has migrated. Later entries of the map win, so the newest
+      // answer moves to the end.
       this.answers.delete(shard);
       this.answers.set(shard, { slots, asOfMs: gatheredAtMs });
     }

@@ -38,7 +38,7 @@ export interface ClientPortOptions {
   readonly status: NodeStatus;
   readonly services: ClientServices;
   readonly adminMethods: AdminMethods;
-  /** The HTTP port. A simulated node has none. */
+  /** The HTTP listener for probes, metrics and the dashboard. Nodes in the simulator have none. */
   readonly http: HttpEndpoint | undefined;
 }
 

@@ -14,7 +14,9 @@ import type { ClusterCheck } from '../transport/handshake.js';
 const conflictReportMs = 30_000;
 
 export class ClusterIdentity implements ClusterCheck {
-  /** The identity in the topology, before that `--expect-cluster`, or else an empty string. */
+  /**
+   * The cluster's identity from the topology. Until one arrives, it is `--expect-cluster` or empty.
+   */
   identity: string;
   private readonly clock: Clock;
   private readonly log: Log;

@@ -127,7 +127,8 @@ async function retryAcrossAddresses<T>(
     } catch (error) {
       const problem = toKvError(error);
       if (problem.code === 'KV_INVALID') throw problem;
-      // A member that asks the node to wait, as before a replacement, is no wrong address.
+      // The time limit exists to detect wrong addresses. A retry delay proves that a member has
+      // answered, so the limit starts again.
       if ((problem.fields.retryAfterMs ?? 0) > 0) deadline = clock.monotonicMs() + joinTimeoutMs;
       if (clock.monotonicMs() > deadline) {
         throw new KvError(

@@ -51,7 +51,7 @@ export class NodeStatus {
   /** This node's share of the machine's memory. */
   private readonly memoryMib: number;
   private readonly memoryWarnings: readonly string[];
-  /** True from a start without replicas until the node has all that its predecessor had, if any. */
+  /** True while a node that started empty may still lack replicas of the node that it replaces. */
   private mayBeRebuilding: boolean;
 
   constructor(components: NodeComponents, listMigrationStats: MigrationStatsSource) {

@@ -29,7 +29,10 @@ const readRetryDelayMs = 50;
  * Shards serve without that group, so its outage must not keep restarted nodes from clients.
  */
 const metadataLeaderWaitMs = 10_000;
-/** The rejections that are about this node. The others say that a stranger has a peer's address. */
+/**
+ * The handshake errors by which a peer rejects this node. The other errors mean that an unexpected
+ * process listens at the peer's address.
+ */
 const rejectionsOfThisNode = new Set(['OTHER_DIRECTORY', 'UNKNOWN_NODE', 'RUNS_TWICE', 'TOO_OLD']);
 
 export class Readiness {

@@ -19,7 +19,7 @@ import { GarbageCollector } from './garbage-collector.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { isInPinTransfer, isServing } from './migration/slot-state.js';
 
-/** A change of leader or a shutdown rejects proposals too, which deserves no warning. */
+/** These rejections are normal during a leader change or a shutdown, so they are not logged. */
 const routineRejections: ReadonlySet<string> = new Set([
   '',
   'notLeader',

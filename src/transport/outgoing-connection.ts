@@ -253,7 +253,7 @@ export class OutgoingConnection {
     });
     socket.on('close', () => {
       cancel();
-      // A peer that no longer answers may have changed its mind.
+      // Forget the rejection of a peer that is now unreachable, or it would keep this node unready.
       if (socket.bytesRead === 0) this.rejection = undefined;
       this.onClose();
     });

@@ -141,7 +141,10 @@ export async function requestJoin(
   return { nodeId, topology: parseTopology(topology?.document ?? '') };
 }
 
-/** Asks all seeds at once. A seed answers for itself, because its name may not resolve yet. */
+/**
+ * Sends Discover to all seeds in parallel. A seed uses its own report directly, because its own
+ * name may not resolve yet.
+ */
 export function askSeeds(
   link: SeedLink,
   seeds: readonly string[],
