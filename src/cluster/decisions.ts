@@ -431,11 +431,14 @@ function buildMetadataFacts(
 ): MetadataFacts {
   const { topology, connections } = facts;
   const voters = topology.metadata.filter(({ replica }) => report?.voters.includes(replica));
+  const isConnected = (node: NodeId): boolean => connections.get(node)?.connected === true;
   return {
     topology,
-    isConnected: (node) => connections.get(node)?.connected === true,
+    isConnected,
     isLeaving: (node) =>
-      node.state === 'draining' || isLost(facts, node) || isCostingTolerance(topology, node),
+      node.state === 'draining' ||
+      isLost(facts, node) ||
+      isCostingTolerance(topology, node, isConnected),
     isVoter: (id) => report === undefined || voters.some(({ node }) => node === id),
   };
 }

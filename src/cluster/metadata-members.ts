@@ -39,9 +39,13 @@ export interface MetadataFacts {
  * it (D101). Five voters of which two are down survive none, while the other three alone survive
  * one. Such a node leaves at once: the metadata is small, so a node that returns is soon added again.
  */
-export function isCostingTolerance(topology: Topology, { state }: NodeRecord): boolean {
-  const { metadata } = topology;
-  const live = metadata.filter(({ node }) => findNode(topology, node)?.state !== 'down').length;
+export function isCostingTolerance(
+  { metadata }: Topology,
+  { state }: NodeRecord,
+  isConnected: MetadataFacts['isConnected'],
+): boolean {
+  // The state does not tell whether a member is live, because a draining node is never marked down.
+  const live = metadata.filter(({ node }) => isConnected(node)).length;
   return state === 'down' && live >= 3 && 2 * (live - 1) <= metadata.length;
 }
 

@@ -277,8 +277,9 @@ export class DecisionWorld {
   private expectSafeMetadata(nodes: readonly number[]): void {
     const present = this.topology.metadata.map(({ node }) => node);
     const shrinks = nodes.length < present.length;
-    // Two failed members of five leave early, because the group would not survive a third (D101).
-    const isFragile = present.length === 5 && present.filter((id) => this.isUp(id)).length === 3;
+    // Failed members leave early if three live ones remain, which alone would survive a further
+    // failure (D101). The group has four members after one of five was removed by force.
+    const isFragile = present.length > 3 && present.filter((id) => this.isUp(id)).length === 3;
     for (const node of present) {
       const awayMs = this.nowMs - (this.stoppedAtMs.get(node) ?? this.nowMs);
       const state = findNode(this.topology, node)?.state;

@@ -146,6 +146,26 @@ const examples: [Happening[], Loss][] = [
     ],
     { kind: 'stop', node: 8, tick: 0 },
   ],
+  // A forced removal left the metadata group with four members, and then one of them went down.
+  [
+    [
+      { tick: 2, event: { kind: 'stop', node: 1 } },
+      { tick: 7, event: { kind: 'start', node: 1 } },
+    ],
+    { kind: 'remove', node: 6, tick: 2 },
+  ],
+  // A draining metadata member counted as live, although its node had stopped.
+  [
+    [
+      { tick: 1, event: { kind: 'stop', node: 6 } },
+      { tick: 6, event: { kind: 'start', node: 6 } },
+      { tick: 1, event: { kind: 'stop', node: 7 } },
+      { tick: 6, event: { kind: 'start', node: 7 } },
+      { tick: 1, event: { kind: 'drain', node: 6 } },
+      { tick: 6, event: { kind: 'undrain', node: 6 } },
+    ],
+    { kind: 'remove', node: 3, tick: 1 },
+  ],
 ];
 
 describe("the metadata leader's decisions in a simulated cluster", function () {
