@@ -21,6 +21,8 @@ const mochaArguments = [
   'node_modules/mocha/bin/mocha.js',
   '--no-config',
   '--exit',
+  '--require',
+  './dist/test/support/property-seed.js',
   '--timeout',
   '30000',
   '--reporter',
