@@ -24,6 +24,7 @@ import { generateLoad } from './bench/load/load-process.js';
 import { largeDataStepNames, measureLargeData } from './bench/large/bulk-steps.js';
 import { median } from './bench/median.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
+import { measureJobQueue } from './bench/compare/job-queue.js';
 import { compareWithRedis } from './bench/compare/redis-comparison.js';
 import {
   compareWithCommit,
@@ -114,6 +115,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
   failover: (options) => withCluster((cluster) => measureRecovery(cluster, options)),
   'catch-up': measureCatchUp,
   viewers: measureViewers,
+  queue: measureJobQueue,
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
 

@@ -1,0 +1,80 @@
+/**
+ * Compares BullMQ's jobs per second on three nodes with a Redis that syncs every write. A job is
+ * added, fetched, completed and removed. The servers take turns, so that both meet the same noise.
+ */
+import { execFile } from 'node:child_process';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { printTable } from '../../../src/cli/output.js';
+import { prepareProgram } from '../../application-programs.js';
+import type { RespServer } from '../load/redis-benchmark.js';
+import { median } from '../median.js';
+import { sumCpuSeconds } from '../process-figures.js';
+import { requirePrograms } from '../required-programs.js';
+import { startQuorateRedis, startRedis } from '../stores/redis-server.js';
+
+const execFileAsync = promisify(execFile);
+const workerCount = 50;
+
+interface QueueOptions {
+  readonly seconds: number;
+  readonly turns: number;
+}
+
+interface Round {
+  readonly jobsPerSecond: number;
+  readonly cpuUsPerJob: number;
+}
+
+async function runRound({ port, pids }: RespServer, duration: number): Promise<Round> {
+  const { command, args, env } = prepareProgram(
+    'queues/bullmq-rate.cjs',
+    `redis://127.0.0.1:${port}/1`,
+    String(workerCount),
+    String(duration),
+  );
+  const cpuBefore = sumCpuSeconds(pids);
+  const { stdout } = await execFileAsync(command, args, { env });
+  const { jobs, seconds } = JSON.parse(stdout) as { jobs: number; seconds: number };
+  return {
+    jobsPerSecond: jobs / seconds,
+    cpuUsPerJob: ((sumCpuSeconds(pids) - cpuBefore) * 1e6) / jobs,
+  };
+}
+
+async function compareServers(
+  servers: ReadonlyMap<string, RespServer>,
+  { seconds, turns }: QueueOptions,
+): Promise<void> {
+  const sides = [...servers].map(([name, server]) => ({ name, server, rounds: [] as Round[] }));
+  // The first round warms up the servers, and does not count.
+  for (const { server } of sides) await runRound(server, seconds);
+  for (let turn = 0; turn < turns; turn++)
+    for (const { server, rounds } of sides) rounds.push(await runRound(server, seconds));
+  const rates = sides.map(({ rounds }) => median(rounds.map((round) => round.jobsPerSecond)));
+  printTable(
+    [`BullMQ, ${workerCount} workers`, 'jobs/s', 'of Redis', 'server CPU us/job'],
+    sides.map(({ name, rounds }, n) => [
+      name,
+      Math.round(rates[n] ?? NaN).toLocaleString('en'),
+      ((rates[n] ?? NaN) / (rates[0] ?? NaN)).toFixed(2),
+      median(rounds.map((round) => round.cpuUsPerJob)).toFixed(0),
+    ]),
+  );
+}
+
+export async function measureJobQueue(options: QueueOptions): Promise<void> {
+  requirePrograms({ 'redis-server': 'redis-server', 'redis-cli': 'redis-tools' });
+  const directory = mkdtempSync(join(tmpdir(), 'quorate-bench-'));
+  const servers = new Map<string, RespServer>();
+  try {
+    servers.set('Redis, appendfsync always', await startRedis(directory));
+    servers.set('Quorate, 3 nodes', await startQuorateRedis(directory, 1));
+    await compareServers(servers, options);
+  } finally {
+    for (const server of servers.values()) await server.stop();
+    rmSync(directory, { recursive: true, force: true });
+  }
+}
