@@ -5,7 +5,7 @@
  * calls the original function. math.random is in lua-library.ts.
  */
 import type { CFunction, LuaMachine } from './lua-machine.js';
-import { LuaError, toInt, toLong } from './lua-values.js';
+import { LuaError, toInt, toLong, toUnsignedLong } from './lua-values.js';
 
 const intMax = 2 ** 31 - 1;
 const unsignedLongMax = 2n ** 64n - 1n;
@@ -157,10 +157,4 @@ function formatLong(
     digits = digits.padStart(width - prefix.length, '0');
   const text = conversion === 'X' ? (prefix + digits).toUpperCase() : prefix + digits;
   return isLeftAligned ? text.padEnd(width) : text.padStart(width);
-}
-
-/** Converts like C's cast to a 64-bit `unsigned long` on x86. */
-function toUnsignedLong(value: number): bigint {
-  if (value >= 2 ** 63) return value < 2 ** 64 ? BigInt(value) : 0n;
-  return BigInt.asUintN(64, toLong(value));
 }

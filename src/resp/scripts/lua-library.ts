@@ -1,11 +1,13 @@
 /**
- * The library functions that Redis adds to Lua and that need no keys: `bit`, `cjson`, SHA-1 and
+ * The library functions that Redis adds to Lua and that need no keys: `bit`, `cjson`, `cmsgpack`, `struct`, SHA-1 and
  * random numbers. These functions run in the Lua thread and never yield, so a script can call them
  * anywhere. A new function needs an entry in `libraryFunctions`. A new library must also be listed
  * in lua-prelude.ts.
  */
 import { createHash } from 'node:crypto';
 import { decodeJson, defaultJsonSettings, encodeJson, type JsonSettings } from './lua-json.js';
+import { packMsgpack, unpackMsgpack } from './lua-msgpack.js';
+import { measureStruct, packStruct, unpackStruct } from './lua-struct.js';
 import { LuaError, toInt, type LuaArguments, type LuaValue } from './lua-values.js';
 
 /**
@@ -143,6 +145,10 @@ const createSettingsFunction =
     return options.map((option, at) => option(args, at + 1, json));
   };
 
+function readOffsetArg(args: LuaArguments, position: number): number {
+  return args.values[position - 1] === undefined ? 0 : toInt(args.number(position));
+}
+
 export const libraryFunctions: Readonly<Record<string, LibraryFunction>> = {
   'redis.sha1hex': redisSha1hex,
   'math.random': mathRandom,
@@ -159,6 +165,14 @@ export const libraryFunctions: Readonly<Record<string, LibraryFunction>> = {
   'bit.arshift': createBitShiftFunction((bits, count) => bits >> count),
   'bit.rol': createBitShiftFunction((bits, count) => (bits << count) | (bits >>> (32 - count))),
   'bit.ror': createBitShiftFunction((bits, count) => (bits >>> count) | (bits << (32 - count))),
+  'struct.pack': packStruct,
+  'struct.unpack': unpackStruct,
+  'struct.size': measureStruct,
+  'cmsgpack.pack': packMsgpack,
+  'cmsgpack.unpack': (args) => unpackMsgpack(args.string(1), 0, 0),
+  'cmsgpack.unpack_one': (args) => unpackMsgpack(args.string(1), 1, readOffsetArg(args, 2)),
+  'cmsgpack.unpack_limit': (args) =>
+    unpackMsgpack(args.string(1), toInt(args.number(2)), readOffsetArg(args, 3)),
   'cjson.encode': (args, { json }) => [encodeJson(checkOneArgument(args).values[0], json)],
   'cjson.decode': (args, { json }) => [decodeJson(checkOneArgument(args).string(1), json)],
   'cjson.encode_sparse_array': createSettingsFunction(

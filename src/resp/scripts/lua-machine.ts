@@ -13,6 +13,7 @@ import {
   isTable,
   LuaError,
   memoryBytesMax,
+  toLuaArray,
   toNumber,
   type LuaTable,
   type LuaValue,
@@ -144,6 +145,7 @@ export class LuaMachine {
   );
   private heapView = Buffer.alloc(0);
   private readonly errorFunctionAddress: number;
+  private readonly unpackFunctionAddress: number;
   private readonly tableFactoryAddress: number;
   private readonly jsonNullAddress: number;
 
@@ -159,6 +161,7 @@ export class LuaMachine {
     module._luaopen_debug(mainState);
     module._lua_settop(mainState, 0);
     this.errorFunctionAddress = this.evaluateAndRetain('return error');
+    this.unpackFunctionAddress = this.evaluateAndRetain('return unpack');
     this.tableFactoryAddress = this.evaluateAndRetain('return function() return {} end');
     this.jsonNullAddress = this.evaluateAndRetain(
       'cjson = { null = newproxy() } return cjson.null',
@@ -289,6 +292,20 @@ export class LuaMachine {
       }
       module._lua_settop(state, -2);
     }
+    return values.length;
+  }
+
+  /** Pushes any number of results of a C function, and returns their number. */
+  pushResults(state: number, values: readonly LuaValue[]): number {
+    if (values.length <= 16) return this.push(state, values);
+    // Lua's `unpack` grows the stack, for which the build exports no function.
+    this.module._lua_settop(state, 0);
+    this.pushTaggedValue(state, luaTypeTags.function, this.unpackFunctionAddress);
+    this.module._lua_call(
+      state,
+      this.push(state, [toLuaArray(values), 1, values.length]),
+      luaMultipleResults,
+    );
     return values.length;
   }
 

@@ -152,6 +152,7 @@ end })
 
 local libraries = {
   bit = bit, cjson = cjson, coroutine = threads, math = math, redis = redis, string = string, table = table,
+  cmsgpack = cmsgpack, struct = struct,
 }
 getmetatable('').__metatable = false
 local realGlobals = _G

@@ -8,6 +8,7 @@ import { install64BitIntegerWrappers } from './lua-integers.js';
 import { jsonDepthMax } from './lua-json.js';
 import { libraryFunctions, LibraryState } from './lua-library.js';
 import { LuaMachine } from './lua-machine.js';
+import { msgpackDepthMax } from './lua-msgpack.js';
 import { sandboxPrelude } from './lua-prelude.js';
 import { isTable, toLuaArray, LuaArguments, LuaError, type LuaValue } from './lua-values.js';
 
@@ -73,8 +74,11 @@ class Interpreter {
     for (const [path, compute] of Object.entries(libraryFunctions)) {
       const name = path.slice(path.indexOf('.') + 1);
       machine.define(path, (stack) => {
-        const args = new LuaArguments(name, machine.readStack(stack, jsonDepthMax));
-        return machine.push(stack, compute(args, this.getCurrentLibraryState()));
+        const args = new LuaArguments(
+          name,
+          machine.readStack(stack, path === 'cmsgpack.pack' ? msgpackDepthMax : jsonDepthMax),
+        );
+        return machine.pushResults(stack, compute(args, this.getCurrentLibraryState()));
       });
     }
     // The prelude fetches each request by calling these functions, instead of receiving it as

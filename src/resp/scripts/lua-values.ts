@@ -26,6 +26,9 @@ export class LuaError extends Error {
  */
 export const memoryBytesMax = 64 * 2 ** 20;
 
+/** The number of values that the Lua stack of a C function can hold (`LUAI_MAXCSTACK`). */
+export const stackSlotsMax = 8000;
+
 export const isTable = (value: LuaValue): value is LuaTable => value instanceof Map;
 
 /** Returns a Lua table that holds the values at the indexes 1, 2 and so on. */
@@ -76,6 +79,12 @@ export function toNumber(value: LuaValue): number | undefined {
  */
 export function toLong(value: number): bigint {
   return Math.abs(value) < 2 ** 63 ? BigInt(Math.trunc(value)) : -(2n ** 63n);
+}
+
+/** Converts like C's cast to a 64-bit `unsigned long` on x86. */
+export function toUnsignedLong(value: number): bigint {
+  if (value >= 2 ** 63) return value < 2 ** 64 ? BigInt(value) : 0n;
+  return BigInt.asUintN(64, toLong(value));
 }
 
 /** Converts like `luaL_checkint` on a 64-bit machine, which keeps the low 32 bits of the `long`. */
