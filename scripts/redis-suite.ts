@@ -53,6 +53,7 @@ const suiteUnits: readonly SuiteUnit[] = [
   // only the EVAL pass, because Quorate lacks FUNCTION.
   { name: 'scripting', checks: 102, edit: { find: 'is_eval {0 1}', replace: 'is_eval {1}' } },
   { name: 'other', checks: 13 },
+  { name: 'slowlog', checks: 9 },
   { name: 'introspection', checks: 27 },
   { name: 'introspection-2', checks: 43 },
 ];

@@ -104,6 +104,14 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [keyScanTests],
   },
   {
+    name: 'user-sees-all-clients',
+    breaks: "An ordinary user lists and closes other users' connections (D120)",
+    file: 'src/resp/connection/login.ts',
+    find: 'owner === access.user',
+    replace: 'owner !== undefined',
+    checks: [tests('resp/commands/client', 'D120')],
+  },
+  {
     name: 'ordered-by-pin',
     breaks: 'Writes to a key on one connection are reordered when the key is pinned (D69)',
     file: 'src/resp/connection/connection.ts',

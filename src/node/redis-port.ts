@@ -5,16 +5,12 @@
  */
 import { KiB, MiB } from '../bytes.js';
 import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
-import { packageVersion } from '../config/package-version.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
-import type { InfoSection } from '../resp/command.js';
 import { KeyCount } from '../resp/commands/server/key-count.js';
-import {
-  buildCommandStatsSection,
-  buildStatsSection,
-} from '../resp/commands/server/server-report.js';
+import { SlowLog } from '../resp/commands/server/slow-log.js';
+import { ClientRegistry } from '../resp/connection/client-registry.js';
 import { ConfigParameters } from '../resp/commands/server/config-parameters.js';
 import { RespListener, type RespListenerOptions } from '../resp/connection/resp-listener.js';
 import { ScanCursors } from '../resp/commands/generic/scan-cursors.js';
@@ -22,6 +18,7 @@ import { Store } from '../resp/execution/store.js';
 import type { ClientServices } from './client-services.js';
 import { resolveListenAddress } from './infrastructure.js';
 import type { NodeComponents } from './components.js';
+import { RedisInfo } from './redis-info.js';
 import { messageOf } from '../errors.js';
 import type { Cancel } from '../observe/clock.js';
 
@@ -67,7 +64,9 @@ export class RedisPorts {
   private readonly commandContext: RespListenerOptions['context'];
   private plainListener: RespListener | undefined;
   private clusterListener: RespListener | undefined;
-  private readonly startedMs: number;
+  private readonly info: RedisInfo;
+  private readonly clients = new ClientRegistry();
+  private readonly slowLog: SlowLog;
   private isOpen = false;
   private stopPermissionChecks: Cancel = () => undefined;
   /** The attempt to open the Redis Cluster port, which is made only once. */
@@ -79,7 +78,9 @@ export class RedisPorts {
     const { dispatch, limits, deadlines } = services;
     const { config, clock } = components;
     const { meters, host } = components.infrastructure;
-    this.startedMs = clock.monotonicMs();
+    const parameters = new ConfigParameters();
+    this.slowLog = new SlowLog(parameters);
+    this.info = new RedisInfo(clock, meters.commandCounts, components.infrastructure.node);
     this.commandContext = {
       store: new Store({
         dispatch,
@@ -90,7 +91,7 @@ export class RedisPorts {
       }),
       broker: services.messages,
       scanCursors: new ScanCursors(),
-      parameters: new ConfigParameters(),
+      parameters,
       accessControl: components.accessControl,
       isOnWallClock: (slot) => services.isOnWallClock(slot),
       isFlushEnabled: config.redisFlush,
@@ -102,9 +103,9 @@ export class RedisPorts {
         meters.commandCounts.addMalformed(name);
       },
       resetStats: () => {
-        meters.commandCounts.reset();
+        this.info.reset();
       },
-      info: () => this.buildInfoSections(),
+      info: () => this.info.buildSections(),
     };
   }
 
@@ -123,6 +124,7 @@ export class RedisPorts {
     this.stopPermissionChecks = this.options.components.clock.every(
       permissionCheckIntervalMs,
       () => {
+        this.info.sampleRate();
         if (!this.options.components.accessControl.isEnabled) return;
         this.plainListener?.recheckPermissions();
         this.clusterListener?.recheckPermissions();
@@ -149,32 +151,6 @@ export class RedisPorts {
     this.stopPermissionChecks();
     await this.clusterPortOpening;
     await Promise.all([this.plainListener?.close(), this.clusterListener?.close()]);
-  }
-
-  private buildInfoSections(): Readonly<Record<string, InfoSection>> {
-    const { user, system } = process.cpuUsage();
-    const { clock, infrastructure } = this.options.components;
-    const figures = [...infrastructure.meters.commandCounts.stats()];
-    const uptimeSeconds = Math.floor((clock.monotonicMs() - this.startedMs) / 1000);
-    const rss = process.memoryUsage.rss();
-    return {
-      Server: {
-        quorate_version: packageVersion,
-        quorate_node: infrastructure.node,
-        process_id: process.pid,
-        uptime_in_seconds: uptimeSeconds,
-        uptime_in_days: Math.floor(uptimeSeconds / 86_400),
-      },
-      Memory: {
-        used_memory: rss,
-        used_memory_rss: rss,
-        maxmemory: 0,
-        maxmemory_policy: 'noeviction',
-      },
-      CPU: { used_cpu_sys: system / 1e6, used_cpu_user: user / 1e6 },
-      Stats: buildStatsSection(figures),
-      Commandstats: buildCommandStatsSection(figures),
-    };
   }
 
   private async openClusterPort(isStarting: boolean): Promise<void> {
@@ -285,6 +261,8 @@ export class RedisPorts {
       },
       allUnreadBytesMax: unreadReplyBytesTotalMax,
       context: { ...this.commandContext, ...context, keyCount },
+      clients: this.clients,
+      slowLog: this.slowLog,
       connectionsMax,
       budget: this.options.components.infrastructure.budget,
     });

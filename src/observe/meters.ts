@@ -109,9 +109,9 @@ export class Meters {
 
   /**
    * Starts timing a Redis command. Call the returned function with the error code of the reply, or
-   * '' on success.
+   * '' on success. It returns the duration in milliseconds.
    */
-  startRedisCommand(command: string, isBlocking = false): (error: string) => void {
+  startRedisCommand(command: string, isBlocking = false): (error: string) => number {
     const startMs = this.clock.monotonicMs();
     return (error) => {
       const seconds = (this.clock.monotonicMs() - startMs) / 1000;
@@ -121,6 +121,7 @@ export class Meters {
       // that a blocking command waits for data is not a latency.
       if (!isBlocking && error !== 'MOVED' && error !== 'ASK')
         this.activity.redis.add(seconds * 1000, 1, error === '' ? 0 : 1);
+      return seconds * 1000;
     };
   }
 

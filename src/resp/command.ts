@@ -4,6 +4,7 @@
  * Every property of a command is a field of its definition, so no other file keeps a list of command names. For example,
  * `define.write('hdel', -3, hdel, { permission: 'write', needsDiskSpace: false })` is all that the server knows about HDEL.
  */
+import type { Socket } from 'node:net';
 import type { AccessControl } from '../auth/access.js';
 import type { WriteOperation } from '../shard/apply/command.js';
 import type { TransactionKeyspace } from '../shard/values/keyspace.js';
@@ -12,6 +13,9 @@ import type { Reply, RespVersion } from './protocol/reply.js';
 import type { KeyCount } from './commands/server/key-count.js';
 import type { Subscriptions } from './pubsub/subscriptions.js';
 import type { PubSubBroker } from './pubsub/broker.js';
+import type { ClientDetails, ClientRegistry } from './connection/client-registry.js';
+import type { ReplyMode } from './connection/reply-mode.js';
+import type { SlowLog } from './commands/server/slow-log.js';
 import type { Login } from './connection/login.js';
 import type { ConfigParameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
@@ -24,6 +28,8 @@ export type InfoSection = Readonly<Record<string, string | number>>;
 
 /** The MULTI and WATCH state of a connection. */
 export interface TransactionState {
+  /** The commands that are queued since MULTI, or undefined outside a transaction. */
+  readonly queueSize: { readonly commands: number; readonly bytes: number } | undefined;
   /** Handles MULTI, which starts queueing commands. */
   begin(): Reply;
   discard(): Reply;
@@ -47,6 +53,9 @@ export interface ClientState {
   isClosing: boolean;
   readonly transaction: TransactionState;
   readonly login: Login;
+  readonly socket: Socket;
+  readonly replyMode: ReplyMode;
+  readonly details: ClientDetails;
   /**
    * Aborts when the current blocking command must end, because of CLIENT UNBLOCK or a disconnect.
    */
@@ -79,16 +88,14 @@ export interface CommandContext {
   readonly keyCount?: KeyCount;
   /** Returns the wall-clock time in Unix milliseconds. */
   readonly wallMs: () => number;
-  /**
-   * Implements CLIENT UNBLOCK: ends the blocking command of the client with the given id. Resolves
-   * to true if that client received `reply`.
-   */
-  readonly unblock?: (client: number, reply: Reply) => Promise<boolean> | boolean;
+  /** The connections of this node. */
+  readonly clients: ClientRegistry;
+  readonly slowLog: SlowLog;
   /**
    * Called when a command starts. The returned function is called with the command's error code, or
-   * with '' on success.
+   * with '' on success, and returns the command's duration in milliseconds.
    */
-  readonly onCommand?: (name: string, isBlocking: boolean) => (error: string) => void;
+  readonly onCommand?: (name: string, isBlocking: boolean) => (error: string) => number;
   /** Called when a command is rejected for having the wrong number of arguments. */
   readonly onArityError?: (name: string) => void;
   /** Resets the command statistics that INFO reports. */
@@ -161,6 +168,13 @@ export type CommandPermission =
   | 'readPrefix'
   | 'publish';
 
+/** A subcommand of a container command, such as the LIST of CLIENT LIST. */
+export interface Subcommand {
+  /** The length of argv, including both names. A negative arity -n means at least n. */
+  readonly arity: number;
+  readonly forbiddenInMulti?: boolean;
+}
+
 interface CommandDefinition {
   /** The command's name in lower case. */
   readonly name: string;
@@ -178,6 +192,10 @@ interface CommandDefinition {
   /** Finds the keys of a command whose key positions depend on its arguments. This function overrides `keys`. */
   readonly findKeys: ((argv: Argv) => readonly Buffer[]) | undefined;
   readonly permission: CommandPermission;
+  /** The subcommands of a container command, by their names in lower case. */
+  readonly subcommands: ReadonlyMap<string, Subcommand> | undefined;
+  /** Returns true for an argument that may be a password, which the slow log must not keep. */
+  readonly isSecretArgument: ((argv: Argv, index: number) => boolean) | undefined;
   /** The subcommands, in lower case, that need a different permission than the command itself. */
   readonly subcommandPermissions: ReadonlyMap<string, CommandPermission> | undefined;
   /**
@@ -290,8 +308,19 @@ export const firstTwoKeys = [1, 2, 1] as const;
 export const allKeys = [1, -1, 1] as const;
 export const allKeysButLast = [1, -2, 1] as const;
 
-export function matchesArity({ arity }: Command, { length }: Argv): boolean {
+export function matchesArity({ arity }: Subcommand, { length }: Pick<Argv, 'length'>): boolean {
   return arity > 0 ? length === arity : length >= -arity;
+}
+
+/** Returns the word after a command's name in lower case, which may name a subcommand. */
+export const parseSubcommandName = (argv: Argv): string =>
+  argv[1]?.toString('latin1').toLowerCase() ?? '';
+
+/** Returns the name of a command with that of its subcommand, if any, as in `client|list`. */
+export function formatFullName({ name, subcommands }: Command, argv: Argv): string {
+  if (subcommands === undefined) return name;
+  const subcommand = parseSubcommandName(argv);
+  return subcommands.has(subcommand) ? `${name}|${subcommand}` : name;
 }
 
 /** Returns the keys in a command's argv. */

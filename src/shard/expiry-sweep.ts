@@ -9,6 +9,7 @@
  */
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Cancel, Clock } from '../observe/clock.js';
+import { keyspaceCounts } from '../observe/keyspace-counts.js';
 import type { Log } from '../observe/log.js';
 import { timeSlice, type Pause } from '../observe/time-slice.js';
 import type { Slot } from '../slots/slot.js';
@@ -215,6 +216,7 @@ export class ExpirySweep {
       for (const { slot, dueMs } of batch.due) machine.dueTimes.lowerTo(slot as Slot, dueMs);
       return false;
     }
+    keyspaceCounts.expired += batch.due.filter(({ kind }) => kind === 'key').length;
     const hasBacklog = batch.isFull || batch.hasUnreadRecords;
     if (!hasBacklog) this.oldestDueMs = Number.POSITIVE_INFINITY;
     return hasBacklog;

@@ -201,6 +201,7 @@ export const clusterCommands: readonly NodeCommand[] = [
   define.node('cluster', -2, clusterCommand, {
     flags: [],
     permission: 'user',
+    subcommands: new Map([...subcommands].map(([name, { argCount }]) => [name, { arity: argCount + 2 }])),
     subcommandPermissions: new Map([
       ['getkeysinslot', 'readAll'],
       ['countkeysinslot', 'readAll'],

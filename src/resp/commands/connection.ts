@@ -1,5 +1,5 @@
 /** The connection commands, such as HELLO, AUTH, CLIENT and PING. */
-import { parseIntegerArg, toUpperCase, arityError } from '../protocol/arguments.js';
+import { arityError } from '../protocol/arguments.js';
 import {
   CommandError,
   type ClientState,
@@ -7,8 +7,9 @@ import {
   type NodeCommand,
   type NodeHandler,
 } from '../command.js';
+import { clientCommand, parseClientName } from './client.js';
 import { redisVersion } from './server/server-report.js';
-import { array, bulk, error, integer, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
+import { array, bulk, error, integer, ok, type Reply } from '../protocol/reply.js';
 import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('connection');
@@ -19,7 +20,7 @@ function hello(args: readonly Buffer[], { client, cluster }: CommandContext): Re
     return error('NOPROTO unsupported protocol version');
   for (let index = 0; index < options.length; index++) {
     if (options[index] === 'SETNAME' && index + 1 < options.length)
-      client.name = args[++index + 1]?.toString('utf8') ?? '';
+      client.name = parseClientName(args[++index + 1]);
     else if (options[index] === 'AUTH' && index + 2 < options.length) {
       const reply = auth(args.slice(index + 2, index + 4), { client });
       if (reply.kind === 'error') return reply;
@@ -77,56 +78,6 @@ function isAuthenticated({ login }: ClientState): boolean {
   }
 }
 
-/**
- * Handles CLIENT UNBLOCK, which ends another client's blocking command with a timeout reply or an
- * error.
- */
-async function clientUnblock(
-  [id, arg]: readonly Buffer[],
-  { unblock }: CommandContext,
-): Promise<Reply> {
-  const clientId = parseIntegerArg(id);
-  const reason = arg === undefined ? 'TIMEOUT' : toUpperCase(arg);
-  if (reason !== 'TIMEOUT' && reason !== 'ERROR')
-    throw new CommandError('ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR');
-  const reply =
-    reason === 'ERROR' ? error('UNBLOCKED client unblocked via CLIENT UNBLOCK') : nilArray;
-  return integer((await unblock?.(clientId, reply)) === true ? 1 : 0);
-}
-
-function clientCommand(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
-  const { client } = context;
-  const [subcommand = '', clientName = Buffer.alloc(0)] = args;
-  switch (subcommand.toString('latin1').toUpperCase()) {
-    case 'ID':
-      return integer(client.id);
-    case 'GETNAME':
-      return client.name === '' ? nil : bulk(client.name);
-    case 'SETNAME':
-      if (/[^!-~]/.test(clientName.toString('latin1')))
-        throw new CommandError(
-          'ERR Client names cannot contain spaces, newlines or special characters.',
-        );
-      client.name = clientName.toString('latin1');
-      return ok;
-    case 'SETINFO':
-    case 'NO-EVICT':
-    case 'NO-TOUCH':
-      return ok;
-    case 'UNBLOCK':
-      return clientUnblock(args.slice(1), context);
-    case 'INFO':
-      return bulk(formatClientInfo(client));
-    default:
-      throw new CommandError(
-        `ERR unknown subcommand '${subcommand.toString('latin1').slice(0, 128)}'. Try CLIENT ID, GETNAME, SETNAME, UNBLOCK or INFO.`,
-      );
-  }
-}
-
-const formatClientInfo = ({ id, name, version }: ClientState): string =>
-  `id=${id} name=${name} db=0 resp=${version}`;
-
 function ping(args: readonly Buffer[], { client }: CommandContext): Reply {
   const reply = pingInScript(args);
   const isSubscribed = client.version === 2 && client.subscriptions.isActive;
@@ -156,6 +107,8 @@ const reset: NodeHandler = (_, { client }) => {
   client.version = 2;
   client.name = '';
   client.readsReplicas = false;
+  client.replyMode.set('on');
+  client.details.isNoEvict = false;
   client.login.logOut();
   return { kind: 'status', text: 'RESET' };
 };
@@ -167,15 +120,14 @@ export const connectionCommands: readonly NodeCommand[] = [
     executeInScript: pingInScript,
   }),
   define.node('echo', 2, echo, { permission: 'user' }),
-  define.node('hello', -1, hello, { permission: 'open', forbiddenInScripts: true }),
-  define.node('client', -2, clientCommand, {
-    permission: 'user',
-    // CLIENT UNBLOCK needs the operator permission, because it interrupts another client's command.
-    subcommandPermissions: new Map([['unblock', 'operate']]),
+  define.node('hello', -1, hello, {
+    permission: 'open',
     forbiddenInScripts: true,
+    isSecretArgument: (_, index) => index > 1,
   }),
+  clientCommand,
   define.node('select', 2, select, { permission: 'user' }),
-  define.node('auth', -2, auth, { permission: 'open', forbiddenInScripts: true }),
+  define.node('auth', -2, auth, { permission: 'open', forbiddenInScripts: true, isSecretArgument: (_, index) => index > 0 }),
   define.node('quit', -1, quit, {
     permission: 'open',
     bypassesMulti: true,

@@ -15,6 +15,7 @@ import {
   emptyBuffer,
   type CommandOptions,
 } from './support/command-builder.js';
+import { listSubcommands } from './support/subcommands.js';
 
 const define = createCommandBuilder('pubsub');
 
@@ -106,5 +107,5 @@ export const pubSubCommands: readonly NodeCommand[] = [
   define.node('sunsubscribe', -1, createUnsubscribeHandler('shard'), unsubscribeOptions),
   define.node('publish', 3, publish, { permission: 'publish', publishes: true }),
   define.node('spublish', 3, spublish, { permission: 'publish', publishes: true }),
-  define.node('pubsub', -2, pubsub, { permission: 'readPrefix', findPrefixes: findPubSubPrefixes }),
+  define.node('pubsub', -2, pubsub, { permission: 'readPrefix', findPrefixes: findPubSubPrefixes, subcommands: listSubcommands({ channels: -2, shardchannels: -2, numsub: -2, shardnumsub: -2, numpat: 2 }) }),
 ];

@@ -14,6 +14,7 @@ import {
   arityError,
 } from '../protocol/arguments.js';
 import { CommandError, noKeys, type Command, type SlotHandler } from '../command.js';
+import { listSubcommands } from './support/subcommands.js';
 import { createCommandBuilder, emptyBuffer } from './support/command-builder.js';
 import { array, bulk, integer, ok, type Reply } from '../protocol/reply.js';
 import { sha1hex } from '../scripts/lua-library.js';
@@ -171,11 +172,12 @@ export function createScriptingCommands(
     define.read('script', -2, scriptCommand, {
       keys: noKeys,
       permission: 'user',
+      subcommands: listSubcommands({ load: 3, exists: -3, flush: -2 }),
       // SCRIPT FLUSH needs write permission on all keys, because it removes the cached scripts of
       // all users.
       subcommandPermissions: new Map([['flush', 'writeAll']]),
       forbiddenInScripts: true,
     }),
-    define.node('function', -2, functionCommand, { forbiddenInScripts: true }),
+    define.node('function', -2, functionCommand, { forbiddenInScripts: true, subcommands: listSubcommands({ flush: -2 }) }),
   ];
 }

@@ -9,14 +9,11 @@
 import type { Socket } from 'node:net';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { AdmissionControl } from './admission.js';
-import {
-  CommandReader,
-  type ParsedCommand,
-  type ReaderLimits,
-} from '../protocol/command-reader.js';
+import { CommandReader, type ParsedCommand } from '../protocol/command-reader.js';
 import { findPermissionDenial } from '../execution/permissions.js';
 import {
   extractKeys,
+  formatFullName,
   matchesArity,
   type Argv,
   type ClientState,
@@ -31,43 +28,21 @@ import {
 } from '../command-table.js';
 import { dispatchCommand, dispatchCommandAsync } from '../execution/dispatch.js';
 import { connectionClosedReply } from '../protocol/errors.js';
+import {
+  createClientDetails,
+  type ClientBuffers,
+  type ClientDetails,
+  type ConnectedClient,
+} from './client-registry.js';
 import { CommandBatch } from './command-batch.js';
+import { blockedInputBytesMax, preAuthParseChunkBytes, queuedRepliesPerKey, stallTimeoutMs, subscriberBufferBytesMin, type ConnectionLimits } from './limits.js';
 import { Login } from './login.js';
+import { ReplyMode } from './reply-mode.js';
 import { Subscriptions } from '../pubsub/subscriptions.js';
 import { encodeReply, error, getErrorCode, noReply, type Reply } from '../protocol/reply.js';
 import { publishSlot, PerSlotCommandOrder } from './slot-order.js';
 import { Transaction } from './transaction.js';
 
-export interface ConnectionLimits extends ReaderLimits {
-  /**
-   * Limits the total number of keys of the commands in flight, because each key may add a value to
-   * a reply.
-   */
-  readonly keysInFlightMax: number;
-  /** No further command starts while the client has more than this many bytes of unread replies. */
-  readonly unreadBytesMax: number;
-  /** Overrides the default timeout for a stalled client. */
-  readonly stallTimeoutMs?: number;
-}
-
-/**
- * The capacity of the reply queue, as a multiple of `keysInFlightMax`. The queue needs the extra
- * room because finished replies wait in it for earlier ones.
- */
-const queuedRepliesPerKey = 8;
-/** A client that sends more than this many bytes while it is blocked is disconnected. */
-const blockedInputBytesMax = 1024 * 1024;
-/**
- * The lowest limit on a subscriber's unread bytes, however many clients share the port's output
- * limit. Another node can relay this many bytes of pub/sub messages at once.
- */
-const subscriberBufferBytesMin = 2 * 1024 * 1024;
-/**
- * A client is disconnected after this time if it reads no replies, stalls within a command, or
- * keeps a half-closed connection open.
- */
-const stallTimeoutMs = 30_000;
-const preAuthParseChunkBytes = 2048;
 /**
  * An HTTP request parses as commands with these names. Such a command closes the connection, so
  * that a web page cannot make a browser send writes to a port that needs no password.
@@ -92,7 +67,7 @@ interface BlockingCommand {
   onReply?: (reply: Reply) => void;
 }
 
-export class RespConnection implements ClientState {
+export class RespConnection implements ConnectedClient {
   readonly id: number;
   version: ClientState['version'] = 2;
   name = '';
@@ -110,7 +85,9 @@ export class RespConnection implements ClientState {
   readonly transaction: Transaction;
   readonly login: Login;
   readonly subscriptions: Subscriptions;
-  private readonly socket: Socket;
+  readonly replyMode = new ReplyMode();
+  readonly details: ClientDetails;
+  readonly socket: Socket;
   private readonly context: CommandContext;
   private readonly limits: ConnectionLimits;
   private readonly reader: CommandReader;
@@ -158,6 +135,7 @@ export class RespConnection implements ClientState {
     // its own V8 hidden class.
     this.context = { client: this, ...context };
     this.limits = limits;
+    this.details = createClientDetails(context.store.monotonicMs());
     this.reader = new CommandReader(limits);
     this.transaction = new Transaction(limits.commandBytesMax);
     this.login = new Login(context.accessControl, socket);
@@ -219,6 +197,14 @@ export class RespConnection implements ClientState {
   private startStallTimer(): void {
     if (this.isWaitingForClient && !this.socket.timeout)
       this.socket.setTimeout(this.limits.stallTimeoutMs ?? stallTimeoutMs);
+  }
+
+  get buffers(): ClientBuffers {
+    return {
+      inputBytes: this.reader.chargedBytes,
+      replies: this.replyQueue.length,
+      replyBytes: this.queuedReplyBytes + this.socket.writableLength,
+    };
   }
 
   get isBlocked(): boolean {
@@ -300,6 +286,7 @@ export class RespConnection implements ClientState {
       this.socket.destroy();
       return;
     }
+    this.details.lastInputAtMs = this.context.store.monotonicMs();
     // One socket read can hold 30,000 commands. An unauthenticated client's input is parsed in
     // small chunks, so that parsing stops at the admission limit.
     let rest = chunk;
@@ -326,6 +313,7 @@ export class RespConnection implements ClientState {
     while (!this.isAtCapacity()) {
       const parsed = this.commandQueue.shift();
       if (parsed === undefined) break;
+      this.replyMode.beginCommand();
       if (this.isAwaitingAdmission) this.closeWithError(this.admission.checkCommand(parsed));
       if (!this.isClosing) this.handleCommand(parsed);
     }
@@ -370,6 +358,7 @@ export class RespConnection implements ClientState {
     const { argv } = parsed;
     const name = parseCommandName(argv[0]);
     const command = commands.get(name);
+    this.details.lastCommand = command === undefined ? 'NULL' : formatFullName(command, argv);
     if (httpRequestMarkers.has(name)) {
       this.isClosing = true;
       this.queueReply(error('ERR this port is for Redis clients, not for HTTP'));
@@ -425,9 +414,15 @@ export class RespConnection implements ClientState {
     this.keysInFlight += weight;
     const inFlight = this.commandOrder.beginCommand(slots);
     const recordResult = this.context.onCommand?.(command.name, isBlocked);
+    const { user } = this.login;
     const done = (answer: Reply): void => {
-      recordResult?.(getErrorCode(answer));
-      pending.reply = encodeReply(answer, version);
+      const { slowLog, wallMs } = this.context;
+      const durationMs = recordResult?.(this.countError(answer)) ?? 0;
+      // The time that a blocking command waits for data is not a latency.
+      if (slowLog.isSlow(durationMs) && !isBlocked)
+        slowLog.add({ command, argv, client: this, user, durationMs, wallMs: wallMs() });
+      // As in Redis, CLIENT REPLY does not silence the confirmations of subscriptions.
+      pending.reply = encodeReply(isMuted && answer.kind !== 'several' ? noReply : answer, version);
       this.queuedReplyBytes += pending.reply.length;
       this.keysInFlight -= weight;
       if (isBlocked) this.markUnblocked(answer);
@@ -440,9 +435,16 @@ export class RespConnection implements ClientState {
     if (earlier.length === 0 && !this.socket.destroyed)
       dispatchCommand(command, argv, this.context, done);
     else void this.executeAfter(earlier, slots, command, argv).then(done);
-    // The protocol version is read after the dispatch, so that HELLO's own reply uses the version
-    // that HELLO has just set.
+    // These are read after the dispatch, because HELLO and CLIENT REPLY affect their own replies.
     const { version } = this;
+    const { isMuted } = this.replyMode;
+  }
+
+  /** Counts the reply if it is an error. Returns its error code, or ''. */
+  private countError(reply: Reply): string {
+    const code = getErrorCode(reply);
+    if (code !== '') this.context.clients.countErrorReply(code);
+    return code;
   }
 
   private markBlocked(command: Command, argv: readonly Buffer[]): void {
@@ -514,7 +516,8 @@ export class RespConnection implements ClientState {
   }
 
   private queueReply(reply: Reply): void {
-    const bytes = encodeReply(reply, this.version);
+    this.countError(reply);
+    const bytes = encodeReply(this.replyMode.isMuted ? noReply : reply, this.version);
     this.queuedReplyBytes += bytes.length;
     this.replyQueue.push({ reply: bytes });
     this.scheduleFlush();

@@ -8,7 +8,7 @@ import { toKvError } from '../../wire/status.js';
 import type { Socket } from 'node:net';
 
 /** Clients that are configured with only a password send this user name. */
-const defaultUserName = 'default';
+export const defaultUserName = 'default';
 
 export class Login {
   /**
@@ -16,6 +16,11 @@ export class Login {
    * can present a renewed certificate.
    */
   hasCertificateExpired = false;
+  /**
+   * The user of the latest successful authentication. It is undefined before that, for a node
+   * certificate, and while access control is off.
+   */
+  user: string | undefined;
   private readonly accessControl: AccessControl | undefined;
   private readonly socket: Socket;
   private caller: Caller | undefined;
@@ -43,7 +48,9 @@ export class Login {
     if (accessControl?.isEnabled !== true) return undefined;
     this.hasCertificateExpired = false;
     try {
-      return this.getCaller(accessControl).access(this.token);
+      const access = this.getCaller(accessControl).access(this.token);
+      this.user = access?.user;
+      return access;
     } catch (error) {
       this.hasCertificateExpired = error instanceof CertificateExpired;
       throw error;
@@ -67,7 +74,7 @@ export class Login {
    * not belong to this user.
    */
   authenticate(user: string, token: string): boolean {
-    const previousToken = this.token;
+    const previous = [this.token, this.user] as const;
     let isValid = false;
     this.token = token;
     try {
@@ -76,13 +83,23 @@ export class Login {
     } catch (error) {
       if (toKvError(error).code !== 'KV_UNAUTHENTICATED') throw error;
     } finally {
-      if (!isValid) this.token = previousToken;
+      if (!isValid) [this.token, this.user] = previous;
     }
     return isValid;
   }
 
   logOut(): void {
     this.token = undefined;
+    this.user = undefined;
+  }
+
+  /**
+   * Returns a test of whether this client may see a user's connections and slow commands. Operators
+   * see those of all users, and others only their own (rule D120).
+   */
+  createOwnerFilter(): (owner: string | undefined) => boolean {
+    const access = this.getPermissions();
+    return (owner) => access === undefined || access.has('operate') || owner === access.user;
   }
 
   get userName(): string {

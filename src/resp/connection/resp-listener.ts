@@ -7,14 +7,20 @@ import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { formatAddress, type Address } from '../../config/address.js';
 import type { CommandContext } from '../command.js';
-import { RespConnection, type ConnectionLimits } from './connection.js';
+import { SlowLog } from '../commands/server/slow-log.js';
+import { ClientRegistry } from './client-registry.js';
+import { RespConnection } from './connection.js';
+import type { ConnectionLimits } from './limits.js';
 import { systemClock } from '../../observe/clock.js';
 import { AcceptBatch } from '../../wire/accept-batch.js';
 import { withSharedReadBuffer } from '../../wire/shared-reads.js';
 
 export interface RespListenerOptions {
   readonly address: Address;
-  readonly context: Omit<CommandContext, 'client'>;
+  readonly context: Omit<CommandContext, 'client' | 'clients' | 'slowLog'>;
+  /** The registry and the slow log that the ports of a node share. By default, the port has its own. */
+  readonly clients?: ClientRegistry;
+  readonly slowLog?: SlowLog;
   readonly limits: ConnectionLimits;
   /** The most authenticated connections that the port accepts. */
   readonly connectionsMax?: number;
@@ -54,13 +60,14 @@ export class RespListener {
 
   private constructor({
     context,
+    clients = new ClientRegistry(),
+    slowLog = new SlowLog(context.parameters),
     limits,
     connectionsMax = Infinity,
     allUnreadBytesMax = Infinity,
     tls,
     budget,
   }: RespListenerOptions) {
-    let id = 0;
     const admitted = new Set<Socket>();
     const sharedLimits: ConnectionLimits = {
       ...limits,
@@ -68,21 +75,7 @@ export class RespListener {
         return Math.min(limits.unreadBytesMax, allUnreadBytesMax / admitted.size);
       },
     };
-    const info = (): ReturnType<CommandContext['info']> => {
-      const sections = context.info();
-      return {
-        ...sections,
-        Stats: { total_connections_received: id, ...sections['Stats'] },
-        Clients: {
-          connected_clients: this.open.size,
-          blocked_clients: [...this.open.values()].filter(({ isBlocked }) => isBlocked).length,
-        },
-      };
-    };
-    const unblock: CommandContext['unblock'] = (client, reply) =>
-      [...this.open.values()].find((connection) => connection.id === client)?.unblock(reply) ??
-      false;
-    const options = { context: { ...context, info, unblock }, limits: sharedLimits };
+    const options = { context: { ...context, clients, slowLog }, limits: sharedLimits };
     const batch = new AcceptBatch(systemClock);
     const server = createServer(socketOptions, (accepted) => {
       const socket = withSharedReadBuffer(accepted);
@@ -98,9 +91,11 @@ export class RespListener {
         const hasCapacity =
           admitted.size < connectionsMax && budget?.admit(socket, 'client') !== false;
         if (hasCapacity) admitted.add(socket);
+        else clients.countRejection();
         return hasCapacity;
       };
-      this.open.set(socket, new RespConnection(socket, ++id, { ...options, tryAdmit }));
+      const create = (id: number): RespConnection => new RespConnection(socket, id, { ...options, tryAdmit });
+      this.open.set(socket, clients.add(socket, create));
       socket.on('close', () => {
         this.open.delete(socket);
         admitted.delete(socket);

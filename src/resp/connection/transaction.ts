@@ -12,6 +12,7 @@ import { toMapKey } from '../../shard/values/packed.js';
 import { findPermissionDenial } from '../execution/permissions.js';
 import {
   extractKeys,
+  parseSubcommandName,
   type Argv,
   type Command,
   type CommandContext,
@@ -72,6 +73,10 @@ export class Transaction implements TransactionState {
 
   constructor(bytesMax: number) {
     this.queuedBytesMax = bytesMax;
+  }
+
+  get queueSize(): TransactionState['queueSize'] {
+    return this.queuedCommands && { commands: this.queuedCommands.length, bytes: this.queuedBytes };
   }
 
   begin(): Reply {
@@ -149,7 +154,8 @@ export class Transaction implements TransactionState {
       return redirection;
     }
     const bytes = argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    if (command.kind === 'node' && !command.flags.includes('fast'))
+    const isForbidden = command.subcommands?.get(parseSubcommandName(argv))?.forbiddenInMulti;
+    if (isForbidden === true || (command.kind === 'node' && !command.flags.includes('fast')))
       return this.rejectCommand(command.name, 'ERR Command not allowed inside a transaction');
     if (queued.length >= queuedCommandsMax)
       return this.rejectCommand(

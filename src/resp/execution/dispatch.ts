@@ -10,6 +10,7 @@
  * The dispatcher uses callbacks, so that the fast paths allocate no promise per command.
  */
 import { KvError } from '../../errors.js';
+import { countLookup } from '../../observe/keyspace-counts.js';
 import type { WriteOperation } from '../../shard/apply/command.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
@@ -125,10 +126,13 @@ async function executeOnLeader(argv: Argv, { store, client }: CommandContext): P
 
 function executePointRead(argv: Argv, context: CommandContext, done: ResultCallback): void {
   context.store.read(argv[1] ?? emptyBuffer, (entry) => {
-    if (entry === undefined || entry instanceof KvError) done(entry ?? nil);
+    if (entry instanceof KvError) done(entry);
     // Only the leader can decide whether a key with a TTL has expired by now.
-    else if (entry.expiresAtMs > 0) forwardResult(executeOnLeader(argv, context), done);
-    else done(bulk(entry.value));
+    else if (entry !== undefined && entry.expiresAtMs > 0) forwardResult(executeOnLeader(argv, context), done);
+    else {
+ countLookup(entry !== undefined);
+ done(entry === undefined ? nil : bulk(entry.value));
+}
   });
 }
 

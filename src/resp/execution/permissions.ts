@@ -4,7 +4,7 @@
  */
 import type { UserPermissions } from '../../auth/access.js';
 import { toKvError } from '../../wire/status.js';
-import { extractKeys, type Argv, type Command, type CommandPermission } from '../command.js';
+import { extractKeys, parseSubcommandName, type Argv, type Command, type CommandPermission } from '../command.js';
 import { kvErrorToReply } from '../protocol/errors.js';
 import type { Login } from '../connection/login.js';
 
@@ -27,7 +27,7 @@ function resolvePermission(command: Command, argv: Argv): CommandPermission {
     argv.slice(revealingOptionsIndex).some(isRevealingOption)
   )
     return 'readWrite';
-  return subcommandPermissions?.get(argv[1]?.toString('latin1').toLowerCase() ?? '') ?? permission;
+  return subcommandPermissions?.get(parseSubcommandName(argv)) ?? permission;
 }
 
 function isRevealingOption(arg: Buffer): boolean {

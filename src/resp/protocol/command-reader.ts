@@ -83,7 +83,7 @@ export class CommandReader {
   private bytesToSkip = 0;
   private declaredCommandBytes = 0;
   /** The bytes that this parser has charged to the shared input budget. */
-  private chargedBytes = 0;
+  chargedBytes = 0;
   private limitError: Extract<ParsedCommand, { kind: 'tooLarge' }> | undefined;
   private hasFailed = false;
 

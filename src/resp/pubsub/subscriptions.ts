@@ -32,6 +32,10 @@ export class Subscriptions {
     return subscriptionKinds.some((kind) => this.topicNamesByKind[kind].size > 0);
   }
 
+  count(kind: SubscriptionKind): number {
+    return this.topicNamesByKind[kind].size;
+  }
+
   /**
    * Returns the commands that would recreate the current subscriptions, so that their permissions
    * can be checked again.

@@ -15,6 +15,9 @@ import { commands } from '../../../src/resp/command-table.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { findRedirect } from '../../../src/resp/cluster/redirects.js';
 import { encodeReply, ok } from '../../../src/resp/protocol/reply.js';
+import { SlowLog } from '../../../src/resp/commands/server/slow-log.js';
+import { ClientRegistry, createClientDetails } from '../../../src/resp/connection/client-registry.js';
+import { ReplyMode } from '../../../src/resp/connection/reply-mode.js';
 import { Login } from '../../../src/resp/connection/login.js';
 import { Subscriptions } from '../../../src/resp/pubsub/subscriptions.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
@@ -108,6 +111,9 @@ class Stage {
         name: '',
         readsReplicas: false,
         isClosing: false,
+        socket: new Socket(),
+        replyMode: new ReplyMode(),
+        details: createClientDetails(0),
         transaction: new Transaction(1000),
         unblockReply: ok,
         unblockSignal: undefined,
@@ -119,6 +125,8 @@ class Stage {
       },
       cluster,
       parameters: new ConfigParameters(),
+      clients: new ClientRegistry(),
+      slowLog: new SlowLog(new ConfigParameters()),
       isFlushEnabled: false,
       countKeys: unused,
       info: () => ({}),

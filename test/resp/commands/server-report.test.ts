@@ -2,6 +2,8 @@ import { expect } from 'chai';
 import type { CommandContext } from '../../../src/resp/command.js';
 import { CommandCounts } from '../../../src/observe/command-counts.js';
 import { buildCommandStatsSection, info } from '../../../src/resp/commands/server/server-report.js';
+import { ClientRegistry } from '../../../src/resp/connection/client-registry.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 
 describe('the Redis INFO command', () => {
   const counts = new CommandCounts();
@@ -9,6 +11,9 @@ describe('the Redis INFO command', () => {
   // INFO uses no other part of the context.
   const context = {
     info: () => ({ ...facts, Commandstats: buildCommandStatsSection(counts.stats()) }),
+    client: { socket: {} },
+    clients: new ClientRegistry(),
+    broker: new PubSubBroker(() => undefined),
   } as unknown as CommandContext;
   const ask = (...sections: string[]): string => {
     const words = sections.map((each) => Buffer.from(each));

@@ -128,6 +128,7 @@ describe('a Redis connection', () => {
       wallMs: () => 0,
       onCommand: (name) => (problem) => {
         counted.push(`${name} ${problem}`.trim());
+        return 0;
       },
       parameters: new ConfigParameters(),
       isFlushEnabled: false,

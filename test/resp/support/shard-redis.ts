@@ -1,7 +1,7 @@
 /** A Redis port on a single shard, whose Raft group and clock the test controls. */
 import { defaultLimits } from '../../../src/config/limits.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
-import { RespListener } from '../../../src/resp/connection/resp-listener.js';
+import { RespListener, type RespListenerOptions } from '../../../src/resp/connection/resp-listener.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { Store } from '../../../src/resp/execution/store.js';
@@ -33,7 +33,7 @@ export class ShardRedis {
     this.listener = listener;
   }
 
-  static async open(): Promise<ShardRedis> {
+  static async open(context: Partial<RespListenerOptions['context']> = {}): Promise<ShardRedis> {
     const served = ServedShard.leading();
     const { clock, shard } = served;
     const dispatch = new Dispatch({
@@ -69,6 +69,7 @@ export class ShardRedis {
         isOnWallClock: () => shard.timeSample?.aheadMs === 0,
         isFlushEnabled: false,
         countKeys: notTested,
+        ...context,
       },
       limits,
     });

@@ -4,6 +4,7 @@ import type { Value } from '../../../shard/values/value.js';
 import { parseLong, toUpperCase, arityError } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand } from '../../command.js';
 import { array, bulk, integer, nil, type Reply } from '../../protocol/reply.js';
+import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
@@ -86,4 +87,4 @@ function object(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply |
   return value === undefined ? nil : handler(value);
 }
 
-export const objectCommand: SlotCommand = define.read('object', -2, object, { keys: [2, 2, 1] });
+export const objectCommand: SlotCommand = define.read('object', -2, object, { keys: [2, 2, 1], subcommands: listSubcommands({ encoding: 3, refcount: 3, idletime: 3, freq: 3, help: 2 }) });

@@ -170,5 +170,5 @@ function findSortKeys(argv: Argv): readonly Buffer[] {
 
 export const sortCommands: readonly SlotCommand[] = [
   define.write('sort', -2, sort, { findKeys: findSortKeys, permission: 'copy' }),
-  define.read('sort_ro', -2, sortRo),
+  define.read('sort_ro', -2, sortRo, { findKeys: (argv) => argv.slice(1, 2) }),
 ];

@@ -1,6 +1,6 @@
 /**
- * The parameters of CONFIG GET and CONFIG SET, which exist for compatibility with tools and
- * clients. The parameters of Redis' encodings can be set, but have no effect, because Quorate has
+ * The parameters of CONFIG GET and CONFIG SET, which apply to one node until it restarts. Most exist
+ * for compatibility with tools and clients. The parameters of Redis' encodings can be set, but have no effect, because Quorate has
  * its own storage layout.
  */
 import type { Glob } from '../../protocol/glob.js';
@@ -15,11 +15,20 @@ const encodingParameters = {
   'zset-max-listpack-entries': '128',
   'zset-max-listpack-value': '64',
 };
+/**
+ * The threshold is in microseconds. It is ten times Redis' default, because a command's time
+ * includes its commit, and a write that takes 10 ms under load is normal.
+ */
+const slowLogParameters = { 'slowlog-log-slower-than': '100000', 'slowlog-max-len': '128' };
+/** The slow log then holds about 50 MiB at most. */
+const slowLogLengthMax = 10_000;
 /** The read-only parameters, whose values are true of every Quorate node. */
 const readOnlyParameters = {
   appendfsync: 'always',
   appendonly: 'yes',
   databases: '1',
+  'latency-monitor-threshold': '0',
+  maxclients: '10000',
   maxmemory: '0',
   'maxmemory-policy': 'noeviction',
   'notify-keyspace-events': '',
@@ -30,8 +39,15 @@ const readOnlyParameters = {
 
 export class ConfigParameters {
   private values: ReadonlyMap<string, string> = new Map(
-    Object.entries({ ...readOnlyParameters, ...encodingParameters }),
+    Object.entries({ ...readOnlyParameters, ...encodingParameters, ...slowLogParameters }),
   );
+  /** The slow log's parameters as numbers, because every command reads the threshold. */
+  slowLogThresholdMs = 0;
+  slowLogLengthMax = 0;
+
+  constructor() {
+    this.parseSlowLogParameters();
+  }
 
   /**
    * Returns the parameters that match any pattern, under both their current (listpack) and legacy
@@ -63,14 +79,23 @@ export class ConfigParameters {
       values.set(name, value);
     }
     this.values = values;
+    this.parseSlowLogParameters();
     return undefined;
+  }
+
+  private parseSlowLogParameters(): void {
+    const thresholdUs = Number(this.values.get('slowlog-log-slower-than'));
+    this.slowLogThresholdMs = thresholdUs < 0 ? Infinity : thresholdUs / 1000;
+    this.slowLogLengthMax = Number(this.values.get('slowlog-max-len'));
   }
 }
 
 function validateParameter(name: string, value: string): string | undefined {
-  if (!(name in encodingParameters)) return "can't set immutable config";
+  if (name in readOnlyParameters) return "can't set immutable config";
   if (!/^-?\d{1,18}$/.test(value)) return "argument couldn't be parsed into an integer";
-  if (value.startsWith('-') && name !== 'list-max-listpack-size')
-    return `argument must be between 0 and ${2n ** 63n - 1n} inclusive`;
-  return undefined;
+  if (name === 'list-max-listpack-size') return undefined;
+  const min = name === 'slowlog-log-slower-than' ? -1 : 0;
+  const max = name === 'slowlog-max-len' ? slowLogLengthMax : 2n ** 63n - 1n;
+  if (Number(value) >= min && Number(value) <= max) return undefined;
+  return `argument must be between ${min} and ${max} inclusive`;
 }

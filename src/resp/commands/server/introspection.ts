@@ -6,10 +6,12 @@ import {
   matchesArity,
   type Argv,
   type Command,
+  type CommandGroup,
   type NodeCommand,
 } from '../../command.js';
 import { array, bulk, error, integer, nil, type Reply } from '../../protocol/reply.js';
 import { compileGlob } from '../support/scan-options.js';
+import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('server');
@@ -21,6 +23,7 @@ export function createIntrospectionCommand(getTable: () => CommandTable): NodeCo
   return define.node('command', -1, (args) => handleCommandQuery(args, getTable()), {
     flags: [],
     permission: 'user',
+    subcommands: listSubcommands({ count: 2, list: -2, info: -2, getkeys: -4, docs: -2 }),
   });
 }
 
@@ -31,9 +34,9 @@ function handleCommandQuery([subcommand, ...args]: readonly Buffer[], table: Com
     case 'COUNT':
       return integer(table.size);
     case 'LIST':
-      return array(commandList(args, table).map(bulk));
+      return array(commandList(args, table).map(({ name }) => bulk(name)));
     case 'INFO':
-      return array(args.map((name) => commandInfo(name, table)));
+      return args.length === 0 ? handleCommandQuery([], table) : commandInfo(args, table);
     case 'GETKEYS':
       return commandGetKeys(args, table);
     case 'DOCS':
@@ -45,25 +48,56 @@ function handleCommandQuery([subcommand, ...args]: readonly Buffer[], table: Com
   }
 }
 
-/**
- * Handles COMMAND LIST and its option `FILTERBY PATTERN p`. No command belongs to a module or an
- * ACL category.
- */
-function commandList(args: readonly Buffer[], table: CommandTable): readonly string[] {
-  const [option, filter, value] = args;
-  const names = [...table.keys()];
-  if (option === undefined) return names;
-  if (toUpperCase(option) !== 'FILTERBY' || value === undefined || args.length > 3)
-    throw new CommandError(syntaxError);
-  if (['MODULE', 'ACLCAT'].includes(toUpperCase(filter))) return [];
-  if (toUpperCase(filter) !== 'PATTERN') throw new CommandError(syntaxError);
-  const glob = compileGlob(Buffer.from(value.toString('latin1').toLowerCase(), 'latin1'));
-  return names.filter((name) => glob.matches(Buffer.from(name)));
+/** Returns all commands, each followed by its subcommands under names such as `client|list`. */
+function listWithSubcommands(table: CommandTable): readonly Command[] {
+  return [...table.values()].flatMap((command) => [
+    command,
+    ...Array.from(command.subcommands ?? [], ([name, { arity }]) => ({
+      ...command,
+      name: `${command.name}|${name}`,
+      arity,
+    })),
+  ]);
 }
 
-function commandInfo(name: Buffer, table: CommandTable): Reply {
-  const command = table.get(name.toString('latin1').toLowerCase());
-  return command === undefined ? nil : describeCommand(command);
+/** The ACL categories of the groups whose category has another name, or that have none. */
+const groupCategories: Partial<Record<CommandGroup, readonly string[]>> = {
+  generic: ['keyspace'],
+  'sorted-set': ['sortedset'],
+  transactions: ['transaction'],
+  cluster: [],
+  server: [],
+};
+
+/** Returns those ACL categories of Redis that follow from a command's definition. */
+function listCategories(command: Command): readonly string[] {
+  return [
+    ...command.flags.map((flag) => (flag === 'readonly' ? 'read' : flag)),
+    ...(groupCategories[command.group] ?? [command.group]),
+    ...(command.kind === 'slot' && command.blocking !== undefined ? ['blocking'] : []),
+  ];
+}
+
+/** Handles COMMAND LIST and its option FILTERBY. No command belongs to a module. */
+function commandList(args: readonly Buffer[], table: CommandTable): readonly Command[] {
+  const [option, filter, value] = args;
+  const commands = listWithSubcommands(table);
+  if (option === undefined) return commands;
+  if (toUpperCase(option) !== 'FILTERBY' || value === undefined || args.length > 3)
+    throw new CommandError(syntaxError);
+  const text = value.toString('latin1').toLowerCase();
+  if (toUpperCase(filter) === 'MODULE') return [];
+  if (toUpperCase(filter) === 'ACLCAT')
+    return commands.filter((command) => listCategories(command).includes(text));
+  if (toUpperCase(filter) !== 'PATTERN') throw new CommandError(syntaxError);
+  const glob = compileGlob(Buffer.from(text, 'latin1'));
+  return commands.filter(({ name }) => glob.matches(Buffer.from(name)));
+}
+
+function commandInfo(names: readonly Buffer[], table: CommandTable): Reply {
+  const commands = new Map(listWithSubcommands(table).map((command) => [command.name, command]));
+  const found = names.map((name) => commands.get(name.toString('latin1').toLowerCase()));
+  return array(found.map((command) => (command === undefined ? nil : describeCommand(command))));
 }
 
 /**

@@ -2,6 +2,7 @@
 import { toUpperCase, arityError } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, nil } from '../../protocol/reply.js';
+import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('server');
@@ -23,4 +24,5 @@ const memoryUsage: SlotHandler = ([subcommand, key, ...samples], keyspace) => {
 
 export const memoryCommand: SlotCommand = define.read('memory', -2, memoryUsage, {
   keys: [2, 2, 1],
+  subcommands: listSubcommands({ usage: -3 }),
 });

@@ -27,19 +27,6 @@ export function info(args: readonly Buffer[], context: CommandContext): Reply | 
   return (isWanted('keyspace') ? context.keyCount?.read().then(reply) : undefined) ?? reply();
 }
 
-/** Returns the command totals for the Stats section of INFO. */
-export function buildStatsSection(
-  statsByCommand: Iterable<readonly [command: string, figures: CommandStats]>,
-): InfoSection {
-  let [processed, errors] = [0, 0];
-  for (const [, { calls, rejected, failed }] of statsByCommand) {
-    processed += calls;
-    errors += rejected + failed;
-  }
-  // Quorate never evicts keys.
-  return { total_commands_processed: processed, total_error_replies: errors, evicted_keys: 0 };
-}
-
 /**
  * Returns the Commandstats section of INFO. A command's time is measured from its arrival to its
  * reply.
@@ -58,19 +45,28 @@ export function buildCommandStatsSection(
   return Object.fromEntries(lines) as InfoSection;
 }
 
-function collectSections({
-  info: getNodeSections,
-  cluster,
-}: CommandContext): Record<string, InfoSection> {
-  const { Server, ...others } = getNodeSections();
+function collectSections(context: CommandContext): Record<string, InfoSection> {
+  const { cluster, client, clients, broker } = context;
+  const { Server, Stats, ...others } = context.info();
+  const connections = clients.buildInfoSections();
   const isCluster = cluster !== undefined;
   return {
     Server: {
       redis_version: redisVersion,
       redis_mode: isCluster ? 'cluster' : 'standalone',
       ...Server,
+      tcp_port: client.socket.localPort ?? 0,
     },
+    Clients: connections.Clients,
     ...others,
+    Stats: {
+      ...connections.Stats,
+      ...Stats,
+      pubsub_channels: broker.listTopics('channel').length,
+      pubsub_patterns: broker.listTopics('pattern').length,
+      pubsubshard_channels: broker.listTopics('shard').length,
+    },
+    Errorstats: connections.Errorstats,
     Persistence: { loading: 0, rdb_bgsave_in_progress: 0, aof_rewrite_in_progress: 0 },
     Replication: { role: 'master', connected_slaves: 0, master_repl_offset: 0 },
     Cluster: { cluster_enabled: Number(isCluster) },

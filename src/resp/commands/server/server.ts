@@ -26,6 +26,8 @@ import { slotOf } from '../../../slots/slot.js';
 import { iterateSlots, slotsToSpans } from '../../../slots/slot-spans.js';
 import { listSlotsToScan, scanKeyPages } from '../support/key-scan.js';
 import { memoryCommand } from './memory.js';
+import { latencyCommand, slowLogCommand } from './slow-log.js';
+import { listSubcommands } from '../support/subcommands.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('server');
@@ -33,7 +35,7 @@ const define = createCommandBuilder('server');
 /** FLUSHALL deletes this many keys concurrently in the slots that it must scan. */
 const flushBatchLength = 1000;
 
-function config(args: readonly Buffer[], { parameters, resetStats }: CommandContext): Reply {
+function config(args: readonly Buffer[], { parameters, resetStats, clients }: CommandContext): Reply {
   const [subcommand, ...rest] = args;
   const texts = rest.map((arg) => arg.toString('latin1'));
   switch (toUpperCase(subcommand)) {
@@ -53,6 +55,7 @@ function config(args: readonly Buffer[], { parameters, resetStats }: CommandCont
     }
     case 'RESETSTAT':
       resetStats?.();
+      clients.resetStats();
       return ok;
     default:
       throw unknownSubcommandError(subcommand, 'CONFIG GET, SET or RESETSTAT');
@@ -117,12 +120,15 @@ const timeInScript: SlotHandler = (_, { nowMs }) =>
 const dbsize: NodeHandler = async (_, { countKeys }) => integer(await countKeys());
 
 export const serverCommands: readonly Command[] = [
-  define.node('acl', -2, acl, { permission: 'user', forbiddenInScripts: true }),
-  define.node('config', -2, config, { forbiddenInScripts: true }),
+  define.node('acl', -2, acl, { permission: 'user', forbiddenInScripts: true, subcommands: listSubcommands({ whoami: 2 }), isSecretArgument: (_, index) => index > 1 }),
+  define.node('config', -2, config, { forbiddenInScripts: true, subcommands: listSubcommands({ get: -3, set: -4, resetstat: 2 }),
+ isSecretArgument: (argv, index) => index > 2 && /PASS|AUTH|USER/.test(toUpperCase(argv[index - 1])) }),
   define.node('dbsize', 1, dbsize, { flags: ['readonly'], permission: 'readAll' }),
   define.node('flushall', -1, flushall, { flags: ['write'], permission: 'writeAll' }),
   define.node('flushdb', -1, flushall, { flags: ['write'], permission: 'writeAll' }),
   define.node('info', -1, info, { permission: 'user' }),
   define.node('time', 1, time, { permission: 'user', executeInScript: timeInScript }),
+  latencyCommand,
   memoryCommand,
+  slowLogCommand,
 ];

@@ -1,0 +1,17 @@
+/**
+ * The key events of this process, which Redis' INFO reports. Each event is counted on the node where
+ * it happens, so the counts of all nodes add up to those of the cluster.
+ */
+export const keyspaceCounts = {
+  /** The keys that read-only Redis commands found. */
+  hits: 0,
+  /** The keys that read-only Redis commands did not find. */
+  misses: 0,
+  /** The expired keys whose removal this node has committed as a leader. */
+  expired: 0,
+};
+
+export function countLookup(isFound: boolean): void {
+  if (isFound) keyspaceCounts.hits++;
+  else keyspaceCounts.misses++;
+}

@@ -1,0 +1,33 @@
+/** The limits on what one Redis connection may hold, and on how long it may stall. */
+import type { ReaderLimits } from '../protocol/command-reader.js';
+
+export interface ConnectionLimits extends ReaderLimits {
+  /**
+   * Limits the total number of keys of the commands in flight, because each key may add a value to
+   * a reply.
+   */
+  readonly keysInFlightMax: number;
+  /** No further command starts while the client has more than this many bytes of unread replies. */
+  readonly unreadBytesMax: number;
+  /** Overrides the default timeout for a stalled client. */
+  readonly stallTimeoutMs?: number;
+}
+
+/**
+ * The capacity of the reply queue, as a multiple of `keysInFlightMax`. The queue needs the extra
+ * room because finished replies wait in it for earlier ones.
+ */
+export const queuedRepliesPerKey = 8;
+/** A client that sends more than this many bytes while it is blocked is disconnected. */
+export const blockedInputBytesMax = 1024 * 1024;
+/**
+ * The lowest limit on a subscriber's unread bytes, however many clients share the port's output
+ * limit. Another node can relay this many bytes of pub/sub messages at once.
+ */
+export const subscriberBufferBytesMin = 2 * 1024 * 1024;
+/**
+ * A client is disconnected after this time if it reads no replies, stalls within a command, or
+ * keeps a half-closed connection open.
+ */
+export const stallTimeoutMs = 30_000;
+export const preAuthParseChunkBytes = 2048;
