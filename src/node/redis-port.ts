@@ -8,8 +8,9 @@ import { formatAddress, parseAddress, redisPortOffset, type Address } from '../c
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
+import type { ConnectedClient } from '../resp/command.js';
 import { KeyCount } from '../resp/commands/server/key-count.js';
-import { SlowLog } from '../resp/commands/server/slow-log.js';
+import { SlowLog } from '../resp/connection/slow-log.js';
 import { ClientRegistry } from '../resp/connection/client-registry.js';
 import { ConfigParameters } from '../resp/commands/server/config-parameters.js';
 import { RespListener, type RespListenerOptions } from '../resp/connection/resp-listener.js';
@@ -65,7 +66,7 @@ export class RedisPorts {
   private plainListener: RespListener | undefined;
   private clusterListener: RespListener | undefined;
   private readonly info: RedisInfo;
-  private readonly clients = new ClientRegistry();
+  private readonly clients = new ClientRegistry<ConnectedClient>();
   private readonly slowLog: SlowLog;
   private isOpen = false;
   private stopPermissionChecks: Cancel = () => undefined;

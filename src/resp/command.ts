@@ -13,9 +13,9 @@ import type { Reply, RespVersion } from './protocol/reply.js';
 import type { KeyCount } from './commands/server/key-count.js';
 import type { Subscriptions } from './pubsub/subscriptions.js';
 import type { PubSubBroker } from './pubsub/broker.js';
-import type { ClientDetails, ClientRegistry } from './connection/client-registry.js';
+import type { ClientBuffers, ClientDetails, ClientRegistry } from './connection/client-registry.js';
 import type { ReplyMode } from './connection/reply-mode.js';
-import type { SlowLog } from './commands/server/slow-log.js';
+import type { SlowLog } from './connection/slow-log.js';
 import type { Login } from './connection/login.js';
 import type { ConfigParameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
@@ -67,6 +67,15 @@ export interface ClientState {
   readonly unblockReply: Reply;
 }
 
+/** A connection as the commands of other connections see it. */
+export interface ConnectedClient extends ClientState {
+  readonly isBlocked: boolean;
+  readonly buffers: ClientBuffers;
+  /** Ends the blocking command. Resolves to true if the client received `reply`. */
+  unblock(reply: Reply): Promise<boolean>;
+  abortBlockedCommand(): void;
+}
+
 export interface CommandContext {
   /** Reads and writes keys on whichever shard owns them. */
   readonly store: Pick<
@@ -89,7 +98,7 @@ export interface CommandContext {
   /** Returns the wall-clock time in Unix milliseconds. */
   readonly wallMs: () => number;
   /** The connections of this node. */
-  readonly clients: ClientRegistry;
+  readonly clients: ClientRegistry<ConnectedClient>;
   readonly slowLog: SlowLog;
   /**
    * Called when a command starts. The returned function is called with the command's error code, or

@@ -17,7 +17,9 @@ describe('COMMAND LIST', () => {
   it('filters by pattern, and rejects other arguments', () => {
     expect(list('list filterby pattern GETE?')).to.deep.equal(array([bulk('getex')]));
     expect(list('list filterby pattern slowlog|l*')).to.deep.equal(array([bulk('slowlog|len')]));
-    expect(list('list filterby aclcat hyperloglog')).to.deep.equal(array(['pfadd', 'pfcount', 'pfmerge'].map(bulk)));
+    expect(list('list filterby aclcat hyperloglog')).to.deep.equal(
+      array(['pfadd', 'pfcount', 'pfmerge'].map(bulk)),
+    );
     expect(list('list filterby module json')).to.deep.equal(array([]));
     expect(() => list('list filterby other x')).to.throw('ERR syntax error');
   });

@@ -6,8 +6,13 @@
  */
 import type { Socket } from 'node:net';
 import { KiB } from '../../bytes.js';
-import { CommandError, type ClientState, type CommandContext, type NodeHandler } from '../command.js';
-import { formatEndpoint, type ConnectedClient } from '../connection/client-registry.js';
+import {
+  CommandError,
+  type ClientState,
+  type CommandContext, type ConnectedClient,
+  type NodeHandler,
+} from '../command.js';
+import { formatEndpoint } from '../connection/client-registry.js';
 import { defaultUserName } from '../connection/login.js';
 import { parseCountArg, parseIntegerArg, syntaxError, toUpperCase } from '../protocol/arguments.js';
 import { bulk, error, integer, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
@@ -208,7 +213,10 @@ function parseChoice<T extends string>(arg: Buffer | undefined, choices: readonl
   return choice;
 }
 
-function setInfo([attribute = emptyBuffer, value]: readonly Buffer[], { details }: ClientState): void {
+function setInfo(
+  [attribute = emptyBuffer, value]: readonly Buffer[],
+  { details }: ClientState,
+): void {
   const name = attribute.toString('latin1', 0, 128);
   if (toUpperCase(attribute) === 'LIB-NAME') details.libraryName = parseLabel(value, name);
   else if (toUpperCase(attribute) === 'LIB-VER') details.libraryVersion = parseLabel(value, name);

@@ -201,7 +201,9 @@ export const clusterCommands: readonly NodeCommand[] = [
   define.node('cluster', -2, clusterCommand, {
     flags: [],
     permission: 'user',
-    subcommands: new Map([...subcommands].map(([name, { argCount }]) => [name, { arity: argCount + 2 }])),
+    subcommands: new Map(
+      [...subcommands].map(([name, { argCount }]) => [name, { arity: argCount + 2 }]),
+    ),
     subcommandPermissions: new Map([
       ['getkeysinslot', 'readAll'],
       ['countkeysinslot', 'readAll'],

@@ -127,7 +127,11 @@ export const connectionCommands: readonly NodeCommand[] = [
   }),
   clientCommand,
   define.node('select', 2, select, { permission: 'user' }),
-  define.node('auth', -2, auth, { permission: 'open', forbiddenInScripts: true, isSecretArgument: (_, index) => index > 0 }),
+  define.node('auth', -2, auth, {
+    permission: 'open',
+    forbiddenInScripts: true,
+    isSecretArgument: (_, index) => index > 0,
+  }),
   define.node('quit', -1, quit, {
     permission: 'open',
     bypassesMulti: true,

@@ -107,5 +107,15 @@ export const pubSubCommands: readonly NodeCommand[] = [
   define.node('sunsubscribe', -1, createUnsubscribeHandler('shard'), unsubscribeOptions),
   define.node('publish', 3, publish, { permission: 'publish', publishes: true }),
   define.node('spublish', 3, spublish, { permission: 'publish', publishes: true }),
-  define.node('pubsub', -2, pubsub, { permission: 'readPrefix', findPrefixes: findPubSubPrefixes, subcommands: listSubcommands({ channels: -2, shardchannels: -2, numsub: -2, shardnumsub: -2, numpat: 2 }) }),
+  define.node('pubsub', -2, pubsub, {
+    permission: 'readPrefix',
+    findPrefixes: findPubSubPrefixes,
+    subcommands: listSubcommands({
+      channels: -2,
+      shardchannels: -2,
+      numsub: -2,
+      shardnumsub: -2,
+      numpat: 2,
+    }),
+  }),
 ];

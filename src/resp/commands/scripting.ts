@@ -178,6 +178,9 @@ export function createScriptingCommands(
       subcommandPermissions: new Map([['flush', 'writeAll']]),
       forbiddenInScripts: true,
     }),
-    define.node('function', -2, functionCommand, { forbiddenInScripts: true, subcommands: listSubcommands({ flush: -2 }) }),
+    define.node('function', -2, functionCommand, {
+      forbiddenInScripts: true,
+      subcommands: listSubcommands({ flush: -2 }),
+    }),
   ];
 }

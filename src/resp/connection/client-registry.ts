@@ -3,8 +3,6 @@
  * connections here, and INFO takes its figures about them from here.
  */
 import type { Socket } from 'node:net';
-import type { ClientState, InfoSection } from '../command.js';
-import type { Reply } from '../protocol/reply.js';
 
 /** The facts about a connection that exist only for CLIENT LIST. Times are monotonic. */
 export interface ClientDetails {
@@ -39,27 +37,24 @@ export interface ClientBuffers {
   readonly replyBytes: number;
 }
 
-/** A connection as the commands of other connections see it. */
-export interface ConnectedClient extends ClientState {
+interface RegisteredClient {
+  readonly id: number;
+  readonly socket: Socket;
   readonly isBlocked: boolean;
-  readonly buffers: ClientBuffers;
-  /** Ends the blocking command. Resolves to true if the client received `reply`. */
-  unblock(reply: Reply): Promise<boolean>;
-  abortBlockedCommand(): void;
 }
 
 /** Scripts can invent error codes, so only this many are counted by name. */
 const errorCodesMax = 128;
 
-export class ClientRegistry {
-  private readonly clients = new Map<number, ConnectedClient>();
+export class ClientRegistry<Client extends RegisteredClient> {
+  private readonly clients = new Map<number, Client>();
   private lastId = 0;
   /** The totals since the last reset. The byte counts omit the open connections. */
   private totals = { connections: 0, rejected: 0, errors: 0, inputBytes: 0, outputBytes: 0 };
   private readonly errorsByCode = new Map<string, number>();
 
   /** Registers the connection that `create` builds with a new id, until its socket closes. */
-  add<C extends ConnectedClient>(socket: Socket, create: (id: number) => C): C {
+  add<C extends Client>(socket: Socket, create: (id: number) => C): C {
     const client = create(++this.lastId);
     this.clients.set(client.id, client);
     this.totals.connections++;
@@ -71,13 +66,13 @@ export class ClientRegistry {
     return client;
   }
 
-  find(id: number): ConnectedClient | undefined {
+  find(id: number): Client | undefined {
     const client = this.clients.get(id);
     return client?.socket.destroyed === false ? client : undefined;
   }
 
   /** Returns the open connections, oldest first. */
-  list(): readonly ConnectedClient[] {
+  list(): readonly Client[] {
     return [...this.clients.values()].filter(({ socket }) => !socket.destroyed);
   }
 
@@ -94,11 +89,17 @@ export class ClientRegistry {
 
   resetStats(): void {
     const { input, output } = this.sumOpenTraffic();
-    this.totals = { connections: 0, rejected: 0, errors: 0, inputBytes: -input, outputBytes: -output };
+    this.totals = {
+      connections: 0,
+      rejected: 0,
+      errors: 0,
+      inputBytes: -input,
+      outputBytes: -output,
+    };
     this.errorsByCode.clear();
   }
 
-  buildInfoSections(): Readonly<Record<'Clients' | 'Stats' | 'Errorstats', InfoSection>> {
+  buildInfoSections(): Readonly<Record<'Clients' | 'Stats' | 'Errorstats', Record<string, string | number>>> {
     const { totals } = this;
     const clients = this.list();
     const { input, output } = this.sumOpenTraffic();

@@ -19,6 +19,7 @@ import {
   type ClientState,
   type Command,
   type CommandContext,
+  type ConnectedClient,
 } from '../command.js';
 import {
   commands,
@@ -32,10 +33,16 @@ import {
   createClientDetails,
   type ClientBuffers,
   type ClientDetails,
-  type ConnectedClient,
 } from './client-registry.js';
 import { CommandBatch } from './command-batch.js';
-import { blockedInputBytesMax, preAuthParseChunkBytes, queuedRepliesPerKey, stallTimeoutMs, subscriberBufferBytesMin, type ConnectionLimits } from './limits.js';
+import {
+  blockedInputBytesMax,
+  preAuthParseChunkBytes,
+  queuedRepliesPerKey,
+  stallTimeoutMs,
+  subscriberBufferBytesMin,
+  type ConnectionLimits,
+} from './limits.js';
 import { Login } from './login.js';
 import { ReplyMode } from './reply-mode.js';
 import { Subscriptions } from '../pubsub/subscriptions.js';

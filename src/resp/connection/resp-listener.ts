@@ -7,7 +7,7 @@ import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { formatAddress, type Address } from '../../config/address.js';
 import type { CommandContext } from '../command.js';
-import { SlowLog } from '../commands/server/slow-log.js';
+import { SlowLog } from './slow-log.js';
 import { ClientRegistry } from './client-registry.js';
 import { RespConnection } from './connection.js';
 import type { ConnectionLimits } from './limits.js';
@@ -19,7 +19,7 @@ export interface RespListenerOptions {
   readonly address: Address;
   readonly context: Omit<CommandContext, 'client' | 'clients' | 'slowLog'>;
   /** The registry and the slow log that the ports of a node share. By default, the port has its own. */
-  readonly clients?: ClientRegistry;
+  readonly clients?: CommandContext['clients'];
   readonly slowLog?: SlowLog;
   readonly limits: ConnectionLimits;
   /** The most authenticated connections that the port accepts. */
@@ -94,7 +94,8 @@ export class RespListener {
         else clients.countRejection();
         return hasCapacity;
       };
-      const create = (id: number): RespConnection => new RespConnection(socket, id, { ...options, tryAdmit });
+      const create = (id: number): RespConnection =>
+        new RespConnection(socket, id, { ...options, tryAdmit });
       this.open.set(socket, clients.add(socket, create));
       socket.on('close', () => {
         this.open.delete(socket);

@@ -128,11 +128,12 @@ function executePointRead(argv: Argv, context: CommandContext, done: ResultCallb
   context.store.read(argv[1] ?? emptyBuffer, (entry) => {
     if (entry instanceof KvError) done(entry);
     // Only the leader can decide whether a key with a TTL has expired by now.
-    else if (entry !== undefined && entry.expiresAtMs > 0) forwardResult(executeOnLeader(argv, context), done);
+    else if (entry !== undefined && entry.expiresAtMs > 0)
+      forwardResult(executeOnLeader(argv, context), done);
     else {
- countLookup(entry !== undefined);
- done(entry === undefined ? nil : bulk(entry.value));
-}
+      countLookup(entry !== undefined);
+      done(entry === undefined ? nil : bulk(entry.value));
+    }
   });
 }
 

@@ -4,7 +4,13 @@
  */
 import type { UserPermissions } from '../../auth/access.js';
 import { toKvError } from '../../wire/status.js';
-import { extractKeys, parseSubcommandName, type Argv, type Command, type CommandPermission } from '../command.js';
+import {
+  extractKeys,
+  parseSubcommandName,
+  type Argv,
+  type Command,
+  type CommandPermission,
+} from '../command.js';
 import { kvErrorToReply } from '../protocol/errors.js';
 import type { Login } from '../connection/login.js';
 

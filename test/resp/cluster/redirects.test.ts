@@ -15,8 +15,11 @@ import { commands } from '../../../src/resp/command-table.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { findRedirect } from '../../../src/resp/cluster/redirects.js';
 import { encodeReply, ok } from '../../../src/resp/protocol/reply.js';
-import { SlowLog } from '../../../src/resp/commands/server/slow-log.js';
-import { ClientRegistry, createClientDetails } from '../../../src/resp/connection/client-registry.js';
+import { SlowLog } from '../../../src/resp/connection/slow-log.js';
+import {
+  ClientRegistry,
+  createClientDetails,
+} from '../../../src/resp/connection/client-registry.js';
 import { ReplyMode } from '../../../src/resp/connection/reply-mode.js';
 import { Login } from '../../../src/resp/connection/login.js';
 import { Subscriptions } from '../../../src/resp/pubsub/subscriptions.js';

@@ -11,7 +11,13 @@ type Fields = Readonly<Record<string, string>>;
 function parseClients(text: string): readonly Fields[] {
   const lines = text.split('\n').filter((line) => line.includes('id='));
   return lines.map(
-    (line) => Object.fromEntries(line.trim().split(' ').map((pair) => pair.split('='))) as Fields,
+    (line) =>
+      Object.fromEntries(
+        line
+          .trim()
+          .split(' ')
+          .map((pair) => pair.split('=')),
+      ) as Fields,
   );
 }
 

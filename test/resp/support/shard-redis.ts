@@ -1,7 +1,10 @@
 /** A Redis port on a single shard, whose Raft group and clock the test controls. */
 import { defaultLimits } from '../../../src/config/limits.js';
 import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
-import { RespListener, type RespListenerOptions } from '../../../src/resp/connection/resp-listener.js';
+import {
+  RespListener,
+  type RespListenerOptions,
+} from '../../../src/resp/connection/resp-listener.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { Store } from '../../../src/resp/execution/store.js';

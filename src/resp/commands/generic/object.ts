@@ -87,4 +87,7 @@ function object(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply |
   return value === undefined ? nil : handler(value);
 }
 
-export const objectCommand: SlotCommand = define.read('object', -2, object, { keys: [2, 2, 1], subcommands: listSubcommands({ encoding: 3, refcount: 3, idletime: 3, freq: 3, help: 2 }) });
+export const objectCommand: SlotCommand = define.read('object', -2, object, {
+  keys: [2, 2, 1],
+  subcommands: listSubcommands({ encoding: 3, refcount: 3, idletime: 3, freq: 3, help: 2 }),
+});

@@ -35,7 +35,10 @@ const define = createCommandBuilder('server');
 /** FLUSHALL deletes this many keys concurrently in the slots that it must scan. */
 const flushBatchLength = 1000;
 
-function config(args: readonly Buffer[], { parameters, resetStats, clients }: CommandContext): Reply {
+function config(
+  args: readonly Buffer[],
+  { parameters, resetStats, clients }: CommandContext,
+): Reply {
   const [subcommand, ...rest] = args;
   const texts = rest.map((arg) => arg.toString('latin1'));
   switch (toUpperCase(subcommand)) {
@@ -120,9 +123,18 @@ const timeInScript: SlotHandler = (_, { nowMs }) =>
 const dbsize: NodeHandler = async (_, { countKeys }) => integer(await countKeys());
 
 export const serverCommands: readonly Command[] = [
-  define.node('acl', -2, acl, { permission: 'user', forbiddenInScripts: true, subcommands: listSubcommands({ whoami: 2 }), isSecretArgument: (_, index) => index > 1 }),
-  define.node('config', -2, config, { forbiddenInScripts: true, subcommands: listSubcommands({ get: -3, set: -4, resetstat: 2 }),
- isSecretArgument: (argv, index) => index > 2 && /PASS|AUTH|USER/.test(toUpperCase(argv[index - 1])) }),
+  define.node('acl', -2, acl, {
+    permission: 'user',
+    forbiddenInScripts: true,
+    subcommands: listSubcommands({ whoami: 2 }),
+    isSecretArgument: (_, index) => index > 1,
+  }),
+  define.node('config', -2, config, {
+    forbiddenInScripts: true,
+    subcommands: listSubcommands({ get: -3, set: -4, resetstat: 2 }),
+    isSecretArgument: (argv, index) =>
+      index > 2 && /PASS|AUTH|USER/.test(toUpperCase(argv[index - 1])),
+  }),
   define.node('dbsize', 1, dbsize, { flags: ['readonly'], permission: 'readAll' }),
   define.node('flushall', -1, flushall, { flags: ['write'], permission: 'writeAll' }),
   define.node('flushdb', -1, flushall, { flags: ['write'], permission: 'writeAll' }),

@@ -24,10 +24,14 @@ export function defineContainer(
 ): NodeCommand {
   const title = name.toUpperCase();
   const help = (): Reply => {
-    const lines = [...subcommands].flatMap(([key, { help: [syntax, effect] }]) => [
-      `${key.toUpperCase()} ${syntax}`.trim(),
-      `    ${effect}`,
-    ]);
+    const lines = [...subcommands].flatMap(
+      ([
+        key,
+        {
+          help: [syntax, effect],
+        },
+      ]) => [`${key.toUpperCase()} ${syntax}`.trim(), `    ${effect}`],
+    );
     const heading = `${title} <subcommand> [<arg> ...]. Subcommands are:`;
     return array([heading, ...lines].map((text) => ({ kind: 'status', text })));
   };
