@@ -19,7 +19,7 @@ import { Store } from '../resp/execution/store.js';
 import type { ClientServices } from './client-services.js';
 import { resolveListenAddress } from './infrastructure.js';
 import type { NodeComponents } from './components.js';
-import { RedisInfo } from './redis-info.js';
+import { RedisReport } from './redis-report.js';
 import { messageOf } from '../errors.js';
 import type { Cancel } from '../observe/clock.js';
 
@@ -65,7 +65,7 @@ export class RedisPorts {
   private readonly commandContext: RespListenerOptions['context'];
   private plainListener: RespListener | undefined;
   private clusterListener: RespListener | undefined;
-  private readonly info: RedisInfo;
+  private readonly info: RedisReport;
   private readonly clients = new ClientRegistry<ConnectedClient>();
   private readonly slowLog: SlowLog;
   private isOpen = false;
@@ -81,7 +81,7 @@ export class RedisPorts {
     const { meters, host } = components.infrastructure;
     const parameters = new ConfigParameters();
     this.slowLog = new SlowLog(parameters);
-    this.info = new RedisInfo(clock, meters.commandCounts, components.infrastructure.node);
+    this.info = new RedisReport(clock, meters.commandCounts, components.infrastructure.node);
     this.commandContext = {
       store: new Store({
         dispatch,

@@ -9,7 +9,8 @@ import { KiB } from '../../bytes.js';
 import {
   CommandError,
   type ClientState,
-  type CommandContext, type ConnectedClient,
+  type CommandContext,
+  type ConnectedClient,
   type NodeHandler,
 } from '../command.js';
 import { formatEndpoint } from '../connection/client-registry.js';

@@ -99,7 +99,9 @@ export class ClientRegistry<Client extends RegisteredClient> {
     this.errorsByCode.clear();
   }
 
-  buildInfoSections(): Readonly<Record<'Clients' | 'Stats' | 'Errorstats', Record<string, string | number>>> {
+  buildInfoSections(): Readonly<
+    Record<'Clients' | 'Stats' | 'Errorstats', Record<string, string | number>>
+  > {
     const { totals } = this;
     const clients = this.list();
     const { input, output } = this.sumOpenTraffic();

@@ -29,11 +29,7 @@ import {
 } from '../command-table.js';
 import { dispatchCommand, dispatchCommandAsync } from '../execution/dispatch.js';
 import { connectionClosedReply } from '../protocol/errors.js';
-import {
-  createClientDetails,
-  type ClientBuffers,
-  type ClientDetails,
-} from './client-registry.js';
+import { createClientDetails, type ClientBuffers, type ClientDetails } from './client-registry.js';
 import { CommandBatch } from './command-batch.js';
 import {
   blockedInputBytesMax,

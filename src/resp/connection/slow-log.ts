@@ -15,7 +15,9 @@ const argumentsMax = 32;
 const argumentBytesMax = 128;
 
 export interface SlowCommand {
-  readonly command: { readonly isSecretArgument: ((argv: readonly Buffer[], index: number) => boolean) | undefined };
+  readonly command: {
+    readonly isSecretArgument: ((argv: readonly Buffer[], index: number) => boolean) | undefined;
+  };
   readonly argv: readonly Buffer[];
   readonly client: { readonly socket: Socket; readonly name: string };
   /** The user that the client had when the command started. */
@@ -78,7 +80,10 @@ export class SlowLog {
   }
 }
 
-function abbreviateCommand({ isSecretArgument }: SlowCommand['command'], argv: readonly Buffer[]): readonly string[] {
+function abbreviateCommand(
+  { isSecretArgument }: SlowCommand['command'],
+  argv: readonly Buffer[],
+): readonly string[] {
   const shown = argv.length > argumentsMax ? argv.slice(0, argumentsMax - 1) : argv;
   const words = shown.map((arg, index) => {
     if (isSecretArgument?.(argv, index) === true) return '(redacted)';
@@ -88,4 +93,3 @@ function abbreviateCommand({ isSecretArgument }: SlowCommand['command'], argv: r
   const omitted = argv.length - shown.length;
   return omitted > 0 ? [...words, `... (${omitted} more arguments)`] : words;
 }
-

@@ -9,7 +9,7 @@ import { keyspaceCounts } from '../observe/keyspace-counts.js';
 import type { InfoSection } from '../resp/command.js';
 import { buildCommandStatsSection } from '../resp/commands/server/server-report.js';
 
-export class RedisInfo {
+export class RedisReport {
   private readonly clock: Clock;
   private readonly commandCounts: CommandCounts;
   private readonly node: number;
