@@ -215,6 +215,7 @@ export interface CommandRequest {
   endWaitId?: Uint8Array;
   wantPosition?: boolean;
   watchedAt?: string[];
+  database?: number;
 }
 
 export interface CommandReply {

@@ -67,8 +67,8 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'scan-follows-leadership',
     breaks: 'SCAN leaves out the slots that the node has stopped leading (D68)',
     file: 'src/resp/commands/generic/scan.ts',
-    find: '{ slots, prefix: glob.prefix, cursor, lengthMax }',
-    replace: '{ slots: listSlotsToScan(context), prefix: glob.prefix, cursor, lengthMax }',
+    find: '{ slots, database, prefix, cursor, lengthMax }',
+    replace: '{ slots: listSlotsToScan(context), database, prefix, cursor, lengthMax }',
     checks: [keyScanTests],
   },
   {

@@ -31,6 +31,8 @@ const permissionTexts: Readonly<Record<CommandPermission, string>> = {
   readWrite: 'read and write',
   readAll: 'read on all keys',
   writeAll: 'write on all keys',
+  readDatabase: 'read on all keys of the database',
+  writeDatabase: 'write on all keys of the database',
   store: 'write on the destination, read on the sources',
   copy: 'read on the source, write on the destination',
   move: 'read and write on the source, write on the destination',

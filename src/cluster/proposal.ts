@@ -12,8 +12,9 @@ import {
   type MetaCommand,
 } from '../meta/commands/schema.js';
 import { listOpenMigrations } from '../meta/topology/migrations.js';
-import { describePin, findPinByKey } from '../meta/topology/pins.js';
+import { decodePinKey, describePin, findPinByKey } from '../meta/topology/pins.js';
 import type { Topology } from '../meta/topology/topology.js';
+import { findDatabase, getDatabasePrefix } from '../slots/databases.js';
 
 export interface Proposal {
   readonly command: MetaCommand;
@@ -56,6 +57,7 @@ export function prepareProposal(
   const error = checkClusterLevel(`'${command.kind}'`, { has: topology.level, needs });
   if (error !== undefined) throw error;
   if (command.kind === 'enableRights') checkTlsForPermissions(command, leaderState);
+  if (command.kind === 'pinKeys') checkPinKeepsDatabase(command);
   if (command.kind === 'unpinKeys') {
     checkUnpin(command, topology);
     return { command, ifVersion: ifVersion === 0 ? topology.version : ifVersion };
@@ -94,6 +96,18 @@ function checkAddresses(command: MetaCommand): void {
             'listens on all interfaces all the same',
         );
   }
+}
+
+/** Rejects a pin that would divide a numbered database, whose commands rely on one slot (D107). */
+function checkPinKeepsDatabase(command: CommandOf<'pinKeys'>): void {
+  const key = decodePinKey(command);
+  const database = findDatabase(key);
+  const prefix = getDatabasePrefix(database);
+  if (database === 0 || (command.isPrefix && prefix.equals(key))) return;
+  throw invalid(
+    `${describePin(command)} is a part of Redis database ${database}, whose keys must share a slot: ` +
+      `pin the prefix ${prefix.toString()} instead`,
+  );
 }
 
 /**

@@ -249,6 +249,9 @@ const configSchema = z
     redisPlainAddress: addressOption(defaultPorts.redisPlain)
       .optional()
       .describe('host:port for Redis clients without cluster mode (default: none)'),
+    redisPlainDatabase: integerOption(0, 15)
+      .default(0)
+      .describe('the database that database 0 means on the plain port; use the same on all nodes'),
     redisFlush: booleanOption
       .default(false)
       .describe('whether Redis clients may delete all keys with FLUSHALL'),

@@ -76,6 +76,7 @@ export class ClientServices {
     const messages = new PubSubBroker((message) => {
       relay.send(message);
     });
+    const clusterLevel = (): number => decodeClusterLevel(components.view.topology.level);
     this.messages = messages;
     this.limits = limits;
     this.dispatch = dispatch;
@@ -84,7 +85,10 @@ export class ClientServices {
       ...kv.unaryMethods,
       [rpc.batch.path, batches.handleUnaryBatch] as const,
       [rpc.scanPage.path, scans.handleScanPage] as const,
-      [rpc.command.path, createCommandMethod({ dispatch, limits, broker: messages })] as const,
+      [
+        rpc.command.path,
+        createCommandMethod({ dispatch, limits, broker: messages, clusterLevel }),
+      ] as const,
     ]);
     this.streamMethods = {
       scan: (request, sink) => scans.scan(request, sink),

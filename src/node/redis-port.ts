@@ -5,6 +5,7 @@
  */
 import { KiB, MiB } from '../bytes.js';
 import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
+import { decodeClusterLevel } from '../config/level.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
@@ -95,6 +96,7 @@ export class RedisPorts {
       parameters,
       accessControl: components.accessControl,
       isOnWallClock: (slot) => services.isOnWallClock(slot),
+      clusterLevel: () => decodeClusterLevel(components.view.topology.level),
       isFlushEnabled: config.redisFlush,
       flushSlots: (slots) => services.flushSlots(slots),
       countKeys: () => services.countKeys(),
@@ -115,8 +117,11 @@ export class RedisPorts {
    * configured port is in use.
    */
   async open(): Promise<void> {
-    const { redisPlainAddress } = this.options.components.config;
-    if (redisPlainAddress !== undefined) this.plainListener = await this.listen(redisPlainAddress);
+    const { redisPlainAddress, redisPlainDatabase } = this.options.components.config;
+    if (redisPlainAddress !== undefined)
+      this.plainListener = await this.listen(redisPlainAddress, {
+        defaultDatabase: redisPlainDatabase,
+      });
     if (this.hasRequiredLevel) {
       this.clusterPortOpening = this.openClusterPort(true);
       await this.clusterPortOpening;

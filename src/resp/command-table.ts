@@ -2,6 +2,7 @@
 import type { Command } from './command.js';
 import { bitmapCommands } from './commands/bitmap/bitmap.js';
 import { clusterCommands } from './commands/cluster.js';
+import { databaseCommands } from './commands/databases.js';
 import { connectionCommands } from './commands/connection.js';
 import { geoCommands } from './commands/geo/geo.js';
 import { hashCommands } from './commands/hash.js';
@@ -22,6 +23,7 @@ export const commands: ReadonlyMap<string, Command> = new Map(
     ...bitmapCommands,
     ...clusterCommands,
     ...connectionCommands,
+    ...databaseCommands,
     ...genericCommands,
     ...geoCommands,
     ...hashCommands,

@@ -46,6 +46,8 @@ export interface ClientState {
   version: RespVersion;
   /** The name that the client set with CLIENT SETNAME, or ''. */
   name: string;
+  /** The database of the client's keys. It changes only while no other command is in flight. */
+  database: number;
   /** True after READONLY, which lets followers serve the client's reads. */
   readsReplicas: boolean;
   readonly subscriptions: Subscriptions;
@@ -91,6 +93,10 @@ export interface CommandContext {
    * serves Redis clients that do not use cluster mode.
    */
   readonly cluster?: ClusterTopology | undefined;
+  /** The database that database 0 means on this port (`--redis-plain-database`). */
+  readonly defaultDatabase?: number;
+  /** Returns the cluster level, as far as this node knows. */
+  readonly clusterLevel?: () => number;
   /** Returns this node's sections of the INFO reply. */
   readonly info: () => Readonly<Record<string, InfoSection>>;
   /** Provides the key count for INFO, which counts the same keys as DBSIZE. */
@@ -156,6 +162,7 @@ export type CommandGroup =
  * - `read`, `write`, `readWrite`: that permission on each of the command's keys. A write whose reply reveals stored data
  *   needs `readWrite`.
  * - `readAll`, `writeAll`: that permission on the whole keyspace.
+ * - `readDatabase`, `writeDatabase`: that permission on all keys of the client's database.
  * - `store`: write on the first key, and read on the others.
  * - `copy`: read on the first key, and write on the others.
  * - `move`: read and write on the first key, and write on the others.
@@ -171,6 +178,8 @@ export type CommandPermission =
   | 'readWrite'
   | 'readAll'
   | 'writeAll'
+  | 'readDatabase'
+  | 'writeDatabase'
   | 'store'
   | 'copy'
   | 'move'
@@ -217,7 +226,8 @@ interface CommandDefinition {
    * command can reveal names that start with them. Only commands with the permission `readPrefix`
    * use this function.
    */
-  readonly findPrefixes: ((args: readonly Buffer[]) => readonly Uint8Array[]) | undefined;
+  readonly findPrefixes:
+    ((args: readonly Buffer[], database: number) => readonly Uint8Array[]) | undefined;
   /** True if the command executes at once inside MULTI, instead of being queued until EXEC. */
   readonly bypassesMulti: boolean;
   /** True if a Lua script that calls the command gets the error "not allowed from script". */
@@ -226,6 +236,8 @@ interface CommandDefinition {
   readonly allowedWhileSubscribed: boolean;
   /** True if the command publishes a message, and so must follow all earlier commands of its connection (rule D69). */
   readonly publishes: boolean;
+  /** True if the command can change the client's database, and so must run alone (rule D108). */
+  readonly changesDatabase: boolean;
 }
 
 /**

@@ -142,6 +142,11 @@ export function crossSlotError(): KvError {
   );
 }
 
+/** Also recognizes the error of another node, which has no code of its own. */
+export function isCrossSlotError({ code, message }: KvError): boolean {
+  return code === 'KV_INVALID' && message.startsWith('the keys lie in more than one slot');
+}
+
 export const wrongTypeText =
   'the key holds a collection of a Redis client, not a string: use a Redis command, or delete it';
 

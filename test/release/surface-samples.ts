@@ -43,6 +43,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     redisAddress: '10.0.0.2:6380',
     redisAnnounce: 'db2.example.com:6380',
     redisPlainAddress: '10.0.0.2:6379',
+    redisPlainDatabase: 1,
     redisFlush: true,
     httpAllowedHosts: 'db.example.com',
     dashboard: 'full',

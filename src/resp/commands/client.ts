@@ -75,7 +75,7 @@ function formatClient(client: ConnectedClient, nowMs: number): string {
     age: Math.floor((nowMs - details.connectedAtMs) / 1000),
     idle: Math.floor((nowMs - details.lastInputAtMs) / 1000),
     flags: formatFlags(client),
-    db: 0,
+    db: client.database,
     sub: subscriptions.count('channel'),
     psub: subscriptions.count('pattern'),
     ssub: subscriptions.count('shard'),

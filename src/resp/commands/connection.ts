@@ -91,17 +91,13 @@ function pingInScript([message, ...extraArgs]: readonly Buffer[]): Reply {
 
 const echo: NodeHandler = ([message]) => bulk(message ?? '');
 
-const select: NodeHandler = ([database]) =>
-  database?.toString('latin1') === '0'
-    ? ok
-    : error('ERR DB index is out of range: there is only 0');
-
 const quit: NodeHandler = (_, { client }) => {
   client.isClosing = true;
   return ok;
 };
 
-const reset: NodeHandler = (_, { client }) => {
+const reset: NodeHandler = (_, { client, defaultDatabase = 0 }) => {
+  client.database = defaultDatabase;
   client.transaction.reset();
   client.subscriptions.unsubscribeAll();
   client.version = 2;
@@ -126,7 +122,6 @@ export const connectionCommands: readonly NodeCommand[] = [
     isSecretArgument: (_, index) => index > 1,
   }),
   clientCommand,
-  define.node('select', 2, select, { permission: 'user' }),
   define.node('auth', -2, auth, {
     permission: 'open',
     forbiddenInScripts: true,
@@ -140,6 +135,7 @@ export const connectionCommands: readonly NodeCommand[] = [
   }),
   define.node('reset', 1, reset, {
     permission: 'open',
+    changesDatabase: true,
     bypassesMulti: true,
     forbiddenInScripts: true,
     allowedWhileSubscribed: true,

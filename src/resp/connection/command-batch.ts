@@ -3,7 +3,8 @@
  *
  * While one command is in flight, the following commands collect in a batch, which then goes to the
  * slot's leader as one job. For example, ten pipelined HSETs on one key need two Raft round trips
- * instead of ten.
+ * instead of ten. In a numbered database the first command joins the batch too, so the commands
+ * that arrive together are not interleaved with those of other clients.
  */
 import { KiB } from '../../bytes.js';
 import { toKvError } from '../../wire/status.js';
@@ -89,7 +90,8 @@ async function executeBatch(
   // A pinned key is stored in a dedicated slot, so keys with the same hash slot may still be in
   // different slots. Such a batch cannot execute as one job.
   const keys = entries.flatMap(({ command, argv }) => extractKeys(command, argv));
-  if (new Set(keys.map((key) => store.slotOf(key))).size > 1) return false;
+  const { version, database } = client;
+  if (database === 0 && new Set(keys.map((key) => store.slotOf(key))).size > 1) return false;
   const redirectReply = await findRedirect(routingEntry.command, routingEntry.argv, context);
   if (redirectReply !== undefined) {
     for (const { resolve } of entries) resolve(redirectReply);
@@ -97,7 +99,7 @@ async function executeBatch(
   }
   const commands = entries.map(({ argv }) => argv);
   try {
-    const replies = await executeSlotJob({ commands, version: client.version }, store);
+    const replies = await executeSlotJob({ commands, version, database }, store);
     for (const [index, { resolve }] of entries.entries())
       resolve(replies[index] ?? error('ERR internal error: no reply'));
   } catch (cause) {

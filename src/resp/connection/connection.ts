@@ -7,7 +7,7 @@
  * keys is therefore as fast as many separate clients.
  */
 import type { Socket } from 'node:net';
-import { slotOf, type Slot } from '../../slots/slot.js';
+import type { Slot } from '../../slots/slot.js';
 import { AdmissionControl } from './admission.js';
 import { CommandReader, type ParsedCommand } from '../protocol/command-reader.js';
 import { findPermissionDenial } from '../execution/permissions.js';
@@ -28,6 +28,7 @@ import {
   formatUnknownCommandError,
 } from '../command-table.js';
 import { dispatchCommand, dispatchCommandAsync } from '../execution/dispatch.js';
+import { findDatabaseLevelError } from '../execution/database-level.js';
 import { connectionClosedReply } from '../protocol/errors.js';
 import { createClientDetails, type ClientBuffers, type ClientDetails } from './client-registry.js';
 import { CommandBatch } from './command-batch.js';
@@ -43,7 +44,7 @@ import { Login } from './login.js';
 import { ReplyMode } from './reply-mode.js';
 import { Subscriptions } from '../pubsub/subscriptions.js';
 import { encodeReply, error, getErrorCode, noReply, type Reply } from '../protocol/reply.js';
-import { publishSlot, PerSlotCommandOrder } from './slot-order.js';
+import { listOrderedSlots, PerSlotCommandOrder } from './slot-order.js';
 import { Transaction } from './transaction.js';
 
 /**
@@ -74,6 +75,7 @@ export class RespConnection implements ConnectedClient {
   readonly id: number;
   version: ClientState['version'] = 2;
   name = '';
+  database: number;
   readsReplicas = false;
   isClosing = false;
   isDisconnected = false;
@@ -134,6 +136,7 @@ export class RespConnection implements ConnectedClient {
   ) {
     this.id = id;
     this.socket = socket;
+    this.database = context.defaultDatabase ?? 0;
     // The spread comes last, because a property after a spread would give each connection's context
     // its own V8 hidden class.
     this.context = { client: this, ...context };
@@ -377,7 +380,7 @@ export class RespConnection implements ConnectedClient {
         `ERR Can't execute '${name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context`,
       );
     else {
-      const denial = findPermissionDenial(command, argv, this);
+      const denial = findPermissionDenial(command, argv, this) ?? this.findLevelDenial(command);
       if (denial !== undefined) {
         if (this.login.hasCertificateExpired) this.isClosing = true;
         this.rejectCommand(name, denial);
@@ -386,6 +389,13 @@ export class RespConnection implements ConnectedClient {
       if (this.transaction.shouldIntercept(command)) this.passToTransaction(command, argv);
       else this.startCommand(command, argv, extractKeys(command, argv));
     }
+  }
+
+  /** With `--redis-plain-database`, a client is in a numbered database without SELECT's check. */
+  private findLevelDenial({ kind, flags }: Command): string | undefined {
+    const failure = findDatabaseLevelError(this.database, this.context.clusterLevel);
+    if (failure === undefined || (kind === 'node' && flags.includes('fast'))) return undefined;
+    return `ERR ${failure.message}`;
   }
 
   private passToTransaction(command: Command, argv: Argv): void {
@@ -401,16 +411,14 @@ export class RespConnection implements ConnectedClient {
   private startCommand(command: Command, argv: Argv, keys: readonly Buffer[]): void {
     const pending: PendingReply = { reply: undefined };
     this.replyQueue.push(pending);
-    const keySlots = keys.map((key) => slotOf(key));
     const { publishes } = command;
-    if (publishes) keySlots.push(publishSlot);
-    const slots = keySlots.length > 1 ? [...new Set(keySlots)] : keySlots;
+    const slots = listOrderedSlots(keys, this.database, publishes);
     // A command that reads or deletes all keys, such as SCAN or FLUSHALL, waits for all earlier
     // commands and runs alone.
     const isScan = keys.length === 0 && !command.flags.includes('fast');
     // A blocking command also runs alone, so no later command starts before it finishes.
     const isBlocked = command.kind === 'slot' && command.blocking !== undefined;
-    const runsAlone = isScan || isBlocked;
+    const runsAlone = isScan || isBlocked || command.changesDatabase;
     if (isBlocked) this.markBlocked(command, argv);
     const earlier = this.commandOrder.findPredecessors(runsAlone || publishes ? undefined : slots);
     const weight = runsAlone ? this.limits.keysInFlightMax : Math.max(1, keys.length);
@@ -435,7 +443,9 @@ export class RespConnection implements ConnectedClient {
       if (this.commandQueue.length > 0) this.startQueuedCommands();
       this.scheduleFlush();
     };
-    if (earlier.length === 0 && !this.socket.destroyed)
+    const startsPipeline =
+      this.database !== 0 && this.commandQueue.length > 0 && command.kind === 'slot' && !runsAlone;
+    if (earlier.length === 0 && !startsPipeline && !this.socket.destroyed)
       dispatchCommand(command, argv, this.context, done);
     else void this.executeAfter(earlier, slots, command, argv).then(done);
     // These are read after the dispatch, because HELLO and CLIENT REPLY affect their own replies.
@@ -475,9 +485,9 @@ export class RespConnection implements ConnectedClient {
     argv: readonly Buffer[],
   ): Promise<Reply> {
     const [slot] = slots;
-    const [before] = earlier;
+    const [before = Promise.resolve()] = earlier;
     const isBatchable = command.kind === 'slot' && command.blocking === undefined;
-    if (isBatchable && slots.length === 1 && slot !== undefined && before !== undefined) {
+    if (isBatchable && slots.length === 1 && slot !== undefined) {
       const reply =
         this.openBatches.get(slot)?.add(command, argv) ??
         this.openBatch(slot, before).add(command, argv);

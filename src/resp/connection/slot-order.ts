@@ -3,13 +3,32 @@
  * command on each of its slots. The order ignores pins (dedicated slots for single keys or
  * prefixes), because a pin can be created or removed while a command waits (rule D69).
  */
-import type { Slot } from '../../slots/slot.js';
+import { getDatabaseSlot } from '../../slots/databases.js';
+import { slotOf, type Slot } from '../../slots/slot.js';
 
 /**
  * A pseudo-slot that no key has. Commands that publish occupy this slot, so that later commands can
  * wait for them.
  */
-export const publishSlot = -1 as Slot;
+const publishSlot = -1 as Slot;
+
+/**
+ * Returns the slots that a command occupies. In a numbered database, a command that publishes also
+ * occupies the database's slot, so that no later write overtakes its message.
+ */
+export function listOrderedSlots(
+  keys: readonly Buffer[],
+  database: number,
+  publishes: boolean,
+): readonly Slot[] {
+  if (database !== 0) {
+    if (publishes) return [getDatabaseSlot(database), publishSlot];
+    return keys.length > 0 ? [getDatabaseSlot(database)] : [];
+  }
+  const slots = keys.map((key) => slotOf(key));
+  if (publishes) slots.push(publishSlot);
+  return slots.length > 1 ? [...new Set(slots)] : slots;
+}
 
 /**
  * A command that has not been answered yet. Its promise is created lazily, because most commands

@@ -9,6 +9,8 @@
  * whether the key has existed since that position (rule D67).
  */
 import { toMapKey } from '../../shard/values/packed.js';
+import { toStoredKey } from '../../slots/databases.js';
+import { selectsAnotherDatabase } from '../commands/databases.js';
 import { findPermissionDenial } from '../execution/permissions.js';
 import {
   extractKeys,
@@ -34,6 +36,7 @@ interface QueuedCommand {
 
 interface WatchRecord {
   readonly argv: Argv;
+  readonly database: number;
   /** The encoded revisions of the watched keys, or undefined while the WATCH is in flight. */
   reply: Buffer | undefined;
   /**
@@ -41,6 +44,12 @@ interface WatchRecord {
    * watched keys existed, or if a node of release 0.2.0 answered.
    */
   position: string;
+}
+
+interface PreparedTransaction {
+  readonly queued: readonly QueuedCommand[];
+  readonly watches: readonly WatchRecord[];
+  readonly database: number;
 }
 
 /** Tells the connection either to send a reply at once, or to execute a command. */
@@ -66,7 +75,7 @@ export class Transaction implements TransactionState {
   private mustAbort = false;
   private watches: readonly WatchRecord[] = [];
   /**
-   * The keys of the completed WATCH commands. A WATCH in flight is not included, because it may
+   * The stored keys of the completed WATCH commands. A WATCH in flight is not included, because it may
    * still fail.
    */
   private readonly watchedKeys = new Set<string>();
@@ -137,7 +146,7 @@ export class Transaction implements TransactionState {
       };
     if (name === 'exec' && this.queuedCommands !== undefined)
       return this.prepareExec(this.queuedCommands, context);
-    if (name === 'watch') return this.prepareWatch({ command, argv });
+    if (name === 'watch') return this.prepareWatch({ command, argv }, context.client.database);
     return { kind: 'execute', command, keys: extractKeys(command, argv) };
   }
 
@@ -157,6 +166,11 @@ export class Transaction implements TransactionState {
     const isForbidden = command.subcommands?.get(parseSubcommandName(argv))?.forbiddenInMulti;
     if (isForbidden === true || (command.kind === 'node' && !command.flags.includes('fast')))
       return this.rejectCommand(command.name, 'ERR Command not allowed inside a transaction');
+    if (command.changesDatabase && selectsAnotherDatabase(argv.slice(1), context))
+      return this.rejectCommand(
+        command.name,
+        'ERR a transaction cannot change its database: send SELECT before MULTI',
+      );
     if (queued.length >= queuedCommandsMax)
       return this.rejectCommand(
         command.name,
@@ -172,11 +186,15 @@ export class Transaction implements TransactionState {
     return { kind: 'status', text: 'QUEUED' };
   }
 
-  private prepareWatch({ command, argv: givenArgv }: QueuedCommand): TransactionDecision {
+  private prepareWatch(
+    { command, argv: givenArgv }: QueuedCommand,
+    database: number,
+  ): TransactionDecision {
     if (this.queuedCommands !== undefined)
       return { kind: 'reply', reply: error('ERR WATCH inside MULTI is not allowed') };
+    const toWatchedKey = (key: Buffer): string => toMapKey(toStoredKey(database, key));
     const argv = givenArgv.filter(
-      (word, index) => index === 0 || !this.watchedKeys.has(toMapKey(word)),
+      (word, index) => index === 0 || !this.watchedKeys.has(toWatchedKey(word)),
     );
     // Keys that are already watched are not recorded again, so that a client that repeats WATCH
     // without EXEC cannot exhaust memory.
@@ -189,7 +207,7 @@ export class Transaction implements TransactionState {
           `ERR a connection can watch ${watchedKeysMax} keys: end some with UNWATCH or EXEC`,
         ),
       };
-    const entry: WatchRecord = { argv, reply: undefined, position: '' };
+    const entry: WatchRecord = { argv, database, reply: undefined, position: '' };
     this.watches = [...this.watches, entry];
     const run = async (_: Argv, context: CommandContext): Promise<Reply> => {
       const [reply, position] = await readWatchedRevisions({ command, argv }, context);
@@ -200,7 +218,7 @@ export class Transaction implements TransactionState {
       entry.reply = encodeReply(reply, context.client.version);
       entry.position = position;
       if (this.watches.includes(entry))
-        for (const key of argv.slice(1)) this.watchedKeys.add(toMapKey(key));
+        for (const key of argv.slice(1)) this.watchedKeys.add(toWatchedKey(key));
       return ok;
     };
     return {
@@ -226,14 +244,28 @@ export class Transaction implements TransactionState {
       const denial = findPermissionDenial(command, argv, client);
       if (denial !== undefined) return { kind: 'reply', reply: execAbortReply(denial) };
     }
+    // A transaction without keys of its own can execute in the database of its watched keys.
+    const hasSlotCommand = queued.some(({ command }) => command.kind === 'slot');
+    const database = (hasSlotCommand ? undefined : watches[0]?.database) ?? client.database;
+    if (watches.some((watch) => watch.database !== database))
+      return {
+        kind: 'reply',
+        reply: execAbortReply('a transaction and its watched keys must be in one database'),
+      };
     const run = (_: Argv, context: CommandContext): Promise<Reply> =>
-      executeTransaction(queued, watches, context);
+      executeTransaction({ queued, watches, database }, context);
     const keys = [
       ...watches.flatMap(({ argv }) => argv.slice(1)),
       ...queued.flatMap(({ command, argv }) => extractKeys(command, argv)),
     ];
     const publishes = queued.some(({ command }) => command.publishes);
-    const command = define.node('exec', -1, run, { findKeys: () => keys, publishes });
+    const command = define.node('exec', -1, run, {
+      // A script that declares no keys may still use some, so its EXEC must not overtake commands.
+      flags: hasSlotCommand ? [] : ['fast'],
+      findKeys: () => keys,
+      publishes,
+      changesDatabase: queued.some(({ command }) => command.changesDatabase),
+    });
     return { kind: 'execute', command, keys };
   }
 }
@@ -252,7 +284,12 @@ async function readWatchedRevisions(
   const { store, client } = context;
   let position = '';
   const run = async (): Promise<Reply> => {
-    const job = { commands: [argv], version: client.version, wantPosition: true };
+    const job = {
+      commands: [argv],
+      version: client.version,
+      database: client.database,
+      wantPosition: true,
+    };
     const [reply, second = nil] = await executeSlotJob(job, store);
     const positionReply = decodeReply(second);
     if (positionReply.kind === 'bulk') position = Buffer.from(positionReply.value).toString();
@@ -268,8 +305,7 @@ async function readWatchedRevisions(
 }
 
 async function executeTransaction(
-  queued: readonly QueuedCommand[],
-  watches: readonly WatchRecord[],
+  { queued, watches, database }: PreparedTransaction,
   context: CommandContext,
 ): Promise<Reply> {
   const { store, client } = context;
@@ -280,7 +316,7 @@ async function executeTransaction(
   const watchedAt = watches.map(({ position }) => position);
   const slotCommands = queued.filter(({ command }) => command.kind === 'slot');
   const commands = [...watches, ...slotCommands].map(({ argv }) => argv);
-  const job = { commands, expected, watchedAt, version: client.version };
+  const job = { commands, expected, watchedAt, database, version: client.version };
   const replies = commands.length === 0 ? [] : await executeSlotJob(job, store);
   if (replies.length < commands.length) return nilArray;
   const repliesByCommand = new Map(

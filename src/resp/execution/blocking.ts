@@ -46,7 +46,7 @@ export async function executeBlockingCommand(
       ? undefined
       : { ms: Math.min(pollTimeoutMs, timeoutMs - waitedMs), waitedMs, signal };
     try {
-      const job = { commands: [argv], version: client.version, wait };
+      const job = { commands: [argv], version: client.version, database: client.database, wait };
       const [reply = nilArray] = await executeSlotJob(job, store);
       if (!isNil(reply)) return reply;
       if (hasTimedOut) return nilArray;

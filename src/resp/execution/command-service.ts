@@ -8,11 +8,13 @@ import { invalid } from '../../errors.js';
 import { checkKey } from '../../router/convert.js';
 import type { Dispatch } from '../../router/dispatch.js';
 import type { UnaryMethod } from '../../router/unary.js';
+import { databaseCount } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
 import { checkPermission } from './permissions.js';
 import { matchesArity, type Argv } from '../command.js';
 import { findCommand } from '../command-table.js';
+import { findDatabaseLevelError } from './database-level.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
 import type { Message, PubSubBroker } from '../pubsub/broker.js';
 import { encodeReply } from '../protocol/reply.js';
@@ -23,12 +25,15 @@ export interface CommandMethodOptions {
   readonly dispatch: Dispatch;
   readonly limits: ApiLimits;
   readonly broker: PubSubBroker;
+  /** Returns the cluster level, as far as this node knows. */
+  readonly clusterLevel: () => number;
 }
 
 export function createCommandMethod({
   dispatch,
   limits,
   broker,
+  clusterLevel,
 }: CommandMethodOptions): UnaryMethod {
   const waits = new ForwardedBlockingCommands();
   return (bytes, call, done) => {
@@ -42,7 +47,14 @@ export function createCommandMethod({
       }
       const abortController = waitId?.length === waitIdBytes ? new AbortController() : undefined;
       const slotJob = decodeSlotJob(request, abortController?.signal);
-      for (const argv of slotJob.commands) checkCommand(argv, call.access);
+      const { database = 0 } = slotJob;
+      if (database >= databaseCount) throw invalid(`the database must be below ${databaseCount}`);
+      // The forwarding node has checked the level, and may have learned of an upgrade first.
+      const levelError = call.forwarded
+        ? undefined
+        : findDatabaseLevelError(database, clusterLevel);
+      if (levelError !== undefined) throw levelError;
+      for (const argv of slotJob.commands) checkCommand(argv, call.access, database);
       const relayedMessages = slotJob.commands.map(parseRelayedMessage);
       if (relayedMessages.length > 0 && relayedMessages.every((message) => message !== undefined)) {
         for (const message of relayedMessages) broker.deliver(message);
@@ -77,12 +89,12 @@ export function createCommandMethod({
  * Throws KvError if the number of arguments is wrong or the user lacks a permission. An unknown
  * command passes here, and is rejected when the job is built.
  */
-function checkCommand(argv: Argv, access: UserPermissions | undefined): void {
+function checkCommand(argv: Argv, access: UserPermissions | undefined, database: number): void {
   const command = findCommand(argv[0]);
   if (command === undefined) return;
   if (!matchesArity(command, argv))
     throw invalid(`ERR wrong number of arguments for '${command.name}' command`);
-  if (access !== undefined) checkPermission(access, command, argv);
+  if (access !== undefined) checkPermission(access, command, argv, database);
 }
 
 /**

@@ -11,7 +11,9 @@
  */
 import { KvError } from '../../errors.js';
 import { countLookup } from '../../observe/keyspace-counts.js';
+import { isCrossSlotError } from '../../shard/shard-errors.js';
 import type { WriteOperation } from '../../shard/apply/command.js';
+import { toStoredKey } from '../../slots/databases.js';
 import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
 import {
@@ -40,6 +42,10 @@ type ResultCallback = (result: Reply | Error) => void;
  */
 const counterErrorCodes: ReadonlySet<string> = new Set(['KV_NOT_INTEGER', 'KV_OUT_OF_RANGE']);
 
+const crossSlotRemedy =
+  'or use a numbered database, whose keys share a slot: SELECT 1, a URL that ends in /1, or the ' +
+  'server option --redis-plain-database 1';
+
 /** Executes or redirects a command. Calls `done` exactly once and never synchronously. Failures become error replies. */
 export function dispatchCommand(
   command: Command,
@@ -48,7 +54,7 @@ export function dispatchCommand(
   done: (reply: Reply) => void,
 ): void {
   const onResult: ResultCallback = (result) => {
-    done(result instanceof Error ? toErrorReply(command, result) : result);
+    done(result instanceof Error ? toErrorReply(command, result, context) : result);
   };
   const redirection = findRedirect(command, argv, context);
   if (redirection === undefined) executeCommand(command, argv, context, onResult);
@@ -82,13 +88,17 @@ function executeCommand(
     else if (command.blocking !== undefined)
       forwardResult(executeBlockingCommand(command.blocking, argv, context), done);
     // Only commands of non-cluster clients are split by slot, because Redis Cluster clients split
-    // multi-key commands themselves.
-    else if (command.mergeReplies !== undefined && context.cluster === undefined)
+    // multi-key commands themselves. A numbered database has only one slot.
+    else if (
+      command.mergeReplies !== undefined &&
+      context.cluster === undefined &&
+      context.client.database === 0
+    )
       forwardResult(executeAcrossSlots(command, argv, context, command.mergeReplies), done);
     else executeInSlot(command, argv, context, done);
   } catch (cause) {
     queueMicrotask(() => {
-      done(toErrorReply(command, cause));
+      done(toErrorReply(command, cause, context));
     });
   }
 }
@@ -104,7 +114,10 @@ function executeInSlot(
     executePointRead(argv, context, done);
     return;
   }
-  const operation = command.toWriteOperation?.(argv);
+  const { database } = context.client;
+  let operation = command.toWriteOperation?.(argv);
+  if (operation !== undefined && database !== 0)
+    operation = { ...operation, key: toStoredKey(database, operation.key) };
   if (operation === undefined || needsTimeConversion(operation, context))
     forwardResult(executeOnLeader(argv, context), done);
   else executeWriteOperation(operation, argv, context, done);
@@ -120,12 +133,13 @@ function needsTimeConversion(operation: WriteOperation, context: CommandContext)
 }
 
 async function executeOnLeader(argv: Argv, { store, client }: CommandContext): Promise<Reply> {
-  const [reply] = await executeSlotJob({ commands: [argv], version: client.version }, store);
+  const { version, database } = client;
+  const [reply] = await executeSlotJob({ commands: [argv], version, database }, store);
   return reply ?? error('ERR internal error: no reply');
 }
 
 function executePointRead(argv: Argv, context: CommandContext, done: ResultCallback): void {
-  context.store.read(argv[1] ?? emptyBuffer, (entry) => {
+  context.store.read(toStoredKey(context.client.database, argv[1] ?? emptyBuffer), (entry) => {
     if (entry instanceof KvError) done(entry);
     // Only the leader can decide whether a key with a TTL has expired by now.
     else if (entry !== undefined && entry.expiresAtMs > 0)
@@ -193,7 +207,14 @@ function forwardResult(promise: Promise<Reply>, done: ResultCallback): void {
   });
 }
 
-function toErrorReply({ flags }: Command, cause: unknown): Reply {
+function toErrorReply(
+  { flags }: Command,
+  cause: unknown,
+  { cluster, client }: CommandContext,
+): Reply {
   if (cause instanceof CommandError) return error(cause.message);
-  return kvErrorToReply(toKvError(cause), flags.includes('readonly'));
+  const failure = toKvError(cause);
+  if (cluster === undefined && client.database === 0 && isCrossSlotError(failure))
+    return error(`ERR ${failure.message}; ${crossSlotRemedy}`);
+  return kvErrorToReply(failure, flags.includes('readonly'));
 }

@@ -3,16 +3,17 @@
  * requires.
  */
 import type { UserPermissions } from '../../auth/access.js';
+import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { toKvError } from '../../wire/status.js';
 import {
   extractKeys,
   parseSubcommandName,
   type Argv,
+  type ClientState,
   type Command,
   type CommandPermission,
 } from '../command.js';
 import { kvErrorToReply } from '../protocol/errors.js';
-import type { Login } from '../connection/login.js';
 
 /** Options that make the reply of a write depend on stored data, so that the user also needs read permission. */
 const revealingOptions: ReadonlySet<string> = new Set([
@@ -40,11 +41,15 @@ function isRevealingOption(arg: Buffer): boolean {
   return arg.length < 5 && revealingOptions.has(arg.toString('latin1').toUpperCase());
 }
 
-/** Throws KvError if the user lacks a permission that the command needs. */
+/**
+ * Throws KvError if the user lacks a permission that the command needs. Permissions apply to stored
+ * keys, which start with the prefix of their database. Channels belong to no database.
+ */
 export function checkPermission(
   access: UserPermissions,
   command: Command,
   argv: readonly Buffer[],
+  database = 0,
 ): void {
   const permission = resolvePermission(command, argv);
   switch (permission) {
@@ -58,8 +63,14 @@ export function checkPermission(
     case 'writeAll':
       access.requireKey(permission === 'readAll' ? 'read' : 'write', emptyPrefix);
       return;
+    case 'readDatabase':
+      access.requireKey('read', getDatabasePrefix(database));
+      return;
+    case 'writeDatabase':
+      access.requireKey('write', getDatabasePrefix(database));
+      return;
     case 'readPrefix':
-      for (const prefix of command.findPrefixes?.(argv.slice(1)) ?? [emptyPrefix])
+      for (const prefix of command.findPrefixes?.(argv.slice(1), database) ?? [emptyPrefix])
         access.requireKey('read', prefix);
       return;
     case 'publish':
@@ -70,7 +81,7 @@ export function checkPermission(
   const accessByPosition = keyAccessByPermission[permission];
   for (const [index, key] of extractKeys(command, argv).entries())
     for (const needed of index === 0 ? accessByPosition.first : accessByPosition.others)
-      access.requireKey(needed, key);
+      access.requireKey(needed, toStoredKey(database, key));
 }
 
 const emptyPrefix = new Uint8Array();
@@ -95,12 +106,12 @@ const keyAccessByPermission = {
 export function findPermissionDenial(
   command: Command,
   argv: readonly Buffer[],
-  { login }: { readonly login: Login },
+  { login, database }: Pick<ClientState, 'login' | 'database'>,
 ): string | undefined {
   if (!login.isRequired || command.permission === 'open') return undefined;
   try {
     const access = login.getPermissions();
-    if (access !== undefined) checkPermission(access, command, argv);
+    if (access !== undefined) checkPermission(access, command, argv, database);
     return undefined;
   } catch (cause) {
     const reply = kvErrorToReply(toKvError(cause), true);

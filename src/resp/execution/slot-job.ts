@@ -14,6 +14,7 @@ import { KvError } from '../../errors.js';
 import { overLimitError } from '../../router/convert.js';
 import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
+import { toStoredKey } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
 import {
   CommandError,
@@ -41,6 +42,8 @@ interface JobCommand {
 
 export interface SlotJob {
   readonly commands: readonly Argv[];
+  /** The database in which the commands name their keys. The default is 0. */
+  readonly database?: number;
   /**
    * The encoded replies that the first commands must produce, which is how EXEC checks its WATCH
    * commands. The job stops at the first mismatch, and returns no reply for that command.
@@ -89,18 +92,20 @@ export function executeSlotJob(
 export function buildJobRequest(slotJob: SlotJob, limits: ApiLimits): RedisJobRequest {
   const steps = slotJob.commands.map(resolveCommand);
   const commands = steps.map(({ command, argv }) => command.rewriteForLeader?.(argv) ?? argv);
-  const keys = steps.flatMap(({ command, argv }) => extractKeys(command, argv));
+  const { database = 0 } = slotJob;
+  const keys = steps.flatMap((step) => extractStoredKeys(step, database));
   checkSize('number of keys', keys.length, limits.batchLengthMax);
   return {
     job: {
       keys,
       execute: async (keyspace) => {
-        const replies = await executeJobCommands(
-          steps,
-          keyspace,
-          slotJob,
-          limits.largeReplyBytesMax,
-        );
+        let replies: readonly Reply[];
+        keyspace.database = database;
+        try {
+          replies = await executeJobCommands(steps, keyspace, slotJob, limits.largeReplyBytesMax);
+        } finally {
+          keyspace.database = 0;
+        }
         checkSize(
           'size of a value in bytes',
           keyspace.findLongestStringBytes(),
@@ -111,12 +116,17 @@ export function buildJobRequest(slotJob: SlotJob, limits: ApiLimits): RedisJobRe
           : replies;
       },
       isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
-      blocking: slotJob.wait && buildBlockingOptions(steps, slotJob.wait),
+      blocking: slotJob.wait && buildBlockingOptions(steps, slotJob.wait, database),
     },
     isRead: steps.every(({ command }) => command.flags.includes('readonly')),
     growsData: steps.some(({ command }) => command.needsDiskSpace),
     buildForwarded: (terms) => buildForwardedRequest({ ...slotJob, commands }, terms),
   };
+}
+
+function extractStoredKeys({ command, argv }: JobCommand, database: number): readonly Buffer[] {
+  const keys = extractKeys(command, argv);
+  return database === 0 ? keys : keys.map((key) => toStoredKey(database, key));
 }
 
 function buildHistoryPositionReply(
@@ -160,10 +170,11 @@ function resolveCommand(argv: Argv): JobCommand {
 function buildBlockingOptions(
   [step]: readonly JobCommand[],
   wait: WaitOptions,
+  database: number,
 ): RedisJobRequest['job']['blocking'] {
   const { blocking } = step?.command ?? {};
   if (step === undefined || blocking === undefined) return undefined;
-  const keys = extractKeys(step.command, step.argv).slice(0, blocking.keysMax);
+  const keys = extractStoredKeys(step, database).slice(0, blocking.keysMax);
   const isEmpty = ([reply]: readonly Reply[]): boolean => reply !== undefined && isNil(reply);
   return { ...wait, timeoutMs: wait.ms, keys, type: blocking.type, isEmpty };
 }
@@ -223,7 +234,15 @@ async function executeHandler(
 }
 
 function buildForwardedRequest(
-  { commands, expected = [], watchedAt = [], wantPosition = false, version, wait }: SlotJob,
+  {
+    commands,
+    expected = [],
+    watchedAt = [],
+    wantPosition = false,
+    version,
+    wait,
+    database = 0,
+  }: SlotJob,
   { mapVersion, onMapVersion }: ForwardingContext,
 ): ForwardedRequest<readonly Reply[]> {
   const signal = wait?.signal;
@@ -239,6 +258,7 @@ function buildForwardedRequest(
         header: { mapVersion },
         commands: commands.map((argv) => ({ words: [...argv] })),
         protocol: version,
+        database,
         expected: [...expected],
         watchedAt: [...watchedAt],
         wantPosition,
@@ -258,8 +278,9 @@ function buildForwardedRequest(
  */
 export function decodeSlotJob(request: CommandRequest, signal?: AbortSignal): SlotJob {
   const { commands = [], protocol, expected = [], waitMs = 0, waitedMs = 0 } = request;
-  const { watchedAt = [], wantPosition = false } = request;
+  const { watchedAt = [], wantPosition = false, database = 0 } = request;
   return {
+    database,
     expected,
     watchedAt,
     wantPosition,

@@ -5,6 +5,7 @@
  */
 import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
+import { toStoredKey } from '../../slots/databases.js';
 import { newCollection } from './collections.js';
 import { toMapKey } from './packed.js';
 import {
@@ -111,6 +112,11 @@ export class TransactionKeyspace {
    * Whether the job has read the current time or an expiry. Only the leader can answer such a job.
    */
   hasUsedTime = false;
+  /**
+   * The database in which a command handler names its keys. It is 0 outside a handler, so that the
+   * executor can use stored keys.
+   */
+  database = 0;
   private readonly wallClockMs: number;
   readonly random: () => number;
   private readonly readBudget: ReadBudget | undefined;
@@ -279,8 +285,13 @@ export class TransactionKeyspace {
     return keys.every((key) => this.keyStates.has(toMapKey(key)));
   }
 
+  /** Converts a key that a command handler names to the key under which its value is stored. */
+  toStoredKey(key: Uint8Array): Uint8Array {
+    return toStoredKey(this.database, key);
+  }
+
   private touchKey(key: Uint8Array): KeyState {
-    const entry = this.keyStates.get(toMapKey(key));
+    const entry = this.keyStates.get(toMapKey(this.toStoredKey(key)));
     if (entry === undefined)
       throw new RangeError('a key was asked for that the command did not name');
     entry.isTouched = true;

@@ -112,6 +112,7 @@ class Stage {
         id: 1,
         version: 2,
         name: '',
+        database: 0,
         readsReplicas: false,
         isClosing: false,
         socket: new Socket(),

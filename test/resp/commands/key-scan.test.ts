@@ -51,6 +51,7 @@ class Port {
     const context = {
       store: { scan: this.scan, write: this.write },
       cluster: { listOwnSlots: () => this.slots },
+      client: { database: 0 },
       scanCursors: this.cursors,
       isFlushEnabled: true,
       flushSlots: this.flushSlots,

@@ -17,11 +17,13 @@ import { RedisClient } from '../../support/redis-client.js';
 /** The permission that each command requires. Add every new command here. */
 const expected: Readonly<Record<CommandPermission, string>> = {
   open: 'auth hello quit reset',
-  user: `acl asking client cluster command discard echo exec info latency multi ping readonly readwrite script select slowlog
-    time unwatch unsubscribe punsubscribe sunsubscribe`,
+  user: `acl asking client cluster command discard echo exec info latency move multi ping readonly readwrite script select slowlog
+    swapdb time unwatch unsubscribe punsubscribe sunsubscribe`,
   operate: 'config function',
-  readAll: 'dbsize randomkey',
-  writeAll: 'flushall flushdb',
+  readAll: '',
+  writeAll: 'flushall',
+  readDatabase: 'dbsize randomkey',
+  writeDatabase: 'flushdb',
   readPrefix: 'keys pubsub psubscribe scan ssubscribe subscribe',
   publish: 'publish spublish',
   copy: 'copy georadius georadiusbymember sort',
@@ -55,7 +57,7 @@ describe('the permissions that Redis commands require', () => {
       found.set(command.permission, [...(found.get(command.permission) ?? []), command.name]);
     for (const [right, names] of Object.entries(expected))
       expect(found.get(right as CommandPermission)?.toSorted(), right).to.deep.equal(
-        names.split(/\s+/).toSorted(),
+        names.match(/\S+/g)?.toSorted(),
       );
   });
 
@@ -75,6 +77,28 @@ describe('the permissions that Redis commands require', () => {
     });
     return may.join(' ');
   };
+
+  it('D107: apply to the stored keys of a numbered database, but not to channels', () => {
+    const rights = rightsOf({ one: { read: ['{redis.db1}'], write: ['{redis.db1}'] } });
+    const access = new Caller(new TestControl({ rights }), () => undefined).access(tokenOf('one'));
+    const listDatabases = (text: string): readonly number[] => {
+      const words = text.split(' ').map((word) => Buffer.from(word));
+      const command = commands.get(words[0]?.toString() ?? '');
+      if (command === undefined || access === undefined) throw new Error(`no command ${text}`);
+      return [0, 1, 10].filter((database) => {
+        try {
+          checkPermission(access, command, words, database);
+          return true;
+        } catch {
+          return false;
+        }
+      });
+    };
+    for (const text of ['get a', 'rename a b', 'scan 0', 'keys *', 'dbsize', 'flushdb'])
+      expect(listDatabases(text), text).to.deep.equal([1]);
+    for (const text of ['flushall', 'script flush', 'publish a b', 'subscribe a', 'psubscribe *'])
+      expect(listDatabases(text), text).to.deep.equal([]);
+  });
 
   const everyone = 'reader writer both all';
   for (const [subject, cases] of Object.entries<Readonly<Record<string, string>>>({

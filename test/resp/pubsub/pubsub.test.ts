@@ -173,6 +173,7 @@ describe('pub/sub messages to other nodes', () => {
       pushMessage: (bytes) => heard.push(bytes.toString().split('\r\n').at(-2) ?? ''),
     });
     const answer = createCommandMethod({
+      clusterLevel: () => 5,
       dispatch: {} as never,
       limits: defaultLimits,
       broker: there,

@@ -10,6 +10,7 @@ import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js'
 import { Store } from '../../../src/resp/execution/store.js';
 import { Deadlines } from '../../../src/router/deadlines.js';
 import { Dispatch } from '../../../src/router/dispatch.js';
+import { findScanStart } from '../../../src/shard/scan-cursor.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
 import { RedisClient } from '../../support/redis-client.js';
@@ -45,7 +46,10 @@ export class ShardRedis {
       clusterId: 'test',
       forwarder: { forward: notTested },
       findRoute: () => ({ kind: 'local', shard }),
-      findScanStart: notTested,
+      findScanStart: (page) => {
+        const { slot } = findScanStart(page);
+        return { hashSlot: slot, slot: () => slot };
+      },
       findAddress: () => undefined,
       mapVersion: () => 1,
       findOwner: () => undefined,
@@ -72,6 +76,7 @@ export class ShardRedis {
         isOnWallClock: () => shard.timeSample?.aheadMs === 0,
         isFlushEnabled: false,
         countKeys: notTested,
+        clusterLevel: () => served.level,
         ...context,
       },
       limits,

@@ -337,6 +337,7 @@ export class SimNode {
       listenHost: '',
       httpAllowedHosts: [],
       httpAddress: at(7402),
+      redisPlainDatabase: 0,
       redisFlush: false,
       tlsMode: 'require',
       tlsName: 'node.quorate',

@@ -2,7 +2,7 @@
 import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Value } from '../../../shard/values/value.js';
-import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import {
   allKeys,
   CommandError,
@@ -12,6 +12,7 @@ import {
   type SlotHandler,
 } from '../../command.js';
 import { integer, ok, type Reply } from '../../protocol/reply.js';
+import { parseDatabaseArg } from '../databases.js';
 import { dumpCommands } from './dump.js';
 import { expiryCommands } from './expire.js';
 import { objectCommand } from './object.js';
@@ -48,14 +49,14 @@ function renameKey(
   return true;
 }
 
-function parseReplaceOption(options: readonly Buffer[]): boolean {
+function parseReplaceOption(options: readonly Buffer[], database: number): boolean {
   let hasReplace = false;
   for (let index = 0; index < options.length; index++) {
     const name = toUpperCase(options[index]);
     if (name === 'REPLACE') hasReplace = true;
     else if (name !== 'DB' || index + 1 === options.length) throw new CommandError(syntaxError);
-    else if (parseIntegerArg(options[++index]) !== 0)
-      throw new CommandError('ERR DB index is out of range');
+    else if (parseDatabaseArg(options[++index]) !== database)
+      throw new CommandError('ERR COPY to another database is not supported: use DUMP and RESTORE');
   }
   return hasReplace;
 }
@@ -64,7 +65,7 @@ async function copy(
   [from = emptyBuffer, to = emptyBuffer, ...options]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
-  const shouldReplace = parseReplaceOption(options);
+  const shouldReplace = parseReplaceOption(options, keyspace.database);
   if (from.equals(to)) throw new CommandError('ERR source and destination objects are the same');
   const value = keyspace.get(from);
   if (value === undefined || (!shouldReplace && keyspace.get(to) !== undefined)) return integer(0);

@@ -1,6 +1,7 @@
 /** SCAN, KEYS and RANDOMKEY, which iterate over the keyspace slot by slot. */
 import { randomInt } from 'node:crypto';
 import { decodeCursor, encodeCursor } from '../../../shard/scan-cursor.js';
+import { toStoredKey } from '../../../slots/databases.js';
 import { keySuccessor } from '../../../slots/pins.js';
 import { slot as toSlot, slotCount } from '../../../slots/slot.js';
 import { CommandError, type CommandContext, type NodeCommand } from '../../command.js';
@@ -18,6 +19,7 @@ const keysPerPageMax = 10_000;
 const keysInReplyMax = 100_000;
 /** RANDOMKEY reads this many consecutive keys, and picks one of them at random. */
 const randomKeyCandidates = 32;
+const numberedDatabaseCandidates = 1000;
 const emptyBytes = new Uint8Array();
 
 async function scan(args: readonly Buffer[], context: CommandContext): Promise<Reply> {
@@ -26,9 +28,11 @@ async function scan(args: readonly Buffer[], context: CommandContext): Promise<R
   const number = /^\d{1,16}$/.test(text) ? Number(text) : -1;
   const { glob, count, type } = parseScanOptions(options, true);
   const { scanCursors } = context;
-  const { cursor, slots } = await resolveCursor(number, glob.prefix, context);
+  const { prefix } = glob;
+  const { database } = context.client;
+  const { cursor, slots } = await resolveCursor(number, toStoredKey(database, prefix), context);
   const lengthMax = Math.min(count, keysPerPageMax);
-  const page = await readKeyPage(context, { slots, prefix: glob.prefix, cursor, lengthMax });
+  const page = await readKeyPage(context, { slots, database, prefix, cursor, lengthMax });
   const nextPosition = page.done ? undefined : decodeCursor(page.cursor);
   const next = nextPosition === undefined ? 0 : scanCursors.issueCursor(nextPosition, slots);
   const found = page.kvs.filter(
@@ -72,6 +76,7 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
   const glob = compileGlob(pattern ?? Buffer.alloc(0));
   const found: Uint8Array[] = [];
   for await (const page of scanKeyPages(context, {
+    database: context.client.database,
     prefix: glob.prefix,
     lengthMax: keysPerPageMax,
   })) {
@@ -86,12 +91,14 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
 
 /**
  * Handles RANDOMKEY: scans a few keys, starting at a random slot, and picks one. If that scan finds
- * no key, starts again at slot 0.
+ * no key, starts again at slot 0. A numbered database has only one slot, so more keys are read.
  */
 async function randomkey(_: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const randomStart = encodeCursor({ slot: toSlot(randomInt(slotCount)), from: new Uint8Array() });
+  const { database } = context.client;
+  const lengthMax = database === 0 ? randomKeyCandidates : numberedDatabaseCandidates;
   for (const cursor of [randomStart, undefined])
-    for await (const keys of scanKeyPages(context, { cursor, lengthMax: randomKeyCandidates })) {
+    for await (const keys of scanKeyPages(context, { database, cursor, lengthMax })) {
       const randomKey = keys[randomInt(Math.max(1, keys.length))];
       if (randomKey !== undefined) return bulk(randomKey);
     }
@@ -99,9 +106,12 @@ async function randomkey(_: readonly Buffer[], context: CommandContext): Promise
 }
 
 /** Returns the literal prefix of SCAN's MATCH pattern, for the permission check. */
-function findScanPrefixes([, ...options]: readonly Buffer[]): readonly Uint8Array[] {
+function findScanPrefixes(
+  [, ...options]: readonly Buffer[],
+  database: number,
+): readonly Uint8Array[] {
   try {
-    return [parseScanOptions(options, true).glob.prefix];
+    return [toStoredKey(database, parseScanOptions(options, true).glob.prefix)];
   } catch (cause) {
     // With invalid options, SCAN fails with this same error and reveals no keys, so no prefix needs
     // a permission check.
@@ -119,7 +129,8 @@ export const scanCommands: readonly NodeCommand[] = [
   define.node('keys', 2, keys, {
     flags: ['readonly'],
     permission: 'readPrefix',
-    findPrefixes: (patterns) => patterns.map(findLiteralPrefix),
+    findPrefixes: (patterns, database) =>
+      patterns.map((pattern) => toStoredKey(database, findLiteralPrefix(pattern))),
   }),
-  define.node('randomkey', 1, randomkey, { flags: ['readonly'], permission: 'readAll' }),
+  define.node('randomkey', 1, randomkey, { flags: ['readonly'], permission: 'readDatabase' }),
 ];

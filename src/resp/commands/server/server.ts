@@ -22,8 +22,9 @@ import {
 } from '../../execution/partial-failure.js';
 import { array, bulk, error, integer, ok, type Reply } from '../../protocol/reply.js';
 import { Glob } from '../../protocol/glob.js';
+import { getDatabaseSlot, numberedDatabases, toStoredKey } from '../../../slots/databases.js';
 import { slotOf } from '../../../slots/slot.js';
-import { iterateSlots, slotsToSpans } from '../../../slots/slot-spans.js';
+import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 import { listSlotsToScan, scanKeyPages } from '../support/key-scan.js';
 import { memoryCommand } from './memory.js';
 import { latencyCommand, slowLogCommand } from './slow-log.js';
@@ -66,10 +67,15 @@ function config(
 }
 
 /**
- * Handles FLUSHALL and FLUSHDB. Each shard flushes its slots with one log entry. The slots that are
- * left, such as migrating ones, are scanned and their keys deleted page by page.
+ * Handles FLUSHDB, or FLUSHALL if `database` is undefined. Each shard flushes its slots with one log
+ * entry. The slots that are left, such as migrating ones and those that two databases share, are
+ * scanned and their keys deleted page by page.
  */
-async function flushall(args: readonly Buffer[], context: CommandContext): Promise<Reply> {
+async function flush(
+  args: readonly Buffer[],
+  context: CommandContext,
+  database?: number,
+): Promise<Reply> {
   const { store, isFlushEnabled } = context;
   if (!areValidFlushArgs(args)) throw new CommandError(syntaxError);
   if (!isFlushEnabled)
@@ -78,13 +84,19 @@ async function flushall(args: readonly Buffer[], context: CommandContext): Promi
     );
   const condition = { kind: 'none' } as const;
   const slots = listSlotsToScan(context);
-  const emptied = new Set(iterateSlots((await context.flushSlots?.(slots)) ?? []));
+  const emptied = new Set(iterateSlots(await flushWholeSlots(context, slots, database)));
   const left = slotsToSpans([...iterateSlots(slots)].filter((slot) => !emptied.has(slot)));
   let hasDeleted = emptied.size > 0;
   try {
-    for await (const page of scanKeyPages(context, { lengthMax: flushBatchLength }, left)) {
+    for await (const page of scanKeyPages(
+      context,
+      { database, lengthMax: flushBatchLength },
+      left,
+    )) {
       // A page may reach into emptied slots, whose keys were written after the flush.
-      const keys = page.filter((key) => !emptied.has(slotOf(key)));
+      const keys = page
+        .map((key) => toStoredKey(database ?? 0, key))
+        .filter((key) => !emptied.has(slotOf(key)));
       await awaitAllParts(
         keys.map((key) =>
           callbackToPromise((done) => {
@@ -99,6 +111,23 @@ async function flushall(args: readonly Buffer[], context: CommandContext): Promi
   }
   return ok;
 }
+
+/** Flushes those slots that cannot hold keys of another database, and returns the emptied ones. */
+async function flushWholeSlots(
+  { flushSlots }: CommandContext,
+  slots: readonly SlotSpan[],
+  database: number | undefined,
+): Promise<readonly SlotSpan[]> {
+  if (flushSlots === undefined) return [];
+  if (database === undefined) return flushSlots(slots);
+  if (database !== 0) return [];
+  const shared = new Set(numberedDatabases.map(getDatabaseSlot));
+  return flushSlots(slotsToSpans([...iterateSlots(slots)].filter((slot) => !shared.has(slot))));
+}
+
+const flushall: NodeHandler = (args, context) => flush(args, context);
+
+const flushdb: NodeHandler = (args, context) => flush(args, context, context.client.database);
 
 function acl([subcommand]: readonly Buffer[], { client }: CommandContext): Reply {
   if (toUpperCase(subcommand) === 'WHOAMI') return bulk(client.login.userName);
@@ -135,9 +164,9 @@ export const serverCommands: readonly Command[] = [
     isSecretArgument: (argv, index) =>
       index > 2 && /PASS|AUTH|USER/.test(toUpperCase(argv[index - 1])),
   }),
-  define.node('dbsize', 1, dbsize, { flags: ['readonly'], permission: 'readAll' }),
+  define.node('dbsize', 1, dbsize, { flags: ['readonly'], permission: 'readDatabase' }),
   define.node('flushall', -1, flushall, { flags: ['write'], permission: 'writeAll' }),
-  define.node('flushdb', -1, flushall, { flags: ['write'], permission: 'writeAll' }),
+  define.node('flushdb', -1, flushdb, { flags: ['write'], permission: 'writeDatabase' }),
   define.node('info', -1, info, { permission: 'user' }),
   define.node('time', 1, time, { permission: 'user', executeInScript: timeInScript }),
   latencyCommand,

@@ -65,6 +65,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     forbiddenInScripts: false,
     allowedWhileSubscribed: false,
     publishes: false,
+    changesDatabase: false,
     needsDiskSpace: false,
     isPointRead: false,
     toWriteOperation: undefined,
@@ -99,6 +100,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     forbiddenInScripts: false,
     allowedWhileSubscribed: false,
     publishes: false,
+    changesDatabase: false,
     executeInScript: undefined,
     ...options,
   });

@@ -5,14 +5,26 @@
  * only this node's slots, because cluster clients scan every master. A scan finishes the slots that
  * it started with, even if another node leads them by then (rule D68).
  */
-import { decodeCursor, encodeCursor } from '../../../shard/scan-cursor.js';
+import { decodeCursor, encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';
 import type { ScanPage } from '../../../shard/shard.js';
+import {
+  findDatabase,
+  getDatabasePrefix,
+  getDatabaseSlot,
+  toStoredKey,
+} from '../../../slots/databases.js';
+import { prefixSuccessor } from '../../../slots/pins.js';
 import { slot as slotNumber, slotCount } from '../../../slots/slot.js';
 import type { SlotSpan } from '../../../slots/slot-spans.js';
 import type { CommandContext } from '../../command.js';
 
 export interface KeyScan {
   readonly slots: readonly SlotSpan[];
+  /**
+   * The only database to scan. The prefix and the returned keys are then the names that its clients
+   * use. Without a database, the scan returns the stored keys of all databases.
+   */
+  readonly database?: number | undefined;
   /** Only keys that start with these bytes are returned. */
   readonly prefix?: Uint8Array;
   /** The position at which the scan resumes. Without a cursor, the scan starts at the first key. */
@@ -32,11 +44,39 @@ export function listSlotsToScan({ cluster }: ScanContext): readonly SlotSpan[] {
   return cluster?.listOwnSlots() ?? allSlots;
 }
 
-export async function readKeyPage(
-  { store }: ScanContext,
-  { slots, prefix = emptyBytes, cursor, lengthMax }: KeyScan,
-): Promise<Pick<ScanPage, 'kvs' | 'cursor' | 'done'>> {
+type KeyPage = Pick<ScanPage, 'kvs' | 'cursor' | 'done'>;
+
+export async function readKeyPage(context: ScanContext, scan: KeyScan): Promise<KeyPage> {
+  const { database, cursor, lengthMax, prefix = emptyBytes } = scan;
   const position = cursor === undefined ? scanStartPosition : decodeCursor(cursor);
+  if (database === undefined) return readStoredKeys(context, scan, position);
+  if (database === 0) {
+    const page = await readStoredKeys(context, scan, skipNumberedDatabase(position));
+    return { ...page, kvs: page.kvs.filter(({ key }) => findDatabase(key) === 0) };
+  }
+  const slot = getDatabaseSlot(database);
+  const page = await context.store.scan({
+    prefix: toStoredKey(database, prefix),
+    slot,
+    lengthMax,
+    cursor: position.slot === slot ? cursor : undefined,
+  });
+  const { length } = getDatabasePrefix(database);
+  return { ...page, kvs: page.kvs.map((kv) => ({ ...kv, key: kv.key.subarray(length) })) };
+}
+
+/** Moves a position within a numbered database to its end, so that database 0 need not read it. */
+function skipNumberedDatabase(position: ScanPosition): ScanPosition {
+  const database = findDatabase(position.from);
+  if (database === 0 || position.slot !== getDatabaseSlot(database)) return position;
+  return { slot: position.slot, from: prefixSuccessor(getDatabasePrefix(database)) };
+}
+
+async function readStoredKeys(
+  { store }: ScanContext,
+  { slots, prefix = emptyBytes, lengthMax }: KeyScan,
+  position: ScanPosition,
+): Promise<KeyPage> {
   const span = slots.find(({ last }) => last >= position.slot);
   if (span === undefined) return { kvs: [], cursor: emptyBytes, done: true };
   const start =
