@@ -24,6 +24,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'processes/security/security-page',
       'processes/redis/redis-import',
       'processes/redis/redis-libraries',
+      'processes/redis/sentinel/',
     ],
   ],
   [

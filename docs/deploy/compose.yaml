@@ -11,6 +11,9 @@
 #   quorate get greeting                      (gRPC, port 7400)
 #   http://localhost:7402/ui/                 (dashboard)
 #
+# Redis Sentinel clients are sent to q0:6379 and so on. To use them from the host, give each node its
+# published port, for example QUORATE_REDIS_PLAIN_ANNOUNCE: 127.0.0.1:6380 for q1.
+#
 # Anyone who reaches these ports can read and change everything, so keep them on 127.0.0.1.
 name: quorate
 

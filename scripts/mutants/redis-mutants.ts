@@ -112,6 +112,22 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/commands/client', 'D120')],
   },
   {
+    name: 'partitioned-node-stays-master',
+    breaks: 'A partitioned node still names itself as the Sentinel master (D115)',
+    file: 'src/resp/sentinel/sentinel.ts',
+    find: "isDown: this.state !== 'serving'",
+    replace: "isDown: this.state === 'stopping'",
+    checks: [tests('resp/sentinel/sentinel', 'D115')],
+  },
+  {
+    name: 'forged-sentinel-event',
+    breaks: 'PUBLISH sends Sentinel clients to a false master (D116)',
+    file: 'src/resp/pubsub/broker.ts',
+    find: 'channelTopic?.isSentinel === false',
+    replace: 'channelTopic !== undefined',
+    checks: [tests('resp/sentinel/sentinel', 'D116')],
+  },
+  {
     name: 'ordered-by-pin',
     breaks: 'Writes to a key on one connection are reordered when the key is pinned (D69)',
     file: 'src/resp/connection/connection.ts',

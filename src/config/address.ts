@@ -83,3 +83,17 @@ export function resolveHttpListenAddress(options: {
   const obeys = listenHost !== '' && httpAddress.host === advertiseHost;
   return obeys ? { ...httpAddress, host: listenHost } : httpAddress;
 }
+
+/**
+ * Returns the address that Redis Sentinel clients are given for a plain port. A wildcard host is
+ * replaced by the host of the node's advertised client address, which follows --advertise-host.
+ */
+export function resolvePlainAnnounceAddress(
+  listenAddress: Address,
+  announce: Address | undefined,
+  clientAddress: string,
+): Address {
+  if (announce !== undefined) return announce;
+  const client = isWildcardHost(listenAddress.host) ? parseAddress(clientAddress) : undefined;
+  return { host: (client ?? listenAddress).host, port: listenAddress.port };
+}

@@ -30,7 +30,7 @@ export function instanceConfig(host: Config, instance: number): Config {
     address.port === 0
       ? address
       : { ...address, port: address.port + portOffsetPerInstance * (instance - 1) };
-  const { redisAddress, redisAnnounce, redisPlainAddress } = host;
+  const { redisAddress, redisAnnounce, redisPlainAddress, redisPlainAnnounce } = host;
   const known = [host.clientAddress, ...host.initialCluster.map(({ client }) => client)];
   const members = [...new Set([...known.map(formatAddress), ...host.join, ...host.seeds])];
   return {
@@ -46,6 +46,7 @@ export function instanceConfig(host: Config, instance: number): Config {
     redisAddress: typeof redisAddress === 'object' ? shift(redisAddress) : redisAddress,
     redisAnnounce: redisAnnounce && shift(redisAnnounce),
     redisPlainAddress: redisPlainAddress && shift(redisPlainAddress),
+    redisPlainAnnounce: redisPlainAnnounce && shift(redisPlainAnnounce),
   };
 }
 

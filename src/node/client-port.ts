@@ -144,6 +144,7 @@ export class ClientPort {
    */
   markNotServing(): void {
     this.readiness.markStopping();
+    this.redis.markStopping();
     this.stopHealthUpdates();
     this.grpc?.health.markNotServing();
   }

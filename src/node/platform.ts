@@ -37,6 +37,7 @@ export type PeerTransport = Transport &
     | 'isDiskFull'
     | 'isDiskFullAt'
     | 'redisAddress'
+    | 'sentinelAddress'
     | 'ledShards'
   >;
 

@@ -17,8 +17,10 @@ import { ConfigParameters } from '../resp/commands/server/config-parameters.js';
 import { RespListener, type RespListenerOptions } from '../resp/connection/resp-listener.js';
 import { ScanCursors } from '../resp/commands/generic/scan-cursors.js';
 import { Store } from '../resp/execution/store.js';
+import type { Sentinel } from '../resp/sentinel/sentinel.js';
 import type { ClientServices } from './client-services.js';
 import { resolveListenAddress } from './infrastructure.js';
+import { createSentinel } from './node-sentinel.js';
 import type { NodeComponents } from './components.js';
 import { RedisReport } from './redis-report.js';
 import { messageOf } from '../errors.js';
@@ -64,6 +66,7 @@ export interface RedisPortsOptions {
 export class RedisPorts {
   private readonly options: RedisPortsOptions;
   private readonly commandContext: RespListenerOptions['context'];
+  private readonly sentinel: Sentinel | undefined;
   private plainListener: RespListener | undefined;
   private clusterListener: RespListener | undefined;
   private readonly info: RedisReport;
@@ -83,6 +86,11 @@ export class RedisPorts {
     const parameters = new ConfigParameters();
     this.slowLog = new SlowLog(parameters);
     this.info = new RedisReport(clock, meters.commandCounts, components.infrastructure.node);
+    const listenAddress = config.redisPlainAddress;
+    const getListener = (): RespListener | undefined => this.plainListener;
+    this.sentinel =
+      listenAddress &&
+      createSentinel({ components, broker: services.messages, listenAddress, getListener });
     this.commandContext = {
       store: new Store({
         dispatch,
@@ -121,12 +129,14 @@ export class RedisPorts {
     if (redisPlainAddress !== undefined)
       this.plainListener = await this.listen(redisPlainAddress, {
         defaultDatabase: redisPlainDatabase,
+        sentinel: this.sentinel,
       });
     if (this.hasRequiredLevel) {
       this.clusterPortOpening = this.openClusterPort(true);
       await this.clusterPortOpening;
     }
     this.isOpen = true;
+    this.sentinel?.start();
     this.stopPermissionChecks = this.options.components.clock.every(
       permissionCheckIntervalMs,
       () => {
@@ -150,6 +160,11 @@ export class RedisPorts {
 
   get connections(): number {
     return (this.plainListener?.connections ?? 0) + (this.clusterListener?.connections ?? 0);
+  }
+
+  /** Sends the clients of the plain port to other nodes, when a shutdown begins. */
+  markStopping(): void {
+    this.sentinel?.stop();
   }
 
   async close(): Promise<void> {

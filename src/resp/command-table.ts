@@ -11,6 +11,7 @@ import { createIntrospectionCommand } from './commands/server/introspection.js';
 import { genericCommands } from './commands/generic/generic.js';
 import { listCommands } from './commands/list.js';
 import { pubSubCommands } from './commands/pubsub.js';
+import { sentinelCommands } from './commands/server/sentinel.js';
 import { serverCommands } from './commands/server/server.js';
 import { setCommands } from './commands/set/set.js';
 import { sortedSetCommands } from './commands/zset/zset.js';
@@ -31,6 +32,7 @@ export const commands: ReadonlyMap<string, Command> = new Map(
     ...listCommands,
     ...pubSubCommands,
     ...createScriptingCommands((name) => commands.get(name)),
+    ...sentinelCommands,
     ...serverCommands,
     createIntrospectionCommand(() => commands),
     ...setCommands,

@@ -19,6 +19,7 @@ import type { SlowLog } from './connection/slow-log.js';
 import type { Login } from './connection/login.js';
 import type { ConfigParameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
+import type { Sentinel } from './sentinel/sentinel.js';
 import type { Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
 import type { Store } from './execution/store.js';
@@ -97,6 +98,8 @@ export interface CommandContext {
   readonly defaultDatabase?: number;
   /** Returns the cluster level, as far as this node knows. */
   readonly clusterLevel?: () => number;
+  /** The node as Redis Sentinel clients see it. This field is set only on the plain port. */
+  readonly sentinel?: Sentinel | undefined;
   /** Returns this node's sections of the INFO reply. */
   readonly info: () => Readonly<Record<string, InfoSection>>;
   /** Provides the key count for INFO, which counts the same keys as DBSIZE. */

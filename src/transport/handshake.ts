@@ -48,6 +48,8 @@ export interface HelloReply {
   level?: number;
   /** The identity of the replying node's cluster, or an empty string. */
   identity?: string;
+  /** The replying node's address for Redis Sentinel clients, or an empty string. */
+  sentinelAddress?: string;
 }
 
 export const helloCodec = createCodec<Hello>('quorate.v1.Hello');

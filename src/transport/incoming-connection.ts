@@ -75,6 +75,8 @@ export interface IncomingOptions extends KnownPeers {
    * Returns this node's Redis address. Every pong reports it, because the port can open or close at any time.
    */
   readonly redisAddress: () => string;
+  /** This node's address for Redis Sentinel clients, which the handshake reports. */
+  readonly sentinelAddress: string;
   /** Returns the ids of the shards that this node leads. */
   readonly ledShards: () => readonly number[];
   /** Called when the peer has passed the handshake. */
@@ -227,6 +229,7 @@ export class IncomingConnection {
       level: own.level,
       // A cluster with another name is an ordinary mistake, which must not count as a conflict.
       identity: hello.clusterId === own.clusterId ? (this.options.cluster?.identity ?? '') : '',
+      sentinelAddress: rejection === undefined ? this.options.sentinelAddress : '',
     });
     const frame = encodeFrame(FrameKind.hello, reply);
     if (rejection !== undefined) {

@@ -116,6 +116,8 @@ export class OutgoingConnection {
    */
   level: number | undefined;
   redisAddress: Address | undefined;
+  /** The peer's address for Redis Sentinel clients, according to its last handshake. */
+  sentinelAddress: Address | undefined;
   /** The ids of the shards that the peer leads, according to its last pong. */
   ledShards: readonly number[] = [];
   private socket: Socket | undefined;
@@ -318,6 +320,7 @@ export class OutgoingConnection {
     }
     this.connected = true;
     this.level = decodeClusterLevel(reply.level);
+    this.sentinelAddress = parseAddress(reply.sentinelAddress ?? '');
     this.peerClockOffsetMs = reply.clockMs - this.options.clock.monotonicMs();
     this.lastLoggedProblem = '';
     this.backoffMs = this.options.limits.reconnectMsMin;

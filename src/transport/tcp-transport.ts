@@ -97,6 +97,8 @@ export class TcpTransport implements Transport {
   isDiskFull = false;
   /** This node's address for Redis clients, or empty if it has none. Pongs report it to the other nodes. */
   redisAddress = '';
+  /** This node's address for Redis Sentinel clients, or empty if it has none. Set it before `start`. */
+  sentinelAddress = '';
   /** Returns the shards that this node leads. Pongs report them, so that other nodes can redirect clients. */
   ledShards: () => readonly number[] = () => [];
   /** The handlers of forwarded requests. Set them before `start`. */
@@ -199,8 +201,18 @@ export class TcpTransport implements Transport {
   peers(): readonly PeerState[] {
     return [...this.outgoing].map(([node, connection]) => {
       const { connected, roundTripUs, wallMs, level, redisAddress, ledShards } = connection;
-      const { rejection } = connection;
-      return { node, connected, rejection, roundTripUs, wallMs, level, redisAddress, ledShards };
+      const { rejection, sentinelAddress } = connection;
+      return {
+        node,
+        connected,
+        rejection,
+        roundTripUs,
+        wallMs,
+        level,
+        redisAddress,
+        sentinelAddress,
+        ledShards,
+      };
     });
   }
 
@@ -295,6 +307,7 @@ export class TcpTransport implements Transport {
       handshakeMsMax,
       isDiskFull: () => this.isDiskFull,
       redisAddress: () => this.redisAddress,
+      sentinelAddress: this.sentinelAddress,
       ledShards: () => this.ledShards(),
       isKnown: (node) => [...this.peerAddresses.keys()].some((peer) => peer === node),
       // Wait twice as long as the peer, so that the dialling side normally closes a dead connection first.

@@ -78,6 +78,8 @@ export interface PeerState {
   readonly level: number | undefined;
   /** The peer's address for Redis clients, or undefined if it has none or has not reported it yet. */
   readonly redisAddress: Address | undefined;
+  /** The peer's address for Redis Sentinel clients, if it has one. It is kept while disconnected. */
+  readonly sentinelAddress?: Address | undefined;
   /** The shards that the peer leads. Only peers that serve Redis clients report them. */
   readonly ledShards: readonly number[];
 }

@@ -29,6 +29,7 @@ describe('the configuration of instances (several node processes on one host)', 
       redisAddress: 'a:6000',
       redisAnnounce: 'outside:16000',
       redisPlainAddress: 'a:6001',
+      redisPlainAnnounce: 'outside:16001',
     });
     expect(instanceConfig(host, 1)).to.equal(host);
     expect(instanceConfig(host, 3)).to.deep.include({
@@ -40,6 +41,7 @@ describe('the configuration of instances (several node processes on one host)', 
       redisAddress: { host: 'a', port: 6008 },
       redisAnnounce: { host: 'outside', port: 16008 },
       redisPlainAddress: { host: 'a', port: 6009 },
+      redisPlainAnnounce: { host: 'outside', port: 16009 },
     });
   });
 

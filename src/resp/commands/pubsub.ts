@@ -9,6 +9,7 @@ import {
 import type { SubscriptionKind } from '../pubsub/broker.js';
 import { array, bulk, integer, type Reply } from '../protocol/reply.js';
 import { findLiteralPrefix } from '../protocol/glob.js';
+import { isSentinelTopic } from '../sentinel/topics.js';
 import { checkPatternLength, compileGlob } from './support/scan-options.js';
 import {
   createCommandBuilder,
@@ -96,10 +97,14 @@ const subscribeOptions: CommandOptions<NodeCommand> = {
 };
 
 export const pubSubCommands: readonly NodeCommand[] = [
-  define.node('subscribe', -2, createSubscribeHandler('channel'), subscribeOptions),
+  define.node('subscribe', -2, createSubscribeHandler('channel'), {
+    ...subscribeOptions,
+    findPrefixes: (channels) => channels.filter((name) => !isSentinelTopic('channel', name)),
+  }),
   define.node('psubscribe', -2, createSubscribeHandler('pattern'), {
     ...subscribeOptions,
-    findPrefixes: (patterns) => patterns.map(findLiteralPrefix),
+    findPrefixes: (patterns) =>
+      patterns.filter((name) => !isSentinelTopic('pattern', name)).map(findLiteralPrefix),
   }),
   define.node('ssubscribe', -2, createSubscribeHandler('shard'), subscribeOptions),
   define.node('unsubscribe', -1, createUnsubscribeHandler('channel'), unsubscribeOptions),

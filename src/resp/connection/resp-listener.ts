@@ -47,8 +47,8 @@ const socketOptions = {
 } as const;
 const tlsRequiredReply = `-ERR ${tlsRequiredMessage}\r\n`;
 
-/** During shutdown, clients have this long to read their last replies. */
-const shutdownDrainMs = 1000;
+/** When the node closes a connection, the client has this long to read its last replies. */
+const drainMs = 1000;
 
 export class RespListener {
   /**
@@ -57,6 +57,8 @@ export class RespListener {
    */
   private readonly listeningServer: Server;
   private readonly open = new Map<Socket, RespConnection>();
+  /** When each connection was opened. A connection is removed when the node begins to close it. */
+  private readonly openedMs = new WeakMap<Socket, number>();
 
   private constructor({
     context,
@@ -97,6 +99,7 @@ export class RespListener {
       const create = (id: number): RespConnection =>
         new RespConnection(socket, id, { ...options, tryAdmit });
       this.open.set(socket, clients.add(socket, create));
+      this.openedMs.set(socket, systemClock.monotonicMs());
       socket.on('close', () => {
         this.open.delete(socket);
         admitted.delete(socket);
@@ -159,11 +162,26 @@ export class RespListener {
         resolve();
       });
     });
-    await Promise.all([...this.open.values()].map((connection) => connection.stop()));
-    const drainTimer = setTimeout(() => {
-      for (const socket of this.open.keys()) socket.destroy();
-    }, shutdownDrainMs);
-    await closed;
-    clearTimeout(drainTimer);
+    await Promise.all([this.closeConnections(0), closed]);
+  }
+
+  /**
+   * Closes the connections that are at least this old, each after the replies to its commands in
+   * flight. The port stays open. Never rejects.
+   */
+  async closeConnections(ageMsMin: number): Promise<void> {
+    const openedMsMax = systemClock.monotonicMs() - ageMsMin;
+    await Promise.all(
+      [...this.open].map(async ([socket, connection]) => {
+        if ((this.openedMs.get(socket) ?? Infinity) > openedMsMax) return;
+        this.openedMs.delete(socket);
+        await connection.stop();
+        if (socket.destroyed) return;
+        socket.once(
+          'close',
+          systemClock.after(drainMs, () => socket.destroy()),
+        );
+      }),
+    );
   }
 }

@@ -6,6 +6,7 @@
 import { toMapKey } from '../../shard/values/packed.js';
 import { Glob } from '../protocol/glob.js';
 import { bulk, encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
+import { isSentinelTopic } from '../sentinel/topics.js';
 
 /**
  * The kinds of subscription, for SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE. Each kind has its own
@@ -32,6 +33,8 @@ interface Topic {
   readonly name: Buffer;
   /** The compiled pattern, or undefined if the topic is a channel. */
   readonly glob: Glob | undefined;
+  /** True if the topic receives only this node's Sentinel events, and no published messages. */
+  readonly isSentinel: boolean;
   readonly subscribers: Set<Subscriber>;
 }
 
@@ -53,7 +56,7 @@ export class PubSubBroker {
     let topic = topics.get(key);
     if (topic === undefined) {
       const glob = kind === 'pattern' ? new Glob(name) : undefined;
-      topic = { name, glob, subscribers: new Set() };
+      topic = { name, glob, isSentinel: isSentinelTopic(kind, name), subscribers: new Set() };
       topics.set(key, topic);
     }
     topic.subscribers.add(subscriber);
@@ -78,12 +81,22 @@ export class PubSubBroker {
     const messageType = isSharded ? 'smessage' : 'message';
     const channelTopic = this.topics[isSharded ? 'shard' : 'channel'].get(toMapKey(channel));
     const content = [channel, payload].map(bulk);
-    let count = pushToSubscribers(channelTopic, [bulk(messageType), ...content]);
+    let count = 0;
+    if (channelTopic?.isSentinel === false)
+      count += pushToSubscribers(channelTopic, [bulk(messageType), ...content]);
     if (isSharded) return count;
     for (const topic of this.topics.pattern.values())
-      if (topic.glob?.matches(channel) === true)
+      if (!topic.isSentinel && topic.glob?.matches(channel) === true)
         count += pushToSubscribers(topic, [bulk('pmessage'), bulk(topic.name), ...content]);
     return count;
+  }
+
+  /** Delivers a Redis Sentinel event to the clients of this node that subscribed to its exact name. */
+  deliverSentinelEvent(channel: string, payload: string): void {
+    const key = toMapKey(Buffer.from(channel));
+    pushToSubscribers(this.topics.channel.get(key), ['message', channel, payload].map(bulk));
+    const patternItems = ['pmessage', channel, channel, payload].map(bulk);
+    pushToSubscribers(this.topics.pattern.get(key), patternItems);
   }
 
   /** Returns the channels or patterns that have subscribers on this node. */

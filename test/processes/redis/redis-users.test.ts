@@ -3,6 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { Redis } from 'ioredis';
+import { createSentinel } from 'redis';
 import { addToken } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { enableAccessControl, createCertificates } from '../../../src/cli/local/secure.js';
@@ -93,6 +94,33 @@ describe('Redis users who are each restricted to a key prefix, connected to a fo
     expect(await messageOf(hr.publish('shop:news', 'forged'))).to.include('NOPERM');
     await shop.publish('shop:news', 'sale');
     expect(await received).to.deep.equal(['shop:news', 'sale']);
+  });
+
+  it('find a master through Sentinel, with TLS and no further permission', async () => {
+    const sentinels = [{ host: '127.0.0.1', port: shop.options.port ?? 0 }];
+    const login = { username: 'shop', password: tokens.get('shop') ?? '' };
+    const ioredis = new Redis({
+      name: 'mymaster',
+      sentinels,
+      sentinelUsername: login.username,
+      sentinelPassword: login.password,
+      sentinelTLS: { ca },
+      enableTLSForSentinelMode: true,
+      tls: { ca },
+      ...login,
+    });
+    opened.push(ioredis);
+    expect(await ioredis.role()).to.deep.equal(['master', 0, []]);
+    expect(await ioredis.subscribe('+switch-master')).to.equal(1);
+    expect(await messageOf(ioredis.subscribe('+switch-master', 'hr'))).to.include('NOPERM');
+    const options = { ...login, socket: { tls: true, ca } } as const;
+    const nodeRedis = await createSentinel({
+      name: 'mymaster',
+      sentinelRootNodes: sentinels,
+      sentinelClientOptions: options,
+      nodeClientOptions: options,
+    }).connect();
+    expect(await nodeRedis.get('public{a}').finally(() => nodeRedis.destroy())).to.equal('price');
   });
 
   it('copy from a key that they may only read, and scan their prefix', async () => {

@@ -17,7 +17,7 @@ import { RedisClient } from '../../support/redis-client.js';
 /** The permission that each command requires. Add every new command here. */
 const expected: Readonly<Record<CommandPermission, string>> = {
   open: 'auth hello quit reset',
-  user: `acl asking client cluster command discard echo exec info latency move multi ping readonly readwrite script select slowlog
+  user: `acl asking client cluster command discard echo exec info latency move multi ping readonly readwrite role script select sentinel slowlog
     swapdb time unwatch unsubscribe punsubscribe sunsubscribe`,
   operate: 'config function',
   readAll: '',

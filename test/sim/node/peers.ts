@@ -82,6 +82,7 @@ class SimTransport implements PeerTransport {
   receiver: TransportReceiver | undefined;
   isDiskFull = false;
   redisAddress = '';
+  sentinelAddress = '';
   ledShards = (): readonly number[] => [];
   callHandlers: CallHandlers | undefined;
   readonly life: Life;

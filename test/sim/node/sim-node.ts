@@ -339,6 +339,7 @@ export class SimNode {
       httpAddress: at(7402),
       redisPlainDatabase: 0,
       redisFlush: false,
+      redisSentinelName: 'mymaster',
       tlsMode: 'require',
       tlsName: 'node.quorate',
       seeds: [],

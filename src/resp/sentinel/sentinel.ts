@@ -1,0 +1,167 @@
+/**
+ * Failover for the clients of the plain port, in the terms of Redis Sentinel.
+ *
+ * Any healthy node can serve every key, so each node is a sentinel that names itself as the master.
+ * When a node can no longer serve, it stops naming itself and closes its connections, and its
+ * clients ask the next sentinel of their list. Consistency never depends on this: a client that
+ * stays on a partitioned node gets errors, not stale data.
+ */
+import { createHash } from 'node:crypto';
+import type { Address } from '../../config/address.js';
+import type { Cancel, Clock } from '../../observe/clock.js';
+import type { PeerState } from '../../transport/transport.js';
+import type { PubSubBroker } from '../pubsub/broker.js';
+import { switchMasterChannel } from './topics.js';
+
+/** The fields of a shard that determine whether this node can reach it. */
+export interface ShardPlacement {
+  readonly replicas: readonly { readonly node: number }[];
+  /** The leader, if this node has a replica that knows one. */
+  readonly leaderNode: number | undefined;
+}
+
+export interface SentinelOptions {
+  readonly clock: Pick<Clock, 'every'>;
+  readonly masterName: string;
+  readonly clusterId: string;
+  readonly node: number;
+  /** Returns the address at which clients reach this node's plain port. */
+  readonly getAddress: () => Address;
+  readonly listPeers: () => readonly Pick<PeerState, 'node' | 'connected' | 'sentinelAddress'>[];
+  readonly listShards: () => readonly ShardPlacement[];
+  readonly broker: Pick<PubSubBroker, 'deliverSentinelEvent'>;
+  /** Gracefully closes the plain port's connections that are at least this old. */
+  readonly closeConnections: (ageMsMin: number) => void;
+  readonly onChange: (state: 'serving' | 'cutOff') => void;
+}
+
+/** A node's plain port, which is both a sentinel and a master. */
+export interface SentinelInstance extends Address {
+  readonly node: number;
+  readonly isDown: boolean;
+}
+
+const checkIntervalMs = 500;
+/**
+ * A node is cut off after this many consecutive failed checks, which outlast the delay before a peer
+ * connection is reopened. Checks are counted instead of timed, so that a stalled event loop does not count.
+ */
+const failedChecksMax = 4;
+export const downAfterMs = failedChecksMax * checkIntervalMs;
+/**
+ * A node that is cut off still accepts connections, so that it can report its state. It closes them
+ * after this time, because a client may have learned the address just before the partition.
+ */
+const cutOffConnectionAgeMsMax = 5000;
+
+export class Sentinel {
+  private readonly options: SentinelOptions;
+  /** A `starting` node has never reached the cluster, and so has no clients to send away. */
+  private state: 'starting' | 'serving' | 'cutOff' | 'stopping' = 'starting';
+  private failedChecks = 0;
+  /** The other sentinels that were up at the previous check. */
+  private liveSentinels: readonly SentinelInstance[] = [];
+  private stopChecks: Cancel = () => undefined;
+
+  constructor(options: SentinelOptions) {
+    this.options = options;
+  }
+
+  get masterName(): string {
+    return this.options.masterName;
+  }
+
+  start(): void {
+    this.stopChecks = this.options.clock.every(checkIntervalMs, () => {
+      this.check();
+    });
+  }
+
+  /**
+   * Sends the clients to other nodes, when a shutdown begins. Later connections are served until the
+   * port closes, because a load balancer may still send them here.
+   */
+  stop(): void {
+    if (this.state === 'stopping') return;
+    this.state = 'stopping';
+    this.stopChecks();
+    this.options.closeConnections(0);
+  }
+
+  /** Describes this node, which is the only master that it reports. */
+  describeMaster(): SentinelInstance {
+    // The first client need not wait for the next check.
+    if (this.state === 'starting' && this.reachesCluster()) this.state = 'serving';
+    const { node, getAddress } = this.options;
+    return { ...getAddress(), node, isDown: this.state !== 'serving' };
+  }
+
+  /** Lists the other nodes that have reported a plain port, including those that are now unreachable. */
+  listOtherSentinels(): readonly SentinelInstance[] {
+    return this.options
+      .listPeers()
+      .flatMap(({ node, connected, sentinelAddress }) =>
+        sentinelAddress === undefined ? [] : [{ ...sentinelAddress, node, isDown: !connected }],
+      );
+  }
+
+  /** Returns a node's id in the form of Redis: 40 hexadecimal digits. */
+  getRunId(node: number): string {
+    return createHash('sha1').update(`${this.options.clusterId}/${node}`).digest('hex');
+  }
+
+  private check(): void {
+    const { closeConnections, onChange } = this.options;
+    this.failedChecks = this.reachesCluster() ? 0 : this.failedChecks + 1;
+    if (this.failedChecks === 0) {
+      if (this.state === 'cutOff') onChange('serving');
+      this.state = 'serving';
+      this.announceLostNodes();
+    } else if (this.state === 'cutOff') closeConnections(cutOffConnectionAgeMsMax);
+    else if (this.state === 'serving' && this.failedChecks >= failedChecksMax) {
+      this.state = 'cutOff';
+      onChange('cutOff');
+      closeConnections(0);
+    }
+  }
+
+  /**
+   * Returns whether this node reaches at least half of the shards. An election does not change the
+   * result, and neither does the loss of a few shards, which no other node could serve either.
+   */
+  private reachesCluster(): boolean {
+    const { node: ownNode, listPeers, listShards } = this.options;
+    const connectedPeers = listPeers().filter(({ connected }) => connected);
+    const reachable = new Set<number | undefined>([
+      ownNode,
+      ...connectedPeers.map(({ node }) => node),
+    ]);
+    const shards = listShards();
+    // `replicas` lists the desired members. During a membership change, a shard can have a leader
+    // without a majority of them.
+    const reached = shards.filter(
+      ({ replicas, leaderNode }) =>
+        reachable.has(leaderNode) ||
+        2 * replicas.filter(({ node }) => reachable.has(node)).length > replicas.length,
+    );
+    return reached.length > 0 && 2 * reached.length >= shards.length;
+  }
+
+  /**
+   * Offers this node to the clients of each node that has become unreachable. Some libraries keep
+   * their master until such an event, and a host that fails does not close its connections.
+   */
+  private announceLostNodes(): void {
+    const { masterName, getAddress, broker } = this.options;
+    const live = this.listOtherSentinels().filter(({ isDown }) => !isDown);
+    const liveNodes = new Set(live.map(({ node }) => node));
+    const own = getAddress();
+    for (const { node, host, port } of this.liveSentinels)
+      if (!liveNodes.has(node))
+        broker.deliverSentinelEvent(
+          switchMasterChannel,
+          `${masterName} ${host} ${port} ${own.host} ${own.port}`,
+        );
+    this.liveSentinels = live;
+  }
+}
