@@ -199,30 +199,6 @@ export interface ScanReply {
   leftOut?: number;
 }
 
-/** One Redis command: its name and its arguments. */
-export interface CommandWords {
-  words?: Uint8Array[];
-}
-
-export interface CommandRequest {
-  header?: Optional<RequestHeader>;
-  commands?: CommandWords[];
-  protocol?: number;
-  expected?: Uint8Array[];
-  waitMs?: number;
-  waitedMs?: number;
-  waitId?: Uint8Array;
-  endWaitId?: Uint8Array;
-  wantPosition?: boolean;
-  watchedAt?: string[];
-  database?: number;
-}
-
-export interface CommandReply {
-  header?: Optional<ReplyHeader>;
-  replies?: Uint8Array[];
-}
-
 export interface ErrorDetail {
   code: string;
   outcome: number;

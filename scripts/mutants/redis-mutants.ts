@@ -6,7 +6,41 @@ const watchTests = tests('resp/connection/watch');
 const keyScanTests = tests('resp/commands/key-scan');
 const commandOrderTests = tests('resp/connection/connection', 'D69');
 
+const undeclaredKeyTests = tests('shard/executor/undeclared-keys');
+
 export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'undeclared-key-not-validated',
+    breaks: "A script's undeclared keys are missing from its read set (D110)",
+    file: 'src/shard/executor/key-snapshot.ts',
+    find: 'this.loaded.push(entry);',
+    replace: '',
+    checks: [undeclaredKeyTests],
+  },
+  {
+    name: 'script-scans-without-lock',
+    breaks: 'A script that scans misses a key that is created before it commits (D110)',
+    file: 'src/shard/values/keyspace.ts',
+    find: 'this.hasScanned = true;',
+    replace: '',
+    checks: [undeclaredKeyTests],
+  },
+  {
+    name: 'forwarded-script-has-all-permissions',
+    breaks: "A script that is forwarded without its user's permissions reaches all keys (D111)",
+    file: 'src/resp/execution/command-service.ts',
+    find: 'call.forwarded ? undefined : allPermissions',
+    replace: 'allPermissions',
+    checks: [tests('resp/execution/command-service')],
+  },
+  {
+    name: 'script-publishes-before-commit',
+    breaks: 'A script that runs twice publishes twice (D112)',
+    file: 'src/resp/pubsub/outbox.ts',
+    find: 'this.messages.push(message);',
+    replace: 'this.broker.publish(message);',
+    checks: [tests('resp/scripts/script-reach', 'D112')],
+  },
   {
     name: 'blocks-after-leader-change',
     breaks: 'A command blocks although the leader or the slots changed while it ran',

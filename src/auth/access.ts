@@ -1,6 +1,7 @@
 /**
  * Authentication and role-based access control (RBAC). A request is checked once, on the node where it enters
  * the cluster. Nodes have all permissions, because a node that forwards a request has already checked it.
+ * Only the calls of a script are checked where they execute, against the `KeyGrant` that travels with it.
  */
 import { createHash, timingSafeEqual } from 'node:crypto';
 import type { Duplex } from 'node:stream';
@@ -8,7 +9,7 @@ import { KvError } from '../errors.js';
 import type { ConnectionBudget } from './connection-budget.js';
 import type { Identity } from './identity.js';
 import { PrefixSet } from './prefix-set.js';
-import type { Permissions, StoredToken } from './permissions.js';
+import { adminRole, type Permissions, type StoredToken } from './permissions.js';
 
 /** A permission that a request can require. Only nodes have `node`. */
 export type Permission = 'read' | 'write' | 'backup' | 'operate' | 'node';
@@ -41,32 +42,67 @@ export class CertificateExpired extends KvError {
   }
 }
 
+/** A user's key prefixes, as the node that authenticated the user sends them with a script. */
+export interface KeyGrant {
+  readonly user: string;
+  readonly read: readonly Uint8Array[];
+  readonly write: readonly Uint8Array[];
+}
+
 /** The permissions of one user at one version. The `require` methods throw KvError if one is missing. */
 export class UserPermissions {
   readonly user: string;
   /** The key prefixes that the user may read, in base64 and as a set. */
   readonly readablePrefixes: readonly string[];
+  readonly grant: KeyGrant;
   private readonly read: PrefixSet;
   /** The key prefixes that the user may write. */
   private readonly write: PrefixSet;
   private readonly globalPermissions: ReadonlySet<Permission>;
   private readonly onDenied: AccessControlOptions['onDenied'];
 
-  constructor(user: string, permissions: Permissions, onDenied: AccessControlOptions['onDenied']) {
+  constructor(
+    user: string,
+    permissions: Pick<Permissions, 'users' | 'roles'>,
+    onDenied: AccessControlOptions['onDenied'],
+  ) {
     const names = permissions.users.find(({ name }) => name === user)?.roles ?? [];
     const roles = permissions.roles.filter(({ name }) => names.includes(name));
-    const prefixes = (kind: 'read' | 'write'): PrefixSet =>
-      new PrefixSet(roles.flatMap((role) => role[kind]).map((text) => Buffer.from(text, 'base64')));
+    const prefixes = (kind: 'read' | 'write'): Buffer[] =>
+      roles.flatMap((role) => role[kind]).map((text) => Buffer.from(text, 'base64'));
+    this.grant = { user, read: prefixes('read'), write: prefixes('write') };
     this.user = user;
     this.readablePrefixes = [...new Set(roles.flatMap((role) => role.read))];
-    this.read = prefixes('read');
-    this.write = prefixes('write');
+    this.read = new PrefixSet(this.grant.read);
+    this.write = new PrefixSet(this.grant.write);
     this.globalPermissions = new Set(
       (['backup', 'operate'] as const).filter((permission) =>
         roles.some((role) => role[permission]),
       ),
     );
     this.onDenied = onDenied;
+  }
+
+  /** Rebuilds the key permissions that another node has forwarded. */
+  static fromGrant(
+    { user, read, write }: KeyGrant,
+    onDenied: AccessControlOptions['onDenied'],
+  ): UserPermissions {
+    if ([read, write].every((prefixes) => prefixes.some(({ length }) => length === 0)))
+      return allPermissions;
+    const encode = (prefix: Uint8Array): string => Buffer.from(prefix).toString('base64');
+    const role = {
+      name: user,
+      read: read.map(encode),
+      write: write.map(encode),
+      backup: false,
+      operate: false,
+    };
+    return new UserPermissions(
+      user,
+      { users: [{ name: user, roles: [user] }], roles: [role] },
+      onDenied,
+    );
   }
 
   /** Tells whether the user may read or write the key, or all keys with this prefix. */
@@ -102,6 +138,13 @@ export class UserPermissions {
     );
   }
 }
+
+/** The permissions of a caller that nothing restricts, for example while access control is off. */
+export const allPermissions = new UserPermissions(
+  '',
+  { users: [{ name: '', roles: [adminRole.name] }], roles: [adminRole] },
+  () => undefined,
+);
 
 /** Holds the access rules for all users. Each node has one instance. */
 export class AccessControl {

@@ -25,6 +25,7 @@ import { iterateSlots, mergeSpans, type SlotSpan } from '../slots/slot-spans.js'
 import { awaitAllParts } from '../resp/execution/partial-failure.js';
 import { findScanStart } from '../shard/scan-cursor.js';
 import { rpc } from '../wire/rpc.js';
+import type { JobHost } from '../resp/command.js';
 import { createCommandMethod } from '../resp/execution/command-service.js';
 import { PubSubBroker } from '../resp/pubsub/broker.js';
 import { PubSubRelay } from '../resp/pubsub/relay.js';
@@ -51,6 +52,8 @@ export class ClientServices {
   /** Serves the requests that other nodes forward on their peer connections. */
   readonly peerEndpoint: PeerEndpoint;
   private readonly options: ClientServicesOptions;
+  /** Returns this node's sections of INFO for forwarded scripts. The Redis ports set it. */
+  buildRedisInfo: JobHost['info'] = () => ({});
 
   constructor(options: ClientServicesOptions) {
     this.options = options;
@@ -87,7 +90,14 @@ export class ClientServices {
       [rpc.scanPage.path, scans.handleScanPage] as const,
       [
         rpc.command.path,
-        createCommandMethod({ dispatch, limits, broker: messages, clusterLevel }),
+        createCommandMethod({
+          dispatch,
+          limits,
+          broker: messages,
+          info: () => this.buildRedisInfo(),
+          onDenied: components.accessControl.options.onDenied,
+          clusterLevel,
+        }),
       ] as const,
     ]);
     this.streamMethods = {

@@ -91,6 +91,7 @@ export class RedisPorts {
     this.sentinel =
       listenAddress &&
       createSentinel({ components, broker: services.messages, listenAddress, getListener });
+    services.buildRedisInfo = () => this.commandContext.info();
     this.commandContext = {
       store: new Store({
         dispatch,

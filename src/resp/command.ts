@@ -5,7 +5,9 @@
  * `define.write('hdel', -3, hdel, { permission: 'write', needsDiskSpace: false })` is all that the server knows about HDEL.
  */
 import type { Socket } from 'node:net';
-import type { AccessControl } from '../auth/access.js';
+import type { AccessControl, UserPermissions } from '../auth/access.js';
+import type { ApiLimits } from '../config/limits.js';
+import type { Outbox } from './pubsub/outbox.js';
 import type { WriteOperation } from '../shard/apply/command.js';
 import type { TransactionKeyspace } from '../shard/values/keyspace.js';
 import type { ClusterTopology } from './cluster/cluster-topology.js';
@@ -260,7 +262,20 @@ export type NodeHandler = (
 export type SlotHandler = (
   args: readonly Buffer[],
   keyspace: TransactionKeyspace,
+  job?: JobContext,
 ) => Reply | Promise<Reply>;
+
+/** What the node that executes a job provides to it. */
+export type JobHost = Pick<CommandContext, 'broker' | 'info'>;
+
+/** What a handler needs to reach beyond its declared keys. */
+export interface JobContext {
+  /** The user's permissions. If they are unknown, the job reaches only its declared keys (D111). */
+  readonly permissions: UserPermissions | undefined;
+  readonly limits: ApiLimits;
+  readonly info: CommandContext['info'];
+  readonly outbox: Outbox;
+}
 
 /** A command that executes on the node that the client is connected to, such as PING or SCAN. */
 export interface NodeCommand extends CommandDefinition {
@@ -276,6 +291,8 @@ export interface SlotCommand extends CommandDefinition {
   readonly execute: SlotHandler;
   /** True if the command can grow the stored data, and so is rejected while a disk is nearly full. */
   readonly needsDiskSpace: boolean;
+  /** True if the handler may load other keys of its slot, and so must check permissions itself. */
+  readonly loadsKeys: boolean;
   /** True if the command only returns the string at its key, so that a plain read can answer it (the fast path of GET). */
   readonly isPointRead: boolean;
   /**

@@ -4,6 +4,7 @@
  */
 import { lookupRpcMethod } from '../../proto/definitions.js';
 import type * as backup from '../../proto/backup-messages.js';
+import type * as command from '../../proto/command-messages.js';
 import type * as dashboard from '../../proto/dashboard-messages.js';
 import type * as discovery from '../../proto/discover-messages.js';
 import type * as message from '../../proto/messages.js';
@@ -16,7 +17,7 @@ export const rpc = {
   txn: lookupRpcMethod<message.TxnRequest, message.TxnReply>('KV/Txn'),
   batch: lookupRpcMethod<message.BatchRequest, message.BatchReply>('KV/Batch'),
   pipeline: lookupRpcMethod<message.BatchRequest, message.BatchReply>('KV/Pipeline'),
-  command: lookupRpcMethod<message.CommandRequest, message.CommandReply>('KV/Command'),
+  command: lookupRpcMethod<command.CommandRequest, command.CommandReply>('KV/Command'),
   scanPage: lookupRpcMethod<message.ScanRequest, message.ScanReply>('KV/ScanPage'),
 
   status: lookupRpcMethod<message.StatusRequest, message.StatusReply>('Admin/Status'),

@@ -11,6 +11,7 @@ const source = [
   'messages.ts',
   'dashboard-messages.ts',
   'backup-messages.ts',
+  'command-messages.ts',
   'discover-messages.ts',
 ]
   .map((file) => readFileSync(join(protoDirectory, file), 'utf8'))

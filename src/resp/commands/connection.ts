@@ -115,7 +115,7 @@ export const connectionCommands: readonly NodeCommand[] = [
     allowedWhileSubscribed: true,
     executeInScript: pingInScript,
   }),
-  define.node('echo', 2, echo, { permission: 'user' }),
+  define.node('echo', 2, echo, { permission: 'user', executeInScript: pingInScript }),
   define.node('hello', -1, hello, {
     permission: 'open',
     forbiddenInScripts: true,

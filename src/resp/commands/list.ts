@@ -436,7 +436,6 @@ export const listCommands: readonly SlotCommand[] = [
     keys: noKeys,
     findKeys: findKeysAfterCount(2),
     needsDiskSpace: false,
-    forbiddenInScripts: true,
     blocking: { type: 'list', keysMax: Infinity, timeoutIndex: 1 },
   }),
   define.write('blpop', -3, createBlockingPopHandler('LEFT'), blockingPopOptions),

@@ -5,6 +5,7 @@ import {
   type CommandContext,
   type NodeCommand,
   type NodeHandler,
+  type SlotHandler,
 } from '../command.js';
 import type { SubscriptionKind } from '../pubsub/broker.js';
 import { array, bulk, integer, type Reply } from '../protocol/reply.js';
@@ -84,6 +85,15 @@ const publish: NodeHandler = ([channel = emptyBuffer, payload = emptyBuffer], { 
 const spublish: NodeHandler = ([channel = emptyBuffer, payload = emptyBuffer], { broker }) =>
   integer(broker.publish({ channel, payload, isSharded: true }));
 
+/** Returns the options of a command that publishes. Inside a job, it uses the job's outbox. */
+function createPublishOptions(isSharded: boolean): CommandOptions<NodeCommand> {
+  const executeInScript: SlotHandler = ([channel = emptyBuffer, payload = emptyBuffer], _, job) => {
+    if (job === undefined) throw new Error('a job without an outbox');
+    return integer(job.outbox.add({ channel, payload, isSharded }));
+  };
+  return { permission: 'publish', publishes: true, executeInScript };
+}
+
 const unsubscribeOptions: CommandOptions<NodeCommand> = {
   flags: [],
   permission: 'user',
@@ -110,8 +120,8 @@ export const pubSubCommands: readonly NodeCommand[] = [
   define.node('unsubscribe', -1, createUnsubscribeHandler('channel'), unsubscribeOptions),
   define.node('punsubscribe', -1, createUnsubscribeHandler('pattern'), unsubscribeOptions),
   define.node('sunsubscribe', -1, createUnsubscribeHandler('shard'), unsubscribeOptions),
-  define.node('publish', 3, publish, { permission: 'publish', publishes: true }),
-  define.node('spublish', 3, spublish, { permission: 'publish', publishes: true }),
+  define.node('publish', 3, publish, createPublishOptions(false)),
+  define.node('spublish', 3, spublish, createPublishOptions(true)),
   define.node('pubsub', -2, pubsub, {
     permission: 'readPrefix',
     findPrefixes: findPubSubPrefixes,

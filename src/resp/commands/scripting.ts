@@ -1,6 +1,6 @@
 /**
- * The scripting commands EVAL, EVALSHA, SCRIPT and FUNCTION. A script executes as a slot command on
- * the keys that it declares. Each node caches the scripts that it has seen, so that clients can
+ * The scripting commands EVAL, EVALSHA, SCRIPT and FUNCTION. A script executes as a slot command, and
+ * can use all keys of that slot. Each node caches the scripts that it has seen, so that clients can
  * refer to them by their SHA-1 hash.
  */
 import { LRUCache } from 'lru-cache';
@@ -142,13 +142,14 @@ export function createScriptingCommands(
 ): readonly Command[] {
   const createEvalHandler =
     (findScript: (arg?: Buffer) => Script | Promise<Script>, isReadOnly: boolean): SlotHandler =>
-    async ([arg, ...rest], keyspace) => {
+    async ([arg, ...rest], keyspace, job) => {
       const keysAndArgs = splitKeysAndArgs(rest);
       const found = await findScript(arg);
       return runScript({
         ...found,
         ...keysAndArgs,
         keyspace,
+        job,
         findCommand,
         isReadOnly: isReadOnly || found.isReadOnly,
       });
@@ -156,6 +157,7 @@ export function createScriptingCommands(
   const options = {
     keys: noKeys,
     findKeys: findOptionalKeysAfterCount(2),
+    loadsKeys: true,
     forbiddenInScripts: true,
   };
   return [

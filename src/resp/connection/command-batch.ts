@@ -99,7 +99,7 @@ async function executeBatch(
   }
   const commands = entries.map(({ argv }) => argv);
   try {
-    const replies = await executeSlotJob({ commands, version, database }, store);
+    const replies = await executeSlotJob({ commands, version, database }, context);
     for (const [index, { resolve }] of entries.entries())
       resolve(replies[index] ?? error('ERR internal error: no reply'));
   } catch (cause) {

@@ -25,7 +25,7 @@ import { dispatchCommandAsync } from '../execution/dispatch.js';
 import { findRedirect } from '../cluster/redirects.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import { array, encodeReply, error, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
-import { executeSlotJob } from '../execution/slot-job.js';
+import { executeSlotJob, findJobHandler } from '../execution/slot-job.js';
 
 const define = createCommandBuilder('transactions');
 
@@ -164,7 +164,9 @@ export class Transaction implements TransactionState {
     }
     const bytes = argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
     const isForbidden = command.subcommands?.get(parseSubcommandName(argv))?.forbiddenInMulti;
-    if (isForbidden === true || (command.kind === 'node' && !command.flags.includes('fast')))
+    const isScanInJob = context.client.database > 0 && findJobHandler(command) !== undefined;
+    const mustRunAlone = command.kind === 'node' && !command.flags.includes('fast') && !isScanInJob;
+    if (isForbidden === true || mustRunAlone)
       return this.rejectCommand(command.name, 'ERR Command not allowed inside a transaction');
     if (command.changesDatabase && selectsAnotherDatabase(argv.slice(1), context))
       return this.rejectCommand(
@@ -245,7 +247,9 @@ export class Transaction implements TransactionState {
       if (denial !== undefined) return { kind: 'reply', reply: execAbortReply(denial) };
     }
     // A transaction without keys of its own can execute in the database of its watched keys.
-    const hasSlotCommand = queued.some(({ command }) => command.kind === 'slot');
+    const hasSlotCommand = queued.some(
+      ({ command }) => !command.publishes && findJobHandler(command),
+    );
     const database = (hasSlotCommand ? undefined : watches[0]?.database) ?? client.database;
     if (watches.some((watch) => watch.database !== database))
       return {
@@ -281,7 +285,7 @@ async function readWatchedRevisions(
   { command, argv }: QueuedCommand,
   context: CommandContext,
 ): Promise<readonly [Reply, string]> {
-  const { store, client } = context;
+  const { client } = context;
   let position = '';
   const run = async (): Promise<Reply> => {
     const job = {
@@ -290,7 +294,7 @@ async function readWatchedRevisions(
       database: client.database,
       wantPosition: true,
     };
-    const [reply, second = nil] = await executeSlotJob(job, store);
+    const [reply, second = nil] = await executeSlotJob(job, context);
     const positionReply = decodeReply(second);
     if (positionReply.kind === 'bulk') position = Buffer.from(positionReply.value).toString();
     return reply ?? error('ERR internal error: no reply');
@@ -304,20 +308,33 @@ async function readWatchedRevisions(
   return [reply, position];
 }
 
+/** From this cluster level on, every leader can publish for a transaction. */
+const outboxClusterLevel = 5;
+
+/** Returns the commands that execute in the transaction's job. The others execute here, after it. */
+function selectJobCommands(
+  queued: readonly QueuedCommand[],
+  { clusterLevel }: CommandContext,
+): readonly QueuedCommand[] {
+  const all = queued.filter(({ command }) => findJobHandler(command) !== undefined);
+  const onKeys = all.filter(({ command }) => !command.publishes);
+  return onKeys.length > 0 && (clusterLevel?.() ?? Infinity) >= outboxClusterLevel ? all : onKeys;
+}
+
 async function executeTransaction(
   { queued, watches, database }: PreparedTransaction,
   context: CommandContext,
 ): Promise<Reply> {
-  const { store, client } = context;
+  const { client } = context;
   const expected = watches.flatMap(({ reply }) => reply ?? []);
   // A WATCH has failed, and the client pipelined EXEC without waiting for that error. The
   // transaction must abort.
   if (expected.length < watches.length) return nilArray;
   const watchedAt = watches.map(({ position }) => position);
-  const slotCommands = queued.filter(({ command }) => command.kind === 'slot');
+  const slotCommands = selectJobCommands(queued, context);
   const commands = [...watches, ...slotCommands].map(({ argv }) => argv);
   const job = { commands, expected, watchedAt, database, version: client.version };
-  const replies = commands.length === 0 ? [] : await executeSlotJob(job, store);
+  const replies = commands.length === 0 ? [] : await executeSlotJob(job, context);
   if (replies.length < commands.length) return nilArray;
   const repliesByCommand = new Map(
     slotCommands.map((entry, index) => [entry, replies[watches.length + index]]),

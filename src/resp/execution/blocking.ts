@@ -33,8 +33,9 @@ function parseTimeoutOrZero(arg: Buffer | undefined): number {
 export async function executeBlockingCommand(
   blocking: BlockingSpec,
   argv: Argv,
-  { store, client }: CommandContext,
+  context: CommandContext,
 ): Promise<Reply> {
+  const { store, client } = context;
   const startedMs = store.monotonicMs();
   const timeoutMs = parseTimeoutOrZero(argv.at(blocking.timeoutIndex));
   const signal = client.unblockSignal;
@@ -47,7 +48,7 @@ export async function executeBlockingCommand(
       : { ms: Math.min(pollTimeoutMs, timeoutMs - waitedMs), waitedMs, signal };
     try {
       const job = { commands: [argv], version: client.version, database: client.database, wait };
-      const [reply = nilArray] = await executeSlotJob(job, store);
+      const [reply = nilArray] = await executeSlotJob(job, context);
       if (!isNil(reply)) return reply;
       if (hasTimedOut) return nilArray;
       hasFailed = false;

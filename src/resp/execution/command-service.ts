@@ -2,29 +2,31 @@
  * Serves the node-to-node RPC for Redis commands. Other nodes use this RPC to forward commands for
  * the slots that this node leads, and to relay pub/sub messages to this node's subscribers.
  */
-import type { UserPermissions } from '../../auth/access.js';
+import type { CommandRequest } from '../../../proto/command-messages.js';
+import { allPermissions, UserPermissions, type AccessControlOptions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid } from '../../errors.js';
 import { checkKey } from '../../router/convert.js';
 import type { Dispatch } from '../../router/dispatch.js';
-import type { UnaryMethod } from '../../router/unary.js';
+import type { CallContext, UnaryMethod } from '../../router/unary.js';
 import { databaseCount } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
 import { checkPermission } from './permissions.js';
-import { matchesArity, type Argv } from '../command.js';
+import { matchesArity, type Argv, type JobHost } from '../command.js';
 import { findCommand } from '../command-table.js';
 import { findDatabaseLevelError } from './database-level.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
-import type { Message, PubSubBroker } from '../pubsub/broker.js';
+import type { Message } from '../pubsub/broker.js';
 import { encodeReply } from '../protocol/reply.js';
 import { decodeSlotJob, waitIdBytes, buildJobRequest } from './slot-job.js';
 
-export interface CommandMethodOptions {
+export interface CommandMethodOptions extends JobHost {
   /** The request router, which executes a request on the local replica or forwards it. */
   readonly dispatch: Dispatch;
   readonly limits: ApiLimits;
-  readonly broker: PubSubBroker;
+  /** Reports a call of a forwarded script that its user may not make. */
+  readonly onDenied: AccessControlOptions['onDenied'];
   /** Returns the cluster level, as far as this node knows. */
   readonly clusterLevel: () => number;
 }
@@ -33,13 +35,16 @@ export function createCommandMethod({
   dispatch,
   limits,
   broker,
+  info,
+  onDenied,
   clusterLevel,
 }: CommandMethodOptions): UnaryMethod {
   const waits = new ForwardedBlockingCommands();
   return (bytes, call, done) => {
     try {
       const request = rpc.command.request.decode(bytes);
-      const { waitId, endWaitId } = request;
+      const { waitId, endWaitId, grant } = request;
+      if (grant) call.access?.require('node');
       if (endWaitId?.length === waitIdBytes) {
         waits.abortWait(endWaitId);
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
@@ -61,7 +66,10 @@ export function createCommandMethod({
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
         return;
       }
-      const jobRequest = buildJobRequest(slotJob, limits);
+      const jobRequest = buildJobRequest(slotJob, limits, {
+        host: { broker, info },
+        getPermissions: () => findPermissions(call, grant, onDenied),
+      });
       const [key] = jobRequest.job.keys;
       if (key === undefined) throw invalid('the commands name no key: each must have one');
       for (const each of jobRequest.job.keys) checkKey(each, limits);
@@ -83,6 +91,21 @@ export function createCommandMethod({
       done(toKvError(error), undefined);
     }
   };
+}
+
+/**
+ * Returns the permissions of the user on whose behalf a request executes. A node has all
+ * permissions, so they must not stand in for those of a user whose request it forwards (rule D111).
+ */
+function findPermissions(
+  call: CallContext,
+  grant: CommandRequest['grant'],
+  onDenied: CommandMethodOptions['onDenied'],
+): UserPermissions | undefined {
+  if (call.access !== undefined) return call.access;
+  if (!grant) return call.forwarded ? undefined : allPermissions;
+  const { user = '', read = [], write = [] } = grant;
+  return UserPermissions.fromGrant({ user, read, write }, onDenied);
 }
 
 /**

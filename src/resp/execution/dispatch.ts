@@ -132,9 +132,9 @@ function needsTimeConversion(operation: WriteOperation, context: CommandContext)
   return context.isOnWallClock?.(context.store.slotOf(operation.key)) !== true;
 }
 
-async function executeOnLeader(argv: Argv, { store, client }: CommandContext): Promise<Reply> {
-  const { version, database } = client;
-  const [reply] = await executeSlotJob({ commands: [argv], version, database }, store);
+async function executeOnLeader(argv: Argv, context: CommandContext): Promise<Reply> {
+  const { version, database } = context.client;
+  const [reply] = await executeSlotJob({ commands: [argv], version, database }, context);
   return reply ?? error('ERR internal error: no reply');
 }
 

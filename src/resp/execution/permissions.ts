@@ -46,7 +46,7 @@ function isRevealingOption(arg: Buffer): boolean {
  * keys, which start with the prefix of their database. Channels belong to no database.
  */
 export function checkPermission(
-  access: UserPermissions,
+  access: Pick<UserPermissions, 'require' | 'requireKey'>,
   command: Command,
   argv: readonly Buffer[],
   database = 0,
@@ -82,6 +82,26 @@ export function checkPermission(
   for (const [index, key] of extractKeys(command, argv).entries())
     for (const needed of index === 0 ? accessByPosition.first : accessByPosition.others)
       access.requireKey(needed, toStoredKey(database, key));
+}
+
+/** Returns whether `checkPermission` would pass, without reporting a denial. */
+export function hasPermission(
+  access: UserPermissions,
+  command: Command,
+  argv: Argv,
+  database: number,
+): boolean {
+  let isAllowed = true;
+  const probe: Parameters<typeof checkPermission>[0] = {
+    require: (permission) => {
+      isAllowed &&= permission !== 'node' && access.has(permission);
+    },
+    requireKey: (permission, key) => {
+      isAllowed &&= access.covers(permission, key);
+    },
+  };
+  checkPermission(probe, command, argv, database);
+  return isAllowed;
 }
 
 const emptyPrefix = new Uint8Array();

@@ -7,21 +7,26 @@
  * leader.
  */
 import { randomBytes } from 'node:crypto';
-import type { CommandRequest } from '../../../proto/messages.js';
+import type { CommandRequest } from '../../../proto/command-messages.js';
+import { allPermissions, type KeyGrant, type UserPermissions } from '../../auth/access.js';
 import { MiB } from '../../bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import { overLimitError } from '../../router/convert.js';
 import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
+import { SlotNeededError } from '../../shard/values/key-source.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
-import { toStoredKey } from '../../slots/databases.js';
+import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { rpc } from '../../wire/rpc.js';
 import {
   CommandError,
   extractKeys,
   type Argv,
+  type Command,
   type CommandContext,
-  type SlotCommand,
+  type JobContext,
+  type JobHost,
+  type SlotHandler,
 } from '../command.js';
 import { findCommand } from '../command-table.js';
 import {
@@ -33,17 +38,27 @@ import {
   type Reply,
   type RespVersion,
 } from '../protocol/reply.js';
+import { Outbox } from '../pubsub/outbox.js';
 import type { RedisJobRequest } from './store.js';
 
 interface JobCommand {
-  readonly command: SlotCommand;
+  readonly command: Command;
+  readonly execute: SlotHandler;
   readonly argv: Argv;
+}
+
+/** What the handlers of one run of a job work on. */
+interface JobRun {
+  readonly keyspace: TransactionKeyspace;
+  readonly job: JobContext | undefined;
 }
 
 export interface SlotJob {
   readonly commands: readonly Argv[];
   /** The database in which the commands name their keys. The default is 0. */
   readonly database?: number;
+  /** In database 0, a script that declares no key executes in the slot of this key. */
+  readonly startKey?: Uint8Array | undefined;
   /**
    * The encoded replies that the first commands must produce, which is how EXEC checks its WATCH
    * commands. The job stops at the first mismatch, and returns no reply for that command.
@@ -75,37 +90,84 @@ export interface WaitOptions {
 }
 
 export const waitIdBytes = 16;
-const noWaitId = new Uint8Array();
+const noBytes = new Uint8Array();
 
-/** Executes the commands atomically on the leader of their slot, and returns their replies. Throws or rejects with KvError. */
+/**
+ * Executes a client's commands atomically on the leader of their slot, and returns their replies.
+ * Throws or rejects with KvError.
+ */
 export function executeSlotJob(
   slotJob: SlotJob,
-  store: CommandContext['store'],
+  context: CommandContext,
 ): Promise<readonly Reply[]> {
-  return store.executeJob(buildJobRequest(slotJob, store.limits));
+  const { store, client } = context;
+  const getPermissions = (): UserPermissions => client.login.getPermissions() ?? allPermissions;
+  const request = buildJobRequest(slotJob, store.limits, { host: context, getPermissions });
+  const replies = store.executeJob(request);
+  if (request.job.keys.length > 0) return replies;
+  // A script without keys starts on this node, and starts again in the slot of its first key.
+  return replies.catch((cause: unknown) => {
+    if (!(cause instanceof SlotNeededError)) throw cause;
+    return executeSlotJob({ ...slotJob, startKey: cause.key }, context);
+  });
+}
+
+/** The node that builds a job, and the user for whom it does so. */
+export interface JobOrigin {
+  readonly host: JobHost;
+  /** Returns undefined if the permissions are unknown. Called only for a job that needs them. */
+  readonly getPermissions: () => UserPermissions | undefined;
 }
 
 /**
- * Builds the request that executes a job locally or forwards it. Throws KvError for an unknown
- * command or too many keys.
+ * Builds the request that executes a job locally or forwards it. Without `origin`, the job reaches
+ * only its declared keys. Throws KvError for an unknown command or too many keys.
  */
-export function buildJobRequest(slotJob: SlotJob, limits: ApiLimits): RedisJobRequest {
+export function buildJobRequest(
+  slotJob: SlotJob,
+  limits: ApiLimits,
+  origin?: JobOrigin,
+): RedisJobRequest {
   const steps = slotJob.commands.map(resolveCommand);
-  const commands = steps.map(({ command, argv }) => command.rewriteForLeader?.(argv) ?? argv);
+  const commands = steps.map(
+    ({ command, argv }) =>
+      (command.kind === 'slot' ? command.rewriteForLeader?.(argv) : undefined) ?? argv,
+  );
   const { database = 0 } = slotJob;
+  const loadsKeys = steps.some(({ command }) =>
+    command.kind === 'slot' ? command.loadsKeys : !command.publishes,
+  );
+  const permissions = loadsKeys ? origin?.getPermissions() : undefined;
   const keys = steps.flatMap((step) => extractStoredKeys(step, database));
+  const startKey = database === 0 ? slotJob.startKey : getDatabasePrefix(database);
+  if (keys.length === 0 && loadsKeys && startKey !== undefined) keys.push(Buffer.from(startKey));
   checkSize('number of keys', keys.length, limits.batchLengthMax);
+  let job: JobContext | undefined;
   return {
     job: {
       keys,
+      loadsKeys,
       execute: async (keyspace) => {
+        // Each run has its own outbox, so the messages of an earlier run are dropped (rule D112).
+        job = origin && {
+          permissions,
+          limits,
+          info: origin.host.info,
+          outbox: new Outbox(origin.host.broker),
+        };
         let replies: readonly Reply[];
         keyspace.database = database;
         try {
-          replies = await executeJobCommands(steps, keyspace, slotJob, limits.largeReplyBytesMax);
+          replies = await executeJobCommands(
+            steps,
+            { keyspace, job },
+            slotJob,
+            limits.largeReplyBytesMax,
+          );
         } finally {
           keyspace.database = 0;
         }
+        keyspace.chargeMemory(job?.outbox.bytes ?? 0);
         checkSize(
           'size of a value in bytes',
           keyspace.findLongestStringBytes(),
@@ -115,13 +177,26 @@ export function buildJobRequest(slotJob: SlotJob, limits: ApiLimits): RedisJobRe
           ? [...replies, ...buildHistoryPositionReply(keys, keyspace)]
           : replies;
       },
+      onCommitted: () => job?.outbox.send(),
       isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
       blocking: slotJob.wait && buildBlockingOptions(steps, slotJob.wait, database),
     },
     isRead: steps.every(({ command }) => command.flags.includes('readonly')),
-    growsData: steps.some(({ command }) => command.needsDiskSpace),
-    buildForwarded: (terms) => buildForwardedRequest({ ...slotJob, commands }, terms),
+    growsData: steps.some(({ command }) => command.kind === 'slot' && command.needsDiskSpace),
+    buildForwarded: (terms) =>
+      buildForwardedRequest({ ...slotJob, commands }, permissions?.grant, terms),
   };
+}
+
+/**
+ * Returns the handler with which a transaction's job can execute a command: a slot command, a
+ * command that publishes, or one that reads a whole numbered database.
+ */
+export function findJobHandler(command: Command): SlotHandler | undefined {
+  if (command.kind === 'slot') return command.execute;
+  return command.publishes || command.flags.includes('readonly')
+    ? command.executeInScript
+    : undefined;
 }
 
 function extractStoredKeys({ command, argv }: JobCommand, database: number): readonly Buffer[] {
@@ -159,7 +234,8 @@ function checkSize(what: string, size: number, limit: number): void {
 
 function resolveCommand(argv: Argv): JobCommand {
   const command = findCommand(argv[0]);
-  if (command?.kind === 'slot') return { command, argv };
+  const execute = command && findJobHandler(command);
+  if (command !== undefined && execute !== undefined) return { command, execute, argv };
   const name = argv[0]?.toString('latin1').toLowerCase() ?? '';
   throw new KvError(`this node does not know the command ${name}: it may be of an older version`, {
     code: 'KV_UNIMPLEMENTED',
@@ -172,7 +248,7 @@ function buildBlockingOptions(
   wait: WaitOptions,
   database: number,
 ): RedisJobRequest['job']['blocking'] {
-  const { blocking } = step?.command ?? {};
+  const blocking = step?.command.kind === 'slot' ? step.command.blocking : undefined;
   if (step === undefined || blocking === undefined) return undefined;
   const keys = extractStoredKeys(step, database).slice(0, blocking.keysMax);
   const isEmpty = ([reply]: readonly Reply[]): boolean => reply !== undefined && isNil(reply);
@@ -181,17 +257,17 @@ function buildBlockingOptions(
 
 async function executeJobCommands(
   steps: readonly JobCommand[],
-  keyspace: TransactionKeyspace,
+  run: JobRun,
   { expected = [], watchedAt = [], version }: SlotJob,
   bytesMax: number,
 ): Promise<readonly Reply[]> {
   const replies: Reply[] = [];
   let bytes = 0;
   for (const [index, step] of steps.entries()) {
-    const reply = await executeHandler(step, keyspace);
+    const reply = await executeHandler(step, run);
     const expectedReply = expected[index];
     if (expectedReply !== undefined && !encodeReply(reply, version).equals(expectedReply)) break;
-    if (wasCreatedAndDeleted(step, keyspace, watchedAt[index])) break;
+    if (wasCreatedAndDeleted(step, run.keyspace, watchedAt[index])) break;
     replies.push(reply);
     // The total size is limited, because a transaction could repeat one large value ten thousand
     // times in its replies.
@@ -219,11 +295,11 @@ function getReplyBytesMax(keys: number): number {
 }
 
 async function executeHandler(
-  { command, argv }: JobCommand,
-  keyspace: TransactionKeyspace,
+  { execute, argv }: JobCommand,
+  { keyspace, job }: JobRun,
 ): Promise<Reply> {
   try {
-    return await command.execute(argv.slice(1), keyspace);
+    return await execute(argv.slice(1), keyspace, job);
   } catch (cause) {
     // A command that throws one of these errors has changed nothing, so the job's other commands
     // still take effect.
@@ -242,11 +318,13 @@ function buildForwardedRequest(
     version,
     wait,
     database = 0,
+    startKey,
   }: SlotJob,
+  grant: KeyGrant | undefined,
   { mapVersion, onMapVersion }: ForwardingContext,
 ): ForwardedRequest<readonly Reply[]> {
   const signal = wait?.signal;
-  const waitId = signal === undefined ? noWaitId : randomBytes(waitIdBytes);
+  const waitId = signal === undefined ? noBytes : randomBytes(waitIdBytes);
   return {
     path: rpc.command.path,
     blocking: signal && {
@@ -262,6 +340,8 @@ function buildForwardedRequest(
         expected: [...expected],
         watchedAt: [...watchedAt],
         wantPosition,
+        grant: grant && { user: grant.user, read: [...grant.read], write: [...grant.write] },
+        startKey: startKey ?? noBytes,
         ...(wait === undefined ? {} : { waitMs: wait.ms, waitedMs: wait.waitedMs, waitId }),
       }),
     decodeReply: (bytes) => {
@@ -281,6 +361,7 @@ export function decodeSlotJob(request: CommandRequest, signal?: AbortSignal): Sl
   const { watchedAt = [], wantPosition = false, database = 0 } = request;
   return {
     database,
+    startKey: request.startKey?.length ? request.startKey : undefined,
     expected,
     watchedAt,
     wantPosition,

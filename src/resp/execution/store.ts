@@ -191,12 +191,15 @@ export class Store {
    */
   executeJob(request: RedisJobRequest): Promise<readonly Reply[]> {
     const { dispatch, limits, clock } = this.options;
-    const { keys, execute, blocking } = request.job;
+    const { keys, execute, onCommitted, blocking } = request.job;
     const [first] = keys;
     if (first === undefined)
       return execute(
         new TransactionKeyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }),
-      );
+      ).then((replies) => {
+        onCommitted?.();
+        return replies;
+      });
     for (const key of keys) checkKey(key, limits);
     const destination = dispatch.findDestination(first);
     return this.callWithDeadline<readonly Reply[]>((call, done, fail) => {

@@ -99,6 +99,15 @@ export class PubSubBroker {
     pushToSubscribers(this.topics.pattern.get(key), patternItems);
   }
 
+  /** Returns the number of deliveries that `deliver` would make now. */
+  countReceivers({ channel, isSharded }: Message): number {
+    let count = this.countSubscribers(isSharded ? 'shard' : 'channel', channel);
+    if (isSharded) return count;
+    for (const { glob, subscribers } of this.topics.pattern.values())
+      if (glob?.matches(channel) === true) count += subscribers.size;
+    return count;
+  }
+
   /** Returns the channels or patterns that have subscribers on this node. */
   listTopics(kind: SubscriptionKind): readonly Buffer[] {
     return Array.from(this.topics[kind].values(), ({ name }) => name);

@@ -1,5 +1,5 @@
 /**
- * A consistent snapshot of the keys that a batch of jobs declared.
+ * A consistent snapshot of the keys that a batch of jobs declares or loads.
  *
  * Invariant: jobs see expiries in wall-clock time, as Redis clients do, while records store log
  * time (rule D71). For example, a PEXPIREAT timestamp is converted to log time when the commit is
@@ -8,11 +8,14 @@
 import { KvError } from '../../errors.js';
 import { instanceRange, type EngineSnapshot } from '../../../storage/index.js';
 import { MiB } from '../../bytes.js';
-import { noKey, type Slot } from '../../slots/slot.js';
+import { noKey, slotOf, type Slot } from '../../slots/slot.js';
 import { isExpired } from '../apply/stored-values.js';
 import type { Mutation, OptimisticCommit } from '../apply/optimistic-commit.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { decodeValue, type StoredValue } from '../apply/value-codec.js';
+import { findSlotOfKey } from '../migration/slot-lookup.js';
+import type { FoundKey } from '../values/key-source.js';
+import { SnapshotLoader } from './snapshot-loader.js';
 import { checkWriteSetSize, buildWriteSet } from './write-set.js';
 import { createSlotHistory } from './slot-history.js';
 import type { ShardTime, TimeScale } from '../time-scale.js';
@@ -35,48 +38,62 @@ interface SnapshotEntry {
 interface KeysToRead {
   readonly slot: Slot;
   readonly keys: readonly Uint8Array[];
+  /** True if a job may ask for further keys of the slot. */
+  readonly loadsKeys: boolean;
   /** Returns the current time. It is called once the values are read, which may wait for the disk. */
   readonly now: () => ShardTime;
+}
+
+/** The engine snapshot from which elements and undeclared keys are read. */
+interface SlotView extends ElementSource {
+  readonly appliedMs: number;
+  readonly isInSlot: (key: Uint8Array) => boolean;
 }
 
 export class KeySnapshot {
   /** The time against which expiries were checked. */
   private readonly now: ShardTime;
-  /** The latest expiry time among the values hidden as expired, or 0 if there are none. */
-  readonly expiredAtMs: number;
-  private readonly values: readonly SnapshotEntry[];
+  /** The latest expiry time among the values hidden as expired so far, or 0 if there are none. */
+  expiredAtMs = 0;
+  private readonly declared: readonly SnapshotEntry[];
+  /** The undeclared keys that the latest keyspace has loaded. */
+  private loaded: SnapshotEntry[] = [];
   private readonly history: SlotHistory;
-  /**
-   * Reads collection elements. Undefined if none of the values stores its elements as separate
-   * records.
-   */
-  private readonly elementSource: ElementSource | undefined;
+  /** Undefined if the jobs need nothing but the records of their declared keys. */
+  private readonly source: SlotView | undefined;
 
   private constructor(
     now: ShardTime,
     found: readonly SnapshotEntry[],
     history: SlotHistory,
-    source?: ElementSource,
+    source?: SlotView,
   ) {
     this.history = history;
     this.now = now;
-    this.elementSource = source;
-    const isHidden = ({ stored }: SnapshotEntry): boolean =>
-      stored !== undefined && isExpired(stored, now.logMs);
-    this.values = found.map((each) =>
-      isHidden(each) ? { key: each.key, stored: undefined, expired: each.stored } : each,
-    );
-    this.expiredAtMs = Math.max(
-      0,
-      ...found.filter(isHidden).map(({ stored }) => stored?.expiresAtMs ?? 0),
-    );
+    this.source = source;
+    this.declared = found.map((each) => this.hideIfExpired(each));
+  }
+
+  private hideIfExpired(entry: SnapshotEntry): SnapshotEntry {
+    const { key, stored } = entry;
+    if (stored === undefined || !isExpired(stored, this.now.logMs)) return entry;
+    this.expiredAtMs = Math.max(this.expiredAtMs, stored.expiresAtMs);
+    return { key, stored: undefined, expired: stored };
+  }
+
+  /** The undeclared keys that were read. */
+  get loadedKeys(): readonly Uint8Array[] {
+    return this.loaded.map(({ key }) => key);
   }
 
   /**
    * Reads a snapshot of `keys`, which the caller must close. Rejects with KvError if the values are
    * too large.
    */
-  static async read(machine: ShardMachine, { slot, keys, now }: KeysToRead): Promise<KeySnapshot> {
+  static async read(
+    machine: ShardMachine,
+    { slot, keys, loadsKeys, now }: KeysToRead,
+  ): Promise<KeySnapshot> {
     const uniqueKeys = [...new Map(keys.map((key) => [toMapKey(key), key])).values()];
     const state = machine.slotState(slot);
     const history = createSlotHistory(machine, slot, state);
@@ -87,7 +104,7 @@ export class KeySnapshot {
       return { key: uniqueKeys[n] ?? noKey, stored: bytes && decodeValue(bytes) };
     };
     const values = (await engine.getManyWithinBytes(engineKeys, snapshotBytesMax)).map(toEntry);
-    if (!values.some(({ stored }) => stored?.isExpanded === true))
+    if (!loadsKeys && !values.some(({ stored }) => stored?.isExpanded === true))
       return new KeySnapshot(now(), values, history);
     const slotInstance = { slot, instance: state.instance };
     const range = instanceRange(prefix, slotInstance);
@@ -101,7 +118,12 @@ export class KeySnapshot {
     try {
       // Read the values again from the engine snapshot, so that they match their elements (D81).
       const current = readWithinLimit(view, engineKeys).map(toEntry);
-      const source = { view, prefetchPage, prefix, slotInstance, atEndOfTick };
+      const hashSlot = slotOf(keys[0] ?? noKey);
+      const states = { slotState: () => state, listPins: () => [] };
+      const isInSlot = (key: Uint8Array): boolean =>
+        slotOf(key) === hashSlot && findSlotOfKey(states, key) === slot;
+      const appliedMs = machine.logTimeMs;
+      const source = { view, prefetchPage, prefix, slotInstance, atEndOfTick, appliedMs, isInSlot };
       return new KeySnapshot(now(), current, history, source);
     } catch (error) {
       view.close();
@@ -111,23 +133,42 @@ export class KeySnapshot {
 
   /** Releases the engine snapshot. Collection elements cannot be read afterwards. */
   close(): void {
-    this.elementSource?.view.close();
+    this.source?.view.close();
   }
 
   /** Creates a fresh, mutable `TransactionKeyspace` over the snapshot's values. */
   createKeyspace(random: () => number): TransactionKeyspace {
-    const reader = this.elementSource && new ElementReader(this.elementSource);
+    const { source, history } = this;
+    const reader = source && new ElementReader(source);
     const { wallMs, scale } = this.now;
-    const found = this.values.map(
-      ({ key, stored, expired }) =>
-        [key, stored && toKeyEntry(stored, reader, scale), expired?.revision] as const,
-    );
+    const decode = ({ key, stored, expired }: SnapshotEntry): FoundKey => [
+      key,
+      stored && toKeyEntry(stored, reader, scale),
+      expired?.revision,
+    ];
+    this.loaded = [];
+    const onLoaded = (key: Uint8Array, stored: StoredValue | undefined): FoundKey => {
+      const entry = this.hideIfExpired({ key, stored });
+      this.loaded.push(entry);
+      return decode(entry);
+    };
+    const loader =
+      source &&
+      reader &&
+      new SnapshotLoader({
+        reader,
+        onLoaded,
+        appliedMs: source.appliedMs,
+        isInSlot: source.isInSlot,
+      });
+    const found = this.declared.map(decode);
     return new TransactionKeyspace({
       nowMs: wallMs,
       found,
+      source: loader,
       random,
-      readBudget: reader,
-      history: this.history,
+      readBudget: loader,
+      history,
     });
   }
 
@@ -136,15 +177,16 @@ export class KeySnapshot {
    * `level` allows. Throws KvError if the write set is too large.
    */
   buildCommit(keyspace: TransactionKeyspace, level: number): OptimisticCommit {
-    const touched = this.values.filter(({ key }) => keyspace.hasTouched(key));
+    const values = [...this.declared, ...this.loaded];
+    const touched = values.filter(({ key }) => keyspace.hasTouched(key));
     // The read set must not be empty, because `apply` derives the slot from one of its keys.
-    const readKeys = touched.length > 0 ? touched : this.values.slice(0, 1);
+    const readKeys = touched.length > 0 ? touched : values.slice(0, 1);
     const read = readKeys.map(({ key, stored }) => ({ key, revision: stored?.revision ?? 0 }));
     const effects = buildWriteSet(keyspace, level).map((mutation) =>
       withLogExpiry(mutation, this.now.scale),
     );
     const expiring = new Set(effects.flatMap(({ kind, key }) => (kind === 'expiry' ? [key] : [])));
-    const kept = this.values.filter(({ key }) => expiring.has(key));
+    const kept = values.filter(({ key }) => expiring.has(key));
     checkWriteSetSize(
       effects,
       kept.reduce((sum, { stored }) => sum + (stored?.bytes.length ?? 0), 0),

@@ -7,7 +7,7 @@
  * APPEND reads a key at revision 7 and a put is applied first, the commit fails and the job is
  * retried.
  */
-import type { KvError } from '../../errors.js';
+import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import { keysPerTick } from '../apply/overlay.js';
@@ -20,35 +20,12 @@ import { crossSlotError, notServedError, writeError } from '../shard-errors.js';
 import type { ShardTime } from '../time-scale.js';
 import type { CommitOutcome } from './commit-batcher.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
+import { OutsideSlotError } from '../values/key-source.js';
 import { getValueType } from '../values/value.js';
-import { waitCancelledError, BlockedJobs, type BlockingOptions } from './blocked-jobs.js';
+import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
+import type { Job, JobCall } from './job.js';
 
-/** One or more Redis commands that execute atomically. */
-export interface Job<T> {
-  /** All keys that the job may read or write. They must lie in one slot. */
-  readonly keys: readonly Uint8Array[];
-  /**
-   * Runs the job. It may be retried, and only the last run counts. If it rejects, its writes are
-   * discarded.
-   */
-  readonly execute: (keyspace: TransactionKeyspace) => Promise<T>;
-  /** Set for a blocking command, which waits until a value is available. */
-  readonly blocking?: BlockingOptions<T> | undefined;
-  /**
-   * True if the job relies on a key staying absent. `apply` cannot validate that, because every
-   * absent key has revision 0, so the slot is locked against other writes from execution to commit
-   * (rule D67).
-   */
-  readonly isExclusive?: boolean;
-}
-
-/** The state of the request that submitted a job. */
-export interface JobCall {
-  /** True once the request was cancelled or has timed out. */
-  readonly ended?: boolean;
-  /** True while the job's writes may take effect, so that a timeout has an unknown outcome. */
-  mayHaveApplied: boolean;
-}
+export type { Job, JobCall } from './job.js';
 
 interface QueuedJob extends Job<unknown> {
   readonly startedAtMs: number;
@@ -314,7 +291,10 @@ export class OptimisticExecutor {
     result: CommitResult,
   ): readonly QueuedJob[] | 'done' {
     if (result === 'applied') {
-      for (const [{ resolve }, value] of results) resolve(value);
+      for (const [{ onCommitted, resolve }, value] of results) {
+        onCommitted?.();
+        resolve(value);
+      }
       return 'done';
     }
     for (const { call } of results.keys()) call.mayHaveApplied = false;
@@ -351,7 +331,9 @@ export class OptimisticExecutor {
     jobs: readonly QueuedJob[],
   ): Promise<ExecutedBatch | undefined> {
     const { machine, now, random } = this.options;
-    const isExclusive = jobs.some((job) => job.isExclusive === true);
+    const isExclusive =
+      this.deferredWrites.has(slot) || jobs.some((job) => job.isExclusive === true);
+    const loadsKeys = jobs.some((job) => job.loadsKeys === true);
     if (isExclusive) {
       this.lockSlot(slot);
       await this.options.drainWrites();
@@ -364,7 +346,7 @@ export class OptimisticExecutor {
       (job) => this.isInSlot(slot, job),
     );
     const read = (keys: readonly Uint8Array[]): Promise<KeySnapshot> =>
-      KeySnapshot.read(machine, { slot, keys, now });
+      KeySnapshot.read(machine, { slot, keys, loadsKeys, now });
     // If the blocked jobs' keys make the read too large, read only the batch's own keys.
     const values = await read([...declaredKeys, ...blockedJobs.flatMap((job) => job.keys)]).catch(
       (error: unknown) => {
@@ -382,9 +364,13 @@ export class OptimisticExecutor {
     }
     if (batch === undefined) return undefined;
     const { keyspace } = batch;
+    // A key created after a scan is in no read set, so the batch runs again under the lock (D110).
+    const needsLock = keyspace.hasScanned && !isExclusive;
+    if (needsLock) this.lockSlot(slot);
     return {
       ...batch,
       isOutdated: () =>
+        needsLock ||
         machine.loadCount !== loadCount ||
         (isExclusive &&
           (this.routingVersion !== routingVersion ||
@@ -438,10 +424,10 @@ export class OptimisticExecutor {
   ): Promise<QueuedJob | undefined> {
     let changes = 0;
     for (const [at, job] of jobs.entries()) {
-      const before = batch.keyspace.countChanges(job.keys);
       if (!(await this.executeJob(job, batch))) return job;
-      changes += Math.max(0, batch.keyspace.countChanges(job.keys) - before);
-      const ready = batch.results.has(job) ? [...job.keys] : [];
+      const { changedKeys, elementChanges } = batch.keyspace.summarizeJob();
+      changes += elementChanges;
+      const ready = batch.results.has(job) ? changedKeys : [];
       // Serve the jobs blocked on these keys before any later job in the batch.
       for (const key of ready)
         for (const next of this.blockedJobs.listBlockedOn(key)) {
@@ -449,12 +435,12 @@ export class OptimisticExecutor {
           if (value === undefined) break;
           const isReady = getValueType(value) === next.blocking?.type && next.call.ended !== true;
           if (!isReady || !this.isInSlot(slot, next)) continue;
-          if (!batch.keyspace.hasAll(next.keys)) {
+          if (!batch.keyspace.hasAll(next.keys) && !(await tryLoad(batch.keyspace, next))) {
             batch.deferredWakeups.add(next);
             continue;
           }
           if (!(await this.executeJob(next, batch))) return next;
-          if (batch.results.has(next)) ready.push(...next.keys);
+          if (batch.results.has(next)) ready.push(...batch.keyspace.summarizeJob().changedKeys);
         }
       if (
         batch.results.size > 0 &&
@@ -535,6 +521,19 @@ export function findRoutingError(
   return rejected.refusal === 'tooManySlots'
     ? crossSlotError()
     : notServedError(machine.slotState(slot), slot);
+}
+
+/** Loads the keys of a woken job. Returns false if the job must wait for a batch of its own. */
+async function tryLoad(keyspace: TransactionKeyspace, { keys }: QueuedJob): Promise<boolean> {
+  if (keyspace.isFull) return false;
+  try {
+    keyspace.beginJob();
+    await keyspace.load(keys);
+    return true;
+  } catch (error) {
+    if (error instanceof OutsideSlotError || error instanceof KvError) return false;
+    throw error;
+  }
 }
 
 function notLeaderError(): KvError {

@@ -6,6 +6,8 @@
  * time before it replies.
  */
 import { KvError } from '../../errors.js';
+import { noKey, type Slot } from '../../slots/slot.js';
+import type { SlotState } from '../migration/slot-state.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { KeySnapshot } from './key-snapshot.js';
 import { yieldIfManyKeys, findRoutingError, type Job } from './optimistic-executor.js';
@@ -35,25 +37,33 @@ export class ReadOnlyExecutor {
    * Executes a read-only job. Rejects with KvError, or with the error of `job.execute`. On a
    * follower, a job that uses the current time fails with KV_NOT_LEADER (rule D72).
    */
-  async execute<T>({ keys, execute }: Job<T>): Promise<T> {
+  async execute<T>(job: Job<T>): Promise<T> {
     const { machine, random, now, commitLogTime } = this.options;
+    const { keys, execute } = job;
     for (;;) {
       await yieldIfManyKeys(machine, keys);
       const lease = await this.whenReadable();
       let leaderTime: ShardTime | undefined;
-      const values = await this.readSnapshot(keys, lease, () => {
+      const slot = machine.findSlot(keys[0] ?? noKey);
+      const state = machine.live.slotState(slot);
+      const values = await this.readSnapshot(job, lease, () => {
         leaderTime = now();
         return leaderTime ?? getAppliedTime(machine);
       });
-      // Hide an expired key only once log time has passed its expiry, or a leader with a slower
-      // clock could show it again (rule D22).
+      // Hide an expired key only if log time had passed its expiry when it was read. Otherwise a
+      // write in flight, or a leader with a slower clock, could show it again (rule D22).
+      const { logTimeMs } = machine;
       try {
         await yieldIfManyKeys(machine, keys);
-        if (values.expiredAtMs <= machine.logTimeMs) {
+        if (values.expiredAtMs <= logTimeMs) {
           const keyspace = values.createKeyspace(random);
           const result = await execute(keyspace);
           if (leaderTime === undefined && keyspace.hasUsedTime) throw needsLeaderError();
-          return result;
+          // A key that was loaded may have been pinned just before the snapshot was opened (D23).
+          const movedKeyError = findMovedError(machine, values.loadedKeys, { slot, state });
+          if (movedKeyError !== undefined) throw movedKeyError;
+          const hasHiddenKeyEarly = values.expiredAtMs > logTimeMs;
+          if (!hasHiddenKeyEarly) return result;
         }
       } finally {
         values.close();
@@ -73,21 +83,19 @@ export class ReadOnlyExecutor {
   }
 
   private async readSnapshot(
-    keys: readonly Uint8Array[],
+    { keys, loadsKeys = false }: Job<unknown>,
     lease: ReadLease,
     now: () => ShardTime,
   ): Promise<KeySnapshot> {
     const { machine, gate } = this.options;
     const routingError = findRoutingError(machine, keys);
     if (routingError !== undefined) throw routingError;
-    const slot = machine.findSlot(keys[0] ?? new Uint8Array());
+    const slot = machine.findSlot(keys[0] ?? noKey);
     const state = machine.live.slotState(slot);
     const { loadCount } = machine;
-    const values = await KeySnapshot.read(machine, { slot, keys, now });
+    const values = await KeySnapshot.read(machine, { slot, keys, loadsKeys, now });
     // The slot may have migrated during the read, or keys may have been pinned (D23).
-    const movedError = keys
-      .map((key) => checkOwnershipAfterRead(machine, { key, slot, state }))
-      .find(Boolean);
+    const movedError = findMovedError(machine, keys, { slot, state });
     const error = gate.wasStateReplacedSince(loadCount)
       ? readError('restoring')
       : (movedError ?? (lease?.isLeaseValid() === false ? readError('leaseLost') : undefined));
@@ -95,6 +103,15 @@ export class ReadOnlyExecutor {
     values.close();
     throw error;
   }
+}
+
+/** Returns an error if one of the keys may have left its slot since the slot was in `state`. */
+function findMovedError(
+  machine: ShardMachine,
+  keys: readonly Uint8Array[],
+  { slot, state }: { readonly slot: Slot; readonly state: SlotState },
+): KvError | undefined {
+  return keys.map((key) => checkOwnershipAfterRead(machine, { key, slot, state })).find(Boolean);
 }
 
 /**

@@ -1,12 +1,22 @@
 /**
- * The transaction-local workspace in which Redis commands run. It holds the declared keys of one
+ * The transaction-local workspace in which Redis commands run. It holds some keys of one
  * slot and buffers all writes; nothing reaches the engine from here. For example, after `SET a 1`
  * and `DEL b`, `changes()` yields a store of `a` and a removal of `b`, which become the write set.
  */
 import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { toStoredKey } from '../../slots/databases.js';
+import { noKey } from '../../slots/slot.js';
 import { newCollection } from './collections.js';
+import {
+  OutsideSlotError,
+  SlotNeededError,
+  type FoundKey,
+  type KeyEntry,
+  type KeyPage,
+  type KeyPageRange,
+  type KeySource,
+} from './key-source.js';
 import { toMapKey } from './packed.js';
 import {
   getValueType,
@@ -17,6 +27,8 @@ import {
   type ValueType,
 } from './value.js';
 
+export type { KeyEntry } from './key-source.js';
+
 /** Thrown when a key holds a value of a different type than the command expects. */
 export class WrongTypeError extends Error {
   override readonly name = 'WrongType';
@@ -24,14 +36,6 @@ export class WrongTypeError extends Error {
   constructor() {
     super('WRONGTYPE Operation against a key holding the wrong kind of value');
   }
-}
-
-/** A value with its expiry time in Unix ms, or 0 if it never expires. */
-export interface KeyEntry {
-  readonly value: Value;
-  readonly expiresAtMs: number;
-  /** The key's revision when it was loaded, or undefined if the job stored this value. */
-  readonly revision?: number;
 }
 
 /** The net effect of the job on one key. */
@@ -52,8 +56,17 @@ interface KeyState {
   entry: KeyEntry | undefined;
   /** Whether the key has held a value at any access so far. */
   hadValue: boolean;
-  /** Whether the job has accessed the key. */
-  isTouched: boolean;
+  /** The number of the last job that accessed the key, or `notTouched`. */
+  lastJob: number;
+}
+
+const notTouched = -1;
+
+/** A key's entry and modification counter when the current job first accessed it. */
+interface FirstAccess {
+  readonly state: KeyState;
+  readonly entry: KeyEntry | undefined;
+  readonly changes: number;
 }
 
 /**
@@ -72,10 +85,10 @@ const allJobsBytesMax = 32 * MiB;
 export interface KeyspaceOptions {
   /** The wall-clock time against which expiry is evaluated. */
   readonly nowMs: number;
-  /** The keys that the job declared, with their entries. Accessing any other key throws. */
-  readonly found: Iterable<
-    readonly [key: Uint8Array, held: KeyEntry | undefined, expiredRevision?: number | undefined]
-  >;
+  /** The keys that the job declared, with their entries. Any other key must be loaded first. */
+  readonly found: Iterable<FoundKey>;
+  /** Reads further keys of the slot. Undefined if the jobs use only their declared keys. */
+  readonly source?: KeySource | undefined;
   /** Returns a random number in [0, 1). */
   readonly random: () => number;
   /** Limits reads of large collections. Undefined if no elements are read on demand. */
@@ -117,6 +130,11 @@ export class TransactionKeyspace {
    * executor can use stored keys.
    */
   database = 0;
+  /** Whether a job has listed keys. No read set can validate that, so the slot must be locked. */
+  hasScanned = false;
+  private readonly source: KeySource | undefined;
+  private jobNumber = 0;
+  private touchedByJob: FirstAccess[] = [];
   private readonly wallClockMs: number;
   readonly random: () => number;
   private readonly readBudget: ReadBudget | undefined;
@@ -128,23 +146,78 @@ export class TransactionKeyspace {
   private copiedBytes = 0;
   private bytesStoredByAllJobs = 0;
 
-  constructor({ nowMs, found, random, readBudget, history }: KeyspaceOptions) {
+  constructor({ nowMs, found, source, random, readBudget, history }: KeyspaceOptions) {
     this.history = history;
     this.wallClockMs = nowMs;
+    this.source = source;
     this.random = random;
     this.readBudget = readBudget;
-    for (const [key, entry, expiredRevision = 0] of found) {
-      const changesBefore = entry === undefined ? 0 : getChangeCount(entry.value);
-      this.keyStates.set(toMapKey(key), {
-        key,
-        before: entry,
-        changesBefore,
-        expiredRevision,
-        entry,
-        hadValue: false,
-        isTouched: false,
-      });
+    for (const each of found) this.addKey(each);
+  }
+
+  private addKey([key, entry, expiredRevision = 0]: FoundKey): void {
+    const changesBefore = entry === undefined ? 0 : getChangeCount(entry.value);
+    this.keyStates.set(toMapKey(key), {
+      key,
+      before: entry,
+      changesBefore,
+      expiredRevision,
+      entry,
+      hadValue: false,
+      lastJob: notTouched,
+    });
+  }
+
+  /**
+   * Makes keys accessible that were not declared. Returns a promise only if it must wait. Throws
+   * OutsideSlotError, SlotNeededError, or KvError if the job has read too much.
+   */
+  load(keys: readonly Uint8Array[]): Promise<void> | undefined {
+    const { source, keyStates } = this;
+    for (let index = 0; index < keys.length; index++) {
+      const key = this.toStoredKey(keys[index] ?? noKey);
+      if (keyStates.has(toMapKey(key))) continue;
+      if (source === undefined && keyStates.size === 0) throw new SlotNeededError(key);
+      if (source?.isInSlot(key) !== true) throw new OutsideSlotError(key);
+      const found = source.load(key);
+      if (found instanceof Promise) return this.resumeLoad(found, keys.slice(index + 1));
+      this.addKey(found);
     }
+    return undefined;
+  }
+
+  private async resumeLoad(found: Promise<FoundKey>, rest: readonly Uint8Array[]): Promise<void> {
+    this.addKey(await found);
+    await this.load(rest);
+  }
+
+  /** Lists a page of the slot's keys, with the changes made here. Rejects with KvError. */
+  async scan({ prefix, after, lengthMax }: KeyPageRange): Promise<KeyPage> {
+    if (this.source === undefined) throw new RangeError('a scan by a job that declared all keys');
+    this.hasScanned = true;
+    const range = { prefix: this.toStoredKey(prefix), after: after && this.toStoredKey(after) };
+    const page = await this.source.scan({ ...range, lengthMax });
+    const toName = (key: Uint8Array): Uint8Array =>
+      key.subarray(range.prefix.length - prefix.length);
+    // A flush ignores the slot's lock, so one key joins the read set to reveal it.
+    for (const { key } of page.keys.slice(0, 1)) {
+      await this.load([toName(key)]);
+      this.touchKey(toName(key));
+    }
+    const keys = page.keys.filter(({ key }) => !this.keyStates.has(toMapKey(key)));
+    const [start, from, to] = [range.prefix, range.after, page.last].map(
+      (key) => key && toMapKey(key),
+    );
+    for (const [name, { key, entry }] of this.keyStates) {
+      const isInPage = (from === undefined || name > from) && (to === undefined || name <= to);
+      if (isInPage && name.startsWith(start ?? '') && entry !== undefined && !isEmpty(entry.value))
+        keys.push({ key, type: getValueType(entry.value) });
+    }
+    keys.sort((a, b) => Buffer.compare(a.key, b.key));
+    return {
+      keys: keys.map(({ key, type }) => ({ key: toName(key), type })),
+      last: page.last && toName(page.last),
+    };
   }
 
   get nowMs(): number {
@@ -154,6 +227,8 @@ export class TransactionKeyspace {
 
   /** Resets the per-job limits. Called before each job that shares the keyspace. */
   beginJob(): void {
+    this.jobNumber++;
+    this.touchedByJob = [];
     this.readBudget?.beginJob();
     if (this.storedBytesByKey.size > 0) this.storedBytesByKey.clear();
     this.storedBytes = 0;
@@ -165,14 +240,21 @@ export class TransactionKeyspace {
     return this.readBudget?.isExhausted === true || this.bytesStoredByAllJobs >= allJobsBytesMax;
   }
 
-  /** Returns the sum of the modification counters of the collections at these keys. */
-  countChanges(keys: readonly Uint8Array[]): number {
-    let changes = 0;
-    for (const key of keys) {
-      const value = this.keyStates.get(toMapKey(key))?.entry?.value;
-      if (value !== undefined) changes += getChangeCount(value);
+  /** Counts memory that a job holds until the commit, such as messages, toward `isFull`. */
+  chargeMemory(bytes: number): void {
+    this.bytesStoredByAllJobs += bytes;
+  }
+
+  /** Returns the keys that the current job has changed, and how many elements it changed in them. */
+  summarizeJob(): { readonly changedKeys: Uint8Array[]; readonly elementChanges: number } {
+    const changedKeys: Uint8Array[] = [];
+    let elementChanges = 0;
+    for (const { state, entry, changes } of this.touchedByJob) {
+      const added = state.entry === undefined ? 0 : getChangeCount(state.entry.value) - changes;
+      if (state.entry !== entry || added !== 0) changedKeys.push(state.key);
+      elementChanges += Math.max(0, added);
     }
-    return changes;
+    return { changedKeys, elementChanges };
   }
 
   /** Returns the value of a key, of any type. An empty collection counts as absent. */
@@ -237,7 +319,8 @@ export class TransactionKeyspace {
 
   /** Returns whether an absent key may have had a value since `position`. */
   hadValueSince(position: string, key: Uint8Array): boolean {
-    return this.history?.hadValueSince(position, key, this.touchKey(key).expiredRevision) ?? true;
+    const state = this.touchKey(key);
+    return this.history?.hadValueSince(position, state.key, state.expiredRevision) ?? true;
   }
 
   /** Returns the key's expiry time in Unix ms, or 0 if the key is absent or never expires. */
@@ -261,9 +344,8 @@ export class TransactionKeyspace {
   /** Returns the size of the longest string that the job has stored, or 0 if there is none. */
   findLongestStringBytes(): number {
     let bytes = 0;
-    for (const change of this.changes())
-      if (change.kind === 'store' && Buffer.isBuffer(change.entry.value))
-        bytes = Math.max(bytes, change.entry.value.byteLength);
+    for (const { entry } of this.storedBytesByKey.keys())
+      if (Buffer.isBuffer(entry?.value)) bytes = Math.max(bytes, entry.value.byteLength);
     return bytes;
   }
 
@@ -277,10 +359,10 @@ export class TransactionKeyspace {
 
   /** Returns whether the job has read or written the key. */
   hasTouched(key: Uint8Array): boolean {
-    return this.keyStates.get(toMapKey(key))?.isTouched === true;
+    return (this.keyStates.get(toMapKey(key))?.lastJob ?? notTouched) !== notTouched;
   }
 
-  /** Returns whether all of these keys were declared for this keyspace. */
+  /** Returns whether all of these keys are accessible without `load`. */
   hasAll(keys: readonly Uint8Array[]): boolean {
     return keys.every((key) => this.keyStates.has(toMapKey(key)));
   }
@@ -294,7 +376,11 @@ export class TransactionKeyspace {
     const entry = this.keyStates.get(toMapKey(this.toStoredKey(key)));
     if (entry === undefined)
       throw new RangeError('a key was asked for that the command did not name');
-    entry.isTouched = true;
+    if (entry.lastJob !== this.jobNumber) {
+      entry.lastJob = this.jobNumber;
+      const changes = entry.entry === undefined ? 0 : getChangeCount(entry.entry.value);
+      this.touchedByJob.push({ state: entry, entry: entry.entry, changes });
+    }
     entry.hadValue ||= hasBeenFilled(entry.entry);
     return entry;
   }

@@ -131,6 +131,31 @@ describe('Redis users who are each restricted to a key prefix, connected to a fo
     expect(await messageOf(hr.scan(0, 'MATCH', 'shop*'))).to.include('NOPERM');
   });
 
+  it('D111: reach only their own keys and channels from a script, through any node', async () => {
+    const call = 'return redis.call(unpack(ARGV))';
+    await hr.set('hr{a}', 'salary');
+    for (const node of [await followerOf(cluster), await leaderOf(cluster)]) {
+      const redis = await connect('shop', node);
+      for (const keys of [[], ['shop{a}']]) {
+        const ask = (...argv: string[]): Promise<string> =>
+          messageOf(redis.eval(call, keys.length, ...keys, ...argv));
+        expect(await ask('get', 'public{a}')).to.equal('price');
+        expect(await ask('rpush', 'shop:list{a}', '')).to.match(/^\d$/);
+        expect(await ask('publish', 'shop:none', 'x')).to.match(/^\d$/);
+        for (const line of [
+          'get hr{a}',
+          'set public{a} 0',
+          'publish hr:news x',
+          'sort shop:list{a} by nosort get hr*{a}',
+        ])
+          expect(await ask(...line.split(' ')), line).to.include("NOPERM user 'shop' may not");
+      }
+      const sorted = redis.sort('shop:list{a}', 'GET', 'hr*{a}');
+      expect(await messageOf(sorted)).to.include('NOPERM');
+    }
+    await shop.del('shop:list{a}');
+  });
+
   it("can neither change nor flush each other's scripts (D64)", async () => {
     const change =
       'local _, f = xpcall(function() error("math.max = math.min", 0) end, loadstring) f()';

@@ -53,7 +53,7 @@ describe('Redis commands on keys of any type', () => {
       ['LRANGE b 0 -1', ['1', '2']],
     ]));
 
-  it('SORT rejects BY and GET patterns that would read other keys, but accepts BY nosort and GET #', () =>
+  it('SORT accepts BY nosort and GET #', () =>
     expectReplies([
       ['RPUSH a 2 1', 2],
       ['SORT a BY nosort GET #', ['2', '1']],
@@ -61,8 +61,6 @@ describe('Redis commands on keys of any type', () => {
       ['SORT b', "-ERR One or more scores can't be converted into double"],
       ['SORT b BY nosort STORE c', 4],
       ['LRANGE c 0 -1', ['10', '9', 'x', 'y']],
-      ['SORT a BY weight_*', '-ERR BY option of SORT denied in cluster mode.'],
-      ['SORT a GET value_*', '-ERR GET option of SORT denied in cluster mode.'],
     ]));
 });
 

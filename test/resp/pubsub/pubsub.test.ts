@@ -177,6 +177,8 @@ describe('pub/sub messages to other nodes', () => {
       dispatch: {} as never,
       limits: defaultLimits,
       broker: there,
+      info: () => ({}),
+      onDenied: () => undefined,
     });
     for (const text of ['1', '2']) relay.send(message(text));
     await clock.settle();

@@ -124,7 +124,7 @@ describe('Redis Lua scripts', () => {
   it('can access only their declared keys', async () => {
     const redis = new MemoryRedis();
     expect(await run(redis, 'return redis.call("get", "other")')).to.match(
-      /^-ERR Script attempted to access the key 'other', which it was not given/,
+      /^-ERR the undeclared key 'other' is not available through a node of an older version/,
     );
   });
 

@@ -30,9 +30,11 @@ const notTested = (): never => {
 export class ShardRedis {
   readonly served: ServedShard;
   readonly listener: RespListener;
+  readonly dispatch: Dispatch;
   private readonly clients: RedisClient[] = [];
 
-  private constructor(served: ServedShard, listener: RespListener) {
+  private constructor(served: ServedShard, listener: RespListener, dispatch: Dispatch) {
+    this.dispatch = dispatch;
     this.served = served;
     this.listener = listener;
   }
@@ -81,7 +83,7 @@ export class ShardRedis {
       },
       limits,
     });
-    return new ShardRedis(served, listener);
+    return new ShardRedis(served, listener, dispatch);
   }
 
   client(): RedisClient {

@@ -9,14 +9,19 @@ import { array, bulk, nil, type Reply } from '../../protocol/reply.js';
 import { findLiteralPrefix } from '../../protocol/glob.js';
 import { allSlots, readKeyPage, scanKeyPages, listSlotsToScan } from '../support/key-scan.js';
 import { createCursorEncoder, decodeCursorSlot, type ScanState } from './scan-cursors.js';
+import {
+  keysInJob,
+  keysInReplyMax,
+  randomkeyInJob,
+  scanInJob,
+  tooManyKeysError,
+} from './scan-in-job.js';
 import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
 
 const keysPerPageMax = 10_000;
-/** KEYS returns all matches in one reply, so their number is limited. */
-const keysInReplyMax = 100_000;
 /** RANDOMKEY reads this many consecutive keys, and picks one of them at random. */
 const randomKeyCandidates = 32;
 const numberedDatabaseCandidates = 1000;
@@ -81,10 +86,7 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
     lengthMax: keysPerPageMax,
   })) {
     for (const key of page) if (glob.matches(key)) found.push(key);
-    if (found.length > keysInReplyMax)
-      throw new CommandError(
-        `ERR more than ${keysInReplyMax} keys match: use SCAN, which answers in pages`,
-      );
+    if (found.length > keysInReplyMax) throw tooManyKeysError();
   }
   return array(found.map(bulk));
 }
@@ -122,15 +124,21 @@ function findScanPrefixes(
 
 export const scanCommands: readonly NodeCommand[] = [
   define.node('scan', -2, scan, {
+    executeInScript: scanInJob,
     flags: ['readonly'],
     permission: 'readPrefix',
     findPrefixes: findScanPrefixes,
   }),
   define.node('keys', 2, keys, {
+    executeInScript: keysInJob,
     flags: ['readonly'],
     permission: 'readPrefix',
     findPrefixes: (patterns, database) =>
       patterns.map((pattern) => toStoredKey(database, findLiteralPrefix(pattern))),
   }),
-  define.node('randomkey', 1, randomkey, { flags: ['readonly'], permission: 'readDatabase' }),
+  define.node('randomkey', 1, randomkey, {
+    executeInScript: randomkeyInJob,
+    flags: ['readonly'],
+    permission: 'readDatabase',
+  }),
 ];

@@ -1,6 +1,6 @@
 /**
- * SORT and SORT_RO, which sort the elements of a list, set or sorted set. BY and GET patterns that
- * refer to other keys are rejected.
+ * SORT and SORT_RO, which sort the elements of a list, set or sorted set. BY and GET patterns can
+ * refer to other keys of the same slot.
  */
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
@@ -11,9 +11,16 @@ import {
   syntaxError,
   toUpperCase,
 } from '../../protocol/arguments.js';
-import { CommandError, type Argv, type SlotCommand } from '../../command.js';
-import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
+import {
+  CommandError,
+  type Argv,
+  type JobContext,
+  type SlotCommand,
+  type SlotHandler,
+} from '../../command.js';
+import { array, bulk, integer, nil } from '../../protocol/reply.js';
 import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { loadKeys, permissionsUnknownError, rethrowForClient } from '../support/undeclared-keys.js';
 
 const define = createCommandBuilder('generic');
 
@@ -61,8 +68,10 @@ interface SortOptions {
   readonly offset: number;
   /** The number of elements to return. A negative count means all elements. */
   readonly count: number;
-  /** The number of times that each element appears in the reply: once per `GET #` option. */
-  readonly copies: number;
+  /** The pattern of the keys that hold the elements' weights. */
+  readonly by: Buffer | undefined;
+  /** The patterns of the values to return for each element. `#` is the element itself. */
+  readonly gets: readonly Buffer[];
   /** The destination key of the STORE option. */
   readonly store: Buffer | undefined;
 }
@@ -72,10 +81,6 @@ function parseSortOptions(args: readonly Buffer[]): SortOptions {
   for (const { name, values } of options) {
     if (name === '') throw new CommandError(syntaxError);
     if (name === 'LIMIT') values.forEach((value) => parseIntegerArg(value));
-    const refersToOtherKeys =
-      name === 'BY' ? values[0]?.includes('*') : values[0]?.toString() !== '#';
-    if ((name === 'BY' || name === 'GET') && refersToOtherKeys)
-      throw new CommandError(`ERR ${name} option of SORT denied in cluster mode.`);
   }
   const findLastOption = (...names: readonly string[]): ParsedOption | undefined =>
     options.findLast(({ name }) => names.includes(name));
@@ -83,10 +88,13 @@ function parseSortOptions(args: readonly Buffer[]): SortOptions {
   return {
     isDescending: findLastOption('ASC', 'DESC')?.name === 'DESC',
     isAlpha: findLastOption('ALPHA') !== undefined,
-    skipsSorting: findLastOption('BY') !== undefined,
+    skipsSorting: options.some(
+      ({ name, values }) => name === 'BY' && values[0]?.includes('*') !== true,
+    ),
     offset: offset === undefined ? 0 : Math.max(0, parseIntegerArg(offset)),
     count: count === undefined ? -1 : parseIntegerArg(count),
-    copies: Math.max(1, options.filter(({ name }) => name === 'GET').length),
+    by: findLastOption('BY')?.values[0],
+    gets: options.flatMap(({ name, values }) => (name === 'GET' ? values : [])),
     store: findLastOption('STORE')?.values[0],
   };
 }
@@ -95,14 +103,20 @@ async function loadSortedElements(
   key: Buffer,
   order: SortOptions,
   keyspace: TransactionKeyspace,
+  job: JobContext | undefined,
 ): Promise<readonly Buffer[]> {
   const value = keyspace.get(key);
   if (value === undefined) return [];
   const elements = await listElements(value);
-  if (!order.skipsSorting) return sortElements(elements, order);
+  if (!order.skipsSorting) {
+    if (order.by === undefined) return sortElements(elements, elements, order);
+    const weights: (Buffer | undefined)[] = [];
+    for (const element of elements) weights.push(await lookUp(order.by, element, keyspace, job));
+    return sortElements(elements, weights, order);
+  }
   // A set has no defined order, so its members are sorted as text before they are stored in a list.
   if (getValueType(value) === 'set' && order.store !== undefined)
-    return sortElements(elements, { ...order, isAlpha: true });
+    return sortElements(elements, elements, { ...order, isAlpha: true });
   return order.isDescending ? elements.toReversed() : elements;
 }
 
@@ -114,23 +128,66 @@ async function listElements(value: Value): Promise<readonly Buffer[]> {
 }
 
 /**
- * Sorts elements numerically, or bytewise for ALPHA. Elements with equal numbers are ordered
- * bytewise.
+ * Returns the string that a pattern such as `weight_*`, or the hash field that `user_*->age`, names
+ * for an element. A missing key or one of another type yields undefined.
+ */
+async function lookUp(
+  pattern: Buffer,
+  element: Buffer,
+  keyspace: TransactionKeyspace,
+  job: JobContext | undefined,
+): Promise<Buffer | undefined> {
+  if (pattern.length === 1 && pattern.includes('#')) return element;
+  const star = pattern.indexOf('*');
+  if (star < 0) return undefined;
+  if (job?.permissions === undefined) throw permissionsUnknownError('SORT on other keys');
+  const arrow = pattern.indexOf('->', star + 1);
+  const field = arrow < 0 ? emptyBuffer : pattern.subarray(arrow + 2);
+  const suffix = pattern.subarray(star + 1, field.length > 0 ? arrow : undefined);
+  const key = Buffer.concat([pattern.subarray(0, star), element, suffix]);
+  const storedKey = keyspace.toStoredKey(key);
+  try {
+    job.permissions.requireKey('read', storedKey);
+  } catch (cause) {
+    rethrowForClient(cause);
+  }
+  if (storedKey.length === 0 || storedKey.length > job.limits.keyBytesMax) return undefined;
+  await loadKeys([key], keyspace);
+  const value = keyspace.get(key);
+  if (Buffer.isBuffer(value)) return field.length === 0 ? value : undefined;
+  return value?.type === 'hash' && field.length > 0 ? value.get(field) : undefined;
+}
+
+/**
+ * Sorts elements by their weights: numerically, or bytewise for ALPHA. Elements with equal numbers
+ * are ordered bytewise. A missing weight counts as 0, and for ALPHA comes first.
  */
 function sortElements(
   elements: readonly Buffer[],
+  weights: readonly (Buffer | undefined)[],
   { isAlpha, isDescending }: SortOptions,
 ): readonly Buffer[] {
-  const toSortScore = (element: Buffer): number =>
-    isAlpha || element.byteLength === 0 ? 0 : parseFloatArg(element, notSortableError);
-  const result = elements
-    .map((element) => ({ element, number: toSortScore(element) }))
+  const toSortScore = (weight: Buffer | undefined): number => {
+    if (isAlpha) return weight === undefined ? 0 : 1;
+    return weight === undefined || weight.length === 0
+      ? 0
+      : parseFloatArg(weight, notSortableError);
+  };
+  const direction = isDescending ? -1 : 1;
+  return elements
+    .map((element, index) => {
+      const weight = weights[index];
+      return {
+        element,
+        number: toSortScore(weight),
+        text: isAlpha ? (weight ?? emptyBuffer) : element,
+      };
+    })
     .sort((left, right) => {
-      if (left.number !== right.number) return left.number < right.number ? -1 : 1;
-      return Buffer.compare(left.element, right.element);
+      if (left.number !== right.number) return left.number < right.number ? -direction : direction;
+      return direction * Buffer.compare(left.text, right.text);
     })
     .map(({ element }) => element);
-  return isDescending ? result.reverse() : result;
 }
 
 /**
@@ -139,28 +196,32 @@ function sortElements(
  */
 const resultElementsMax = 1_000_000;
 
-async function sort(
-  [key = emptyBuffer, ...args]: readonly Buffer[],
-  keyspace: TransactionKeyspace,
-): Promise<Reply> {
+const sort: SlotHandler = async ([key = emptyBuffer, ...args], keyspace, job) => {
   const order = parseSortOptions(args);
-  const { offset, count, copies, store } = order;
-  const all = await loadSortedElements(key, order, keyspace);
+  const { offset, count, gets, store } = order;
+  const all = await loadSortedElements(key, order, keyspace, job);
   const selected = all.slice(offset, count < 0 ? undefined : offset + count);
-  if (selected.length * copies > resultElementsMax)
+  if (selected.length * Math.max(1, gets.length) > resultElementsMax)
     throw new CommandError(`ERR SORT has more than ${resultElementsMax} elements: use LIMIT`);
-  const elements = selected.flatMap((element) => Array.from({ length: copies }, () => element));
-  if (store === undefined) return array(elements.map(bulk));
+  const values: (Buffer | undefined)[] = gets.length === 0 ? selected : [];
+  if (gets.length > 0)
+    for (const element of selected)
+      for (const pattern of gets) values.push(await lookUp(pattern, element, keyspace, job));
+  if (store === undefined) return array(values.map((value) => (value ? bulk(value) : nil)));
   const list = newCollection('list');
-  await list.splice(0, 0, elements);
+  await list.splice(
+    0,
+    0,
+    values.map((value) => value ?? emptyBuffer),
+  );
   keyspace.set(store, list);
-  return integer(elements.length);
-}
+  return integer(values.length);
+};
 
-function sortRo(args: readonly Buffer[], keyspace: TransactionKeyspace): Promise<Reply> {
+const sortRo: SlotHandler = (args, keyspace, job) => {
   if (parseSortOptions(args.slice(1)).store !== undefined) throw new CommandError(syntaxError);
-  return sort(args, keyspace);
-}
+  return sort(args, keyspace, job);
+};
 
 /** Returns the key to sort, followed by the destination of the STORE option if there is one. */
 function findSortKeys(argv: Argv): readonly Buffer[] {
@@ -169,6 +230,6 @@ function findSortKeys(argv: Argv): readonly Buffer[] {
 }
 
 export const sortCommands: readonly SlotCommand[] = [
-  define.write('sort', -2, sort, { findKeys: findSortKeys, permission: 'copy' }),
-  define.read('sort_ro', -2, sortRo, { findKeys: (argv) => argv.slice(1, 2) }),
+  define.write('sort', -2, sort, { findKeys: findSortKeys, permission: 'copy', loadsKeys: true }),
+  define.read('sort_ro', -2, sortRo, { findKeys: (argv) => argv.slice(1, 2), loadsKeys: true }),
 ];

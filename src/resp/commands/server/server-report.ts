@@ -1,6 +1,6 @@
 /** INFO, which reports the state of this node in sections. */
 import type { CommandStats } from '../../../observe/command-counts.js';
-import type { CommandContext, InfoSection } from '../../command.js';
+import type { CommandContext, InfoSection, SlotHandler } from '../../command.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
 
 /** The Redis version that Quorate reports to clients, and whose behaviour it follows. */
@@ -10,12 +10,29 @@ const allSectionsKeywords = ['all', 'everything'];
 /** INFO includes this long section only on request. */
 const optionalSection = 'commandstats';
 
-export function info(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
+function createSectionFilter(args: readonly Buffer[]): (section: string) => boolean {
   const wanted = args.map((arg) => arg.toString('latin1').toLowerCase());
   const isAll = allSectionsKeywords.some((name) => wanted.includes(name));
   const isDefault = wanted.length === 0 || wanted.includes('default');
-  const isWanted = (section: string): boolean =>
+  return (section) =>
     isAll || wanted.includes(section) || (isDefault && section !== optionalSection);
+}
+
+/** Handles INFO in a script, which has no connection and cannot wait for other shards. */
+export const infoInScript: SlotHandler = (args, _, job) => {
+  const { Server, ...others } = job?.info() ?? {};
+  const sections = {
+    Server: { redis_version: redisVersion, redis_mode: 'standalone', ...Server },
+    ...others,
+    Replication: { role: 'master', connected_slaves: 0 },
+  };
+  const isWanted = createSectionFilter(args);
+  const shown = Object.entries(sections).filter(([name]) => isWanted(name.toLowerCase()));
+  return bulk(shown.map(([name, section]) => formatSection(name, section)).join('\r\n'));
+};
+
+export function info(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
+  const isWanted = createSectionFilter(args);
   const reply = (keys?: number): Reply => {
     // As in Redis, the `db0` line is omitted if there are no keys. `expires` is always 0, because
     // shards do not count their keys that have a TTL.

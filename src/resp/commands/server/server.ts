@@ -14,7 +14,7 @@ import {
   type NodeHandler,
   type SlotHandler,
 } from '../../command.js';
-import { info } from './server-report.js';
+import { info, infoInScript } from './server-report.js';
 import {
   awaitAllParts,
   partlyAppliedError,
@@ -26,6 +26,7 @@ import { getDatabaseSlot, numberedDatabases, toStoredKey } from '../../../slots/
 import { slotOf } from '../../../slots/slot.js';
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 import { listSlotsToScan, scanKeyPages } from '../support/key-scan.js';
+import { dbsizeInJob } from '../generic/scan-in-job.js';
 import { memoryCommand } from './memory.js';
 import { latencyCommand, slowLogCommand } from './slow-log.js';
 import { listSubcommands } from '../support/subcommands.js';
@@ -164,10 +165,14 @@ export const serverCommands: readonly Command[] = [
     isSecretArgument: (argv, index) =>
       index > 2 && /PASS|AUTH|USER/.test(toUpperCase(argv[index - 1])),
   }),
-  define.node('dbsize', 1, dbsize, { flags: ['readonly'], permission: 'readDatabase' }),
+  define.node('dbsize', 1, dbsize, {
+    flags: ['readonly'],
+    permission: 'readDatabase',
+    executeInScript: dbsizeInJob,
+  }),
   define.node('flushall', -1, flushall, { flags: ['write'], permission: 'writeAll' }),
   define.node('flushdb', -1, flushdb, { flags: ['write'], permission: 'writeDatabase' }),
-  define.node('info', -1, info, { permission: 'user' }),
+  define.node('info', -1, info, { permission: 'user', executeInScript: infoInScript }),
   define.node('time', 1, time, { permission: 'user', executeInScript: timeInScript }),
   latencyCommand,
   memoryCommand,

@@ -67,6 +67,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     publishes: false,
     changesDatabase: false,
     needsDiskSpace: false,
+    loadsKeys: false,
     isPointRead: false,
     toWriteOperation: undefined,
     mergeReplies: undefined,

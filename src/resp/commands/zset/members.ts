@@ -269,7 +269,6 @@ export const memberCommands: readonly SlotCommand[] = [
     keys: noKeys,
     findKeys: findKeysAfterCount(2),
     needsDiskSpace: false,
-    forbiddenInScripts: true,
     blocking: { type: 'zset', keysMax: Infinity, timeoutIndex: 1 },
   }),
   define.write('bzpopmin', -3, createBlockingPopHandler('MIN'), blockingPopOptions),

@@ -1,0 +1,37 @@
+/** The unit of work of the executors. */
+import type { TransactionKeyspace } from '../values/keyspace.js';
+import type { BlockingOptions } from './blocked-jobs.js';
+
+/** One or more Redis commands that execute atomically. */
+export interface Job<T> {
+  /** The keys that the job declares. They must lie in one slot. */
+  readonly keys: readonly Uint8Array[];
+  /** True if the job may also load other keys of that slot, or scan it. */
+  readonly loadsKeys?: boolean;
+  /**
+   * Runs the job. It may be retried, and only the last run counts. If it rejects, its writes are
+   * discarded.
+   */
+  readonly execute: (keyspace: TransactionKeyspace) => Promise<T>;
+  /**
+   * Called once the last run is known to have taken effect, in the order of the slot's jobs. It is
+   * not called if the outcome is unknown (rule D112).
+   */
+  readonly onCommitted?: (() => void) | undefined;
+  /** Set for a blocking command, which waits until a value is available. */
+  readonly blocking?: BlockingOptions<T> | undefined;
+  /**
+   * True if the job relies on a key staying absent. `apply` cannot validate that, because every
+   * absent key has revision 0, so the slot is locked against other writes from execution to commit
+   * (rule D67).
+   */
+  readonly isExclusive?: boolean;
+}
+
+/** The state of the request that submitted a job. */
+export interface JobCall {
+  /** True once the request was cancelled or has timed out. */
+  readonly ended?: boolean;
+  /** True while the job's writes may take effect, so that a timeout has an unknown outcome. */
+  mayHaveApplied: boolean;
+}

@@ -1,0 +1,108 @@
+/**
+ * Reads the keys that jobs name only while they run, such as the undeclared keys of a script.
+ *
+ * Invariant: all reads come from one engine snapshot, and the slot's pins are those from before it
+ * was opened (rule D110). For example, a read-only script that reads `a` and then `b` never sees a
+ * transfer between them half applied, although nothing validates its reads.
+ */
+import { decodeSlotKey, KeyKind, kindRange, slotKey } from '../../../storage/index.js';
+import { MiB } from '../../bytes.js';
+import { KvError } from '../../errors.js';
+import { keySuccessor } from '../../slots/pins.js';
+import { isExpired } from '../apply/stored-values.js';
+import { decodeValue, type StoredValue } from '../apply/value-codec.js';
+import type { Awaitable } from '../values/awaitable.js';
+import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../values/key-source.js';
+import type { ReadBudget } from '../values/keyspace.js';
+import type { ElementReader } from '../values/stored-elements.js';
+
+/** The limits of one job, which bound its memory, its read set and the time it holds its slot. */
+export const loadedKeysMax = 10_000;
+const loadedBytesMax = 40 * MiB;
+const scannedKeysMax = 1_000_000;
+/** A value of this size costs about as much time to read as one more key. */
+const bytesPerEntry = 4096;
+
+export interface SnapshotLoaderOptions {
+  readonly reader: ElementReader;
+  readonly isInSlot: (key: Uint8Array) => boolean;
+  /** The applied log time. A scan omits only the keys that had expired by then (rule D22). */
+  readonly appliedMs: number;
+  /** Adds a key that was read to the snapshot's values, and decodes it. */
+  readonly onLoaded: (key: Uint8Array, stored: StoredValue | undefined) => FoundKey;
+}
+
+export class SnapshotLoader implements KeySource, ReadBudget {
+  readonly isInSlot: SnapshotLoaderOptions['isInSlot'];
+  private readonly options: SnapshotLoaderOptions;
+  private job = { keys: 0, bytes: 0, scannedKeys: 0 };
+  private readonly allJobs = { keys: 0, bytes: 0 };
+
+  constructor(options: SnapshotLoaderOptions) {
+    this.options = options;
+    this.isInSlot = options.isInSlot;
+  }
+
+  beginJob(): void {
+    this.options.reader.beginJob();
+    this.job = { keys: 0, bytes: 0, scannedKeys: 0 };
+  }
+
+  get isExhausted(): boolean {
+    const { keys, bytes } = this.allJobs;
+    return this.options.reader.isExhausted || keys >= loadedKeysMax || bytes >= loadedBytesMax;
+  }
+
+  load(key: Uint8Array): Awaitable<FoundKey> {
+    if (++this.job.keys > loadedKeysMax) throw readTooMuchError('undeclared keys', loadedKeysMax);
+    const { reader } = this.options;
+    const { prefix, slotInstance, prefetchPage } = reader.source;
+    const start = slotKey(prefix, slotInstance, KeyKind.value, key);
+    const waiting =
+      prefetchPage?.(() => ({ start, end: keySuccessor(start), lengthMax: 1 })) ??
+      reader.yieldIfDue();
+    return waiting?.then(() => this.read(key, start)) ?? this.read(key, start);
+  }
+
+  private read(key: Uint8Array, engineKey: Uint8Array): FoundKey {
+    const { reader, onLoaded } = this.options;
+    const value = reader.source.view.get(engineKey);
+    const bytes = key.length + (value?.length ?? 0);
+    reader.countSkipped(1 + bytes / bytesPerEntry);
+    this.allJobs.keys++;
+    this.allJobs.bytes += bytes;
+    this.job.bytes += bytes;
+    if (this.job.bytes > loadedBytesMax)
+      throw readTooMuchError('bytes of undeclared keys', loadedBytesMax);
+    return onLoaded(key, value && decodeValue(value));
+  }
+
+  async scan({ prefix: keyPrefix, after, lengthMax }: KeyPageRange): Promise<KeyPage> {
+    const { reader, appliedMs } = this.options;
+    const { prefix, slotInstance, prefetchPage, view } = reader.source;
+    const all = kindRange(prefix, slotInstance, KeyKind.value, keyPrefix);
+    const next = after && keySuccessor(slotKey(prefix, slotInstance, KeyKind.value, after));
+    const start = next !== undefined && Buffer.compare(next, all.start) > 0 ? next : all.start;
+    if (Buffer.compare(start, all.end) >= 0) return { keys: [], last: undefined };
+    const range = { start, end: all.end, lengthMax };
+    await (prefetchPage?.(() => range) ?? reader.yieldIfDue());
+    const found = view.page(range).map(({ key, value }) => {
+      reader.countSkipped(1 + value.length / bytesPerEntry);
+      return { key: decodeSlotKey(key).userKey, stored: decodeValue(value) };
+    });
+    this.job.scannedKeys += found.length;
+    if (this.job.scannedKeys > scannedKeysMax)
+      throw readTooMuchError('keys in scans', scannedKeysMax);
+    const keys = found
+      .filter(({ stored }) => !isExpired(stored, appliedMs))
+      .map(({ key, stored }) => ({ key, type: stored.type ?? ('string' as const) }));
+    return { keys, last: found.at(-1)?.key };
+  }
+}
+
+function readTooMuchError(what: string, limit: number): KvError {
+  return new KvError(
+    `a command or script may read ${limit} ${what}, and has changed nothing: do less at once`,
+    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit },
+  );
+}

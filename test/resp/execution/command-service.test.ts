@@ -1,0 +1,79 @@
+import { expect } from 'chai';
+import type { CommandRequest } from '../../../proto/command-messages.js';
+import { UserPermissions } from '../../../src/auth/access.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import type { CallContext } from '../../../src/router/unary.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { ShardRedis } from '../support/shard-redis.js';
+
+const own = [Buffer.from('{a}own')];
+const grant = { user: 'ann', read: own, write: own };
+const access = UserPermissions.fromGrant(grant, () => undefined);
+
+describe('D111: the permissions of a script that arrives through the Command RPC', () => {
+  let server: ShardRedis;
+  const denials: string[] = [];
+
+  before(async () => {
+    server = await ShardRedis.open();
+  });
+
+  after(() => server.close());
+
+  /** Lets a script that declares `{a}own` call a command. Returns its reply or error code. */
+  function call(
+    line: string,
+    caller: Pick<CallContext, 'forwarded' | 'access'>,
+    fields: CommandRequest = {},
+  ): Promise<string> {
+    const method = createCommandMethod({
+      dispatch: server.dispatch,
+      limits: defaultLimits,
+      broker: new PubSubBroker(() => undefined),
+      info: () => ({}),
+      onDenied: (user, reason) => denials.push(`${user}: ${reason}`),
+      clusterLevel: () => 5,
+    });
+    const argv = ['eval', 'return redis.pcall(unpack(ARGV))', '1', '{a}own', ...line.split(' ')];
+    const commands = [{ words: argv.map((word) => Buffer.from(word)) }];
+    const context = { deadlineMs: Infinity, ended: false, mayHaveApplied: false, ...caller };
+    return new Promise((resolve) => {
+      method(rpc.command.request.encode({ commands, ...fields }), context, (error, reply) => {
+        const replies = reply && rpc.command.reply.decode(reply).replies;
+        resolve(
+          error?.code ??
+            Buffer.concat(replies ?? [])
+              .toString()
+              .trim(),
+        );
+      });
+    });
+  }
+
+  it("are the caller's own, which it cannot replace", async () => {
+    for (const forwarded of [false, true]) {
+      expect(await call('exists {a}own2', { access, forwarded })).to.equal(':0');
+      expect(await call('exists {a}other', { access, forwarded })).to.match(/^-NOPERM/);
+      const all = { read: [Buffer.alloc(0)], write: [Buffer.alloc(0)] };
+      expect(await call('ping', { access, forwarded }, { grant: all })).to.equal('KV_FORBIDDEN');
+    }
+  });
+
+  it('are those that a node forwards', async () => {
+    expect(await call('exists {a}own2', { forwarded: true }, { grant })).to.equal(':0');
+    expect(await call('del {a}other', { forwarded: true }, { grant })).to.match(/^-NOPERM/);
+    expect(denials).to.deep.equal(["ann: write '{a}other'"]);
+  });
+
+  it('cover only the declared keys if a node of release 0.2.0 forwards none', async () => {
+    expect(await call('sadd {a}own 1', { forwarded: true })).to.equal(':1');
+    for (const line of ['exists {a}own2', 'publish {a}own x', 'sort {a}own get {a}*', 'dbsize'])
+      expect(await call(line, { forwarded: true }), line).to.include('upgrade all nodes');
+  });
+
+  it('cover everything for a client while access control is off', async () => {
+    expect(await call('exists {a}other', { forwarded: false })).to.equal(':0');
+  });
+});
