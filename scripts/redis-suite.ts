@@ -34,6 +34,8 @@ const suiteUnits: readonly SuiteUnit[] = [
   { name: 'type/zset', checks: 269 },
   { name: 'type/list', checks: 219 },
   { name: 'type/list-3', checks: 9 },
+  { name: 'type/stream', checks: 61 },
+  { name: 'type/stream-cgroups', checks: 46 },
   { name: 'bitfield', checks: 16 },
   { name: 'bitops', checks: 45 },
   { name: 'geo', checks: 59 },

@@ -11,6 +11,7 @@ const groupTitles: Readonly<Record<CommandGroup, string>> = {
   list: 'Lists',
   set: 'Sets',
   'sorted-set': 'Sorted sets',
+  stream: 'Streams',
   bitmap: 'Bitmaps',
   hyperloglog: 'HyperLogLog',
   geo: 'Geospatial indexes',

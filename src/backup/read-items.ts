@@ -6,11 +6,10 @@ import { KeyKind } from '../../storage/index.js';
 import { slotOf } from '../slots/slot.js';
 import { getCollectionId, decodeValue, type StoredValue } from '../shard/apply/value-codec.js';
 import { readElementCount } from '../shard/values/collections.js';
-import type { CollectionType } from '../shard/values/collection-type.js';
 import { collectionIdBytes, decodeElement } from '../shard/values/element-codec.js';
 import { PackedReader } from '../shard/values/packed.js';
 import { Unhealthy } from '../command-errors.js';
-import { encodeBulkStrings, type DumpItem } from './dump-item.js';
+import { encodeBulkStrings, type DumpItem, type CollectionType } from './dump-item.js';
 import type { BackupRepository } from './repository.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
 import { decodeRecords, type BackupRecord } from './records.js';
@@ -112,6 +111,10 @@ class SlotDumpConverter {
       yield { key, value: bytes, expiresAtMs };
       return;
     }
+    if (type === 'stream')
+      throw new Unhealthy(
+        `'${Buffer.from(key).toString()}' is a stream, which cannot be printed: restore the backup`,
+      );
     const parts = new CollectionPartBuilder({ key: Buffer.from(key), type, expiresAtMs });
     const collectionId = getCollectionId(value);
     if (collectionId !== undefined) {
@@ -136,9 +139,9 @@ class SlotDumpConverter {
     if (collection === undefined) return;
     const { parts } = collection;
     if (parts.isFull) yield parts.flush(false);
-    const { type, content } = decodeElement(stored);
+    const { content } = decodeElement(stored);
     const [name, value] = [Buffer.from(key.subarray(elementNameOffset)), Buffer.from(content)];
-    parts.add(elementFormatters[type](name, value));
+    parts.add(elementFormatters[parts.collection.type](name, value));
     if (--collection.left > 0) return;
     this.incompleteCollections.delete(collectionId);
     yield parts.flush(true);

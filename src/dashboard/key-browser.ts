@@ -64,6 +64,11 @@ const collectionReaders: Readonly<Record<CollectionType, CollectionReader>> = {
     listElements: (key, count) => ['ZRANGE', key, '0', `${count - 1}`, 'WITHSCORES'],
     width: 2,
   },
+  stream: {
+    lengthCommand: 'XLEN',
+    listElements: (key, count) => ['XRANGE', key, '-', '+', 'COUNT', `${count}`],
+    width: 1,
+  },
 };
 
 interface Elements {

@@ -301,7 +301,7 @@ export interface KeyPage {
   readonly skippedShards?: readonly number[];
 }
 
-export type KeyType = 'string' | 'hash' | 'list' | 'set' | 'zset';
+export type KeyType = 'string' | 'hash' | 'list' | 'set' | 'zset' | 'stream';
 
 export interface KeySummary {
   readonly key: Base64;

@@ -16,6 +16,7 @@ import { serverCommands } from './commands/server/server.js';
 import { setCommands } from './commands/set/set.js';
 import { sortedSetCommands } from './commands/zset/zset.js';
 import { transactionCommands } from './commands/transactions.js';
+import { streamCommands } from './commands/stream/stream.js';
 import { stringCommands } from './commands/string/string.js';
 import { createScriptingCommands } from './commands/scripting.js';
 
@@ -37,6 +38,7 @@ export const commands: ReadonlyMap<string, Command> = new Map(
     createIntrospectionCommand(() => commands),
     ...setCommands,
     ...sortedSetCommands,
+    ...streamCommands,
     ...stringCommands,
     ...transactionCommands,
   ].map((command) => [command.name, command]),

@@ -9,6 +9,7 @@ import type { AccessControl, UserPermissions } from '../auth/access.js';
 import type { ApiLimits } from '../config/limits.js';
 import type { Outbox } from './pubsub/outbox.js';
 import type { WriteOperation } from '../shard/apply/command.js';
+import type { ReadinessCheck } from '../shard/executor/blocked-jobs.js';
 import type { TransactionKeyspace } from '../shard/values/keyspace.js';
 import type { ClusterTopology } from './cluster/cluster-topology.js';
 import type { Reply, RespVersion } from './protocol/reply.js';
@@ -155,6 +156,7 @@ export type CommandGroup =
   | 'server'
   | 'set'
   | 'sorted-set'
+  | 'stream'
   | 'string'
   | 'transactions';
 
@@ -314,14 +316,32 @@ export interface SlotCommand extends CommandDefinition {
   readonly blocking: BlockingSpec | undefined;
 }
 
+export type BlockingSpec = PopBlockingSpec | StreamBlockingSpec;
+
 /** Describes what a blocking command such as BLPOP waits for. */
-export interface BlockingSpec {
+interface PopBlockingSpec {
   /** The type of value that unblocks the command. */
   readonly type: 'list' | 'zset';
   /** The command blocks on at most this many of its keys, counted from the first. */
   readonly keysMax: number;
   /** The argv index of the timeout. A negative index counts from the end. */
   readonly timeoutIndex: number;
+}
+
+/** Describes how XREAD and XREADGROUP wait for new entries of their streams. */
+export interface StreamBlockingSpec {
+  readonly type: 'stream';
+  /** Returns the timeout, or undefined if the command does not block with these arguments. */
+  findTimeoutMs(argv: Argv): number | undefined;
+  /** Replaces `$` by an id, so that a resent command skips no entry. Called once, before the wait. */
+  resolveArguments(
+    argv: Argv,
+    execute: (commands: readonly Argv[]) => Promise<readonly Reply[]>,
+  ): Promise<Argv>;
+  /** `storedKeys` are the command's keys with the prefix of their database. */
+  createReadinessCheck(argv: Argv, storedKeys: readonly Uint8Array[]): ReadinessCheck;
+  /** Returns the error for a command that has been blocked, if what it waits for no longer exists. */
+  findLossError(argv: Argv, keyspace: TransactionKeyspace): Promise<Reply | undefined>;
 }
 
 /** Combines the per-slot replies of a multi-key command. `keyIndexes` locates a part's keys among all keys of the command. */
@@ -362,6 +382,14 @@ export function formatFullName({ name, subcommands }: Command, argv: Argv): stri
   if (subcommands === undefined) return name;
   const subcommand = parseSubcommandName(argv);
   return subcommands.has(subcommand) ? `${name}|${subcommand}` : name;
+}
+
+/** Returns what a command waits for, or undefined if it does not block with these arguments. */
+export function findBlocking(command: Command, argv: Argv): BlockingSpec | undefined {
+  const blocking = command.kind === 'slot' ? command.blocking : undefined;
+  return blocking?.type === 'stream' && blocking.findTimeoutMs(argv) === undefined
+    ? undefined
+    : blocking;
 }
 
 /** Returns the keys in a command's argv. */

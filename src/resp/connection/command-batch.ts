@@ -31,6 +31,7 @@ const singleCommandErrorCodes: ReadonlySet<string> = new Set([
   'KV_TOO_LARGE',
   'KV_INVALID',
   'KV_DISK_FULL',
+  'KV_UNIMPLEMENTED',
 ]);
 
 export class CommandBatch {

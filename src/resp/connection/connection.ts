@@ -13,6 +13,7 @@ import { CommandReader, type ParsedCommand } from '../protocol/command-reader.js
 import { findPermissionDenial } from '../execution/permissions.js';
 import {
   extractKeys,
+  findBlocking,
   formatFullName,
   matchesArity,
   type Argv,
@@ -417,7 +418,7 @@ export class RespConnection implements ConnectedClient {
     // commands and runs alone.
     const isScan = keys.length === 0 && !command.flags.includes('fast');
     // A blocking command also runs alone, so no later command starts before it finishes.
-    const isBlocked = command.kind === 'slot' && command.blocking !== undefined;
+    const isBlocked = findBlocking(command, argv) !== undefined;
     const runsAlone = isScan || isBlocked || command.changesDatabase;
     if (isBlocked) this.markBlocked(command, argv);
     const earlier = this.commandOrder.findPredecessors(runsAlone || publishes ? undefined : slots);
@@ -486,7 +487,7 @@ export class RespConnection implements ConnectedClient {
   ): Promise<Reply> {
     const [slot] = slots;
     const [before = Promise.resolve()] = earlier;
-    const isBatchable = command.kind === 'slot' && command.blocking === undefined;
+    const isBatchable = command.kind === 'slot' && findBlocking(command, argv) === undefined;
     if (isBatchable && slots.length === 1 && slot !== undefined) {
       const reply =
         this.openBatches.get(slot)?.add(command, argv) ??

@@ -8,7 +8,7 @@
 import { isTransientError } from '../../router/dispatch.js';
 import { toKvError } from '../../wire/status.js';
 import { parseTimeoutArg } from '../protocol/arguments.js';
-import type { Argv, BlockingSpec, CommandContext } from '../command.js';
+import type { Argv, BlockingSpec, CommandContext, SlotCommand } from '../command.js';
 import { isNil, nilArray, type Reply } from '../protocol/reply.js';
 import { executeSlotJob } from './slot-job.js';
 
@@ -31,15 +31,21 @@ function parseTimeoutOrZero(arg: Buffer | undefined): number {
  * KvError.
  */
 export async function executeBlockingCommand(
+  { flags }: SlotCommand,
   blocking: BlockingSpec,
   argv: Argv,
   context: CommandContext,
 ): Promise<Reply> {
   const { store, client } = context;
   const startedMs = store.monotonicMs();
-  const timeoutMs = parseTimeoutOrZero(argv.at(blocking.timeoutIndex));
+  const timeoutMs =
+    blocking.type === 'stream'
+      ? (blocking.findTimeoutMs(argv) ?? 0)
+      : parseTimeoutOrZero(argv.at(blocking.timeoutIndex));
   const signal = client.unblockSignal;
   const isUnblocked = (): boolean => signal?.aborted === true;
+  const { database } = client;
+  let resolved: Argv | undefined;
   for (let hasFailed = false; !isUnblocked();) {
     const waitedMs = Math.floor(store.monotonicMs() - startedMs);
     const hasTimedOut = waitedMs >= timeoutMs;
@@ -47,7 +53,13 @@ export async function executeBlockingCommand(
       ? undefined
       : { ms: Math.min(pollTimeoutMs, timeoutMs - waitedMs), waitedMs, signal };
     try {
-      const job = { commands: [argv], version: client.version, database: client.database, wait };
+      resolved ??=
+        blocking.type === 'stream'
+          ? await blocking.resolveArguments(argv, (commands) =>
+              executeSlotJob({ commands, version: 2, database }, context),
+            )
+          : argv;
+      const job = { commands: [resolved], version: client.version, database, wait };
       const [reply = nilArray] = await executeSlotJob(job, context);
       if (!isNil(reply)) return reply;
       if (hasTimedOut) return nilArray;
@@ -56,8 +68,9 @@ export async function executeBlockingCommand(
       const failure = toKvError(cause);
       if (isUnblocked() && failure.outcome === 'notApplied') break;
       // A transient error, such as a leader change, is retried once so that the command reaches the
-      // new leader.
-      if (hasFailed || !isTransientError(failure)) throw cause;
+      // new leader. A read can also be repeated if its reply was lost.
+      const isLostRead = failure.outcome === 'unknown' && flags.includes('readonly');
+      if (hasFailed || !(isLostRead || isTransientError(failure))) throw cause;
       hasFailed = true;
     }
   }

@@ -19,6 +19,7 @@ import { toKvError } from '../../wire/status.js';
 import {
   CommandError,
   extractKeys,
+  findBlocking,
   type Argv,
   type Command,
   type CommandContext,
@@ -83,10 +84,11 @@ function executeCommand(
   done: ResultCallback,
 ): void {
   try {
+    const blocking = findBlocking(command, argv);
     if (command.kind === 'node')
       forwardResult(Promise.resolve(command.execute(argv.slice(1), context)), done);
-    else if (command.blocking !== undefined)
-      forwardResult(executeBlockingCommand(command.blocking, argv, context), done);
+    else if (blocking !== undefined)
+      forwardResult(executeBlockingCommand(command, blocking, argv, context), done);
     // Only commands of non-cluster clients are split by slot, because Redis Cluster clients split
     // multi-key commands themselves. A numbered database has only one slot.
     else if (

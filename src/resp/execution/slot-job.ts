@@ -14,6 +14,7 @@ import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import { overLimitError } from '../../router/convert.js';
 import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
+import type { BlockingOptions } from '../../shard/executor/blocked-jobs.js';
 import { SlotNeededError } from '../../shard/values/key-source.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
@@ -142,6 +143,7 @@ export function buildJobRequest(
   const startKey = database === 0 ? slotJob.startKey : getDatabasePrefix(database);
   if (keys.length === 0 && loadsKeys && startKey !== undefined) keys.push(Buffer.from(startKey));
   checkSize('number of keys', keys.length, limits.batchLengthMax);
+  const blocking = slotJob.wait && buildBlockingOptions(steps, slotJob.wait, database);
   let job: JobContext | undefined;
   return {
     job: {
@@ -158,6 +160,8 @@ export function buildJobRequest(
         let replies: readonly Reply[];
         keyspace.database = database;
         try {
+          const loss = blocking?.findLossError && (await blocking.findLossError(keyspace));
+          if (loss !== undefined) return [loss];
           replies = await executeJobCommands(
             steps,
             { keyspace, job },
@@ -179,9 +183,11 @@ export function buildJobRequest(
       },
       onCommitted: () => job?.outbox.send(),
       isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
-      blocking: slotJob.wait && buildBlockingOptions(steps, slotJob.wait, database),
+      blocking,
     },
-    isRead: steps.every(({ command }) => command.flags.includes('readonly')),
+    // Only the leader keeps blocked jobs, even those that only read.
+    isRead:
+      blocking === undefined && steps.every(({ command }) => command.flags.includes('readonly')),
     growsData: steps.some(({ command }) => command.kind === 'slot' && command.needsDiskSpace),
     buildForwarded: (terms) =>
       buildForwardedRequest({ ...slotJob, commands }, permissions?.grant, terms),
@@ -243,16 +249,36 @@ function resolveCommand(argv: Argv): JobCommand {
   });
 }
 
+interface JobBlocking extends BlockingOptions<readonly Reply[]> {
+  /** Returns the error that ends the wait, if the job was blocked on something that is now gone. */
+  readonly findLossError?: (
+    keyspace: TransactionKeyspace,
+  ) => Promise<Reply | undefined> | undefined;
+}
+
 function buildBlockingOptions(
   [step]: readonly JobCommand[],
   wait: WaitOptions,
   database: number,
-): RedisJobRequest['job']['blocking'] {
+): JobBlocking | undefined {
   const blocking = step?.command.kind === 'slot' ? step.command.blocking : undefined;
   if (step === undefined || blocking === undefined) return undefined;
-  const keys = extractStoredKeys(step, database).slice(0, blocking.keysMax);
-  const isEmpty = ([reply]: readonly Reply[]): boolean => reply !== undefined && isNil(reply);
-  return { ...wait, timeoutMs: wait.ms, keys, type: blocking.type, isEmpty };
+  const { argv } = step;
+  const keys = extractStoredKeys(step, database);
+  let hasBlocked = wait.waitedMs > 0;
+  const isEmpty = ([reply]: readonly Reply[]): boolean => {
+    const mustBlock = reply !== undefined && isNil(reply);
+    hasBlocked ||= mustBlock;
+    return mustBlock;
+  };
+  const options = { ...wait, timeoutMs: wait.ms, type: blocking.type, isEmpty };
+  if (blocking.type !== 'stream') return { ...options, keys: keys.slice(0, blocking.keysMax) };
+  return {
+    ...options,
+    keys,
+    isReady: blocking.createReadinessCheck(argv, keys),
+    findLossError: (keyspace) => (hasBlocked ? blocking.findLossError(argv, keyspace) : undefined),
+  };
 }
 
 async function executeJobCommands(

@@ -26,8 +26,12 @@ export type Reply =
   | { readonly kind: 'several'; readonly replies: readonly Reply[] }
   /** A reply that another node has already encoded in this client's protocol version. */
   | { readonly kind: 'encoded'; readonly bytes: Uint8Array }
-  /** RESP2 encodes a map as a flat array of alternating keys and values. */
-  | { readonly kind: 'map'; readonly entries: readonly (readonly [Reply, Reply])[] };
+  /** RESP2 encodes a map as a flat array of alternating keys and values, or as an array of pairs if `isNested`. */
+  | {
+      readonly kind: 'map';
+      readonly entries: readonly (readonly [Reply, Reply])[];
+      readonly isNested?: true;
+    };
 
 export const ok: Reply = { kind: 'status', text: 'OK' };
 export const nil: Reply = { kind: 'nil' };
@@ -198,6 +202,10 @@ function appendReply(chunks: Uint8Array[], reply: Reply, version: RespVersion): 
       }
       break;
     case 'map':
+      if (version === 2 && reply.isNested) {
+        appendReply(chunks, array(reply.entries.map(array)), version);
+        break;
+      }
       line(version === 3 ? `%${reply.entries.length}` : `*${2 * reply.entries.length}`);
       for (const entry of reply.entries)
         for (const item of entry) appendReply(chunks, item, version);

@@ -50,6 +50,7 @@ export function replyToLua(reply: Reply, version: RespVersion): LuaValue {
       return toLuaArray(version === 3 ? pairs.map(toLuaArray) : pairs.flat());
     }
     case 'map': {
+      if (version === 2 && reply.isNested) return convert(array(reply.entries.map(array)));
       const pairs = reply.entries.map(([key, value]) => [convert(key), convert(value)] as const);
       return version === 3 ? field('map', new Map(pairs)) : toLuaArray(pairs.flat());
     }

@@ -1,8 +1,8 @@
 /**
  * Binary encoding of value records and session records in the engine.
  *
- *   value      = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set), u32 (0),
- *                revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
+ *   value      = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream),
+ *                u32 (0), revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
  *                0 never), then the string's bytes or a collection
  *   collection = form u8, then for form 1 (packed): the elements, see values/packed.ts;
  *                for form 2 (expanded, one record per element): metadata, see values/collections.ts

@@ -7,13 +7,17 @@
 import { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import { toMapKey } from '../values/packed.js';
-import type { CollectionType } from '../values/value.js';
+import { getValueType, type CollectionType, type Value } from '../values/value.js';
+
+export type ReadinessCheck = (key: Uint8Array, value: Value | undefined) => Promise<boolean>;
 
 /** Describes the keys and the timeout of a blocking command. */
 export interface BlockingOptions<T> {
   /** The job wakes when one of these keys holds a value of type `type`. */
   readonly keys: readonly Uint8Array[];
   readonly type: CollectionType;
+  /** If set, decides instead of `type` whether the new value of a key, or its removal, wakes the job. */
+  readonly isReady?: ReadinessCheck | undefined;
   readonly timeoutMs: number;
   /**
    * How long the client had already waited before this attempt. It determines the job's place in
@@ -110,6 +114,19 @@ export class BlockedJobs<J extends BlockableJob> {
       else this.jobsByKey.delete(name);
     }
     return true;
+  }
+
+  /** Returns whether a job should run now that one of its keys has `value`. */
+  async shouldWake(job: J, key: Uint8Array, value: Value | undefined): Promise<boolean> {
+    const { type, isReady } = job.blocking ?? {};
+    // If the check fails, the job runs into the same error and reports it.
+    return isReady
+      ? await isReady(key, value).catch(() => true)
+      : value !== undefined && getValueType(value) === type;
+  }
+
+  has(job: J): boolean {
+    return this.entries.has(job);
   }
 
   /** Lists the jobs blocked on a key, in FIFO order. */

@@ -21,7 +21,6 @@ import type { ShardTime } from '../time-scale.js';
 import type { CommitOutcome } from './commit-batcher.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
 import { OutsideSlotError } from '../values/key-source.js';
-import { getValueType } from '../values/value.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
 import type { Job, JobCall } from './job.js';
 
@@ -432,13 +431,15 @@ export class OptimisticExecutor {
       for (const key of ready)
         for (const next of this.blockedJobs.listBlockedOn(key)) {
           const value = batch.keyspace.get(key);
-          if (value === undefined) break;
-          const isReady = getValueType(value) === next.blocking?.type && next.call.ended !== true;
-          if (!isReady || !this.isInSlot(slot, next)) continue;
+          if (value === undefined && next.blocking?.isReady === undefined) continue;
+          const isReady = await this.blockedJobs.shouldWake(next, key, value);
+          if (!isReady || next.call.ended === true || !this.isInSlot(slot, next)) continue;
           if (!batch.keyspace.hasAll(next.keys) && !(await tryLoad(batch.keyspace, next))) {
             batch.deferredWakeups.add(next);
             continue;
           }
+          // The job may have timed out meanwhile, and must then consume nothing (D66).
+          if (!this.blockedJobs.has(next)) continue;
           if (!(await this.executeJob(next, batch))) return next;
           if (batch.results.has(next)) ready.push(...batch.keyspace.summarizeJob().changedKeys);
         }

@@ -3,6 +3,7 @@
  * optimistic commit.
  */
 import { MiB } from '../../bytes.js';
+import { checkClusterLevel } from '../../config/level.js';
 import type { Mutation, ElementMutation } from '../apply/optimistic-commit.js';
 import { encodeMetadata } from '../values/collections.js';
 import { collectionIdBytes } from '../values/element-codec.js';
@@ -24,8 +25,11 @@ const writeSetBytesMax = 4 * MiB;
  * The allowance for data that accompanies a single large value, such as its collection's metadata.
  */
 const overheadBytes = 1024;
+/** Older releases would stop at a log entry with a stream (rule D130). */
+const streamLevel = 5;
 const noBytes = new Uint8Array();
 
+/** Throws KvError if a value needs a higher cluster level. */
 export function buildWriteSet(keyspace: TransactionKeyspace, level: number): readonly Mutation[] {
   return [...keyspace.changes()].flatMap((change): readonly Mutation[] => {
     if (change.kind === 'remove') return buildRemoval(change.key, change.isTransient);
@@ -34,7 +38,10 @@ export function buildWriteSet(keyspace: TransactionKeyspace, level: number): rea
     const store = { kind: 'store' as const, key: change.key, expiresAtMs };
     if (Buffer.isBuffer(value)) return [{ type: undefined, value, ...store }];
     const { type } = value;
-    if (fitsOneRecord(value)) return [{ type, value: value.encode(), ...store }];
+    if (type === 'stream') {
+      const refusal = checkClusterLevel('a stream', { has: level, needs: streamLevel });
+      if (refusal !== undefined) throw refusal;
+    } else if (fitsOneRecord(value)) return [{ type, value: value.encode(), ...store }];
     const collectionId = value.stored?.collectionId ?? createCollectionId(keyspace);
     const metadata: Mutation = {
       type,

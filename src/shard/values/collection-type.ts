@@ -1,7 +1,7 @@
 /** The collection types and their numeric codes in stored records and log commands. */
 
 /** The names as the Redis TYPE command reports them, in code order starting at 2. */
-const collectionTypes = ['hash', 'list', 'set', 'zset'] as const;
+const collectionTypes = ['hash', 'list', 'set', 'zset', 'stream'] as const;
 export type CollectionType = (typeof collectionTypes)[number];
 const stringTypeCode = 1;
 

@@ -19,6 +19,8 @@ export interface CollectionValue {
   readonly first: number;
   /** Returns the bounds of the score index. Only sorted sets implement this. */
   findScoreBounds?(): ScoreBounds | undefined;
+  /** Encodes what a stream adds to the metadata. Only streams implement this. */
+  encodeStreamHead?(): Buffer;
   /** The element records in the engine, or undefined if all elements are in memory. */
   readonly stored: StoredElements | undefined;
   /** Encodes all elements as one packed record. Valid only if `stored` is undefined. */
@@ -57,6 +59,8 @@ export interface CollectionMetadata {
   readonly first: number;
   /** The bounds of the score index, if this is a sorted set whose metadata includes them. */
   readonly scoreBounds?: ScoreBounds | undefined;
+  /** The encoded head, if this is a stream. */
+  readonly streamHead?: Buffer | undefined;
 }
 
 /** The first and last id in a sorted set's score index, possibly truncated to a prefix. */

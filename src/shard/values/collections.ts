@@ -3,7 +3,7 @@
  * collections (one record per element).
  *
  *   metadata     = collection id, element count u64, element bytes u64,
- *                  first sequence number u64 (lists only, else 0), [score bounds]
+ *                  first sequence number u64 (lists only, else 0), [score bounds or stream head]
  *   score bounds = length of the first id u8, first id, last id (see stored-scores.ts)
  *
  * Score bounds are written from cluster level 5 on. An older sorted set gains them on its next
@@ -16,6 +16,7 @@ import { ListValue } from './list-value.js';
 import { SetValue } from './set-value.js';
 import { SortedSetValue } from './sorted-set-value.js';
 import { StoredElements, type ElementReader } from './stored-elements.js';
+import { StreamValue } from './stream/stream-value.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
 
 const metadataBytes = collectionIdBytes + 24;
@@ -26,6 +27,7 @@ const classByType = {
   list: ListValue,
   set: SetValue,
   zset: SortedSetValue,
+  stream: StreamValue,
 } as const;
 
 export function newCollection<T extends CollectionType>(type: T): Values[T] {
@@ -55,10 +57,16 @@ export function openCollection(
     byteLength: byteLength ?? 0,
     first: first ?? 0,
     scoreBounds:
-      metadata.length > metadataBytes
+      type === 'zset' && metadata.length > metadataBytes
         ? decodeScoreBounds(metadata.subarray(metadataBytes))
         : undefined,
+    streamHead: type === 'stream' ? readStreamHead(metadata) : undefined,
   });
+}
+
+/** Returns the part of a stream's metadata that stream-codec.ts decodes. */
+export function readStreamHead(metadata: Buffer): Buffer {
+  return metadata.subarray(metadataBytes);
 }
 
 function decodeScoreBounds(bytes: Buffer): ScoreBounds {
@@ -68,6 +76,7 @@ function decodeScoreBounds(bytes: Buffer): ScoreBounds {
 
 /** Returns the collection with all elements in memory. Rejects with KvError if it is too large. */
 export async function loadIntoMemory(value: Collection): Promise<Collection> {
+  if (value.type === 'stream') return value.copy();
   if (value.stored === undefined) return value;
   switch (value.type) {
     case 'hash': {
@@ -113,6 +122,7 @@ export function encodeMetadata(
   const { size, byteLength, first } = collection;
   for (const [n, number] of [size, byteLength, first].entries())
     metadata.writeBigUInt64BE(BigInt(number), collectionIdBytes + 8 * n);
+  if (collection.encodeStreamHead) return Buffer.concat([metadata, collection.encodeStreamHead()]);
   const edges = level >= scoreBoundsLevel ? collection.findScoreBounds?.() : undefined;
   return edges
     ? Buffer.concat([metadata, Buffer.of(edges.first.length), edges.first, edges.last])

@@ -6,7 +6,7 @@
  *
  *   element     = version u8, type u8 (collection-type.ts), change number u64, content
  *   element key = collection id, then for a list: sequence number (7 bytes);
- *                 for other types: hash of the name u32, name
+ *                 for other types: hash of the name u32, name. For streams, see stream/stream-codec.ts
  *   content     = hash or list: the value; sorted set: score f64; set: empty
  *   score index = key: collection id, sortable score (8 bytes), member; the value is empty.
  *                 Each replica derives this index from the elements.

@@ -428,6 +428,9 @@ function getChangeCount(value: Value): number {
   return Buffer.isBuffer(value) ? 0 : value.changes;
 }
 
+/** Returns true for a collection without elements. As in Redis, a stream exists even then. */
 function isEmpty(value: Value): boolean {
-  return !Buffer.isBuffer(value) && (value satisfies Collection).size === 0;
+  return (
+    !Buffer.isBuffer(value) && value.type !== 'stream' && (value satisfies Collection).size === 0
+  );
 }

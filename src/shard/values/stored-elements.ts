@@ -143,7 +143,14 @@ export class StoredElements {
   async page(range: ElementRange): Promise<readonly StoredElement[]> {
     const page = this.locatePage(KeyKind.element, range);
     await this.preparePage(() => page);
-    return this.read(page);
+    return this.read(page, true);
+  }
+
+  /** Works like `page`, but the caller reports the elements that it keeps with `chargeRetained`. */
+  async skimPage(range: ElementRange): Promise<readonly StoredElement[]> {
+    const page = this.locatePage(KeyKind.element, range);
+    await this.preparePage(() => page);
+    return this.read(page, false);
   }
 
   /**
@@ -152,7 +159,7 @@ export class StoredElements {
    * `prepareScorePage` first, to keep the event loop responsive.
    */
   readScorePage(range: ElementRange): readonly StoredElement[] {
-    return this.read(this.locatePage(KeyKind.score, range));
+    return this.read(this.locatePage(KeyKind.score, range), false);
   }
 
   /** Waits for a slow disk to load a page of the score index, or else yields if that is due. */
@@ -160,9 +167,9 @@ export class StoredElements {
     return this.preparePage(() => this.locatePage(KeyKind.score, range));
   }
 
-  /** Charges score index bytes that stay in memory. Throws KvError if the budget is exceeded. */
-  chargeRetained(bytes: number): void {
-    this.reader.chargeRead(0, bytes);
+  /** Charges bytes and records that stay in memory. Throws KvError if the budget is exceeded. */
+  chargeRetained(bytes: number, records = 0): void {
+    this.reader.chargeRead(records, bytes);
   }
 
   private toElementKey(id: ElementId): Uint8Array {
@@ -187,7 +194,7 @@ export class StoredElements {
     return this.reader.source.prefetchPage?.(locatePage) ?? this.reader.yieldIfDue();
   }
 
-  private read(page: ElementPage): readonly StoredElement[] {
+  private read(page: ElementPage, isRetained: boolean): readonly StoredElement[] {
     if (Buffer.compare(page.start, page.end) >= 0) return [];
     const { kind, keyPrefix } = page;
     const found = this.reader.source.view.page(page);
@@ -199,8 +206,8 @@ export class StoredElements {
       const content = kind === KeyKind.score ? noBytes : toBuffer(decodeElementContent(value));
       return { id: toBuffer(id), content };
     });
-    if (kind === KeyKind.score) this.reader.countSkipped(found.length);
-    else this.reader.chargeRead(found.length, bytes);
+    if (isRetained) this.reader.chargeRead(found.length, bytes);
+    else this.reader.countSkipped(found.length);
     return elements;
   }
 }

@@ -7,6 +7,7 @@ import type { HashValue } from './hash-value.js';
 import type { ListValue } from './list-value.js';
 import type { SetValue } from './set-value.js';
 import type { SortedSetValue } from './sorted-set-value.js';
+import type { StreamValue } from './stream/stream-value.js';
 
 /** Maps each Redis type name to its in-memory representation. */
 export interface Values {
@@ -15,6 +16,7 @@ export interface Values {
   readonly list: ListValue;
   readonly set: SetValue;
   readonly zset: SortedSetValue;
+  readonly stream: StreamValue;
 }
 
 export type { CollectionType } from './collection-type.js';

@@ -21,13 +21,20 @@ import {
 import { ListValue } from '../../../src/shard/values/list-value.js';
 import { SetValue } from '../../../src/shard/values/set-value.js';
 import { SortedSetValue } from '../../../src/shard/values/sorted-set-value.js';
+import { StreamValue } from '../../../src/shard/values/stream/stream-value.js';
 import type { Value } from '../../../src/shard/values/value.js';
 import { StoredCollection, type CollectionClass } from '../../shard/values/stored-collection.js';
 import { parse, type RedisValue } from '../../support/redis-client.js';
 
 type Stored = StoredCollection<CollectionValue>;
 
-const classes = { hash: HashValue, list: ListValue, set: SetValue, zset: SortedSetValue } as const;
+const classes = {
+  hash: HashValue,
+  list: ListValue,
+  set: SetValue,
+  zset: SortedSetValue,
+  stream: StreamValue,
+} as const;
 
 export class MemoryRedis {
   nowMs = 1_700_000_000_000;
@@ -115,7 +122,7 @@ export class MemoryRedis {
 function restored(value: Value): Value {
   if (Buffer.isBuffer(value)) return value;
   const bytes = value.encode();
-  if (bytes.byteLength !== value.byteLength)
+  if (value.type !== 'stream' && bytes.byteLength !== value.byteLength)
     throw new Error(`a ${value.type} of ${bytes.byteLength} bytes says ${value.byteLength}`);
   return decodeCollection(value.type, bytes);
 }

@@ -22,6 +22,8 @@ export interface RandomCommands {
   readonly words: Readonly<Record<string, readonly string[]>>;
   /** Names of commands that may reply with their elements in another order. */
   readonly unordered?: readonly string[];
+  /** Removes what may differ, such as times, from the text of a reply. */
+  readonly mask?: (reply: string, name: string) => string;
 }
 
 /** Collections with one record per element differ from Redis in element order and cursors. */
@@ -67,7 +69,15 @@ async function sendOneByOne(target: CommandTarget, argvs: Argvs): Promise<readon
 async function compare(
   real: RealRedis,
   sendAll: (argvs: Argvs) => Promise<readonly Buffer[]>,
-  { seed, count, version = 2, commands: all, words, unordered = [] }: RandomCommands,
+  {
+    seed,
+    count,
+    version = 2,
+    commands: all,
+    words,
+    unordered = [],
+    mask = (reply) => reply,
+  }: RandomCommands,
   hasRecords: boolean,
 ): Promise<void> {
   const commands = all.filter((text) => !hasRecords || !scans.test(text.split(' ')[0] ?? ''));
@@ -87,7 +97,9 @@ async function compare(
   const [theirs, ours] = [await sendPipelined(real, argvs), await sendAll(argvs)];
   for (const [at, [name = '']] of drawn.entries()) {
     const isUnordered = unordered.includes(name) || (hasRecords && ownOrder.test(name));
-    const [actual, expected] = [ours, theirs].map((replies) => textOf(replies[at], isUnordered));
+    const [actual, expected] = [ours, theirs].map((replies) =>
+      mask(textOf(replies[at], isUnordered), name),
+    );
     if (actual === expected) continue;
     const last = drawn.slice(Math.max(0, at - 19), at + 1).map((command) => command.join(' '));
     const form = hasRecords ? 'records of elements' : 'small collections';

@@ -52,14 +52,16 @@ export class StoredCollection<T extends CollectionValue> {
   /** Stores the changes, and returns the number of element records written or deleted. */
   async store(): Promise<number> {
     const { type, size, byteLength, first, stored } = this.value;
-    const changes = size === 0 ? [] : [...this.value.elementChanges()];
+    const streamHead = this.value.encodeStreamHead?.();
+    const isGone = size === 0 && streamHead === undefined;
+    const changes = isGone ? [] : [...this.value.elementChanges()];
     const edges = this.value.findScoreBounds?.();
     this.view.close();
     const birth = stored?.collectionId ?? this.newBirth();
     await this.write(type, birth, changes);
     this.view = this.engine.openSnapshot(instanceRange(prefix, place));
     this.head = undefined;
-    if (size === 0) {
+    if (isGone) {
       this.reopen();
       return 0;
     }
@@ -77,6 +79,7 @@ export class StoredCollection<T extends CollectionValue> {
       byteLength,
       first,
       scoreBounds: edges,
+      streamHead,
     };
     this.reopen();
     return changes.length;

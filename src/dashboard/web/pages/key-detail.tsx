@@ -20,6 +20,7 @@ export const typeNames: Record<KeyType, string> = {
   list: 'List',
   set: 'Set',
   zset: 'Sorted set',
+  stream: 'Stream',
 };
 
 export const formatExpiry = (ttlMs: number | null): string =>
@@ -116,6 +117,7 @@ function Content({ type, content, isHex }: ContentProps): JSX.Element {
   const member: Column<KeyElement> = ['Member', renderValue, 'wrap'];
   const columns: Record<KeyType, readonly Column<KeyElement>[]> = {
     string: [],
+    stream: [],
     hash: [
       ['Field', ({ field }) => field && renderExcerpt(field), 'wrap'],
       ['Value', renderValue, 'wrap'],

@@ -12,6 +12,7 @@ import { getValueType, type Collection, type Value } from '../../../shard/values
 import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { bulk, nil, ok, type Reply } from '../../protocol/reply.js';
+import { isValidStream } from '../stream/support.js';
 import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
@@ -49,12 +50,24 @@ async function decodePayload(payload: Buffer): Promise<Value> {
   if (!hasValidChecksum)
     throw new CommandError(isFromRedis(payload) ? redisPayloadError : corruptPayloadError);
   if (type === 'string') return Buffer.from(content);
+  if (type === 'stream') return decodeStream(content);
   if (type !== 'hash' && type !== 'list' && type !== 'set' && type !== 'zset')
     throw new CommandError(corruptPayloadError);
   const value = decodeCollection(type, content);
   if (value.size === 0 || !(await rebuildCollection(value)).encode().equals(content))
     throw new CommandError(corruptPayloadError);
   return value;
+}
+
+/** Decodes a stream and accepts it only if it equals its own copy, because payloads can be forged. */
+async function decodeStream(content: Buffer): Promise<Value> {
+  try {
+    const stream = await decodeCollection('stream', content).copy();
+    if (stream.encode().equals(content) && (await isValidStream(stream))) return stream;
+  } catch (cause) {
+    if (!(cause instanceof RangeError)) throw cause;
+  }
+  throw new CommandError(corruptPayloadError);
 }
 
 /**

@@ -40,6 +40,8 @@ async function findRedisEncoding(value: Value): Promise<string> {
     return value.byteLength <= embstrBytesMax ? 'embstr' : 'raw';
   }
   switch (value.type) {
+    case 'stream':
+      return 'stream';
     case 'list':
       return 'quicklist';
     case 'hash': {

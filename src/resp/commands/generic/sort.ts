@@ -121,7 +121,8 @@ async function loadSortedElements(
 }
 
 async function listElements(value: Value): Promise<readonly Buffer[]> {
-  if (Buffer.isBuffer(value) || value.type === 'hash') throw new WrongTypeError();
+  if (Buffer.isBuffer(value) || value.type === 'hash' || value.type === 'stream')
+    throw new WrongTypeError();
   if (value.type === 'list') return value.slice(0, value.size);
   if (value.type === 'set') return value.members();
   return (await value.select({})).map(({ member }) => member);

@@ -1,0 +1,126 @@
+/** XGROUP, which creates, moves and removes consumer groups and their consumers. */
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import { unknownCount } from '../../../shard/values/stream/consumer-group.js';
+import type { StreamValue } from '../../../shard/values/stream/stream-value.js';
+import { CommandError, type SlotHandler } from '../../command.js';
+import { parseLongArg, toUpperCase } from '../../protocol/arguments.js';
+import { integer, ok } from '../../protocol/reply.js';
+import { emptyBuffer } from '../support/command-builder.js';
+import {
+  checkConsumer,
+  checkLimit,
+  dispatchSubcommands,
+  isSymbol,
+  parseId,
+  parseIdOrExtreme,
+  requireGroup,
+  subcommandSyntaxError,
+} from './support.js';
+
+function requireStream(keyspace: TransactionKeyspace, key: Buffer): StreamValue {
+  const stream = keyspace.find(key, 'stream');
+  if (stream !== undefined) return stream;
+  throw new CommandError(
+    'ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM ' +
+      'option to create an empty stream automatically.',
+  );
+}
+
+/** Parses the options of CREATE and SETID. */
+function parseOptions(args: readonly Buffer[]): {
+  readonly createsStream: boolean;
+  readonly entriesRead: bigint;
+} {
+  const options = { createsStream: false, entriesRead: unknownCount };
+  for (let at = 4; at < args.length; at++) {
+    const name = toUpperCase(args[at]);
+    if (name === 'MKSTREAM' && toUpperCase(args[0]) === 'CREATE') options.createsStream = true;
+    else if (name === 'ENTRIESREAD' && at + 1 < args.length) {
+      options.entriesRead = parseLongArg(args[++at]);
+      if (options.entriesRead < unknownCount)
+        throw new CommandError('ERR value for ENTRIESREAD must be positive or -1');
+    } else throw subcommandSyntaxError('XGROUP', args[0]);
+  }
+  return options;
+}
+
+const create: SlotHandler = async (args, keyspace) => {
+  const [subcommand, key = emptyBuffer, name = emptyBuffer, idArg] = args;
+  const { createsStream, entriesRead } = parseOptions(args);
+  const known = createsStream ? keyspace.find(key, 'stream') : requireStream(keyspace, key);
+  if (args.length > 7) throw subcommandSyntaxError('XGROUP', subcommand);
+  const id = isSymbol(idArg, '$') ? (known?.head.lastId ?? 0n) : parseId(idArg);
+  if ((await known?.findGroup(name)) !== undefined)
+    throw new CommandError('BUSYGROUP Consumer Group name already exists');
+  checkLimit('bytes in the name of a group or consumer', name.length);
+  checkLimit('groups per stream', (known?.head.groupCount ?? 0) + 1);
+  await keyspace.getOrCreate(key, 'stream').createGroup(name, id, entriesRead);
+  return ok;
+};
+
+const setId: SlotHandler = async (args, keyspace) => {
+  const [subcommand, key = emptyBuffer, name = emptyBuffer, idArg] = args;
+  const { entriesRead } = parseOptions(args);
+  const stream = requireStream(keyspace, key);
+  const group = await requireGroup(stream, key, name);
+  if (args.length > 6) throw subcommandSyntaxError('XGROUP', subcommand);
+  group.state.lastDeliveredId = isSymbol(idArg, '$') ? stream.head.lastId : parseIdOrExtreme(idArg);
+  group.state.entriesRead = entriesRead;
+  await group.save();
+  return ok;
+};
+
+const destroy: SlotHandler = async ([, key = emptyBuffer, name = emptyBuffer], keyspace) => {
+  const stream = requireStream(keyspace, key);
+  const group = await stream.findGroup(name);
+  if (group !== undefined) await stream.destroyGroup(group);
+  return integer(group === undefined ? 0 : 1);
+};
+
+const createConsumer: SlotHandler = async (args, keyspace) => {
+  const [, key = emptyBuffer, groupName = emptyBuffer, name = emptyBuffer] = args;
+  const group = await requireGroup(requireStream(keyspace, key), key, groupName);
+  if ((await group.findConsumer(name)) !== undefined) return integer(0);
+  await checkConsumer(group, name);
+  await group.touchConsumer(name, keyspace.nowMs);
+  return integer(1);
+};
+
+const deleteConsumer: SlotHandler = async (args, keyspace) => {
+  const [, key = emptyBuffer, groupName = emptyBuffer, name = emptyBuffer] = args;
+  const group = await requireGroup(requireStream(keyspace, key), key, groupName);
+  const consumer = await group.findConsumer(name);
+  if (consumer !== undefined) await group.deleteConsumer(consumer);
+  return integer(consumer?.pendingCount ?? 0);
+};
+
+export const xgroup: SlotHandler = dispatchSubcommands('XGROUP', {
+  CREATE: {
+    arity: -5,
+    help: [
+      '<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]',
+      'Creates a group that reads the entries after the id.',
+    ],
+    execute: create,
+  },
+  SETID: {
+    arity: -5,
+    help: ['<key> <group> <id|$> [ENTRIESREAD <count>]', 'Makes the group continue after the id.'],
+    execute: setId,
+  },
+  DESTROY: {
+    arity: 4,
+    help: ['<key> <group>', 'Removes the group with its consumers and pending entries.'],
+    execute: destroy,
+  },
+  CREATECONSUMER: {
+    arity: 5,
+    help: ['<key> <group> <consumer>', 'Adds a consumer to the group.'],
+    execute: createConsumer,
+  },
+  DELCONSUMER: {
+    arity: 5,
+    help: ['<key> <group> <consumer>', 'Removes the consumer with its pending entries.'],
+    execute: deleteConsumer,
+  },
+});

@@ -1,0 +1,270 @@
+/**
+ * XREAD and XREADGROUP, which block if they have the option BLOCK. A read that finds nothing changes
+ * nothing, so the leader can repeat it whenever one of its streams has new entries.
+ */
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
+import type { StreamId } from '../../../shard/values/stream/stream-id.js';
+import { measureEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
+import {
+  CommandError,
+  type Argv,
+  type SlotHandler,
+  type StreamBlockingSpec,
+} from '../../command.js';
+import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { decodeReply } from '../../protocol/reply-reader.js';
+import { array, bulk, error, nilArray, type Reply } from '../../protocol/reply.js';
+import { emptyBuffer } from '../support/command-builder.js';
+import {
+  checkConsumer,
+  checkLimit,
+  deliveredBytesMax,
+  deliveredEntriesMax,
+  entryReply,
+  idReply,
+  isSymbol,
+  parseId,
+  requireStreamAndGroup,
+  tryParseId,
+} from './support.js';
+
+interface ReadRequest {
+  count: number;
+  /** Undefined without BLOCK, and Infinity for BLOCK 0. */
+  timeoutMs?: number;
+  groupName?: Buffer | undefined;
+  consumerName: Buffer;
+  needsAck: boolean;
+  keys: readonly Buffer[];
+  ids: readonly Buffer[];
+}
+
+/** What the reply can still hold. All streams of a command share it. */
+interface Room {
+  entries: number;
+  bytes: number;
+}
+
+function parseTimeoutMs(arg: Buffer | undefined): number {
+  const ms = parseIntegerArg(arg, 'ERR timeout is not an integer or out of range');
+  if (ms < 0) throw new CommandError('ERR timeout is negative');
+  return ms === 0 ? Infinity : ms;
+}
+
+function parseRequest(args: readonly Buffer[], hasGroup: boolean): ReadRequest {
+  const request: ReadRequest = {
+    count: Infinity,
+    consumerName: emptyBuffer,
+    needsAck: true,
+    keys: [],
+    ids: [],
+  };
+  for (let at = 0; at < args.length && request.keys.length === 0; at++) {
+    const [name, following] = [toUpperCase(args[at]), args.length - 1 - at];
+    if (name === 'BLOCK' && following > 0) request.timeoutMs = parseTimeoutMs(args[++at]);
+    else if (name === 'COUNT' && following > 0) {
+      const count = parseIntegerArg(args[++at]);
+      request.count = count > 0 ? count : Infinity;
+    } else if (name === 'STREAMS' && following > 0) {
+      if (following % 2 === 1)
+        throw new CommandError(
+          "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
+        );
+      request.keys = args.slice(at + 1, -following / 2);
+      request.ids = args.slice(-following / 2);
+    } else if (name !== 'NOACK' && (name !== 'GROUP' || following < 2))
+      throw new CommandError(syntaxError);
+    else if (!hasGroup)
+      throw new CommandError(
+        `ERR The ${name} option is only supported by XREADGROUP. You called XREAD instead.`,
+      );
+    else if (name === 'NOACK') request.needsAck = false;
+    else [request.groupName, request.consumerName] = [args[++at], args[++at] ?? emptyBuffer];
+  }
+  if (request.keys.length === 0) throw new CommandError(syntaxError);
+  if (hasGroup && request.groupName === undefined)
+    throw new CommandError('ERR Missing GROUP option for XREADGROUP');
+  return request;
+}
+
+/** Parses a whole command. Returns undefined if it is invalid, which its handler then reports. */
+function tryParseRequest(argv: Argv): ReadRequest | undefined {
+  try {
+    return parseRequest(argv.slice(1), toUpperCase(argv[0]) === 'XREADGROUP');
+  } catch (cause) {
+    if (cause instanceof CommandError) return undefined;
+    throw cause;
+  }
+}
+
+export const findStreamKeys = (argv: Argv): readonly Buffer[] => tryParseRequest(argv)?.keys ?? [];
+
+function toReply(entries: readonly (readonly [key: Reply, entries: Reply])[]): Reply {
+  return entries.length === 0 ? nilArray : { kind: 'map', entries, isNested: true };
+}
+
+export const xread: SlotHandler = async (args, keyspace) => {
+  const { keys, ids, count } = parseRequest(args, false);
+  const sources = keys.map((key, at) => {
+    const stream = keyspace.find(key, 'stream');
+    if (isSymbol(ids[at], '>'))
+      throw new CommandError(
+        'ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.',
+      );
+    return { key, stream, after: isSymbol(ids[at], '$') ? undefined : parseId(ids[at]) };
+  });
+  const found: [Reply, Reply][] = [];
+  let bytesMax = deliveredBytesMax;
+  for (const { key, stream, after } of sources) {
+    if (stream === undefined || after === undefined || bytesMax <= 0) continue;
+    const entries = await stream.select({ first: after + 1n, count, bytesMax });
+    for (const entry of entries) bytesMax -= measureEntry(entry);
+    if (entries.length > 0) found.push([bulk(key), array(entries.map(entryReply))]);
+  }
+  return toReply(found);
+};
+
+/** One consumer's read of one stream. */
+interface GroupRead extends Pick<ReadRequest, 'count' | 'consumerName' | 'needsAck'> {
+  readonly stream: StreamValue;
+  readonly group: ConsumerGroup;
+  readonly room: Room;
+  readonly nowMs: number;
+}
+
+/** Delivers entries that the group has not read yet. Returns undefined if there are none. */
+async function deliverNew(read: GroupRead): Promise<readonly Reply[] | undefined> {
+  const { stream, group, room, consumerName, nowMs } = read;
+  const count = room.bytes > 0 ? Math.min(read.count, room.entries) : 0;
+  const first = group.state.lastDeliveredId + 1n;
+  const entries = await stream.select({ first, count, bytesMax: room.bytes });
+  if (entries.length === 0) return undefined;
+  // Delete as much garbage as this read can create, so that garbage cannot accumulate.
+  await stream.sweep(2 * entries.length);
+  await group.touchConsumer(consumerName, nowMs);
+  for (const entry of entries) {
+    group.advanceTo(entry.id);
+    room.entries--;
+    room.bytes -= measureEntry(entry);
+    if (read.needsAck)
+      await group.assign({ id: entry.id, consumerName, deliveredMs: nowMs, deliveryCount: 1n });
+  }
+  await group.save();
+  return entries.map(entryReply);
+}
+
+/** Delivers the consumer's pending entries again. A deleted entry has nil in place of its fields. */
+async function deliverPending(read: GroupRead, after: StreamId): Promise<readonly Reply[]> {
+  const { stream, group, room, nowMs } = read;
+  const consumer = await group.touchConsumer(read.consumerName, nowMs);
+  // An empty list would tell the client that nothing is pending, so there is always room for one.
+  const count = Math.min(read.count, room.bytes > 0 ? Math.max(1, room.entries) : 1);
+  const replies: Reply[] = [];
+  for (const pending of await group.listPending({ first: after + 1n, consumer }, count)) {
+    const entry = await stream.findEntry(pending.id);
+    replies.push(entry === undefined ? array([idReply(pending.id), nilArray]) : entryReply(entry));
+    room.entries--;
+    if (entry === undefined) continue;
+    await group.assign({
+      ...pending,
+      deliveredMs: nowMs,
+      deliveryCount: pending.deliveryCount + 1n,
+    });
+    if ((room.bytes -= measureEntry(entry)) <= 0) break;
+  }
+  return replies;
+}
+
+export const xreadgroup: SlotHandler = async (args, keyspace) => {
+  const request = parseRequest(args, true);
+  const { keys, ids, groupName = emptyBuffer } = request;
+  const findSource = (key: Buffer): ReturnType<typeof requireStreamAndGroup> =>
+    requireStreamAndGroup(keyspace, key, groupName, ' in XREADGROUP with GROUP option');
+  for (const [at, key] of keys.entries()) {
+    const { group } = await findSource(key);
+    if (isSymbol(ids[at], '$'))
+      throw new CommandError(
+        'ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by ' +
+          'specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.',
+      );
+    if (!isSymbol(ids[at], '>')) parseId(ids[at]);
+    else if (request.needsAck)
+      checkLimit('pending entries per group', group.state.pendingCount + 1);
+    await checkConsumer(group, request.consumerName);
+  }
+  const found: [Reply, Reply][] = [];
+  const room = { entries: deliveredEntriesMax, bytes: deliveredBytesMax };
+  for (const [at, key] of keys.entries()) {
+    // The group is looked up again, because the command may name a stream twice.
+    const read = { ...request, ...(await findSource(key)), room, nowMs: keyspace.nowMs };
+    const after = tryParseId(ids[at]);
+    const entries = await (after === undefined ? deliverNew(read) : deliverPending(read, after));
+    if (entries !== undefined) found.push([bulk(key), array(entries)]);
+  }
+  return toReply(found);
+};
+
+/** Returns the error that ends a blocked XREADGROUP, if one of its streams or groups is gone. */
+async function findLossError(
+  argv: Argv,
+  keyspace: TransactionKeyspace,
+): Promise<Reply | undefined> {
+  const { keys = [], groupName } = tryParseRequest(argv) ?? {};
+  if (groupName === undefined) return undefined;
+  for (const key of keys) {
+    const value = keyspace.get(key);
+    if (!(value instanceof StreamValue)) return error('UNBLOCKED the stream key no longer exists');
+    if ((await value.findGroup(groupName)) === undefined)
+      return error('NOGROUP the consumer group this client was blocked on no longer exists');
+  }
+  return undefined;
+}
+
+/** Returns the id of the first entry in a reply of XREVRANGE, or 0 if it has none. */
+function readTopId(reply: Reply): Buffer {
+  const [entry] = reply.kind === 'array' ? reply.items : [];
+  const [id] = entry?.kind === 'array' ? entry.items : [];
+  return Buffer.from(id?.kind === 'bulk' ? id.value : '0');
+}
+
+const [xrevrange, ...newestEntry] = ['XREVRANGE', '+', '-', 'COUNT', '1'].map((word) =>
+  Buffer.from(word),
+);
+
+export const streamBlocking: StreamBlockingSpec = {
+  type: 'stream',
+  findTimeoutMs: (argv) => tryParseRequest(argv)?.timeoutMs,
+  findLossError,
+
+  // Every later entry has a higher id than the newest existing one, which can thus stand for `$`.
+  async resolveArguments(argv, execute) {
+    const { keys = [], ids = [], groupName } = tryParseRequest(argv) ?? {};
+    const open = keys.filter((_, at) => isSymbol(ids[at], '$'));
+    if (groupName !== undefined || open.length === 0) return argv;
+    const replies = await execute(
+      open.map((key) => [xrevrange ?? emptyBuffer, key, ...newestEntry]),
+    );
+    const topIds = replies.map((reply) => readTopId(decodeReply(reply))).reverse();
+    const resolved = ids.map((id) => (isSymbol(id, '$') ? (topIds.pop() ?? id) : id));
+    return [...argv.slice(0, -ids.length), ...resolved];
+  },
+
+  createReadinessCheck(argv, storedKeys) {
+    const { ids = [], groupName } = tryParseRequest(argv) ?? {};
+    const positions = storedKeys.map((key, at) => ({ key, after: tryParseId(ids[at]) ?? 0n }));
+    return async (changedKey, value) => {
+      if (!(value instanceof StreamValue)) return groupName !== undefined;
+      const { length, lastId } = value.head;
+      if (groupName === undefined)
+        return (
+          length > 0 &&
+          positions.some(
+            ({ key, after }) => after < lastId && Buffer.compare(key, changedKey) === 0,
+          )
+        );
+      const group = await value.findGroup(groupName);
+      return group === undefined || (length > 0 && group.state.lastDeliveredId < lastId);
+    };
+  },
+};

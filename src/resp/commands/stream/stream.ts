@@ -1,0 +1,38 @@
+/** The definitions of the stream commands. */
+import { noKeys, type SlotCommand } from '../../command.js';
+import { createCommandBuilder } from '../support/command-builder.js';
+import { createRangeHandler, xadd, xdel, xlen, xsetid, xtrim } from './entries.js';
+import { xgroup } from './groups.js';
+import { xinfo } from './xinfo.js';
+import { xack, xautoclaim, xclaim, xpending } from './pending.js';
+import { findStreamKeys, streamBlocking, xread, xreadgroup } from './read.js';
+
+const define = createCommandBuilder('stream');
+
+const removal = { permission: 'write', needsDiskSpace: false } as const;
+const blockingRead = { keys: noKeys, findKeys: findStreamKeys, blocking: streamBlocking };
+const keyAfterSubcommand = { keys: [2, 2, 1] } as const;
+/** Consumers keep working while a disk is nearly full, because they are how a queue shrinks. */
+const consumption = { needsDiskSpace: false };
+
+export const streamCommands: readonly SlotCommand[] = [
+  define.write('xadd', -5, xadd, { permission: 'write' }),
+  define.write('xtrim', -4, xtrim, removal),
+  define.write('xdel', -3, xdel, removal),
+  define.write('xsetid', -3, xsetid, { permission: 'write' }),
+  define.read('xlen', 2, xlen),
+  define.read('xrange', -4, createRangeHandler(false)),
+  define.read('xrevrange', -4, createRangeHandler(true)),
+  define.read('xread', -4, xread, blockingRead),
+  define.write('xreadgroup', -7, xreadgroup, { ...blockingRead, ...consumption }),
+  define.write('xgroup', -2, xgroup, {
+    ...keyAfterSubcommand,
+    ...consumption,
+    permission: 'write',
+  }),
+  define.write('xack', -4, xack, removal),
+  define.read('xpending', -3, xpending),
+  define.write('xclaim', -6, xclaim, consumption),
+  define.write('xautoclaim', -6, xautoclaim, consumption),
+  define.read('xinfo', -2, xinfo, keyAfterSubcommand),
+];

@@ -1,0 +1,171 @@
+/** The argument parsers, replies and limits that the stream commands share. */
+import { MiB } from '../../../bytes.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
+import {
+  formatId,
+  idPartMax,
+  joinId,
+  streamIdMax,
+  type StreamId,
+} from '../../../shard/values/stream/stream-id.js';
+import type { StreamEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
+import { CommandError, type SlotHandler } from '../../command.js';
+import { arityError, toUpperCase, unknownSubcommandError } from '../../protocol/arguments.js';
+import { array, bulk, type Reply } from '../../protocol/reply.js';
+
+/**
+ * One XREADGROUP or XAUTOCLAIM hands out at most this many entries, so that its writes fit into one
+ * commit. The client gets the others with its next call.
+ */
+export const deliveredEntriesMax = 2000;
+/** Commands that a client repeats to get more entries end their reply after this many bytes. */
+export const deliveredBytesMax = 4 * MiB;
+
+const limits = {
+  'bytes in the name of a group or consumer': 512,
+  'groups per stream': 10_000,
+  'consumers per group': 100_000,
+  'pending entries per group': 10_000_000,
+};
+
+/** Throws CommandError if `count` exceeds the named limit. */
+export function checkLimit(name: keyof typeof limits, count: number): void {
+  if (count > limits[name]) throw new CommandError(`ERR the limit is ${limits[name]} ${name}`);
+}
+
+/** Throws CommandError if the consumer is new and cannot be created. */
+export async function checkConsumer(group: ConsumerGroup, name: Buffer): Promise<void> {
+  checkLimit('bytes in the name of a group or consumer', name.length);
+  if ((await group.findConsumer(name)) === undefined)
+    checkLimit('consumers per group', group.state.consumerCount + 1);
+}
+
+/** Returns whether commands could have built a stream that came from RESTORE. */
+export async function isValidStream(stream: StreamValue): Promise<boolean> {
+  const groups = await stream.listGroups();
+  checkLimit('groups per stream', groups.length);
+  for (const group of groups)
+    for (const { name } of [group, ...(await group.listConsumers())])
+      checkLimit('bytes in the name of a group or consumer', name.length);
+  const entries = await stream.select({});
+  return entries.every(({ id, fields }) => id > 0n && fields.length > 0 && fields.length % 2 === 0);
+}
+
+const idPattern = /^\s*\+?(\d+)(?:-\s*\+?(\d+))?$/;
+const idTextBytesMax = 127;
+
+/** Parses `ms-sequence` or `ms`. Returns undefined for any other text. */
+export function tryParseId(arg: Buffer | undefined, defaultSequence = 0n): StreamId | undefined {
+  if (arg === undefined || arg.length > idTextBytesMax) return undefined;
+  const [, msText, sequenceText] = idPattern.exec(arg.toString('latin1')) ?? [];
+  if (msText === undefined) return undefined;
+  const [ms, sequence] = [BigInt(msText), BigInt(sequenceText ?? defaultSequence)];
+  return ms > idPartMax || sequence > idPartMax ? undefined : joinId(ms, sequence);
+}
+
+/** Parses `ms-sequence` or `ms`. Throws CommandError for any other text. */
+export function parseId(arg: Buffer | undefined, defaultSequence = 0n): StreamId {
+  const id = tryParseId(arg, defaultSequence);
+  if (id !== undefined) return id;
+  throw new CommandError('ERR Invalid stream ID specified as stream command argument');
+}
+
+export function isSymbol(arg: Buffer | undefined, symbol: string): boolean {
+  return arg?.length === 1 && arg[0] === symbol.charCodeAt(0);
+}
+
+/** Works like `parseId`, and also accepts `-` and `+` for the lowest and the highest id. */
+export function parseIdOrExtreme(arg: Buffer | undefined, defaultSequence = 0n): StreamId {
+  if (isSymbol(arg, '-')) return 0n;
+  return isSymbol(arg, '+') ? streamIdMax : parseId(arg, defaultSequence);
+}
+
+/** Parses one end of an interval, which `(` makes exclusive, and returns it as an inclusive id. */
+export function parseBound(arg: Buffer | undefined, side: 'start' | 'end'): StreamId {
+  const defaultSequence = side === 'start' ? 0n : idPartMax;
+  if (!isSymbol(arg?.subarray(0, 1), '(')) return parseIdOrExtreme(arg, defaultSequence);
+  const id = parseId(arg?.subarray(1), defaultSequence) + (side === 'start' ? 1n : -1n);
+  if (id < 0n || id > streamIdMax)
+    throw new CommandError(`ERR invalid ${side} ID for the interval`);
+  return id;
+}
+
+export const idReply = (id: StreamId): Reply => bulk(formatId(id));
+export const entryReply = ({ id, fields }: StreamEntry): Reply =>
+  array([idReply(id), array(fields.map(bulk))]);
+
+/** Returns a stream and one of its groups. Throws CommandError, ending in `suffix`, if one is missing. */
+export async function requireStreamAndGroup(
+  keyspace: TransactionKeyspace,
+  key: Buffer,
+  name: Buffer,
+  suffix = '',
+): Promise<{ readonly stream: StreamValue; readonly group: ConsumerGroup }> {
+  const stream = keyspace.find(key, 'stream');
+  const group = await stream?.findGroup(name);
+  if (stream !== undefined && group !== undefined) return { stream, group };
+  throw new CommandError(
+    `NOGROUP No such key '${key.toString()}' or consumer group '${name.toString()}'${suffix}`,
+  );
+}
+
+/** Returns a group for a subcommand of XGROUP or XINFO. Throws CommandError if it is missing. */
+export async function requireGroup(
+  stream: StreamValue,
+  key: Buffer,
+  name: Buffer,
+): Promise<ConsumerGroup> {
+  const group = await stream.findGroup(name);
+  if (group !== undefined) return group;
+  throw new CommandError(
+    `NOGROUP No such consumer group '${name.toString()}' for key name '${key.toString()}'`,
+  );
+}
+
+export interface Subcommand {
+  /** The length of argv, as in the definition of a command. */
+  readonly arity: number;
+  /** The arguments and the description that HELP prints. */
+  readonly help: readonly [usage: string, text: string];
+  /** Receives the arguments of the command, so the first one is the subcommand's name. */
+  readonly execute: SlotHandler;
+}
+
+/** Creates the handler of a command that consists of subcommands, and adds HELP to them. */
+export function dispatchSubcommands(
+  command: string,
+  subcommands: Readonly<Record<string, Subcommand>>,
+): SlotHandler {
+  const table = new Map(Object.entries(subcommands));
+  table.set('HELP', {
+    arity: 2,
+    help: ['', 'These lines.'],
+    execute: () => {
+      const lines = [...table].flatMap(([name, { help }]) => [
+        `${name} ${help[0]}`.trim(),
+        `    ${help[1]}`,
+      ]);
+      const title = `${command} <subcommand> [<arg> ...]. Subcommands:`;
+      return array([title, ...lines].map((text) => ({ kind: 'status', text })));
+    },
+  });
+  return (args, keyspace) => {
+    const name = toUpperCase(args[0]);
+    const subcommand = table.get(name);
+    if (subcommand === undefined) throw unknownSubcommandError(args[0], `${command} HELP`);
+    const { arity, execute } = subcommand;
+    if (arity > 0 ? args.length + 1 !== arity : args.length + 1 < -arity)
+      throw arityError(`${command}|${name}`.toLowerCase());
+    return execute(args, keyspace);
+  };
+}
+
+export function subcommandSyntaxError(
+  command: string,
+  subcommand: Buffer | undefined,
+): CommandError {
+  return new CommandError(
+    `ERR unknown subcommand or wrong number of arguments for '${subcommand?.toString() ?? ''}'. Try ${command} HELP.`,
+  );
+}

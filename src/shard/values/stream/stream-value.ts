@@ -1,0 +1,385 @@
+/**
+ * The Redis stream type: a log of entries with increasing ids, and the groups that consume it.
+ *
+ * One commit can delete only a limited number of records, so removal is lazy. For example, a trim of
+ * a million entries only moves the first id and marks their range as *garbage*. This and later
+ * writes each delete a part of the garbage, and no read sees it in between (rule D131).
+ */
+import { KiB, MiB } from '../../../bytes.js';
+import type { CollectionMetadata, CollectionValue, ElementChange } from '../collection-value.js';
+import { PackedReader } from '../packed.js';
+import type { StoredElement, StoredElements } from '../stored-elements.js';
+import { ConsumerGroup } from './consumer-group.js';
+import {
+  decodeGroup,
+  decodeHead,
+  decodeIndexKey,
+  decodePending,
+  decodeStrings,
+  encodeHead,
+  encodeStrings,
+  entryPrefix,
+  groupNamePrefix,
+  groupPrefix,
+  toIdKey,
+  toIdRange,
+  toPrefixRange,
+  type KeyRange,
+  type StreamHead,
+} from './stream-codec.js';
+import { decodeId, streamIdMax, type StreamId } from './stream-id.js';
+import { StreamRecords, type ScanOptions } from './stream-records.js';
+
+export interface StreamEntry {
+  readonly id: StreamId;
+  /** The field names and their values, alternating. */
+  readonly fields: readonly Buffer[];
+}
+
+/** Selects the entries from `first` through `last`. */
+export interface EntryQuery {
+  readonly first?: StreamId;
+  readonly last?: StreamId;
+  readonly reverse?: boolean;
+  readonly count?: number;
+  /** The selection ends with the entry that takes its size over this limit. */
+  readonly bytesMax?: number;
+}
+
+/** The garbage records that are deleted by the command that discards them, and by each XADD. */
+const [sweptOnDiscardMax, sweptOnAppendMax] = [1000, 100];
+/** Sweeping stops at this many changed records, to leave room for the rest of the transaction. */
+const changesWhileSweepingMax = 5000;
+/** A stream with garbage is rewritten if what remains of it is within these limits. */
+const [rewrittenRecordsMax, rewrittenBytesMax] = [2000, MiB];
+/** Approximate trimming removes blocks of this many entries, or fewer if they exceed this size. */
+const [blockLengthMax, blockBytesMax] = [100, 64 * KiB];
+
+export class StreamValue implements CollectionValue {
+  readonly type = 'stream';
+  readonly first = 0;
+  /** A new stream counts as changed, because it exists even without entries. */
+  changes = 1;
+  records = new StreamRecords();
+  head: StreamHead = {
+    length: 0,
+    firstId: 0n,
+    lastId: 0n,
+    deletedIdMax: 0n,
+    entriesAdded: 0n,
+    groupCount: 0,
+    generation: 0,
+    lastNumber: 0,
+    garbage: [],
+  };
+
+  static open(metadata: CollectionMetadata): StreamValue {
+    if (metadata.streamHead === undefined) throw new RangeError('a stream without a head');
+    const stream = new StreamValue();
+    stream.records = new StreamRecords(metadata);
+    stream.head = decodeHead(metadata.streamHead);
+    return stream;
+  }
+
+  /** Decodes the result of `encode`. Throws RangeError if it is malformed or out of order. */
+  static decode(bytes: Uint8Array): StreamValue {
+    const stream = new StreamValue();
+    const reader = new PackedReader(bytes);
+    stream.head = decodeHead(reader.readElement());
+    for (let previous: Buffer = Buffer.alloc(0); !reader.isDone;) {
+      const key = reader.readElement();
+      if (key.compare(previous) <= 0) throw new RangeError('stream records are out of order');
+      stream.records.replace(key, undefined, reader.readElement());
+      previous = key;
+    }
+    return stream;
+  }
+
+  /** The number of records, including those of groups and garbage. `head.length` counts entries. */
+  get size(): number {
+    return this.records.count;
+  }
+
+  get byteLength(): number {
+    return this.records.byteLength;
+  }
+
+  get stored(): StoredElements | undefined {
+    return this.records.stored;
+  }
+
+  encode(): Buffer {
+    const records = this.elementChanges().flatMap(({ id, content }) =>
+      content === undefined ? [] : [id, content],
+    );
+    return encodeStrings([this.encodeStreamHead(), ...records]);
+  }
+
+  encodeStreamHead(): Buffer {
+    return encodeHead(this.head);
+  }
+
+  elementChanges(): readonly ElementChange[] {
+    return this.records.listChanges();
+  }
+
+  /** Changes fields of the head. Every change of a record must also call this. */
+  update(fields: Partial<StreamHead> = {}): void {
+    Object.assign(this.head, fields);
+    this.changes++;
+  }
+
+  // ---- entries
+
+  /** Adds an entry, whose id must be above the last id. */
+  async append({ id, fields }: StreamEntry): Promise<void> {
+    const { length, firstId, entriesAdded, garbage } = this.head;
+    this.records.replace(this.toEntryKey(id), undefined, encodeStrings(fields));
+    this.update({
+      length: length + 1,
+      firstId: length === 0 ? id : firstId,
+      lastId: id,
+      entriesAdded: BigInt.asIntN(64, entriesAdded + 1n),
+    });
+    if (garbage.length > 0) await this.sweep(sweptOnAppendMax);
+  }
+
+  async select(query: EntryQuery): Promise<StreamEntry[]> {
+    const { first = 0n, last = streamIdMax, reverse, count = Infinity } = query;
+    const entries: StreamEntry[] = [];
+    if (count <= 0) return entries;
+    let bytesLeft = query.bytesMax ?? Infinity;
+    for await (const record of this.scanEntries(first, last, { reverse, expected: count })) {
+      this.records.charge(record);
+      const entry = { id: decodeId(record.id), fields: decodeStrings(record.content) };
+      bytesLeft -= measureEntry(entry);
+      if (entries.push(entry) >= count || bytesLeft <= 0) break;
+    }
+    return entries;
+  }
+
+  async findEntry(id: StreamId): Promise<StreamEntry | undefined> {
+    if (id < this.head.firstId) return undefined;
+    const content = await this.records.get(this.toEntryKey(id));
+    return content && { id, fields: decodeStrings(content) };
+  }
+
+  /** Works like `findEntry`, but does not count the entry against the job's read limit. */
+  async hasEntry(id: StreamId): Promise<boolean> {
+    return (await this.findNthId(1, id, id)) !== undefined;
+  }
+
+  /** Returns the id of the newest entry that still exists. */
+  findTopId(): Promise<StreamId | undefined> {
+    return this.findNthId(-1);
+  }
+
+  /** Deletes an entry and returns whether it existed. */
+  async delete(id: StreamId): Promise<boolean> {
+    const { length, firstId, deletedIdMax } = this.head;
+    const { value: record } = await this.scanEntries(id, id, { expected: 1 }).next();
+    if (record === undefined) return false;
+    this.records.replace(record.id, record.content, undefined);
+    this.update({ length: length - 1, deletedIdMax: id > deletedIdMax ? id : deletedIdMax });
+    if (id === firstId) this.update({ firstId: (await this.findNthId(1)) ?? 0n });
+    return true;
+  }
+
+  /** Counts the entries whose id is below `id`, up to `countMax`. */
+  async countBelow(id: StreamId, countMax: number): Promise<number> {
+    const { length, lastId } = this.head;
+    if (id > lastId) return Math.min(length, countMax);
+    const below = this.scanEntries(0n, id - 1n, { expected: blockLengthMax });
+    const others = this.scanEntries(id, lastId);
+    // A long count also runs over the other entries, and ends with the shorter side.
+    for (let count = 0; count < countMax; count++) {
+      if ((await below.next()).done === true) return count;
+      if (count >= sweptOnDiscardMax && (await others.next()).done === true)
+        return Math.min(length - (count - sweptOnDiscardMax), countMax);
+    }
+    return countMax;
+  }
+
+  /** Rounds the number of entries to trim down, so that the trim ends where a block ends. */
+  roundToBlocks(count: number): number {
+    const { length, entriesAdded } = this.head;
+    if (count === 0 || count === length) return count;
+    const fitting = Math.ceil((blockBytesMax * this.size) / this.byteLength);
+    const end = BigInt.asUintN(64, entriesAdded - BigInt(length - count));
+    return Math.max(0, count - Number(end % BigInt(Math.min(blockLengthMax, fitting))));
+  }
+
+  /** Removes the oldest `count` entries. */
+  async trim(count: number): Promise<void> {
+    const { length, firstId, lastId, generation, lastNumber } = this.head;
+    if (count === 0) return;
+    const left = length - count;
+    const newFirstId =
+      left === 0 ? undefined : await this.findNthId(count < left ? count + 1 : -left);
+    const end = newFirstId === undefined ? lastId : newFirstId - 1n;
+    this.update({ length: left, firstId: newFirstId ?? 0n });
+    if (left === 0) this.update({ generation: lastNumber + 1, lastNumber: lastNumber + 1 });
+    await this.discard(toIdRange(entryPrefix(generation), firstId, end));
+  }
+
+  /** Returns the id of the nth entry of a range, counted from 1, or from the end if negative. */
+  private async findNthId(
+    nth: number,
+    first = 0n,
+    last = streamIdMax,
+  ): Promise<StreamId | undefined> {
+    let left = Math.abs(nth);
+    for await (const { id } of this.scanEntries(first, last, { reverse: nth < 0, expected: left }))
+      if (--left === 0) return decodeId(id);
+    return undefined;
+  }
+
+  /** Scans only between the stream's first and last id, to skip garbage and the engine's tombstones. */
+  private async *scanEntries(
+    first: StreamId,
+    last: StreamId,
+    options?: ScanOptions,
+  ): AsyncGenerator<StoredElement, void> {
+    const { length, firstId, lastId, generation } = this.head;
+    const [from, to] = [first > firstId ? first : firstId, last < lastId ? last : lastId];
+    if (length > 0 && from <= to)
+      yield* this.records.scan(toIdRange(entryPrefix(generation), from, to), options);
+  }
+
+  private toEntryKey(id: StreamId): Buffer {
+    return toIdKey(entryPrefix(this.head.generation), id);
+  }
+
+  // ---- groups
+
+  async findGroup(name: Buffer): Promise<ConsumerGroup | undefined> {
+    const content = await this.records.get(Buffer.concat([groupNamePrefix, name]));
+    return content && new ConsumerGroup(this, name, decodeGroup(content));
+  }
+
+  /** Lists the groups, ordered by name. */
+  async listGroups(): Promise<ConsumerGroup[]> {
+    const groups: ConsumerGroup[] = [];
+    if (this.head.groupCount === 0) return groups;
+    for await (const record of this.records.scan(toPrefixRange(groupNamePrefix))) {
+      this.records.charge(record);
+      const name = record.id.subarray(groupNamePrefix.length);
+      groups.push(new ConsumerGroup(this, name, decodeGroup(record.content)));
+    }
+    return groups;
+  }
+
+  /** Creates a group, which must not exist yet. */
+  async createGroup(
+    name: Buffer,
+    lastDeliveredId: StreamId,
+    entriesRead: bigint,
+  ): Promise<ConsumerGroup> {
+    const number = this.head.lastNumber + 1;
+    this.update({ lastNumber: number, groupCount: this.head.groupCount + 1 });
+    const counts = { consumerCount: 0, pendingCount: 0, firstPendingId: 0n };
+    const group = new ConsumerGroup(this, name, {
+      number,
+      lastDeliveredId,
+      entriesRead,
+      ...counts,
+    });
+    await group.save();
+    return group;
+  }
+
+  async destroyGroup({ name, state }: ConsumerGroup): Promise<void> {
+    await this.records.set(Buffer.concat([groupNamePrefix, name]), undefined);
+    this.update({ groupCount: this.head.groupCount - 1 });
+    await this.discard(toPrefixRange(groupPrefix(state.number)));
+  }
+
+  // ---- garbage
+
+  /**
+   * Marks a range as garbage and starts to delete it. The stream may be rewritten, so its
+   * `ConsumerGroup` objects must not be used afterwards.
+   */
+  async discard(range: KeyRange): Promise<void> {
+    const { garbage } = this.head;
+    // Successive trims extend one range, which keeps the head small.
+    const prefix = entryPrefix(this.head.generation);
+    const isTrimmed = ({ from }: KeyRange): boolean =>
+      prefix.equals(from.subarray(0, prefix.length));
+    const earlier = isTrimmed(range) ? garbage.find(isTrimmed) : undefined;
+    const merged = { from: (earlier ?? range).from, to: range.to };
+    this.update({ garbage: [...garbage.filter((each) => each !== earlier), merged] });
+    await this.sweep(sweptOnDiscardMax);
+    if (this.head.garbage.length === 0 || !(await this.isSmall())) return;
+    // The copy gets a new collection id, so the garbage collector deletes all the old records.
+    const { head, records } = await this.copy();
+    [this.head, this.records] = [head, records];
+  }
+
+  /** Deletes up to `recordsMax` records of garbage. */
+  async sweep(recordsMax = sweptOnDiscardMax): Promise<void> {
+    let left = Math.min(recordsMax, changesWhileSweepingMax - this.records.changeCount);
+    for (
+      let [range] = this.head.garbage;
+      range !== undefined && left > 0;
+      [range] = this.head.garbage
+    ) {
+      const remaining = this.head.garbage.slice(1);
+      for await (const { id, content } of this.records.scan(range)) {
+        if (left <= 0) {
+          remaining.unshift({ from: id, to: range.to });
+          break;
+        }
+        this.records.replace(id, content, undefined);
+        left--;
+        // The pending entry of a deleted consumer goes with its index record, unless it has been
+        // delivered to another consumer since.
+        const index = decodeIndexKey(id);
+        const pending = index && (await this.records.get(index.pendingKey));
+        if (!pending || decodePending(0n, pending).consumerNumber !== index.consumerNumber)
+          continue;
+        this.records.replace(index.pendingKey, pending, undefined);
+        left--;
+      }
+      this.update({ garbage: remaining });
+    }
+  }
+
+  /** Returns whether the stream without its garbage can be rewritten in one commit. */
+  private async isSmall(): Promise<boolean> {
+    let records = this.head.length + this.head.groupCount;
+    if (records > rewrittenRecordsMax) return false;
+    for (const { state } of await this.listGroups())
+      records += state.consumerCount + 2 * state.pendingCount;
+    if (records > rewrittenRecordsMax) return false;
+    let bytes = 0;
+    for await (const { content } of this.scanEntries(0n, streamIdMax))
+      if ((bytes += content.length) > rewrittenBytesMax) return false;
+    return true;
+  }
+
+  /**
+   * Builds a copy in memory, without garbage. Equal streams give equal copies, byte for byte. Rejects
+   * with KvError if the stream is too large.
+   */
+  async copy(): Promise<StreamValue> {
+    const copy = new StreamValue();
+    for (const entry of await this.select({})) await copy.append(entry);
+    const { lastId, deletedIdMax, entriesAdded } = this.head;
+    copy.update({ lastId, deletedIdMax, entriesAdded });
+    for (const group of await this.listGroups()) {
+      const { lastDeliveredId, entriesRead } = group.state;
+      const target = await copy.createGroup(group.name, lastDeliveredId, entriesRead);
+      for (const consumer of await group.listConsumers()) {
+        await target.touchConsumer(consumer.name, consumer.seenMs);
+        for await (const pending of group.scanPending({ consumer })) await target.assign(pending);
+      }
+    }
+    return copy;
+  }
+}
+
+/** Estimates the size of an entry in a reply, including the framing of its id and fields. */
+export function measureEntry({ fields }: StreamEntry): number {
+  return fields.reduce((sum, { length }) => sum + length + 8, 48);
+}
