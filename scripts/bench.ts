@@ -25,6 +25,7 @@ import { largeDataStepNames, measureLargeData } from './bench/large/bulk-steps.j
 import { median } from './bench/median.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
 import { measureJobQueue } from './bench/compare/job-queue.js';
+import { compareScripts } from './bench/compare/script-comparison.js';
 import { compareWithRedis } from './bench/compare/redis-comparison.js';
 import {
   compareWithCommit,
@@ -330,7 +331,7 @@ function defineProgram(): Command {
     .option('--groups <n>', 'idle groups on each of three nodes', parseCount, 1000)
     .option(
       '--only <text>',
-      `only load cases whose name contains this (with --vs, a comma-separated list), or one of ${Object.keys(allBenchmarks).join(', ')}`,
+      `only load cases whose name contains this (with --vs, a comma-separated list, or script for a commit), or one of ${Object.keys(allBenchmarks).join(', ')}`,
     )
     .option(
       '--vs <other>',
@@ -369,7 +370,11 @@ async function main(): Promise<void> {
     if (compare !== undefined) return compare(options);
     const build = buildCommit(other);
     if (typeof build === 'string') program.error(`error: --vs: ${build}`);
-    if (options.only !== 'large') return compareWithCommit(other, build, options);
+    if (options.only === 'script') return compareScripts(other, build, options);
+    if (options.only !== 'large') {
+      await compareWithCommit(other, build, options);
+      return options.only === undefined ? compareScripts(other, build, options) : undefined;
+    }
     console.log(`Commit ${other}:`);
     await measureLargeData({ ...options, program: build.server });
     console.log('\nThis build:');

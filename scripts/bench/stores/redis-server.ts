@@ -18,8 +18,16 @@ const startTimeoutMs = 10_000;
 const pollIntervalMs = 50;
 
 /** Starts three Quorate nodes. Clients connect to the node that leads the first shard. */
-export async function startQuorateRedis(directory: string, shards: number): Promise<RespServer> {
-  const { cluster, system } = await startProbedCluster(directory, { shards, redis: true });
+export async function startQuorateRedis(
+  directory: string,
+  shards: number,
+  program?: string,
+): Promise<RespServer> {
+  const { cluster, system } = await startProbedCluster(directory, {
+    shards,
+    redis: true,
+    ...(program !== undefined && { program }),
+  });
   const { redisAddress = '', redisPlainAddress = '' } = cluster.node(
     (await cluster.leader(1)) ?? 1,
   );

@@ -26,6 +26,8 @@ const define = createCommandBuilder('scripting');
 interface Script extends Pick<ScriptExecution, 'code' | 'hash' | 'isReadOnly'> {
   /** The script exactly as the client sent it, including any shebang line. */
   readonly source: Buffer;
+  /** True if the script has a shebang line without the flag `no-writes`. */
+  readonly declaresWrites: boolean;
 }
 
 const scriptCache = new LRUCache<string, Script>({
@@ -69,7 +71,8 @@ async function compileAndCache(arg = emptyBuffer): Promise<Script> {
   const syntaxProblem = await compileLua(code);
   if (syntaxProblem !== undefined)
     throw new CommandError(`ERR Error compiling script (new function): ${syntaxProblem}`);
-  const script = { source: Buffer.from(arg), hash, code, isReadOnly };
+  const declaresWrites = source.startsWith('#!') && !isReadOnly;
+  const script = { source: Buffer.from(arg), hash, code, isReadOnly, declaresWrites };
   scriptCache.set(hash, script);
   return script;
 }
@@ -104,6 +107,20 @@ function splitKeysAndArgs([countArg, ...rest]: readonly Buffer[]): Pick<
   return { keys: rest.slice(0, count), args: rest.slice(count) };
 }
 
+const scriptHelp = [
+  'SCRIPT <subcommand> [<arg> ...]. Subcommands are:',
+  'EXISTS <sha1> [<sha1> ...]',
+  '    Tell which of these scripts this node has cached.',
+  'FLUSH [ASYNC|SYNC]',
+  "    Empty this node's script cache.",
+  'KILL',
+  '    Reply NOTBUSY, because a script that runs too long is stopped automatically.',
+  'LOAD <script>',
+  '    Compile and cache a script, and return its SHA-1 hash.',
+  'HELP',
+  '    Show this text.',
+];
+
 const scriptCommand: SlotHandler = async ([subcommand, ...args]) => {
   const name = toUpperCase(subcommand);
   if (name === 'LOAD') {
@@ -119,6 +136,12 @@ const scriptCommand: SlotHandler = async ([subcommand, ...args]) => {
       throw new CommandError('ERR SCRIPT FLUSH only support SYNC|ASYNC option');
     scriptCache.clear();
     return ok;
+  }
+  if (name === 'KILL' || name === 'HELP') {
+    if (args.length > 0) throw arityError(`script|${name.toLowerCase()}`);
+    if (name === 'HELP') return array(scriptHelp.map((text) => ({ kind: 'status', text })));
+    // Redis accepts SCRIPT KILL once a script has run for 5 s, and by then Quorate has stopped it.
+    throw new CommandError('NOTBUSY No scripts in execution right now.');
   }
   throw new CommandError(
     `ERR unknown subcommand '${subcommand?.toString() ?? ''}'. Try SCRIPT HELP.`,
@@ -145,6 +168,8 @@ export function createScriptingCommands(
     async ([arg, ...rest], keyspace, job) => {
       const keysAndArgs = splitKeysAndArgs(rest);
       const found = await findScript(arg);
+      if (isReadOnly && found.declaresWrites)
+        throw new CommandError('ERR Can not execute a script with write flag using *_ro command.');
       return runScript({
         ...found,
         ...keysAndArgs,

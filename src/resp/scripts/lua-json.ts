@@ -6,6 +6,7 @@
 import {
   formatNumber,
   isTable,
+  LuaAbort,
   LuaError,
   memoryBytesMax,
   scanNumber,
@@ -44,9 +45,9 @@ export type JsonSettings = typeof defaultJsonSettings;
  */
 export const jsonDepthMax = 2000;
 
-export function encodeJson(root: LuaValue, settings: JsonSettings): string {
+export function encodeJson(root: LuaValue, settings: JsonSettings, bytesMax: number): string {
   const depthMax = Math.min(settings.encodeDepthMax, jsonDepthMax);
-  let elementsLeft = memoryBytesMax / 'null,'.length;
+  let elementsLeft = bytesMax / 'null,'.length;
   const encode = (value: LuaValue, depth: number): string => {
     if (value === null || value === undefined) return 'null';
     if (typeof value === 'string') return quoteJsonString(value);
@@ -57,7 +58,7 @@ export function encodeJson(root: LuaValue, settings: JsonSettings): string {
       throw new LuaError(`Cannot serialise, excessive nesting (${depthMax + 1})`);
     const length = arrayLength(value, settings);
     elementsLeft -= length;
-    if (elementsLeft < 0) throw new LuaError('not enough memory');
+    if (elementsLeft < 0) throw new LuaAbort(`a value is over the limit of ${bytesMax} bytes`);
     const parts: string[] = [];
     for (let offset = 1; offset <= length; offset++)
       parts.push(encode(value.get(offset), depth + 1));
@@ -180,7 +181,8 @@ class JsonDecoder {
   }
 
   private parseValue(token: string, depth: number): LuaValue {
-    if (++this.valueCount > decodedValuesMax) throw new LuaError('not enough memory');
+    if (++this.valueCount > decodedValuesMax)
+      throw new LuaAbort(`over the limit of ${memoryBytesMax} bytes of memory`);
     if (scalarTokens.has(token)) return this.lastScalarValue;
     const isArray = token === 'T_ARR_BEGIN';
     if (!isArray) this.expectToken(token, 'T_OBJ_BEGIN', 'value');

@@ -1,8 +1,7 @@
 /**
- * The library functions that Redis adds to Lua and that need no keys: `bit`, `cjson`, `cmsgpack`, `struct`, SHA-1 and
- * random numbers. These functions run in the Lua thread and never yield, so a script can call them
- * anywhere. A new function needs an entry in `libraryFunctions`. A new library must also be listed
- * in lua-prelude.ts.
+ * The library functions that Redis adds to Lua and that need no keys: `bit`, `cjson`, `cmsgpack`,
+ * `struct`, SHA-1 and random numbers. A new function needs an entry in `libraryFunctions`. A new
+ * library must also be listed in lua-prelude.ts.
  */
 import { createHash } from 'node:crypto';
 import { decodeJson, defaultJsonSettings, encodeJson, type JsonSettings } from './lua-json.js';
@@ -36,10 +35,18 @@ export class LibraryState {
   }
 }
 
+interface LibraryContext {
+  readonly library: LibraryState;
+  /** The settings of the `cjson` instance that the called function belongs to. */
+  readonly json: JsonSettings;
+  /** Limits a result that can be much larger than the arguments. */
+  readonly bytesMax: number;
+}
+
 /**
  * A Lua library function implemented in JavaScript, which returns its results or throws LuaError.
  */
-type LibraryFunction = (args: LuaArguments, state: LibraryState) => readonly LuaValue[];
+type LibraryFunction = (args: LuaArguments, context: LibraryContext) => readonly LuaValue[];
 
 const intMax = 2 ** 31 - 1;
 
@@ -54,8 +61,8 @@ function redisSha1hex(args: LuaArguments): readonly LuaValue[] {
   return [sha1hex(isText ? args.string(1) : '')];
 }
 
-function mathRandom(args: LuaArguments, state: LibraryState): readonly LuaValue[] {
-  const [fraction, count] = [state.nextRandom(), args.values.length];
+function mathRandom(args: LuaArguments, { library }: LibraryContext): readonly LuaValue[] {
+  const [fraction, count] = [library.nextRandom(), args.values.length];
   if (count === 0) return [fraction];
   if (count > 2) throw new LuaError('wrong number of arguments');
   const [low, high] = [count === 1 ? 1 : toInt(args.number(1)), toInt(args.number(count))];
@@ -63,8 +70,8 @@ function mathRandom(args: LuaArguments, state: LibraryState): readonly LuaValue[
   return [Math.floor(fraction * (high - low + 1)) + low];
 }
 
-function seedRandom(args: LuaArguments, state: LibraryState): readonly LuaValue[] {
-  state.setRandomSeed(toInt(args.number(1)));
+function seedRandom(args: LuaArguments, { library }: LibraryContext): readonly LuaValue[] {
+  library.setRandomSeed(toInt(args.number(1)));
   return [];
 }
 
@@ -173,7 +180,9 @@ export const libraryFunctions: Readonly<Record<string, LibraryFunction>> = {
   'cmsgpack.unpack_one': (args) => unpackMsgpack(args.string(1), 1, readOffsetArg(args, 2)),
   'cmsgpack.unpack_limit': (args) =>
     unpackMsgpack(args.string(1), toInt(args.number(2)), readOffsetArg(args, 3)),
-  'cjson.encode': (args, { json }) => [encodeJson(checkOneArgument(args).values[0], json)],
+  'cjson.encode': (args, { json, bytesMax }) => [
+    encodeJson(checkOneArgument(args).values[0], json, bytesMax),
+  ],
   'cjson.decode': (args, { json }) => [decodeJson(checkOneArgument(args).string(1), json)],
   'cjson.encode_sparse_array': createSettingsFunction(
     createBooleanAccessor('convertsSparse'),

@@ -8,11 +8,11 @@
  * Lua raises an error by throwing a JavaScript exception, which unwinds to the enclosing `pcall`.
  * Code that calls into Lua must not swallow that exception.
  */
-import { createRequire } from 'node:module';
+import { LuaBuild, type LuaWatchdog } from './lua-build.js';
 import {
   isTable,
+  LuaAbort,
   LuaError,
-  memoryBytesMax,
   toLuaArray,
   toNumber,
   type LuaTable,
@@ -20,76 +20,18 @@ import {
 } from './lua-values.js';
 
 /**
- * The exports of the Lua WebAssembly build that this file uses. Pointers are represented as
- * numbers.
- */
-interface LuaModule {
-  readonly HEAPU8: Uint8Array;
-  readonly HEAPU32: Uint32Array;
-  readonly HEAPF64: Float64Array;
-  /** The raw exports of the WebAssembly instance, under minified names. */
-  readonly asm: Readonly<Record<string, unknown>>;
-  _luaL_newstate(): number;
-  _luaL_loadbuffer(state: number, code: number, bytes: number, name: number): number;
-  _lua_call(state: number, values: number, results: number): void;
-  _lua_pcall(state: number, values: number, results: number, handler: number): number;
-  _lua_settop(state: number, size: number): void;
-  _lua_replace(state: number, index: number): void;
-  _lua_pushstring(state: number, text: number): void;
-  _lua_settable(state: number, index: number): void;
-  _luaopen_base(state: number): void;
-  _luaopen_table(state: number): void;
-  _luaopen_string(state: number): void;
-  _luaopen_math(state: number): void;
-  _luaopen_debug(state: number): void;
-}
-
-/**
  * A `lua_CFunction`, which finds its arguments on the stack of `state`, pushes its results, and
  * returns their number.
  */
 export type CFunction = (state: number) => number;
 
-interface WasmMemory {
-  readonly buffer: ArrayBuffer;
-  grow: (pages: number) => number;
-}
-
-/** The WebAssembly function table. A C function pointer is an index into this table. */
-interface FunctionTable {
-  get(index: number): (...values: number[]) => number;
-  set(index: number, value: CFunction): void;
-  grow(count: number): number;
-}
-
-/** TypeScript declares the WebAssembly global only for browsers. */
-declare const WebAssembly: {
-  readonly Memory: new () => WasmMemory;
-  readonly Table: new () => FunctionTable;
-  readonly Module: new (bytes: Uint8Array) => object;
-  readonly Instance: new (module: object, imports: object) => { exports: { f: CFunction } };
-};
-
-/**
- * A minimal WebAssembly module that imports a JavaScript function and exports it again. A
- * WebAssembly function table rejects plain JavaScript functions, but accepts the exported one.
- */
-const functionAdapterModule = new WebAssembly.Module(
-  Uint8Array.from(
-    [
-      [0, 0x61, 0x73, 0x6d, 1, 0, 0, 0], // The magic number and version of a WebAssembly module.
-      [1, 6, 1, 0x60, 1, 0x7f, 1, 0x7f], // (type (func (param i32) (result i32)))
-      [2, 7, 1, 1, 0x65, 1, 0x66, 0, 0], // (import "e" "f" (func (type 0)))
-      [7, 5, 1, 1, 0x66, 0, 0], // (export "f" (func 0))
-    ].flat(),
-  ),
-);
-
 /** Sizes of Lua's structures and offsets of their fields, in bytes. */
 const structLayout = {
   value: { size: 16, type: 8 },
-  state: { top: 8, base: 12, global: 16 },
-  global: { allocator: 12 },
+  state: { top: 8, base: 12, global: 16, frame: 20, callDepth: 52 },
+  hook: { mask: 56, interval: 60, countdown: 64, function: 68 },
+  frame: { function: 4 },
+  global: { allocator: 12, usedBytes: 68 },
   string: { length: 12, bytes: 16 },
   table: { log2Nodes: 7, array: 12, nodes: 16, arrayLength: 28 },
   node: { size: 32, key: 16 },
@@ -106,92 +48,122 @@ const luaTypeTags = {
   userdata: 7,
 };
 const luaMultipleResults = -1;
-const wasmPageBytes = 65_536;
+const luaCountHookMask = 8;
+/** The watchdog is told after every so many Lua instructions. */
+const hookSteps = 1000;
 /**
  * Each value that is copied out of Lua counts this many bytes of overhead towards the size limit.
  */
 const valueOverheadBytes = 32;
 
 /**
- * Tracks the limits while a value is copied out of Lua. A table can refer to one string or table
- * many times, so its copy can be far larger than Lua's memory.
+ * The limits for copying values out of Lua. A table can refer to one string or table many times, so
+ * its copy can be far larger than Lua's memory.
  */
-interface CopyState {
-  bytesLeft: number;
+export interface CopyLimits {
+  readonly bytesMax: number;
   readonly depthMax: number;
-  /**
-   * The addresses of the tables that enclose the value being copied, which are used to detect
-   * cycles.
-   */
+  /** If true, a table that contains itself is copied again and again, down to `depthMax`. */
+  readonly followsCycles?: boolean;
+}
+
+interface CopyState {
+  readonly limits: CopyLimits;
+  copiedBytes: number;
+  /** The addresses of the tables that enclose the value being copied. */
   readonly parents: number[];
 }
 
-const createModule = createRequire(import.meta.url)(
-  'lua-wasm-bindings/dist/glue/glue-lua-5.1.5.js',
-) as () => LuaModule;
-
 export class LuaMachine {
-  private readonly module = createModule();
-  private readonly mainState = this.module._luaL_newstate();
-  private readonly functionTable = this.findExport(WebAssembly.Table);
+  private readonly build: LuaBuild;
+  private readonly watchdog: LuaWatchdog;
+  private readonly stringLimits: CopyLimits;
+  private readonly mainState: number;
   /**
    * Lua's allocator (`lua_Alloc`). The allocator is used directly, because the build exports
    * `malloc` but no `free`.
    */
-  private readonly reallocate = this.functionTable.get(
-    this.readUint32(
-      this.readUint32(this.mainState + structLayout.state.global) + structLayout.global.allocator,
-    ),
-  );
-  private heapView = Buffer.alloc(0);
+  private readonly reallocate: (...values: number[]) => number;
+  private readonly substring: CFunction;
   private readonly errorFunctionAddress: number;
   private readonly unpackFunctionAddress: number;
   private readonly tableFactoryAddress: number;
   private readonly jsonNullAddress: number;
 
-  constructor() {
-    const { module, mainState } = this;
-    limitMemoryGrowth(this.findExport(WebAssembly.Memory));
+  /** `stringBytesMax` limits the strings that `readString` and `readNumber` accept. */
+  constructor(stringBytesMax: number, watchdog: LuaWatchdog) {
+    this.build = new LuaBuild(watchdog);
+    this.watchdog = watchdog;
+    this.stringLimits = { bytesMax: stringBytesMax, depthMax: 0 };
+    const { api } = this.build;
+    const mainState = (this.mainState = api.luaL_newstate());
+    this.reallocate = this.build.getFunction(this.readGlobalField(structLayout.global.allocator));
     // The `io` and `os` libraries are not opened, so scripts cannot access files, processes or the
     // clock.
-    module._luaopen_base(mainState);
-    module._luaopen_table(mainState);
-    module._luaopen_string(mainState);
-    module._luaopen_math(mainState);
-    module._luaopen_debug(mainState);
-    module._lua_settop(mainState, 0);
+    api.luaopen_base(mainState);
+    api.luaopen_table(mainState);
+    api.luaopen_string(mainState);
+    api.luaopen_math(mainState);
+    api.luaopen_debug(mainState);
+    api.lua_settop(mainState, 0);
+    this.substring = this.getImplementation('string.sub');
     this.errorFunctionAddress = this.evaluateAndRetain('return error');
     this.unpackFunctionAddress = this.evaluateAndRetain('return unpack');
     this.tableFactoryAddress = this.evaluateAndRetain('return function() return {} end');
     this.jsonNullAddress = this.evaluateAndRetain(
       'cjson = { null = newproxy() } return cjson.null',
     );
+    this.installCountHook();
+  }
+
+  /** Does what `lua_sethook` does. Every coroutine inherits the hook. */
+  private installCountHook(): void {
+    const { build, mainState, watchdog } = this;
+    const { hook } = structLayout;
+    const pointer = build.addFunction('lua_Hook', () => {
+      watchdog.countSteps(hookSteps);
+    });
+    build.bytes[mainState + hook.mask] = luaCountHookMask;
+    this.writeUint32(mainState + hook.interval, hookSteps);
+    this.writeUint32(mainState + hook.countdown, hookSteps);
+    this.writeUint32(mainState + hook.function, pointer);
   }
 
   /** Runs trusted code, and returns the address of its result, which stays on the stack so that it is never collected. */
   evaluateAndRetain(code: string): number {
-    const { module, mainState } = this;
-    this.compileAndPush(mainState, code);
-    if (module._lua_pcall(mainState, 0, 1, 0) !== 0)
+    const { mainState } = this;
+    const { api } = this.build;
+    const address = this.allocateString(code);
+    const text = address + structLayout.string.bytes;
+    const emptyName = text + code.length;
+    const status = api.luaL_loadbuffer(mainState, text, code.length, emptyName);
+    this.free(address);
+    if (status !== 0 || api.lua_pcall(mainState, 0, 1, 0) !== 0)
       throw new Error(this.readString(mainState, -1));
     return this.readUint32(this.getStackSlotAddress(mainState, -1));
   }
 
+  /** Runs trusted code, and returns the address of its result, which something else keeps alive. */
+  private evaluate(code: string): number {
+    const address = this.evaluateAndRetain(code);
+    this.build.api.lua_settop(this.mainState, -2);
+    return address;
+  }
+
   /**
-   * Calls a function that `evaluateAndRetain` returned, without arguments, and returns its results.
-   * Throws LuaError if the call fails.
+   * Calls a function that `evaluateAndRetain` returned, and returns its results. If it throws, the
+   * machine must not be used again.
    */
-  call(address: number, depthMax: number): readonly LuaValue[] {
-    const { module, mainState } = this;
+  call(address: number, values: readonly LuaValue[], limits: CopyLimits): readonly LuaValue[] {
+    const { mainState } = this;
+    const { api } = this.build;
     const retainedCount = this.getStackSize(mainState);
-    try {
-      this.pushTaggedValue(mainState, luaTypeTags.function, address);
-      if (module._lua_pcall(mainState, 0, luaMultipleResults, 0) !== 0)
-        throw new LuaError(this.readString(mainState, -1));
-      return this.readStack(mainState, depthMax, retainedCount + 1);
-    } finally {
-      module._lua_settop(mainState, retainedCount);
-    }
+    this.pushTaggedValue(mainState, luaTypeTags.function, address);
+    if (api.lua_pcall(mainState, this.push(mainState, values), luaMultipleResults, 0) !== 0)
+      throw new LuaAbort(this.readString(mainState, -1));
+    const results = this.readStack(mainState, limits, retainedCount + 1);
+    api.lua_settop(mainState, retainedCount);
+    return results;
   }
 
   /**
@@ -203,8 +175,7 @@ export class LuaMachine {
     const table = name === undefined ? '' : `${library} = ${library} or {}`;
     // The build cannot create a C function, so this code gets a new C closure from `string.gmatch`.
     // `wrap` then replaces the closure's implementation.
-    this.evaluateAndRetain(`${table} ${path} = string.gmatch('', '')`);
-    this.module._lua_settop(this.mainState, -2);
+    this.evaluate(`${table} ${path} = string.gmatch('', '')`);
     this.wrap(path, body);
   }
 
@@ -213,28 +184,59 @@ export class LuaMachine {
    * added, so Lua's error messages stay the same.
    */
   wrap(path: string, body: (state: number, original: CFunction) => number): void {
-    const { module, functionTable } = this;
-    const field = this.evaluateAndRetain(`return ${path}`) + structLayout.closure.function;
-    module._lua_settop(this.mainState, -2);
-    const original = functionTable.get(this.readUint32(field));
-    const f: CFunction = (state) => {
+    const original = this.getImplementation(path);
+    const pointer = this.build.addFunction('lua_CFunction', (state) => {
+      this.watchdog.checkTime();
       try {
         return body(state, original);
       } catch (cause) {
         if (!(cause instanceof LuaError)) throw cause;
-        this.pushTaggedValue(state, luaTypeTags.function, this.errorFunctionAddress);
         // Error level 2 adds the line of the script that called the function.
-        this.push(state, [cause.message, 2]);
-        module._lua_call(state, 2, 0);
-        return 0;
+        return this.raise(state, cause.message, 2);
       }
-    };
-    const index = functionTable.grow(1);
-    functionTable.set(
-      index,
-      new WebAssembly.Instance(functionAdapterModule, { e: { f } }).exports.f,
-    );
-    module.HEAPU32[field >> 2] = index;
+    });
+    this.writeUint32(this.evaluate(`return ${path}`) + structLayout.closure.function, pointer);
+  }
+
+  /** Returns the current implementation of a global C function. */
+  getImplementation(path: string): CFunction {
+    const field = this.evaluate(`return ${path}`) + structLayout.closure.function;
+    return this.build.getFunction(this.readUint32(field));
+  }
+
+  /** Gives the C closure at one address the implementation of another. */
+  copyImplementation(source: number, target: number): void {
+    const field = structLayout.closure.function;
+    this.writeUint32(target + field, this.readUint32(source + field));
+  }
+
+  /** Raises an error like Lua's `error` function. Like `lua_error`, it never returns. */
+  raise(state: number, problem: LuaValue, level = 0): number {
+    this.pushTaggedValue(state, luaTypeTags.function, this.errorFunctionAddress);
+    return this.build.api.lua_call(state, this.push(state, [problem, level]), 0);
+  }
+
+  getUsedBytes(): number {
+    return this.readGlobalField(structLayout.global.usedBytes);
+  }
+
+  /** Returns the number of nested C calls and coroutines around the running function. */
+  getCallDepth(state: number): number {
+    return this.readUint32(state + structLayout.state.callDepth) & 0xff_ff;
+  }
+
+  /** Returns the address of the running function's closure. */
+  getRunningFunction(state: number): number {
+    const frame = this.readUint32(state + structLayout.state.frame);
+    return this.readUint32(this.readUint32(frame + structLayout.frame.function));
+  }
+
+  /** Returns the address of the table or function at a stack index, or 0 for any other value. */
+  readAddress(state: number, index: number): number {
+    if (index > this.getStackSize(state)) return 0;
+    const slot = this.getStackSlotAddress(state, index);
+    const type = this.readUint32(slot + structLayout.value.type);
+    return type === luaTypeTags.table || type === luaTypeTags.function ? this.readUint32(slot) : 0;
   }
 
   /** Returns the number of values on the stack. */
@@ -243,9 +245,9 @@ export class LuaMachine {
     return (this.readUint32(state + top) - this.readUint32(state + base)) / structLayout.value.size;
   }
 
-  /** Copies the values on the stack, without calling metamethods. Throws LuaError if they are too large. */
-  readStack(state: number, depthMax: number, first = 1): readonly LuaValue[] {
-    const copyState: CopyState = { bytesLeft: memoryBytesMax, depthMax, parents: [] };
+  /** Copies the values on the stack, without calling metamethods. Throws LuaAbort if they are too large. */
+  readStack(state: number, limits: CopyLimits, first = 1): readonly LuaValue[] {
+    const copyState: CopyState = { limits, copiedBytes: 0, parents: [] };
     const values: LuaValue[] = [];
     for (let index = first, last = this.getStackSize(state); index <= last; index++)
       values.push(this.copyValue(this.getStackSlotAddress(state, index), copyState));
@@ -257,7 +259,7 @@ export class LuaMachine {
     if (index > this.getStackSize(state)) return undefined;
     const slot = this.getStackSlotAddress(state, index);
     const isNumber = this.readUint32(slot + structLayout.value.type) === luaTypeTags.number;
-    return isNumber ? this.module.HEAPF64[slot >> 3] : toNumber(this.readString(state, index));
+    return isNumber ? this.build.doubles[slot >> 3] : toNumber(this.readString(state, index));
   }
 
   /** Returns the string at a stack index, or '' for any other value. */
@@ -265,12 +267,17 @@ export class LuaMachine {
     if (index > this.getStackSize(state)) return '';
     const slot = this.getStackSlotAddress(state, index);
     const isString = this.readUint32(slot + structLayout.value.type) === luaTypeTags.string;
-    return isString ? this.copyString(this.readUint32(slot)) : '';
+    if (!isString) return '';
+    return this.copyString(this.readUint32(slot), {
+      limits: this.stringLimits,
+      copiedBytes: 0,
+      parents: [],
+    });
   }
 
   replaceStackValue(state: number, index: number, value: string | number): void {
     this.push(state, [value]);
-    this.module._lua_replace(state, index);
+    this.build.api.lua_replace(state, index);
   }
 
   /**
@@ -278,7 +285,7 @@ export class LuaMachine {
    * because Lua guarantees a C function only 20 free stack slots.
    */
   push(state: number, values: readonly LuaValue[]): number {
-    const { module } = this;
+    const { api } = this.build;
     // Nested tables are filled iteratively, so that nesting needs no stack space. Each table is
     // already reachable from a pushed value when it is filled.
     const unfilledTables: [address: number, content: LuaTable][] = [];
@@ -288,9 +295,9 @@ export class LuaMachine {
       for (const [key, element] of content) {
         this.pushValue(state, key, unfilledTables);
         this.pushValue(state, element, unfilledTables);
-        module._lua_settable(state, -3);
+        api.lua_settable(state, -3);
       }
-      module._lua_settop(state, -2);
+      api.lua_settop(state, -2);
     }
     return values.length;
   }
@@ -299,9 +306,9 @@ export class LuaMachine {
   pushResults(state: number, values: readonly LuaValue[]): number {
     if (values.length <= 16) return this.push(state, values);
     // Lua's `unpack` grows the stack, for which the build exports no function.
-    this.module._lua_settop(state, 0);
+    this.build.api.lua_settop(state, 0);
     this.pushTaggedValue(state, luaTypeTags.function, this.unpackFunctionAddress);
-    this.module._lua_call(
+    this.build.api.lua_call(
       state,
       this.push(state, [toLuaArray(values), 1, values.length]),
       luaMultipleResults,
@@ -312,77 +319,81 @@ export class LuaMachine {
   private pushValue(state: number, value: LuaValue, unfilledTables: [number, LuaTable][]): void {
     if (typeof value === 'string') this.pushString(state, value);
     else if (typeof value === 'number')
-      this.module.HEAPF64[this.pushTaggedValue(state, luaTypeTags.number, 0) >> 3] = value;
+      this.build.doubles[this.pushTaggedValue(state, luaTypeTags.number, 0) >> 3] = value;
     else if (typeof value === 'boolean')
       this.pushTaggedValue(state, luaTypeTags.boolean, Number(value));
     else if (value === null)
       this.pushTaggedValue(state, luaTypeTags.userdata, this.jsonNullAddress);
     else if (isTable(value)) {
       this.pushTaggedValue(state, luaTypeTags.function, this.tableFactoryAddress);
-      this.module._lua_call(state, 0, 1);
+      this.build.api.lua_call(state, 0, 1);
       unfilledTables.push([this.readUint32(this.getStackSlotAddress(state, -1)), value]);
     } else this.pushTaggedValue(state, luaTypeTags.nil, 0);
   }
 
   /** Pushes a raw value with the given type tag, and returns the address of its stack slot. */
   private pushTaggedValue(state: number, type: number, word: number): number {
-    const { HEAPU32 } = this.module;
     const slot = this.readUint32(state + structLayout.state.top);
-    HEAPU32[slot >> 2] = word;
-    HEAPU32[(slot + structLayout.value.type) >> 2] = type;
-    HEAPU32[(state + structLayout.state.top) >> 2] = slot + structLayout.value.size;
+    this.writeUint32(slot, word);
+    this.writeUint32(slot + structLayout.value.type, type);
+    this.writeUint32(state + structLayout.state.top, slot + structLayout.value.size);
     return slot;
   }
 
   private pushString(state: number, text: string): void {
+    const { api } = this.build;
+    const address = this.allocateString(text);
     if (text.includes('\0')) {
-      // `lua_pushstring` stops at a zero byte, so such a string is loaded as a Lua string literal
-      // instead.
-      this.compileAndPush(state, `return '${text.replace(/['\\\n\r]/g, escapeCharacter)}'`);
-      this.module._lua_call(state, 0, 1);
-    } else
-      this.withCString(text, (address) => {
-        this.module._lua_pushstring(state, address);
-      });
+      // `lua_pushstring` stops at a zero byte. Instead, `string.sub` copies the temporary string, in
+      // a stack frame that begins with it.
+      const base = state + structLayout.state.base;
+      const frameBytes = this.getStackSize(state) * structLayout.value.size;
+      this.writeUint32(base, this.pushTaggedValue(state, luaTypeTags.string, address));
+      this.push(state, [1]);
+      this.substring(state);
+      api.lua_replace(state, 1);
+      api.lua_settop(state, 1);
+      this.writeUint32(base, this.readUint32(base) - frameBytes);
+    } else api.lua_pushstring(state, address + structLayout.string.bytes);
+    this.free(address);
   }
 
-  /** Compiles code, and pushes it as a function. */
-  private compileAndPush(state: number, code: string): void {
-    this.withCString(code, (address) => {
-      const emptyName = address + code.length;
-      if (this.module._luaL_loadbuffer(state, address, code.length, emptyName) !== 0)
-        throw new LuaError(this.readString(state, -1));
-    });
+  /**
+   * Allocates a temporary string in Lua's layout, and returns its address. Its header has no color,
+   * so the garbage collector ignores it.
+   */
+  private allocateString(text: string): number {
+    const { string } = structLayout;
+    const address = this.reallocate(0, 0, 0, string.bytes + text.length + 1);
+    if (address === 0) throw new LuaAbort('not enough memory');
+    for (let at = 0; at < string.length; at += 4) this.writeUint32(address + at, 0);
+    this.writeUint32(address + string.length, text.length);
+    const { bytes } = this.build;
+    const start = address + string.bytes;
+    // For a short string, a loop is faster than the call into Node.js.
+    if (text.length > 32) bytes.write(text, start, 'latin1');
+    else for (let at = 0; at < text.length; at++) bytes[start + at] = text.charCodeAt(at);
+    bytes[start + text.length] = 0;
+    return address;
   }
 
-  private withCString(text: string, use: (address: number) => void): void {
-    const address = this.reallocate(0, 0, 0, text.length + 1);
-    if (address === 0) throw new LuaError('not enough memory');
-    try {
-      const bytes = this.getHeapView();
-      bytes[address + bytes.write(text, address, 'latin1')] = 0;
-      use(address);
-    } finally {
-      this.reallocate(0, address, text.length + 1, 0);
-    }
+  private free(address: number): void {
+    this.reallocate(0, address, 0, 0);
   }
 
   private copyValue(slot: number, copyState: CopyState): LuaValue {
-    const [type, word] = [this.readUint32(slot + structLayout.value.type), this.readUint32(slot)];
-    copyState.bytesLeft -=
-      type === luaTypeTags.string ? this.readUint32(word + structLayout.string.length) : 0;
-    copyState.bytesLeft -= valueOverheadBytes;
-    if (copyState.bytesLeft < 0)
-      throw new LuaError(`a value is over the limit of ${memoryBytesMax} bytes`);
+    const type = this.readUint32(slot + structLayout.value.type);
+    const word = this.readUint32(slot);
+    countCopiedBytes(copyState, valueOverheadBytes);
     switch (type) {
       case luaTypeTags.nil:
         return undefined;
       case luaTypeTags.boolean:
         return word !== 0;
       case luaTypeTags.number:
-        return this.module.HEAPF64[slot >> 3];
+        return this.build.doubles[slot >> 3];
       case luaTypeTags.string:
-        return this.copyString(word);
+        return this.copyString(word, copyState);
       case luaTypeTags.table:
         return this.copyTable(word, copyState);
       case luaTypeTags.userdata:
@@ -392,13 +403,11 @@ export class LuaMachine {
     }
   }
 
-  private copyString(address: number): string {
+  private copyString(address: number, copyState: CopyState): string {
     const start = address + structLayout.string.bytes;
-    return this.getHeapView().toString(
-      'latin1',
-      start,
-      start + this.readUint32(address + structLayout.string.length),
-    );
+    const length = this.readUint32(address + structLayout.string.length);
+    countCopiedBytes(copyState, length);
+    return this.build.bytes.toString('latin1', start, start + length);
   }
 
   /**
@@ -406,8 +415,11 @@ export class LuaMachine {
    * part.
    */
   private copyTable(address: number, copyState: CopyState): LuaValue {
-    const { parents, depthMax } = copyState;
-    if (parents.length >= depthMax || parents.includes(address)) return { type: 'table' };
+    const { parents, limits } = copyState;
+    const endsCycle = limits.followsCycles !== true && parents.includes(address);
+    if (endsCycle || parents.length >= limits.depthMax) return { type: 'table' };
+    // A table may have many empty slots, which take time but count nothing towards the size limit.
+    this.watchdog.checkTime();
     parents.push(address);
     const table = new Map<LuaValue, LuaValue>();
     const isSet = (slot: number): boolean =>
@@ -423,7 +435,7 @@ export class LuaMachine {
     }
     const nodes = this.readUint32(address + structLayout.table.nodes);
     for (
-      let at = 0, end = 2 ** (this.getHeapView()[address + structLayout.table.log2Nodes] ?? 0);
+      let at = 0, end = 2 ** (this.build.bytes[address + structLayout.table.log2Nodes] ?? 0);
       at < end;
       at++
     ) {
@@ -448,37 +460,21 @@ export class LuaMachine {
     return this.readUint32(state + base) + (index - 1) * structLayout.value.size;
   }
 
+  private readGlobalField(offset: number): number {
+    return this.readUint32(this.readUint32(this.mainState + structLayout.state.global) + offset);
+  }
+
   private readUint32(address: number): number {
-    return this.module.HEAPU32[address >> 2] ?? 0;
+    return this.build.words[address >> 2] ?? 0;
   }
 
-  /**
-   * Returns a view of Lua's memory. The view is recreated when needed, because growing the memory
-   * detaches it.
-   */
-  private getHeapView(): Buffer {
-    if (this.heapView.length === 0)
-      this.heapView = Buffer.from(this.module.HEAPU8.buffer as ArrayBuffer);
-    return this.heapView;
-  }
-
-  /** Finds an export of the build by its class, because the build has minified the export names. */
-  private findExport<T>(kind: new () => T): T {
-    const found = Object.values(this.module.asm).find((part): part is T => part instanceof kind);
-    if (found === undefined) throw new Error(`the build of Lua exports no ${kind.name}`);
-    return found;
+  private writeUint32(address: number, value: number): void {
+    this.build.words[address >> 2] = value;
   }
 }
 
-function escapeCharacter(character: string): string {
-  return character === '\r' ? '\\r' : `\\${character}`;
-}
-
-/** Caps the growth of Lua's memory. Beyond the limit, a script fails with "not enough memory". */
-function limitMemoryGrowth(memory: WasmMemory): void {
-  const grow = memory.grow.bind(memory);
-  memory.grow = (pages) => {
-    if (memory.buffer.byteLength + pages * wasmPageBytes <= memoryBytesMax) return grow(pages);
-    throw new RangeError(`the memory of scripts is over its limit of ${memoryBytesMax} bytes`);
-  };
+function countCopiedBytes(copyState: CopyState, bytes: number): void {
+  copyState.copiedBytes += bytes;
+  if (copyState.copiedBytes > copyState.limits.bytesMax)
+    throw new LuaAbort(`a value is over the limit of ${copyState.limits.bytesMax} bytes`);
 }

@@ -21,9 +21,14 @@ export class LuaError extends Error {
 }
 
 /**
- * The memory limit of the interpreter, which all scripts of a node share. The same limit applies to
- * each value that is copied out of Lua.
+ * Ends a script at once. The script cannot catch it, because it unwinds the interpreter without
+ * Lua's knowledge.
  */
+export class LuaAbort extends Error {
+  override readonly name = 'LuaAbort';
+}
+
+/** The memory limit of an interpreter. It also applies to each value that is copied out of Lua. */
 export const memoryBytesMax = 64 * 2 ** 20;
 
 /** The number of values that the Lua stack of a C function can hold (`LUAI_MAXCSTACK`). */

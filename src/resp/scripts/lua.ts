@@ -1,193 +1,256 @@
 /**
- * Runs Lua scripts in a worker thread. The number of Lua instructions is limited, but a single
- * pattern match may never finish. On the main thread, such a script would block Raft heartbeats, so
- * the node would lose its leaderships. The client's retry would then block the next leader too.
+ * Runs Lua scripts. A script starts on the main thread, where a `redis.call` costs no thread switch.
+ * It may run there only in short slices, because it would otherwise block Raft's heartbeats.
  *
- * A runaway script can be stopped only by terminating the thread, which also aborts the other
- * scripts in flight. Each of those is replayed in a new thread: it restarts from the beginning and
- * receives the recorded replies to its earlier calls, so that no command executes twice (D65).
+ * A script that computes for longer, handles large values or must wait where Lua cannot yield is
+ * aborted, and replayed in a worker thread. It restarts from the beginning and receives the
+ * recorded replies to its earlier calls, so that no command executes twice (D65). An abort ruins
+ * the interpreter, so the scripts that are suspended in it are replayed too.
  */
+import { once } from 'node:events';
 import { isDeepStrictEqual } from 'node:util';
 import { Worker } from 'node:worker_threads';
+import { LRUCache } from 'lru-cache';
 import { MiB } from '../../bytes.js';
 import { invalid, KvError } from '../../errors.js';
-import { systemClock, type Cancel } from '../../observe/clock.js';
-import type {
-  LuaAnswer,
-  LuaCrash,
-  LuaHostCall,
-  LuaRequest,
-  LuaResult,
-  LuaScript,
-} from './lua-thread.js';
-import { isTable, type LuaValue } from './lua-values.js';
+import { systemClock } from '../../observe/clock.js';
+import {
+  LuaInterpreter,
+  LuaRun,
+  scriptTimeoutMs,
+  stopwatch,
+  suspended,
+  timeoutReason,
+  type LuaResult,
+  type LuaScript,
+} from './lua-interpreter.js';
+import type { ThreadMessage, ThreadReply, ThreadRequest } from './lua-thread.js';
+import { isTable, LuaAbort, type LuaValue } from './lua-values.js';
 
-/**
- * The time limit of one script. A limit is needed because a running script delays all other jobs on
- * its slot. Time spent queued behind other scripts does not count.
- */
-const scriptTimeoutMs = 5000;
-/** A script is not replayed if its recorded calls and replies exceed this size. */
+/** After scripts have run for this long, they let the event loop turn at the next opportunity. */
+const turnMs = 5;
+/** A script that offers no such opportunity for this long moves to the worker thread. */
+const sliceMsMax = 50;
+/** A script moves to the worker thread once its recorded calls and replies exceed this size. */
 const recordedBytesMax = 8 * MiB;
-const replaysMax = 3;
+const mainThreadOptions = { copiedBytesMax: 4 * MiB, libraryBytesMax: MiB / 4, isShared: true };
 
 /**
- * The outcome of a request that was lost because another script caused the thread to be terminated.
+ * Handles a script's call into the node, such as `redis.call`. An exception or a rejection stops
+ * the script.
  */
-const lostOutcome = { kind: 'lost' } as const;
+export type HostCallHandler = (
+  name: string,
+  values: readonly LuaValue[],
+) => LuaValue | Promise<LuaValue>;
 
 /**
- * The outcome of a request to the Lua thread. `tookMs` excludes the time spent waiting for earlier
- * requests.
+ * The sources of scripts that were aborted on the main thread. They start in the worker thread for
+ * a short time only, because the cause may have been a pause of the whole process.
  */
-type RequestOutcome = (LuaAnswer & { readonly tookMs: number }) | typeof lostOutcome;
+const recentlyAborted = new LRUCache<string, true>({
+  ttl: 2000,
+  maxSize: 8 * MiB,
+  sizeCalculation: (_, source) => source.length + 100,
+});
 
-/**
- * Creates the error for a script that was stopped before it finished. None of the script's writes
- * are applied.
- */
+/** Returns the syntax error of the code, if it has one. Rejects with KvError. */
+export async function compileLua(source: string): Promise<string | undefined> {
+  const script = { source, keys: [], args: [], seed: 0, isSyntaxCheck: true };
+  const result = await runLua(script, () => undefined);
+  return result.kind === 'error' ? result.text : undefined;
+}
+
+/** Runs code that `compileLua` has accepted. Rejects with KvError if the script has to be stopped. */
+export async function runLua(script: LuaScript, host: HostCallHandler): Promise<LuaResult> {
+  const calls = new RecordedCalls(host);
+  const attempt = new MainThreadAttempt(script, calls);
+  const result = recentlyAborted.has(script.source) ? undefined : await attempt.run();
+  if (result !== undefined) return result;
+  try {
+    return await runInWorker({ script, timeLeftMs: scriptTimeoutMs - attempt.spentMs }, calls);
+  } finally {
+    if (attempt.wasAborted) recentlyAborted.set(script.source, true);
+  }
+}
+
 function scriptStoppedError(reason: string): KvError {
   return invalid(`the script was stopped, and has changed nothing: ${reason}`);
 }
 
-function scriptInterruptedError(): KvError {
-  return new KvError('the script was interrupted to stop another one, and has changed nothing', {
-    code: 'KV_OVERLOADED',
-    outcome: 'notApplied',
+let sharedInterpreter: LuaInterpreter | undefined;
+/** The time for which scripts have run since the event loop last turned. */
+let busyMs = 0;
+let nextTurn: Promise<void> | undefined;
+
+function addBusyTime(ms: number): void {
+  busyMs += ms;
+  nextTurn ??= new Promise((resolve) => {
+    systemClock.atEndOfTick(() => {
+      [busyMs, nextTurn] = [0, undefined];
+      resolve();
+    });
   });
 }
 
-class LuaThread {
-  isTerminated = false;
-  private readonly worker = new Worker(new URL('./lua-thread.js', import.meta.url));
-  /**
-   * The callbacks of the requests in flight. The thread answers in order, so it is working on the
-   * first request.
-   */
-  private readonly pendingResolvers: ((outcome: RequestOutcome) => void)[] = [];
-  private requestStartedMs = 0;
-  private cancelTimeout: Cancel | undefined;
+function getSharedInterpreter(): LuaInterpreter {
+  if (sharedInterpreter?.isUsable === true) return sharedInterpreter;
+  const startMs = stopwatch.monotonicMs();
+  sharedInterpreter = new LuaInterpreter(mainThreadOptions);
+  addBusyTime(stopwatch.monotonicMs() - startMs);
+  return sharedInterpreter;
+}
 
-  constructor() {
-    this.worker.on('message', (answer: LuaAnswer | LuaCrash) => {
-      if (answer.kind === 'crashed') this.terminate(answer.reason);
-      else {
-        this.resolveOldestRequest(answer);
-        this.restartTimeout();
+const isTurnOver = (): boolean => busyMs > turnMs;
+
+class MainThreadAttempt {
+  /** The time spent in the script and its calls, without the waits for other scripts. */
+  spentMs = 0;
+  wasAborted = false;
+  private readonly luaRun: LuaRun;
+  private readonly calls: RecordedCalls;
+  private sliceStartMs = 0;
+  /** The reply to the latest call. */
+  private reply: LuaValue | Promise<LuaValue>;
+
+  constructor(script: LuaScript, calls: RecordedCalls) {
+    this.calls = calls;
+    this.luaRun = new LuaRun(script, (name, values, canSuspend) =>
+      this.handleCall(name, values, canSuspend),
+    );
+  }
+
+  /** Resolves to undefined if the script must be replayed in the worker thread. */
+  async run(): Promise<LuaResult | undefined> {
+    const { luaRun } = this;
+    // The interpreter is not reentrant, so a script never starts on the stack of another one's call.
+    await Promise.resolve();
+    while (isTurnOver()) await nextTurn;
+    const interpreter = getSharedInterpreter();
+    let outcome = this.runSlice(() => interpreter.start(luaRun));
+    try {
+      while (outcome === suspended) {
+        const reply = await this.waitForReply();
+        while (isTurnOver()) await nextTurn;
+        if (!interpreter.isUsable) return undefined;
+        outcome = this.runSlice(() => interpreter.resume(luaRun, reply));
       }
-    });
-    this.worker.on('error', (error) => {
-      this.terminate(error.message);
-    });
-    // This no-op request absorbs the thread's startup time, so that the time does not count against
-    // the first script.
-    void this.send({ kind: 'forget', run: 0 });
-  }
-
-  send(request: LuaRequest): Promise<RequestOutcome> {
-    if (this.isTerminated) return Promise.resolve(lostOutcome);
-    return new Promise((resolve) => {
-      this.pendingResolvers.push(resolve);
-      if (this.pendingResolvers.length === 1) this.restartTimeout();
-      this.worker.postMessage(request);
-    });
-  }
-
-  private resolveOldestRequest(answer: LuaAnswer): void {
-    this.pendingResolvers.shift()?.({
-      ...answer,
-      tookMs: systemClock.monotonicMs() - this.requestStartedMs,
-    });
-  }
-
-  private terminate(reason: string): void {
-    this.isTerminated = true;
-    this.resolveOldestRequest({ kind: 'stopped', reason });
-    for (const resolve of this.pendingResolvers.splice(0)) resolve(lostOutcome);
-    this.restartTimeout();
-    void this.worker.terminate();
-  }
-
-  /**
-   * Restarts the timeout for the next answer. If no request is pending, the worker is unreferenced
-   * so that it does not keep the process alive.
-   */
-  private restartTimeout(): void {
-    this.cancelTimeout?.();
-    this.cancelTimeout = undefined;
-    const [next] = this.pendingResolvers;
-    if (next === undefined) {
-      this.worker.unref();
-      return;
+    } catch (cause) {
+      if (interpreter.isUsable) interpreter.forget(luaRun);
+      throw cause;
     }
-    this.worker.ref();
-    this.requestStartedMs = systemClock.monotonicMs();
-    this.cancelTimeout = systemClock.after(scriptTimeoutMs, () => {
-      // The check waits until the end of the tick, because the answer may already be queued if the
-      // main thread was the one that stalled.
-      systemClock.atEndOfTick(() => {
-        if (this.pendingResolvers[0] === next)
-          this.terminate(`no answer within ${scriptTimeoutMs} ms`);
-      });
-    });
+    // The replay must not overtake a command that is still executing.
+    if (outcome === undefined) await this.waitForReply();
+    return outcome;
+  }
+
+  private runSlice<T>(execute: () => T): T | undefined {
+    this.sliceStartMs = stopwatch.monotonicMs();
+    this.luaRun.deadlineMs = this.sliceStartMs + sliceMsMax;
+    try {
+      return execute();
+    } catch {
+      // If the cause is not a limit of the main thread, it occurs again in the worker thread, which
+      // reports it.
+      this.wasAborted = true;
+      recentlyAborted.set(this.luaRun.script.source, true);
+      return undefined;
+    } finally {
+      const tookMs = stopwatch.monotonicMs() - this.sliceStartMs;
+      this.spentMs += tookMs;
+      addBusyTime(tookMs);
+    }
+  }
+
+  private async waitForReply(): Promise<LuaValue> {
+    const startMs = stopwatch.monotonicMs();
+    const reply = await this.reply;
+    this.spentMs += stopwatch.monotonicMs() - startMs;
+    if (this.spentMs > scriptTimeoutMs) throw scriptStoppedError(timeoutReason);
+    return reply;
+  }
+
+  private handleCall(
+    name: string,
+    values: readonly LuaValue[],
+    canSuspend: boolean,
+  ): LuaValue | typeof suspended {
+    if (this.calls.isFull) throw new LuaAbort('too much to record');
+    const reply = this.calls.executeAndRecord(name, values);
+    this.reply = reply;
+    if (reply instanceof Promise) {
+      if (canSuspend) return suspended;
+      throw new LuaAbort('the script cannot wait here');
+    }
+    return canSuspend && stopwatch.monotonicMs() - this.sliceStartMs > turnMs ? suspended : reply;
   }
 }
 
-let currentThread: LuaThread | undefined;
-let lastRunId = 0;
+/** The worker thread, and the counter with which the main thread wakes it. */
+let thread: { readonly worker: Worker; readonly replyCount: Int32Array } | undefined;
+/** Settles when the worker thread has finished all scripts that are queued for it. */
+let workerQueue: Promise<unknown> = Promise.resolve();
 
-/**
- * Calls `attempt` with the current Lua thread, and retries with a new thread if the old one was
- * terminated meanwhile.
- */
-async function runWithThreadRetry(
-  attempt: (thread: LuaThread, run: number) => Promise<RequestOutcome>,
-): Promise<LuaResult> {
-  for (let replays = 0; replays <= replaysMax; replays++) {
-    if (currentThread === undefined || currentThread.isTerminated) currentThread = new LuaThread();
-    const outcome = await attempt(currentThread, ++lastRunId);
-    if (outcome.kind === 'stopped') throw scriptStoppedError(outcome.reason);
-    if (outcome.kind === 'value' || outcome.kind === 'error') return outcome;
-  }
-  throw scriptInterruptedError();
-}
-
-/** Returns the syntax error of the code, if it has one. Rejects with KvError. */
-export async function compileLua(source: string): Promise<string | undefined> {
-  const result = await runWithThreadRetry((thread, run) =>
-    thread.send({ kind: 'compile', run, source }),
+function runInWorker(request: ThreadRequest, calls: RecordedCalls): Promise<LuaResult> {
+  const result = workerQueue.then(() => serveWorker(request, calls));
+  workerQueue = result.then(
+    () => undefined,
+    () => undefined,
   );
-  return result.kind === 'value' && typeof result.value === 'string' ? result.value : undefined;
+  return result;
 }
 
-/** Handles a script's call into the node, such as `redis.call`. A rejection stops the script. */
-export type HostCallHandler = (name: string, values: readonly LuaValue[]) => Promise<LuaValue>;
+function startThread(): NonNullable<typeof thread> {
+  const replyCount = new Int32Array(new SharedArrayBuffer(4));
+  const worker = new Worker(new URL('./lua-thread.js', import.meta.url), {
+    workerData: replyCount,
+  });
+  return { worker, replyCount };
+}
 
-/** Runs code that `compileLua` has accepted. Rejects with KvError if the script has to be stopped. */
-export function runLua(script: LuaScript, host: HostCallHandler): Promise<LuaResult> {
-  const calls = new RecordedCalls(host);
-  return runWithThreadRetry(async (thread, run) => {
-    calls.rewind();
-    let outcome = await thread.send({ kind: 'start', run, script });
-    let spentMs = 0;
-    while (outcome.kind === 'question') {
-      const calledMs = systemClock.monotonicMs();
-      let reply: LuaValue;
+/** Runs a script in the idle worker thread, and answers its calls. */
+async function serveWorker(request: ThreadRequest, calls: RecordedCalls): Promise<LuaResult> {
+  const { worker, replyCount } = (thread ??= startThread());
+  const receive = (): Promise<ThreadMessage> =>
+    once(worker, 'message').then(
+      ([message]) => message as ThreadMessage,
+      (error: Error) => {
+        thread = undefined;
+        return { kind: 'stopped', reason: error.message };
+      },
+    );
+  const answer = (reply: ThreadReply): Promise<ThreadMessage> => {
+    worker.postMessage(reply);
+    Atomics.add(replyCount, 0, 1);
+    Atomics.notify(replyCount, 0);
+    return receive();
+  };
+  worker.ref();
+  try {
+    worker.postMessage(request);
+    let message = await receive();
+    while (message.kind === 'call') {
       try {
-        spentMs += outcome.tookMs;
-        if (spentMs > scriptTimeoutMs)
-          throw scriptStoppedError(`it took over ${scriptTimeoutMs} ms`);
-        reply = await calls.replayOrExecuteCall(outcome);
+        const value = await calls.replayOrExecute(message.name, message.values);
+        message = await answer({ kind: 'reply', value });
       } catch (cause) {
-        await thread.send({ kind: 'forget', run });
+        await answer({ kind: 'abort' });
         throw cause;
       }
-      spentMs += systemClock.monotonicMs() - calledMs;
-      outcome = await thread.send({ kind: 'resume', run, reply });
     }
-    if (outcome.kind === 'value' || outcome.kind === 'error') calls.checkAllReplayed();
-    return outcome;
-  });
+    if (message.kind === 'stopped') throw scriptStoppedError(message.reason);
+    calls.checkAllReplayed();
+    return message;
+  } finally {
+    // An idle thread must not keep the process alive.
+    worker.unref();
+  }
+}
+
+interface RecordedCall {
+  readonly name: string;
+  readonly values: readonly LuaValue[];
+  readonly reply: LuaValue;
 }
 
 /**
@@ -197,36 +260,51 @@ export function runLua(script: LuaScript, host: HostCallHandler): Promise<LuaRes
  */
 class RecordedCalls {
   private readonly host: HostCallHandler;
-  private readonly calls: { readonly call: readonly LuaValue[]; readonly reply: LuaValue }[] = [];
+  private readonly calls: RecordedCall[] = [];
   private recordedBytes = 0;
-  private nextCallIndex = 0;
+  private replayedCount = 0;
 
   constructor(host: HostCallHandler) {
     this.host = host;
   }
 
-  rewind(): void {
-    if (this.recordedBytes > recordedBytesMax) throw scriptInterruptedError();
-    this.nextCallIndex = 0;
+  get isFull(): boolean {
+    return this.recordedBytes > recordedBytesMax;
   }
 
-  async replayOrExecuteCall({ name, values }: LuaHostCall): Promise<LuaValue> {
-    const call = [name, ...values];
-    const recorded = this.calls[this.nextCallIndex++];
-    if (recorded !== undefined) {
-      if (!isDeepStrictEqual(call, recorded.call)) throw scriptInterruptedError();
-      return recorded.reply;
+  /** Returns an exception of the host as a rejection, because it must not unwind through Lua. */
+  executeAndRecord(name: string, values: readonly LuaValue[]): LuaValue | Promise<LuaValue> {
+    const record = (reply: LuaValue): LuaValue => {
+      this.calls.push({ name, values, reply });
+      this.recordedBytes += estimateValueBytes(values) + estimateValueBytes([reply]);
+      return reply;
+    };
+    try {
+      const reply = this.host(name, values);
+      return reply instanceof Promise ? reply.then(record) : record(reply);
+    } catch (cause) {
+      return Promise.reject(cause instanceof Error ? cause : new Error(String(cause)));
     }
-    const reply = await this.host(name, values);
-    if (this.recordedBytes <= recordedBytesMax)
-      this.recordedBytes += estimateValueBytes(call) + estimateValueBytes([reply]);
-    if (this.recordedBytes <= recordedBytesMax) this.calls.push({ call, reply });
-    return reply;
+  }
+
+  replayOrExecute(name: string, values: readonly LuaValue[]): LuaValue | Promise<LuaValue> {
+    const recorded = this.calls[this.replayedCount++];
+    if (recorded === undefined) return this.host(name, values);
+    if (name !== recorded.name || !isDeepStrictEqual(values, recorded.values))
+      throw replayDivergedError();
+    return recorded.reply;
   }
 
   checkAllReplayed(): void {
-    if (this.nextCallIndex < this.calls.length) throw scriptInterruptedError();
+    if (this.replayedCount < this.calls.length) throw replayDivergedError();
   }
+}
+
+function replayDivergedError(): KvError {
+  return new KvError('the script made other calls when it was restarted, and has changed nothing', {
+    code: 'KV_OVERLOADED',
+    outcome: 'notApplied',
+  });
 }
 
 /** Estimates the memory that values take. */

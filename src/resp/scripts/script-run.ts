@@ -31,7 +31,7 @@ export async function runScript(execution: ScriptExecution): Promise<Reply> {
       args: args.map(toLatin1String),
       seed: keyspace.random(),
     },
-    async (name, values) => host.handleCall(name, values),
+    (name, values) => host.handleCall(name, values),
   );
   if (result.kind === 'value') return luaToReply(result.value, host.version);
   const line = result.line > 0 ? `:${result.line}` : '';

@@ -21,6 +21,9 @@ function runAround(source: string, meanwhile: () => Promise<unknown>): Promise<L
   });
 }
 
+/** A script that begins with this moves to the worker thread, because of the large argument. */
+const inWorker = 'redis.sha1hex(("x"):rep(2^10):rep(2^9)) ';
+
 describe('a Lua script that shares the interpreter with other users', () => {
   /** This script uses all the global state that another script could try to modify. */
   const observer = `
@@ -28,6 +31,7 @@ describe('a Lua script that shares the interpreter with other users', () => {
     return table.concat({
       first, math.random(1e9), math.max(1, 5), ("a"):upper(), cjson.encode({{1 / 3}}), KEYS[1], bit.band(3, 1),
       tostring(pcall(function() return left end)), tostring(string.left), loadstring("return KEYS[1]")(),
+      tostring(string[1]), tostring(rawget(getfenv(pcall), "left")),
     }, " ")`;
 
   for (const change of [
@@ -37,50 +41,101 @@ describe('a Lua script that shares the interpreter with other users', () => {
     'local _, f = xpcall(function() error("rawset(math, \'max\', math.min)", 0) end, loadstring) f()',
     'rawset(_G, "left", 1) rawset(string, "left", 1) rawset(bit, "band", bit.bor) KEYS[1] = "other"',
     'getmetatable("").__index.upper = string.lower',
+    'table.insert(string, "left") table.insert(_G, "left")',
+    'rawset(getfenv(0), "left", 1)',
+    'rawset(getfenv(pcall), "left", 1)',
+    'rawset(getmetatable("").__index, "upper", string.lower)',
+    'setfenv(0, {KEYS = {"other"}})',
+    'setfenv(pcall, {left = 1})',
+    'KEYS[1] = "other"',
     'math.randomseed(7) math.random()',
     'cjson.encode_number_precision(2) cjson.encode_max_depth(1)',
     'error(setmetatable({}, {__tostring = error, __index = error}))',
   ])
     it(`is not affected by another script that runs: ${change} (D64)`, async () => {
       const alone = await runAround(observer, () => Promise.resolve());
-      expect(alone).to.match(/^\d+ \d+ 5 A \[\[0.33333333333333]] key 1 false nil key$/);
+      expect(alone).to.match(/^\d+ \d+ 5 A \[\[0.33333333333333]] key 1 false nil key nil nil$/);
       expect(await runAround(observer, () => run(change)), 'meanwhile').to.equal(alone);
       expect(await runAround(observer, () => Promise.resolve()), 'afterwards').to.equal(alone);
+      expect(await runAround(inWorker + observer, () => Promise.resolve()), 'worker').to.equal(
+        alone,
+      );
     });
 
   it("starts with the garbage collector running and the previous script's memory freed (D64)", async () => {
     const hog = `collectgarbage("stop") collectgarbage("setpause", 1e6)
-      local t, text = {}, string.rep("x", 2 ^ 20) for at = 1, 100 do t[at] = text .. at end`;
-    const churn = `redis.call("a") redis.call("b")
-      local text = string.rep("y", 2 ^ 21) for at = 1, 50 do local _ = text .. at end return 1`;
-    let hogged: LuaValue;
-    expect(await runAround(churn, async () => (hogged = await run(hog)))).to.equal(1);
-    expect(hogged).to.equal('ERR not enough memory');
+      local t, text = {}, ("x"):rep(2^10):rep(2^10) for at = 1, 40 do t[at] = text .. at end return #t`;
+    const churn = `local text = ("y"):rep(2^10):rep(2^11) for at = 1, 50 do local _ = text .. at end return 1`;
+    expect(await run(hog)).to.equal(40);
+    expect(await run(hog)).to.equal(40);
+    expect(await run(churn)).to.equal(1);
   });
 
-  describe('whose worker thread is crashed by another script', () => {
-    /** Crashes the worker thread with a pattern that overflows the interpreter's stack. */
+  it('has its own keys while the same script runs with others', async () => {
+    const source = 'redis.call("a") return KEYS[1]';
+    const results = await Promise.all(
+      ['a', 'b'].map((key) =>
+        runLua({ source, keys: [key], args: [], seed: 0 }, () => Promise.resolve(1)),
+      ),
+    );
+    expect(results).to.deep.equal(['a', 'b'].map((value) => ({ kind: 'value', value })));
+  });
+
+  it('lets the event loop turn while many short scripts run', async () => {
+    let [finished, finishedAtTurn] = [0, 0];
+    setImmediate(() => (finishedAtTurn = finished));
+    for (; finished < 100; finished++) await run('for _ = 1, 1e5 do end');
+    expect(finishedAtTurn).to.be.within(1, 99);
+  });
+
+  for (const source of [
+    'return pcall(redis.call, "a")',
+    'return pcall(function() redis.call("a") end)',
+    `${inWorker} return pcall(redis.call, "a")`,
+  ])
+    it(`cannot catch a failure of the node: ${source}`, async () => {
+      const failure = new Error('the disk has failed');
+      const outcome = await run(source, () => {
+        throw failure;
+      }).catch((error: unknown) => error);
+      expect(outcome).to.equal(failure);
+    });
+
+  describe('that is replayed in the worker thread', () => {
+    let crashCount = 0;
+
+    /** Ruins the interpreter with a pattern that overflows its stack. */
     async function crash(): Promise<void> {
-      const script = 'return string.rep("a", 1e6):find(string.rep("a?", 1e6))';
+      // Each script is new, so that it starts on the main thread.
+      const script = `return ("a"):rep(1e6):find(("a?"):rep(1e6)), ${++crashCount}`;
       const problem: unknown = await run(script).catch((error: unknown) => error);
       expect(problem).to.be.instanceOf(KvError).with.property('code', 'KV_INVALID');
     }
 
-    it('continues without executing any of its Redis commands twice (D65)', async () => {
+    it('executes no command twice after another script has crashed (D65)', async () => {
       const script = `local first = redis.call("a", math.random())
         return first .. redis.call("b") .. redis.call("c")`;
       expect(await runAround(script, crash)).to.equal('123');
     });
 
-    for (const [what, script] of [
-      ['makes other calls', 'redis.call("a", collectgarbage("count")) redis.call("b")'],
-      ['has sent too much', 'redis.call("a", ("x"):rep(3000):rep(3000)) redis.call("b")'],
+    for (const [cause, second] of [
+      ['must wait in a callback', '("b"):gsub(".", redis.call)'],
+      ['must wait in a coroutine', 'coroutine.wrap(function() return redis.call("b") end)()'],
+      ['has sent too much to record', 'redis.call("b", big) + 0 * redis.call("c", big)'],
     ] as const)
-      it(`fails with a retryable error if it ${what} (D65)`, async () => {
-        // After this the memory in use differs from that of a new thread.
-        await run('return string.rep("x", 1e5)');
-        const problem: unknown = await runAround(script, crash).catch((error: unknown) => error);
-        expect(problem).to.include({ code: 'KV_OVERLOADED', outcome: 'notApplied' });
+      it(`executes no command twice if it ${cause} (D65)`, async () => {
+        const script = `local big = ("x"):rep(3000):rep(1000)
+          return redis.call("a", big) .. " " .. ${second} .. " " .. redis.call("d")`;
+        const last = cause.includes('record') ? 4 : 3;
+        expect(await runAround(script, () => Promise.resolve())).to.equal(`1 2 ${last}`);
       });
+
+    it('fails with a retryable error if it makes other calls, and succeeds when retried (D65)', async () => {
+      // The two threads use different amounts of memory.
+      const script = `redis.call("a", collectgarbage("count")) ${inWorker} return 1`;
+      const attempt = (): Promise<unknown> => run(script, () => 0).catch((error: unknown) => error);
+      expect(await attempt()).to.include({ code: 'KV_OVERLOADED', outcome: 'notApplied' });
+      expect(await attempt()).to.equal(1);
+    });
   });
 });

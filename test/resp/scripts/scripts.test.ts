@@ -65,6 +65,7 @@ const scripts = [
   'local reply = redis.call("set", "k", true)',
   'local reply = redis.call("zadd", "k", 1, "a")',
   'local reply = redis.call("eval", "return 1", 0)',
+  'return redis.call("zadd", "k", 1, "a")',
   'return redis.pcall("get")',
   'return redis.pcall("zadd", "k", 1, "a").err',
   'local isFine, problem = pcall(redis.call, "nosuch") return {tostring(isFine), problem}',
@@ -85,6 +86,11 @@ const scripts = [
   'return cjson.encode({[1] = 1, [5] = 1})',
   'return cjson.decode("[1, null, {\\"a\\": [true, \\"\\\\u00e9\\\\ud83d\\\\ude00\\"]}]")[3].a[2]',
   'return {pcall(cjson.encode, 0 / 0)}',
+  // Calls from places where Lua cannot yield.
+  'return (("ab"):gsub(".", function(member) return redis.call("zrank", "z", member) end))',
+  'local t = {"c", "b"} table.sort(t, function(a, b) return redis.call("zrank", "z", a) < redis.call("zrank", "z", b) end) return t',
+  'return setmetatable({}, {__index = function(_, member) return redis.call("zscore", "z", member) end}).b',
+  'for member in function() return redis.call("zrange", "z", 0, 0)[1] end do return member end',
   // The shebang line.
   '#!lua flags=no-writes\nlocal reply = redis.call("set", "k", 1)',
   '#!lua flags=other\nreturn 1',
@@ -110,6 +116,25 @@ describe('Redis Lua scripts', () => {
     );
     await ask(redis, 'SCRIPT', 'FLUSH', 'ASYNC');
     expect(await ask(redis, 'EVALSHA', hash, '0')).to.equal(noScript);
+  });
+
+  it('need no SCRIPT KILL, and are described by SCRIPT HELP', async () => {
+    const redis = new MemoryRedis();
+    expect(await ask(redis, 'SCRIPT', 'KILL')).to.match(/^-NOTBUSY /);
+    expect(await ask(redis, 'SCRIPT', 'HELP')).to.include('+LOAD <script>');
+  });
+
+  it('with a shebang need the flag no-writes for EVAL_RO', async () => {
+    const redis = new MemoryRedis();
+    expect(await ask(redis, 'EVAL_RO', '#!lua\nreturn 1', '0')).to.equal(
+      '-ERR Can not execute a script with write flag using *_ro command.\r\n',
+    );
+    expect(await ask(redis, 'EVAL_RO', '#!lua flags=no-writes\nreturn 1', '0')).to.equal(':1\r\n');
+  });
+
+  it('can change the environment of a function', async () => {
+    const script = 'local f = setfenv(function() return x end, {x = 7}) return {f(), getfenv(f).x}';
+    expect(await run(new MemoryRedis(), script)).to.equal('*2\r\n:7\r\n:7\r\n');
   });
 
   it('cannot write under EVAL_RO', async () => {
@@ -162,7 +187,7 @@ describe('Redis Lua scripts', () => {
     const problem: unknown = await stopped;
     clearInterval(timer);
     expect(await behind).to.equal(':1\r\n');
-    expect(String(problem)).to.include('no answer within 5000 ms');
+    expect(String(problem)).to.include('over the limit of 5000 ms');
     expect(turns).to.be.above(10);
     expect(await run(redis, 'return 1')).to.equal(':1\r\n');
   });
@@ -181,7 +206,8 @@ describe('Redis Lua scripts', () => {
   it('have a memory limit, and release their memory for the next script', async () => {
     const redis = new MemoryRedis();
     const script = 'local text = "x" while true do text = text .. text end';
-    expect(await run(redis, script)).to.match(/^-ERR not enough memory/);
+    const problem: unknown = await run(redis, script).catch((error: unknown) => error);
+    expect(String(problem)).to.include('over the limit of 67108864 bytes of memory');
     expect(await run(redis, 'return #string.rep("x", 1000000)')).to.equal(':1000000\r\n');
   });
 
@@ -196,7 +222,8 @@ describe('Redis Lua scripts', () => {
       'dofile',
       'loadfile',
       'print',
-      'getfenv',
+      'newproxy',
+      'markReadonly',
       'null',
       'start',
     ])
