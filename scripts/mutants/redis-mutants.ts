@@ -162,6 +162,14 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/sentinel/sentinel', 'D116')],
   },
   {
+    name: 'wait-counts-lagging-follower',
+    breaks: 'WAIT counts a follower that lacks the write (D121)',
+    file: 'src/resp/execution/replica-waits.ts',
+    find: 'index >= target',
+    replace: 'index >= target - 1',
+    checks: [tests('resp/execution/replica-waits', 'D121')],
+  },
+  {
     name: 'ordered-by-pin',
     breaks: 'Writes to a key on one connection are reordered when the key is pinned (D69)',
     file: 'src/resp/connection/connection.ts',

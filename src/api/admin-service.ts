@@ -25,6 +25,7 @@ import type {
   TopologyReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
+import type { ShardReplicationRequest } from '../../proto/replication-messages.js';
 import type {
   PreviewChangeReply,
   PreviewChangeRequest,
@@ -112,6 +113,8 @@ export function createAdminMethods(options: AdminServiceOptions): AdminMethods {
       leaderCalls.getShardStats(request as ShardFiguresRequest, forwarded),
     StepMigration: (request, forwarded) =>
       leaderCalls.stepMigration(request as StepMigrationRequest, forwarded),
+    ShardReplication: (request, forwarded) =>
+      leaderCalls.getShardReplication(request as ShardReplicationRequest, forwarded),
     FlushShard: (request, forwarded) =>
       leaderCalls.flushShard(request as FlushShardRequest, forwarded),
     ReplicaHash: (request) => leaderCalls.replicaHash(request as ReplicaHashRequest),

@@ -26,6 +26,7 @@ import { awaitAllParts } from '../resp/execution/partial-failure.js';
 import { findScanStart } from '../shard/scan-cursor.js';
 import { rpc } from '../wire/rpc.js';
 import type { JobHost } from '../resp/command.js';
+import { ReplicaWaits } from '../resp/execution/replica-waits.js';
 import { createCommandMethod } from '../resp/execution/command-service.js';
 import { PubSubBroker } from '../resp/pubsub/broker.js';
 import { PubSubRelay } from '../resp/pubsub/relay.js';
@@ -162,6 +163,15 @@ export class ClientServices {
       ),
     );
     return mergeSpans(replies.flatMap(({ emptiedSlots }) => emptiedSlots));
+  }
+
+  createReplicaWaits(): ReplicaWaits {
+    const { components, leaderCalls } = this.options;
+    return new ReplicaWaits({
+      clock: components.clock,
+      listShards: () => components.view.topology.shards.map(({ id }) => id),
+      fetchReplication: (shardId) => leaderCalls.getShardReplication({ shardId }, false),
+    });
   }
 
   /** Returns true if this node leads the slot's shard, and that shard's log time is not ahead. */

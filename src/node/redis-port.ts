@@ -109,6 +109,7 @@ export class RedisPorts {
       isFlushEnabled: config.redisFlush,
       flushSlots: (slots) => services.flushSlots(slots),
       countKeys: () => services.countKeys(),
+      replicaWaits: services.createReplicaWaits(),
       wallMs: () => clock.wallMs(),
       onCommand: (name, isBlocking) => meters.startRedisCommand(name, isBlocking),
       onArityError: (name) => {

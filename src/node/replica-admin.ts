@@ -15,6 +15,9 @@ import type {
   StepMigrationRequest,
   StepMigrationReply,
 } from '../../proto/messages.js';
+import type { ShardReplicationReply } from '../../proto/replication-messages.js';
+import type { Group } from '../group/group.js';
+import { readError } from '../shard/shard-errors.js';
 import { buildShardStats } from '../router/shard-stats.js';
 import { applyStepsAtTarget } from '../router/migration-steps.js';
 import { slotCount } from '../slots/slot.js';
@@ -47,6 +50,7 @@ export class ReplicaAdmin {
       hashAt: (index) => group.hashAt(index),
       takeHash: () => this.proposeStateHash(group.id),
       stepMigration: (request) => this.stepMigration(request),
+      getReplication: () => readReplication(group),
       flush: (request) => this.flush(request),
       getShardStats: (withSlots) => this.getShardStats(group.id, withSlots),
     }));
@@ -94,6 +98,17 @@ export class ReplicaAdmin {
       gapMsMax: config.migrationTimeGapMs,
     });
   }
+}
+
+/** Confirms the leadership first, because a deposed leader would report an old commit index (D121). */
+function readReplication(group: Pick<Group<unknown>, 'readIndex' | 'status'>): Promise<ShardReplicationReply> {
+  return new Promise((resolve, reject) => {
+    group.readIndex({ lease: false }, (outcome) => {
+      const followerIndexes = group.status().progress.map(({ match }) => match);
+      if (outcome.kind === 'ready') resolve({ commitIndex: outcome.index, followerIndexes });
+      else reject(readError(outcome.reason));
+    });
+  });
 }
 
 const anyTransferTarget = 0 as ReturnType<typeof replicaId>;

@@ -9,6 +9,7 @@ import { hashCommands } from './commands/hash.js';
 import { hyperLogLogCommands } from './commands/hyperloglog/hyperloglog.js';
 import { createIntrospectionCommand } from './commands/server/introspection.js';
 import { genericCommands } from './commands/generic/generic.js';
+import { waitCommand } from './commands/generic/wait.js';
 import { listCommands } from './commands/list.js';
 import { pubSubCommands } from './commands/pubsub.js';
 import { sentinelCommands } from './commands/server/sentinel.js';
@@ -41,6 +42,7 @@ export const commands: ReadonlyMap<string, Command> = new Map(
     ...streamCommands,
     ...stringCommands,
     ...transactionCommands,
+    waitCommand,
   ].map((command) => [command.name, command]),
 );
 

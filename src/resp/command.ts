@@ -25,6 +25,7 @@ import type { ScanCursors } from './commands/generic/scan-cursors.js';
 import type { Sentinel } from './sentinel/sentinel.js';
 import type { Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
+import type { ReplicaWaits } from './execution/replica-waits.js';
 import type { Store } from './execution/store.js';
 
 /** One section of the INFO reply, which maps field names to values. */
@@ -112,6 +113,8 @@ export interface CommandContext {
   /** The connections of this node. */
   readonly clients: ClientRegistry<ConnectedClient>;
   readonly slowLog: SlowLog;
+  /** Counts followers for WAIT. If this field is absent, there are none. */
+  readonly replicaWaits?: ReplicaWaits;
   /**
    * Called when a command starts. The returned function is called with the command's error code, or
    * with '' on success, and returns the command's duration in milliseconds.
@@ -285,6 +288,8 @@ export interface NodeCommand extends CommandDefinition {
   readonly execute: NodeHandler;
   /** The handler for calls from Lua scripts, which have no connection. Without this handler, scripts cannot call the command. */
   readonly executeInScript: SlotHandler | undefined;
+  /** True if the command may block its client, as WAIT does. It must end when `unblockSignal` aborts. */
+  readonly blocks: boolean;
 }
 
 /** A command whose keys share a slot, and which executes on the leader of that slot, such as HSET. */

@@ -17,6 +17,7 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
+import type { ShardReplicationReply, ShardReplicationRequest } from '../../proto/replication-messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
 import { KvError, invalid } from '../errors.js';
 import type { HashAt, ReplicaHash } from '../group/group.js';
@@ -59,6 +60,8 @@ export interface AdminGroup {
    * KV_INVALID for a malformed step.
    */
   stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply>;
+  /** Returns the commit index and the followers' progress. Leader only; rejects with KvError. */
+  getReplication(): Promise<ShardReplicationReply>;
   /** Deletes the keys of the given hash slots. Leader only; rejects with KvError. */
   flush(request: FlushShardRequest): Promise<FlushShardReply>;
 }
@@ -77,6 +80,8 @@ export interface LeaderCallsOptions {
 
 /** A leadership transfer fails if no new leader is known within this time. */
 const transferTimeoutMs = 1500;
+/** WAIT asks again after this time, so that one silent leader does not hold up its polls. */
+const replicationTimeoutMs = 2000;
 
 export class LeaderCalls {
   private readonly options: LeaderCallsOptions;
@@ -106,6 +111,15 @@ export class LeaderCalls {
       executeLocally: (group) => Promise.resolve(group.getShardStats(request.withSlots === true)),
       forwardTo: (address) => this.options.link.getShardStats(address, request),
     });
+  }
+
+  getShardReplication(request: ShardReplicationRequest, forwarded: boolean): Promise<ShardReplicationReply> {
+    const call = {
+      executeLocally: (group: AdminGroup) => group.getReplication(),
+      forwardTo: (address: string, remainingMs: number) =>
+        this.options.link.getShardReplication(address, request, remainingMs),
+    };
+    return this.runAtGroupLeader(request.shardId, forwarded, call, replicationTimeoutMs);
   }
 
   flushShard(request: FlushShardRequest, forwarded: boolean): Promise<FlushShardReply> {

@@ -19,6 +19,7 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
+import type { ShardReplicationReply, ShardReplicationRequest } from '../../proto/replication-messages.js';
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
@@ -76,6 +77,10 @@ export class NodeLink {
 
   getShardStats(address: string, request: ShardFiguresRequest): Promise<ShardFiguresReply> {
     return this.call(address, rpc.shardFigures, request);
+  }
+
+  getShardReplication(address: string, request: ShardReplicationRequest, withinMs: number): Promise<ShardReplicationReply> {
+    return this.call(address, rpc.shardReplication, request, { withinMs });
   }
 
   flushShard(address: string, request: FlushShardRequest): Promise<FlushShardReply> {

@@ -48,6 +48,7 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     Discover: 'node',
     Join: 'node',
     FlushShard: 'node',
+    ShardReplication: 'node',
   },
   Backup: {
     Open: 'backup',

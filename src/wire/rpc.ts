@@ -8,6 +8,7 @@ import type * as command from '../../proto/command-messages.js';
 import type * as dashboard from '../../proto/dashboard-messages.js';
 import type * as discovery from '../../proto/discover-messages.js';
 import type * as message from '../../proto/messages.js';
+import type * as replication from '../../proto/replication-messages.js';
 
 export const rpc = {
   get: lookupRpcMethod<message.GetRequest, message.GetReply>('KV/Get'),
@@ -53,6 +54,7 @@ export const rpc = {
   flushShard: lookupRpcMethod<message.FlushShardRequest, message.FlushShardReply>(
     'Admin/FlushShard',
   ),
+  shardReplication: lookupRpcMethod<replication.ShardReplicationRequest, replication.ShardReplicationReply>('Admin/ShardReplication'),
   stepMigration: lookupRpcMethod<message.StepMigrationRequest, message.StepMigrationReply>(
     'Admin/StepMigration',
   ),

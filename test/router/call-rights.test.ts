@@ -41,6 +41,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/Discover': 'node',
   'Admin/Join': 'node',
   'Admin/FlushShard': 'node',
+  'Admin/ShardReplication': 'node',
   'Backup/Open': 'backup',
   'Backup/Release': 'backup',
   'Backup/Read': 'backup',

@@ -229,7 +229,8 @@ export class RespConnection implements ConnectedClient {
     this.unblockReply = reply;
     return new Promise((resolve) => {
       blockedCommand.onReply = (given) => {
-        resolve(given === reply);
+        // WAIT ends with its count instead of the reply for a timeout.
+        resolve(given === reply || blockedCommand.command.kind === 'node');
       };
       blockedCommand.abortController.abort();
     });
@@ -418,7 +419,7 @@ export class RespConnection implements ConnectedClient {
     // commands and runs alone.
     const isScan = keys.length === 0 && !command.flags.includes('fast');
     // A blocking command also runs alone, so no later command starts before it finishes.
-    const isBlocked = findBlocking(command, argv) !== undefined;
+    const isBlocked = command.kind === 'node' ? command.blocks : findBlocking(command, argv) !== undefined;
     const runsAlone = isScan || isBlocked || command.changesDatabase;
     if (isBlocked) this.markBlocked(command, argv);
     const earlier = this.commandOrder.findPredecessors(runsAlone || publishes ? undefined : slots);

@@ -30,6 +30,7 @@ const readOnlyParameters = {
   appendonly: 'yes',
   databases: '1',
   'latency-monitor-threshold': '0',
+  'latency-tracking': 'no',
   maxclients: '10000',
   maxmemory: '0',
   'maxmemory-policy': 'noeviction',

@@ -54,12 +54,13 @@ export const slowLogCommand = defineContainer(
   { permission: 'user', subcommandPermissions: new Map([['reset', 'operate']]) },
 );
 
-/** Monitoring tools poll LATENCY. It answers as Redis does by default, with its monitor off. */
+/** Monitoring tools poll LATENCY. It answers as Redis does with its monitor and tracking off. */
 export const latencyCommand = defineContainer(
   define,
   'latency',
   {
     latest: { arity: 2, help: ['', 'Return no events: see /metrics.'], execute: () => array([]) },
+    histogram: { arity: -2, help: ['[<command> ...]', 'Return no histograms.'], execute: () => ({ kind: 'map', entries: [] }) },
     history: { arity: 3, help: ['<event>', 'Return no samples.'], execute: () => array([]) },
     reset: { arity: -2, help: ['[<event> ...]', 'Return 0.'], execute: () => integer(0) },
   },

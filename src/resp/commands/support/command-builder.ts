@@ -103,6 +103,7 @@ export function createCommandBuilder(group: CommandGroup): CommandBuilder {
     publishes: false,
     changesDatabase: false,
     executeInScript: undefined,
+    blocks: false,
     ...options,
   });
   return { read, write, node };
