@@ -40,6 +40,7 @@ import {
   type RespVersion,
 } from '../protocol/reply.js';
 import { Outbox } from '../pubsub/outbox.js';
+import { countKeyLookups } from './key-lookups.js';
 import type { RedisJobRequest } from './store.js';
 
 interface JobCommand {
@@ -290,6 +291,7 @@ async function executeJobCommands(
   const replies: Reply[] = [];
   let bytes = 0;
   for (const [index, step] of steps.entries()) {
+    countKeyLookups(step.command, step.argv, run.keyspace);
     const reply = await executeHandler(step, run);
     const expectedReply = expected[index];
     if (expectedReply !== undefined && !encodeReply(reply, version).equals(expectedReply)) break;

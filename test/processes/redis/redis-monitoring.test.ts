@@ -122,7 +122,7 @@ describe('Redis monitoring and WAIT through a follower', function () {
     await cluster.waitFor('20 expired keys', 30_000, async () => (await sumFigure('expired_keys')) === 20);
     await redis.config('RESETSTAT');
     expect(await readFigure('keyspace_hits')).to.equal(0);
-    expect(await readFigure('total_net_input_bytes')).to.equal(14);
+    expect(await readFigure('total_net_input_bytes')).to.equal(2 * RedisClient.encode(['INFO']).length);
   });
 
   it('closes a blocked client that CLIENT LIST has named', async () => {
@@ -144,7 +144,10 @@ describe('Redis monitoring and WAIT through a follower', function () {
     const leader = await leaderOf(cluster);
     const absent = [1, 2, 3].find((node) => node !== follower && node !== leader) ?? 0;
     await cluster.terminate(absent);
-    await cluster.waitFor('leaders', 30_000, () => cluster.isAvailable());
+    await cluster.waitFor('two running leaders', 30_000, async () => {
+      const leaders = await cluster.leaders();
+      return [1, 2].every((shard) => (leaders.get(shard) ?? absent) !== absent);
+    });
     const replies = await redis.pipeline().set('key1', 'y').wait(1, 0).wait(2, 1000).exec();
     expect(replies?.map(([, reply]) => reply)).to.deep.equal(['OK', 1, 1]);
 

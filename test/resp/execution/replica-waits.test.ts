@@ -13,7 +13,7 @@ describe('the replica count of WAIT', () => {
   async function pass(ms: number): Promise<void> {
     for (let left = ms; left >= 0; left--) {
       await new Promise(setImmediate);
-      if (left > 0) clock.advance(1);
+      if (left > 0) clock.jump(1);
     }
   }
 
