@@ -101,7 +101,9 @@ export class ReplicaAdmin {
 }
 
 /** Confirms the leadership first, because a deposed leader would report an old commit index (D121). */
-function readReplication(group: Pick<Group<unknown>, 'readIndex' | 'status'>): Promise<ShardReplicationReply> {
+function readReplication(
+  group: Pick<Group<unknown>, 'readIndex' | 'status'>,
+): Promise<ShardReplicationReply> {
   return new Promise((resolve, reject) => {
     group.readIndex({ lease: false }, (outcome) => {
       const followerIndexes = group.status().progress.map(({ match }) => match);

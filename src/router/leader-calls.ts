@@ -17,7 +17,10 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import type { ShardReplicationReply, ShardReplicationRequest } from '../../proto/replication-messages.js';
+import type {
+  ShardReplicationReply,
+  ShardReplicationRequest,
+} from '../../proto/replication-messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
 import { KvError, invalid } from '../errors.js';
 import type { HashAt, ReplicaHash } from '../group/group.js';
@@ -113,7 +116,10 @@ export class LeaderCalls {
     });
   }
 
-  getShardReplication(request: ShardReplicationRequest, forwarded: boolean): Promise<ShardReplicationReply> {
+  getShardReplication(
+    request: ShardReplicationRequest,
+    forwarded: boolean,
+  ): Promise<ShardReplicationReply> {
     const call = {
       executeLocally: (group: AdminGroup) => group.getReplication(),
       forwardTo: (address: string, remainingMs: number) =>

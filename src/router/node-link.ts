@@ -19,7 +19,10 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import type { ShardReplicationReply, ShardReplicationRequest } from '../../proto/replication-messages.js';
+import type {
+  ShardReplicationReply,
+  ShardReplicationRequest,
+} from '../../proto/replication-messages.js';
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
@@ -79,7 +82,11 @@ export class NodeLink {
     return this.call(address, rpc.shardFigures, request);
   }
 
-  getShardReplication(address: string, request: ShardReplicationRequest, withinMs: number): Promise<ShardReplicationReply> {
+  getShardReplication(
+    address: string,
+    request: ShardReplicationRequest,
+    withinMs: number,
+  ): Promise<ShardReplicationReply> {
     return this.call(address, rpc.shardReplication, request, { withinMs });
   }
 

@@ -54,7 +54,10 @@ export const rpc = {
   flushShard: lookupRpcMethod<message.FlushShardRequest, message.FlushShardReply>(
     'Admin/FlushShard',
   ),
-  shardReplication: lookupRpcMethod<replication.ShardReplicationRequest, replication.ShardReplicationReply>('Admin/ShardReplication'),
+  shardReplication: lookupRpcMethod<
+    replication.ShardReplicationRequest,
+    replication.ShardReplicationReply
+  >('Admin/ShardReplication'),
   stepMigration: lookupRpcMethod<message.StepMigrationRequest, message.StepMigrationReply>(
     'Admin/StepMigration',
   ),

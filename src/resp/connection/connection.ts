@@ -419,7 +419,8 @@ export class RespConnection implements ConnectedClient {
     // commands and runs alone.
     const isScan = keys.length === 0 && !command.flags.includes('fast');
     // A blocking command also runs alone, so no later command starts before it finishes.
-    const isBlocked = command.kind === 'node' ? command.blocks : findBlocking(command, argv) !== undefined;
+    const isBlocked =
+      command.kind === 'node' ? command.blocks : findBlocking(command, argv) !== undefined;
     const runsAlone = isScan || isBlocked || command.changesDatabase;
     if (isBlocked) this.markBlocked(command, argv);
     const earlier = this.commandOrder.findPredecessors(runsAlone || publishes ? undefined : slots);

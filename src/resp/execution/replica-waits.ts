@@ -105,7 +105,10 @@ function countFollowers(poll: Poll, targets: Map<number, number>): number {
   for (const [shard, reply] of poll) {
     if (reply !== undefined && !targets.has(shard)) targets.set(shard, reply.commitIndex);
     const target = targets.get(shard) ?? Infinity;
-    lowest = Math.min(lowest, reply?.followerIndexes.filter((index) => index >= target).length ?? 0);
+    lowest = Math.min(
+      lowest,
+      reply?.followerIndexes.filter((index) => index >= target).length ?? 0,
+    );
   }
   return lowest;
 }

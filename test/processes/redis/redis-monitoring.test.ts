@@ -21,8 +21,7 @@ describe('Redis monitoring and WAIT through a follower', function () {
   let redis: Redis;
   let worker: RedisClient;
 
-  const findPort = (node: number): number =>
-    parsePort(cluster.node(node).redisPlainAddress ?? '');
+  const findPort = (node: number): number => parsePort(cluster.node(node).redisPlainAddress ?? '');
 
   async function readFigure(name: string, node = follower): Promise<number> {
     const client = new RedisClient(findPort(node));
@@ -39,7 +38,13 @@ describe('Redis monitoring and WAIT through a follower', function () {
 
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-redis-monitoring-'));
-    cluster = await LocalCluster.start({ nodes: 3, shards: 2, redis: true, basePort: 0, directory });
+    cluster = await LocalCluster.start({
+      nodes: 3,
+      shards: 2,
+      redis: true,
+      basePort: 0,
+      directory,
+    });
     follower = await followerOf(cluster);
     redis = new Redis(findPort(follower), '127.0.0.1', { retryStrategy: () => null });
     await Promise.all(range(500).map((n) => redis.set(`key${n}`, 'x'.repeat(1000))));
@@ -77,7 +82,13 @@ describe('Redis monitoring and WAIT through a follower', function () {
       await once(exporter, 'close');
     }
     const read = (name: string): number =>
-      Number(text.split('\n').find((line) => line.startsWith(`redis_${name} `))?.split(' ').at(-1));
+      Number(
+        text
+          .split('\n')
+          .find((line) => line.startsWith(`redis_${name} `))
+          ?.split(' ')
+          .at(-1),
+      );
     const expected = {
       up: 1,
       'exporter_last_scrape_error{err=""}': 0,
@@ -115,14 +126,24 @@ describe('Redis monitoring and WAIT through a follower', function () {
     await redis.hset('hash', 'field', 'value');
     await redis.set('lasting', 'x', 'EX', 1000);
     const before = await Promise.all(names.map(sumFigure));
-    await Promise.all([redis.hget('hash', 'none'), redis.get('lasting'), redis.mget('key1', 'a', 'b')]);
+    await Promise.all([
+      redis.hget('hash', 'none'),
+      redis.get('lasting'),
+      redis.mget('key1', 'a', 'b'),
+    ]);
     const after = await Promise.all(names.map(sumFigure));
     expect(after.map((count, index) => count - (before[index] ?? 0))).to.deep.equal([3, 2]);
     await Promise.all(range(20).map((n) => redis.set(`brief${n}`, 'x', 'PX', 1)));
-    await cluster.waitFor('20 expired keys', 30_000, async () => (await sumFigure('expired_keys')) === 20);
+    await cluster.waitFor(
+      '20 expired keys',
+      30_000,
+      async () => (await sumFigure('expired_keys')) === 20,
+    );
     await redis.config('RESETSTAT');
     expect(await readFigure('keyspace_hits')).to.equal(0);
-    expect(await readFigure('total_net_input_bytes')).to.equal(2 * RedisClient.encode(['INFO']).length);
+    expect(await readFigure('total_net_input_bytes')).to.equal(
+      2 * RedisClient.encode(['INFO']).length,
+    );
   });
 
   it('closes a blocked client that CLIENT LIST has named', async () => {

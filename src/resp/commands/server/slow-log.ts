@@ -60,7 +60,11 @@ export const latencyCommand = defineContainer(
   'latency',
   {
     latest: { arity: 2, help: ['', 'Return no events: see /metrics.'], execute: () => array([]) },
-    histogram: { arity: -2, help: ['[<command> ...]', 'Return no histograms.'], execute: () => ({ kind: 'map', entries: [] }) },
+    histogram: {
+      arity: -2,
+      help: ['[<command> ...]', 'Return no histograms.'],
+      execute: () => ({ kind: 'map', entries: [] }),
+    },
     history: { arity: 3, help: ['<event>', 'Return no samples.'], execute: () => array([]) },
     reset: { arity: -2, help: ['[<event> ...]', 'Return 0.'], execute: () => integer(0) },
   },
