@@ -59,8 +59,8 @@ export class Sentinel {
   /** A `starting` node has never reached the cluster, and so has no clients to send away. */
   private state: 'starting' | 'serving' | 'cutOff' | 'stopping' = 'starting';
   private failedChecks = 0;
-  /** The other sentinels that were up at the previous check. */
-  private liveSentinels: readonly SentinelInstance[] = [];
+  /** The other sentinels at the previous successful check, by node id. */
+  private previous: ReadonlyMap<number, SentinelInstance> = new Map();
   private stopChecks: Cancel = () => undefined;
 
   constructor(options: SentinelOptions) {
@@ -153,15 +153,16 @@ export class Sentinel {
    */
   private announceLostNodes(): void {
     const { masterName, getAddress, broker } = this.options;
-    const live = this.listOtherSentinels().filter(({ isDown }) => !isDown);
-    const liveNodes = new Set(live.map(({ node }) => node));
+    const current = new Map(this.listOtherSentinels().map((other) => [other.node, other]));
     const own = getAddress();
-    for (const { node, host, port } of this.liveSentinels)
-      if (!liveNodes.has(node))
-        broker.deliverSentinelEvent(
-          switchMasterChannel,
-          `${masterName} ${host} ${port} ${own.host} ${own.port}`,
-        );
-    this.liveSentinels = live;
+    // A node that was removed from the cluster is only in the previous list.
+    for (const [node, { host, port }] of new Map([...this.previous, ...current])) {
+      const isLost =
+        current.get(node)?.isDown !== false && this.previous.get(node)?.isDown !== true;
+      if (!isLost) continue;
+      const event = `${masterName} ${host} ${port} ${own.host} ${own.port}`;
+      broker.deliverSentinelEvent(switchMasterChannel, event);
+    }
+    this.previous = current;
   }
 }

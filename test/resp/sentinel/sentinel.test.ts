@@ -119,7 +119,6 @@ describe("a node's Redis Sentinel", () => {
     const node = new Fixture();
     const events = node.subscribe('channel', '+switch-master');
     const everything = node.subscribe('pattern', '*');
-    node.check(1, [2, 3, 4, 5]);
     node.check(2, [2, 4]);
     node.check(9, []);
     expect(events).to.deep.equal(['jobs n3 6379 n1 6379']);
