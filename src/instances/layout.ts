@@ -55,13 +55,17 @@ export function listInstancePorts(host: Config, instance: number): readonly Inst
   const config = instanceConfig(host, instance);
   const { clientAddress: client, listenHost } = config;
   const redis = { ...client, port: client.port - redisPortOffset };
+  // These two ports do not simply follow --listen-host.
+  const ownHosts: Partial<Record<InstancePort['option'], string | undefined>> = {
+    httpAddress: resolveHttpListenAddress(config).host,
+    redisPlainAddress: config.redisPlainAddress?.host,
+  };
   return (
     ['clientAddress', 'peerAddress', 'httpAddress', 'redisAddress', 'redisPlainAddress'] as const
   ).flatMap((option) => {
     const address = config[option] ?? (option === 'redisAddress' ? redis : 'off');
     if (address === 'off' || address.port <= 0) return [];
-    const at =
-      option === 'httpAddress' ? resolveHttpListenAddress(config).host : listenHost || address.host;
+    const at = ownHosts[option] ?? (listenHost || address.host);
     return { instance, option, host: at, port: address.port, isRequired: address !== redis };
   });
 }

@@ -66,6 +66,11 @@ describe('the configuration of instances (several node processes on one host)', 
       expect(validateLayout(hostWith(flags), upTo(count)).join()).to.include(text);
     });
 
+  it('keeps the plain Redis port on its own host, regardless of --listen-host', () => {
+    const ports = listInstancePorts(hostWith({ listenHost: '::', redisPlainAddress: 'a:6379' }), 1);
+    expect(ports.find(({ option }) => option === 'redisPlainAddress')?.host).to.equal('a');
+  });
+
   it('rejects an instance count that is not a number or is out of range', () => {
     for (const instances of ['0', '257', '1.5', 'all', '', true])
       expect(() => hostWith({ instances })).to.throw('must be auto or an integer from 1 to 256');
