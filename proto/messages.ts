@@ -447,6 +447,7 @@ export interface StatusReply {
   warnings?: string[];
   identityConflict?: string;
   mayBootstrap?: boolean;
+  redisPlainDatabase?: string;
 }
 
 export interface TransferLeaderRequest {
@@ -462,6 +463,7 @@ export interface TransferLeaderReply {
 export interface ShardFiguresRequest {
   shardId: number;
   withSlots?: boolean;
+  withDatabases?: boolean;
 }
 
 /** The statistics of a shard, its slots and its outgoing migrations. */
@@ -471,6 +473,7 @@ export interface ShardFiguresReply {
   operationsPerSecond: number;
   slots: SlotFigures[];
   exports: ExportFigures[];
+  databases?: readonly { database: number; keys: number }[];
 }
 
 /** The size and load of one slot. */
@@ -512,6 +515,7 @@ export interface StepMigrationReply {
 }
 
 export interface FlushShardRequest {
+  database?: number;
   shardId: number;
   slots: SlotSpanMessage[];
 }

@@ -1,16 +1,16 @@
 /**
  * `npm run redis-suite` runs the unmodified tests of Redis 7.0 against Quorate, except those listed
- * in test/resp/redis-suite-skips.txt. It prints one line per unit, and finally `N passed, N
- * failed`.
+ * in test/resp/redis-suite-skips.txt. They run in cluster mode, and again in database 9 of the
+ * plain port. It prints one line per unit, and finally `N passed, N failed`.
  */
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { Command, InvalidArgumentError } from 'commander';
+import { Command, InvalidArgumentError, Option } from 'commander';
 import { LocalCluster } from '../src/testing/local-cluster.js';
 import { printTable } from '../src/cli/output.js';
 import { parseAddress, type Address } from '../src/config/address.js';
-import { readSkips, skipFile } from './redis-suite/skips.js';
+import { databaseSkipFile, readSkips, skipFile } from './redis-suite/skips.js';
 import { ensureRedisSource } from './redis-suite/source.js';
 import { runUnit, type SuiteUnit, type SuiteUnitResult } from './redis-suite/unit.js';
 
@@ -71,7 +71,12 @@ const serverFlags = {
   'batch-length-max': '30000',
 };
 
+const modes = ['cluster', 'database'] as const;
+type Mode = (typeof modes)[number];
+
 interface SuiteOptions {
+  /** By default, the units run in both modes. */
+  readonly mode?: Mode;
   /** The units (test files) to run. By default, all run. */
   readonly only?: readonly SuiteUnit[];
   /** If set, runs only the tests in the skip list, and reports those that pass. */
@@ -101,7 +106,7 @@ function parseAddressOption(text: string): Address {
  * Calls `use` with the address of a new cluster. One node suffices, because replication only adds
  * time and changes no reply.
  */
-async function withCluster(use: (address: Address) => Promise<void>): Promise<void> {
+async function withCluster(use: (findAddress: (mode: Mode) => Address) => Promise<void>): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-redis-suite-'));
   try {
     const cluster = await LocalCluster.start({
@@ -113,7 +118,8 @@ async function withCluster(use: (address: Address) => Promise<void>): Promise<vo
       flags: serverFlags,
     });
     try {
-      await use(parseAddressOption(cluster.node(1).redisAddress ?? ''));
+      const { redisAddress = '', redisPlainAddress = '' } = cluster.node(1);
+      await use((mode) => parseAddressOption(mode === 'cluster' ? redisAddress : redisPlainAddress));
       cluster.assertRunning();
     } finally {
       await cluster.stop();
@@ -165,32 +171,37 @@ function reportSkipListTests(
 
 const {
   only = suiteUnits,
+  mode: onlyMode,
   listed,
   verbose,
   against,
 } = new Command('redis-suite')
   .description("Runs Redis' own tests against a new Quorate cluster.")
   .option('--only <units>', suiteUnits.map(formatShortName).join(','), parseUnits)
+  .addOption(new Option('--mode <mode>', 'only the cluster port, or only database 9').choices(modes))
   .option('--listed', 'run only the checks that are skipped otherwise, and name those that pass')
   .option('--against <host:port>', 'another server; all its data is deleted', parseAddressOption)
   .option('--verbose', 'print what the tests print')
   .parse()
   .opts<SuiteOptions>();
 
-async function runUnits(source: string, { host, port }: Address): Promise<void> {
-  const skips = readSkips();
-  const choice =
-    listed === true
-      ? [...skips.keys()].flatMap((name) => ['--only', name])
-      : ['--skipfile', skipFile];
+async function runUnits(source: string, findAddress: (mode: Mode) => Address): Promise<void> {
+  const commonSkips = readSkips();
+  const allSkips = new Map([...commonSkips, ...readSkips(databaseSkipFile)]);
   const runs: SuiteUnitResult[] = [];
-  for (const unit of only) {
-    const isVerbose = verbose === true;
-    const run = await runUnit(unit, { source, host, port, choice, isVerbose });
-    if (listed !== true) for (const problem of run.problems) console.log(problem);
-    runs.push(run);
+  for (const mode of onlyMode === undefined ? modes : [onlyMode]) {
+    const isClusterMode = mode === 'cluster';
+    const names = [...(isClusterMode ? commonSkips : allSkips).keys()];
+    const choice = names.flatMap((name) => [listed === true ? '--only' : '--skiptest', name]);
+    const options = { source, ...findAddress(mode), choice, isClusterMode };
+    for (const unit of only) {
+      const run = await runUnit(unit, { ...options, isVerbose: verbose === true });
+      if (listed !== true) for (const problem of run.problems) console.log(problem);
+      const name = isClusterMode ? unit.name : `${unit.name}, database 9`;
+      runs.push({ ...run, unit: { ...run.unit, name } });
+    }
   }
-  (listed === true ? reportSkipListTests : printReport)(runs, skips);
+  (listed === true ? reportSkipListTests : printReport)(runs, allSkips);
 }
 
 async function main(): Promise<void> {
@@ -208,7 +219,7 @@ async function main(): Promise<void> {
     return;
   }
   const run = runUnits.bind(undefined, source);
-  await (against === undefined ? withCluster(run) : run(against));
+  await (against === undefined ? withCluster(run) : run(() => against));
 }
 
 await main();

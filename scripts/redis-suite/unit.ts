@@ -9,6 +9,8 @@ export interface SuiteUnit {
   readonly name: string;
   /** Number of tests that Redis itself passes with the same options. */
   readonly checks: number;
+  /** Number of further tests that run only without cluster mode. */
+  readonly databaseChecks?: number;
   /**
    * A text replacement that is applied once to a copy of the test file. It changes which tests run,
    * but not the tests themselves.
@@ -35,6 +37,8 @@ export interface SuiteRunOptions {
   /** Test runner arguments that select which tests run (`--only` or `--skipfile`). */
   readonly choice: readonly string[];
   readonly isVerbose: boolean;
+  /** Without cluster mode, the tests select database 9 and use keys of any slots together. */
+  readonly isClusterMode: boolean;
 }
 
 /** The unit is aborted if a test produces no output for this long. */
@@ -47,7 +51,6 @@ const outputLinesPerFailure = 3;
  * start their own server.
  */
 const commonArgs = [
-  '--cluster-mode',
   '--durable',
   '--ignore-encoding',
   '--ignore-digest',
@@ -59,8 +62,8 @@ const commonArgs = [
 ];
 
 export async function runUnit(unit: SuiteUnit, target: SuiteRunOptions): Promise<SuiteUnitResult> {
-  const { source, host, port, choice, isVerbose } = target;
-  const server = ['--host', host, '--port', String(port)];
+  const { source, host, port, choice, isVerbose, isClusterMode } = target;
+  const server = ['--host', host, '--port', String(port), ...(isClusterMode ? ['--cluster-mode'] : [])];
   const name = await prepareUnitFile(unit, source);
   const child = spawn(
     'tclsh',
@@ -74,7 +77,8 @@ export async function runUnit(unit: SuiteUnit, target: SuiteRunOptions): Promise
     lines.push(line);
   });
   await once(child, 'close');
-  return parseUnitOutput(unit, lines);
+  const checks = unit.checks + (isClusterMode ? 0 : (unit.databaseChecks ?? 0));
+  return parseUnitOutput({ ...unit, checks }, lines);
 }
 
 /** Applies the unit's edit, if any, and returns the name of the file to run. */

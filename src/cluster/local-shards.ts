@@ -31,6 +31,7 @@ import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
+import type { CountedMachine } from '../shard/database-keys.js';
 import { ShardMachine } from '../shard/apply/shard-machine.js';
 import { Shard } from '../shard/shard.js';
 import { findNewOwner, isServing, type SlotState } from '../shard/migration/slot-state.js';
@@ -93,7 +94,7 @@ export interface LocalShard {
   readonly id: GroupId;
   readonly group: Group<CommandResult>;
   readonly shard: Shard;
-  readonly machine: Pick<ShardMachine, 'bytes'>;
+  readonly machine: Pick<ShardMachine, 'bytes'> & CountedMachine;
 }
 
 /** The interval between attempts to transfer leadership to a shard's preferred leader. */

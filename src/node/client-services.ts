@@ -20,6 +20,7 @@ import type { Config } from '../config/config.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { KvError, noClusterMessage } from '../errors.js';
 import type { NodeComponents } from './components.js';
+import { KeyCounts } from './key-counts.js';
 import type { Slot } from '../slots/slot.js';
 import { iterateSlots, mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { awaitAllParts } from '../resp/execution/partial-failure.js';
@@ -52,6 +53,7 @@ export class ClientServices {
   readonly messages: PubSubBroker;
   /** Serves the requests that other nodes forward on their peer connections. */
   readonly peerEndpoint: PeerEndpoint;
+  readonly keyCounts: KeyCounts;
   private readonly options: ClientServicesOptions;
   /** Returns this node's sections of INFO for forwarded scripts. The Redis ports set it. */
   buildRedisInfo: JobHost['info'] = () => ({});
@@ -81,6 +83,7 @@ export class ClientServices {
       relay.send(message);
     });
     const clusterLevel = (): number => decodeClusterLevel(components.view.topology.level);
+    this.keyCounts = new KeyCounts(components, options.leaderCalls);
     this.messages = messages;
     this.limits = limits;
     this.dispatch = dispatch;
@@ -133,22 +136,10 @@ export class ClientServices {
   }
 
   /**
-   * Returns the total number of keys, by asking the leader of every shard. Rejects with KvError.
-   */
-  async countKeys(): Promise<number> {
-    const { components, leaderCalls } = this.options;
-    const { shards } = components.view.topology;
-    const figures = await Promise.all(
-      shards.map(({ id }) => leaderCalls.getShardStats({ shardId: id }, false)),
-    );
-    return figures.reduce((sum, { keys }) => sum + keys, 0);
-  }
-
-  /**
    * Flushes the shards that own these hash slots, and resolves with the slots that have no key
    * left. Rejects with KvError.
    */
-  async flushSlots(slots: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
+  async flushSlots(slots: readonly SlotSpan[], database = 0): Promise<readonly SlotSpan[]> {
     const { components, leaderCalls } = this.options;
     const { view } = components;
     if (decodeClusterLevel(view.topology.level) < 5) return [];
@@ -159,7 +150,7 @@ export class ClientServices {
     }
     const replies = await awaitAllParts(
       Array.from(owners, (shardId) =>
-        leaderCalls.flushShard({ shardId, slots: [...slots] }, false),
+        leaderCalls.flushShard({ shardId, slots: [...slots], database }, false),
       ),
     );
     return mergeSpans(replies.flatMap(({ emptiedSlots }) => emptiedSlots));

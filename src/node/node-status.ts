@@ -214,6 +214,7 @@ export class NodeStatus {
       level: supportedClusterLevel,
       redisAddress: transport.redisAddress,
       identityConflict: infrastructure.clusterIdentity.conflict,
+      redisPlainDatabase: config.redisPlainAddress === undefined ? '' : String(config.redisPlainDatabase),
       mayBootstrap: resolveBootstrapOptions(config) !== undefined,
       ...tls,
       warnings: [
@@ -262,7 +263,8 @@ export class NodeStatus {
 
 /** Advises a split of each large shard that this node leads, so that each is named only once. */
 export function listSplitAdvice(
-  shards: readonly (Pick<LocalShard, 'id' | 'machine'> & {
+  shards: readonly (Pick<LocalShard, 'id'> & {
+    readonly machine: { readonly bytes: number };
     readonly group: { readonly isLeader: boolean };
   })[],
 ): string[] {

@@ -107,8 +107,8 @@ export class RedisPorts {
       isOnWallClock: (slot) => services.isOnWallClock(slot),
       clusterLevel: () => decodeClusterLevel(components.view.topology.level),
       isFlushEnabled: config.redisFlush,
-      flushSlots: (slots) => services.flushSlots(slots),
-      countKeys: () => services.countKeys(),
+      flushSlots: (slots, database) => services.flushSlots(slots, database),
+      countKeys: (database) => services.keyCounts.countDatabase(database),
       replicaWaits: services.createReplicaWaits(),
       wallMs: () => clock.wallMs(),
       onCommand: (name, isBlocking) => meters.startRedisCommand(name, isBlocking),
@@ -191,7 +191,7 @@ export class RedisPorts {
       };
       this.clusterListener = await this.listen(resolveListenAddress(config, address), {
         cluster: this.createClusterTopology(announcedAddress),
-        countKeys: () => Promise.resolve(this.countOwnKeys()),
+        countKeys: async () => (await this.options.services.keyCounts.countInLedShards())[0] ?? 0,
       });
       infrastructure.transport.redisAddress = formatAddress(announcedAddress);
       infrastructure.transport.ledShards = () => this.listLedShards().map(({ id }) => id);
@@ -250,22 +250,14 @@ export class RedisPorts {
     return this.options.components.shards.all().filter(({ group }) => group.isLeader);
   }
 
-  /**
-   * Counts only the keys of the shards that this node leads, because Redis Cluster clients add up
-   * the counts of all masters.
-   */
-  private countOwnKeys(): number {
-    return this.listLedShards().reduce((sum, { shard }) => sum + shard.keys, 0);
-  }
-
   private listen(
     address: Address,
     context: Partial<RespListenerOptions['context']> = {},
   ): Promise<RespListener> {
     const { limits } = this.options.services;
-    const keyCount = new KeyCount(
-      this.options.components.clock,
-      context.countKeys ?? this.commandContext.countKeys,
+    const { keyCounts } = this.options.services;
+    const keyCount = new KeyCount(this.options.components.clock, () =>
+      context.cluster === undefined ? keyCounts.countInCluster() : keyCounts.countInLedShards(),
     );
     return RespListener.open({
       address,

@@ -12,6 +12,7 @@ import type {
   FlushShardReply,
   FlushShardRequest,
   ShardFiguresReply,
+  ShardFiguresRequest,
   StepMigrationRequest,
   StepMigrationReply,
 } from '../../proto/messages.js';
@@ -20,6 +21,8 @@ import type { Group } from '../group/group.js';
 import { readError } from '../shard/shard-errors.js';
 import { buildShardStats } from '../router/shard-stats.js';
 import { applyStepsAtTarget } from '../router/migration-steps.js';
+import { countDatabaseKeys } from '../shard/database-keys.js';
+import { databaseCount } from '../slots/databases.js';
 import { slotCount } from '../slots/slot.js';
 import { mergeSpans } from '../slots/slot-spans.js';
 
@@ -52,7 +55,7 @@ export class ReplicaAdmin {
       stepMigration: (request) => this.stepMigration(request),
       getReplication: () => readReplication(group),
       flush: (request) => this.flush(request),
-      getShardStats: (withSlots) => this.getShardStats(group.id, withSlots),
+      getShardStats: (request) => this.getShardStats(group.id, request),
     }));
   }
 
@@ -68,21 +71,24 @@ export class ReplicaAdmin {
     });
   }
 
-  private getShardStats(id: GroupId, withSlots: boolean): ShardFiguresReply {
+  private async getShardStats(id: GroupId, { withSlots = false, withDatabases = false }: ShardFiguresRequest): Promise<ShardFiguresReply> {
     const local = this.components.shards.get(id);
     if (local === undefined) throw invalid('only shards have slots: name one, from 1 up');
-    return buildShardStats(local.shard.slotStats(), this.listMigrationStats(id), withSlots);
+    const databases = withDatabases ? await countDatabaseKeys(local.machine, this.components.clock) : [];
+    const stats = buildShardStats(local.shard.slotStats(), this.listMigrationStats(id), withSlots);
+    return { ...stats, databases };
   }
 
-  private async flush({ shardId, slots }: FlushShardRequest): Promise<FlushShardReply> {
+  private async flush({ shardId, slots, database = 0 }: FlushShardRequest): Promise<FlushShardReply> {
     const { shards, config } = this.components;
     const local = shards.get(groupId(shardId));
     if (local === undefined) throw invalid('only shards have keys: name one, from 1 up');
     if (slots.some(({ first, last }) => first > last || last >= slotCount))
       throw invalid(`a flush takes ascending ranges of hash slots, from 0 to ${slotCount - 1}`);
+    if (database >= databaseCount) throw invalid(`the database must be below ${databaseCount}`);
     // Without access control anyone can send this call, so the leader checks its own option. The
     // caller then deletes the keys one by one.
-    const emptied = config.redisFlush ? await local.shard.flush(mergeSpans(slots)) : [];
+    const emptied = config.redisFlush ? await local.shard.flush(mergeSpans(slots), database) : [];
     return { emptiedSlots: [...emptied] };
   }
 

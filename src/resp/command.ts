@@ -106,8 +106,8 @@ export interface CommandContext {
   readonly sentinel?: Sentinel | undefined;
   /** Returns this node's sections of the INFO reply. */
   readonly info: () => Readonly<Record<string, InfoSection>>;
-  /** Provides the key count for INFO, which counts the same keys as DBSIZE. */
-  readonly keyCount?: KeyCount;
+  /** Provides the key count of each database for INFO, which counts the same keys as DBSIZE. */
+  readonly keyCount?: KeyCount<readonly number[]>;
   /** Returns the wall-clock time in Unix milliseconds. */
   readonly wallMs: () => number;
   /** The connections of this node. */
@@ -134,11 +134,12 @@ export interface CommandContext {
   readonly isFlushEnabled: boolean;
   /**
    * Deletes the keys of these slots with one log entry per shard. Resolves with the slots that have
-   * no key left, and rejects with KvError.
+   * no key left, and rejects with KvError. With a numbered `database`, a slot that holds keys of
+   * another database is left alone.
    */
-  readonly flushSlots?: (slots: readonly SlotSpan[]) => Promise<readonly SlotSpan[]>;
-  /** Counts the keys of all shards. Rejects with KvError. */
-  readonly countKeys: () => Promise<number>;
+  readonly flushSlots?: (slots: readonly SlotSpan[], database?: number) => Promise<readonly SlotSpan[]>;
+  /** Counts the keys of a database. Rejects with KvError. */
+  readonly countKeys: (database: number) => Promise<number>;
 }
 
 /** The command's name, followed by its arguments. A list without the name is called `args`. */

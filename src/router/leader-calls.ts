@@ -56,8 +56,8 @@ export interface AdminGroup {
    * index. Only the leader can do this. Rejects with KvError.
    */
   takeHash(): Promise<number>;
-  /** Returns the shard's stats. Leader only; throws KV_INVALID for a group without slots. */
-  getShardStats(withSlots: boolean): ShardFiguresReply;
+  /** Returns the shard's stats. Leader only; rejects with KV_INVALID for the metadata group. */
+  getShardStats(request: ShardFiguresRequest): Promise<ShardFiguresReply>;
   /**
    * Applies migration steps at the target shard. Leader only; rejects with KvError, which is
    * KV_INVALID for a malformed step.
@@ -111,7 +111,7 @@ export class LeaderCalls {
 
   getShardStats(request: ShardFiguresRequest, forwarded: boolean): Promise<ShardFiguresReply> {
     return this.runAtGroupLeader(request.shardId, forwarded, {
-      executeLocally: (group) => Promise.resolve(group.getShardStats(request.withSlots === true)),
+      executeLocally: (group) => group.getShardStats(request),
       forwardTo: (address) => this.options.link.getShardStats(address, request),
     });
   }

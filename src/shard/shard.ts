@@ -434,9 +434,9 @@ export class Shard {
   }
 
   /** Deletes all keys of these hash slots, except those in a migration (apply-flush.ts). */
-  async flush(slots: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
-    if (this.level() < 5) return [];
-    return (await this.proposeCommand((ms) => encodeFlushCommand(slots, ms))).emptiedSlots ?? [];
+  async flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
+    const encode = (ms: number): Uint8Array => encodeFlushCommand(slots, ms, scope);
+    return this.level() < 5 ? [] : ((await this.proposeCommand(encode)).emptiedSlots ?? []);
   }
 
   private proposeCommand(encode: (logTimeMs: number) => Uint8Array): Promise<CommandResult> {

@@ -12,6 +12,8 @@ import { bytes, increment, put, remove, session, write } from './support/command
 import { birth, create } from './support/expanded.js';
 import { pinAt } from './support/pinning.js';
 import { entryOf, Replica, WholeShard } from './support/replica.js';
+import { getDatabaseSlot } from '../../src/slots/databases.js';
+import { slotsToSpans } from '../../src/slots/slot-spans.js';
 import { ServedShard } from './support/served-shard.js';
 import { contentOf, expectCounted, expectExactIndex, slotPairs } from './support/slot-content.js';
 import { TwoShards } from './support/two-shards.js';
@@ -67,6 +69,18 @@ describe('a flush of a shard', () => {
     for (const key of keys) {
       const slot = slotOf(bytes(key));
       expect((await replica.get(key)) === undefined, key).to.equal(slot >= 3000 && slot <= 8000);
+    }
+  });
+
+  it('D107: of one database leaves a slot alone that also has other keys', async () => {
+    const slots = slotsToSpans([getDatabaseSlot(1)]);
+    for (const neighbour of [undefined, 'a{redis.db1}', '~{redis.db1}']) {
+      const replica = Replica.fresh();
+      await replica.one(write(put('{redis.db1}k', 'v')));
+      if (neighbour !== undefined) await replica.one(write(put(neighbour, 'v')));
+      const [result] = await replica.apply([encodeFlushCommand(allSlots, 1000, 1)]);
+      expect(result?.emptiedSlots).to.deep.equal(neighbour === undefined ? slots : []);
+      expect(replica.machine.keys).to.equal(neighbour === undefined ? 0 : 2);
     }
   });
 
@@ -185,8 +199,8 @@ describe('a flush of a shard', () => {
   });
 
   it('D16: stops a program that does not know its scope', () => {
-    const ofOneDatabase = Buffer.from(flush);
-    ofOneDatabase[10] = 1;
-    expect(() => decodeCommand(ofOneDatabase)).to.throw(UnknownCommand, 'flush scope 1');
+    const unknown = Buffer.from(flush);
+    unknown[10] = 16;
+    expect(() => decodeCommand(unknown)).to.throw(UnknownCommand, 'flush scope 16');
   });
 });

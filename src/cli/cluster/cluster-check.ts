@@ -59,7 +59,7 @@ export async function runClusterCheck(
   const overview = await fetchClusterOverview(client);
   const results = await runCheckWithProgress(new ReplicaCheck(client, overview, withinMs));
   const problems = [...results.flatMap(listProblems), ...listRunningReplacements(overview)];
-  const warnings = findRedisPortWarnings(overview);
+  const warnings = [...findRedisPortWarnings(overview), ...findPlainDatabaseWarnings(overview)];
   if (problems.length > 0) process.exitCode = ExitCode.unhealthy;
   if (flags.output === 'json') {
     const { clusterId, version } = overview.topology;
@@ -96,6 +96,18 @@ function listRunningReplacements({ topology }: ClusterOverview): readonly string
   return topology.operations
     .filter(({ kind, state }) => kind === 'replaceReplica' && state === 'running')
     .map(({ operationId, what }) => `${what}: is still running (operation ${operationId})`);
+}
+
+/** Reports plain ports that disagree on database 0, because a client's keys then depend on its node. */
+function findPlainDatabaseWarnings({ nodes }: ClusterOverview): readonly string[] {
+  const ports = nodes.flatMap(({ node, reply }) =>
+    reply?.redisPlainDatabase ? [{ id: node.nodeId, database: reply.redisPlainDatabase }] : [],
+  );
+  if (new Set(ports.map(({ database }) => database)).size < 2) return [];
+  const values = ports.map(({ id, database }) => `${database} on node ${id}`).join(', ');
+  return [
+    `--redis-plain-database is ${values}: Redis clients see other keys on each, so set the same value on all nodes`,
+  ];
 }
 
 /** Returns a warning for each node without a Redis port, if other nodes have one. */

@@ -19,7 +19,7 @@ import {
   findSampleFile,
   printStep,
 } from './demo-steps.js';
-import { LocalCluster, redisCommand } from '../../testing/local-cluster.js';
+import { formatRedisUrl, LocalCluster, redisCommand } from '../../testing/local-cluster.js';
 import { fetchAllStatuses, printStatus } from '../cluster/status-command.js';
 import { runReshardDemo } from './reshard-demo.js';
 import { paint } from '../terminal.js';
@@ -151,5 +151,7 @@ function printUsageHints(cluster: LocalCluster): void {
   }
   const redis = redisCommand(cluster);
   if (redis !== undefined) console.log(`  ${paint.bold(`${redis} get pkg:0ad`)}`);
+  const redisUrl = formatRedisUrl(cluster);
+  if (redisUrl !== undefined) console.log(`\nRedis applications: ${paint.bold(redisUrl)}`);
   console.log('\nserving until Ctrl-C');
 }

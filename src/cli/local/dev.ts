@@ -5,6 +5,7 @@ import { resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import {
+  formatRedisUrl,
   LocalCluster,
   NodeStopped,
   type LocalClusterOptions,
@@ -23,6 +24,7 @@ import {
 import { parseInteger } from '../options.js';
 import { formatBytes } from '../output.js';
 import { detectResources, resolveSizingOptions } from '../../config/resources.js';
+import { databaseCount } from '../../slots/databases.js';
 import { messageOf } from '../../errors.js';
 
 const nodeExitPollIntervalMs = 500;
@@ -33,6 +35,7 @@ interface DevFlags {
   /** The directory for the nodes' data. */
   readonly data: string;
   readonly port: string;
+  readonly redisPlainDatabase?: string;
   /** If true, TLS and access control are enabled. */
   readonly secure?: boolean;
   /** If true, fault injection requests are read from standard input. */
@@ -46,6 +49,7 @@ export function createDevCommand(): Command {
     .option('--shards <n>', 'number of shards of a new cluster', '4')
     .option('--data <directory>', 'directory for the data of the nodes', 'quorate-data')
     .option('--port <n>', 'first client port; each further node adds 10', '7400')
+    .option('--redis-plain-database <n>', 'the database that database 0 means on the plain Redis ports')
     .option(
       '--secure',
       'enable TLS and access control with generated certificates; stays enabled for this data',
@@ -70,6 +74,8 @@ async function runDev(flags: DevFlags): Promise<void> {
     shards: parseInteger('--shards', flags.shards, 1, 1024),
     basePort: parseInteger('--port', flags.port, 1024, 65_000),
   };
+  const plainDatabase = flags.redisPlainDatabase;
+  if (plainDatabase !== undefined) parseInteger('--redis-plain-database', plainDatabase, 0, databaseCount - 1);
   const network = flags.faults === true ? new LoopbackNetwork() : undefined;
   const cluster = await LocalCluster.start({
     ...size,
@@ -79,6 +85,7 @@ async function runDev(flags: DevFlags): Promise<void> {
     flags: {
       'redis-flush': 'true',
       dashboard: 'full',
+      ...(plainDatabase !== undefined && { 'redis-plain-database': plainDatabase }),
       ...(certificates && { tls: certificates.node }),
     },
     ...(network && { network }),
@@ -94,7 +101,7 @@ async function runDev(flags: DevFlags): Promise<void> {
   const watching = new AbortController();
   try {
     // With --faults, standard output carries only JSON lines.
-    await finishSetup(cluster, certificates, testCluster ? console.error : console.log);
+    await finishSetup(cluster, { certificates, plainDatabase }, testCluster ? console.error : console.log);
     const endings = [interrupted, reportExitedNodes(cluster, watching.signal)];
     if (testCluster) endings.push(serveFaultRequests(testCluster, process.stdin, console.log));
     await Promise.race(endings);
@@ -111,7 +118,7 @@ async function runDev(flags: DevFlags): Promise<void> {
  */
 async function finishSetup(
   cluster: LocalCluster,
-  certificates: LocalCertificates | undefined,
+  { certificates, plainDatabase }: { readonly certificates: LocalCertificates | undefined; readonly plainDatabase: string | undefined },
   print: (line: string) => void,
 ): Promise<void> {
   await cluster.upgrade().catch((error: unknown) => {
@@ -122,6 +129,8 @@ async function finishSetup(
   const token = certificates && (await enableAccessControl(cluster, certificates));
   for (const node of cluster.nodes) print(describeNode(node));
   print(`dashboard: ${certificates ? 'https' : 'http'}://${cluster.node(1).httpAddress}/ui/`);
+  const redisUrl = formatRedisUrl(cluster, { hasTls: certificates !== undefined, plainDatabase });
+  if (redisUrl !== undefined) print(`Redis applications: ${redisUrl}`);
   if (token !== undefined)
     print(`the user admin may do everything; its token, shown only now: ${token}`);
   const [first = '', ...others] = listExampleCommands(cluster, certificates);

@@ -1,11 +1,11 @@
 /**
- * Applies FLUSHALL with range deletes. Session records stay, so that a retry is still deduplicated,
+ * Applies FLUSHALL and FLUSHDB with range deletes. Session records stay, so that a retry is still deduplicated,
  * and change numbers keep rising (D20). For example, a shard without sessions needs one range
  * delete, however many keys it has.
  *
  * Invariant (D87): a range delete cannot be part of a batch, so a flush is an apply batch of its own
- * and deletes before its applied index is written. It reads only slot states and session records,
- * which it leaves unchanged until then. A replay after a crash therefore has the same result.
+ * and deletes before its applied index is written. It reads only slot states, session records and
+ * keys of other databases, which it leaves unchanged until then. A replay after a crash therefore has the same result.
  * Each slot loses its values first and at once, so no value is ever without its elements.
  */
 import {
@@ -18,9 +18,11 @@ import {
 } from '../../../storage/index.js';
 import { KiB } from '../../bytes.js';
 import type { Pause } from '../../observe/time-slice.js';
+import { getDatabaseSlot } from '../../slots/databases.js';
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../slots/slot-spans.js';
+import { splitValueRange } from '../database-keys.js';
 import { hasAnyKey } from '../migration/orphaned-ranges.js';
 import { SlotOwnership } from '../migration/slot-state.js';
 import { hasPinInTransfer } from './apply-pin.js';
@@ -45,14 +47,19 @@ const noBytes = Buffer.alloc(0);
 
 /**
  * Deletes the keys of the hash slots in `spans` and of their pins. Returns the hash slots that have
- * no key left. The others are migrating, or have keys on another shard.
+ * no key left. The others are migrating, or have keys on another shard. If `scope` names a
+ * numbered database, only its slot is flushed, and only if that holds no other keys.
  */
 export async function applyFlush(
   context: FlushContext,
   spans: readonly SlotSpan[],
+  scope: number,
 ): Promise<readonly SlotSpan[]> {
   const { engine, state, storedSlots, pause } = context;
   const hashSlots = new Set(iterateSlots(spans));
+  if (scope !== 0)
+    for (const slot of hashSlots)
+      if (!(await holdsOnlyDatabase(context, slot, scope))) hashSlots.delete(slot);
   const flushed = new Set(
     storedSlots.filter((slot) => isFlushable(state, slot, hashSlots) && mayHaveData(state, slot)),
   );
@@ -75,6 +82,14 @@ export async function applyFlush(
     isFlushable(state, slot, hashSlots) &&
     state.slot(slot).pins.every((pin) => isFlushable(state, pin.slot, hashSlots));
   return slotsToSpans([...hashSlots].filter(isEmptied));
+}
+
+/** A range delete cannot spare some keys of a slot, because elements are not stored in key order. */
+async function holdsOnlyDatabase({ engine, state }: FlushContext, slot: Slot, database: number): Promise<boolean> {
+  if (slot !== getDatabaseSlot(database) || state.slot(slot).pins.length > 0) return false;
+  for (const range of splitValueRange(state.prefix, state.getSlotInstance(slot), database).outside)
+    if (await hasAnyKey(engine, range)) return false;
+  return true;
 }
 
 /**

@@ -14,7 +14,7 @@
  *   pin (7)       a pin step, see pin-step.ts
  *   runs (8)      optimistic commits, see optimistic-commit.ts
  *   journal (9)   (empty)
- *   flush (15)    scope u8 (0: all keys; other codes are reserved for single databases), hash slots
+ *   flush (15)    scope u8 (0: all keys; 1 to 15: only slots that hold just that database), hash slots
  *                 as in `found`
  *   operation   = kind u8: put (1) key, value, ttl u64, condition, flags u8 (1: return previous)
  *                          delete (2) key, condition, flags
@@ -25,6 +25,7 @@
  *   key, value  = length u32, bytes
  */
 import { ByteReader, ByteWriter } from '../../bytes.js';
+import { databaseCount } from '../../slots/databases.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import { decodeStep, encodeStep, type MigrationStep } from '../migration/migration-step.js';
 import { decodePinStep, encodePinStep, type PinStep } from '../migration/pin-step.js';
@@ -52,7 +53,6 @@ const commandKind = {
   journal: 9,
   flush: 15,
 } as const;
-const allKeysScope = 0;
 const operationKind = { put: 1, delete: 2, increment: 3, transaction: 4, get: 5 } as const;
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
@@ -115,7 +115,7 @@ export type Command =
   /** Enables batched storage of slot states (slot-journal.ts). Requires cluster feature level 4. */
   | { readonly kind: 'journal'; readonly logTimeMs: number }
   /** Deletes all keys of these hash slots (apply-flush.ts). Requires cluster feature level 5. */
-  | { readonly kind: 'flush'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] };
+  | { readonly kind: 'flush'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[]; readonly scope: number };
 
 /** Thrown for an unknown command version or kind: the binary is too old and must stop (D16). */
 export class UnknownCommand extends Error {
@@ -208,9 +208,9 @@ export function encodeBootstrap(slots: readonly SlotSpan[], logTimeMs: number): 
   return writer.finish();
 }
 
-export function encodeFlushCommand(slots: readonly SlotSpan[], logTimeMs: number): Uint8Array {
+export function encodeFlushCommand(slots: readonly SlotSpan[], logTimeMs: number, scope = 0): Uint8Array {
   const writer = beginCommand(commandKind.flush, logTimeMs);
-  writer.u8(allKeysScope);
+  writer.u8(scope);
   encodeSlotSpans(writer, slots);
   return writer.finish();
 }
@@ -308,9 +308,9 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { kind: 'runs', logTimeMs, commits: decodeCommits(reader) };
     case commandKind.flush: {
       const scope = reader.u8();
-      if (scope !== allKeysScope)
+      if (scope >= databaseCount)
         throw new UnknownCommand(`flush scope ${scope}: use a newer program`);
-      return { kind: 'flush', logTimeMs, slots: decodeSlotSpans(reader) };
+      return { kind: 'flush', logTimeMs, scope, slots: decodeSlotSpans(reader) };
     }
     default:
       throw new UnknownCommand(`command kind ${kind}: use a newer program`);

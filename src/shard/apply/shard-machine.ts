@@ -305,7 +305,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
         );
       if (command.kind === 'flush') {
         if (commands.length > 1) throw new Error('a flush shares its batch with other commands');
-        results[n] = await this.flush(state, command.slots, nextTick);
+        results[n] = await this.flush(state, command, nextTick);
       }
       if (command.kind === 'step' && command.step.kind === 'packedChunk') {
         await awaitJob(importPackedChunk(engine, state, command.step));
@@ -326,7 +326,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
 
   private async flush(
     state: WorkingState,
-    slots: readonly SlotSpan[],
+    { slots, scope }: { readonly slots: readonly SlotSpan[]; readonly scope: number },
     nextTick: () => Promise<void>,
   ): Promise<CommandResult> {
     const { engine, removals, dueTimes, clock } = this;
@@ -341,7 +341,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     };
     const storedSlots = Array.from(this.slots, ([slot]) => slot);
     const context = { engine, state, storedSlots, removals, dueTimes, pause };
-    const emptiedSlots = await applyFlush(context, slots);
+    const emptiedSlots = await applyFlush(context, slots, scope);
     return { logTimeMs: state.logTimeMs, results: [], emptiedSlots };
   }
 

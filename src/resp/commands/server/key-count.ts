@@ -7,22 +7,22 @@ import type { Clock } from '../../../observe/clock.js';
 
 const countTimeoutMs = 500;
 
-export class KeyCount {
+export class KeyCount<Count> {
   private readonly clock: Clock;
-  private readonly countKeys: () => Promise<number>;
-  private lastKnownCount: number | undefined;
+  private readonly countKeys: () => Promise<Count>;
+  private lastKnownCount: Count | undefined;
   /**
    * Resolves when the count in flight finishes or times out. Concurrent callers share this promise.
    */
   private countInFlight: Promise<void> | undefined;
 
-  constructor(clock: Clock, count: () => Promise<number>) {
+  constructor(clock: Clock, count: () => Promise<Count>) {
     this.clock = clock;
     this.countKeys = count;
   }
 
   /** Refreshes and returns the key count. Resolves to undefined if no count has succeeded yet. */
-  async read(): Promise<number | undefined> {
+  async read(): Promise<Count | undefined> {
     await (this.countInFlight ??= this.refresh());
     return this.lastKnownCount;
   }
@@ -30,7 +30,7 @@ export class KeyCount {
   private refresh(): Promise<void> {
     return new Promise((resolve) => {
       const cancel = this.clock.after(countTimeoutMs, resolve);
-      const end = (keys: number | undefined): void => {
+      const end = (keys: Count | undefined): void => {
         cancel();
         [this.lastKnownCount, this.countInFlight] = [keys, undefined];
         resolve();

@@ -33,10 +33,10 @@ export const infoInScript: SlotHandler = (args, _, job) => {
 
 export function info(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
   const isWanted = createSectionFilter(args);
-  const reply = (keys?: number): Reply => {
-    // As in Redis, the `db0` line is omitted if there are no keys. `expires` is always 0, because
+  const reply = (counts: readonly number[] = []): Reply => {
+    // As in Redis, a database without keys has no line. `expires` is always 0, because
     // shards do not count their keys that have a TTL.
-    const Keyspace: InfoSection = keys ? { db0: `keys=${keys},expires=0,avg_ttl=0` } : {};
+    const Keyspace: InfoSection = Object.fromEntries(counts.flatMap((keys, database) => keys > 0 ? [[`db${database}`, `keys=${keys},expires=0,avg_ttl=0`]] : []));
     const sections = Object.entries({ ...collectSections(context), Keyspace });
     const shown = sections.filter(([name]) => isWanted(name.toLowerCase()));
     return bulk(shown.map(([name, section]) => formatSection(name, section)).join('\r\n'));

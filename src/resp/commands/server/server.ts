@@ -87,6 +87,7 @@ async function flush(
   const slots = listSlotsToScan(context);
   const emptied = new Set(iterateSlots(await flushWholeSlots(context, slots, database)));
   const left = slotsToSpans([...iterateSlots(slots)].filter((slot) => !emptied.has(slot)));
+  if (database !== undefined && database !== 0 && emptied.size > 0) return ok;
   let hasDeleted = emptied.size > 0;
   try {
     for await (const page of scanKeyPages(
@@ -113,7 +114,7 @@ async function flush(
   return ok;
 }
 
-/** Flushes those slots that cannot hold keys of another database, and returns the emptied ones. */
+/** Flushes those slots that hold no keys of another database, and returns the emptied ones. */
 async function flushWholeSlots(
   { flushSlots }: CommandContext,
   slots: readonly SlotSpan[],
@@ -121,7 +122,7 @@ async function flushWholeSlots(
 ): Promise<readonly SlotSpan[]> {
   if (flushSlots === undefined) return [];
   if (database === undefined) return flushSlots(slots);
-  if (database !== 0) return [];
+  if (database !== 0) return flushSlots(slotsToSpans([getDatabaseSlot(database)]), database);
   const shared = new Set(numberedDatabases.map(getDatabaseSlot));
   return flushSlots(slotsToSpans([...iterateSlots(slots)].filter((slot) => !shared.has(slot))));
 }
@@ -150,7 +151,7 @@ function time(_: readonly Buffer[], { wallMs }: CommandContext): Reply {
 const timeInScript: SlotHandler = (_, { nowMs }) =>
   array([Math.floor(nowMs / 1000), (nowMs % 1000) * 1000].map(String).map(bulk));
 
-const dbsize: NodeHandler = async (_, { countKeys }) => integer(await countKeys());
+const dbsize: NodeHandler = async (_, { countKeys, client }) => integer(await countKeys(client.database));
 
 export const serverCommands: readonly Command[] = [
   define.node('acl', -2, acl, {
