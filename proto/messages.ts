@@ -473,7 +473,12 @@ export interface ShardFiguresReply {
   operationsPerSecond: number;
   slots: SlotFigures[];
   exports: ExportFigures[];
-  databases?: readonly { database: number; keys: number }[];
+  databases?: DatabaseFigures[];
+}
+
+export interface DatabaseFigures {
+  database: number;
+  keys: number;
 }
 
 /** The size and load of one slot. */

@@ -26,6 +26,7 @@ import { median } from './bench/median.js';
 import { measureMigrations } from './bench/scenarios/migrations.js';
 import { measureJobQueue } from './bench/compare/job-queue.js';
 import { compareScripts } from './bench/compare/script-comparison.js';
+import { compareDatabases } from './bench/compare/database-comparison.js';
 import { compareWithRedis } from './bench/compare/redis-comparison.js';
 import {
   compareWithCommit,
@@ -124,6 +125,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
 const comparisons: Readonly<Record<string, (options: BenchOptions) => Promise<void>>> = {
   etcd: compareWithEtcd,
   redis: compareWithRedis,
+  database: compareDatabases,
   lean: compareHttp2Implementations,
   tls: compareTls,
   rights: compareAuthorization,
@@ -335,7 +337,7 @@ function defineProgram(): Command {
     )
     .option(
       '--vs <other>',
-      'compare with another store (etcd, redis), the two HTTP/2 endpoints (lean), a cluster with TLS (tls) or with rights (rights), or the build of a commit',
+      'compare with another store (etcd, redis), the two HTTP/2 endpoints (lean), a cluster with TLS (tls) or with rights (rights), Redis database 1 with database 0 (database), or the build of a commit',
     )
     .option(
       '--scale <share>',

@@ -40,12 +40,14 @@ const suiteUnits: readonly SuiteUnit[] = [
   { name: 'bitops', checks: 45 },
   { name: 'geo', checks: 59 },
   { name: 'hyperloglog', checks: 16 },
-  // The edit skips writing 66,000 values, which are needed only by tests that do not run in cluster
-  // mode.
+  // The edit skips the large data sets, whose 66,000 values are written one by one.
   {
     name: 'sort',
     checks: 17,
-    edit: { find: 'set result [create_random_dataset $num $cmd]', replace: 'continue' },
+    edit: {
+      find: 'set result [create_random_dataset $num $cmd]',
+      replace: 'if {$num > 16} continue; set result [create_random_dataset $num $cmd]',
+    },
   },
   { name: 'dump', checks: 11 },
   { name: 'pubsub', checks: 30 },
@@ -106,7 +108,9 @@ function parseAddressOption(text: string): Address {
  * Calls `use` with the address of a new cluster. One node suffices, because replication only adds
  * time and changes no reply.
  */
-async function withCluster(use: (findAddress: (mode: Mode) => Address) => Promise<void>): Promise<void> {
+async function withCluster(
+  use: (findAddress: (mode: Mode) => Address) => Promise<void>,
+): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-redis-suite-'));
   try {
     const cluster = await LocalCluster.start({
@@ -119,7 +123,9 @@ async function withCluster(use: (findAddress: (mode: Mode) => Address) => Promis
     });
     try {
       const { redisAddress = '', redisPlainAddress = '' } = cluster.node(1);
-      await use((mode) => parseAddressOption(mode === 'cluster' ? redisAddress : redisPlainAddress));
+      await use((mode) =>
+        parseAddressOption(mode === 'cluster' ? redisAddress : redisPlainAddress),
+      );
       cluster.assertRunning();
     } finally {
       await cluster.stop();
@@ -178,7 +184,9 @@ const {
 } = new Command('redis-suite')
   .description("Runs Redis' own tests against a new Quorate cluster.")
   .option('--only <units>', suiteUnits.map(formatShortName).join(','), parseUnits)
-  .addOption(new Option('--mode <mode>', 'only the cluster port, or only database 9').choices(modes))
+  .addOption(
+    new Option('--mode <mode>', 'only the cluster port, or only database 9').choices(modes),
+  )
   .option('--listed', 'run only the checks that are skipped otherwise, and name those that pass')
   .option('--against <host:port>', 'another server; all its data is deleted', parseAddressOption)
   .option('--verbose', 'print what the tests print')

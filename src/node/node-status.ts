@@ -214,7 +214,8 @@ export class NodeStatus {
       level: supportedClusterLevel,
       redisAddress: transport.redisAddress,
       identityConflict: infrastructure.clusterIdentity.conflict,
-      redisPlainDatabase: config.redisPlainAddress === undefined ? '' : String(config.redisPlainDatabase),
+      redisPlainDatabase:
+        config.redisPlainAddress === undefined ? '' : String(config.redisPlainDatabase),
       mayBootstrap: resolveBootstrapOptions(config) !== undefined,
       ...tls,
       warnings: [

@@ -71,15 +71,24 @@ export class ReplicaAdmin {
     });
   }
 
-  private async getShardStats(id: GroupId, { withSlots = false, withDatabases = false }: ShardFiguresRequest): Promise<ShardFiguresReply> {
+  private async getShardStats(
+    id: GroupId,
+    { withSlots = false, withDatabases = false }: ShardFiguresRequest,
+  ): Promise<ShardFiguresReply> {
     const local = this.components.shards.get(id);
     if (local === undefined) throw invalid('only shards have slots: name one, from 1 up');
-    const databases = withDatabases ? await countDatabaseKeys(local.machine, this.components.clock) : [];
+    const databases = withDatabases
+      ? await countDatabaseKeys(local.machine, this.components.clock)
+      : [];
     const stats = buildShardStats(local.shard.slotStats(), this.listMigrationStats(id), withSlots);
     return { ...stats, databases };
   }
 
-  private async flush({ shardId, slots, database = 0 }: FlushShardRequest): Promise<FlushShardReply> {
+  private async flush({
+    shardId,
+    slots,
+    database = 0,
+  }: FlushShardRequest): Promise<FlushShardReply> {
     const { shards, config } = this.components;
     const local = shards.get(groupId(shardId));
     if (local === undefined) throw invalid('only shards have keys: name one, from 1 up');

@@ -137,7 +137,10 @@ export interface CommandContext {
    * no key left, and rejects with KvError. With a numbered `database`, a slot that holds keys of
    * another database is left alone.
    */
-  readonly flushSlots?: (slots: readonly SlotSpan[], database?: number) => Promise<readonly SlotSpan[]>;
+  readonly flushSlots?: (
+    slots: readonly SlotSpan[],
+    database?: number,
+  ) => Promise<readonly SlotSpan[]>;
   /** Counts the keys of a database. Rejects with KvError. */
   readonly countKeys: (database: number) => Promise<number>;
 }

@@ -5,11 +5,12 @@
  * outside the database's prefix are counted in turns, until the smaller group ends. For example, a
  * database of a million keys that shares its slot with 60 others is counted by reading those 60.
  */
-import { KeyKind, kindRange, type Engine, type KeyRange, type SlotInstance } from '../../storage/index.js';
+import type { Engine, KeyRange } from '../../storage/index.js';
 import { KiB } from '../bytes.js';
 import type { Clock } from '../observe/clock.js';
 import { timeSlice } from '../observe/time-slice.js';
 import { getDatabasePrefix, numberedDatabases } from '../slots/databases.js';
+import { splitValueRange } from './apply/database-ranges.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { isServing } from './migration/slot-state.js';
 
@@ -23,26 +24,11 @@ export interface DatabaseKeyCount {
 
 const pageLimits = { pageLengthMax: 256, pageBytesMax: 256 * KiB, keysOnly: true };
 
-/** Returns the engine ranges of a slot's values that belong to the database, and of the others. */
-export function splitValueRange(
-  enginePrefix: Uint8Array,
-  slotInstance: SlotInstance,
-  database: number,
-): { readonly inside: KeyRange; readonly outside: readonly KeyRange[] } {
-  const all = kindRange(enginePrefix, slotInstance, KeyKind.value);
-  const inside = kindRange(enginePrefix, slotInstance, KeyKind.value, getDatabasePrefix(database));
-  const outside = [
-    { start: all.start, end: inside.start },
-    { start: inside.end, end: all.end },
-  ];
-  return { inside, outside };
-}
-
 /** Counts the databases whose slots this shard serves. The others are left out. */
 export async function countDatabaseKeys(
   machine: CountedMachine,
   clock: Clock,
-): Promise<readonly DatabaseKeyCount[]> {
+): Promise<DatabaseKeyCount[]> {
   const pause = timeSlice(clock);
   const counted = [];
   for (const database of numberedDatabases) {
@@ -60,7 +46,8 @@ export async function countDatabaseKeys(
   // The slots' totals are read last and together, so that they match the total of the shard.
   return counted.flatMap(({ database, slot, instance, isInside, keys }) => {
     const state = machine.slotState(slot);
-    const hasStayed = state.instance === instance && machine.findSlot(getDatabasePrefix(database)) === slot;
+    const hasStayed =
+      state.instance === instance && machine.findSlot(getDatabasePrefix(database)) === slot;
     if (!isServing(state) || !hasStayed) return [];
     return [{ database, keys: isInside ? keys : Math.max(0, state.keys - keys) }];
   });

@@ -394,7 +394,10 @@ function parseErrorMessage(line: string): string | undefined {
 /** Returns the URL of a numbered database on a plain port, or undefined if no node has that port. */
 export function formatRedisUrl(
   { nodes }: LocalCluster,
-  { hasTls = false, plainDatabase }: { readonly hasTls?: boolean; readonly plainDatabase?: string | undefined } = {},
+  {
+    hasTls = false,
+    plainDatabase,
+  }: { readonly hasTls?: boolean; readonly plainDatabase?: string | undefined } = {},
 ): string | undefined {
   const address = nodes.find((node) => node.redisPlainAddress !== undefined)?.redisPlainAddress;
   return address && `${hasTls ? 'rediss' : 'redis'}://${address}/${Number(plainDatabase) || 1}`;

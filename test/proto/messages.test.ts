@@ -13,6 +13,7 @@ const source = [
   'backup-messages.ts',
   'command-messages.ts',
   'discover-messages.ts',
+  'replication-messages.ts',
 ]
   .map((file) => readFileSync(join(protoDirectory, file), 'utf8'))
   .join('\n');

@@ -34,7 +34,11 @@ describe('the key count of a numbered database', () => {
   const count = async ({ machine }: Replica): Promise<unknown> =>
     (await countDatabaseKeys(machine, new ManualClock())).filter(({ keys }) => keys > 0);
 
-  for (const [inside, outside] of [[3000, 5], [5, 3000], [300, 301]] as const)
+  for (const [inside, outside] of [
+    [3000, 5],
+    [5, 3000],
+    [300, 301],
+  ] as const)
     it(`reads only the smaller group of ${inside} own keys and ${outside} others in its slot`, async () => {
       const engine = new CountingEngine();
       const replica = Replica.fresh(engine);
@@ -47,7 +51,11 @@ describe('the key count of a numbered database', () => {
   it('follows the database to its pin', async () => {
     const replica = Replica.fresh();
     await fill(replica, 7, 3);
-    await pinAt(replica, { slot: toSlotOrPin(16_384), key: bytes('{redis.db1}'), isPrefix: true }, 1);
+    await pinAt(
+      replica,
+      { slot: toSlotOrPin(16_384), key: bytes('{redis.db1}'), isPrefix: true },
+      1,
+    );
     expect(await count(replica)).to.deep.equal([{ database: 1, keys: 7 }]);
   });
 });

@@ -17,6 +17,8 @@ export interface RespServer extends ComparedSystem {
   readonly port: number;
   /** The port for Redis Cluster clients, if the server has one. */
   readonly clusterPort?: number;
+  /** The database that the clients select. */
+  readonly database?: number;
   /**
    * Returns how often the server has executed the command, or undefined if it keeps no such
    * counter.
@@ -35,6 +37,8 @@ export interface RedisTest {
   readonly depth: number;
   /** If true, the test runs in cluster mode against a server that has a cluster port. */
   readonly prefersCluster: boolean;
+  /** The arguments of the command, instead of those that redis-benchmark has built in. */
+  readonly args?: readonly string[];
 }
 
 /** Runs one test. Rejects if the server counted fewer commands than the clients sent. */
@@ -58,7 +62,9 @@ export async function runRedisBenchmark(server: RespServer, test: RedisTest): Pr
     [
       ...Object.entries(flags).flatMap(([flag, value]) => [`-${flag}`, String(value)]),
       ...(clusterPort === undefined ? [] : ['--cluster']),
+      ...(server.database === undefined ? [] : ['--dbnum', String(server.database)]),
       '--csv',
+      ...(test.args === undefined ? [] : [command.toUpperCase(), ...test.args]),
     ],
     { timeout: benchmarkTimeoutMs },
   );

@@ -49,7 +49,10 @@ export function createDevCommand(): Command {
     .option('--shards <n>', 'number of shards of a new cluster', '4')
     .option('--data <directory>', 'directory for the data of the nodes', 'quorate-data')
     .option('--port <n>', 'first client port; each further node adds 10', '7400')
-    .option('--redis-plain-database <n>', 'the database that database 0 means on the plain Redis ports')
+    .option(
+      '--redis-plain-database <n>',
+      'the database that database 0 means on the plain Redis ports',
+    )
     .option(
       '--secure',
       'enable TLS and access control with generated certificates; stays enabled for this data',
@@ -75,7 +78,8 @@ async function runDev(flags: DevFlags): Promise<void> {
     basePort: parseInteger('--port', flags.port, 1024, 65_000),
   };
   const plainDatabase = flags.redisPlainDatabase;
-  if (plainDatabase !== undefined) parseInteger('--redis-plain-database', plainDatabase, 0, databaseCount - 1);
+  if (plainDatabase !== undefined)
+    parseInteger('--redis-plain-database', plainDatabase, 0, databaseCount - 1);
   const network = flags.faults === true ? new LoopbackNetwork() : undefined;
   const cluster = await LocalCluster.start({
     ...size,
@@ -101,7 +105,11 @@ async function runDev(flags: DevFlags): Promise<void> {
   const watching = new AbortController();
   try {
     // With --faults, standard output carries only JSON lines.
-    await finishSetup(cluster, { certificates, plainDatabase }, testCluster ? console.error : console.log);
+    await finishSetup(
+      cluster,
+      { certificates, plainDatabase },
+      testCluster ? console.error : console.log,
+    );
     const endings = [interrupted, reportExitedNodes(cluster, watching.signal)];
     if (testCluster) endings.push(serveFaultRequests(testCluster, process.stdin, console.log));
     await Promise.race(endings);
@@ -118,7 +126,13 @@ async function runDev(flags: DevFlags): Promise<void> {
  */
 async function finishSetup(
   cluster: LocalCluster,
-  { certificates, plainDatabase }: { readonly certificates: LocalCertificates | undefined; readonly plainDatabase: string | undefined },
+  {
+    certificates,
+    plainDatabase,
+  }: {
+    readonly certificates: LocalCertificates | undefined;
+    readonly plainDatabase: string | undefined;
+  },
   print: (line: string) => void,
 ): Promise<void> {
   await cluster.upgrade().catch((error: unknown) => {

@@ -13,12 +13,8 @@ import {
 } from '../output.js';
 import { onInterrupt } from '../terminal.js';
 import { RedisConnection, type ServerOptions } from './connection.js';
-import {
-  RedisImport,
-  type KeyCountWithExamples,
-  type PassStats,
-  type ImportOptions,
-} from './import.js';
+import { pairDatabases } from './databases.js';
+import { PassStats, RedisImport, type KeyCountWithExamples, type ImportOptions } from './import.js';
 import {
   formatCountWithNoun,
   describeSkippedData,
@@ -36,6 +32,11 @@ export interface ImportRequest extends ImportOptions {
    * imported.
    */
   readonly isPartial?: boolean;
+}
+
+interface DatabaseSource {
+  readonly store: RedisStore;
+  readonly targetDatabase: number;
 }
 
 interface ImportResult {
@@ -62,12 +63,17 @@ export async function runImport(request: ImportRequest): Promise<void> {
     if (!to.info.includes('quorate_version'))
       throw new UsageError(`--to: ${formatAddress(target)} is not a Quorate node`);
     const before = await from.readInfoOfPrimaries();
-    rejectUnsafeDelete(findSkippedData(before, source.database), request);
-    const result = await copyAndCompare(new RedisStore(from), new RedisStore(to), request);
-    const skipped = findSkippedData(
-      [...before, ...(await from.readInfoOfPrimaries())],
-      source.database,
-    );
+    const pairs = await pairDatabases(request, from, to);
+    const imported = pairs.map((pair) => pair.from);
+    if (pairs.every((pair) => pair.to === 0))
+      rejectUnsafeDelete(findSkippedData(before, imported), request);
+    const sources: DatabaseSource[] = [];
+    for (const { from: database, to: targetDatabase } of pairs) {
+      const connection = database === source.database ? from : await open({ ...source, database });
+      sources.push({ store: new RedisStore(connection), targetDatabase });
+    }
+    const result = await copyAndCompare(sources, new RedisStore(to), request);
+    const skipped = findSkippedData([...before, ...(await from.readInfoOfPrimaries())], imported);
     if (isJson) printJson({ ...formatReportJson(result), left_behind: formatSkippedJson(skipped) });
     else {
       for (const line of formatReport(result, request)) console.log(line);
@@ -81,8 +87,8 @@ export async function runImport(request: ImportRequest): Promise<void> {
 }
 
 /**
- * Rejects `--delete` if the source has keys in other Redis databases. Quorate has only one
- * database, so the keys to delete may have been imported from those.
+ * Rejects `--delete` in database 0 if the source has keys in databases that are not copied. An
+ * earlier import of one of those may have put its keys there.
  */
 function rejectUnsafeDelete(
   { databases }: SkippedData,
@@ -121,27 +127,34 @@ function formatSkippedJson({ databases, functions, isStaleReplica }: SkippedData
 }
 
 async function copyAndCompare(
-  from: RedisStore,
+  sources: readonly DatabaseSource[],
   to: RedisStore,
   options: ImportOptions,
 ): Promise<ImportResult> {
   // Progress is shown only on a terminal, because it would clutter a pipe or a log.
   const isShown = process.stderr.isTTY;
-  let step = '';
-  const run = new RedisImport(from, to, options, (count) => {
-    if (isShown) process.stderr.write(`\r${step}: ${formatKeyCount(count)}`);
-  });
-  const runPhase = async <T>(name: string, action: () => Promise<T>): Promise<T> => {
-    step = name;
-    const result = await action();
-    if (isShown) process.stderr.write('\n');
-    return result;
+  const runPhase = async (
+    name: string,
+    stats: PassStats,
+    action: (run: RedisImport, stats: PassStats) => Promise<unknown>,
+  ): Promise<PassStats> => {
+    for (const { store, targetDatabase } of sources) {
+      const step = targetDatabase === 0 ? name : `database ${targetDatabase}, ${name}`;
+      const showProgress = (count: number): void => {
+        if (isShown) process.stderr.write(`\r${step}: ${formatKeyCount(count)}`);
+      };
+      await action(new RedisImport(store, to, { ...options, targetDatabase }, showProgress), stats);
+      if (isShown) process.stderr.write('\n');
+    }
+    return stats;
   };
   const first = options.copies
-    ? await runPhase('copying', () => run.runCopyPass(false))
+    ? await runPhase('copying', new PassStats(), (run, stats) => run.runCopyPass(false, stats))
     : undefined;
-  const last = await runPhase('comparing', () => run.runCopyPass(true));
-  await runPhase('looking for deleted keys', () => run.handleTargetOnlyKeys(last));
+  const last = await runPhase('comparing', new PassStats(), (run, stats) =>
+    run.runCopyPass(true, stats),
+  );
+  await runPhase('looking for deleted keys', last, (run, stats) => run.handleTargetOnlyKeys(stats));
   return { firstPass: first, lastPass: last };
 }
 

@@ -2,6 +2,7 @@
  * Copies keys from a Redis server to Quorate. Each pass compares all keys and copies those that
  * differ, so repeated passes converge, and the last pass shows whether both sides are equal.
  */
+import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { KeyRejected } from './connection.js';
 import type { RedisStore, RedisValue } from './store.js';
 
@@ -9,6 +10,11 @@ export interface ImportOptions {
   /** A glob pattern that selects keys, as in SCAN's MATCH. If undefined, all keys are selected. */
   readonly pattern: string | undefined;
   readonly concurrency: number;
+  /**
+   * The database that receives the keys. Its keys are accessed by their stored names, because the
+   * cluster port has no SELECT.
+   */
+  readonly targetDatabase?: number | undefined;
   /** Whether to copy keys that the target lacks. */
   readonly copies: boolean;
   /** Whether to also overwrite keys that have a different value in the target. */
@@ -58,6 +64,7 @@ export class RedisImport {
   private readonly source: RedisStore;
   private readonly target: RedisStore;
   private readonly options: ImportOptions;
+  private readonly database: number;
   private readonly onProgress: (keys: number) => void;
 
   constructor(
@@ -69,23 +76,24 @@ export class RedisImport {
     this.source = source;
     this.target = target;
     this.options = options;
+    this.database = options.targetDatabase ?? 0;
     this.onProgress = onProgress;
   }
 
   /**
    * Compares every source key with the target, and copies it if the options allow. With `verifies`,
-   * each copied key is read back.
+   * each copied key is read back. Several databases can share their `stats`.
    */
-  async runCopyPass(verifies: boolean): Promise<PassStats> {
-    const stats = new PassStats();
-    await this.forEachKey(this.source, async (key) => {
+  async runCopyPass(verifies: boolean, stats = new PassStats()): Promise<PassStats> {
+    await this.forEachKey(this.source.keys(this.options.pattern), async (key) => {
+      const stored = toStoredKey(this.database, key);
       try {
         const outcome = await this.syncKey(key, verifies);
-        if (outcome === 'different') stats.different.add(key);
+        if (outcome === 'different') stats.different.add(stored);
         else if (outcome !== 'gone') stats[outcome] += 1;
       } catch (error) {
         if (!(error instanceof KeyRejected)) throw error;
-        stats.addRejected(key, error);
+        stats.addRejected(stored, error);
       }
     });
     return stats;
@@ -97,8 +105,11 @@ export class RedisImport {
     // An empty source more likely means a wrong server or database than a wish to delete every key.
     if (this.options.deletes && isEmpty)
       throw new Error('--delete would delete all selected keys, because the source has none');
-    await this.forEachKey(this.target, async (key) => {
-      if (await this.source.has(key)) return;
+    const { pattern } = this.options;
+    const prefix = getDatabasePrefix(this.database);
+    const storedPattern = this.database === 0 ? pattern : `${prefix.toString()}${pattern ?? '*'}`;
+    await this.forEachKey(this.target.keys(storedPattern), async (key) => {
+      if (await this.source.has(key.subarray(prefix.length))) return;
       if (this.options.deletes) await this.target.delete(key);
       stats.extra.add(key);
     });
@@ -110,12 +121,13 @@ export class RedisImport {
   ): Promise<'gone' | 'equal' | 'copied' | 'different'> {
     const value = await this.source.read(key);
     if (value === undefined) return 'gone';
-    const found = await this.target.read(key);
+    const stored = toStoredKey(this.database, key);
+    const found = await this.target.read(stored);
     if (await this.isSameValue(key, value, found)) return 'equal';
     const { copies, replaces } = this.options;
     if (copies && (found === undefined || replaces)) {
-      await this.target.write(key, value, replaces, this.source.readPages(key, value.type));
-      if (!verifies || (await this.isSameValue(key, value, await this.target.read(key))))
+      await this.target.write(stored, value, replaces, this.source.readPages(key, value.type));
+      if (!verifies || (await this.isSameValue(key, value, await this.target.read(stored))))
         return 'copied';
     }
     return this.isAboutToExpire(value) ? 'gone' : 'different';
@@ -139,10 +151,16 @@ export class RedisImport {
         strings.every((string, at) => string === found.strings?.[at])
       );
     const { source, target } = this;
-    const lengths = await Promise.all([source.readLength(key, type), target.readLength(key, type)]);
+    const stored = toStoredKey(this.database, key);
+    const lengths = await Promise.all([
+      source.readLength(key, type),
+      target.readLength(stored, type),
+    ]);
     // Fields and members are unique, so if the lengths match and the target contains every source
     // element, the collections are equal.
-    return lengths[0] === lengths[1] && target.containsAll(key, type, source.readPages(key, type));
+    return (
+      lengths[0] === lengths[1] && target.containsAll(stored, type, source.readPages(key, type))
+    );
   }
 
   /**
@@ -154,11 +172,11 @@ export class RedisImport {
   }
 
   private async forEachKey(
-    store: RedisStore,
+    pages: AsyncIterable<readonly Buffer[]>,
     visit: (key: Buffer) => Promise<void>,
   ): Promise<void> {
     let done = 0;
-    for await (const page of store.keys(this.options.pattern)) {
+    for await (const page of pages) {
       // All workers share one iterator, so each key is processed once.
       const keys = page.values();
       const work = async (): Promise<void> => {

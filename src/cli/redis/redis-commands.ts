@@ -11,6 +11,7 @@ import {
   withClientFlags,
   type ClientFlags,
 } from '../options.js';
+import { databaseCount } from '../../slots/databases.js';
 import { UsageError } from '../output.js';
 import type { ServerOptions } from './connection.js';
 
@@ -25,6 +26,8 @@ interface ImportFlags extends ClientFlags {
   readonly verifyOnly?: boolean;
   /** If true, the user accepts that other databases and Redis functions are not imported. */
   readonly partial?: boolean;
+  /** The database of Quorate that receives one database of the source. */
+  readonly toDatabase?: string;
   readonly concurrency: string;
 }
 
@@ -38,7 +41,11 @@ export function redisCommand(): Command {
 Examples:
   quorate redis import redis://old:6379                copy the keys that Quorate lacks
   quorate redis import redis://old:6379 --replace      also overwrite keys that differ
-  quorate redis import redis://old:6379 --verify-only  compare both sides`,
+  quorate redis import redis://old:6379 --verify-only  compare both sides
+  quorate redis import redis://old:6379/0 --to-database 1
+
+Each database keeps its number. If the URL names a database, only that one is copied: to database 0, or to
+--to-database.`,
   );
   withClientFlags(
     redis
@@ -46,10 +53,11 @@ Examples:
       .description('copy all keys from a running server, then compare both sides'),
   )
     .option('--to <address>', 'Redis address of a node (default: port of --endpoints minus 21)')
+    .option('--to-database <n>', 'copy only one database, to this database of Quorate (0 to 15)')
     .option('--match <pattern>', 'only keys that match, for example user:*')
     .option('--replace', 'replace keys that have another value in Quorate')
     .option('--delete', 'delete keys that only Quorate has')
-    .option('--partial', 'accept that other databases and Redis functions are not imported')
+    .option('--partial', 'accept that Redis functions or some databases are not imported')
     .option('--verify-only', 'only compare')
     .option('--concurrency <n>', 'number of keys copied concurrently', '64')
     .action(runImportCommand);
@@ -62,8 +70,14 @@ async function runImportCommand(url: string, flags: ImportFlags): Promise<void> 
   if (verifyOnly && (replace || deletes))
     throw new UsageError('--verify-only changes nothing: leave out --replace and --delete');
   const timeoutMs = parseTimeoutMs(flags);
+  const source = parseRedisUrl(url, timeoutMs);
+  const toDatabase = flags.toDatabase ?? (/\d/.test(new URL(url).pathname) ? '0' : undefined);
   const request = {
-    source: parseRedisUrl(url, timeoutMs),
+    source,
+    targetDatabase:
+      toDatabase === undefined
+        ? undefined
+        : parseInteger('--to-database', toDatabase, 0, databaseCount - 1),
     target: buildTargetOptions(flags, timeoutMs),
     pattern: match,
     concurrency: parseInteger('--concurrency', flags.concurrency, 1, 256),

@@ -2,7 +2,7 @@
 import { formatCount } from '../output.js';
 
 export interface SkippedData {
-  /** The non-empty databases other than the imported one. */
+  /** The non-empty databases other than the imported ones. */
   readonly databases: readonly { readonly database: number; readonly keys: number }[];
   /** The number of Redis functions on the source. */
   readonly functions: number;
@@ -17,7 +17,10 @@ export interface SkippedData {
  * Finds skipped data in the INFO replies of all source servers, taken at the start and at the end
  * of the import.
  */
-export function findSkippedData(infos: readonly string[], imported: number): SkippedData {
+export function findSkippedData(
+  infos: readonly string[],
+  imported: readonly number[],
+): SkippedData {
   const text = infos.join('\n');
   const keys = new Map(
     Array.from(text.matchAll(/^db(\d+):keys=([1-9]\d*)/gm), ([, database, count]) => [
@@ -25,7 +28,7 @@ export function findSkippedData(infos: readonly string[], imported: number): Ski
       Number(count),
     ]),
   );
-  keys.delete(imported);
+  for (const database of imported) keys.delete(database);
   const functions = Array.from(text.matchAll(/^number_of_functions:(\d+)/gm), ([, n]) => Number(n));
   return {
     databases: Array.from(keys, ([database, count]) => ({ database, keys: count })),

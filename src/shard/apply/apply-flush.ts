@@ -22,7 +22,7 @@ import { getDatabaseSlot } from '../../slots/databases.js';
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../slots/slot-spans.js';
-import { splitValueRange } from '../database-keys.js';
+import { splitValueRange } from './database-ranges.js';
 import { hasAnyKey } from '../migration/orphaned-ranges.js';
 import { SlotOwnership } from '../migration/slot-state.js';
 import { hasPinInTransfer } from './apply-pin.js';
@@ -85,7 +85,11 @@ export async function applyFlush(
 }
 
 /** A range delete cannot spare some keys of a slot, because elements are not stored in key order. */
-async function holdsOnlyDatabase({ engine, state }: FlushContext, slot: Slot, database: number): Promise<boolean> {
+async function holdsOnlyDatabase(
+  { engine, state }: FlushContext,
+  slot: Slot,
+  database: number,
+): Promise<boolean> {
   if (slot !== getDatabaseSlot(database) || state.slot(slot).pins.length > 0) return false;
   for (const range of splitValueRange(state.prefix, state.getSlotInstance(slot), database).outside)
     if (await hasAnyKey(engine, range)) return false;

@@ -115,7 +115,12 @@ export type Command =
   /** Enables batched storage of slot states (slot-journal.ts). Requires cluster feature level 4. */
   | { readonly kind: 'journal'; readonly logTimeMs: number }
   /** Deletes all keys of these hash slots (apply-flush.ts). Requires cluster feature level 5. */
-  | { readonly kind: 'flush'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[]; readonly scope: number };
+  | {
+      readonly kind: 'flush';
+      readonly logTimeMs: number;
+      readonly slots: readonly SlotSpan[];
+      readonly scope: number;
+    };
 
 /** Thrown for an unknown command version or kind: the binary is too old and must stop (D16). */
 export class UnknownCommand extends Error {
@@ -208,7 +213,11 @@ export function encodeBootstrap(slots: readonly SlotSpan[], logTimeMs: number): 
   return writer.finish();
 }
 
-export function encodeFlushCommand(slots: readonly SlotSpan[], logTimeMs: number, scope = 0): Uint8Array {
+export function encodeFlushCommand(
+  slots: readonly SlotSpan[],
+  logTimeMs: number,
+  scope = 0,
+): Uint8Array {
   const writer = beginCommand(commandKind.flush, logTimeMs);
   writer.u8(scope);
   encodeSlotSpans(writer, slots);

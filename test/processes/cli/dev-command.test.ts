@@ -108,6 +108,7 @@ describe('quorate dev (runs a local development cluster)', function () {
     });
     expect(code, err).to.equal(0);
     expect((await tried)?.stdout).to.match(/leader[^]*\nOK\n[^]*ready/);
+    expect(out).to.contain(`Redis applications: rediss://127.0.0.1:${port + 3}/1\n`);
     expect(out).to.match(/its token, shown only now: qt-\w+-\w+\n/);
     // The directory is marked as secure, so the next start does not need --secure.
     expect(wasCreatedSecure(directory)).to.equal(true);

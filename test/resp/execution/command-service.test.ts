@@ -34,7 +34,7 @@ describe('D111: the permissions of a script that arrives through the Command RPC
       broker: new PubSubBroker(() => undefined),
       info: () => ({}),
       onDenied: (user, reason) => denials.push(`${user}: ${reason}`),
-      clusterLevel: () => 5,
+      clusterLevel: () => server.served.level,
     });
     const argv = ['eval', 'return redis.pcall(unpack(ARGV))', '1', '{a}own', ...line.split(' ')];
     const commands = [{ words: argv.map((word) => Buffer.from(word)) }];
@@ -71,6 +71,14 @@ describe('D111: the permissions of a script that arrives through the Command RPC
     expect(await call('sadd {a}own 1', { forwarded: true })).to.equal(':1');
     for (const line of ['exists {a}own2', 'publish {a}own x', 'sort {a}own get {a}*', 'dbsize'])
       expect(await call(line, { forwarded: true }), line).to.include('upgrade all nodes');
+  });
+
+  it('D107: do not matter for a database that the cluster does not have', async () => {
+    expect(await call('ping', { forwarded: false }, { database: 16 })).to.equal('KV_INVALID');
+    server.served.level = 4;
+    const reply = await call('ping', { forwarded: false }, { database: 1 });
+    server.served.level = 5;
+    expect(reply).to.equal('KV_UNIMPLEMENTED');
   });
 
   it('cover everything for a client while access control is off', async () => {

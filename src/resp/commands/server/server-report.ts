@@ -36,7 +36,11 @@ export function info(args: readonly Buffer[], context: CommandContext): Reply | 
   const reply = (counts: readonly number[] = []): Reply => {
     // As in Redis, a database without keys has no line. `expires` is always 0, because
     // shards do not count their keys that have a TTL.
-    const Keyspace: InfoSection = Object.fromEntries(counts.flatMap((keys, database) => keys > 0 ? [[`db${database}`, `keys=${keys},expires=0,avg_ttl=0`]] : []));
+    const Keyspace: InfoSection = Object.fromEntries(
+      counts.flatMap((keys, database) =>
+        keys > 0 ? [[`db${database}`, `keys=${keys},expires=0,avg_ttl=0`]] : [],
+      ),
+    );
     const sections = Object.entries({ ...collectSections(context), Keyspace });
     const shown = sections.filter(([name]) => isWanted(name.toLowerCase()));
     return bulk(shown.map(([name, section]) => formatSection(name, section)).join('\r\n'));
@@ -72,6 +76,7 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
       redis_version: redisVersion,
       redis_mode: isCluster ? 'cluster' : 'standalone',
       ...Server,
+      quorate_cluster_level: context.clusterLevel?.() ?? 0,
       tcp_port: client.socket.localPort ?? 0,
     },
     Clients: connections.Clients,

@@ -151,7 +151,8 @@ function time(_: readonly Buffer[], { wallMs }: CommandContext): Reply {
 const timeInScript: SlotHandler = (_, { nowMs }) =>
   array([Math.floor(nowMs / 1000), (nowMs % 1000) * 1000].map(String).map(bulk));
 
-const dbsize: NodeHandler = async (_, { countKeys, client }) => integer(await countKeys(client.database));
+const dbsize: NodeHandler = async (_, { countKeys, client }) =>
+  integer(await countKeys(client.database));
 
 export const serverCommands: readonly Command[] = [
   define.node('acl', -2, acl, {

@@ -49,7 +49,9 @@ type KeyPage = Pick<ScanPage, 'kvs' | 'cursor' | 'done'>;
 export async function readKeyPage(context: ScanContext, scan: KeyScan): Promise<KeyPage> {
   const { database, cursor, lengthMax, prefix = emptyBytes } = scan;
   const position = cursor === undefined ? scanStartPosition : decodeCursor(cursor);
-  if (database === undefined) return readStoredKeys(context, scan, position);
+  // A client of the cluster port has no SELECT, but can ask for the prefix of a numbered database.
+  if (database === undefined || (database === 0 && findDatabase(prefix) !== 0))
+    return readStoredKeys(context, scan, position);
   if (database === 0) {
     const page = await readStoredKeys(context, scan, skipNumberedDatabase(position));
     return { ...page, kvs: page.kvs.filter(({ key }) => findDatabase(key) === 0) };

@@ -1,0 +1,50 @@
+/** Decides which databases of the source an import copies, and to which databases of Quorate. */
+import { formatAddress } from '../../config/address.js';
+import { databaseCount, databasesClusterLevel } from '../../slots/databases.js';
+import { UsageError } from '../output.js';
+import type { RedisConnection, ServerOptions } from './connection.js';
+import { findSkippedData } from './skipped-keys.js';
+
+export interface DatabasePair {
+  readonly from: number;
+  readonly to: number;
+}
+
+export interface DatabaseChoice {
+  readonly source: ServerOptions;
+  readonly target: ServerOptions;
+  /** The target of the source's selected database. If undefined, all databases keep their number. */
+  readonly targetDatabase?: number | undefined;
+}
+
+/** Throws UsageError if the target cannot take the chosen database. */
+export async function pairDatabases(
+  { source, target, targetDatabase }: DatabaseChoice,
+  from: RedisConnection,
+  to: RedisConnection,
+): Promise<readonly DatabasePair[]> {
+  const isCluster = from.info.includes('redis_mode:cluster');
+  const used = findSkippedData(isCluster ? [] : [from.info], []).databases;
+  const numbers = used.map(({ database }) => database).filter((each) => each < databaseCount);
+  const pairs =
+    targetDatabase === undefined && numbers.length > 0
+      ? numbers.map((database) => ({ from: database, to: database }))
+      : [{ from: source.database, to: targetDatabase ?? 0 }];
+  if (pairs.every((pair) => pair.to === 0)) return pairs;
+  const obstacle = await findObstacle(to);
+  if (obstacle === undefined) return pairs;
+  const message = `${formatAddress(target)} takes only database 0, because ${obstacle}`;
+  if (targetDatabase !== undefined) throw new UsageError(message);
+  // The report names the other databases as left behind.
+  console.error(message);
+  return [{ from: 0, to: 0 }];
+}
+
+/** Explains why the target cannot store keys of numbered databases, if it cannot. */
+async function findObstacle(to: RedisConnection): Promise<string | undefined> {
+  const [, level = 0] = /^quorate_cluster_level:(\d+)/m.exec(to.info) ?? [];
+  if (Number(level) < databasesClusterLevel)
+    return `its cluster level is below ${databasesClusterLevel}: run quorate cluster upgrade`;
+  if (String(await to.execute('CLIENT', 'INFO')).includes(' db=0 ')) return undefined;
+  return 'it has --redis-plain-database: import through the cluster port';
+}
