@@ -35,6 +35,9 @@ const scriptCache = new LRUCache<string, Script>({
   sizeCalculation: ({ code, source, hash }) => code.length + source.byteLength + hash.length,
 });
 
+/** Recognises the source that EVALSHA was rewritten to, so that it is not hashed on every call. */
+const scriptsBySource = new WeakMap<Buffer, Script>();
+
 const knownShebangFlags = [
   'no-writes',
   'allow-oom',
@@ -61,6 +64,8 @@ function parseShebangFlags(source: string): readonly string[] {
 }
 
 async function compileAndCache(arg = emptyBuffer): Promise<Script> {
+  const rewritten = scriptsBySource.get(arg);
+  if (rewritten !== undefined) return rewritten;
   const source = arg.toString('latin1');
   const hash = sha1hex(source);
   const cached = scriptCache.get(hash);
@@ -74,6 +79,7 @@ async function compileAndCache(arg = emptyBuffer): Promise<Script> {
   const declaresWrites = source.startsWith('#!') && !isReadOnly;
   const script = { source: Buffer.from(arg), hash, code, isReadOnly, declaresWrites };
   scriptCache.set(hash, script);
+  scriptsBySource.set(script.source, script);
   return script;
 }
 
