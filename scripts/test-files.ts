@@ -47,6 +47,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'sim/node/backups',
       'sim/node/wiped-disks',
       'sim/core-sim',
+      'resp/commands/stream-storage',
       'cluster/replacement',
       'mutants/',
       'jepsen/checkers',

@@ -349,8 +349,8 @@ export interface StreamBlockingSpec {
   ): Promise<Argv>;
   /** `storedKeys` are the command's keys with the prefix of their database. */
   createReadinessCheck(argv: Argv, storedKeys: readonly Uint8Array[]): ReadinessCheck;
-  /** Returns the error for a command that has been blocked, if what it waits for no longer exists. */
-  findLossError(argv: Argv, keyspace: TransactionKeyspace): Promise<Reply | undefined>;
+  /** Replaces the handler once the command has been blocked, because a lost stream then counts differently. */
+  readonly resume: SlotHandler;
 }
 
 /** Combines the per-slot replies of a multi-key command. `keyIndexes` locates a part's keys among all keys of the command. */

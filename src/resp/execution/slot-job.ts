@@ -161,10 +161,8 @@ export function buildJobRequest(
         let replies: readonly Reply[];
         keyspace.database = database;
         try {
-          const loss = blocking?.findLossError && (await blocking.findLossError(keyspace));
-          if (loss !== undefined) return [loss];
           replies = await executeJobCommands(
-            steps,
+            blocking?.findResumedSteps?.() ?? steps,
             { keyspace, job },
             slotJob,
             limits.largeReplyBytesMax,
@@ -251,10 +249,8 @@ function resolveCommand(argv: Argv): JobCommand {
 }
 
 interface JobBlocking extends BlockingOptions<readonly Reply[]> {
-  /** Returns the error that ends the wait, if the job was blocked on something that is now gone. */
-  readonly findLossError?: (
-    keyspace: TransactionKeyspace,
-  ) => Promise<Reply | undefined> | undefined;
+  /** Returns the steps that replace the job's own once it has been blocked. */
+  readonly findResumedSteps?: () => readonly JobCommand[] | undefined;
 }
 
 function buildBlockingOptions(
@@ -278,7 +274,7 @@ function buildBlockingOptions(
     ...options,
     keys,
     isReady: blocking.createReadinessCheck(argv, keys),
-    findLossError: (keyspace) => (hasBlocked ? blocking.findLossError(argv, keyspace) : undefined),
+    findResumedSteps: () => (hasBlocked ? [{ ...step, execute: blocking.resume }] : undefined),
   };
 }
 

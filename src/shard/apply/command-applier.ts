@@ -314,7 +314,7 @@ export class CommandApplier {
     if (value?.revision !== due.revision || value.expiresAtMs !== due.dueMs) return;
     this.state.nextChange(slot);
     this.state.remove(slot, KeyKind.value, due.key);
-    this.values.markElementsAsGarbage(slot, value);
+    this.values.markElementsAsGarbage(slot, due.key, value);
   }
 
   private expireSession(slot: Slot, clientId: Uint8Array): void {

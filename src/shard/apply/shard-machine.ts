@@ -115,6 +115,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onOwnership: (slot: Slot, state: SlotState) => void = () => undefined;
   /** Called once per batch that changed ownership, after the `onOwnership` calls. */
   onSlotsMoved: () => void = () => undefined;
+  /** Called after a batch that deleted the streams at these keys, or with 'any' after a flush. */
+  onStreamsDropped: (keys: readonly Uint8Array[] | 'any') => void = () => undefined;
   /** Called with the log time after each batch and during `load`. */
   onLogTime: (logTimeMs: number) => void = () => undefined;
   /** Bytes of old values cached during apply. Must fit a session record, which has up to 4 MiB. */
@@ -350,6 +352,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     if (this.unwrittenState === undefined) return;
     const { logTimeMs, keys, hasLevel4Records, hasJournal, initialSlots, changed, dueTimes } =
       this.unwrittenState;
+    const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
     this.unwrittenState = undefined;
     this.isFlushing = false;
     this.summary = { logTimeMs, keys, hasLevel4Records, hasJournal };
@@ -367,6 +370,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       hasMoved = true;
     }
     if (hasMoved) this.onSlotsMoved();
+    if (dropped.length > 0) this.onStreamsDropped(dropped);
     this.dueTimes.mergeFrom(dueTimes);
   }
 

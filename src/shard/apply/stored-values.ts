@@ -90,13 +90,19 @@ export class StoredValues {
     const old = decodeValue(stored);
     const due = buildKeyExpiry(key, old);
     if (due !== undefined) this.state.unscheduleExpiry(slot, due);
-    this.markElementsAsGarbage(slot, old, liveCollections);
+    this.markElementsAsGarbage(slot, key, old, liveCollections);
   }
 
   /** Schedules a collection's elements for incremental removal, since there may be millions. */
-  markElementsAsGarbage(slot: Slot, old: StoredValue, liveCollections = noCollectionIds): void {
+  markElementsAsGarbage(
+    slot: Slot,
+    key: Uint8Array,
+    old: StoredValue,
+    liveCollections = noCollectionIds,
+  ): void {
     const collectionId = getCollectionId(old);
     if (collectionId === undefined || liveCollections.has(toMapKey(collectionId))) return;
+    if (old.type === 'stream') this.state.droppedStreams.push(key);
     const garbage = { change: this.getChangeNumber(slot), dueMs: this.state.logTimeMs };
     this.state.add(slot, KeyKind.garbage, collectionId, encodeGarbageMarker(garbage));
     this.state.scheduleExpiry(slot, buildGarbageExpiry(collectionId, garbage));

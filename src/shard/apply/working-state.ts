@@ -92,6 +92,8 @@ export class WorkingState {
   readonly changed = new Map<Slot, MutableSlotState>();
   /** The slots that the current command has edited. */
   private editedSlots = new Set<Slot>();
+  /** The keys whose streams this batch deleted or replaced. */
+  readonly droppedStreams: Uint8Array[] = [];
   readonly dueTimes = new NextExpiryTimes();
   /** The local copies of slots whose data this batch dropped. */
   private readonly droppedInstances: (SlotInstance & { readonly slot: Slot })[] = [];

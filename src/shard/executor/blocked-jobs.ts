@@ -153,6 +153,21 @@ export class BlockedJobs<J extends BlockableJob> {
     return [...found];
   }
 
+  /**
+   * Lets the jobs that wait for these streams time out now. SET, gRPC writes, expiry and flushes
+   * delete a stream without running a job, so its readers find out when their node resends them.
+   */
+  expireStreamWaits(keys: readonly Uint8Array[] | 'any'): void {
+    const jobs =
+      keys === 'any' ? [...this.entries.keys()] : keys.flatMap((key) => this.listBlockedOn(key));
+    for (const job of jobs) {
+      const entry = this.entries.get(job);
+      if (job.blocking?.type !== 'stream' || entry?.cancel === undefined) continue;
+      this.delete(job);
+      job.resolve(entry.result);
+    }
+  }
+
   /** Rejects and removes every blocked job for which `findError` returns an error. */
   rejectWhere(findError: (job: J) => Error | undefined): void {
     for (const job of Array.from(this.entries.keys())) {

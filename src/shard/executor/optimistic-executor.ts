@@ -123,6 +123,9 @@ export class OptimisticExecutor {
   constructor(options: OptimisticExecutorOptions) {
     this.options = options;
     this.blockedJobs = new BlockedJobs(options.clock);
+    options.machine.onStreamsDropped = (keys) => {
+      this.blockedJobs.expireStreamWaits(keys);
+    };
   }
 
   /**

@@ -74,6 +74,16 @@ const options = [
   'ABSTTL',
   'BY',
   'STORE',
+  'MAXLEN',
+  'MINID',
+  '~',
+  '$',
+  '>',
+  'STREAMS',
+  'CREATE',
+  'MKSTREAM',
+  'FORCE',
+  '18446744073709551615-18446744073709551615',
 ];
 
 describe('a Redis data command with random arguments', () => {

@@ -33,13 +33,14 @@ const expected: Readonly<Record<CommandPermission, string>> = {
     lcs lindex llen lpos lrange memory mget object pexpiretime pfcount pttl scard sdiff sinter sintercard sismember smembers
     smismember sort_ro srandmember sscan strlen substr sunion touch ttl type watch zcard zcount zdiff zinter zintercard
     zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank
-    zscan zscore zunion`,
-  write: 'del hdel hmset hset lpush mset psetex rpush sadd set setex srem unlink zadd',
+    zscan zscore zunion xinfo xlen xpending xrange xread xrevrange`,
+  write: `del hdel hmset hset lpush mset psetex rpush sadd set setex srem unlink zadd
+    xack xadd xdel xgroup xsetid xtrim`,
   readWrite: `append bitfield blmpop blpop brpop bzmpop bzpopmax bzpopmin decr decrby eval evalsha
     expire expireat geoadd getdel getex getset hincrby hincrbyfloat hsetnx incr incrby
     incrbyfloat linsert lmpop lpop lpushx lrem lset ltrim msetnx persist pexpire pexpireat pfadd renamenx restore
     rpop rpushx setbit setnx setrange spop zincrby zmpop zpopmax zpopmin zrem zremrangebylex
-    zremrangebyrank zremrangebyscore`,
+    zremrangebyrank zremrangebyscore xautoclaim xclaim xreadgroup`,
   store: `bitop geosearchstore pfmerge sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore`,
 };
 
@@ -113,6 +114,13 @@ describe('the permissions that Redis commands require', () => {
       'pubsub shardchannels': 'all',
       'pubsub numsub r w': 'both all',
       'pubsub numpat r': 'all',
+    },
+    'cover every stream of a command': {
+      'xread count 1 streams r w 0 0': 'both all',
+      'xreadgroup group streams r streams w >': 'both all',
+      'xreadgroup group g c streams w r > >': 'all',
+      'xgroup create w r 0': 'writer both all',
+      'xinfo consumers r w': 'reader both all',
     },
     'follow the fixed beginning of a pattern': {
       'keys r*': 'reader both all',

@@ -6,10 +6,10 @@ import { CommandError, type SlotHandler } from '../../command.js';
 import { parseLongArg, toUpperCase } from '../../protocol/arguments.js';
 import { integer, ok } from '../../protocol/reply.js';
 import { emptyBuffer } from '../support/command-builder.js';
+import { buildContainer, type Container } from '../support/subcommands.js';
 import {
   checkConsumer,
   checkLimit,
-  dispatchSubcommands,
   isSymbol,
   parseId,
   parseIdOrExtreme,
@@ -27,28 +27,31 @@ function requireStream(keyspace: TransactionKeyspace, key: Buffer): StreamValue 
 }
 
 /** Parses the options of CREATE and SETID. */
-function parseOptions(args: readonly Buffer[]): {
+function parseOptions(
+  subcommand: 'CREATE' | 'SETID',
+  args: readonly Buffer[],
+): {
   readonly createsStream: boolean;
   readonly entriesRead: bigint;
 } {
   const options = { createsStream: false, entriesRead: unknownCount };
-  for (let at = 4; at < args.length; at++) {
+  for (let at = 3; at < args.length; at++) {
     const name = toUpperCase(args[at]);
-    if (name === 'MKSTREAM' && toUpperCase(args[0]) === 'CREATE') options.createsStream = true;
+    if (name === 'MKSTREAM' && subcommand === 'CREATE') options.createsStream = true;
     else if (name === 'ENTRIESREAD' && at + 1 < args.length) {
       options.entriesRead = parseLongArg(args[++at]);
       if (options.entriesRead < unknownCount)
         throw new CommandError('ERR value for ENTRIESREAD must be positive or -1');
-    } else throw subcommandSyntaxError('XGROUP', args[0]);
+    } else throw subcommandSyntaxError('XGROUP', subcommand);
   }
   return options;
 }
 
 const create: SlotHandler = async (args, keyspace) => {
-  const [subcommand, key = emptyBuffer, name = emptyBuffer, idArg] = args;
-  const { createsStream, entriesRead } = parseOptions(args);
+  const [key = emptyBuffer, name = emptyBuffer, idArg] = args;
+  const { createsStream, entriesRead } = parseOptions('CREATE', args);
   const known = createsStream ? keyspace.find(key, 'stream') : requireStream(keyspace, key);
-  if (args.length > 7) throw subcommandSyntaxError('XGROUP', subcommand);
+  if (args.length > 6) throw subcommandSyntaxError('XGROUP', 'CREATE');
   const id = isSymbol(idArg, '$') ? (known?.head.lastId ?? 0n) : parseId(idArg);
   if ((await known?.findGroup(name)) !== undefined)
     throw new CommandError('BUSYGROUP Consumer Group name already exists');
@@ -59,18 +62,18 @@ const create: SlotHandler = async (args, keyspace) => {
 };
 
 const setId: SlotHandler = async (args, keyspace) => {
-  const [subcommand, key = emptyBuffer, name = emptyBuffer, idArg] = args;
-  const { entriesRead } = parseOptions(args);
+  const [key = emptyBuffer, name = emptyBuffer, idArg] = args;
+  const { entriesRead } = parseOptions('SETID', args);
   const stream = requireStream(keyspace, key);
   const group = await requireGroup(stream, key, name);
-  if (args.length > 6) throw subcommandSyntaxError('XGROUP', subcommand);
+  if (args.length > 5) throw subcommandSyntaxError('XGROUP', 'SETID');
   group.state.lastDeliveredId = isSymbol(idArg, '$') ? stream.head.lastId : parseIdOrExtreme(idArg);
   group.state.entriesRead = entriesRead;
   await group.save();
   return ok;
 };
 
-const destroy: SlotHandler = async ([, key = emptyBuffer, name = emptyBuffer], keyspace) => {
+const destroy: SlotHandler = async ([key = emptyBuffer, name = emptyBuffer], keyspace) => {
   const stream = requireStream(keyspace, key);
   const group = await stream.findGroup(name);
   if (group !== undefined) await stream.destroyGroup(group);
@@ -78,7 +81,7 @@ const destroy: SlotHandler = async ([, key = emptyBuffer, name = emptyBuffer], k
 };
 
 const createConsumer: SlotHandler = async (args, keyspace) => {
-  const [, key = emptyBuffer, groupName = emptyBuffer, name = emptyBuffer] = args;
+  const [key = emptyBuffer, groupName = emptyBuffer, name = emptyBuffer] = args;
   const group = await requireGroup(requireStream(keyspace, key), key, groupName);
   if ((await group.findConsumer(name)) !== undefined) return integer(0);
   await checkConsumer(group, name);
@@ -87,15 +90,15 @@ const createConsumer: SlotHandler = async (args, keyspace) => {
 };
 
 const deleteConsumer: SlotHandler = async (args, keyspace) => {
-  const [, key = emptyBuffer, groupName = emptyBuffer, name = emptyBuffer] = args;
+  const [key = emptyBuffer, groupName = emptyBuffer, name = emptyBuffer] = args;
   const group = await requireGroup(requireStream(keyspace, key), key, groupName);
   const consumer = await group.findConsumer(name);
   if (consumer !== undefined) await group.deleteConsumer(consumer);
   return integer(consumer?.pendingCount ?? 0);
 };
 
-export const xgroup: SlotHandler = dispatchSubcommands('XGROUP', {
-  CREATE: {
+export const xgroup: Container<TransactionKeyspace> = buildContainer('xgroup', {
+  create: {
     arity: -5,
     help: [
       '<key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]',
@@ -103,22 +106,22 @@ export const xgroup: SlotHandler = dispatchSubcommands('XGROUP', {
     ],
     execute: create,
   },
-  SETID: {
+  setid: {
     arity: -5,
     help: ['<key> <group> <id|$> [ENTRIESREAD <count>]', 'Makes the group continue after the id.'],
     execute: setId,
   },
-  DESTROY: {
+  destroy: {
     arity: 4,
     help: ['<key> <group>', 'Removes the group with its consumers and pending entries.'],
     execute: destroy,
   },
-  CREATECONSUMER: {
+  createconsumer: {
     arity: 5,
     help: ['<key> <group> <consumer>', 'Adds a consumer to the group.'],
     execute: createConsumer,
   },
-  DELCONSUMER: {
+  delconsumer: {
     arity: 5,
     help: ['<key> <group> <consumer>', 'Removes the consumer with its pending entries.'],
     execute: deleteConsumer,

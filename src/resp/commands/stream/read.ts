@@ -2,7 +2,6 @@
  * XREAD and XREADGROUP, which block if they have the option BLOCK. A read that finds nothing changes
  * nothing, so the leader can repeat it whenever one of its streams has new entries.
  */
-import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ConsumerGroup } from '../../../shard/values/stream/consumer-group.js';
 import type { StreamId } from '../../../shard/values/stream/stream-id.js';
 import { measureEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
@@ -104,10 +103,13 @@ function toReply(entries: readonly (readonly [key: Reply, entries: Reply])[]): R
   return entries.length === 0 ? nilArray : { kind: 'map', entries, isNested: true };
 }
 
-export const xread: SlotHandler = async (args, keyspace) => {
+async function readStreams(
+  args: readonly Buffer[],
+  findStream: (key: Buffer) => StreamValue | undefined,
+): Promise<Reply> {
   const { keys, ids, count } = parseRequest(args, false);
   const sources = keys.map((key, at) => {
-    const stream = keyspace.find(key, 'stream');
+    const stream = findStream(key);
     if (isSymbol(ids[at], '>'))
       throw new CommandError(
         'ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.',
@@ -123,7 +125,17 @@ export const xread: SlotHandler = async (args, keyspace) => {
     if (entries.length > 0) found.push([bulk(key), array(entries.map(entryReply))]);
   }
   return toReply(found);
-};
+}
+
+export const xread: SlotHandler = (args, keyspace) =>
+  readStreams(args, (key) => keyspace.find(key, 'stream'));
+
+/** Repeats a blocked XREAD, which keeps waiting while a key holds another type. */
+const resumeXread: SlotHandler = (args, keyspace) =>
+  readStreams(args, (key) => {
+    const value = keyspace.get(key);
+    return value instanceof StreamValue ? value : undefined;
+  });
 
 /** One consumer's read of one stream. */
 interface GroupRead extends Pick<ReadRequest, 'count' | 'consumerName' | 'needsAck'> {
@@ -205,21 +217,17 @@ export const xreadgroup: SlotHandler = async (args, keyspace) => {
   return toReply(found);
 };
 
-/** Returns the error that ends a blocked XREADGROUP, if one of its streams or groups is gone. */
-async function findLossError(
-  argv: Argv,
-  keyspace: TransactionKeyspace,
-): Promise<Reply | undefined> {
-  const { keys = [], groupName } = tryParseRequest(argv) ?? {};
-  if (groupName === undefined) return undefined;
+/** Repeats a blocked XREADGROUP, which fails if one of its streams or groups is gone. */
+const resumeXreadgroup: SlotHandler = async (args, keyspace) => {
+  const { keys, groupName = emptyBuffer } = parseRequest(args, true);
   for (const key of keys) {
     const value = keyspace.get(key);
     if (!(value instanceof StreamValue)) return error('UNBLOCKED the stream key no longer exists');
     if ((await value.findGroup(groupName)) === undefined)
       return error('NOGROUP the consumer group this client was blocked on no longer exists');
   }
-  return undefined;
-}
+  return xreadgroup(args, keyspace);
+};
 
 /** Returns the id of the first entry in a reply of XREVRANGE, or 0 if it has none. */
 function readTopId(reply: Reply): Buffer {
@@ -228,23 +236,19 @@ function readTopId(reply: Reply): Buffer {
   return Buffer.from(id?.kind === 'bulk' ? id.value : '0');
 }
 
-const [xrevrange, ...newestEntry] = ['XREVRANGE', '+', '-', 'COUNT', '1'].map((word) =>
-  Buffer.from(word),
-);
+const xrevrange = Buffer.from('XREVRANGE');
+const newestEntry = ['+', '-', 'COUNT', '1'].map((word) => Buffer.from(word));
 
-export const streamBlocking: StreamBlockingSpec = {
+const streamBlocking: Omit<StreamBlockingSpec, 'resume'> = {
   type: 'stream',
   findTimeoutMs: (argv) => tryParseRequest(argv)?.timeoutMs,
-  findLossError,
 
-  // Every later entry has a higher id than the newest existing one, which can thus stand for `$`.
+  // Every later entry has a higher id than the newest existing one, which can stand for `$` (D132).
   async resolveArguments(argv, execute) {
     const { keys = [], ids = [], groupName } = tryParseRequest(argv) ?? {};
     const open = keys.filter((_, at) => isSymbol(ids[at], '$'));
     if (groupName !== undefined || open.length === 0) return argv;
-    const replies = await execute(
-      open.map((key) => [xrevrange ?? emptyBuffer, key, ...newestEntry]),
-    );
+    const replies = await execute(open.map((key) => [xrevrange, key, ...newestEntry]));
     const topIds = replies.map((reply) => readTopId(decodeReply(reply))).reverse();
     const resolved = ids.map((id) => (isSymbol(id, '$') ? (topIds.pop() ?? id) : id));
     return [...argv.slice(0, -ids.length), ...resolved];
@@ -267,4 +271,10 @@ export const streamBlocking: StreamBlockingSpec = {
       return group === undefined || (length > 0 && group.state.lastDeliveredId < lastId);
     };
   },
+};
+
+export const xreadBlocking: StreamBlockingSpec = { ...streamBlocking, resume: resumeXread };
+export const xreadgroupBlocking: StreamBlockingSpec = {
+  ...streamBlocking,
+  resume: resumeXreadgroup,
 };

@@ -5,12 +5,12 @@ import { createRangeHandler, xadd, xdel, xlen, xsetid, xtrim } from './entries.j
 import { xgroup } from './groups.js';
 import { xinfo } from './xinfo.js';
 import { xack, xautoclaim, xclaim, xpending } from './pending.js';
-import { findStreamKeys, streamBlocking, xread, xreadgroup } from './read.js';
+import { findStreamKeys, xread, xreadBlocking, xreadgroup, xreadgroupBlocking } from './read.js';
 
 const define = createCommandBuilder('stream');
 
 const removal = { permission: 'write', needsDiskSpace: false } as const;
-const blockingRead = { keys: noKeys, findKeys: findStreamKeys, blocking: streamBlocking };
+const keysAfterStreams = { keys: noKeys, findKeys: findStreamKeys };
 const keyAfterSubcommand = { keys: [2, 2, 1] } as const;
 /** Consumers keep working while a disk is nearly full, because they are how a queue shrinks. */
 const consumption = { needsDiskSpace: false };
@@ -23,9 +23,14 @@ export const streamCommands: readonly SlotCommand[] = [
   define.read('xlen', 2, xlen),
   define.read('xrange', -4, createRangeHandler(false)),
   define.read('xrevrange', -4, createRangeHandler(true)),
-  define.read('xread', -4, xread, blockingRead),
-  define.write('xreadgroup', -7, xreadgroup, { ...blockingRead, ...consumption }),
-  define.write('xgroup', -2, xgroup, {
+  define.read('xread', -4, xread, { ...keysAfterStreams, blocking: xreadBlocking }),
+  define.write('xreadgroup', -7, xreadgroup, {
+    ...keysAfterStreams,
+    blocking: xreadgroupBlocking,
+    ...consumption,
+  }),
+  define.write('xgroup', -2, xgroup.execute, {
+    subcommands: xgroup.subcommands,
     ...keyAfterSubcommand,
     ...consumption,
     permission: 'write',
@@ -34,5 +39,8 @@ export const streamCommands: readonly SlotCommand[] = [
   define.read('xpending', -3, xpending),
   define.write('xclaim', -6, xclaim, consumption),
   define.write('xautoclaim', -6, xautoclaim, consumption),
-  define.read('xinfo', -2, xinfo, keyAfterSubcommand),
+  define.read('xinfo', -2, xinfo.execute, {
+    ...keyAfterSubcommand,
+    subcommands: xinfo.subcommands,
+  }),
 ];

@@ -10,8 +10,7 @@ import {
   type StreamId,
 } from '../../../shard/values/stream/stream-id.js';
 import type { StreamEntry, StreamValue } from '../../../shard/values/stream/stream-value.js';
-import { CommandError, type SlotHandler } from '../../command.js';
-import { arityError, toUpperCase, unknownSubcommandError } from '../../protocol/arguments.js';
+import { CommandError } from '../../command.js';
 import { array, bulk, type Reply } from '../../protocol/reply.js';
 
 /**
@@ -123,49 +122,8 @@ export async function requireGroup(
   );
 }
 
-export interface Subcommand {
-  /** The length of argv, as in the definition of a command. */
-  readonly arity: number;
-  /** The arguments and the description that HELP prints. */
-  readonly help: readonly [usage: string, text: string];
-  /** Receives the arguments of the command, so the first one is the subcommand's name. */
-  readonly execute: SlotHandler;
-}
-
-/** Creates the handler of a command that consists of subcommands, and adds HELP to them. */
-export function dispatchSubcommands(
-  command: string,
-  subcommands: Readonly<Record<string, Subcommand>>,
-): SlotHandler {
-  const table = new Map(Object.entries(subcommands));
-  table.set('HELP', {
-    arity: 2,
-    help: ['', 'These lines.'],
-    execute: () => {
-      const lines = [...table].flatMap(([name, { help }]) => [
-        `${name} ${help[0]}`.trim(),
-        `    ${help[1]}`,
-      ]);
-      const title = `${command} <subcommand> [<arg> ...]. Subcommands:`;
-      return array([title, ...lines].map((text) => ({ kind: 'status', text })));
-    },
-  });
-  return (args, keyspace) => {
-    const name = toUpperCase(args[0]);
-    const subcommand = table.get(name);
-    if (subcommand === undefined) throw unknownSubcommandError(args[0], `${command} HELP`);
-    const { arity, execute } = subcommand;
-    if (arity > 0 ? args.length + 1 !== arity : args.length + 1 < -arity)
-      throw arityError(`${command}|${name}`.toLowerCase());
-    return execute(args, keyspace);
-  };
-}
-
-export function subcommandSyntaxError(
-  command: string,
-  subcommand: Buffer | undefined,
-): CommandError {
+export function subcommandSyntaxError(command: string, subcommand: string): CommandError {
   return new CommandError(
-    `ERR unknown subcommand or wrong number of arguments for '${subcommand?.toString() ?? ''}'. Try ${command} HELP.`,
+    `ERR unknown subcommand or wrong number of arguments for '${subcommand}'. Try ${command} HELP.`,
   );
 }

@@ -6,13 +6,8 @@ import { CommandError, type SlotHandler } from '../../command.js';
 import { parseIntegerArg, toUpperCase } from '../../protocol/arguments.js';
 import { array, bulk, integer, nil, type Reply } from '../../protocol/reply.js';
 import { emptyBuffer } from '../support/command-builder.js';
-import {
-  dispatchSubcommands,
-  entryReply,
-  idReply,
-  requireGroup,
-  subcommandSyntaxError,
-} from './support.js';
+import { buildContainer, type Container } from '../support/subcommands.js';
+import { entryReply, idReply, requireGroup, subcommandSyntaxError } from './support.js';
 
 type Fields = Readonly<Record<string, Reply>>;
 
@@ -83,10 +78,7 @@ async function describeGroupFully(group: ConsumerGroup, count: number): Promise<
   });
 }
 
-const describeStream: SlotHandler = async (
-  [subcommand, key = emptyBuffer, ...options],
-  keyspace,
-) => {
+const describeStream: SlotHandler = async ([key = emptyBuffer, ...options], keyspace) => {
   const stream = requireStream(keyspace, key);
   if (options.length === 0) {
     const [[first], [last]] = [
@@ -102,7 +94,7 @@ const describeStream: SlotHandler = async (
   }
   const hasCount = options.length === 3 && toUpperCase(options[1]) === 'COUNT';
   if (toUpperCase(options[0]) !== 'FULL' || (options.length > 1 && !hasCount))
-    throw subcommandSyntaxError('XINFO', subcommand);
+    throw subcommandSyntaxError('XINFO', 'STREAM');
   const given = hasCount ? parseIntegerArg(options[2]) : defaultFullCount;
   const count = given < 0 ? defaultFullCount : given === 0 ? Infinity : given;
   const entries = (await stream.select({ count })).map(entryReply);
@@ -112,7 +104,7 @@ const describeStream: SlotHandler = async (
   return toMap({ ...describeHead(stream), entries: array(entries), groups: array(groups) });
 };
 
-const describeGroups: SlotHandler = async ([, key = emptyBuffer], keyspace) =>
+const describeGroups: SlotHandler = async ([key = emptyBuffer], keyspace) =>
   array(
     (await requireStream(keyspace, key).listGroups()).map((group) =>
       toMap({
@@ -125,7 +117,7 @@ const describeGroups: SlotHandler = async ([, key = emptyBuffer], keyspace) =>
   );
 
 const describeConsumers: SlotHandler = async (
-  [, key = emptyBuffer, groupName = emptyBuffer],
+  [key = emptyBuffer, groupName = emptyBuffer],
   keyspace,
 ) => {
   const group = await requireGroup(requireStream(keyspace, key), key, groupName);
@@ -140,8 +132,8 @@ const describeConsumers: SlotHandler = async (
   );
 };
 
-export const xinfo: SlotHandler = dispatchSubcommands('XINFO', {
-  STREAM: {
+export const xinfo: Container<TransactionKeyspace> = buildContainer('xinfo', {
+  stream: {
     arity: -3,
     help: [
       '<key> [FULL [COUNT <count>]]',
@@ -149,8 +141,8 @@ export const xinfo: SlotHandler = dispatchSubcommands('XINFO', {
     ],
     execute: describeStream,
   },
-  GROUPS: { arity: 3, help: ['<key>', 'Lists the groups of the stream.'], execute: describeGroups },
-  CONSUMERS: {
+  groups: { arity: 3, help: ['<key>', 'Lists the groups of the stream.'], execute: describeGroups },
+  consumers: {
     arity: 4,
     help: ['<key> <group>', 'Lists the consumers of the group.'],
     execute: describeConsumers,

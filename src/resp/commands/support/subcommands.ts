@@ -3,25 +3,32 @@ import { arityError, unknownSubcommandError } from '../../protocol/arguments.js'
 import { array, type Reply } from '../../protocol/reply.js';
 import {
   matchesArity,
+  type CommandContext,
   type NodeCommand,
-  type NodeHandler,
   type Subcommand,
 } from '../../command.js';
 import type { CommandBuilder, CommandOptions } from './command-builder.js';
 
-export interface NodeSubcommand extends Subcommand {
+type Handler<Context> = (args: readonly Buffer[], context: Context) => Reply | Promise<Reply>;
+
+export interface SubcommandDefinition<Context> extends Subcommand {
   /** The arguments and the effect, as HELP prints them. */
   readonly help: readonly [syntax: string, effect: string];
-  readonly execute: NodeHandler;
+  readonly execute: Handler<Context>;
 }
 
-/** Defines a command that checks the arity of its subcommands, and adds the subcommand HELP. */
-export function defineContainer(
-  define: CommandBuilder,
+export type NodeSubcommand = SubcommandDefinition<CommandContext>;
+
+export interface Container<Context> {
+  readonly execute: Handler<Context>;
+  readonly subcommands: ReadonlyMap<string, Subcommand>;
+}
+
+/** Builds a handler that checks the arity of its subcommands, and adds the subcommand HELP. */
+export function buildContainer<Context>(
   name: string,
-  table: Readonly<Record<string, NodeSubcommand>>,
-  options: CommandOptions<NodeCommand>,
-): NodeCommand {
+  table: Readonly<Record<string, SubcommandDefinition<Context>>>,
+): Container<Context> {
   const title = name.toUpperCase();
   const help = (): Reply => {
     const lines = [...subcommands].flatMap(
@@ -35,17 +42,28 @@ export function defineContainer(
     const heading = `${title} <subcommand> [<arg> ...]. Subcommands are:`;
     return array([heading, ...lines].map((text) => ({ kind: 'status', text })));
   };
-  const subcommands: ReadonlyMap<string, NodeSubcommand> = new Map([
+  const subcommands: ReadonlyMap<string, SubcommandDefinition<Context>> = new Map([
     ...Object.entries(table),
     ['help', { arity: 2, help: ['', 'Print this help.'], execute: help }],
   ]);
-  const execute: NodeHandler = ([word, ...args], context) => {
+  const execute: Handler<Context> = ([word, ...args], context) => {
     const key = word?.toString('latin1').toLowerCase() ?? '';
     const subcommand = subcommands.get(key);
     if (subcommand === undefined) throw unknownSubcommandError(word, `${title} HELP`);
     if (!matchesArity(subcommand, { length: args.length + 2 })) throw arityError(`${name}|${key}`);
     return subcommand.execute(args, context);
   };
+  return { execute, subcommands };
+}
+
+/** Defines a container command that executes on the client's node. */
+export function defineContainer(
+  define: CommandBuilder,
+  name: string,
+  table: Readonly<Record<string, NodeSubcommand>>,
+  options: CommandOptions<NodeCommand>,
+): NodeCommand {
+  const { execute, subcommands } = buildContainer(name, table);
   return define.node(name, -2, execute, { ...options, subcommands });
 }
 

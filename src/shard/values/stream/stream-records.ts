@@ -95,7 +95,7 @@ export class StreamRecords {
       const covered = reverse
         ? { from: edge ?? from, to }
         : { from, to: edge === undefined ? to : Buffer.concat([edge, zeroByte]) };
-      yield* this.mergeChanges(page, covered, reverse);
+      for (const record of this.mergeChanges(page, covered, reverse)) yield record;
       if (reverse) to = covered.from;
       else from = covered.to;
       lengthMax = Math.min(4 * lengthMax, pageLengthMax);

@@ -46,14 +46,22 @@ export interface EntryQuery {
   readonly bytesMax?: number;
 }
 
-/** The garbage records that are deleted by the command that discards them, and by each XADD. */
-const [sweptOnDiscardMax, sweptOnAppendMax] = [1000, 100];
+/** The most records of garbage that one command deletes in passing. */
+const sweptRecordsMax = 1000;
+/** Writes delete this many records of garbage for each entry that they add or trim. */
+const sweptPerEntry = 2;
+/** XADD sweeps once in this many calls, because one engine read then serves them all. */
+const appendsPerSweep = 50;
+/** Up to this many entries are counted from the front only. */
+const shortCountMax = 1000;
 /** Sweeping stops at this many changed records, to leave room for the rest of the transaction. */
 const changesWhileSweepingMax = 5000;
 /** A stream with garbage is rewritten if what remains of it is within these limits. */
 const [rewrittenRecordsMax, rewrittenBytesMax] = [2000, MiB];
 /** Approximate trimming removes blocks of this many entries, or fewer if they exceed this size. */
 const [blockLengthMax, blockBytesMax] = [100, 64 * KiB];
+
+const noRange: KeyRange = { from: Buffer.alloc(0), to: Buffer.alloc(0) };
 
 export class StreamValue implements CollectionValue {
   readonly type = 'stream';
@@ -141,7 +149,8 @@ export class StreamValue implements CollectionValue {
       lastId: id,
       entriesAdded: BigInt.asIntN(64, entriesAdded + 1n),
     });
-    if (garbage.length > 0) await this.sweep(sweptOnAppendMax);
+    if (garbage.length > 0 && entriesAdded % BigInt(appendsPerSweep) === 0n)
+      await this.sweep(sweptPerEntry * appendsPerSweep);
   }
 
   async select(query: EntryQuery): Promise<StreamEntry[]> {
@@ -194,8 +203,8 @@ export class StreamValue implements CollectionValue {
     // A long count also runs over the other entries, and ends with the shorter side.
     for (let count = 0; count < countMax; count++) {
       if ((await below.next()).done === true) return count;
-      if (count >= sweptOnDiscardMax && (await others.next()).done === true)
-        return Math.min(length - (count - sweptOnDiscardMax), countMax);
+      if (count >= shortCountMax && (await others.next()).done === true)
+        return Math.min(length - (count - shortCountMax), countMax);
     }
     return countMax;
   }
@@ -219,7 +228,8 @@ export class StreamValue implements CollectionValue {
     const end = newFirstId === undefined ? lastId : newFirstId - 1n;
     this.update({ length: left, firstId: newFirstId ?? 0n });
     if (left === 0) this.update({ generation: lastNumber + 1, lastNumber: lastNumber + 1 });
-    await this.discard(toIdRange(entryPrefix(generation), firstId, end));
+    const swept = Math.min(sweptRecordsMax, sweptPerEntry * count);
+    await this.discard(toIdRange(entryPrefix(generation), firstId, end), swept);
   }
 
   /** Returns the id of the nth entry of a range, counted from 1, or from the end if negative. */
@@ -235,15 +245,15 @@ export class StreamValue implements CollectionValue {
   }
 
   /** Scans only between the stream's first and last id, to skip garbage and the engine's tombstones. */
-  private async *scanEntries(
+  private scanEntries(
     first: StreamId,
     last: StreamId,
     options?: ScanOptions,
   ): AsyncGenerator<StoredElement, void> {
     const { length, firstId, lastId, generation } = this.head;
     const [from, to] = [first > firstId ? first : firstId, last < lastId ? last : lastId];
-    if (length > 0 && from <= to)
-      yield* this.records.scan(toIdRange(entryPrefix(generation), from, to), options);
+    const range = length > 0 && from <= to ? toIdRange(entryPrefix(generation), from, to) : noRange;
+    return this.records.scan(range, options);
   }
 
   private toEntryKey(id: StreamId): Buffer {
@@ -300,7 +310,7 @@ export class StreamValue implements CollectionValue {
    * Marks a range as garbage and starts to delete it. The stream may be rewritten, so its
    * `ConsumerGroup` objects must not be used afterwards.
    */
-  async discard(range: KeyRange): Promise<void> {
+  async discard(range: KeyRange, sweptMax = sweptRecordsMax): Promise<void> {
     const { garbage } = this.head;
     // Successive trims extend one range, which keeps the head small.
     const prefix = entryPrefix(this.head.generation);
@@ -309,7 +319,7 @@ export class StreamValue implements CollectionValue {
     const earlier = isTrimmed(range) ? garbage.find(isTrimmed) : undefined;
     const merged = { from: (earlier ?? range).from, to: range.to };
     this.update({ garbage: [...garbage.filter((each) => each !== earlier), merged] });
-    await this.sweep(sweptOnDiscardMax);
+    await this.sweep(sweptMax);
     if (this.head.garbage.length === 0 || !(await this.isSmall())) return;
     // The copy gets a new collection id, so the garbage collector deletes all the old records.
     const { head, records } = await this.copy();
@@ -317,7 +327,7 @@ export class StreamValue implements CollectionValue {
   }
 
   /** Deletes up to `recordsMax` records of garbage. */
-  async sweep(recordsMax = sweptOnDiscardMax): Promise<void> {
+  async sweep(recordsMax = sweptRecordsMax): Promise<void> {
     let left = Math.min(recordsMax, changesWhileSweepingMax - this.records.changeCount);
     for (
       let [range] = this.head.garbage;
@@ -325,7 +335,7 @@ export class StreamValue implements CollectionValue {
       [range] = this.head.garbage
     ) {
       const remaining = this.head.garbage.slice(1);
-      for await (const { id, content } of this.records.scan(range)) {
+      for await (const { id, content } of this.records.scan(range, { expected: left })) {
         if (left <= 0) {
           remaining.unshift({ from: id, to: range.to });
           break;

@@ -28,6 +28,11 @@ const counters: readonly Counter[] = [
   { name: 'queue', add: ['RPUSH key element'], read: 'LLEN key' },
   { name: 'set', add: ['SADD key element', 'SCARD key'], read: 'SCARD key' },
   { name: 'zset', add: ['ZADD key 1 element', 'ZCOUNT key 0 1'], read: 'ZCARD key' },
+  {
+    name: 'stream',
+    add: ['XADD key * field element', 'XLEN key'],
+    read: 'XLEN key',
+  },
 ];
 
 /** With three elements of this size a collection changes to a record for each element. */
@@ -77,7 +82,9 @@ export class RedisWorkload {
       // Leaders are still balanced after healing, and a transfer that takes a second election leaves
       // an unknown outcome. That write stays in the history, and a new one must succeed.
       const untilMs = this.world.timeline.now + bounds.withinMs;
-      for (const before = this.successfulAdds; this.successfulAdds === before;) {
+      // A cluster that began at level 4 may still be there, and then refuses streams.
+      const mayBeRefused = counter.name === 'stream' && this.world.plan.isUpgraded;
+      for (const before = this.successfulAdds; !mayBeRefused && this.successfulAdds === before;) {
         if (this.world.timeline.now >= untilMs)
           throw new Error(`no write to {${tag}}${counter.name} succeeded after healing`);
         await this.add(tag, counter, bounds);

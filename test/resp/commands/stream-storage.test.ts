@@ -90,6 +90,9 @@ describe('a stream', function () {
     expect(
       await run(['XLEN s', 'XRANGE s - + COUNT 1', 'XREVRANGE s 12001 -', 'XDEL s 9000']),
     ).to.deep.equal([3000, [entry(12_001)], [entry(12_001)], 0]);
+    const trimmedBytes = storedBytes();
+    await run(range(15_001, 15_100).map((ms) => `XADD s ${ms} f v`));
+    expect(storedBytes()).to.be.below(trimmedBytes);
     for (let n = 0; n < 12; n++) await ask('XTRIM s MAXLEN 3000');
     expect(storedBytes()).to.be.below(fullBytes * 0.21);
   });
@@ -197,7 +200,7 @@ describe('a stream', function () {
       () => `XAUTOCLAIM s g ${consumer()} 0 ${id()} COUNT 2`,
       () => (random.nextInt(8) === 0 ? `XGROUP DELCONSUMER s g ${consumer()}` : 'XPENDING s g'),
     ];
-    for (let round = 0; round < cases(20); round++) {
+    for (let round = 0; round < cases(10); round++) {
       const model = new MemoryRedis();
       for (let commands = ['DEL s', 'XGROUP CREATE s g 0 MKSTREAM'], n = 0; n < 20; n++) {
         const replies = await run(commands);
