@@ -1,6 +1,8 @@
 /** The items of a logical dump, which both `quorate kv dump` and `quorate backup cat` produce. */
 
-export type CollectionType = 'list' | 'hash' | 'set' | 'zset';
+import type { CollectionType } from '../shard/values/collection-type.js';
+
+export type { CollectionType };
 
 /** Identifies one of the consecutive items that together hold a large collection. */
 export interface CollectionPart {

@@ -3,7 +3,7 @@
  * JSON file with the fields `format`, `backup`, and `sha256`, the checksum of the JSON text of
  * `backup`. Later versions must read every format that an earlier version has written.
  *
- * A backup with a `base` has format 2, in which slots may have increments. Its `slots` is
+ * A backup with a `base` or with streams has format 2, in which slots may have increments. Its `slots` is
  * compressed, because several MiB of JSON would outweigh a small increment. In both formats, a
  * manifest lists every pack that the backup needs, so it never depends on another manifest.
  */
@@ -56,6 +56,8 @@ const backupSchema = z.object({
   isConsistent: z.boolean(),
   /** The backup that this one was compared with. It may have been pruned since. */
   base: z.string().exactOptional(),
+  /** True if the backup or a base has records of streams, which need cluster level 5 (D122). */
+  hasStreams: z.boolean().exactOptional(),
   packs: z.array(packSchema),
   slots: z.array(slotSchema),
 });
@@ -100,7 +102,7 @@ export function mapExtents(slot: ManifestSlot, convert: (extent: Extent) => Exte
 
 export function encodeManifest(manifest: Manifest): string {
   const [format, backup] =
-    manifest.base === undefined
+    manifest.base === undefined && manifest.hasStreams !== true
       ? [plainFormat, manifest]
       : [incrementalFormat, { ...manifest, slots: compressSlots(manifest.slots) }];
   return JSON.stringify({ format, sha256: hashJson(backup), backup });

@@ -14,12 +14,13 @@ import type { BackupRepository } from './repository.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
 import { decodeRecords, type BackupRecord } from './records.js';
 import { SlotReader } from './slot-reader.js';
+import { StreamRecordConverter } from './stream-rows.js';
 
 /**
  * An element's key consists of the collection id, a 4-byte hash of the element's name, and the name
  * itself.
  */
-const elementNameOffset = collectionIdBytes + 4;
+const nameHashBytes = 4;
 /**
  * A large collection continues on a new dump line once the elements of the current line reach this
  * size.
@@ -63,6 +64,20 @@ interface CollectionInfo extends Pick<DumpItem, 'key' | 'expiresAtMs'> {
   readonly type: CollectionType;
 }
 
+interface IncompleteCollection {
+  readonly parts: CollectionPartBuilder;
+  readonly converter: ElementConverter;
+  /** The number of element records that are missing. */
+  left: number;
+}
+
+interface ElementConverter {
+  /** Converts a record, whose key is given without the collection id, to the strings of a dump. */
+  convert(key: Buffer, content: Buffer): readonly Buffer[];
+  /** Returns the strings that follow those of the last record. */
+  finish(): readonly Buffer[];
+}
+
 /**
  * Converts the records of one slot to dump items. All value records come first, followed by the
  * elements of large collections, one collection after another.
@@ -70,14 +85,8 @@ interface CollectionInfo extends Pick<DumpItem, 'key' | 'expiresAtMs'> {
 class SlotDumpConverter {
   private readonly keyPrefix: Uint8Array;
   private readonly backupTimeMs: number;
-  /**
-   * Large collections that are still incomplete, by collection id, with the number of elements that
-   * are missing.
-   */
-  private readonly incompleteCollections = new Map<
-    string,
-    { readonly parts: CollectionPartBuilder; left: number }
-  >();
+  /** Large collections that are still incomplete, by collection id. */
+  private readonly incompleteCollections = new Map<string, IncompleteCollection>();
 
   constructor(prefix: Uint8Array, logTimeMs: number) {
     this.keyPrefix = prefix;
@@ -111,17 +120,14 @@ class SlotDumpConverter {
       yield { key, value: bytes, expiresAtMs };
       return;
     }
-    if (type === 'stream')
-      throw new Unhealthy(
-        `'${Buffer.from(key).toString()}' is a stream, which cannot be printed: restore the backup`,
-      );
     const parts = new CollectionPartBuilder({ key: Buffer.from(key), type, expiresAtMs });
     const collectionId = getCollectionId(value);
     if (collectionId !== undefined) {
-      this.incompleteCollections.set(collectionIdToString(collectionId), {
-        parts,
-        left: readElementCount(bytes),
-      });
+      const converter = createElementConverter(type, bytes);
+      const collection = { parts, converter, left: readElementCount(bytes) };
+      // Only a stream can exist without any element record.
+      if (collection.left === 0) yield finishCollection(collection);
+      else this.incompleteCollections.set(collectionIdToString(collectionId), collection);
       return;
     }
     for (const reader = new PackedReader(bytes); !reader.isDone;) {
@@ -137,15 +143,27 @@ class SlotDumpConverter {
     // The element is orphaned, or belongs to a collection that has expired or does not match the
     // prefix.
     if (collection === undefined) return;
-    const { parts } = collection;
+    const { parts, converter } = collection;
     if (parts.isFull) yield parts.flush(false);
     const { content } = decodeElement(stored);
-    const [name, value] = [Buffer.from(key.subarray(elementNameOffset)), Buffer.from(content)];
-    parts.add(elementFormatters[parts.collection.type](name, value));
+    parts.add(converter.convert(Buffer.from(key.subarray(collectionIdBytes)), Buffer.from(content)));
     if (--collection.left > 0) return;
     this.incompleteCollections.delete(collectionId);
-    yield parts.flush(true);
+    yield finishCollection(collection);
   }
+}
+
+function finishCollection({ parts, converter }: IncompleteCollection): DumpItem {
+  parts.add(converter.finish());
+  return parts.flush(true);
+}
+
+function createElementConverter(type: CollectionType, metadata: Uint8Array): ElementConverter {
+  if (type === 'stream') return new StreamRecordConverter(metadata);
+  return {
+    convert: (key, content) => elementFormatters[type](key.subarray(nameHashBytes), content),
+    finish: () => [],
+  };
 }
 
 /** Accumulates the elements of one collection and splits them into dump lines. */
@@ -165,7 +183,7 @@ class CollectionPartBuilder {
   }
 
   add(strings: readonly Buffer[]): void {
-    this.elementCount++;
+    if (strings.length > 0) this.elementCount++;
     this.bufferedStrings.push(...strings);
     for (const { byteLength } of strings) this.bufferedBytes += byteLength;
   }
@@ -184,7 +202,7 @@ class CollectionPartBuilder {
  * would return for it.
  */
 const elementFormatters: Readonly<
-  Record<CollectionType, (name: Buffer, content: Buffer) => readonly Buffer[]>
+  Record<Exclude<CollectionType, 'stream'>, (name: Buffer, content: Buffer) => readonly Buffer[]>
 > = {
   list: (_, value) => [value],
   hash: (name, value) => [name, value],

@@ -39,3 +39,8 @@ export function computeTotals(chunk: Uint8Array): RecordTotals {
   for (const record = new RecordCursor(chunk); record.advance();) totals.add(record);
   return totals;
 }
+
+export function containsStream(chunk: Uint8Array): boolean {
+  for (const record = new RecordCursor(chunk); record.advance();) if (record.isOfStream) return true;
+  return false;
+}

@@ -27,6 +27,9 @@ export interface RestoreOptions {
   readonly onProgress?: (progress: { readonly slots: number; readonly bytes: number }) => void;
 }
 
+/** The cluster level from which nodes can store streams. */
+const streamsLevel = 5;
+
 /**
  * Creates the cluster and imports all slots. Rejects with UsageError if the cluster holds other
  * data.
@@ -39,6 +42,11 @@ export async function restoreBackup(
 ): Promise<TopologyReply> {
   const topology = await createCluster(client, manifest, options);
   const level = decodeClusterLevel(topology.level);
+  if (manifest.hasStreams === true && level < streamsLevel)
+    throw new UsageError(
+      `backup ${manifest.id} has streams, which need cluster level ${streamsLevel}, and the new cluster has level ${level}: ` +
+        'start nodes of this version with empty data directories',
+    );
   const homes = groupByHashSlot(manifest);
   let [slots, bytes] = [0, 0];
   const onDone = (done: readonly HashSlotData[]): void => {

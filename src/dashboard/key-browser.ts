@@ -40,7 +40,7 @@ interface CollectionReader {
   readonly lengthCommand: string;
   readonly listElements: (key: Uint8Array, count: number) => Words;
   /** The number of strings in the reply for each element. */
-  readonly width: 1 | 2;
+  readonly width: 1 | 2 | 3;
 }
 
 const collectionReaders: Readonly<Record<CollectionType, CollectionReader>> = {
@@ -67,12 +67,14 @@ const collectionReaders: Readonly<Record<CollectionType, CollectionReader>> = {
   stream: {
     lengthCommand: 'XLEN',
     listElements: (key, count) => ['XRANGE', key, '-', '+', 'COUNT', `${count}`],
-    width: 1,
+    width: 3,
   },
 };
 
 interface Elements {
   readonly length: number;
+  /** The number of elements that `strings` covers. */
+  readonly count: number;
   readonly strings: readonly Uint8Array[];
 }
 
@@ -159,7 +161,7 @@ export class KeyBrowser {
     const reader = collectionReaders[type];
     let found = await this.readElements(key, reader, probedElements);
     const bytes = found.strings.reduce((sum, each) => sum + each.length, 0);
-    if (bytes < valueBytesMax && found.strings.length < found.length * reader.width)
+    if (bytes < valueBytesMax && found.count < found.length)
       found = await this.readElements(key, reader, elementsMax).catch((error: unknown) => {
         if (error instanceof KvError && error.code === 'KV_TOO_LARGE') return found;
         throw error;
@@ -185,7 +187,10 @@ export class KeyBrowser {
     const [length, list] = replies.map((bytes) => decodeReply({ kind: 'encoded', bytes }));
     if (length?.kind !== 'integer' || list?.kind !== 'array')
       throw new ApiError('unavailable', 'the key has changed its type meanwhile: load it again');
-    return { length: Number(length.value), strings: listStrings(list.items) };
+    const isStream = reader === collectionReaders.stream;
+    const strings = isStream ? list.items.flatMap(listEntryStrings) : listStrings(list.items);
+    const found = isStream ? list.items.length : strings.length / reader.width;
+    return { length: Number(length.value), count: found, strings };
   }
 }
 
@@ -194,6 +199,13 @@ function listStrings(items: readonly Reply[]): Uint8Array[] {
   const [, nested] = items;
   if (nested?.kind === 'array') return listStrings(nested.items);
   return items.flatMap((item) => (item.kind === 'bulk' ? [item.value] : []));
+}
+
+/** Lists the id, the name and the value for each field of a stream entry. */
+function listEntryStrings(entry: Reply): Uint8Array[] {
+  const [id, fields] = entry.kind === 'array' ? entry.items : [];
+  if (id?.kind !== 'bulk' || fields?.kind !== 'array') return [];
+  return listStrings(fields.items).flatMap((string, at) => (at % 2 === 0 ? [id.value, string] : [string]));
 }
 
 function toElements(type: CollectionType, strings: readonly Uint8Array[]): KeyElement[] {
@@ -210,8 +222,10 @@ function toElements(type: CollectionType, strings: readonly Uint8Array[]): KeyEl
     at < Math.min(strings.length, elementsMax * width) && bytesLeft > 0;
     at += width
   ) {
-    const [first, second] = [strings[at], strings[at + 1]];
+    const [first, second, third] = strings.slice(at, at + width);
     if (type === 'hash') elements.push({ field: take(first, fieldBytesMax), value: take(second) });
+    else if (type === 'stream')
+ elements.push({ id: Buffer.from(first ?? []).toString(), field: take(second, fieldBytesMax), value: take(third) });
     else if (type === 'zset')
       elements.push({ value: take(first), score: Buffer.from(second ?? []).toString() });
     else elements.push({ value: take(first) });

@@ -335,9 +335,11 @@ export type KeyContent =
 export interface KeyElement {
   /** The element of a list, the member of a set or sorted set, or the value of a hash field. */
   readonly value: Excerpt;
-  /** Only a hash has fields, and only a sorted set has scores. */
+  /** Only a hash and a stream have fields, and only a sorted set has scores. */
   readonly field?: Excerpt;
   readonly score?: string;
+  /** The id of a stream entry. An entry has one element for each of its fields. */
+  readonly id?: string;
 }
 
 export type Action =

@@ -12,6 +12,7 @@
 import { KeyKind } from '../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, readU64 } from '../bytes.js';
 import { addChecksum, computeRecordChecksum } from './apply/content-checksum.js';
+import { encodeType } from './values/collection-type.js';
 
 /** This bit of an entry's first byte marks a tombstone, or in a change list a fingerprint. */
 const flagBit = 0x80;
@@ -19,6 +20,7 @@ const fingerprintBytes = 4;
 /** The key follows the kind u8, the change number u64 and the key's length u32. */
 const keyOffset = 13;
 const lengthBytes = 4;
+const streamTypeCode = encodeType('stream');
 
 /** The key count, size and checksum of records. A shard tracks the same numbers (slot-state.ts). */
 export interface RecordTotals {
@@ -75,6 +77,12 @@ export class RecordCursor {
   /** The offset in the block at which the current record ends. */
   get endOffset(): number {
     return this.end;
+  }
+
+  /** True if the record belongs to a stream. Values and elements have their type in byte 1. */
+  get isOfStream(): boolean {
+    const hasType = !this.isTombstone && this.kind !== KeyKind.garbage;
+    return hasType && this.block[this.keyEnd + lengthBytes + 1] === streamTypeCode;
   }
 
   get change(): number {

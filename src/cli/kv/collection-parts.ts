@@ -15,6 +15,9 @@ import {
   deriveTemporaryKey,
   type Argv,
 } from './collection-steps.js';
+import { readStreamPages, type PlainReply } from './stream-pages.js';
+import { decodeReply } from '../../resp/protocol/reply-reader.js';
+import type { Reply } from '../../resp/protocol/reply.js';
 import { UsageError } from '../output.js';
 import { escapeControls } from '../terminal.js';
 import {
@@ -40,7 +43,7 @@ const lineEnd = '\r\n';
 const singleLineBytesMax = 5000;
 
 export function isCollectionType(type: string): type is CollectionType {
-  return type === 'list' || Object.hasOwn(scanCommands, type);
+  return type === 'list' || type === 'stream' || Object.hasOwn(scanCommands, type);
 }
 
 /** Returns true if a collection is too large for a single dump line. */
@@ -58,6 +61,10 @@ export async function* readCollectionParts(
   { key, expiresAtMs }: Pick<KeyValueMessage, 'key' | 'expiresAtMs'>,
   type: CollectionType,
 ): AsyncGenerator<CollectionPartItem & { readonly type: CollectionType }> {
+  if (type === 'stream') {
+    yield* readStreamParts(client, key, expiresAtMs);
+    return;
+  }
   let [offset, cursor, length] = [0, '0', firstPageLength];
   const readPage = async (): Promise<Buffer[]> => {
     const strings =
@@ -88,6 +95,30 @@ export async function* readCollectionParts(
     offset += found.length;
     length = estimateNextPageLength(found);
   }
+}
+
+async function* readStreamParts(
+  client: QuorateClient,
+  key: Uint8Array,
+  expiresAtMs: number,
+): AsyncGenerator<CollectionPartItem & { readonly type: CollectionType }> {
+  const type = 'stream';
+  const execute = async (argv: Argv): Promise<PlainReply> => {
+    const bytes = requireSuccessReply(key, await client.command(key, argv));
+    return toPlainReply(decodeReply({ kind: 'encoded', bytes }));
+  };
+  let number = 0;
+  for await (const page of readStreamPages(execute, Buffer.from(key))) {
+    // The last page holds only the row HEAD.
+    const part = { type, number: ++number, isLast: page[1]?.toString() === 'HEAD' } as const;
+    yield { key, type, value: encodeBulkStrings(page), part, expiresAtMs };
+  }
+}
+
+function toPlainReply(reply: Reply): PlainReply {
+  if (reply.kind === 'array') return reply.items.map(toPlainReply);
+  if (reply.kind === 'bulk') return Buffer.from(reply.value);
+  return reply.kind === 'integer' ? reply.value : null;
 }
 
 /** Loads the parts of large collections sequentially, in the order of the `write` calls. */
@@ -123,7 +154,7 @@ export class CollectionPartWriter {
       parseBulkStrings(Buffer.from(value)),
     ];
     let offset = number === 1 ? 0 : previousPart.offset;
-    for (const step of splitIntoAppendBatches(strings)) {
+    for (const step of splitIntoAppendBatches(strings, type)) {
       const [found] = await this.executeTransaction(
         key,
         buildAppendCommands(copy, type, step, offset),

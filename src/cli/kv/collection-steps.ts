@@ -6,6 +6,7 @@
  */
 import { slotOf } from '../../slots/slot.js';
 import type { CollectionType } from '../../backup/dump-item.js';
+import { decodeRows } from '../../backup/stream-rows.js';
 
 export type Argv = readonly [name: string, ...words: (string | Buffer)[]];
 
@@ -14,6 +15,7 @@ export const addElementCommands: Readonly<Record<CollectionType, string>> = {
   hash: 'HSET',
   set: 'SADD',
   zset: 'ZADD',
+  stream: 'XRESTORE',
 };
 
 /** The time to live of the temporary key, so that an interrupted copy leaves nothing behind. */
@@ -29,7 +31,7 @@ const pageLengthMax = 1000;
 const targetPageBytes = 2 ** 20;
 
 /** Estimates how many elements to read next, from the average element size of the previous page. */
-export function estimateNextPageLength(page: readonly Buffer[]): number {
+export function estimateNextPageLength(page: readonly Pick<Buffer, 'byteLength'>[]): number {
   const average = sumByteLengths(page) / page.length || 1;
   return Math.min(pageLengthMax, Math.max(1, Math.floor(targetPageBytes / average)));
 }
@@ -45,21 +47,31 @@ export const appendBytesMax = 2 ** 20;
  */
 export const appendArgsMax = 4000;
 
-/** Splits a page of elements into steps that each fit in one command. Pairs stay together. */
-export function* splitIntoAppendBatches(page: readonly Buffer[]): Generator<readonly Buffer[]> {
-  let [from, bytes] = [0, 0];
-  for (let at = 0; at < page.length; at += 2) {
-    const size = sumByteLengths(page.slice(at, at + 2));
-    if (at > from && (at - from === appendArgsMax || bytes + size > appendBytesMax)) {
+/** Each row of a stream is a command that repeats the key, which may have 4 KiB. */
+const appendRowsMax = 250;
+
+/**
+ * Splits a page of elements into steps that each fit in one transaction. Pairs and the rows of a
+ * stream stay together.
+ */
+export function* splitIntoAppendBatches(page: readonly Buffer[], type?: CollectionType): Generator<readonly Buffer[]> {
+  const [lengths, unitsMax] =
+    type === 'stream'
+      ? [Array.from(decodeRows(page), (row) => 1 + row.length), appendRowsMax]
+      : [Array.from({ length: Math.ceil(page.length / 2) }, () => 2), appendArgsMax / 2];
+  let [from, at, units, bytes] = [0, 0, 0, 0];
+  for (const length of lengths) {
+    const size = sumByteLengths(page.slice(at, at + length));
+    if (units > 0 && (units === unitsMax || bytes + size > appendBytesMax)) {
       yield page.slice(from, at);
-      [from, bytes] = [at, 0];
+      [from, units, bytes] = [at, 0, 0];
     }
-    bytes += size;
+    [at, units, bytes] = [at + length, units + 1, bytes + size];
   }
   if (from < page.length) yield page.slice(from);
 }
 
-export function sumByteLengths(strings: readonly Buffer[]): number {
+export function sumByteLengths(strings: readonly Pick<Buffer, 'byteLength'>[]): number {
   return strings.reduce((sum, { byteLength }) => sum + byteLength, 0);
 }
 
@@ -98,7 +110,7 @@ export function buildAppendCommands(
     ...(type === 'list' && !isFirst
       ? [['LTRIM', temporaryKey, '0', String(offset - 1)] as const]
       : []),
-    [addElementCommands[type], temporaryKey, ...added],
+    ...(type === 'stream' ? [...decodeRows(strings)] : [added]).map((args): Argv => [addElementCommands[type], temporaryKey, ...args]),
     ['PEXPIRE', temporaryKey, String(temporaryKeyTtlMs)],
   ];
 }

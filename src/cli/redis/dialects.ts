@@ -4,7 +4,7 @@
  */
 import type { RedisConnection, Reply } from './connection.js';
 
-export type ValueType = 'string' | 'list' | 'hash' | 'set' | 'zset';
+export type ValueType = 'string' | 'list' | 'hash' | 'set' | 'zset' | 'stream';
 
 /** The server-specific way to list keys and to read their types and expiry times. */
 export interface Dialect {
@@ -92,7 +92,7 @@ interface LedisType {
 }
 
 /** LedisDB has a separate keyspace, with separate commands, for each type. */
-const ledisTypes: Readonly<Record<ValueType, LedisType>> = {
+const ledisTypes: Readonly<Partial<Record<ValueType, LedisType>>> = {
   string: { name: 'KV', exists: 'EXISTS', ttl: 'TTL' },
   list: { name: 'LIST', exists: 'LKEYEXISTS', ttl: 'LTTL' },
   hash: { name: 'HASH', exists: 'HKEYEXISTS', ttl: 'HTTL' },
@@ -119,7 +119,7 @@ const ledisDialect: Dialect = {
     return found.join(' and ') || 'none';
   },
   readExpiry: async (connection, key, type) =>
-    ttlToExpiry(Number(await connection.execute(ledisTypes[type].ttl, key)), 1000),
+    ttlToExpiry(Number(await connection.execute(ledisTypes[type]?.ttl ?? 'TTL', key)), 1000),
   toleranceMs: ttlToleranceMs,
   scan: { prefix: 'X', end: '' },
 };

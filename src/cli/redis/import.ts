@@ -3,6 +3,7 @@
  * differ, so repeated passes converge, and the last pass shows whether both sides are equal.
  */
 import { getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
+import { areStreamsEqual } from '../kv/stream-pages.js';
 import { KeyRejected } from './connection.js';
 import type { RedisStore, RedisValue } from './store.js';
 
@@ -156,10 +157,12 @@ export class RedisImport {
       source.readLength(key, type),
       target.readLength(stored, type),
     ]);
+    if (lengths[0] !== lengths[1]) return false;
+    if (type === 'stream') return areStreamsEqual(source.readPages(key, type), target.readPages(stored, type));
     // Fields and members are unique, so if the lengths match and the target contains every source
     // element, the collections are equal.
     return (
-      lengths[0] === lengths[1] && target.containsAll(stored, type, source.readPages(key, type))
+      target.containsAll(stored, type, source.readPages(key, type))
     );
   }
 

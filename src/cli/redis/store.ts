@@ -15,6 +15,7 @@ import {
   appendArgsMax,
   deriveTemporaryKey,
 } from '../kv/collection-steps.js';
+import { readStreamPages } from '../kv/stream-pages.js';
 import { KeyRejected, type RedisConnection, type Reply, type RedisArgv } from './connection.js';
 import { detectDialect, scanPages, type Dialect, type ValueType } from './dialects.js';
 import type { CollectionType } from '../../backup/dump-item.js';
@@ -24,7 +25,7 @@ export interface RedisValue {
   /**
    * The value's content as latin1 strings, in the argument order of the command that writes it.
    * Sets, hashes and sorted sets are sorted by member, so equal values have equal arrays. It is
-   * undefined if the value is too large for one command and must be read in pages.
+   * undefined if the value is a stream, or too large for one command, and must be read in pages.
    */
   readonly strings: readonly string[] | undefined;
   /** The expiry in Unix milliseconds, or 0 if the key never expires. */
@@ -59,6 +60,7 @@ const scannableTypeCommands: Readonly<Record<ScannableType, UnorderedTypeCommand
 const typeCommands: Readonly<Record<ValueType, TypeCommands>> = {
   string: { length: 'STRLEN', read: 'GETRANGE' },
   list: { length: 'LLEN', read: 'LRANGE' },
+  stream: { length: 'XLEN', read: 'XRANGE' },
   ...scannableTypeCommands,
 };
 
@@ -157,6 +159,7 @@ export class RedisStore {
     const { read } = typeCommands[type];
     let length = firstPageLength;
     if (type === 'string') yield [(await execute(read, key, 0, stringBytesMax)) as Buffer];
+    else if (type === 'stream') yield* readStreamPages((argv) => execute(...argv), key);
     else if (type === 'list') {
       for (let from = 0, isLast = false; !isLast;) {
         const page = (await execute(read, key, from, from + length - 1)) as readonly Buffer[];
@@ -179,6 +182,7 @@ export class RedisStore {
     key: Buffer,
     type: ValueType,
   ): Promise<readonly string[] | undefined> {
+    if (type === 'stream') return undefined;
     const strings: string[] = [];
     let bytes = 0;
     for await (const page of this.readPages(key, type)) {
@@ -207,7 +211,7 @@ export class RedisStore {
     let offset = 0;
     try {
       for await (const page of pages)
-        for (const strings of splitIntoAppendBatches(page)) {
+        for (const strings of splitIntoAppendBatches(page, type)) {
           const step = buildAppendCommands(copy, type, strings, offset);
           const [found] = await this.connection.executeTransaction(step);
           if (offset > 0 && found !== 1)

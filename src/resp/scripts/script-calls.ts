@@ -22,6 +22,7 @@ import {
   permissionsUnknownError,
   rethrowForClient,
 } from '../commands/support/undeclared-keys.js';
+import { countKeyLookups } from '../execution/key-lookups.js';
 import { checkPermission, hasPermission } from '../execution/permissions.js';
 import type { Reply } from '../protocol/reply.js';
 
@@ -69,8 +70,11 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
       rethrowForClient(cause);
     }
   const args = argv.slice(1);
-  const loading = loadKeys(keys, keyspace);
-  return loading?.then(() => execute(args, keyspace, job)) ?? execute(args, keyspace, job);
+  const run = (): Awaitable<Reply> => {
+    countKeyLookups(command, argv, keyspace);
+    return execute(args, keyspace, job);
+  };
+  return loadKeys(keys, keyspace)?.then(run) ?? run();
 }
 
 /** Answers `redis.acl_check_cmd`. Throws CommandError for an unknown command. */

@@ -115,13 +115,15 @@ function Content({ type, content, isHex }: ContentProps): JSX.Element {
   const index = (element: KeyElement): number => elements.indexOf(element);
   const renderValue = ({ value }: KeyElement): JSX.Element => renderExcerpt(value);
   const member: Column<KeyElement> = ['Member', renderValue, 'wrap'];
+  const fieldColumns: readonly Column<KeyElement>[] = [
+['Field', ({ field }) => field && renderExcerpt(field), 'wrap'],
+['Value', renderValue, 'wrap'],
+];
+  const shown = type === 'stream' ? new Set(elements.map(({ id }) => id)).size : elements.length;
   const columns: Record<KeyType, readonly Column<KeyElement>[]> = {
     string: [],
-    stream: [],
-    hash: [
-      ['Field', ({ field }) => field && renderExcerpt(field), 'wrap'],
-      ['Value', renderValue, 'wrap'],
-    ],
+    stream: [['Entry', ({ id }) => id], ...fieldColumns],
+    hash: fieldColumns,
     list: [
       ['Index', index],
       ['Element', renderValue, 'wrap'],
@@ -139,7 +141,7 @@ function Content({ type, content, isHex }: ContentProps): JSX.Element {
         rowsPerPage={10}
       />
       <p class="card-footer">
-        {elements.length < length && `${formatCount(elements.length)} of `}
+        {shown < length && `${formatCount(shown)} of `}
         {countNoun(length, 'element')}
       </p>
     </>

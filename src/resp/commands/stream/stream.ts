@@ -6,6 +6,7 @@ import { xgroup } from './groups.js';
 import { xinfo } from './xinfo.js';
 import { xack, xautoclaim, xclaim, xpending } from './pending.js';
 import { findStreamKeys, xread, xreadBlocking, xreadgroup, xreadgroupBlocking } from './read.js';
+import { xrestore } from './xrestore.js';
 
 const define = createCommandBuilder('stream');
 
@@ -20,6 +21,7 @@ export const streamCommands: readonly SlotCommand[] = [
   define.write('xtrim', -4, xtrim, removal),
   define.write('xdel', -3, xdel, removal),
   define.write('xsetid', -3, xsetid, { permission: 'write' }),
+  define.write('xrestore', -4, xrestore, { permission: 'write' }),
   define.read('xlen', 2, xlen),
   define.read('xrange', -4, createRangeHandler(false)),
   define.read('xrevrange', -4, createRangeHandler(true)),

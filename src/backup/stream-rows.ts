@@ -1,0 +1,104 @@
+/**
+ * A stream in a dump or an import is a sequence of *rows*, each of which holds the arguments of one
+ * XRESTORE command (src/resp/commands/stream/xrestore.ts). For example:
+ *
+ *   ENTRY 1-0 field value
+ *   GROUP workers 1-0 1
+ *   CONSUMER workers alice 1700000000000
+ *   PENDING workers 1-0 alice 1 1700000000000
+ *   HEAD 1-0 1 0-0
+ *
+ * Like the elements of other collections, rows travel as a flat list of strings, in which each row
+ * follows its number of strings.
+ */
+import { UsageError } from '../command-errors.js';
+import { readStreamHead } from '../shard/values/collections.js';
+import {
+  consumerPrefix,
+  decodeConsumer,
+  decodeGroup,
+  decodeHead,
+  decodePending,
+  decodeStrings,
+  entryPrefix,
+  groupNamePrefix,
+  groupPrefix,
+  indexPrefix,
+  isGarbage,
+  pendingPrefix,
+  toIdKey,
+  type StreamHead,
+} from '../shard/values/stream/stream-codec.js';
+import { decodeId, formatId } from '../shard/values/stream/stream-id.js';
+
+type RowKind = 'ENTRY' | 'GROUP' | 'CONSUMER' | 'PENDING' | 'HEAD';
+type Word = Buffer | string | number | bigint;
+
+/** Returns the strings of one row, after their number. */
+export function encodeRow(kind: RowKind, words: readonly Word[]): Buffer[] {
+  return [words.length + 1, kind, ...words].map((word) =>
+    Buffer.isBuffer(word) ? word : Buffer.from(String(word)),
+  );
+}
+
+/** Splits strings into rows, without their numbers. Throws UsageError if a row is incomplete. */
+export function* decodeRows(strings: readonly Buffer[]): Generator<readonly Buffer[]> {
+  for (let at = 0; at < strings.length;) {
+    const end = at + 1 + Number(strings[at]?.toString());
+    if (!Number.isInteger(end) || end <= at + 1 || end > strings.length)
+      throw new UsageError('the rows of a stream are damaged');
+    yield strings.slice(at + 1, end);
+    at = end;
+  }
+}
+
+const startsWith = (key: Buffer, prefix: Buffer): boolean =>
+  key.subarray(0, prefix.length).equals(prefix);
+const groupPrefixBytes = groupPrefix(0).length;
+
+/** Converts the stored records of one stream to rows. The records must arrive in key order. */
+export class StreamRecordConverter {
+  private readonly head: StreamHead;
+  private readonly entryPrefix: Buffer;
+  /** The groups so far, by the prefix of their records. */
+  private readonly groups = new Map<string, { readonly name: Buffer; readonly number: number }>();
+
+  constructor(metadata: Uint8Array) {
+    this.head = decodeHead(readStreamHead(Buffer.from(metadata)));
+    this.entryPrefix = entryPrefix(this.head.generation);
+  }
+
+  /** Returns no strings for a record of an index, or one that awaits lazy deletion (rule D131). */
+  convert(key: Buffer, content: Buffer): readonly Buffer[] {
+    if (isGarbage(this.head, key)) return [];
+    if (startsWith(key, this.entryPrefix))
+      return encodeRow('ENTRY', [formatId(decodeId(key)), ...decodeStrings(content)]);
+    if (!startsWith(key, groupNamePrefix)) return this.convertGroupMember(key, content);
+    const name = key.subarray(groupNamePrefix.length);
+    const { number, lastDeliveredId, entriesRead } = decodeGroup(content);
+    this.groups.set(groupPrefix(number).toString('latin1'), { name, number });
+    return encodeRow('GROUP', [name, formatId(lastDeliveredId), entriesRead]);
+  }
+
+  /** Returns the last row, which also creates a stream that has no records. */
+  finish(): readonly Buffer[] {
+    const { lastId, entriesAdded, deletedIdMax } = this.head;
+    return encodeRow('HEAD', [formatId(lastId), entriesAdded, formatId(deletedIdMax)]);
+  }
+
+  private convertGroupMember(key: Buffer, content: Buffer): readonly Buffer[] {
+    const group = this.groups.get(key.toString('latin1', 0, groupPrefixBytes));
+    if (group === undefined) throw new RangeError('a record of a stream belongs to no group');
+    const prefix = consumerPrefix(group.number);
+    if (startsWith(key, prefix)) {
+      const { name, seenMs } = decodeConsumer(key.subarray(prefix.length), content);
+      return encodeRow('CONSUMER', [group.name, name, seenMs]);
+    }
+    if (!startsWith(key, pendingPrefix(group.number))) return [];
+    const pending = decodePending(decodeId(key), content);
+    const { id, consumerNumber, consumerName, deliveryCount, deliveredMs } = pending;
+    // The pending entries of a deleted consumer remain until its index has been removed.
+    if (isGarbage(this.head, toIdKey(indexPrefix(group.number, consumerNumber), id))) return [];
+    return encodeRow('PENDING', [group.name, formatId(id), consumerName, deliveryCount, deliveredMs]);
+  }
+}

@@ -1,0 +1,143 @@
+/**
+ * Reads a stream from Quorate or from Redis 5 and later, as pages of rows (src/backup/stream-rows.ts).
+ *
+ * The stream may change meanwhile. Its groups are therefore read first, and then the entries up to its
+ * last id, so that no group of the copy is ahead of the copied entries.
+ */
+import { encodeRow, decodeRows } from '../../backup/stream-rows.js';
+import { messageOf } from '../../errors.js';
+import { formatId, joinId, streamIdMax, type StreamId } from '../../shard/values/stream/stream-id.js';
+import { estimateNextPageLength, firstPageLength, sumByteLengths, type Argv } from './collection-steps.js';
+
+export type PlainReply = Buffer | number | bigint | null | readonly PlainReply[];
+/** Executes a command. Rejects if its reply is an error. */
+export type ExecuteCommand = (argv: Argv) => Promise<PlainReply>;
+
+/** Servers report idle times, so the times in rows are off by the delay of a reply. */
+const timeToleranceMs = 5000;
+/** The approximate framing of one string in a reply. */
+const framingBytes = 16;
+const consumersPerPage = 1000;
+
+/** Yields no page if the stream does not exist. */
+export async function* readStreamPages(
+  execute: ExecuteCommand,
+  key: Buffer,
+): AsyncGenerator<readonly Buffer[]> {
+  const groups = toList(await executeIfPresent(execute, ['XINFO', 'GROUPS', key])).map(toFields);
+  const head = toFields(await executeIfPresent(execute, ['XINFO', 'STREAM', key]));
+  if (head.size === 0) return;
+  const lastId = toText(head.get('last-generated-id'));
+  const listEntries = (from: string, count: string): Argv => ['XRANGE', key, from, lastId, 'COUNT', count];
+  yield* readRange(execute, listEntries, ([id, fields]) =>
+    encodeRow('ENTRY', [id, ...toList(fields)].map(toBuffer)),
+  );
+  for (const group of groups) yield* readGroup(execute, key, group);
+  // Redis before 7.0 knows neither the number of added entries nor the highest deleted id.
+  const entriesAdded = toText(head.get('entries-added') ?? head.get('length'));
+  yield encodeRow('HEAD', [lastId, entriesAdded, toText(head.get('max-deleted-entry-id')) || '0-0']);
+}
+
+async function* readGroup(
+  execute: ExecuteCommand,
+  key: Buffer,
+  group: ReadonlyMap<string, PlainReply>,
+): AsyncGenerator<readonly Buffer[]> {
+  const name = toBuffer(group.get('name'));
+  const entriesRead = toText(group.get('entries-read') ?? -1);
+  const deliveredId = toText(group.get('last-delivered-id'));
+  yield encodeRow('GROUP', [name, deliveredId, entriesRead]);
+  const consumers = toList(await executeIfPresent(execute, ['XINFO', 'CONSUMERS', key, name]));
+  const toTime = (idleMs: PlainReply | undefined): number => Math.max(0, Date.now() - Number(idleMs));
+  const rows = consumers
+    .map(toFields)
+    .map((each) => encodeRow('CONSUMER', [name, toBuffer(each.get('name')), toTime(each.get('idle'))]));
+  for (let at = 0; at < rows.length; at += consumersPerPage)
+    yield rows.slice(at, at + consumersPerPage).flat();
+  const listPending = (from: string, count: string): Argv => ['XPENDING', key, name, from, '+', count];
+  yield* readRange(execute, listPending, ([id, consumer, idleMs, count]) =>
+    encodeRow('PENDING', [name, ...[id, consumer, count].map(toBuffer), toTime(idleMs)]),
+  );
+}
+
+/** Reads items that start with an id, page by page, and converts each to a row. */
+async function* readRange(
+  execute: ExecuteCommand,
+  buildCommand: (from: string, count: string) => Argv,
+  toRow: (item: readonly PlainReply[]) => readonly Buffer[],
+): AsyncGenerator<readonly Buffer[]> {
+  for (let [from, length] = [0n, firstPageLength]; from <= streamIdMax;) {
+    let items: readonly (readonly PlainReply[])[];
+    try {
+      const command = buildCommand(formatId(from), String(length));
+      items = toList(await executeIfPresent(execute, command)).map(toList);
+    } catch (error) {
+      // The page length was estimated from the previous page, whose entries were much smaller.
+      if (length === 1 || !messageOf(error).includes('limit')) throw error;
+      length = Math.ceil(length / 32);
+      continue;
+    }
+    const rows = items.map(toRow);
+    if (rows.length > 0) yield rows.flat();
+    if (items.length < length) return;
+    from = parseId(items.at(-1)?.[0]) + 1n;
+    length = estimateNextPageLength(
+      rows.map((row) => ({ byteLength: sumByteLengths(row) + framingBytes * row.length })),
+    );
+  }
+}
+
+/** Resolves to null if the stream or the group has been deleted. */
+function executeIfPresent(execute: ExecuteCommand, argv: Argv): Promise<PlainReply> {
+  return execute(argv).catch((error: unknown) => {
+    if (/no such (key|consumer group)/i.test(messageOf(error))) return null;
+    throw error;
+  });
+}
+
+/** Compares two streams. The times of consumers and of pending entries may differ slightly. */
+export async function areStreamsEqual(
+  one: AsyncIterable<readonly Buffer[]>,
+  other: AsyncIterable<readonly Buffer[]>,
+): Promise<boolean> {
+  const otherRows = iterateRows(other);
+  for await (const row of iterateRows(one)) {
+    const { value: otherRow = [] } = await otherRows.next();
+    const timeIndex = ['CONSUMER', 'PENDING'].includes(toText(row[0])) ? row.length - 1 : -1;
+    const isSame = (word: Buffer, at: number): boolean =>
+      at === timeIndex
+        ? Math.abs(Number(toText(word)) - Number(toText(otherRow[at]))) <= timeToleranceMs
+        : otherRow[at]?.equals(word) === true;
+    if (row.length !== otherRow.length || !row.every(isSame)) return false;
+  }
+  return (await otherRows.next()).done === true;
+}
+
+async function* iterateRows(
+  pages: AsyncIterable<readonly Buffer[]>,
+): AsyncGenerator<readonly Buffer[], undefined> {
+  for await (const page of pages) yield* decodeRows(page);
+}
+
+function parseId(reply: PlainReply | undefined): StreamId {
+  const [ms = '', sequence = ''] = toText(reply).split('-');
+  return joinId(BigInt(ms), BigInt(sequence));
+}
+
+function toList(reply: PlainReply | undefined): readonly PlainReply[] {
+  return typeof reply === 'object' && reply !== null && !Buffer.isBuffer(reply) ? reply : [];
+}
+
+function toText(reply: PlainReply | undefined): string {
+  return reply?.toString() ?? '';
+}
+
+function toBuffer(reply: PlainReply | undefined): Buffer {
+  return Buffer.isBuffer(reply) ? reply : Buffer.from(toText(reply));
+}
+
+/** Converts a RESP2 map, which is a list of alternating names and values. */
+function toFields(reply: PlainReply): ReadonlyMap<string, PlainReply> {
+  const list = toList(reply);
+  return new Map(list.flatMap((name, at) => (at % 2 === 0 ? [[toText(name), list[at + 1] ?? null]] : [])));
+}
