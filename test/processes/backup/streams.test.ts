@@ -118,7 +118,6 @@ describe('streams and numbered databases', function () {
   it('are loaded from kv dump, with about the same delivery times', async () => {
     const file = join(source.directory, 'dump.jsonl');
     await quorate.expect(argv`kv dump ${file}`, 0, /6 records dumped/);
-    // A load converts the expiry to a time to live only for keys on one line, so it is exact here.
     expectSame(blurReply(await load(file)), blurReply(expected));
   });
 });

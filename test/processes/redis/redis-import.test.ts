@@ -10,6 +10,7 @@ import { RealRedis, isInstalled } from '../../resp/support/real-redis.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
+import { blurReply, sampleStreamCommands, sampleStreamQueries } from '../support/sample-streams.js';
 
 interface Source {
   readonly url: string;
@@ -157,6 +158,37 @@ describe('quorate redis import', function () {
       }),
     ));
 
+  it('copies streams with their groups, and notices each kind of difference', () =>
+    withRedis(({ url }) =>
+      withCluster({ nodes: 1, redis: true }, async ({ cluster }) => {
+        const [{ redisAddress = '', redisPlainAddress = '' } = {}] = cluster.nodes;
+        const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));
+        const source = new RedisClient(Number(new URL(url).port));
+        const quorate = new QuorateCommand();
+        const line = `redis import ${url} --to ${redisAddress}`;
+        const expectEqual = async (): Promise<void> => {
+          const [found, expected] = await Promise.all(
+            [target, source].map(async (each) => JSON.stringify(blurReply(await each.askAll(sampleStreamQueries)))),
+          );
+          expect(found === expected, 'the streams are equal').to.equal(true);
+        };
+        await source.askAll(['AUTH secret', ...sampleStreamCommands]);
+        await quorate.expect(line, 0, /^4 keys copied\n4 keys equal\n$/);
+        await expectEqual();
+
+        await source.askAll([
+          'XCLAIM large workers bob 0 8000-0 JUSTID',
+          'XGROUP CREATECONSUMER empty waiting new',
+          'XSETID drained 7-0',
+        ]);
+        await quorate.expect(`${line} --verify-only`, 3, /^1 key equal\n3 keys missing/);
+        await quorate.expect(`${line} --replace`, 0, /^3 keys copied\n4 keys equal\n$/);
+        await expectEqual();
+        source.close();
+        target.close();
+      }),
+    ));
+
   it('copies a Redis cluster, reports what it skips, and overwrites or deletes only when told to', () =>
     withRedis(
       ({ url, ask }) =>
@@ -173,10 +205,9 @@ describe('quorate redis import', function () {
             'SETRANGE text 5000000 x',
           );
           await target.askAll(['SET a mine', 'SET d mine']);
-          const { out } = await quorate.expect(line, 3, /^2 keys copied\n2 keys equal\n/);
+          const { out } = await quorate.expect(line, 3, /^3 keys copied\n3 keys equal\n/);
           for (const told of [
             /^1 key different, --replace copies them: a$/m,
-            /^1 key not copied, type stream: stream$/m,
             /^1 key not copied, too large: text \(4\.8 MiB, the limit is 4\.0 MiB\)$/m,
             /^1 key only in Quorate, --delete deletes them: d$/m,
           ])
