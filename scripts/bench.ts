@@ -43,6 +43,7 @@ import { readCpuSeconds, readRssMiB } from './bench/process-figures.js';
 import { warmUpSeconds } from './bench/warm-up.js';
 import type { LoadResult, LoadSpec } from './bench/load/load-generator.js';
 import { tracePut } from './bench/scenarios/trace.js';
+import { measureStreams } from './bench/scenarios/streams.js';
 import { measureViewers } from './bench/scenarios/viewers.js';
 
 const execFileAsync = promisify(execFile);
@@ -118,6 +119,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
   'catch-up': measureCatchUp,
   viewers: measureViewers,
   queue: measureJobQueue,
+  streams: measureStreams,
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
 
@@ -341,7 +343,7 @@ function defineProgram(): Command {
     )
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )

@@ -170,6 +170,14 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/execution/replica-waits', 'D121')],
   },
   {
+    name: 'stream-backup-in-format-1',
+    breaks: 'A full backup with streams has a format that 0.2.0 would restore (D122)',
+    file: 'src/backup/manifest.ts',
+    find: ' && manifest.hasStreams !== true',
+    replace: '',
+    checks: [tests('processes/backup/streams', 'D122')],
+  },
+  {
     name: 'ordered-by-pin',
     breaks: 'Writes to a key on one connection are reordered when the key is pinned (D69)',
     file: 'src/resp/connection/connection.ts',

@@ -34,6 +34,7 @@ describe("the dashboard's pages", function () {
       ['RPUSH', 'c:list', ...Array.from({ length: 120 }, (_, n) => `item ${n}`)],
       ['SADD', 'c:set', 'red'],
       ['ZADD', 'c:zset', '1.5', 'first'],
+      ['XADD', 'c:stream', '5-1', 'city', 'Oslo'],
       ['EXPIRE', 'c:set', '7200'],
     ])
       await client.command(bytes(words[1] ?? ''), words);
@@ -73,6 +74,8 @@ describe("the dashboard's pages", function () {
       await tab.see('Ann', tab.row('Elements', markup));
       await tab.click('c:zset');
       await tab.see('1.5', tab.row('Elements', 'first'));
+      await tab.click('c:stream');
+      await tab.see('Oslo', tab.row('Elements', '5-1'));
       await tab.click('c:list');
       await tab.see('100 of 120 elements');
       await tab.click('Next page');

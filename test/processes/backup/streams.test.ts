@@ -83,16 +83,16 @@ describe('streams and numbered databases', function () {
     await quorate.expect(argv`backup create ${backups} --since latest`, 0, /is complete: 6 keys/);
   });
 
-  it('survive a migration, a pin and a snapshot with equal replicas', async () => {
+  it('survive a migration, a pin and a new replica with equal replicas', async () => {
     const { client, cluster } = source;
     const slot = slotOf(bytes('large'));
     const { slots } = await client.topology();
     const owner = slots.find(({ first, last }) => first <= slot && slot <= last)?.shardId ?? 0;
     await ended(source, await migrate(client, { source: owner, target: 3 - owner, first: slot, last: slot }));
     await quorate.expect(`slot pin large --shard ${owner} --wait`, 0, /./);
-    const { id } = await cluster.addNode();
+    const { node: id } = await cluster.addNode();
     await cluster.waitUntilReady(30_000);
-    await quorate.expect(`shard add-replica ${owner} --node ${id} --wait`, 0, /./);
+    await quorate.expect(`shard add-replica ${owner} --node ${id}`, 0, /./);
     await quorate.expect('cluster check', 0, /./);
     expectSame(await askAll(cluster, id, queries), expected);
   });

@@ -172,6 +172,8 @@ describe("the dashboard's API on a node without replicas", function () {
       `SADD many-set ${many}`,
       `RPUSH many-list ${many}`,
       `ZADD many-zset ${many}`,
+      'XGROUP CREATE empty-stream g $ MKSTREAM',
+      ...Array.from({ length: 60 }, (_, n) => `XADD many-stream ${n + 1}-0 a b c ${n}`),
       'RPUSH huge a b',
       ...Array.from({ length: 10 }, () => `RPUSH huge ${'x'.repeat(1_000_000)}`),
     ]);
@@ -205,6 +207,14 @@ describe("the dashboard's API on a node without replicas", function () {
       const content = await show(`many-${type}`);
       expect([content.length, content.elements.length], type).to.deep.equal([length, 100]);
     }
+    const stream = await show('many-stream');
+    expect([stream.length, stream.elements.length]).to.deep.equal([60, 100]);
+    expect(stream.elements[3]).to.deep.equal({
+      id: '2-0',
+      field: { bytes: base64('c'), size: 1 },
+      value: { bytes: base64('1'), size: 1 },
+    });
+    expect(await show('empty-stream')).to.deep.include({ length: 0, elements: [] });
     const huge = await show('huge');
     expect([huge.length, huge.elements.length]).to.deep.equal([12, 2]);
     expect(await page.outcome('POST api/key', { key: base64('missing') })).to.match(/^notFound/);

@@ -177,7 +177,7 @@ describe('quorate redis import', function () {
         await expectEqual();
 
         await source.askAll([
-          'XCLAIM large workers bob 0 8000-0 JUSTID',
+          'XCLAIM large workers bob 0 3000-0 JUSTID',
           'XGROUP CREATECONSUMER empty waiting new',
           'XSETID drained 7-0',
         ]);

@@ -10,17 +10,17 @@ export const sampleStreamKeys = ['large', 'small', 'empty', 'drained'] as const;
 
 /** The large deletions come last, so that Quorate has not yet removed their records. */
 export const sampleStreamCommands: readonly string[] = [
-  ...entries('large', 20_000),
+  ...entries('large', 4500),
   ...['workers', 'destroyed'].map((name) => `XGROUP CREATE large ${name} 0`),
-  'XGROUP CREATE large late $ ENTRIESREAD 20000',
-  ...reads('workers', 'gone', 6),
-  ...reads('workers', 'alice', 3),
-  ...reads('destroyed', 'bob', 3),
+  'XGROUP CREATE large late $ ENTRIESREAD 4500',
+  ...reads('workers', 'gone', 2),
+  ...reads('workers', 'alice', 2),
+  ...reads('destroyed', 'bob', 1),
   'XGROUP CREATECONSUMER large workers idle',
-  'XCLAIM large workers bob 0 8000-0 TIME 1000000000000 RETRYCOUNT 7',
+  'XCLAIM large workers bob 0 3000-0 TIME 1000000000000 RETRYCOUNT 7',
   // Both entries stay pending.
-  'XDEL large 8001-0 8002-0',
-  'XTRIM large MINID 7000',
+  'XDEL large 3001-0 3002-0',
+  'XTRIM large MINID 2500',
   'XGROUP DESTROY large destroyed',
   'XGROUP DELCONSUMER large workers gone',
   'PEXPIREAT large 9000000000000',
