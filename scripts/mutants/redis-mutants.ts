@@ -175,7 +175,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/manifest.ts',
     find: ' && manifest.hasStreams !== true',
     replace: '',
-    checks: [tests('processes/backup/streams', 'D122')],
+    checks: [tests('backup/streams', 'D122')],
   },
   {
     name: 'ordered-by-pin',

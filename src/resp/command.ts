@@ -205,6 +205,11 @@ export interface Subcommand {
   /** The length of argv, including both names. A negative arity -n means at least n. */
   readonly arity: number;
   readonly forbiddenInMulti?: boolean;
+  /**
+   * True if a short request can get a huge reply. Such a subcommand runs alone and not inside MULTI,
+   * so that the limit on a client's unread replies applies before the next one starts.
+   */
+  readonly hasLargeReply?: boolean;
 }
 
 interface CommandDefinition {
@@ -385,6 +390,10 @@ export function matchesArity({ arity }: Subcommand, { length }: Pick<Argv, 'leng
 /** Returns the word after a command's name in lower case, which may name a subcommand. */
 export const parseSubcommandName = (argv: Argv): string =>
   argv[1]?.toString('latin1').toLowerCase() ?? '';
+
+export function findSubcommand({ subcommands }: Command, argv: Argv): Subcommand | undefined {
+  return subcommands?.get(parseSubcommandName(argv));
+}
 
 /** Returns the name of a command with that of its subcommand, if any, as in `client|list`. */
 export function formatFullName({ name, subcommands }: Command, argv: Argv): string {

@@ -34,9 +34,8 @@ function fillStream({ port }: RespServer, key: string, length: number): Promise<
 
 /** Sends a command from 50 clients, and returns its rate. `__rand_int__` is below `keyRange`. */
 async function measureRate(server: RespServer, text: string, calls: number, keyRange = 1): Promise<number> {
-  const words = text.split(' ');
-  const name = words[0]?.toLowerCase() ?? '';
-  const test = { name, words, calls, keyRange, depth: 1, prefersCluster: false };
+  const [command = '', ...args] = text.split(' ');
+  const test = { name: command.toLowerCase(), args, calls, keyRange, depth: 1, prefersCluster: false };
   const { operations, seconds } = await runRedisBenchmark(server, test);
   return operations / seconds;
 }

@@ -126,7 +126,7 @@ const list: NodeHandler = ([option, ...values], context) => {
   const clientsById = new Map(clients.map((client) => [client.id, client]));
   const ids = values.map((arg) => parseIntegerArg(arg, 'ERR Invalid client ID'));
   return formatClients(
-    ids.flatMap((id) => clientsById.get(id) ?? []),
+    [...new Set(ids)].flatMap((id) => clientsById.get(id) ?? []),
     context,
   );
 };
@@ -265,6 +265,7 @@ export const clientCommand = defineContainer(
     list: {
       arity: -2,
       help: ['[TYPE (NORMAL|PUBSUB) | ID <id> ...]', 'Describe the connections of this node.'],
+      hasLargeReply: true,
       execute: list,
     },
     kill: {

@@ -14,6 +14,7 @@ import { findPermissionDenial } from '../execution/permissions.js';
 import {
   extractKeys,
   findBlocking,
+  findSubcommand,
   formatFullName,
   matchesArity,
   type Argv,
@@ -421,7 +422,8 @@ export class RespConnection implements ConnectedClient {
     // A blocking command also runs alone, so no later command starts before it finishes.
     const isBlocked =
       command.kind === 'node' ? command.blocks : findBlocking(command, argv) !== undefined;
-    const runsAlone = isScan || isBlocked || command.changesDatabase;
+    const isLarge = findSubcommand(command, argv)?.hasLargeReply === true;
+    const runsAlone = isScan || isBlocked || isLarge || command.changesDatabase;
     if (isBlocked) this.markBlocked(command, argv);
     const earlier = this.commandOrder.findPredecessors(runsAlone || publishes ? undefined : slots);
     const weight = runsAlone ? this.limits.keysInFlightMax : Math.max(1, keys.length);

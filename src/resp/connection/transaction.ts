@@ -14,7 +14,7 @@ import { selectsAnotherDatabase } from '../commands/databases.js';
 import { findPermissionDenial } from '../execution/permissions.js';
 import {
   extractKeys,
-  parseSubcommandName,
+  findSubcommand,
   type Argv,
   type Command,
   type CommandContext,
@@ -24,7 +24,7 @@ import { createCommandBuilder } from '../commands/support/command-builder.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
 import { findRedirect } from '../cluster/redirects.js';
 import { decodeReply } from '../protocol/reply-reader.js';
-import { array, encodeReply, error, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
+import { array, encodeReply, error, estimateReplyBytes, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
 import { executeSlotJob, findJobHandler } from '../execution/slot-job.js';
 
 const define = createCommandBuilder('transactions');
@@ -163,10 +163,10 @@ export class Transaction implements TransactionState {
       return redirection;
     }
     const bytes = argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    const isForbidden = command.subcommands?.get(parseSubcommandName(argv))?.forbiddenInMulti;
+    const { forbiddenInMulti, hasLargeReply } = findSubcommand(command, argv) ?? {};
     const isScanInJob = context.client.database > 0 && findJobHandler(command) !== undefined;
     const mustRunAlone = command.kind === 'node' && !command.flags.includes('fast') && !isScanInJob;
-    if (isForbidden === true || mustRunAlone)
+    if (forbiddenInMulti === true || hasLargeReply === true || mustRunAlone)
       return this.rejectCommand(command.name, 'ERR Command not allowed inside a transaction');
     if (command.changesDatabase && selectsAnotherDatabase(argv.slice(1), context))
       return this.rejectCommand(
@@ -340,10 +340,16 @@ async function executeTransaction(
     slotCommands.map((entry, index) => [entry, replies[watches.length + index]]),
   );
   const results: Reply[] = [];
-  for (const entry of queued)
-    results.push(
-      repliesByCommand.get(entry) ??
-        (await dispatchCommandAsync(entry.command, entry.argv, context)),
-    );
+  // The job has limited its own replies. Those of node commands such as INFO get the same limit.
+  const bytesMax = store.limits.largeReplyBytesMax;
+  let bytes = 0;
+  for (const entry of queued) {
+    let reply = repliesByCommand.get(entry);
+    if (reply === undefined && bytes <= bytesMax) {
+      reply = await dispatchCommandAsync(entry.command, entry.argv, context);
+      bytes += estimateReplyBytes(reply);
+    }
+    results.push(reply ?? error(`ERR not executed: the replies exceed ${bytesMax} bytes`));
+  }
   return array(results);
 }

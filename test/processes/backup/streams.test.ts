@@ -1,8 +1,6 @@
-import { readFileSync, writeFileSync } from 'node:fs';
+import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { BackupRepository } from '../../../src/backup/repository.js';
-import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { parsePort } from '../../../src/testing/ports.js';
@@ -47,12 +45,6 @@ describe('streams and numbered databases', function () {
   const askSource = async (commands: readonly string[]): Promise<readonly RedisValue[]> =>
     askAll(source.cluster, await followerOf(source.cluster), commands);
 
-  async function readFormat(): Promise<unknown> {
-    const { id } = await new BackupRepository(new DirectoryStore(backups)).read();
-    const text = readFileSync(join(backups, 'backups', `${id}.json`), 'utf8');
-    return (JSON.parse(text) as { format: number }).format;
-  }
-
   /** Loads a dump into the restored cluster in place of its keys, and queries them. */
   async function load(file: string): Promise<readonly RedisValue[]> {
     if (target === undefined) throw new Error('no cluster was restored');
@@ -72,12 +64,9 @@ describe('streams and numbered databases', function () {
     await source.stop();
   });
 
-  it('D122: give a full backup format 2 only if it has a stream', async () => {
-    await quorate.expect(argv`backup create ${backups}`, 0, /is complete: 0 keys/);
-    expect(await readFormat()).to.equal(1);
+  it('are backed up in full and incrementally', async () => {
     await askSource([...databaseCommands, ...sampleStreamCommands.slice(0, -10)]);
     await quorate.expect(argv`backup create ${backups}`, 0, /is complete: 3 keys/);
-    expect(await readFormat()).to.equal(2);
     await askSource(sampleStreamCommands.slice(-10));
     expected = await askSource(queries);
     await quorate.expect(argv`backup create ${backups} --since latest`, 0, /is complete: 6 keys/);

@@ -65,8 +65,17 @@ describe('the Redis CLIENT command', () => {
     expect(third).to.include({ flags: 'Pe', sub: '1', psub: '1', ssub: '0', resp: '3' });
     expect(fourth).to.include({ flags: 'b', cmd: 'blpop' });
     expect(await listUsers(operator, 'CLIENT LIST TYPE pubsub')).to.equal('hr');
-    expect(await listUsers(operator, 'CLIENT LIST ID 3 99 1')).to.equal('hr operator');
+    expect(await listUsers(operator, 'CLIENT LIST ID 3 99 1 3')).to.equal('hr operator');
     expect(await listUsers(operator, 'CLIENT INFO')).to.equal('operator');
+  });
+
+  it('builds one list at a time, so that unread replies stop a pipeline of them', async () => {
+    await shop.ask(`CLIENT SETNAME ${'x'.repeat(1000)}`);
+    const lists = await shop.askAll(Array.from({ length: 10 }, () => 'CLIENT LIST'));
+    const queuedBytes = lists.map((text) => Number(parseClients(String(text))[0]?.['omem']));
+    expect(queuedBytes[1]).to.be.above(1000);
+    const [, queued] = await shop.askAll(['MULTI', 'CLIENT LIST', 'DISCARD']);
+    expect(queued).to.include('not allowed inside a transaction');
   });
 
   it('rejects a name that would forge fields or bloat the list', async () => {

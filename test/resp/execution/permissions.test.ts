@@ -35,7 +35,7 @@ const expected: Readonly<Record<CommandPermission, string>> = {
     zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank
     zscan zscore zunion xinfo xlen xpending xrange xread xrevrange`,
   write: `del hdel hmset hset lpush mset psetex rpush sadd set setex srem unlink zadd
-    xack xadd xdel xgroup xsetid xtrim`,
+    xack xadd xdel xgroup xrestore xsetid xtrim`,
   readWrite: `append bitfield blmpop blpop brpop bzmpop bzpopmax bzpopmin decr decrby eval evalsha
     expire expireat geoadd getdel getex getset hincrby hincrbyfloat hsetnx incr incrby
     incrbyfloat linsert lmpop lpop lpushx lrem lset ltrim msetnx persist pexpire pexpireat pfadd renamenx restore

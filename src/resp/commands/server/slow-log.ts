@@ -42,6 +42,7 @@ export const slowLogCommand = defineContainer(
     get: {
       arity: -2,
       help: ['[<count>]', 'Return the newest entries: 10 by default, and all for -1.'],
+      hasLargeReply: true,
       execute: get,
     },
     len: {

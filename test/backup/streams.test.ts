@@ -1,0 +1,44 @@
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect } from 'chai';
+import { KeyKind } from '../../storage/index.js';
+import { BackupRepository } from '../../src/backup/repository.js';
+import { restoreBackup } from '../../src/backup/restore.js';
+import { DirectoryStore } from '../../src/backup/stores/store.js';
+import { writeBackup } from '../../src/backup/write-backup.js';
+import type { QuorateClient } from '../../src/client/index.js';
+import { encodeElement } from '../../src/shard/values/element-codec.js';
+import { createFakeCut, createStringRecord } from './support/fake-cut.js';
+
+describe('a backup with the records of a stream', () => {
+  const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
+  const repository = new BackupRepository(new DirectoryStore(directory));
+  after(() => {
+    rmSync(directory, { recursive: true });
+  });
+
+  it('D122: has format 2, and is not restored into a cluster at level 4', async () => {
+    // The elements of a deleted stream suffice, because 0.2.0 cannot decode them either.
+    const stored = encodeElement({ type: 'stream', change: 1, content: Buffer.alloc(0) });
+    const element = { kind: KeyKind.element, key: Buffer.alloc(20), change: 1, stored };
+    const string = createStringRecord('a', 'b');
+    const formats: unknown[] = [];
+    for (const records of [[string], [string, element]]) {
+      const cut = createFakeCut([{ slot: 1, chunks: [records] }]);
+      const { manifest } = await writeBackup(repository, cut);
+      const text = readFileSync(join(directory, 'backups', `${manifest.id}.json`), 'utf8');
+      formats.push((JSON.parse(text) as { format: number }).format);
+    }
+    expect(formats).to.deep.equal([1, 2]);
+
+    // A restore uses no other part of the client before it checks the level.
+    const client = {
+      status: () => Promise.resolve({ clusterId: 'new' }),
+      initCluster: () => Promise.resolve({ level: 4 }),
+    } as unknown as QuorateClient;
+    const options = { endpoints: ['node'], shards: 1, replicas: 1 };
+    const restore = restoreBackup(client, repository, await repository.read(), options);
+    expect(await restore.catch(String)).to.include('has streams, which need cluster level 5');
+  });
+});
