@@ -146,7 +146,9 @@ class SlotDumpConverter {
     const { parts, converter } = collection;
     if (parts.isFull) yield parts.flush(false);
     const { content } = decodeElement(stored);
-    parts.add(converter.convert(Buffer.from(key.subarray(collectionIdBytes)), Buffer.from(content)));
+    parts.add(
+      converter.convert(Buffer.from(key.subarray(collectionIdBytes)), Buffer.from(content)),
+    );
     if (--collection.left > 0) return;
     this.incompleteCollections.delete(collectionId);
     yield finishCollection(collection);

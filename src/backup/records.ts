@@ -41,6 +41,7 @@ export function computeTotals(chunk: Uint8Array): RecordTotals {
 }
 
 export function containsStream(chunk: Uint8Array): boolean {
-  for (const record = new RecordCursor(chunk); record.advance();) if (record.isOfStream) return true;
+  for (const record = new RecordCursor(chunk); record.advance();)
+    if (record.isOfStream) return true;
   return false;
 }

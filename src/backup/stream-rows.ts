@@ -99,6 +99,12 @@ export class StreamRecordConverter {
     const { id, consumerNumber, consumerName, deliveryCount, deliveredMs } = pending;
     // The pending entries of a deleted consumer remain until its index has been removed.
     if (isGarbage(this.head, toIdKey(indexPrefix(group.number, consumerNumber), id))) return [];
-    return encodeRow('PENDING', [group.name, formatId(id), consumerName, deliveryCount, deliveredMs]);
+    return encodeRow('PENDING', [
+      group.name,
+      formatId(id),
+      consumerName,
+      deliveryCount,
+      deliveredMs,
+    ]);
   }
 }

@@ -205,7 +205,9 @@ function listStrings(items: readonly Reply[]): Uint8Array[] {
 function listEntryStrings(entry: Reply): Uint8Array[] {
   const [id, fields] = entry.kind === 'array' ? entry.items : [];
   if (id?.kind !== 'bulk' || fields?.kind !== 'array') return [];
-  return listStrings(fields.items).flatMap((string, at) => (at % 2 === 0 ? [id.value, string] : [string]));
+  return listStrings(fields.items).flatMap((string, at) =>
+    at % 2 === 0 ? [id.value, string] : [string],
+  );
 }
 
 function toElements(type: CollectionType, strings: readonly Uint8Array[]): KeyElement[] {
@@ -225,7 +227,11 @@ function toElements(type: CollectionType, strings: readonly Uint8Array[]): KeyEl
     const [first, second, third] = strings.slice(at, at + width);
     if (type === 'hash') elements.push({ field: take(first, fieldBytesMax), value: take(second) });
     else if (type === 'stream')
- elements.push({ id: Buffer.from(first ?? []).toString(), field: take(second, fieldBytesMax), value: take(third) });
+      elements.push({
+        id: Buffer.from(first ?? []).toString(),
+        field: take(second, fieldBytesMax),
+        value: take(third),
+      });
     else if (type === 'zset')
       elements.push({ value: take(first), score: Buffer.from(second ?? []).toString() });
     else elements.push({ value: take(first) });

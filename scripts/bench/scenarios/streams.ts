@@ -33,15 +33,32 @@ function fillStream({ port }: RespServer, key: string, length: number): Promise<
 }
 
 /** Sends a command from 50 clients, and returns its rate. `__rand_int__` is below `keyRange`. */
-async function measureRate(server: RespServer, text: string, calls: number, keyRange = 1): Promise<number> {
+async function measureRate(
+  server: RespServer,
+  text: string,
+  calls: number,
+  keyRange = 1,
+): Promise<number> {
   const [command = '', ...args] = text.split(' ');
-  const test = { name: command.toLowerCase(), args, calls, keyRange, depth: 1, prefersCluster: false };
+  const test = {
+    name: command.toLowerCase(),
+    args,
+    calls,
+    keyRange,
+    depth: 1,
+    prefersCluster: false,
+  };
   const { operations, seconds } = await runRedisBenchmark(server, test);
   return operations / seconds;
 }
 
 /** Returns the rates of XRANGE, XADD and XREADGROUP. The group reads what XADD has just added. */
-async function measureStream(server: RespServer, key: string, length: number, calls: number): Promise<readonly number[]> {
+async function measureStream(
+  server: RespServer,
+  key: string,
+  length: number,
+  calls: number,
+): Promise<readonly number[]> {
   await withRedisClient(server.port, (client) => client.xgroup('CREATE', key, 'workers', '$'));
   const rates = [
     await measureRate(server, `XRANGE ${key} __rand_int__ + COUNT 10`, calls, length),
@@ -76,11 +93,15 @@ export function measureStreams({ turns, scale }: StreamOptions): Promise<void> {
       }
       const rows = cases.map((name, at) => {
         const pairs = rounds.map((round) => round[at] ?? []);
-        const rates = [0, 1].map((side) => median(pairs.map((pair) => pair[side] ?? NaN)).toFixed(0));
+        const rates = [0, 1].map((side) =>
+          median(pairs.map((pair) => pair[side] ?? NaN)).toFixed(0),
+        );
         const ratio = median(pairs.map(([first = NaN, second = NaN]) => second / first));
         return [name, rates.join(', '), ratio.toFixed(2)];
       });
-      console.log(`Three nodes, 50 clients. The streams start with ${shortLength} and ${length} entries.`);
+      console.log(
+        `Three nodes, 50 clients. The streams start with ${shortLength} and ${length} entries.`,
+      );
       printTable(['case', 'operations/s', 'ratio'], rows);
     },
   );

@@ -54,7 +54,10 @@ const appendRowsMax = 250;
  * Splits a page of elements into steps that each fit in one transaction. Pairs and the rows of a
  * stream stay together.
  */
-export function* splitIntoAppendBatches(page: readonly Buffer[], type?: CollectionType): Generator<readonly Buffer[]> {
+export function* splitIntoAppendBatches(
+  page: readonly Buffer[],
+  type?: CollectionType,
+): Generator<readonly Buffer[]> {
   const [lengths, unitsMax] =
     type === 'stream'
       ? [Array.from(decodeRows(page), (row) => 1 + row.length), appendRowsMax]
@@ -110,7 +113,11 @@ export function buildAppendCommands(
     ...(type === 'list' && !isFirst
       ? [['LTRIM', temporaryKey, '0', String(offset - 1)] as const]
       : []),
-    ...(type === 'stream' ? [...decodeRows(strings)] : [added]).map((args): Argv => [addElementCommands[type], temporaryKey, ...args]),
+    ...(type === 'stream' ? [...decodeRows(strings)] : [added]).map((args): Argv => [
+      addElementCommands[type],
+      temporaryKey,
+      ...args,
+    ]),
     ['PEXPIRE', temporaryKey, String(temporaryKeyTtlMs)],
   ];
 }

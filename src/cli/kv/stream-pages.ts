@@ -6,8 +6,18 @@
  */
 import { encodeRow, decodeRows } from '../../backup/stream-rows.js';
 import { messageOf } from '../../errors.js';
-import { formatId, joinId, streamIdMax, type StreamId } from '../../shard/values/stream/stream-id.js';
-import { estimateNextPageLength, firstPageLength, sumByteLengths, type Argv } from './collection-steps.js';
+import {
+  formatId,
+  joinId,
+  streamIdMax,
+  type StreamId,
+} from '../../shard/values/stream/stream-id.js';
+import {
+  estimateNextPageLength,
+  firstPageLength,
+  sumByteLengths,
+  type Argv,
+} from './collection-steps.js';
 
 export type PlainReply = Buffer | number | bigint | null | readonly PlainReply[];
 /** Executes a command. Rejects if its reply is an error. */
@@ -28,14 +38,25 @@ export async function* readStreamPages(
   const head = toFields(await executeIfPresent(execute, ['XINFO', 'STREAM', key]));
   if (head.size === 0) return;
   const lastId = toText(head.get('last-generated-id'));
-  const listEntries = (from: string, count: string): Argv => ['XRANGE', key, from, lastId, 'COUNT', count];
+  const listEntries = (from: string, count: string): Argv => [
+    'XRANGE',
+    key,
+    from,
+    lastId,
+    'COUNT',
+    count,
+  ];
   yield* readRange(execute, listEntries, ([id, fields]) =>
     encodeRow('ENTRY', [id, ...toList(fields)].map(toBuffer)),
   );
   for (const group of groups) yield* readGroup(execute, key, group);
   // Redis before 7.0 knows neither the number of added entries nor the highest deleted id.
   const entriesAdded = toText(head.get('entries-added') ?? head.get('length'));
-  yield encodeRow('HEAD', [lastId, entriesAdded, toText(head.get('max-deleted-entry-id')) || '0-0']);
+  yield encodeRow('HEAD', [
+    lastId,
+    entriesAdded,
+    toText(head.get('max-deleted-entry-id')) || '0-0',
+  ]);
 }
 
 async function* readGroup(
@@ -48,13 +69,23 @@ async function* readGroup(
   const deliveredId = toText(group.get('last-delivered-id'));
   yield encodeRow('GROUP', [name, deliveredId, entriesRead]);
   const consumers = toList(await executeIfPresent(execute, ['XINFO', 'CONSUMERS', key, name]));
-  const toTime = (idleMs: PlainReply | undefined): number => Math.max(0, Date.now() - Number(idleMs));
+  const toTime = (idleMs: PlainReply | undefined): number =>
+    Math.max(0, Date.now() - Number(idleMs));
   const rows = consumers
     .map(toFields)
-    .map((each) => encodeRow('CONSUMER', [name, toBuffer(each.get('name')), toTime(each.get('idle'))]));
+    .map((each) =>
+      encodeRow('CONSUMER', [name, toBuffer(each.get('name')), toTime(each.get('idle'))]),
+    );
   for (let at = 0; at < rows.length; at += consumersPerPage)
     yield rows.slice(at, at + consumersPerPage).flat();
-  const listPending = (from: string, count: string): Argv => ['XPENDING', key, name, from, '+', count];
+  const listPending = (from: string, count: string): Argv => [
+    'XPENDING',
+    key,
+    name,
+    from,
+    '+',
+    count,
+  ];
   yield* readRange(execute, listPending, ([id, consumer, idleMs, count]) =>
     encodeRow('PENDING', [name, ...[id, consumer, count].map(toBuffer), toTime(idleMs)]),
   );
@@ -139,5 +170,7 @@ function toBuffer(reply: PlainReply | undefined): Buffer {
 /** Converts a RESP2 map, which is a list of alternating names and values. */
 function toFields(reply: PlainReply): ReadonlyMap<string, PlainReply> {
   const list = toList(reply);
-  return new Map(list.flatMap((name, at) => (at % 2 === 0 ? [[toText(name), list[at + 1] ?? null]] : [])));
+  return new Map(
+    list.flatMap((name, at) => (at % 2 === 0 ? [[toText(name), list[at + 1] ?? null]] : [])),
+  );
 }

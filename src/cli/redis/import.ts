@@ -158,12 +158,11 @@ export class RedisImport {
       target.readLength(stored, type),
     ]);
     if (lengths[0] !== lengths[1]) return false;
-    if (type === 'stream') return areStreamsEqual(source.readPages(key, type), target.readPages(stored, type));
+    if (type === 'stream')
+      return areStreamsEqual(source.readPages(key, type), target.readPages(stored, type));
     // Fields and members are unique, so if the lengths match and the target contains every source
     // element, the collections are equal.
-    return (
-      target.containsAll(stored, type, source.readPages(key, type))
-    );
+    return target.containsAll(stored, type, source.readPages(key, type));
   }
 
   /**

@@ -24,7 +24,16 @@ import { createCommandBuilder } from '../commands/support/command-builder.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
 import { findRedirect } from '../cluster/redirects.js';
 import { decodeReply } from '../protocol/reply-reader.js';
-import { array, encodeReply, error, estimateReplyBytes, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
+import {
+  array,
+  encodeReply,
+  error,
+  estimateReplyBytes,
+  nil,
+  nilArray,
+  ok,
+  type Reply,
+} from '../protocol/reply.js';
 import { executeSlotJob, findJobHandler } from '../execution/slot-job.js';
 
 const define = createCommandBuilder('transactions');
@@ -341,7 +350,7 @@ async function executeTransaction(
   );
   const results: Reply[] = [];
   // The job has limited its own replies. Those of node commands such as INFO get the same limit.
-  const bytesMax = store.limits.largeReplyBytesMax;
+  const bytesMax = context.store.limits.largeReplyBytesMax;
   let bytes = 0;
   for (const entry of queued) {
     let reply = repliesByCommand.get(entry);

@@ -21,7 +21,9 @@ async function askAll(
   const client = new RedisClient(parsePort(cluster.node(node).redisPlainAddress ?? ''));
   const replies = await client.askAll(commands);
   client.close();
-  expect(replies.filter((reply) => typeof reply === 'string' && reply.startsWith('-'))).to.deep.equal([]);
+  expect(
+    replies.filter((reply) => typeof reply === 'string' && reply.startsWith('-')),
+  ).to.deep.equal([]);
   return replies;
 }
 
@@ -49,12 +51,21 @@ describe('streams and numbered databases', function () {
   async function load(file: string): Promise<readonly RedisValue[]> {
     if (target === undefined) throw new Error('no cluster was restored');
     await askAll(target, 1, ['FLUSHALL', 'XADD large 1-0 old value']);
-    await new QuorateCommand(target.endpoints).expect(argv`kv load ${file}`, 0, /^6 records loaded/);
+    await new QuorateCommand(target.endpoints).expect(
+      argv`kv load ${file}`,
+      0,
+      /^6 records loaded/,
+    );
     return askAll(target, 1, queries);
   }
 
   before(async () => {
-    source = await startCluster({ nodes: 3, shards: 2, redis: true, flags: { 'election-ticks': '100' } });
+    source = await startCluster({
+      nodes: 3,
+      shards: 2,
+      redis: true,
+      flags: { 'election-ticks': '100' },
+    });
     quorate = new QuorateCommand(source.cluster.endpoints);
     backups = join(source.directory, 'backups');
   });
@@ -77,7 +88,10 @@ describe('streams and numbered databases', function () {
     const slot = slotOf(bytes('large'));
     const { slots } = await client.topology();
     const owner = slots.find(({ first, last }) => first <= slot && slot <= last)?.shardId ?? 0;
-    await ended(source, await migrate(client, { source: owner, target: 3 - owner, first: slot, last: slot }));
+    await ended(
+      source,
+      await migrate(client, { source: owner, target: 3 - owner, first: slot, last: slot }),
+    );
     await quorate.expect(`slot pin large --shard ${owner} --wait`, 0, /./);
     const { node: id } = await cluster.addNode();
     await cluster.waitUntilReady(30_000);
@@ -89,7 +103,13 @@ describe('streams and numbered databases', function () {
   it('are restored exactly from an incremental backup', async () => {
     const flags = { 'cluster-id': 'new', 'redis-flush': 'true' };
     const directory = join(source.directory, 'new');
-    const fresh = await LocalCluster.prepare({ nodes: 1, directory, basePort: 0, redis: true, flags });
+    const fresh = await LocalCluster.prepare({
+      nodes: 1,
+      directory,
+      basePort: 0,
+      redis: true,
+      flags,
+    });
     target = fresh;
     fresh.startNode(1);
     await fresh.waitFor('the node answers', 30_000, async () => !!(await fresh.status(1)));

@@ -168,7 +168,9 @@ describe('quorate redis import', function () {
         const line = `redis import ${url} --to ${redisAddress}`;
         const expectEqual = async (): Promise<void> => {
           const [found, expected] = await Promise.all(
-            [target, source].map(async (each) => JSON.stringify(blurReply(await each.askAll(sampleStreamQueries)))),
+            [target, source].map(async (each) =>
+              JSON.stringify(blurReply(await each.askAll(sampleStreamQueries))),
+            ),
           );
           expect(found === expected, 'the streams are equal').to.equal(true);
         };

@@ -4,7 +4,10 @@ import type { RedisValue } from '../../support/redis-client.js';
 const entries = (key: string, count: number): readonly string[] =>
   Array.from({ length: count }, (_, n) => `XADD ${key} ${n + 1}-0 n ${n} \xff \x00`);
 const reads = (group: string, consumer: string, count: number): readonly string[] =>
-  Array.from({ length: count }, () => `XREADGROUP GROUP ${group} ${consumer} COUNT 1000 STREAMS large >`);
+  Array.from(
+    { length: count },
+    () => `XREADGROUP GROUP ${group} ${consumer} COUNT 1000 STREAMS large >`,
+  );
 
 export const sampleStreamKeys = ['large', 'small', 'empty', 'drained'] as const;
 
@@ -43,8 +46,11 @@ export const sampleStreamQueries: readonly string[] = [
  */
 export function blurReply(reply: RedisValue): RedisValue {
   if (typeof reply === 'number' && reply >= 1e12 && reply < 9e12)
-    return Math.abs(Date.now() - reply) < 3_600_000 ? "recent" : Math.round(reply / 1e9);
+    return Math.abs(Date.now() - reply) < 3_600_000 ? 'recent' : Math.round(reply / 1e9);
   if (typeof reply !== 'object' || reply === null) return reply;
-  return reply.map((item, at) => (typeof reply[at - 1] === "string" && String(reply[at - 1]).startsWith("radix") ? 0 : blurReply(item)));
+  return reply.map((item, at) =>
+    typeof reply[at - 1] === 'string' && String(reply[at - 1]).startsWith('radix')
+      ? 0
+      : blurReply(item),
+  );
 }
-

@@ -24,7 +24,9 @@ describe('XRESTORE', () => {
     for (const row of rows.filter((text) => !text.includes('bob')))
       expect(await redis.ask(`XRESTORE s ${row}`), row).to.equal('OK');
     expect(await describeStream()).to.deep.equal(before);
-    expect(await redis.ask('XPENDING s g - + 1')).to.deep.equal([['1-0', 'alice', redis.nowMs - 2000, 7]]);
+    expect(await redis.ask('XPENDING s g - + 1')).to.deep.equal([
+      ['1-0', 'alice', redis.nowMs - 2000, 7],
+    ]);
   });
 
   it('rejects what would break a stream, and changes nothing', async () => {
@@ -41,6 +43,9 @@ describe('XRESTORE', () => {
 
   it('gets no incomplete row from a damaged dump', () => {
     for (const text of ['3 HEAD 1', 'x HEAD', '0', '-1 HEAD'])
-      expect(() => [...decodeRows(text.split(' ').map((word) => Buffer.from(word)))], text).to.throw('damaged');
+      expect(
+        () => [...decodeRows(text.split(' ').map((word) => Buffer.from(word)))],
+        text,
+      ).to.throw('damaged');
   });
 });

@@ -116,9 +116,9 @@ function Content({ type, content, isHex }: ContentProps): JSX.Element {
   const renderValue = ({ value }: KeyElement): JSX.Element => renderExcerpt(value);
   const member: Column<KeyElement> = ['Member', renderValue, 'wrap'];
   const fieldColumns: readonly Column<KeyElement>[] = [
-['Field', ({ field }) => field && renderExcerpt(field), 'wrap'],
-['Value', renderValue, 'wrap'],
-];
+    ['Field', ({ field }) => field && renderExcerpt(field), 'wrap'],
+    ['Value', renderValue, 'wrap'],
+  ];
   const shown = type === 'stream' ? new Set(elements.map(({ id }) => id)).size : elements.length;
   const columns: Record<KeyType, readonly Column<KeyElement>[]> = {
     string: [],
