@@ -1,17 +1,4 @@
-/**
- * A stream in a dump or an import is a sequence of *rows*, each of which holds the arguments of one
- * XRESTORE command (src/resp/commands/stream/xrestore.ts). For example:
- *
- *   ENTRY 1-0 field value
- *   GROUP workers 1-0 1
- *   CONSUMER workers alice 1700000000000
- *   PENDING workers 1-0 alice 1 1700000000000
- *   HEAD 1-0 1 0-0
- *
- * Like the elements of other collections, rows travel as a flat list of strings, in which each row
- * follows its number of strings.
- */
-import { UsageError } from '../command-errors.js';
+/** Converts the records of a stream in a backup to the rows of a dump (dump-item.ts). */
 import { readStreamHead } from '../shard/values/collections.js';
 import {
   consumerPrefix,
@@ -30,27 +17,7 @@ import {
   type StreamHead,
 } from '../shard/values/stream/stream-codec.js';
 import { decodeId, formatId } from '../shard/values/stream/stream-id.js';
-
-type RowKind = 'ENTRY' | 'GROUP' | 'CONSUMER' | 'PENDING' | 'HEAD';
-type Word = Buffer | string | number | bigint;
-
-/** Returns the strings of one row, after their number. */
-export function encodeRow(kind: RowKind, words: readonly Word[]): Buffer[] {
-  return [words.length + 1, kind, ...words].map((word) =>
-    Buffer.isBuffer(word) ? word : Buffer.from(String(word)),
-  );
-}
-
-/** Splits strings into rows, without their numbers. Throws UsageError if a row is incomplete. */
-export function* decodeRows(strings: readonly Buffer[]): Generator<readonly Buffer[]> {
-  for (let at = 0; at < strings.length;) {
-    const end = at + 1 + Number(strings[at]?.toString());
-    if (!Number.isInteger(end) || end <= at + 1 || end > strings.length)
-      throw new UsageError('the rows of a stream are damaged');
-    yield strings.slice(at + 1, end);
-    at = end;
-  }
-}
+import { encodeRow } from './dump-item.js';
 
 const startsWith = (key: Buffer, prefix: Buffer): boolean =>
   key.subarray(0, prefix.length).equals(prefix);

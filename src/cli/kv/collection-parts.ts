@@ -16,8 +16,7 @@ import {
   type Argv,
 } from './collection-steps.js';
 import { readStreamPages, type PlainReply } from './stream-pages.js';
-import { decodeReply } from '../../resp/protocol/reply-reader.js';
-import type { Reply } from '../../resp/protocol/reply.js';
+import { executeAsBytes, type RedisReply } from '../../client/store/redis.js';
 import { UsageError } from '../output.js';
 import { escapeControls } from '../terminal.js';
 import {
@@ -103,10 +102,8 @@ async function* readStreamParts(
   expiresAtMs: number,
 ): AsyncGenerator<CollectionPartItem & { readonly type: CollectionType }> {
   const type = 'stream';
-  const execute = async (argv: Argv): Promise<PlainReply> => {
-    const bytes = requireSuccessReply(key, await client.command(key, argv));
-    return toPlainReply(decodeReply({ kind: 'encoded', bytes }));
-  };
+  const execute = async ([name, ...args]: Argv): Promise<PlainReply> =>
+    toPlainReply(await executeAsBytes(client, name, args));
   let number = 0;
   for await (const page of readStreamPages(execute, Buffer.from(key))) {
     // The last page holds only the row HEAD.
@@ -115,10 +112,10 @@ async function* readStreamParts(
   }
 }
 
-function toPlainReply(reply: Reply): PlainReply {
-  if (reply.kind === 'array') return reply.items.map(toPlainReply);
-  if (reply.kind === 'bulk') return Buffer.from(reply.value);
-  return reply.kind === 'integer' ? reply.value : null;
+function toPlainReply(reply: RedisReply<Uint8Array>): PlainReply {
+  if (Array.isArray(reply)) return reply.map(toPlainReply);
+  if (reply instanceof Uint8Array) return Buffer.from(reply);
+  return typeof reply === 'number' || typeof reply === 'bigint' ? reply : null;
 }
 
 /** Loads the parts of large collections sequentially, in the order of the `write` calls. */

@@ -5,8 +5,7 @@
  * retry.
  */
 import { slotOf } from '../../slots/slot.js';
-import type { CollectionType } from '../../backup/dump-item.js';
-import { decodeRows } from '../../backup/stream-rows.js';
+import { decodeRows, type CollectionType } from '../../backup/dump-item.js';
 
 export type Argv = readonly [name: string, ...words: (string | Buffer)[]];
 

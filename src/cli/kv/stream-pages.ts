@@ -1,17 +1,11 @@
 /**
- * Reads a stream from Quorate or from Redis 5 and later, as pages of rows (src/backup/stream-rows.ts).
+ * Reads a stream from Quorate or from Redis 5 and later, as pages of rows (src/backup/dump-item.ts).
  *
  * The stream may change meanwhile. Its groups are therefore read first, and then the entries up to its
  * last id, so that no group of the copy is ahead of the copied entries.
  */
-import { encodeRow, decodeRows } from '../../backup/stream-rows.js';
+import { encodeRow, decodeRows } from '../../backup/dump-item.js';
 import { messageOf } from '../../errors.js';
-import {
-  formatId,
-  joinId,
-  streamIdMax,
-  type StreamId,
-} from '../../shard/values/stream/stream-id.js';
 import {
   estimateNextPageLength,
   firstPageLength,
@@ -28,6 +22,7 @@ const timeToleranceMs = 5000;
 /** The approximate framing of one string in a reply. */
 const framingBytes = 16;
 const consumersPerPage = 1000;
+const idPartMax = 2n ** 64n - 1n;
 
 /** Yields no page if the stream does not exist. */
 export async function* readStreamPages(
@@ -97,10 +92,11 @@ async function* readRange(
   buildCommand: (from: string, count: string) => Argv,
   toRow: (item: readonly PlainReply[]) => readonly Buffer[],
 ): AsyncGenerator<readonly Buffer[]> {
-  for (let [from, length] = [0n, firstPageLength]; from <= streamIdMax;) {
+  let from: string | undefined = '-';
+  for (let length = firstPageLength; from !== undefined;) {
     let items: readonly (readonly PlainReply[])[];
     try {
-      const command = buildCommand(formatId(from), String(length));
+      const command = buildCommand(from, String(length));
       items = toList(await executeIfPresent(execute, command)).map(toList);
     } catch (error) {
       // The page length was estimated from the previous page, whose entries were much smaller.
@@ -111,7 +107,7 @@ async function* readRange(
     const rows = items.map(toRow);
     if (rows.length > 0) yield rows.flat();
     if (items.length < length) return;
-    from = parseId(items.at(-1)?.[0]) + 1n;
+    from = findNextId(toText(items.at(-1)?.[0]));
     length = estimateNextPageLength(
       rows.map((row) => ({ byteLength: sumByteLengths(row) + framingBytes * row.length })),
     );
@@ -150,9 +146,11 @@ async function* iterateRows(
   for await (const page of pages) yield* decodeRows(page);
 }
 
-function parseId(reply: PlainReply | undefined): StreamId {
-  const [ms = '', sequence = ''] = toText(reply).split('-');
-  return joinId(BigInt(ms), BigInt(sequence));
+/** Returns the lowest id above this one, if any. Redis before 6.2 has no exclusive ranges. */
+function findNextId(id: string): string | undefined {
+  const [ms = 0n, sequence = 0n] = id.split('-').map(BigInt);
+  if (sequence < idPartMax) return `${ms}-${sequence + 1n}`;
+  return ms < idPartMax ? `${ms + 1n}-0` : undefined;
 }
 
 function toList(reply: PlainReply | undefined): readonly PlainReply[] {

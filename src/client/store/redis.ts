@@ -28,7 +28,7 @@ const argumentRule: ValidationRule = {
 
 /** The index in argv of a command's first key, where that is not 1. The client routes the command by this key. */
 const firstKeyIndexes: readonly (readonly [RegExp, number])[] = [
-  [/^(bitop|object|memory|[lz]mpop|[sz]intercard|zunion|zinter|zdiff)$/, 2],
+  [/^(bitop|object|memory|xinfo|xgroup|[lz]mpop|[sz]intercard|zunion|zinter|zdiff)$/, 2],
   [/^(eval.*|b[lz]mpop)$/, 3],
 ];
 
@@ -69,7 +69,7 @@ export function parseCommand(commandName: string, args: readonly RedisArgument[]
     if (argument instanceof Uint8Array) return Buffer.from(argument);
     return encodeText(String(argument), 'an argument');
   });
-  const key = argv[firstKeyIndexes.find(([pattern]) => pattern.test(name))?.[1] ?? 1];
+  const key = argv[findFirstKeyIndex(name, argv)];
   // PUBLISH is rejected: over gRPC, a node would assume that another node had relayed it, and would
   // deliver it only to its own subscribers.
   if (key !== undefined && !/^s?publish$/.test(name)) return { name, key, argv };
@@ -77,6 +77,14 @@ export function parseCommand(commandName: string, args: readonly RedisArgument[]
     `'${commandName}' has no key here: redis() executes only commands on keys, ` +
       `so use a Redis client for the others. Usage: ${usageExample}`,
   );
+}
+
+function findFirstKeyIndex(name: string, argv: readonly Buffer[]): number {
+  if (!name.startsWith('xread'))
+    return firstKeyIndexes.find(([pattern]) => pattern.test(name))?.[1] ?? 1;
+  // The keys follow the word STREAMS, which may also be the name of the group or the consumer.
+  const optionsIndex = name === 'xread' ? 1 : 4;
+  return 1 + argv.findIndex((word, at) => at >= optionsIndex && /^streams$/i.test(String(word)));
 }
 
 export function decodeTextReply(reply: Uint8Array, command: ParsedCommand): RedisReply {
