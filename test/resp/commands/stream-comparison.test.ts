@@ -4,8 +4,9 @@ import { isInstalled, RealRedis } from '../support/real-redis.js';
 const partMax = '18446744073709551615';
 const times = (count: number, text: string): string[] => Array.from({ length: count }, () => text);
 
-/** Hides times and the size of Redis' radix tree. */
+/** Hides times, the size of Redis' radix tree, and the hash tags of keys in errors. */
 function mask(reply: string, name: string): string {
+  if (reply.startsWith('-')) return reply.replace(/\{tag\d+\}/, '');
   if (name === 'XPENDING') return reply.replace(/:\d+(\r\n:\d+)/g, ':idle$1');
   if (name !== 'XINFO') return reply;
   return reply.replace(/((?:radix-tree-\w+|idle)\r\n):\d+/g, '$1').replace(/:\d{13}\r\n/g, '');
