@@ -101,8 +101,8 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'trimmed-entries-return',
     breaks: 'Trimmed entries reappear after XSETID has lowered the last id (D131)',
     file: 'src/shard/values/stream/stream-value.ts',
-    find: 'generation: lastNumber + 1, lastNumber',
-    replace: 'generation, lastNumber',
+    find: 'generation: number, lastNumber',
+    replace: 'lastNumber',
     checks: [tests('resp/commands/stream-storage')],
   },
   {

@@ -25,6 +25,14 @@ const entryOverheadBytes = 100;
 /** The number of entries read before yielding to the event loop. */
 const entriesPerTick = 2000;
 
+/** The element records that one commit may change only to free disk space. */
+const cleanupRecordsMax = 4000;
+
+/** What is left of `cleanupRecordsMax`. */
+export interface CleanupBudget {
+  records: number;
+}
+
 /** The engine snapshot and slot instance from which elements are read. */
 export interface ElementSource {
   readonly view: EngineSnapshot;
@@ -40,6 +48,8 @@ export interface ElementSource {
 /** Accounts for a job's element reads: enforces the byte limit and yields to the event loop. */
 export class ElementReader {
   readonly source: ElementSource;
+  /** Shared by all collections of the keyspace, because their changes go into one commit. */
+  readonly cleanup: CleanupBudget = { records: cleanupRecordsMax };
   private currentJobBytes = 0;
   private entriesSinceYield = 0;
   private earlierJobsBytes = 0;
@@ -120,6 +130,10 @@ export class StoredElements {
   constructor(reader: ElementReader, collectionId: Buffer) {
     this.reader = reader;
     this.collectionId = collectionId;
+  }
+
+  get cleanup(): CleanupBudget {
+    return this.reader.cleanup;
   }
 
   /** Waits for a slow disk to load an element, or else yields to the event loop if that is due. */

@@ -108,6 +108,30 @@ describe('a stream', function () {
     }
   });
 
+  it('D131: keeps entries that reuse trimmed ids after XDEL has emptied it', async () => {
+    await fill(6000);
+    await ask('XTRIM s MAXLEN 2500');
+    await run([
+      `XDEL s ${range(3501, 6000).join(' ')}`,
+      'XSETID s 1500',
+      'XADD s 1501 f v',
+      'XADD s 3000 f v',
+    ]);
+    for (let n = 0; n < 3; n++) await ask('XTRIM s MAXLEN 100');
+    expect(await ask('XRANGE s - +')).to.deep.equal([entry(1501), entry(3000)]);
+  });
+
+  for (const [length, kept] of [
+    [3100, 2050],
+    [2900, 1800],
+  ] as const)
+    it(`is trimmed to ${kept} entries in one transaction with many others`, async () => {
+      await fill(length);
+      for (const n of range(1, 11)) await ask(`COPY s {s}${n}`);
+      const replies = await run(range(1, 11).map((n) => `XTRIM {s}${n} MAXLEN ${kept}`));
+      expect(replies).to.deep.equal(range(1, 11).map(() => length - kept));
+    });
+
   it('leaves its records to the garbage collector if a trim keeps few of them', async () => {
     await fill(3000);
     await run(['XGROUP CREATE s g 2998', 'XREADGROUP GROUP g c COUNT 1 STREAMS s >']);

@@ -37,7 +37,7 @@ export interface StreamHead {
   deletedIdMax: StreamId;
   entriesAdded: bigint;
   groupCount: number;
-  /** Changes when a trim empties the stream, because XSETID then permits the old ids again. */
+  /** Changes when the stream is emptied, because XSETID then permits the old ids again. */
   generation: number;
   /** The number that was last given to a generation, group or consumer. */
   lastNumber: number;

@@ -5,10 +5,10 @@
  * a million entries only moves the first id and marks their range as *garbage*. This and later
  * writes each delete a part of the garbage, and no read sees it in between (rule D131).
  */
-import { KiB, MiB } from '../../../bytes.js';
+import { KiB } from '../../../bytes.js';
 import type { CollectionMetadata, CollectionValue, ElementChange } from '../collection-value.js';
 import { PackedReader } from '../packed.js';
-import type { StoredElement, StoredElements } from '../stored-elements.js';
+import type { CleanupBudget, StoredElement, StoredElements } from '../stored-elements.js';
 import { ConsumerGroup } from './consumer-group.js';
 import {
   decodeGroup,
@@ -56,8 +56,10 @@ const appendsPerSweep = 50;
 const shortCountMax = 1000;
 /** Sweeping stops at this many changed records, to leave room for the rest of the transaction. */
 const changesWhileSweepingMax = 5000;
-/** A stream with garbage is rewritten if what remains of it is within these limits. */
-const [rewrittenRecordsMax, rewrittenBytesMax] = [2000, MiB];
+/** A stream with garbage is rewritten if what remains of it is within this limit. */
+const rewrittenRecordsMax = 2000;
+/** In a rewrite, an entry counts as one more record for each this many bytes. */
+const rewrittenBytesPerRecord = 512;
 /** Approximate trimming removes blocks of this many entries, or fewer if they exceed this size. */
 const [blockLengthMax, blockBytesMax] = [100, 64 * KiB];
 
@@ -190,7 +192,7 @@ export class StreamValue implements CollectionValue {
     if (record === undefined) return false;
     this.records.replace(record.id, record.content, undefined);
     this.update({ length: length - 1, deletedIdMax: id > deletedIdMax ? id : deletedIdMax });
-    if (id === firstId) this.update({ firstId: (await this.findNthId(1)) ?? 0n });
+    if (id === firstId) this.setFirstId(await this.findNthId(1));
     return true;
   }
 
@@ -220,16 +222,23 @@ export class StreamValue implements CollectionValue {
 
   /** Removes the oldest `count` entries. */
   async trim(count: number): Promise<void> {
-    const { length, firstId, lastId, generation, lastNumber } = this.head;
+    const { length, firstId, lastId, generation } = this.head;
     if (count === 0) return;
     const left = length - count;
     const newFirstId =
       left === 0 ? undefined : await this.findNthId(count < left ? count + 1 : -left);
     const end = newFirstId === undefined ? lastId : newFirstId - 1n;
-    this.update({ length: left, firstId: newFirstId ?? 0n });
-    if (left === 0) this.update({ generation: lastNumber + 1, lastNumber: lastNumber + 1 });
+    this.update({ length: left });
+    this.setFirstId(newFirstId);
     const swept = Math.min(sweptRecordsMax, sweptPerEntry * count);
     await this.discard(toIdRange(entryPrefix(generation), firstId, end), swept);
+  }
+
+  /** An emptied stream begins a new generation, so that no later entry lies within its garbage. */
+  private setFirstId(firstId: StreamId | undefined): void {
+    const number = this.head.lastNumber + 1;
+    if (firstId !== undefined) this.update({ firstId });
+    else this.update({ firstId: 0n, generation: number, lastNumber: number });
   }
 
   /** Returns the id of the nth entry of a range, counted from 1, or from the end if negative. */
@@ -320,7 +329,7 @@ export class StreamValue implements CollectionValue {
     const merged = { from: (earlier ?? range).from, to: range.to };
     this.update({ garbage: [...garbage.filter((each) => each !== earlier), merged] });
     await this.sweep(sweptMax);
-    if (this.head.garbage.length === 0 || !(await this.isSmall())) return;
+    if (this.head.garbage.length === 0 || !(await this.reserveRewrite())) return;
     // The copy gets a new collection id, so the garbage collector deletes all the old records.
     const { head, records } = await this.copy();
     [this.head, this.records] = [head, records];
@@ -328,7 +337,10 @@ export class StreamValue implements CollectionValue {
 
   /** Deletes up to `recordsMax` records of garbage. */
   async sweep(recordsMax = sweptRecordsMax): Promise<void> {
-    let left = Math.min(recordsMax, changesWhileSweepingMax - this.records.changeCount);
+    const budget = this.cleanupBudget;
+    const room = this.stored ? changesWhileSweepingMax - this.records.changeCount : Infinity;
+    const allowed = Math.min(recordsMax, room, budget.records);
+    let left = allowed;
     for (
       let [range] = this.head.garbage;
       range !== undefined && left > 0;
@@ -353,19 +365,28 @@ export class StreamValue implements CollectionValue {
       }
       this.update({ garbage: remaining });
     }
+    budget.records -= allowed - left;
   }
 
-  /** Returns whether the stream without its garbage can be rewritten in one commit. */
-  private async isSmall(): Promise<boolean> {
-    let records = this.head.length + this.head.groupCount;
-    if (records > rewrittenRecordsMax) return false;
+  /** Returns whether the stream without its garbage is small enough to rewrite, and pays for that. */
+  private async reserveRewrite(): Promise<boolean> {
+    const budget = this.cleanupBudget;
+    const costMax = Math.min(rewrittenRecordsMax, budget.records);
+    let cost = this.head.length + this.head.groupCount;
+    if (cost > costMax) return false;
     for (const { state } of await this.listGroups())
-      records += state.consumerCount + 2 * state.pendingCount;
-    if (records > rewrittenRecordsMax) return false;
-    let bytes = 0;
-    for await (const { content } of this.scanEntries(0n, streamIdMax))
-      if ((bytes += content.length) > rewrittenBytesMax) return false;
-    return true;
+      cost += state.consumerCount + 2 * state.pendingCount;
+    for await (const { content } of this.scanEntries(0n, streamIdMax)) {
+      cost += Math.floor(content.length / rewrittenBytesPerRecord);
+      if (cost > costMax) break;
+    }
+    if (cost <= costMax) budget.records -= cost;
+    return cost <= costMax;
+  }
+
+  /** A stream that is only in memory has no limit, because its cleanup makes the commit smaller. */
+  private get cleanupBudget(): CleanupBudget {
+    return this.stored?.cleanup ?? { records: Infinity };
   }
 
   /**
