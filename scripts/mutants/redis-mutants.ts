@@ -170,7 +170,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [tests('resp/execution/replica-waits', 'D121')],
   },
   {
-    name: 'stream-backup-in-format-1',
+    name: 'stream-backup-in-old-format',
     breaks: 'A full backup with streams has a format that 0.2.0 would restore (D122)',
     file: 'src/backup/manifest.ts',
     find: ' && manifest.hasStreams !== true',

@@ -74,7 +74,7 @@ export function renderRedisCommandsPage(): string {
   const sorted = [...commands.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
   return renderPage('Redis commands', [
     `Quorate supports these ${commands.size} commands with the syntax of Redis 7.0. [Redis compatibility](../redis.md) lists the\n` +
-      'differences and limits. Other commands return `ERR unknown command`.',
+      'differences and limits. XRESTORE exists only in Quorate, for `kv load` and `redis import`. Other commands return `ERR unknown command`.',
     'The permission applies to each key of the command, and only while [access control](../security.md#users-and-permissions) is\n' +
       'enabled. On the plain port, the keys of a *multi-slot* command may be in different slots.',
     ...Object.entries(groupTitles).flatMap(([group, title]) => [
