@@ -15,6 +15,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
   [
     'compat',
     [
+      'processes/applications/',
       'release/',
       'processes/compat/installed',
       'processes/deploy/',

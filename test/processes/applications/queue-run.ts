@@ -1,0 +1,87 @@
+/**
+ * Keeps a job queue busy. Each program in `programs/queues/` has two roles. With `produce`, it
+ * enqueues a job for each number on standard input, and prints `acknowledged NUMBER` or
+ * `failed NUMBER REASON`. With `work`, it starts WORKERS workers, whose jobs take 10 ms and then
+ * append their number to DONE_FILE. So the evidence does not pass through the server under test.
+ */
+import { readFileSync, writeFileSync } from 'node:fs';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { prepareProgram } from '../../../scripts/application-programs.js';
+import { balanceLedger, type JobLedger } from './job-ledger.js';
+import { RunningProgram } from './running-program.js';
+
+const workerCount = 50;
+/** The producer stays at most this many jobs ahead of the workers. */
+const backlogMax = 300;
+const pollIntervalMs = 20;
+/** BullMQ takes up to a minute to retry a job whose worker has lost its connection. */
+const stallTimeoutMs = 90_000;
+
+export class QueueRun {
+  private readonly producer: RunningProgram;
+  private readonly workers: RunningProgram;
+  private readonly doneFile: string;
+  private readonly feeder: NodeJS.Timeout;
+  private requested = 0;
+
+  constructor(file: string, url: string, doneFile: string) {
+    writeFileSync(doneFile, '');
+    this.doneFile = doneFile;
+    const start = (role: string): RunningProgram => {
+      const { env, ...program } = prepareProgram(`queues/${file}`, url, role);
+      const variables = { ...env, DONE_FILE: doneFile, WORKERS: String(workerCount) };
+      return new RunningProgram({ ...program, env: variables });
+    };
+    this.workers = start('work');
+    this.producer = start('produce');
+    this.feeder = setInterval(() => {
+      const limit = this.readPerformed().length + backlogMax;
+      while (this.requested < limit) this.producer.writeLine(String(this.requested++));
+    }, pollIntervalMs);
+  }
+
+  /** Waits until the workers have performed `count` more jobs. */
+  async performJobs(count: number): Promise<void> {
+    const target = this.readPerformed().length + count;
+    if (!(await this.waitWhileBusy(() => this.readPerformed().length >= target)))
+      throw new Error(`the queue has stalled\n${this.describe()}`);
+  }
+
+  /** Stops producing, and waits for the remaining jobs. Those still missing then are lost. */
+  async drain(): Promise<JobLedger> {
+    clearInterval(this.feeder);
+    const balance = (): JobLedger => balanceLedger(this.producer.lines, this.readPerformed());
+    if (!(await this.waitWhileBusy(() => this.producer.lines.length >= this.requested)))
+      throw new Error(`the producer has stalled\n${this.describe()}`);
+    await this.waitWhileBusy(() => balance().missing.length === 0);
+    return balance();
+  }
+
+  stop(): void {
+    clearInterval(this.feeder);
+    this.producer.kill();
+    this.workers.kill();
+  }
+
+  describe(): string {
+    return `log of the producer:\n${this.producer.log}\nlog of the workers:\n${this.workers.log}`;
+  }
+
+  private readPerformed(): readonly string[] {
+    return readFileSync(this.doneFile, 'utf8').split('\n').slice(0, -1);
+  }
+
+  /** Resolves with true when the condition holds, or with false once no job is performed any more. */
+  private async waitWhileBusy(isDone: () => boolean): Promise<boolean> {
+    let [performed, deadlineMs] = [-1, Infinity];
+    while (performance.now() < deadlineMs) {
+      if (this.producer.hasExited || this.workers.hasExited)
+        throw new Error(`a program has exited\n${this.describe()}`);
+      if (isDone()) return true;
+      const { length } = this.readPerformed();
+      if (length > performed) [performed, deadlineMs] = [length, performance.now() + stallTimeoutMs];
+      await sleep(pollIntervalMs);
+    }
+    return false;
+  }
+}

@@ -1,0 +1,62 @@
+/** Runs one of `programs/` in its own process group, so that its workers can be stopped with it. */
+import { spawn, spawnSync, type ChildProcessWithoutNullStreams } from 'node:child_process';
+import { once } from 'node:events';
+import { createInterface } from 'node:readline';
+import type { Invocation } from '../../../scripts/application-programs.js';
+
+const logBytesMax = 8000;
+
+/** Commands that succeed if Debian's packages for the programs are installed. */
+const probes: readonly (readonly [string, ...string[]])[] = [
+  ['redis-server', '--version'],
+  ['ruby', '-e', 'gem "sidekiq"'],
+  ['php', '--ri', 'redis'],
+  ['/usr/bin/python3', '-c', 'import celery, channels_redis, django_redis, limits, rq'],
+];
+
+export const areProgramsInstalled = (): boolean =>
+  probes.every(([command, ...args]) => spawnSync(command, args).status === 0);
+
+export class RunningProgram {
+  /** The lines of standard output so far. */
+  readonly lines: string[] = [];
+  /** The end of standard error. */
+  log = '';
+  private readonly child: ChildProcessWithoutNullStreams;
+
+  constructor({ command, args, env }: Invocation) {
+    this.child = spawn(command, args, { env, detached: true });
+    createInterface({ input: this.child.stdout }).on('line', (line) => this.lines.push(line));
+    const addToLog = (text: Buffer | Error): void => {
+      this.log = `${this.log}${String(text)}`.slice(-logBytesMax);
+    };
+    this.child.stderr.on('data', addToLog);
+    this.child.stdin.on('error', addToLog);
+  }
+
+  get hasExited(): boolean {
+    return this.child.exitCode !== null || this.child.signalCode !== null;
+  }
+
+  writeLine(line: string): void {
+    this.child.stdin.write(`${line}\n`);
+  }
+
+  /** Resolves with the program's output. Rejects if it fails or does not end in time. */
+  async finish(timeoutMs: number): Promise<readonly string[]> {
+    const [code] = (await once(this.child, 'close', {
+      signal: AbortSignal.timeout(timeoutMs),
+    }).catch(() => ['none in time'])) as readonly unknown[];
+    this.kill();
+    if (code === 0) return this.lines;
+    throw new Error(`exit code: ${String(code)}\n${this.lines.join('\n')}\n${this.log}`);
+  }
+
+  kill(): void {
+    try {
+      if (this.child.pid !== undefined) process.kill(-this.child.pid, 'SIGKILL');
+    } catch (error) {
+      if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error;
+    }
+  }
+}
