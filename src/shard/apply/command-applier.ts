@@ -9,7 +9,7 @@ import { noKey, type Slot } from '../../slots/slot.js';
 import { applyPinStep } from './apply-pin.js';
 import { applyMigrationStep } from './apply-migration.js';
 import type { Command, DecodedWrite, DueRecord } from './command-codec.js';
-import type { Mutation, ElementMutation, OptimisticCommit } from './optimistic-commit.js';
+import type { Mutation, ElementMutation, OptimisticCommit, Receipt } from './optimistic-commit.js';
 import type {
   CommandResult,
   Compare,
@@ -26,6 +26,7 @@ import type {
 } from './command.js';
 import { collectionIdBytes, encodeElement } from '../values/element-codec.js';
 import { buildSessionExpiry } from './expiry-index.js';
+import { isSettled, storeReceipt } from './receipts.js';
 import {
   computeFingerprint,
   summarizeLostResult,
@@ -55,11 +56,12 @@ import {
 } from './write-slot.js';
 
 /**
- * A generator that yields each key or element mutation before using it, so that the caller can load
+ * A generator that yields each key, element mutation or receipt before using it, so that the caller can load
  * the records needed for it. For a key, these include the session record. Earlier records may be
  * evicted at each yield.
  */
-export type ApplySteps<T> = Generator<Uint8Array | ElementMutation, T, void>;
+export type ApplySteps<T> = Generator<ApplyStep, T, void>;
+export type ApplyStep = Uint8Array | ElementMutation | Receipt;
 
 /** Reserves space for a value in the reply to a write. Returns false if the value does not fit. */
 type ReserveBytes = (bytes: number) => boolean;
@@ -188,7 +190,8 @@ export class CommandApplier {
 
   // ---- optimistic commits
 
-  private *applyCommit({ readSet, writeSet }: OptimisticCommit): ApplySteps<CommitResult> {
+  private *applyCommit(commit: OptimisticCommit): ApplySteps<CommitResult> {
+    const { readSet, writeSet, receipts = [] } = commit;
     const { slot, rejection: routingRejection } = resolveKeysSlot(
       readSet.map(({ key }) => key),
       this.state,
@@ -203,8 +206,16 @@ export class CommandApplier {
       yield key;
       if ((this.values.read(slot, key)?.revision ?? 0) !== revision) return 'changed';
     }
-    if (writeSet.length === 0) return 'applied';
+    for (const receipt of receipts) {
+      yield receipt;
+      if (isSettled(this.state, slot, receipt)) return 'changed';
+    }
+    if (writeSet.length === 0 && receipts.length === 0) return 'applied';
     const revision = this.state.nextChange(slot);
+    for (const receipt of receipts) {
+      yield receipt;
+      storeReceipt(this.state, slot, receipt, revision);
+    }
     const liveCollections = listCollectionIds(writeSet);
     for (const [n, mutation] of writeSet.entries()) {
       if (mutation.kind === 'put' || mutation.kind === 'take') {

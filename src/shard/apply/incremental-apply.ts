@@ -4,11 +4,10 @@
  * example, a transaction that overwrites 1,000 values of 1 MiB loads them one by one.
  */
 import type { ResultBudget } from '../../group/state-machine.js';
-import type { CommandApplier, ApplySteps } from './command-applier.js';
+import type { CommandApplier, ApplyStep, ApplySteps } from './command-applier.js';
 import type { Command } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import { keysPerTick, type Overlay } from './overlay.js';
-import type { ElementMutation } from './optimistic-commit.js';
 import type { PrefetchPlanner } from './prefetch-planner.js';
 
 interface ApplySources {
@@ -105,15 +104,15 @@ function splitCommand(command: Command): readonly Command[] {
 }
 
 /** Builds a stand-in command that makes the prefetch load only `key` and the write's session. */
-function buildSingleKeyPrefetchCommand(part: Command, key: Uint8Array | ElementMutation): Command {
+function buildSingleKeyPrefetchCommand(part: Command, key: ApplyStep): Command {
   if (part.kind === 'runs') {
-    // Keep one key of the read set, because it determines the element's slot.
+    // Keep one key of the read set, because it determines the record's slot.
     if ('kind' in key)
       return {
         ...part,
         commits: part.commits.map(({ readSet }) => ({
           readSet: readSet.slice(0, 1),
-          writeSet: [key],
+          ...(key.kind === 'receipt' ? { writeSet: [], receipts: [key] } : { writeSet: [key] }),
         })),
       };
     return { ...part, commits: [{ readSet: [{ key, revision: 0 }], writeSet: [] }] };

@@ -13,6 +13,8 @@
  *              or for the key of an element record:
  *                put (4) key, type u8, content
  *                take (5) key
+ *              or, from cluster level 5, for a session (see receipts.ts):
+ *                receipt (6) session id, sequence u64, result
  */
 import { ByteWriter, type ByteReader } from '../../bytes.js';
 import { encodeType, decodeType, type CollectionType } from '../values/collection-type.js';
@@ -42,6 +44,14 @@ export type ElementMutation =
     }
   | { readonly kind: 'take'; readonly key: Uint8Array };
 
+/** Records the result of a job in its session, so that the job takes effect at most once. */
+export interface Receipt {
+  readonly kind: 'receipt';
+  readonly sessionId: Uint8Array;
+  readonly sequence: number;
+  readonly result: Uint8Array;
+}
+
 export interface OptimisticCommit {
   /** The keys that the job read, with their revisions. Revision 0 means that the key was absent. */
   readonly readSet: readonly { readonly key: Uint8Array; readonly revision: number }[];
@@ -51,21 +61,29 @@ export interface OptimisticCommit {
    * migration expects a record for every change number.
    */
   readonly writeSet: readonly Mutation[];
+  /** At most one for each session. The commit fails if a session has reached that sequence number. */
+  readonly receipts?: readonly Receipt[];
 }
 
-const mutationCodes = { store: 1, expiry: 2, remove: 3, put: 4, take: 5 } as const;
+const mutationCodes = { store: 1, expiry: 2, remove: 3, put: 4, take: 5, receipt: 6 } as const;
 const expandedFlag = 128;
 
 /** Encodes a commit. Throws RangeError for data that no replica could decode from the log. */
-export function encodeCommit({ readSet, writeSet }: OptimisticCommit): Uint8Array {
+export function encodeCommit({ readSet, writeSet, receipts = [] }: OptimisticCommit): Uint8Array {
   const writer = new ByteWriter();
   writer.u32(readSet.length);
   for (const { key, revision } of readSet) {
     writer.lengthPrefixed(key);
     writer.u64(revision);
   }
-  writer.u32(writeSet.length);
+  writer.u32(writeSet.length + receipts.length);
   for (const mutation of writeSet) encodeMutation(writer, mutation);
+  for (const { sessionId, sequence, result } of receipts) {
+    writer.u8(mutationCodes.receipt);
+    writer.lengthPrefixed(sessionId);
+    writer.u64(sequence);
+    writer.lengthPrefixed(result);
+  }
   return writer.finish();
 }
 
@@ -96,13 +114,16 @@ function checkExpiry(expiresAtMs: number): number {
 }
 
 export function decodeCommits(reader: ByteReader): readonly OptimisticCommit[] {
-  return reader.list(() => ({
-    readSet: reader.list(() => ({ key: reader.lengthPrefixed(), revision: reader.u64() })),
-    writeSet: reader.list(() => decodeMutation(reader)),
-  }));
+  return reader.list(() => {
+    const readSet = reader.list(() => ({ key: reader.lengthPrefixed(), revision: reader.u64() }));
+    const effects = reader.list(() => decodeMutation(reader));
+    const writeSet = effects.filter((effect) => effect.kind !== 'receipt');
+    if (writeSet.length === effects.length) return { readSet, writeSet };
+    return { readSet, writeSet, receipts: effects.filter((effect) => effect.kind === 'receipt') };
+  });
 }
 
-function decodeMutation(reader: ByteReader): Mutation {
+function decodeMutation(reader: ByteReader): Mutation | Receipt {
   const kind = reader.u8();
   const key = reader.lengthPrefixed();
   switch (kind) {
@@ -130,6 +151,8 @@ function decodeMutation(reader: ByteReader): Mutation {
     }
     case mutationCodes.take:
       return { kind: 'take', key };
+    case mutationCodes.receipt:
+      return { kind: 'receipt', sessionId: key, sequence: reader.u64(), result: reader.lengthPrefixed() };
     default:
       throw new RangeError(`effect kind ${kind}: use a newer program`);
   }

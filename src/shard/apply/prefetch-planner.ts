@@ -90,12 +90,15 @@ export class PrefetchPlanner {
       }
   }
 
-  private addCommit({ readSet, writeSet }: OptimisticCommit): void {
+  private addCommit({ readSet, writeSet, receipts = [] }: OptimisticCommit): void {
     for (const { key } of readSet)
       for (const slot of this.listCandidateSlots(key)) this.addRecordId(slot, KeyKind.value, key);
+    const first = readSet[0]?.key ?? noKey;
+    for (const { sessionId } of receipts)
+      for (const slot of this.listCandidateSlots(first))
+        this.addRecordId(slot, KeyKind.session, sessionId);
     const elements = writeSet.filter(({ kind }) => kind === 'put' || kind === 'take');
     if (elements.length === 0) return;
-    const first = readSet[0]?.key ?? noKey;
     // Use the key's exact slot when possible. Loading every element from every candidate slot could
     // mean thousands of elements times thousands of slots.
     const arePinsFixed = this.newInstancesBySlot === undefined;

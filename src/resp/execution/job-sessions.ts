@@ -1,0 +1,134 @@
+/**
+ * Finds out whether a forwarded job took effect when its leader was lost (rule DRR).
+ *
+ * Applications that were written for one Redis server cannot handle UNKNOWN: a worker whose BRPOP
+ * gets it has lost the element. So in a numbered database, the leader stores the replies of a
+ * forwarded job with its writes, in a receipt. If they do not arrive, this node sends an inquiry to
+ * the next leader. The inquiry returns the receipt, or else stores an empty one, which stops the job
+ * from taking effect later. The job can then safely run again.
+ */
+import { randomBytes } from 'node:crypto';
+import { ByteReader, ByteWriter } from '../../bytes.js';
+import { KvError } from '../../errors.js';
+import { receiptLifetimeMs } from '../../shard/apply/receipts.js';
+import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
+import type { JobSession } from '../../shard/executor/job.js';
+import { toKvError } from '../../wire/status.js';
+import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
+import type { RedisJobRequest, Store } from './store.js';
+
+export const sessionIdBytes = 16;
+/** The number of lost leaders after which a job or its inquiry fails with an unknown outcome. */
+const attemptsMax = 4;
+/** After this time, a missing receipt proves nothing, because it may have expired. */
+const inquiryMsMax = receiptLifetimeMs - 10_000;
+
+/** Identifies one run of a job. */
+export interface SessionTicket {
+  readonly id: Uint8Array;
+  readonly sequence: number;
+  /** True if the job must not run, and only its outcome is wanted. No replies mean no effect. */
+  readonly isInquiry: boolean;
+}
+
+type Replies = readonly Reply[];
+
+/** Describes a ticket's session to the executor. A receipt without bytes stands for large replies. */
+export function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<Replies> {
+  return {
+    id: ticket.id,
+    sequence: ticket.sequence,
+    encodeResult: (replies) => {
+      const writer = new ByteWriter();
+      writer.u32(replies.length);
+      for (const reply of replies) writer.lengthPrefixed(encodeReply(reply, version));
+      const bytes = writer.finish();
+      return bytes.length > receiptBytesMax ? new Uint8Array() : bytes;
+    },
+    decodeResult: (bytes) => {
+      if (bytes.length === 0)
+        throw new KvError('the reply was too large to keep', {
+          code: 'KV_SESSION_FORGOTTEN',
+          outcome: 'unknown',
+        });
+      const reader = new ByteReader(bytes);
+      return reader.list(() => ({ kind: 'encoded', bytes: reader.lengthPrefixed() }));
+    },
+  };
+}
+
+export class JobSessions {
+  private readonly store: Pick<Store, 'executeJob' | 'monotonicMs'>;
+  /** The last tickets of the sessions without a job. Reuse keeps the stored sessions few. */
+  private readonly idle: SessionTicket[] = [];
+
+  constructor(store: JobSessions['store']) {
+    this.store = store;
+  }
+
+  /**
+   * Executes the job that `build` returns, exactly once. A blocking command that had no effect
+   * gets no replies, so that its caller resends it with the time that is left. Rejects with KvError.
+   */
+  async execute(build: (ticket: SessionTicket) => RedisJobRequest): Promise<Replies> {
+    for (let attempt = 1; ; attempt++) {
+      const { id, sequence } = this.idle.pop() ?? { id: randomBytes(sessionIdBytes), sequence: 0 };
+      const ticket = { id, sequence: sequence + 1, isInquiry: false };
+      const request = build(ticket);
+      const startedMs = this.store.monotonicMs();
+      const route = { isForwarded: false };
+      try {
+        const replies = await this.store.executeJob(trackRoute(request, route));
+        this.idle.push(ticket);
+        return replies;
+      } catch (cause) {
+        if (!route.isForwarded || !isReplyLost(cause) || attempt === attemptsMax) throw cause;
+        if (!request.isRead) {
+          const replies = await this.inquire(build({ ...ticket, isInquiry: true }), cause);
+          if (replies.length > 0) return replies;
+          if (this.store.monotonicMs() - startedMs > inquiryMsMax) throw cause;
+        }
+        if (request.job.blocking !== undefined) return [];
+      }
+    }
+  }
+
+  /** Returns the replies in a job's receipt. If that fails, rejects with the job's own failure. */
+  private async inquire(inquiry: RedisJobRequest, failure: unknown): Promise<Replies> {
+    for (let attempt = 1; ; attempt++) {
+      try {
+        return await this.store.executeJob(inquiry);
+      } catch (cause) {
+        if (!isReplyLost(cause) || attempt === attemptsMax) throw failure;
+      }
+    }
+  }
+}
+
+function isReplyLost(cause: unknown): boolean {
+  const { code, outcome } = toKvError(cause);
+  return outcome === 'unknown' && (code === 'KV_UNKNOWN_OUTCOME' || code === 'KV_DEADLINE');
+}
+
+/**
+ * Makes a request record where it was sent last. It gets no receipt if it runs on this node, which
+ * learns the outcome from its own log.
+ */
+function trackRoute(request: RedisJobRequest, route: { isForwarded: boolean }): RedisJobRequest {
+  const { job, buildForwarded } = request;
+  return {
+    ...request,
+    job: {
+      ...job,
+      session: undefined,
+      execute: (keyspace) => {
+        route.isForwarded = false;
+        return job.execute(keyspace);
+      },
+    },
+    buildForwarded: (context) => {
+      route.isForwarded = true;
+      return buildForwarded(context);
+    },
+  };
+}

@@ -1,0 +1,75 @@
+/**
+ * Adds the receipts of jobs to their commit, and answers a job that already has one (rule DRR).
+ *
+ * A job's first run assumes that it has no receipt. If it has one, `apply` rejects the commit as a
+ * conflict, and the next run looks for the receipt.
+ */
+import { KeyKind, slotKey } from '../../../storage/index.js';
+import { KiB } from '../../bytes.js';
+import { KvError } from '../../errors.js';
+import { noKey } from '../../slots/slot.js';
+import type { Receipt } from '../apply/optimistic-commit.js';
+import { findReceipt } from '../apply/receipts.js';
+import type { ShardMachine } from '../apply/shard-machine.js';
+import { writeSetTooLargeError } from '../values/collection-value.js';
+import type { TransactionKeyspace } from '../values/keyspace.js';
+import { toMapKey } from '../values/packed.js';
+import type { Job } from './job.js';
+
+/** The size limit of all results in the receipts of one commit, and therefore of each. */
+export const receiptBytesMax = 256 * KiB;
+
+export class JobReceipts {
+  private readonly machine: ShardMachine;
+  /** The jobs whose commit was rejected, perhaps because they have a receipt. */
+  private readonly conflicted = new WeakSet<Job<unknown>>();
+  /** The jobs that were answered from their receipt, and need no new one. */
+  private readonly settled = new WeakSet<Job<unknown>>();
+
+  constructor(machine: ShardMachine) {
+    this.machine = machine;
+  }
+
+  onConflict(job: Job<unknown>): void {
+    if (job.session !== undefined) this.conflicted.add(job);
+  }
+
+  /** Runs a job, unless it has a receipt. Rejects like `job.execute`. */
+  async execute(job: Job<unknown>, keyspace: TransactionKeyspace): Promise<unknown> {
+    const { session, keys: [key = noKey] } = job;
+    this.settled.delete(job);
+    if (session === undefined || !this.conflicted.has(job)) return job.execute(keyspace);
+    const { engine, prefix } = this.machine;
+    const slot = this.machine.findSlot(key);
+    const { instance } = this.machine.slotState(slot);
+    const [stored] = await engine.getMany([
+      slotKey(prefix, { slot, instance }, KeyKind.session, session.id),
+    ]);
+    const receipt = findReceipt(stored, session.sequence);
+    if (receipt === undefined) return job.execute(keyspace);
+    if (receipt === 'superseded')
+      throw new KvError('the session has gone on to a later command', {
+        code: 'KV_SESSION_FORGOTTEN',
+        outcome: 'unknown',
+      });
+    this.settled.add(job);
+    return session.decodeResult(receipt);
+  }
+
+  /** Builds the receipts for these results. Throws if the batch must be split. */
+  build(results: ReadonlyMap<Job<unknown>, unknown>): readonly Receipt[] {
+    const receipts = new Map<string, Receipt>();
+    let bytes = 0;
+    for (const [job, value] of results) {
+      if (job.session === undefined || this.settled.has(job)) continue;
+      const { id: sessionId, sequence } = job.session;
+      // `apply` compares a receipt only with earlier commits.
+      if (receipts.has(toMapKey(sessionId))) throw new Error('two jobs of one session in a commit');
+      const result = job.session.encodeResult(value);
+      receipts.set(toMapKey(sessionId), { kind: 'receipt', sessionId, sequence, result });
+      bytes += result.length;
+    }
+    if (bytes > receiptBytesMax) throw writeSetTooLargeError('bytes', bytes, receiptBytesMax);
+    return [...receipts.values()];
+  }
+}
