@@ -22,6 +22,13 @@ export interface CommandRequest {
   grant?: Optional<KeyGrant>;
   startKey?: Uint8Array;
   database?: number;
+  session?: Optional<CommandSession>;
+}
+
+export interface CommandSession {
+  id?: Uint8Array;
+  sequence?: number;
+  isInquiry?: boolean;
 }
 
 export interface KeyGrant {

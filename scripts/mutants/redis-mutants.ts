@@ -7,8 +7,25 @@ const keyScanTests = tests('resp/commands/key-scan');
 const commandOrderTests = tests('resp/connection/connection', 'D69');
 
 const undeclaredKeyTests = tests('shard/executor/undeclared-keys');
+const lostReplyTests = tests('resp/execution/lost-replies');
 
 export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'receipt-not-checked',
+    breaks: 'A forwarded Redis job takes effect again after its reply was lost (D130)',
+    file: 'src/shard/apply/command-applier.ts',
+    find: "if (isSettled(this.state, slot, receipt)) return 'changed';",
+    replace: "if (isSettled(this.state, slot, receipt) && slot < 0) return 'changed';",
+    checks: [lostReplyTests],
+  },
+  {
+    name: 'inquiry-leaves-no-receipt',
+    breaks: 'A delayed Redis job takes effect after it was reported as not applied (D130)',
+    file: 'src/shard/apply/command-applier.ts',
+    find: 'writeSet.length === 0 && receipts.length === 0',
+    replace: 'writeSet.length === 0',
+    checks: [lostReplyTests],
+  },
   {
     name: 'undeclared-key-not-validated',
     breaks: "A script's undeclared keys are missing from its read set (D110)",

@@ -157,6 +157,12 @@ const ofElements: Readonly<Record<string, Uint8Array>> = {
   ),
 };
 
+const commitWithReceipt = encodeCommit({
+  readSet: [{ key, revision: 5 }],
+  writeSet: [],
+  receipts: [{ kind: 'receipt', sessionId: Buffer.alloc(16, 7), sequence: 3, result: value }],
+});
+
 const terms = { slot: home, epoch: 1, change: 2, keys: 3, checksum: 4, logTimeMs: 5 };
 const slotPin = { slot: pin, key, isPrefix: true, epoch: 1, change: 2 };
 const steps: Readonly<Record<SlotStepKind, object>> = {
@@ -332,6 +338,7 @@ export function codesNow(): Codes {
         ? step('importBegin', true)
         : codec.encodeMigrationStep({ kind: 'chunk', id: 2, peer: 3, parts }, timeMs),
     ),
+    'shard command runs: receipt': hex(codec.encodeCommitsCommand([commitWithReceipt], timeMs)),
     'shard command step: packedChunk': hex(
       codec.encodeMigrationStep(
         { kind: 'packedChunk', id: 2, peer: 3, ...packScanParts(parts.slice(0, 1)) },

@@ -19,6 +19,7 @@ import { findDatabaseLevelError } from './database-level.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
 import type { Message } from '../pubsub/broker.js';
 import { encodeReply } from '../protocol/reply.js';
+import { attachSession, decodeTicket } from './job-sessions.js';
 import { decodeSlotJob, waitIdBytes, buildJobRequest } from './slot-job.js';
 
 export interface CommandMethodOptions extends JobHost {
@@ -44,7 +45,7 @@ export function createCommandMethod({
     try {
       const request = rpc.command.request.decode(bytes);
       const { waitId, endWaitId, grant } = request;
-      if (grant) call.access?.require('node');
+      if (grant || request.session) call.access?.require('node');
       if (endWaitId?.length === waitIdBytes) {
         waits.abortWait(endWaitId);
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
@@ -66,10 +67,12 @@ export function createCommandMethod({
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
         return;
       }
-      const jobRequest = buildJobRequest(slotJob, limits, {
+      const ticket = decodeTicket(request);
+      const built = buildJobRequest(slotJob, limits, {
         host: { broker, info },
         getPermissions: () => findPermissions(call, grant, onDenied),
       });
+      const jobRequest = ticket === undefined || built.isRead ? built : attachSession(built, ticket, slotJob.version);
       const [key] = jobRequest.job.keys;
       if (key === undefined) throw invalid('the commands name no key: each must have one');
       for (const each of jobRequest.job.keys) checkKey(each, limits);

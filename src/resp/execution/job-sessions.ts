@@ -1,5 +1,5 @@
 /**
- * Finds out whether a forwarded job took effect when its leader was lost (rule DRR).
+ * Finds out whether a forwarded job took effect when its leader was lost (rule D130).
  *
  * Applications that were written for one Redis server cannot handle UNKNOWN: a worker whose BRPOP
  * gets it has lost the element. So in a numbered database, the leader stores the replies of a
@@ -8,8 +8,9 @@
  * from taking effect later. The job can then safely run again.
  */
 import { randomBytes } from 'node:crypto';
+import type { CommandRequest } from '../../../proto/command-messages.js';
 import { ByteReader, ByteWriter } from '../../bytes.js';
-import { KvError } from '../../errors.js';
+import { invalid, KvError } from '../../errors.js';
 import { receiptLifetimeMs } from '../../shard/apply/receipts.js';
 import { receiptBytesMax } from '../../shard/executor/job-receipts.js';
 import type { JobSession } from '../../shard/executor/job.js';
@@ -17,7 +18,7 @@ import { toKvError } from '../../wire/status.js';
 import { encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 import type { RedisJobRequest, Store } from './store.js';
 
-export const sessionIdBytes = 16;
+const sessionIdBytes = 16;
 /** The number of lost leaders after which a job or its inquiry fails with an unknown outcome. */
 const attemptsMax = 4;
 /** After this time, a missing receipt proves nothing, because it may have expired. */
@@ -33,8 +34,35 @@ export interface SessionTicket {
 
 type Replies = readonly Reply[];
 
+type JobStore = Pick<Store, 'executeJob' | 'monotonicMs'>;
+
+/** The last tickets of the sessions without a job. Reuse keeps the stored sessions few. */
+const idleSessions: SessionTicket[] = [];
+
+/** Returns the ticket of a forwarded job, if it has one. Throws KvError if that is malformed. */
+export function decodeTicket({ session, database = 0 }: CommandRequest): SessionTicket | undefined {
+  if (!session) return undefined;
+  const { id, sequence = 0, isInquiry = false } = session;
+  // The numbered databases imply the cluster level that receipts need.
+  if (id?.length !== sessionIdBytes || !Number.isSafeInteger(sequence) || database === 0)
+    throw invalid(`a session needs an id of ${sessionIdBytes} bytes, and a database other than 0`);
+  return { id: Buffer.from(id), sequence, isInquiry };
+}
+
+/** Makes a job store a receipt or, if the ticket is an inquiry, do nothing but that. */
+export function attachSession(
+  request: RedisJobRequest,
+  ticket: SessionTicket,
+  version: RespVersion,
+): RedisJobRequest {
+  const session = toJobSession(ticket, version);
+  if (!ticket.isInquiry) return { ...request, job: { ...request.job, session } };
+  const job = { keys: request.job.keys, execute: () => Promise.resolve([]), session };
+  return { ...request, job, growsData: false };
+}
+
 /** Describes a ticket's session to the executor. A receipt without bytes stands for large replies. */
-export function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<Replies> {
+function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<Replies> {
   return {
     id: ticket.id,
     sequence: ticket.sequence,
@@ -57,50 +85,41 @@ export function toJobSession(ticket: SessionTicket, version: RespVersion): JobSe
   };
 }
 
-export class JobSessions {
-  private readonly store: Pick<Store, 'executeJob' | 'monotonicMs'>;
-  /** The last tickets of the sessions without a job. Reuse keeps the stored sessions few. */
-  private readonly idle: SessionTicket[] = [];
-
-  constructor(store: JobSessions['store']) {
-    this.store = store;
-  }
-
-  /**
-   * Executes the job that `build` returns, exactly once. A blocking command that had no effect
-   * gets no replies, so that its caller resends it with the time that is left. Rejects with KvError.
-   */
-  async execute(build: (ticket: SessionTicket) => RedisJobRequest): Promise<Replies> {
-    for (let attempt = 1; ; attempt++) {
-      const { id, sequence } = this.idle.pop() ?? { id: randomBytes(sessionIdBytes), sequence: 0 };
-      const ticket = { id, sequence: sequence + 1, isInquiry: false };
-      const request = build(ticket);
-      const startedMs = this.store.monotonicMs();
-      const route = { isForwarded: false };
-      try {
-        const replies = await this.store.executeJob(trackRoute(request, route));
-        this.idle.push(ticket);
-        return replies;
-      } catch (cause) {
-        if (!route.isForwarded || !isReplyLost(cause) || attempt === attemptsMax) throw cause;
-        if (!request.isRead) {
-          const replies = await this.inquire(build({ ...ticket, isInquiry: true }), cause);
-          if (replies.length > 0) return replies;
-          if (this.store.monotonicMs() - startedMs > inquiryMsMax) throw cause;
-        }
-        if (request.job.blocking !== undefined) return [];
+/**
+ * Executes the job that `build` returns, exactly once. A blocking command that had no effect gets no
+ * replies, so that its caller resends it with the time that is left. Rejects with KvError.
+ */
+export async function executeExactlyOnce(store: JobStore, build: (ticket: SessionTicket) => RedisJobRequest): Promise<Replies> {
+  for (let attempt = 1; ; attempt++) {
+    const { id, sequence } = idleSessions.pop() ?? { id: randomBytes(sessionIdBytes), sequence: 0 };
+    const ticket = { id, sequence: sequence + 1, isInquiry: false };
+    const request = build(ticket);
+    const startedMs = store.monotonicMs();
+    const route = { isForwarded: false };
+    try {
+      const replies = await store.executeJob(trackRoute(request, route));
+      idleSessions.push(ticket);
+      return replies;
+    } catch (cause) {
+      if (!route.isForwarded || !isReplyLost(cause)) throw cause;
+      if (!request.isRead) {
+        const replies = await inquire(store, build({ ...ticket, isInquiry: true }), cause);
+        if (replies.length > 0) return replies;
+        if (store.monotonicMs() - startedMs > inquiryMsMax) throw cause;
       }
+      if (request.job.blocking !== undefined) return [];
+      if (attempt === attemptsMax) throw cause;
     }
   }
+}
 
-  /** Returns the replies in a job's receipt. If that fails, rejects with the job's own failure. */
-  private async inquire(inquiry: RedisJobRequest, failure: unknown): Promise<Replies> {
-    for (let attempt = 1; ; attempt++) {
-      try {
-        return await this.store.executeJob(inquiry);
-      } catch (cause) {
-        if (!isReplyLost(cause) || attempt === attemptsMax) throw failure;
-      }
+/** Returns the replies in a job's receipt. If that fails, rejects with the job's own failure. */
+async function inquire(store: JobStore, inquiry: RedisJobRequest, failure: unknown): Promise<Replies> {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await store.executeJob(inquiry);
+    } catch (cause) {
+      if (!isReplyLost(cause) || attempt === attemptsMax) throw failure;
     }
   }
 }
@@ -120,7 +139,6 @@ function trackRoute(request: RedisJobRequest, route: { isForwarded: boolean }): 
     ...request,
     job: {
       ...job,
-      session: undefined,
       execute: (keyspace) => {
         route.isForwarded = false;
         return job.execute(keyspace);

@@ -41,6 +41,7 @@ import {
 } from '../protocol/reply.js';
 import { Outbox } from '../pubsub/outbox.js';
 import { countKeyLookups } from './key-lookups.js';
+import { attachSession, executeExactlyOnce, type SessionTicket } from './job-sessions.js';
 import type { RedisJobRequest } from './store.js';
 
 interface JobCommand {
@@ -80,6 +81,8 @@ export interface SlotJob {
   readonly version: RespVersion;
   /** The wait parameters, if the job consists of one blocking command. */
   readonly wait?: WaitOptions | undefined;
+  /** Sent with the job if it is forwarded. */
+  readonly session?: SessionTicket;
 }
 
 export interface WaitOptions {
@@ -104,7 +107,18 @@ export function executeSlotJob(
 ): Promise<readonly Reply[]> {
   const { store, client } = context;
   const getPermissions = (): UserPermissions => client.login.getPermissions() ?? allPermissions;
-  const request = buildJobRequest(slotJob, store.limits, { host: context, getPermissions });
+  const origin = { host: context, getPermissions };
+  if ((slotJob.database ?? 0) > 0)
+    return executeExactlyOnce(store, (session) => {
+      if (!session.isInquiry) return buildJobRequest({ ...slotJob, session }, store.limits, origin);
+      const inquiry = buildJobRequest(
+        { ...slotJob, wait: undefined, session },
+        store.limits,
+        origin,
+      );
+      return attachSession(inquiry, session, slotJob.version);
+    });
+  const request = buildJobRequest(slotJob, store.limits, origin);
   const replies = store.executeJob(request);
   if (request.job.keys.length > 0) return replies;
   // A script without keys starts on this node, and starts again in the slot of its first key.
@@ -343,6 +357,7 @@ function buildForwardedRequest(
     wait,
     database = 0,
     startKey,
+    session,
   }: SlotJob,
   grant: KeyGrant | undefined,
   { mapVersion, onMapVersion }: ForwardingContext,
@@ -366,6 +381,7 @@ function buildForwardedRequest(
         wantPosition,
         grant: grant && { user: grant.user, read: [...grant.read], write: [...grant.write] },
         startKey: startKey ?? noBytes,
+        session,
         ...(wait === undefined ? {} : { waitMs: wait.ms, waitedMs: wait.waitedMs, waitId }),
       }),
     decodeReply: (bytes) => {

@@ -14,6 +14,7 @@ import type { CallContext } from '../../router/unary.js';
 import type { KeyValue, WriteOperation } from '../../shard/apply/command.js';
 import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
 import { TransactionKeyspace } from '../../shard/values/keyspace.js';
+import { findDatabase } from '../../slots/databases.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
 import { RequestBatcher } from './request-batcher.js';
@@ -50,6 +51,11 @@ export type RedisJobRequest = Pick<
  * shorter than the timeouts of client libraries.
  */
 export const leaderWaitMs = 1500;
+/**
+ * The same time in a numbered database. Its clients do not retry CLUSTERDOWN or TRYAGAIN as cluster
+ * clients do, and an RQ worker even quits, so a slow reply serves them better.
+ */
+const databaseLeaderWaitMs = 10_000;
 /** The most bytes of keys in one scan page. */
 const pageBytesMax = MiB;
 
@@ -153,7 +159,7 @@ export class Store {
     const destination = dispatch.findDestination(keys[0] ?? noKey);
     // A spread followed by more properties would give each object its own V8 hidden class, which
     // slows down all code that reads it.
-    return Object.assign(buildRoutingOptions(call, dispatch), {
+    return Object.assign(buildRoutingOptions(call, dispatch, chooseWaitMs(keys[0] ?? noKey)), {
       destination,
       spansSlots: keys.length > 1,
     });
@@ -205,7 +211,11 @@ export class Store {
     return this.callWithDeadline<readonly Reply[]>((call, done, fail) => {
       // A blocking command waits for a leader as long as it would wait for an element, so it
       // survives a slow election.
-      const routingOptions = buildRoutingOptions(call, dispatch, blocking?.timeoutMs);
+      const routingOptions = buildRoutingOptions(
+        call,
+        dispatch,
+        chooseWaitMs(first, blocking?.timeoutMs),
+      );
       dispatch.execute(Object.assign(routingOptions, request, { destination }), (error, result) => {
         if (result === undefined) fail(error ?? missingResultError());
         else done(result);
@@ -257,6 +267,12 @@ function buildRoutingOptions(
 ): RequestContext {
   const mapVersion = dispatch.mapVersion();
   return { call, redirect: false, mapVersion, wantPositions: false, retryTimeoutMs: waitMs };
+}
+
+/** Returns how long a request for this key waits for a leader. */
+function chooseWaitMs(key: Uint8Array, blockingMs?: number): number {
+  if (findDatabase(key) === 0) return blockingMs ?? leaderWaitMs;
+  return databaseLeaderWaitMs + (blockingMs ?? 0);
 }
 
 class PendingCall implements CallContext, DeadlineWaiter {

@@ -152,7 +152,12 @@ function decodeMutation(reader: ByteReader): Mutation | Receipt {
     case mutationCodes.take:
       return { kind: 'take', key };
     case mutationCodes.receipt:
-      return { kind: 'receipt', sessionId: key, sequence: reader.u64(), result: reader.lengthPrefixed() };
+      return {
+        kind: 'receipt',
+        sessionId: key,
+        sequence: reader.u64(),
+        result: reader.lengthPrefixed(),
+      };
     default:
       throw new RangeError(`effect kind ${kind}: use a newer program`);
   }

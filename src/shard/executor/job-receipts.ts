@@ -1,5 +1,5 @@
 /**
- * Adds the receipts of jobs to their commit, and answers a job that already has one (rule DRR).
+ * Adds the receipts of jobs to their commit, and answers a job that already has one (rule D130).
  *
  * A job's first run assumes that it has no receipt. If it has one, `apply` rejects the commit as a
  * conflict, and the next run looks for the receipt.
@@ -14,7 +14,7 @@ import type { ShardMachine } from '../apply/shard-machine.js';
 import { writeSetTooLargeError } from '../values/collection-value.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
 import { toMapKey } from '../values/packed.js';
-import type { Job } from './job.js';
+import type { Job, JobSession } from './job.js';
 
 /** The size limit of all results in the receipts of one commit, and therefore of each. */
 export const receiptBytesMax = 256 * KiB;
@@ -34,13 +34,25 @@ export class JobReceipts {
     if (job.session !== undefined) this.conflicted.add(job);
   }
 
+  /** Returns true if the job's last run only returned the result of an earlier commit. */
+  isSettled(job: Job<unknown>): boolean {
+    return this.settled.has(job);
+  }
+
   /** Runs a job, unless it has a receipt. Rejects like `job.execute`. */
-  async execute(job: Job<unknown>, keyspace: TransactionKeyspace): Promise<unknown> {
-    const { session, keys: [key = noKey] } = job;
+  execute(job: Job<unknown>, keyspace: TransactionKeyspace): Promise<unknown> {
+    if (job.session === undefined || !this.conflicted.has(job)) return job.execute(keyspace);
+    return this.executeAfterConflict(job, job.session, keyspace);
+  }
+
+  private async executeAfterConflict(
+    job: Job<unknown>,
+    session: JobSession<unknown>,
+    keyspace: TransactionKeyspace,
+  ): Promise<unknown> {
     this.settled.delete(job);
-    if (session === undefined || !this.conflicted.has(job)) return job.execute(keyspace);
     const { engine, prefix } = this.machine;
-    const slot = this.machine.findSlot(key);
+    const slot = this.machine.findSlot(job.keys[0] ?? noKey);
     const { instance } = this.machine.slotState(slot);
     const [stored] = await engine.getMany([
       slotKey(prefix, { slot, instance }, KeyKind.session, session.id),

@@ -26,6 +26,17 @@ export interface Job<T> {
    * (rule D67).
    */
   readonly isExclusive?: boolean;
+  /** If set, the job's result is stored with its writes, and it takes effect at most once. */
+  readonly session?: JobSession<T> | undefined;
+}
+
+/** Identifies a job across leaders. A session runs one job at a time; see job-receipts.ts. */
+export interface JobSession<T> {
+  readonly id: Uint8Array;
+  readonly sequence: number;
+  encodeResult(result: T): Uint8Array;
+  /** Throws KvError if the result was not stored in full. */
+  decodeResult(bytes: Uint8Array): T;
 }
 
 /** The state of the request that submitted a job. */

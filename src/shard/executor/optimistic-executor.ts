@@ -23,6 +23,7 @@ import type { TransactionKeyspace } from '../values/keyspace.js';
 import { OutsideSlotError } from '../values/key-source.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
 import type { Job, JobCall } from './job.js';
+import { JobReceipts } from './job-receipts.js';
 
 export type { Job, JobCall } from './job.js';
 
@@ -117,6 +118,7 @@ export class OptimisticExecutor {
    */
   private readonly deferredWrites = new Map<Slot, (() => void)[]>();
   private readonly blockedJobs: BlockedJobs<QueuedJob>;
+  private readonly receipts: JobReceipts;
   /** Incremented whenever leadership is lost or the shard's slots change. */
   private routingVersion = 0;
 
@@ -126,6 +128,7 @@ export class OptimisticExecutor {
     options.machine.onStreamsDropped = (keys) => {
       this.blockedJobs.expireStreamWaits(keys);
     };
+    this.receipts = new JobReceipts(options.machine);
   }
 
   /**
@@ -267,7 +270,7 @@ export class OptimisticExecutor {
     for (const { call } of results.keys()) call.mayHaveApplied = true;
     let outcome: CommitOutcome;
     try {
-      const run = buildCommit();
+      const run = { ...buildCommit(), receipts: this.receipts.build(results) };
       close();
       outcome = await this.options.commit(run);
     } catch (error) {
@@ -293,13 +296,16 @@ export class OptimisticExecutor {
     result: CommitResult,
   ): readonly QueuedJob[] | 'done' {
     if (result === 'applied') {
-      for (const [{ onCommitted, resolve }, value] of results) {
-        onCommitted?.();
-        resolve(value);
+      for (const [job, value] of results) {
+        if (!this.receipts.isSettled(job)) job.onCommitted?.();
+        job.resolve(value);
       }
       return 'done';
     }
-    for (const { call } of results.keys()) call.mayHaveApplied = false;
+    for (const job of results.keys()) {
+      job.call.mayHaveApplied = false;
+      this.receipts.onConflict(job);
+    }
     // Retry all jobs. If the slot is no longer served here, `admitJob` rejects each of them.
     return [...results.keys()];
   }
@@ -474,7 +480,7 @@ export class OptimisticExecutor {
     if (blockedEntry !== undefined && !blocked.has(job)) woken.set(job, blockedEntry.result);
     try {
       keyspace.beginJob();
-      const result = await job.execute(keyspace);
+      const result = await this.receipts.execute(job, keyspace);
       const mustBlock = job.blocking?.isEmpty(result) === true;
       // Once the job has consumed a value, its client must not be told that nothing happened.
       if (job.blocking !== undefined) job.call.mayHaveApplied = !mustBlock;

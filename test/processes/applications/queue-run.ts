@@ -79,7 +79,8 @@ export class QueueRun {
         throw new Error(`a program has exited\n${this.describe()}`);
       if (isDone()) return true;
       const { length } = this.readPerformed();
-      if (length > performed) [performed, deadlineMs] = [length, performance.now() + stallTimeoutMs];
+      if (length > performed)
+        [performed, deadlineMs] = [length, performance.now() + stallTimeoutMs];
       await sleep(pollIntervalMs);
     }
     return false;

@@ -9,7 +9,7 @@ import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { Store } from '../../../src/resp/execution/store.js';
 import { Deadlines } from '../../../src/router/deadlines.js';
-import { Dispatch } from '../../../src/router/dispatch.js';
+import { Dispatch, type DispatchOptions } from '../../../src/router/dispatch.js';
 import { findScanStart } from '../../../src/shard/scan-cursor.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { ServedShard } from '../../shard/support/served-shard.js';
@@ -39,7 +39,8 @@ export class ShardRedis {
     this.listener = listener;
   }
 
-  static async open(context: Partial<RespListenerOptions['context']> = {}): Promise<ShardRedis> {
+  /** `routing` can make the port forward its requests, as if another node led the shard. */
+  static async open(context: Partial<RespListenerOptions['context']> = {}, routing: Partial<DispatchOptions> = {}): Promise<ShardRedis> {
     const served = ServedShard.leading();
     const { clock, shard } = served;
     const dispatch = new Dispatch({
@@ -58,6 +59,7 @@ export class ShardRedis {
       onOwner: () => undefined,
       onMapVersion: () => undefined,
       isDiskFull: () => false,
+      ...routing,
     });
     const deadlines = new Deadlines(clock);
     const listener = await RespListener.open({

@@ -1,0 +1,195 @@
+import { expect } from 'chai';
+import { KeyKind } from '../../../storage/index.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import { connectionLostError, unreachableError } from '../../../src/router/forwarder.js';
+import type { UnaryDone } from '../../../src/router/unary.js';
+import { receiptLifetimeMs } from '../../../src/shard/apply/receipts.js';
+import type { RedisClient } from '../../support/redis-client.js';
+import { ShardRedis } from '../support/shard-redis.js';
+
+/** Decides the fate of one forwarded request. `send` passes it to the leader. */
+type Link = (send: (onReply: UnaryDone) => void, done: UnaryDone) => void;
+
+const breakConnection = (done: UnaryDone): void => {
+  done(connectionLostError('leader', new Error('reset')), undefined);
+};
+const deliver: Link = (send, done) => {
+  send(done);
+};
+const loseReply: Link = (send, done) => {
+  send(() => {
+    breakConnection(done);
+  });
+};
+const loseRequest: Link = (_, done) => {
+  breakConnection(done);
+};
+
+describe('a Redis command in a numbered database whose leader is lost', () => {
+  let leader: ShardRedis;
+  let entry: ShardRedis;
+  /** Clients of the node that forwards, and of the leader. */
+  let client: RedisClient;
+  let direct: RedisClient;
+  /** The fates of the next forwarded requests. Later ones are delivered. */
+  let links: Link[];
+  let published: number;
+
+  beforeEach(async () => {
+    [links, published] = [[], 0];
+    leader = await ShardRedis.open();
+    const serve = createCommandMethod({
+      dispatch: leader.dispatch,
+      limits: defaultLimits,
+      broker: new PubSubBroker(() => published++),
+      info: () => ({}),
+      onDenied: () => undefined,
+      clusterLevel: () => leader.served.level,
+    });
+    const shard = { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined };
+    entry = await ShardRedis.open(
+      {},
+      {
+        findRoute: () => ({ kind: 'remote', shard }),
+        findAddress: () => 'leader',
+        forwarder: {
+          forward: ({ request }, done) => {
+            const call = { deadlineMs: Infinity, forwarded: true, ended: false };
+            (links.shift() ?? deliver)((onReply) => {
+              serve(request, { ...call, mayHaveApplied: false }, onReply);
+            }, done);
+          },
+        },
+      },
+    );
+    [client, direct] = [entry.client(), leader.client()];
+    for (const each of [client, direct]) await each.ask('SELECT 1');
+  });
+  afterEach(() => Promise.all([entry.close(), leader.close()]));
+
+  const fates: Readonly<Record<string, readonly Link[]>> = {
+    'its reply is lost': [loseReply],
+    'its request is lost': [loseRequest],
+    'the inquiry about it is lost too': [loseReply, loseRequest, loseReply],
+    'its second attempt is lost too': [loseRequest, loseReply, deliver, loseReply],
+  };
+  for (const [fate, faults] of Object.entries(fates))
+    for (const [command, reply] of [
+      ['LPOP l', 'a'],
+      ['BLPOP l 0', ['l', 'a']],
+    ] as const)
+      it(`D130: ${command} takes one element and delivers it if ${fate}`, async () => {
+        await client.ask('RPUSH l a b c');
+        links.push(...faults);
+        expect(await client.ask(command)).to.deep.equal(reply);
+        expect(links).to.have.length(0);
+        expect(await direct.ask('LRANGE l 0 -1')).to.deep.equal(['b', 'c']);
+      });
+
+  it('D130: ignores a request that arrives late, even after later commands', async () => {
+    const late: Promise<unknown>[] = [];
+    let resend: Parameters<Link>[0] = () => undefined;
+    const sendLate = (): number => late.push(new Promise((resolve) => { resend(resolve); }));
+    links.push(
+      (send, done) => {
+        resend = send;
+        breakConnection(done);
+      },
+      deliver,
+      (send, done) => {
+        sendLate();
+        send(done);
+      },
+    );
+    expect(await client.ask('RPUSH l a')).to.equal(1);
+    expect(await client.ask('RPUSH l b')).to.equal(2);
+    sendLate();
+    await Promise.all(late);
+    expect(await direct.ask('LRANGE l 0 -1')).to.deep.equal(['a', 'b']);
+  });
+
+  it('D130: takes effect once if the request and the inquiry reach the leader together', async () => {
+    links.push((send, done) => {
+      links.push((sendInquiry, onReply) => {
+        send(() => undefined);
+        sendInquiry(onReply);
+      });
+      breakConnection(done);
+    });
+    expect(await client.ask('RPUSH l a')).to.equal(1);
+    expect(await direct.ask('LLEN l')).to.equal(1);
+  });
+
+  it('D130: loses no element to its first attempt, which is still blocked on the leader', async () => {
+    const { served } = leader;
+    let breakLink = (): void => undefined;
+    links.push((send, done) => {
+      send(() => undefined);
+      breakLink = () => { breakConnection(done); };
+    });
+    await direct.ask('LLEN l');
+    const timers = served.clock.timersSet;
+    const popped = client.ask('BLPOP l 0');
+    await served.until('the first attempt', () => served.clock.timersSet > timers);
+    breakLink();
+    await served.until('the second attempt', () => served.clock.timersSet > timers + 1);
+    await direct.ask('RPUSH l a');
+    expect(await popped).to.deep.equal(['l', 'a']);
+  });
+
+  it('executes a transaction once, and publishes its message once', async () => {
+    await client.askAll(['MULTI', 'RPUSH l a', 'PUBLISH news hello', 'LLEN l']);
+    links.push((send, done) => {
+      send(() => undefined);
+      send(() => { breakConnection(done); });
+    });
+    expect(await client.ask('EXEC')).to.deep.equal([1, 0, 1]);
+    expect([await direct.ask('LLEN l'), published]).to.deep.equal([1, 1]);
+  });
+
+  it('repeats a read', async () => {
+    links.push(loseReply);
+    expect(await client.ask('LLEN l')).to.equal(0);
+  });
+
+  it('replies UNKNOWN if the reply was too large to keep', async () => {
+    for (let n = 0; n < 30; n++) await direct.ask(`RPUSH l ${'x'.repeat(9000)}`);
+    links.push(loseReply);
+    expect(await client.ask('LPOP l 30')).to.match(/^-UNKNOWN/);
+  });
+
+  it('D130: replies UNKNOWN if a missing receipt may have expired', async () => {
+    links.push(loseRequest, (send, done) => {
+      send((error, reply) => {
+        done(error, reply);
+        entry.served.clock.jump(receiptLifetimeMs);
+      });
+    });
+    expect(await client.ask('RPUSH l a')).to.match(/^-UNKNOWN/);
+  });
+
+  it('waits for a leader for longer than a cluster client would', async () => {
+    const refuse: Link = (_, done) => {
+      done(unreachableError('leader', 'refused'), undefined);
+    };
+    links.push(refuse, refuse, refuse);
+    const reply = client.ask('RPUSH l a');
+    for (const left of [2, 1, 0]) {
+      await entry.served.until('an attempt', () => links.length === left);
+      await entry.served.pass(3000);
+    }
+    expect(await reply).to.equal(1);
+  });
+
+  it('keeps one receipt for consecutive commands, and removes it after a minute', async () => {
+    const { served } = leader;
+    const countReceipts = (): Promise<number> => served.replica.count('{redis.db1}', KeyKind.session);
+    for (let n = 0; n < 5; n++) await client.ask('RPUSH l a');
+    expect(await countReceipts()).to.equal(1);
+    for (let n = 0; n < 3; n++) await served.pass(receiptLifetimeMs / 2);
+    await served.pass(1000);
+    expect(await countReceipts()).to.equal(0);
+  });
+});
