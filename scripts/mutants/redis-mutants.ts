@@ -12,7 +12,7 @@ const lostReplyTests = tests('resp/execution/lost-replies');
 export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'receipt-not-checked',
-    breaks: 'A forwarded Redis job takes effect again after its reply was lost (D130)',
+    breaks: 'A forwarded Redis job takes effect again after its reply was lost (D140)',
     file: 'src/shard/apply/command-applier.ts',
     find: "if (isSettled(this.state, slot, receipt)) return 'changed';",
     replace: "if (isSettled(this.state, slot, receipt) && slot < 0) return 'changed';",
@@ -20,7 +20,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   },
   {
     name: 'inquiry-leaves-no-receipt',
-    breaks: 'A delayed Redis job takes effect after it was reported as not applied (D130)',
+    breaks: 'A delayed Redis job takes effect after it was reported as not applied (D140)',
     file: 'src/shard/apply/command-applier.ts',
     find: 'writeSet.length === 0 && receipts.length === 0',
     replace: 'writeSet.length === 0',

@@ -5,6 +5,8 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { MemoryEngine, RocksEngine } from '../../storage/index.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
+import { encodeCommitsCommand } from '../../src/shard/apply/command-codec.js';
+import { encodeCommit } from '../../src/shard/apply/optimistic-commit.js';
 import { cases } from '../support/cases.js';
 import { plain } from './support/model.js';
 import { encode, Player } from './support/player.js';
@@ -108,6 +110,25 @@ describe('the state machine of a shard', () => {
       }),
       { numRuns: cases(60) },
     ));
+
+  it('D140, R41: applies only the first commit with a receipt, however records are loaded', async () => {
+    const key = Buffer.from('k');
+    const encodeAttempt = (sequence: number, value: string): Uint8Array =>
+      encodeCommit({
+        readSet: [{ key, revision: 0 }],
+        writeSet: [],
+        receipts: [{ kind: 'receipt', sessionId: Buffer.alloc(16), sequence, result: Buffer.from(value) }],
+      });
+    const attempts = [encodeAttempt(2, 'a'), encodeAttempt(2, 'b'), encodeAttempt(1, 'c'), encodeAttempt(3, 'd')];
+    const one = Replica.fresh();
+    const other = Replica.fresh(new ShortSightedEngine(), 1, (...at) => new ForgetfulShard(...at));
+    for (const replica of [one, other]) {
+      await replica.apply([encodeCommitsCommand([encodeAttempt(1, 'first')], 1000)]);
+      const [result] = await replica.apply([encodeCommitsCommand(attempts, 1000)]);
+      expect(result?.commitResults).to.deep.equal(['applied', 'changed', 'changed', 'applied']);
+    }
+    expect(await other.hash()).to.deep.equal(await one.hash());
+  });
 
   it('R41: produces the same bytes whether or not a caller wants the previous values', () =>
     fc.assert(

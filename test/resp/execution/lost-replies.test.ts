@@ -80,7 +80,7 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
       ['LPOP l', 'a'],
       ['BLPOP l 0', ['l', 'a']],
     ] as const)
-      it(`D130: ${command} takes one element and delivers it if ${fate}`, async () => {
+      it(`D140: ${command} takes one element and delivers it if ${fate}`, async () => {
         await client.ask('RPUSH l a b c');
         links.push(...faults);
         expect(await client.ask(command)).to.deep.equal(reply);
@@ -88,7 +88,7 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
         expect(await direct.ask('LRANGE l 0 -1')).to.deep.equal(['b', 'c']);
       });
 
-  it('D130: ignores a request that arrives late, even after later commands', async () => {
+  it('D140: ignores a request that arrives late, even after later commands', async () => {
     const late: Promise<unknown>[] = [];
     let resend: Parameters<Link>[0] = () => undefined;
     const sendLate = (): number => late.push(new Promise((resolve) => { resend(resolve); }));
@@ -110,7 +110,7 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
     expect(await direct.ask('LRANGE l 0 -1')).to.deep.equal(['a', 'b']);
   });
 
-  it('D130: takes effect once if the request and the inquiry reach the leader together', async () => {
+  it('D140: takes effect once if the request and the inquiry reach the leader together', async () => {
     links.push((send, done) => {
       links.push((sendInquiry, onReply) => {
         send(() => undefined);
@@ -122,7 +122,7 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
     expect(await direct.ask('LLEN l')).to.equal(1);
   });
 
-  it('D130: loses no element to its first attempt, which is still blocked on the leader', async () => {
+  it('D140: loses no element to its first attempt, which is still blocked on the leader', async () => {
     const { served } = leader;
     let breakLink = (): void => undefined;
     links.push((send, done) => {
@@ -160,7 +160,7 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
     expect(await client.ask('LPOP l 30')).to.match(/^-UNKNOWN/);
   });
 
-  it('D130: replies UNKNOWN if a missing receipt may have expired', async () => {
+  it('D140: replies UNKNOWN if a missing receipt may have expired', async () => {
     links.push(loseRequest, (send, done) => {
       send((error, reply) => {
         done(error, reply);
