@@ -117,9 +117,16 @@ describe('the state machine of a shard', () => {
       encodeCommit({
         readSet: [{ key, revision: 0 }],
         writeSet: [],
-        receipts: [{ kind: 'receipt', sessionId: Buffer.alloc(16), sequence, result: Buffer.from(value) }],
+        receipts: [
+          { kind: 'receipt', sessionId: Buffer.alloc(16), sequence, result: Buffer.from(value) },
+        ],
       });
-    const attempts = [encodeAttempt(2, 'a'), encodeAttempt(2, 'b'), encodeAttempt(1, 'c'), encodeAttempt(3, 'd')];
+    const attempts = [
+      encodeAttempt(2, 'a'),
+      encodeAttempt(2, 'b'),
+      encodeAttempt(1, 'c'),
+      encodeAttempt(3, 'd'),
+    ];
     const one = Replica.fresh();
     const other = Replica.fresh(new ShortSightedEngine(), 1, (...at) => new ForgetfulShard(...at));
     for (const replica of [one, other]) {

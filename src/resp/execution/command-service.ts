@@ -72,7 +72,10 @@ export function createCommandMethod({
         host: { broker, info },
         getPermissions: () => findPermissions(call, grant, onDenied),
       });
-      const jobRequest = ticket === undefined || built.isRead ? built : attachSession(built, ticket, slotJob.version);
+      const jobRequest =
+        ticket === undefined || built.isRead
+          ? built
+          : attachSession(built, ticket, slotJob.version);
       const [key] = jobRequest.job.keys;
       if (key === undefined) throw invalid('the commands name no key: each must have one');
       for (const each of jobRequest.job.keys) checkKey(each, limits);

@@ -89,7 +89,10 @@ function toJobSession(ticket: SessionTicket, version: RespVersion): JobSession<R
  * Executes the job that `build` returns, exactly once. A blocking command that had no effect gets no
  * replies, so that its caller resends it with the time that is left. Rejects with KvError.
  */
-export async function executeExactlyOnce(store: JobStore, build: (ticket: SessionTicket) => RedisJobRequest): Promise<Replies> {
+export async function executeExactlyOnce(
+  store: JobStore,
+  build: (ticket: SessionTicket) => RedisJobRequest,
+): Promise<Replies> {
   for (let attempt = 1; ; attempt++) {
     const { id, sequence } = idleSessions.pop() ?? { id: randomBytes(sessionIdBytes), sequence: 0 };
     const ticket = { id, sequence: sequence + 1, isInquiry: false };
@@ -114,7 +117,11 @@ export async function executeExactlyOnce(store: JobStore, build: (ticket: Sessio
 }
 
 /** Returns the replies in a job's receipt. If that fails, rejects with the job's own failure. */
-async function inquire(store: JobStore, inquiry: RedisJobRequest, failure: unknown): Promise<Replies> {
+async function inquire(
+  store: JobStore,
+  inquiry: RedisJobRequest,
+  failure: unknown,
+): Promise<Replies> {
   for (let attempt = 1; ; attempt++) {
     try {
       return await store.executeJob(inquiry);

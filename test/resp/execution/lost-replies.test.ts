@@ -91,7 +91,12 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
   it('D140: ignores a request that arrives late, even after later commands', async () => {
     const late: Promise<unknown>[] = [];
     let resend: Parameters<Link>[0] = () => undefined;
-    const sendLate = (): number => late.push(new Promise((resolve) => { resend(resolve); }));
+    const sendLate = (): number =>
+      late.push(
+        new Promise((resolve) => {
+          resend(resolve);
+        }),
+      );
     links.push(
       (send, done) => {
         resend = send;
@@ -127,7 +132,9 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
     let breakLink = (): void => undefined;
     links.push((send, done) => {
       send(() => undefined);
-      breakLink = () => { breakConnection(done); };
+      breakLink = () => {
+        breakConnection(done);
+      };
     });
     await direct.ask('LLEN l');
     const timers = served.clock.timersSet;
@@ -143,7 +150,9 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
     await client.askAll(['MULTI', 'RPUSH l a', 'PUBLISH news hello', 'LLEN l']);
     links.push((send, done) => {
       send(() => undefined);
-      send(() => { breakConnection(done); });
+      send(() => {
+        breakConnection(done);
+      });
     });
     expect(await client.ask('EXEC')).to.deep.equal([1, 0, 1]);
     expect([await direct.ask('LLEN l'), published]).to.deep.equal([1, 1]);
@@ -185,7 +194,8 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
 
   it('keeps one receipt for consecutive commands, and removes it after a minute', async () => {
     const { served } = leader;
-    const countReceipts = (): Promise<number> => served.replica.count('{redis.db1}', KeyKind.session);
+    const countReceipts = (): Promise<number> =>
+      served.replica.count('{redis.db1}', KeyKind.session);
     for (let n = 0; n < 5; n++) await client.ask('RPUSH l a');
     expect(await countReceipts()).to.equal(1);
     for (let n = 0; n < 3; n++) await served.pass(receiptLifetimeMs / 2);

@@ -40,7 +40,10 @@ export class ShardRedis {
   }
 
   /** `routing` can make the port forward its requests, as if another node led the shard. */
-  static async open(context: Partial<RespListenerOptions['context']> = {}, routing: Partial<DispatchOptions> = {}): Promise<ShardRedis> {
+  static async open(
+    context: Partial<RespListenerOptions['context']> = {},
+    routing: Partial<DispatchOptions> = {},
+  ): Promise<ShardRedis> {
     const served = ServedShard.leading();
     const { clock, shard } = served;
     const dispatch = new Dispatch({

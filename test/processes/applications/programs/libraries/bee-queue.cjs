@@ -20,11 +20,17 @@ async function resultsAndRetries() {
     return job.data.n * 2;
   });
   await until(() => seen.length === 6);
-  await queue.createJob({ n: 5 }).delayUntil(Date.now() + 200).save();
+  await queue
+    .createJob({ n: 5 })
+    .delayUntil(Date.now() + 200)
+    .save();
   await until(() => seen.length === 8);
   show('events', seen.sort());
   show('finished', await queue.checkHealth());
-  show('failed', (await queue.getJobs('failed', { size: 10 })).map(({ id }) => id));
+  show(
+    'failed',
+    (await queue.getJobs('failed', { size: 10 })).map(({ id }) => id),
+  );
   await queue.destroy();
   show('destroyed', await queue.checkHealth());
 }

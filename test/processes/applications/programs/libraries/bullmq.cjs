@@ -39,7 +39,10 @@ async function orderAndCleanUp() {
   await worker.close();
   show('cleaned', (await queue.clean(0, 3, 'completed')).length);
   await queue.addBulk(Array.from({ length: 1500 }, (_, n) => ({ name: 'bulk', data: { n } })));
-  show('page', (await queue.getWaiting(700, 702)).map(({ data }) => data));
+  show(
+    'page',
+    (await queue.getWaiting(700, 702)).map(({ data }) => data),
+  );
   await queue.drain();
   show('drained', await queue.getJobCounts());
   await queue.obliterate();

@@ -10,7 +10,10 @@ run(async () => {
   show('hours left', Math.round((await client.ttl('sess:id7')) / 3600));
   await store.destroy('id7');
   show('length', [await store.length(), (await store.ids()).length]);
-  show('all', (await store.all()).reduce((sum, { visits }) => sum + visits, 0));
+  show(
+    'all',
+    (await store.all()).reduce((sum, { visits }) => sum + visits, 0),
+  );
   await store.clear();
   show('cleared', await store.length());
 });

@@ -10,6 +10,8 @@ run(async () => {
   show('released', await client.exists('a', 'b', 'c'));
   const increment = async () => client.set('counter', Number(await client.get('counter')) + 1);
   const patient = { retryCount: -1, retryDelay: 20 };
-  await Promise.all(Array.from({ length: 8 }, () => locks.using(['a'], 60_000, patient, increment)));
+  await Promise.all(
+    Array.from({ length: 8 }, () => locks.using(['a'], 60_000, patient, increment)),
+  );
   show('counter', await client.get('counter'));
 });
