@@ -102,9 +102,11 @@ async function* findIndexes(
     const length = Math.min(searchPageLength, end - seen);
     const start = from === 'LEFT' ? seen : size - seen - length;
     const page = await list.slice(start, start + length);
-    const indexes = page.flatMap((element, offset) =>
-      element.equals(wanted) ? [start + offset] : [],
-    );
+    const indexes: number[] = [];
+    // Comparing the last byte first avoids most calls into native code.
+    const last = wanted.length - 1;
+    for (const [offset, element] of page.entries())
+      if (element[last] === wanted[last] && element.equals(wanted)) indexes.push(start + offset);
     yield* from === 'LEFT' ? indexes : indexes.reverse();
   }
 }

@@ -172,13 +172,16 @@ export function createScriptingCommands(
   const createEvalHandler =
     (findScript: (arg?: Buffer) => Script | Promise<Script>, isReadOnly: boolean): SlotHandler =>
     async ([arg, ...rest], keyspace, job) => {
-      const keysAndArgs = splitKeysAndArgs(rest);
+      const { keys, args } = splitKeysAndArgs(rest);
       const found = await findScript(arg);
       if (isReadOnly && found.declaresWrites)
         throw new CommandError('ERR Can not execute a script with write flag using *_ro command.');
+      // A spread would give this object a new V8 hidden class each time, which slows every call.
       return runScript({
-        ...found,
-        ...keysAndArgs,
+        code: found.code,
+        hash: found.hash,
+        keys,
+        args,
         keyspace,
         job,
         findCommand,

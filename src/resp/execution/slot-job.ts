@@ -282,8 +282,9 @@ function buildBlockingOptions(
     hasBlocked ||= mustBlock;
     return mustBlock;
   };
-  const options = { ...wait, timeoutMs: wait.ms, type: blocking.type, isEmpty };
-  if (blocking.type !== 'stream') return { ...options, keys: keys.slice(0, blocking.keysMax) };
+  const { ms: timeoutMs, waitedMs, signal } = wait;
+  const options = { timeoutMs, waitedMs, signal, type: blocking.type, isEmpty };
+  if (blocking.type !== 'stream') return { keys: keys.slice(0, blocking.keysMax), ...options };
   return {
     ...options,
     keys,

@@ -7,6 +7,7 @@ import { allPermissions } from '../../auth/access.js';
 import { checkKey } from '../../router/convert.js';
 import type { Awaitable } from '../../shard/values/awaitable.js';
 import type { TransactionKeyspace } from '../../shard/values/keyspace.js';
+import { getDatabasePrefix } from '../../slots/databases.js';
 import {
   CommandError,
   extractKeys,
@@ -65,7 +66,9 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
     try {
       if (job.permissions !== allPermissions)
         checkPermission(job.permissions, command, argv, keyspace.database);
-      for (const key of keys) checkKey(keyspace.toStoredKey(key), job.limits);
+      const lengthMax = job.limits.keyBytesMax - getDatabasePrefix(keyspace.database).length;
+      for (const key of keys)
+        if (key.length === 0 || key.length > lengthMax) checkKey(keyspace.toStoredKey(key), job.limits);
     } catch (cause) {
       rethrowForClient(cause);
     }

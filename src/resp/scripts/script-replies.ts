@@ -1,4 +1,5 @@
 /** Converts between Redis replies and Lua values, following Redis' conversion rules. */
+import { toMapKey } from '../../shard/values/packed.js';
 import { isTable, toLuaArray, toLong, type LuaTable, type LuaValue } from './lua-values.js';
 import {
   array,
@@ -31,7 +32,7 @@ export function replyToLua(reply: Reply, version: RespVersion): LuaValue {
     case 'double':
       return version === 3 ? field('double', reply.value) : formatDouble(reply.value);
     case 'bulk':
-      return Buffer.from(reply.value).toString('latin1');
+      return toMapKey(reply.value);
     case 'nil':
     case 'nilArray':
       return version === 3 ? undefined : false;

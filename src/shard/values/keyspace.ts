@@ -5,7 +5,7 @@
  */
 import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
-import { toStoredKey } from '../../slots/databases.js';
+import { databaseCount, getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { noKey } from '../../slots/slot.js';
 import { newCollection } from './collections.js';
 import {
@@ -61,6 +61,14 @@ interface KeyState {
 }
 
 const notTouched = -1;
+
+interface KeyLookup {
+  key: Uint8Array;
+  database: number;
+  state: KeyState | undefined;
+}
+
+const prefixMapKeys = Array.from({ length: databaseCount }, (_, n) => toMapKey(getDatabasePrefix(n)));
 
 /** A key's entry and modification counter when the current job first accessed it. */
 interface FirstAccess {
@@ -133,6 +141,7 @@ export class TransactionKeyspace {
   /** Whether a job has listed keys. No read set can validate that, so the slot must be locked. */
   hasScanned = false;
   private readonly source: KeySource | undefined;
+  private readonly latest: KeyLookup = { key: noKey, database: 0, state: undefined };
   private jobNumber = 0;
   private touchedByJob: FirstAccess[] = [];
   private readonly wallClockMs: number;
@@ -175,8 +184,9 @@ export class TransactionKeyspace {
   load(keys: readonly Uint8Array[]): Promise<void> | undefined {
     const { source, keyStates } = this;
     for (let index = 0; index < keys.length; index++) {
-      const key = this.toStoredKey(keys[index] ?? noKey);
-      if (keyStates.has(toMapKey(key))) continue;
+      const givenKey = keys[index] ?? noKey;
+      if (this.findState(givenKey) !== undefined) continue;
+      const key = this.toStoredKey(givenKey);
       if (source === undefined && keyStates.size === 0) throw new SlotNeededError(key);
       if (source?.isInSlot(key) !== true) throw new OutsideSlotError(key);
       const found = source.load(key);
@@ -372,8 +382,19 @@ export class TransactionKeyspace {
     return toStoredKey(this.database, key);
   }
 
+  /** A command uses its key several times, so the result for the latest key object is kept. */
+  private findState(key: Uint8Array): KeyState | undefined {
+    const { latest, database } = this;
+    if (latest.key === key && latest.database === database && latest.state !== undefined)
+      return latest.state;
+    latest.key = key;
+    latest.database = database;
+    latest.state = this.keyStates.get((prefixMapKeys[database] ?? '') + toMapKey(key));
+    return latest.state;
+  }
+
   private touchKey(key: Uint8Array): KeyState {
-    const entry = this.keyStates.get(toMapKey(this.toStoredKey(key)));
+    const entry = this.findState(key);
     if (entry === undefined)
       throw new RangeError('a key was asked for that the command did not name');
     if (entry.lastJob !== this.jobNumber) {

@@ -1,24 +1,35 @@
 /** The packed encoding of small collections: each element is a LEB128 length, then its bytes. */
 
 export class PackedWriter {
-  private readonly pieces: Uint8Array[] = [];
+  /** The elements and scores, which are copied only once their total size is known. */
+  private readonly pieces: (Uint8Array | number)[] = [];
+  private byteLength = 0;
 
   writeElement(bytes: Uint8Array): void {
-    const length: number[] = [];
-    let left = bytes.byteLength;
-    for (; left > 127; left = Math.floor(left / 128)) length.push((left % 128) + 128);
-    length.push(left);
-    this.pieces.push(Buffer.from(length), bytes);
+    this.pieces.push(bytes);
+    this.byteLength += packedBytes(bytes);
   }
 
   writeScore(value: number): void {
-    const bytes = Buffer.allocUnsafe(8);
-    bytes.writeDoubleBE(value);
-    this.pieces.push(bytes);
+    this.pieces.push(value);
+    this.byteLength += 8;
   }
 
   finish(): Buffer {
-    return Buffer.concat(this.pieces);
+    const packed = Buffer.allocUnsafe(this.byteLength);
+    let offset = 0;
+    for (const piece of this.pieces) {
+      if (typeof piece === 'number') {
+        offset = packed.writeDoubleBE(piece, offset);
+        continue;
+      }
+      let left = piece.length;
+      for (; left > 127; left = Math.floor(left / 128)) packed[offset++] = (left % 128) + 128;
+      packed[offset++] = left;
+      packed.set(piece, offset);
+      offset += piece.length;
+    }
+    return packed;
   }
 }
 
@@ -69,5 +80,6 @@ export function packedBytes({ byteLength }: Uint8Array): number {
 
 /** Converts bytes to a latin1 string for use as a Map key. */
 export function toMapKey(bytes: Uint8Array): string {
+  if (Buffer.isBuffer(bytes)) return bytes.toString('latin1');
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('latin1');
 }

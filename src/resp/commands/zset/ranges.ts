@@ -29,8 +29,8 @@ const define = createCommandBuilder('sorted-set');
 type RangeKind = 'rank' | 'score' | 'lex';
 
 interface RangeOptions {
-  order?: RangeKind;
-  isReversed?: boolean;
+  order?: RangeKind | undefined;
+  isReversed?: boolean | undefined;
   withScores?: boolean;
   offset?: number;
   /** The count of the LIMIT option. A negative count means all members. */
@@ -46,7 +46,9 @@ function parseRangeOptions(
   implied: RangeOptions,
   isStored: boolean,
 ): RangeOptions {
-  const options = { ...implied };
+  // Starting with every field keeps one V8 hidden class, whichever options follow.
+  const { order: impliedOrder, isReversed } = implied;
+  const options: RangeOptions = { order: impliedOrder, isReversed, withScores: false, offset: 0, count: -1 };
   for (let index = 0; index < args.length; index++) {
     const name = toUpperCase(args[index]);
     if (name === 'WITHSCORES' && !isStored) options.withScores = true;
