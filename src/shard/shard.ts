@@ -34,12 +34,8 @@ import { readPinTransferPart, type PinTransferPart } from './pin-records.js';
 import type { PinStep } from './migration/pin-step.js';
 import { BackupSnapshot } from './backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './read-gate.js';
-import {
-  notBootstrappedError,
-  sessionDeadlineMsMax,
-  sessionDeadlineError,
-  writeError,
-} from './shard-errors.js';
+import { fillSessionDeadlines } from './session-deadlines.js';
+import { notBootstrappedError, writeError } from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { ShardReads, type ReadCallback } from './shard-reads.js';
 import type { ReplyBudget } from './reply-budget.js';
@@ -105,7 +101,6 @@ export interface ShardOptions {
   readonly random?: () => number;
 }
 
-const sessionDeadlineToleranceMs = 10_000;
 /**
  * A leader enables the slot journal after this many writes. A rarely written shard does not need
  * it.
@@ -286,17 +281,28 @@ export class Shard {
    */
   async execute<T>(job: Job<T>, call: JobCall): Promise<T> {
     const { leadershipCount } = this;
-    // Only later writes wake a blocked job, so first apply all earlier ones, including other
-    // leaders'.
-    if (job.blocking !== undefined) await this.readOnlyExecutor.whenReadable();
-    if (!this.leading || this.leadershipCount !== leadershipCount)
-      throw writeError({ kind: 'notApplied', reason: 'notLeader' });
+    const { blocking } = job;
+    // Only later writes wake a blocked job, so first apply those of earlier leaders.
+    if (blocking && this.caughtUpLeadership !== leadershipCount) await this.confirmLeadership(leadershipCount);
+    if (!this.leading) throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     if (!this.machine.isInitialized) throw notBootstrappedError();
     const refusal = checkClusterLevel('this command', { has: this.level(), needs: 4 });
     if (refusal !== undefined) throw refusal;
     this.recordJobLoad(job);
     this.maybeEnableJournal(1);
-    return this.executor.submit(job, call);
+    const result = await this.executor.submit(job, call);
+    // No commit validates a timeout, and a deposed leader would have missed the element.
+    if (blocking?.isEmpty(result) === true && blocking.signal?.aborted !== true)
+      await this.confirmLeadership(leadershipCount);
+    return result;
+  }
+
+  /** Waits for a read index, and rejects with KvError if that leadership has ended. */
+  private async confirmLeadership(leadershipCount: number): Promise<void> {
+    await this.readOnlyExecutor.whenReadable();
+    if (!this.leading || this.leadershipCount !== leadershipCount)
+      throw writeError({ kind: 'notApplied', reason: 'notLeader' });
+    this.caughtUpLeadership = leadershipCount;
   }
 
   /** Executes a read-only job on any replica. Rejects like `execute`. */
@@ -342,7 +348,7 @@ export class Shard {
     }
     if (this.executor.hasLockedSlots && this.deferIfLocked(writes, call, done)) return;
     const hasSessions = writes.some(({ session }) => session !== undefined);
-    const stamped = hasSessions ? this.fillSessionDeadlines(writes) : writes;
+    const stamped = hasSessions ? fillSessionDeadlines(writes, this.nowMs) : writes;
     if (stamped instanceof KvError) {
       done(stamped, undefined);
       return;
@@ -528,22 +534,6 @@ export class Shard {
       if (this.leading !== leading || this.leadershipCount !== leadershipCount)
         throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     };
-  }
-
-  /**
-   * Fills in the default `notAfterMs` of each session. Returns an error if a given one is too far
-   * ahead.
-   */
-  private fillSessionDeadlines(writes: readonly Write[]): readonly Write[] | KvError {
-    const logTimeMs = this.nowMs;
-    const notAfterMs = logTimeMs + sessionDeadlineMsMax;
-    for (const { session } of writes)
-      if (session !== undefined && session.notAfterMs > notAfterMs + sessionDeadlineToleranceMs)
-        return sessionDeadlineError(session, logTimeMs);
-    return writes.map((write) => {
-      const { operation, session } = write;
-      return session?.notAfterMs === 0 ? { operation, session: { ...session, notAfterMs } } : write;
-    });
   }
 
   /**

@@ -484,8 +484,11 @@ export class OptimisticExecutor {
       const mustBlock = job.blocking?.isEmpty(result) === true;
       // Once the job has consumed a value, its client must not be told that nothing happened.
       if (job.blocking !== undefined) job.call.mayHaveApplied = !mustBlock;
-      if (!mustBlock) results.set(job, result);
-      else if (job.routingVersion === this.routingVersion) {
+      if (!mustBlock) {
+        results.set(job, result);
+        // The job may have blocked earlier in this batch, and must run again if the batch does.
+        blocked.delete(job);
+      } else if (job.routingVersion === this.routingVersion) {
         this.blockedJobs.add(job, result);
         blocked.add(job);
       } else {

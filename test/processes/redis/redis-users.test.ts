@@ -150,6 +150,8 @@ describe('Redis users who are each restricted to a key prefix, connected to a fo
         ])
           expect(await ask(...line.split(' ')), line).to.include("NOPERM user 'shop' may not");
       }
+      const check = 'return {redis.acl_check_cmd("get", ARGV[1]), redis.acl_check_cmd("del", ARGV[1])}';
+      expect(await redis.eval(check, 1, 'shop{a}', 'public{a}')).to.deep.equal([1, null]);
       const sorted = redis.sort('shop:list{a}', 'GET', 'hr*{a}');
       expect(await messageOf(sorted)).to.include('NOPERM');
     }

@@ -3,8 +3,9 @@ import type { Job } from '../../../src/shard/shard.js';
 import { loadedKeysMax } from '../../../src/shard/executor/snapshot-loader.js';
 import { OutsideSlotError } from '../../../src/shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../src/shard/values/keyspace.js';
-import { slotOf } from '../../../src/slots/slot.js';
+import { slotCount, slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
 import { bytes, put, text, write } from '../support/command-texts.js';
+import { pinAt } from '../support/pinning.js';
 import { run } from '../support/redis-commands.js';
 import { Call, ServedShard } from '../support/served-shard.js';
 
@@ -136,6 +137,33 @@ describe('jobs that load undeclared keys', () => {
     expect(events.join()).to.equal(
       'x reads 1,y reads 1,x reads new,y reads new,x commits,y commits',
     );
+  });
+
+  it('D23: a read-only job does not report a key as absent that was pinned during its read', async () => {
+    const { engine } = served.replica.machine;
+    const getMany = engine.getManyWithinBytes.bind(engine);
+    const pin = { slot: toSlotOrPin(slotCount), key: bytes('{s}a'), isPrefix: false };
+    const pinKey = once(() => pinAt(served.replica, pin, 1));
+    engine.getManyWithinBytes = async (...args) => {
+      await pinKey();
+      return getMany(...args);
+    };
+    const job = createJob((keyspace) => read(keyspace, '{s}a'));
+    const readOnce = (): Promise<unknown> => catchError(served.shard.executeReadOnly(job));
+    expect(await readOnce()).to.include({ code: 'KV_MOVING' });
+    expect(await readOnce()).to.be.instanceOf(OutsideSlotError);
+  });
+
+  it('commits nothing if a loaded key is pinned before the commit', async () => {
+    const pin = { slot: toSlotOrPin(slotCount), key: bytes('{s}a'), isPrefix: false };
+    const pinKey = once(() => pinAt(served.replica, pin, 1));
+    const job = createJob(async (keyspace) => {
+      await store(keyspace, '{s}b', 'changed');
+      await store(keyspace, '{s}a', 'changed');
+      await pinKey();
+    });
+    expect(await catchError(execute(job))).to.be.instanceOf(OutsideSlotError);
+    expect(await served.values(['{s}a', '{s}b'])).to.deep.equal(['1', '1']);
   });
 
   it('rejects a key of another slot', async () => {
