@@ -321,8 +321,12 @@ export interface SlotCommand extends CommandDefinition {
    * commands with this function are split, and only for clients that do not use cluster mode.
    */
   readonly mergeReplies: ReplyMerger | undefined;
-  /** Rewrites argv before it is forwarded, replacing references that only this node can resolve, such as a script's hash. */
-  readonly rewriteForLeader: ((argv: Argv) => Argv) | undefined;
+  /**
+   * Rewrites argv before it is forwarded, replacing references that only this node can resolve,
+   * such as a script's hash.
+   * `resolved` collects the references that earlier commands of the job have replaced.
+   */
+  readonly rewriteForLeader: ((argv: Argv, resolved: Set<string>) => Argv) | undefined;
   /**
    * Describes what a blocking command such as BLPOP waits for. The command stays blocked as long as
    * its handler replies nil. Other commands leave this field undefined.

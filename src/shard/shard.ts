@@ -283,7 +283,8 @@ export class Shard {
     const { leadershipCount } = this;
     const { blocking } = job;
     // Only later writes wake a blocked job, so first apply those of earlier leaders.
-    if (blocking && this.caughtUpLeadership !== leadershipCount) await this.confirmLeadership(leadershipCount);
+    if (blocking && this.caughtUpLeadership !== leadershipCount)
+      await this.confirmLeadership(leadershipCount);
     if (!this.leading) throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     if (!this.machine.isInitialized) throw notBootstrappedError();
     const refusal = checkClusterLevel('this command', { has: this.level(), needs: 4 });

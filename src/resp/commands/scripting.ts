@@ -97,8 +97,12 @@ function getCachedScript(arg?: Buffer): Script {
  */
 const createEvalRewriter =
   (name: string) =>
-  (argv: readonly Buffer[]): readonly Buffer[] => {
-    const script = scriptCache.get(normalizeHash(argv[1]));
+  (argv: readonly Buffer[], resolved: Set<string>): readonly Buffer[] => {
+    const hash = normalizeHash(argv[1]);
+    // One EVAL caches the script for the rest of the job, unless its number of keys is invalid.
+    const reference = `${hash} ${argv[2]?.toString('latin1') ?? ''} ${argv.length}`;
+    const script = resolved.has(reference) ? undefined : scriptCache.get(hash);
+    resolved.add(reference);
     return script === undefined ? argv : [Buffer.from(name), script.source, ...argv.slice(2)];
   };
 

@@ -320,14 +320,21 @@ async function readWatchedRevisions(
 /** From this cluster level on, every leader can publish for a transaction. */
 const outboxClusterLevel = 5;
 
-/** Returns the commands that execute in the transaction's job. The others execute here, after it. */
+/**
+ * Returns the commands that execute in the transaction's job. The others execute here, after it.
+ * PUBLISH stays here, in order with the connection's other messages (rule D69), unless it must keep
+ * its place among the messages of a script.
+ */
 function selectJobCommands(
   queued: readonly QueuedCommand[],
   { clusterLevel }: CommandContext,
 ): readonly QueuedCommand[] {
   const all = queued.filter(({ command }) => findJobHandler(command) !== undefined);
   const onKeys = all.filter(({ command }) => !command.publishes);
-  return onKeys.length > 0 && (clusterLevel?.() ?? Infinity) >= outboxClusterLevel ? all : onKeys;
+  const hasScript = onKeys.some(
+    ({ command }) => command.kind === 'slot' && command.loadsKeys && command.group === 'scripting',
+  );
+  return hasScript && (clusterLevel?.() ?? Infinity) >= outboxClusterLevel ? all : onKeys;
 }
 
 async function executeTransaction(

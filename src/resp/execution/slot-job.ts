@@ -145,9 +145,10 @@ export function buildJobRequest(
   origin?: JobOrigin,
 ): RedisJobRequest {
   const steps = slotJob.commands.map(resolveCommand);
+  const resolved = new Set<string>();
   const commands = steps.map(
     ({ command, argv }) =>
-      (command.kind === 'slot' ? command.rewriteForLeader?.(argv) : undefined) ?? argv,
+      (command.kind === 'slot' ? command.rewriteForLeader?.(argv, resolved) : undefined) ?? argv,
   );
   const { database = 0 } = slotJob;
   const loadsKeys = steps.some(({ command }) =>

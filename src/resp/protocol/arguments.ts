@@ -40,7 +40,9 @@ export function parseLongArg(arg: Buffer | undefined, errorMessage = notIntegerE
 export function parseIntegerArg(arg: Buffer | undefined, errorMessage = notIntegerError): number {
   const text = arg?.toString('latin1') ?? '';
   // Up to 15 digits are exact as a number, and need no BigInt.
-  return /^(0|-?[1-9]\d{0,14})$/.test(text) ? Number(text) : Number(parseLongArg(arg, errorMessage));
+  return /^(0|-?[1-9]\d{0,14})$/.test(text)
+    ? Number(text)
+    : Number(parseLongArg(arg, errorMessage));
 }
 
 /**

@@ -68,7 +68,8 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
         checkPermission(job.permissions, command, argv, keyspace.database);
       const lengthMax = job.limits.keyBytesMax - getDatabasePrefix(keyspace.database).length;
       for (const key of keys)
-        if (key.length === 0 || key.length > lengthMax) checkKey(keyspace.toStoredKey(key), job.limits);
+        if (key.length === 0 || key.length > lengthMax)
+          checkKey(keyspace.toStoredKey(key), job.limits);
     } catch (cause) {
       rethrowForClient(cause);
     }

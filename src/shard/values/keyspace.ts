@@ -68,7 +68,9 @@ interface KeyLookup {
   state: KeyState | undefined;
 }
 
-const prefixMapKeys = Array.from({ length: databaseCount }, (_, n) => toMapKey(getDatabasePrefix(n)));
+const prefixMapKeys = Array.from({ length: databaseCount }, (_, n) =>
+  toMapKey(getDatabasePrefix(n)),
+);
 
 /** A key's entry and modification counter when the current job first accessed it. */
 interface FirstAccess {

@@ -123,6 +123,26 @@ describe('Redis users who are each restricted to a key prefix, connected to a fo
     expect(await nodeRedis.get('public{a}').finally(() => nodeRedis.destroy())).to.equal('price');
   });
 
+  it('D69: keep the order of their messages across transactions', async () => {
+    const subscriber = await connect('shop', await followerOf(cluster));
+    const heard: string[] = [];
+    subscriber.on('message', (_, message: string) => heard.push(message));
+    await subscriber.subscribe('shop:order');
+    for (let round = 0; round < 20; round++) {
+      await shop.multi().del('shop:none').publish('shop:order', 'a').exec();
+      await shop.publish('shop:order', 'b');
+    }
+    await cluster.waitFor('the messages', 30_000, () => Promise.resolve(heard.length === 40));
+    expect(heard.join('')).to.equal('ab'.repeat(20));
+  });
+
+  it('repeat a large cached script in one transaction', async () => {
+    const hash = String(await shop.script('LOAD', `return 7 --${'x'.repeat(20_000)}`));
+    const transaction = shop.multi();
+    for (let count = 0; count < 300; count++) transaction.evalsha(hash, 1, 'shop:none');
+    expect(await transaction.exec()).to.deep.equal(Array.from({ length: 300 }, () => [null, 7]));
+  });
+
   it('copy from a key that they may only read, and scan their prefix', async () => {
     expect(await shop.copy('public{a}', 'shop{a}')).to.equal(1);
     expect(await shop.keys('shop*')).to.deep.equal(['shop{a}']);
@@ -150,7 +170,8 @@ describe('Redis users who are each restricted to a key prefix, connected to a fo
         ])
           expect(await ask(...line.split(' ')), line).to.include("NOPERM user 'shop' may not");
       }
-      const check = 'return {redis.acl_check_cmd("get", ARGV[1]), redis.acl_check_cmd("del", ARGV[1])}';
+      const check =
+        'return {redis.acl_check_cmd("get", ARGV[1]), redis.acl_check_cmd("del", ARGV[1])}';
       expect(await redis.eval(check, 1, 'shop{a}', 'public{a}')).to.deep.equal([1, null]);
       const sorted = redis.sort('shop:list{a}', 'GET', 'hr*{a}');
       expect(await messageOf(sorted)).to.include('NOPERM');

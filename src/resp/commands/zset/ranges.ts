@@ -48,7 +48,13 @@ function parseRangeOptions(
 ): RangeOptions {
   // Starting with every field keeps one V8 hidden class, whichever options follow.
   const { order: impliedOrder, isReversed } = implied;
-  const options: RangeOptions = { order: impliedOrder, isReversed, withScores: false, offset: 0, count: -1 };
+  const options: RangeOptions = {
+    order: impliedOrder,
+    isReversed,
+    withScores: false,
+    offset: 0,
+    count: -1,
+  };
   for (let index = 0; index < args.length; index++) {
     const name = toUpperCase(args[index]);
     if (name === 'WITHSCORES' && !isStored) options.withScores = true;
