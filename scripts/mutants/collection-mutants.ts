@@ -45,8 +45,8 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'renamed-collection-is-garbage',
     breaks: 'The elements of a collection are deleted when it is renamed',
     file: 'src/shard/apply/stored-values.ts',
-    find: 'this.markElementsAsGarbage(slot, old, liveCollections);',
-    replace: 'this.markElementsAsGarbage(slot, old);',
+    find: 'this.markElementsAsGarbage(slot, key, old, liveCollections);',
+    replace: 'this.markElementsAsGarbage(slot, key, old);',
     checks: [largeCollectionTests],
   },
   {

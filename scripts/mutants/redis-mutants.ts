@@ -211,7 +211,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [commandOrderTests],
   },
   {
-    name: 'database-below-level-5',
+    name: 'database-below-its-level',
     breaks: 'A numbered database is used while older nodes may ignore it (D107)',
     file: 'src/resp/execution/database-level.ts',
     find: 'if (has >= databasesClusterLevel) return undefined;',
