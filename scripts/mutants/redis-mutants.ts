@@ -198,7 +198,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'ordered-by-pin',
     breaks: 'Writes to a key on one connection are reordered when the key is pinned (D69)',
     file: 'src/resp/connection/connection.ts',
-    find: 'keys.map((key) => slotOf(key));',
+    find: 'listOrderedSlots(keys, this.database, publishes);',
     replace: 'keys.map((key) => this.context.store.slotOf(key));',
     checks: [commandOrderTests],
   },
