@@ -289,6 +289,8 @@ export interface JobContext {
   readonly limits: ApiLimits;
   readonly info: CommandContext['info'];
   readonly outbox: Outbox;
+  /** True for the commands that a script calls. */
+  readonly isInScript?: boolean;
 }
 
 /** A command that executes on the node that the client is connected to, such as PING or SCAN. */

@@ -187,7 +187,7 @@ export function createScriptingCommands(
         keys,
         args,
         keyspace,
-        job,
+        job: job && { ...job, isInScript: true },
         findCommand,
         isReadOnly: isReadOnly || found.isReadOnly,
       });

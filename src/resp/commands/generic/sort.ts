@@ -114,8 +114,8 @@ async function loadSortedElements(
     for (const element of elements) weights.push(await lookUp(order.by, element, keyspace, job));
     return sortElements(elements, weights, order);
   }
-  // A set has no defined order, so its members are sorted as text before they are stored in a list.
-  if (getValueType(value) === 'set' && order.store !== undefined)
+  // A set has no defined order. As in Redis, its members are sorted as text for STORE and scripts.
+  if (getValueType(value) === 'set' && (order.store !== undefined || job?.isInScript === true))
     return sortElements(elements, elements, { ...order, isAlpha: true });
   return order.isDescending ? elements.toReversed() : elements;
 }
