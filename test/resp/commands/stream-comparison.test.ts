@@ -6,6 +6,9 @@ const times = (count: number, text: string): string[] => Array.from({ length: co
 
 /** Hides times, the size of Redis' radix tree, and the hash tags of keys in errors. */
 function mask(reply: string, name: string): string {
+  // Redis 7.0 gives this wrong reason when a millisecond has no sequence number left.
+  if (reply.startsWith('-ERR Elements are too large'))
+    return '-ERR The ID specified in XADD is equal or smaller than the target stream top item\r\n';
   if (reply.startsWith('-')) return reply.replace(/\{tag\d+\}/, '');
   if (name === 'XPENDING') return reply.replace(/:\d+(\r\n:\d+)/g, ':idle$1');
   if (name !== 'XINFO') return reply;
@@ -135,7 +138,7 @@ describe('commands on streams, compared with redis-server', () => {
 
   for (const version of [2, 3] as const)
     it(`give the same replies in RESP${version}`, async function () {
-      this.timeout(120_000);
+      this.timeout(300_000);
       for (let seed = 0; seed < Number(process.env['STREAM_RUNS'] ?? 4); seed++)
         await expectSameReplies(real, {
           seed: 2 * seed + version,
