@@ -22,6 +22,10 @@ const defineScriptPart = (name: string, file: string, ...args: readonly string[]
   command: ['node', `dist/${file}.js`, ...args],
 });
 
+/** Runs some units of Redis' own tests. `npm run redis-suite` runs all units in both modes. */
+const defineRedisSuite = (name: string, mode: string, units: string): TierPart =>
+  defineScriptPart(name, 'scripts/redis-suite', '--mode', mode, '--only', units);
+
 /**
  * Defines a static check that runs at low CPU priority. Unlike the tests that run alongside it, it
  * has no timeout to miss.
@@ -111,12 +115,8 @@ export const tiers = {
         },
       ],
       [
-        defineScriptPart(
-          'redis-suite',
-          'scripts/redis-suite',
-          '--only',
-          'protocol,incr,keyspace,quit,hash',
-        ),
+        defineRedisSuite('redis-suite', 'cluster', 'protocol,incr,keyspace,quit'),
+        defineRedisSuite('redis-suite-database', 'database', 'stream,stream-cgroups,scripting'),
       ],
     ],
     [[defineScriptPart('node-versions', 'scripts/node-versions')]],
