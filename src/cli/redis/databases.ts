@@ -40,6 +40,22 @@ export async function pairDatabases(
   return [{ from: 0, to: 0 }];
 }
 
+/**
+ * Warns about the databases that have keys only in Quorate. Their keys may be left from an earlier
+ * import or belong to another application, so the user decides whether to delete them.
+ */
+export async function describeUncomparedDatabases(
+  pairs: readonly DatabasePair[],
+  to: RedisConnection,
+): Promise<readonly string[]> {
+  const compared = pairs.map((pair) => pair.to);
+  return findSkippedData(await to.readInfoOfPrimaries(), compared).databases.map(
+    ({ database }) =>
+      `database ${database} has keys in Quorate and was not compared: ` +
+      `to compare it, end the URL with /${database} and add --to-database ${database}`,
+  );
+}
+
 /** Explains why the target cannot store keys of numbered databases, if it cannot. */
 async function findObstacle(to: RedisConnection): Promise<string | undefined> {
   const [, level = 0] = /^quorate_cluster_level:(\d+)/m.exec(to.info) ?? [];

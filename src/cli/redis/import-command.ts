@@ -13,7 +13,7 @@ import {
 } from '../output.js';
 import { onInterrupt } from '../terminal.js';
 import { RedisConnection, type ServerOptions } from './connection.js';
-import { pairDatabases } from './databases.js';
+import { describeUncomparedDatabases, pairDatabases } from './databases.js';
 import { PassStats, RedisImport, type KeyCountWithExamples, type ImportOptions } from './import.js';
 import {
   formatCountWithNoun,
@@ -79,6 +79,8 @@ export async function runImport(request: ImportRequest): Promise<void> {
       for (const line of formatReport(result, request)) console.log(line);
       for (const what of describeSkippedData(skipped)) console.log(`${what} not copied`);
     }
+    if (request.targetDatabase === undefined)
+      for (const warning of await describeUncomparedDatabases(pairs, to)) console.error(warning);
     requireCompleteImport(result.lastPass, skipped, request);
   } finally {
     release();

@@ -26,6 +26,10 @@ describe('numbered Redis databases', () => {
     expect(keys.map((key) => findDatabase(Buffer.from(key)))).to.deep.equal([1, 15, 0, 0, 0]);
   });
 
+  it('are counted by CONFIG GET', async () => {
+    expect(await client.ask('CONFIG GET databases')).to.deep.equal(['databases', '16']);
+  });
+
   it('store a key under its prefix, on the fast paths and in jobs', async () => {
     await client.ask('SELECT 1');
     for (const command of ['SET a x', 'INCR n', 'APPEND b y', 'SET  empty', 'SETEX t 100 z'])

@@ -28,6 +28,7 @@ const slowLogLengthMax = 10_000;
 const readOnlyParameters = {
   appendfsync: 'always',
   appendonly: 'yes',
+  // CONFIG GET replaces this value on a port that has numbered databases.
   databases: '1',
   'latency-monitor-threshold': '0',
   'latency-tracking': 'no',
@@ -94,6 +95,7 @@ export class ConfigParameters {
 }
 
 function validateParameter(name: string, value: string): string | undefined {
+  if (name === 'notify-keyspace-events') return 'keyspace notifications are not supported';
   if (name in readOnlyParameters) return "can't set immutable config";
   if (!/^-?\d{1,18}$/.test(value)) return "argument couldn't be parsed into an integer";
   if (name === 'list-max-listpack-size') return undefined;

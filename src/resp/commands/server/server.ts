@@ -22,7 +22,13 @@ import {
 } from '../../execution/partial-failure.js';
 import { array, bulk, error, integer, ok, type Reply } from '../../protocol/reply.js';
 import { Glob } from '../../protocol/glob.js';
-import { getDatabaseSlot, numberedDatabases, toStoredKey } from '../../../slots/databases.js';
+import {
+  databaseCount,
+  databasesClusterLevel,
+  getDatabaseSlot,
+  numberedDatabases,
+  toStoredKey,
+} from '../../../slots/databases.js';
 import { slotOf } from '../../../slots/slot.js';
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 import { listSlotsToScan, scanKeyPages } from '../support/key-scan.js';
@@ -39,7 +45,7 @@ const flushBatchLength = 1000;
 
 function config(
   args: readonly Buffer[],
-  { parameters, resetStats, clients }: CommandContext,
+  { parameters, resetStats, clients, cluster, clusterLevel }: CommandContext,
 ): Reply {
   const [subcommand, ...rest] = args;
   const texts = rest.map((arg) => arg.toString('latin1'));
@@ -47,8 +53,11 @@ function config(
     case 'GET': {
       if (texts.length === 0) throw arityError('config|get');
       const patterns = texts.map((text) => new Glob(Buffer.from(text.toLowerCase(), 'latin1')));
-      const found = parameters.find(patterns);
-      return { kind: 'map', entries: found.map(([name, value]) => [bulk(name), bulk(value)]) };
+      const found = new Map(parameters.find(patterns));
+      const hasDatabases =
+        cluster === undefined && (clusterLevel?.() ?? 0) >= databasesClusterLevel;
+      if (hasDatabases && found.has('databases')) found.set('databases', String(databaseCount));
+      return { kind: 'map', entries: [...found].map(([name, value]) => [bulk(name), bulk(value)]) };
     }
     case 'SET': {
       if (texts.length === 0 || texts.length % 2 === 1) throw arityError('config|set');
