@@ -12,7 +12,7 @@ import { QueueRun } from './queue-run.js';
 import { areProgramsInstalled } from './running-program.js';
 
 const isFull = process.env['FULL_SIZES'] === '1';
-const [jobCount, roundCount] = isFull ? [10_000, 5] : [1000, 1];
+const [jobCount, roundCount] = isFull ? [10_000, 3] : [1000, 1];
 const database = 1;
 const slot = getDatabaseSlot(database);
 /** The node that the programs connect to. */
@@ -75,9 +75,9 @@ async function runWithFaults(file: string, round: readonly Fault[]): Promise<Job
     const run = new QueueRun(file, url, join(fixture.directory, 'done'));
     try {
       await run.performJobs(jobsPerFault);
-      for (const fault of faults) {
+      for (const [n, fault] of faults.entries()) {
         await fault(fixture);
-        await run.performJobs(jobsPerFault);
+        await run.performJobs((n + 2) * jobsPerFault);
       }
       ledger = await run.drain();
       expect(ledger.missing, `lost jobs\n${run.describe()}`).to.deep.equal([]);

@@ -40,9 +40,9 @@ export class QueueRun {
     }, pollIntervalMs);
   }
 
-  /** Waits until the workers have performed `count` more jobs. */
-  async performJobs(count: number): Promise<void> {
-    const target = this.readPerformed().length + count;
+  /** Waits until the workers have performed `total` jobs, and enough from now on to occupy each. */
+  async performJobs(total: number): Promise<void> {
+    const target = Math.max(total, this.readPerformed().length + workerCount);
     if (!(await this.waitWhileBusy(() => this.readPerformed().length >= target)))
       throw new Error(`the queue has stalled\n${this.describe()}`);
   }

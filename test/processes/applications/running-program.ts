@@ -23,9 +23,14 @@ export class RunningProgram {
   /** The end of standard error. */
   log = '';
   private readonly child: ChildProcessWithoutNullStreams;
+  /** Kills the process group when its input ends, which also happens if the test process dies. */
+  private readonly watchdog: ChildProcessWithoutNullStreams;
 
   constructor({ command, args, env }: Invocation) {
     this.child = spawn(command, args, { env, detached: true });
+    this.watchdog = spawn('bash', ['-c', `read; kill -KILL -- -${this.child.pid}`], {
+      detached: true,
+    });
     createInterface({ input: this.child.stdout }).on('line', (line) => this.lines.push(line));
     const addToLog = (text: Buffer | Error): void => {
       this.log = `${this.log}${String(text)}`.slice(-logBytesMax);
@@ -53,10 +58,6 @@ export class RunningProgram {
   }
 
   kill(): void {
-    try {
-      if (this.child.pid !== undefined) process.kill(-this.child.pid, 'SIGKILL');
-    } catch (error) {
-      if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error;
-    }
+    this.watchdog.stdin.end();
   }
 }
