@@ -43,7 +43,7 @@ export type LuaHost = (
 export interface InterpreterOptions {
   /** Limits the arguments of a call into the node, and a script's result. */
   readonly copiedBytesMax: number;
-  /** Limits the input of a library function in JavaScript, which cannot be interrupted. */
+  /** Limits the input of a library function in JavaScript, which the loop meter cannot interrupt. */
   readonly libraryBytesMax: number;
   /** Whether other scripts run while one is suspended. */
   readonly isShared: boolean;
@@ -111,10 +111,7 @@ export class LuaInterpreter {
   constructor(options: InterpreterOptions) {
     this.options = options;
     this.machine = new LuaMachine(options.libraryBytesMax, {
-      checkTime: () => {
-        if (stopwatch.monotonicMs() > (this.currentRun?.deadlineMs ?? Infinity))
-          throw new LuaAbort(timeoutReason);
-      },
+      checkTime: this.checkTime,
       countSteps: (steps) => {
         this.countSteps(steps);
       },
@@ -187,13 +184,18 @@ export class LuaInterpreter {
     return this.currentRun;
   }
 
+  private readonly checkTime = (): void => {
+    if (stopwatch.monotonicMs() > (this.currentRun?.deadlineMs ?? Infinity))
+      throw new LuaAbort(timeoutReason);
+  };
+
   private countSteps(steps: number): void {
     if (this.currentRun !== undefined && (this.currentRun.steps += steps) > stepsMax)
       throw new LuaAbort(`over the limit of ${stepsMax} steps: do less in one script`);
   }
 
   private defineLibraryFunctions(): void {
-    const { machine } = this;
+    const { machine, checkTime } = this;
     const bytesMax = this.options.libraryBytesMax;
     for (const [path, compute] of Object.entries(libraryFunctions)) {
       const name = path.slice(path.indexOf('.') + 1);
@@ -205,7 +207,7 @@ export class LuaInterpreter {
         const { library, jsonSettingsByFunction } = this.getRun();
         const args = new LuaArguments(name, machine.readStack(state, limits));
         const json = jsonSettingsByFunction.get(machine.getRunningFunction(state)) ?? library.json;
-        return machine.pushResults(state, compute(args, { library, json, bytesMax }));
+        return machine.pushResults(state, compute(args, { library, json, bytesMax, checkTime }));
       });
     }
     // The arguments are pairs of a new C closure and the cjson function that it becomes a copy of.

@@ -106,10 +106,10 @@ function quoteJsonString(text: string): string {
   return JSON.stringify(text).replace(/\//g, '\\/').replace(/\x7f/g, '\\u007f');
 }
 
-export function decodeJson(text: string, settings: JsonSettings): LuaValue {
+export function decodeJson(text: string, settings: JsonSettings, checkTime: () => void): LuaValue {
   if (text.length >= 2 && text.slice(0, 2).includes('\0'))
     throw new LuaError('JSON parser does not support UTF-16 or UTF-32');
-  return new JsonDecoder(text, settings).decode();
+  return new JsonDecoder(text, settings, checkTime).decode();
 }
 
 /**
@@ -163,13 +163,15 @@ function matchAt(pattern: RegExp, text: string, offset: number): string | undefi
 class JsonDecoder {
   private readonly text: string;
   private readonly settings: JsonSettings;
+  private readonly checkTime: () => void;
   private offset = 0;
   private tokenOffset = 0;
   /** The value of the last token, if it is a scalar. */
   private lastScalarValue: LuaValue;
   private valueCount = 0;
 
-  constructor(text: string, settings: JsonSettings) {
+  constructor(text: string, settings: JsonSettings, checkTime: () => void) {
+    this.checkTime = checkTime;
     this.text = text;
     this.settings = settings;
   }
@@ -183,6 +185,7 @@ class JsonDecoder {
   private parseValue(token: string, depth: number): LuaValue {
     if (++this.valueCount > decodedValuesMax)
       throw new LuaAbort(`over the limit of ${memoryBytesMax} bytes of memory`);
+    if (this.valueCount % 1024 === 0) this.checkTime();
     if (scalarTokens.has(token)) return this.lastScalarValue;
     const isArray = token === 'T_ARR_BEGIN';
     if (!isArray) this.expectToken(token, 'T_OBJ_BEGIN', 'value');

@@ -41,6 +41,8 @@ interface LibraryContext {
   readonly json: JsonSettings;
   /** Limits a result that can be much larger than the arguments. */
   readonly bytesMax: number;
+  /** Throws LuaAbort if the script's time is over. Long loops must call it. */
+  readonly checkTime: () => void;
 }
 
 /**
@@ -176,14 +178,17 @@ export const libraryFunctions: Readonly<Record<string, LibraryFunction>> = {
   'struct.unpack': unpackStruct,
   'struct.size': measureStruct,
   'cmsgpack.pack': packMsgpack,
-  'cmsgpack.unpack': (args) => unpackMsgpack(args.string(1), 0, 0),
-  'cmsgpack.unpack_one': (args) => unpackMsgpack(args.string(1), 1, readOffsetArg(args, 2)),
-  'cmsgpack.unpack_limit': (args) =>
-    unpackMsgpack(args.string(1), toInt(args.number(2)), readOffsetArg(args, 3)),
+  'cmsgpack.unpack': (args, { checkTime }) => unpackMsgpack(args.string(1), 0, 0, checkTime),
+  'cmsgpack.unpack_one': (args, { checkTime }) =>
+    unpackMsgpack(args.string(1), 1, readOffsetArg(args, 2), checkTime),
+  'cmsgpack.unpack_limit': (args, { checkTime }) =>
+    unpackMsgpack(args.string(1), toInt(args.number(2)), readOffsetArg(args, 3), checkTime),
   'cjson.encode': (args, { json, bytesMax }) => [
     encodeJson(checkOneArgument(args).values[0], json, bytesMax),
   ],
-  'cjson.decode': (args, { json }) => [decodeJson(checkOneArgument(args).string(1), json)],
+  'cjson.decode': (args, { json, checkTime }) => [
+    decodeJson(checkOneArgument(args).string(1), json, checkTime),
+  ],
   'cjson.encode_sparse_array': createSettingsFunction(
     createBooleanAccessor('convertsSparse'),
     createIntegerAccessor('sparseRatio', 0),

@@ -268,6 +268,8 @@ export class LuaMachine {
     const slot = this.getStackSlotAddress(state, index);
     const isString = this.readUint32(slot + structLayout.value.type) === luaTypeTags.string;
     if (!isString) return '';
+    // One library function may read thousands of long arguments.
+    this.watchdog.checkTime();
     return this.copyString(this.readUint32(slot), {
       limits: this.stringLimits,
       copiedBytes: 0,

@@ -76,7 +76,12 @@ export function packMsgpack(args: LuaArguments): readonly LuaValue[] {
  * Implements the three unpack functions. If `limit` and `offset` are 0, it returns all values.
  * Otherwise the first result is the offset of the next value, or -1 at the end.
  */
-export function unpackMsgpack(text: string, limit: number, offset: number): readonly LuaValue[] {
+export function unpackMsgpack(
+  text: string,
+  limit: number,
+  offset: number,
+  checkTime: () => void,
+): readonly LuaValue[] {
   // Redis reports the input's length as the limit.
   if (offset < 0 || limit < 0)
     throw new LuaError(
@@ -85,7 +90,7 @@ export function unpackMsgpack(text: string, limit: number, offset: number): read
   if (offset > text.length)
     throw new LuaError(`Start offset ${offset} greater than input length ${text.length}.`);
   const wantsAll = limit === 0 && offset === 0;
-  const decoder = new MsgpackDecoder(text, offset);
+  const decoder = new MsgpackDecoder(text, offset, checkTime);
   const values: LuaValue[] = [];
   while (decoder.offset < text.length && (wantsAll || values.length < limit))
     values.push(decoder.decode(values.length + 1));
@@ -96,8 +101,11 @@ class MsgpackDecoder {
   offset: number;
   private readonly text: string;
   private readonly bytes: Buffer;
+  private readonly checkTime: () => void;
+  private valueCount = 0;
 
-  constructor(text: string, offset: number) {
+  constructor(text: string, offset: number, checkTime: () => void) {
+    this.checkTime = checkTime;
     this.text = text;
     this.bytes = Buffer.from(text, 'latin1');
     this.offset = offset;
@@ -109,6 +117,7 @@ class MsgpackDecoder {
    */
   decode(usedSlots: number): LuaValue {
     const { bytes } = this;
+    if (++this.valueCount % 1024 === 0) this.checkTime();
     const tag = this.readUnsigned(1);
     if (usedSlots >= stackSlotsMax)
       throw new LuaError(

@@ -165,7 +165,10 @@ class MainThreadAttempt {
   private async waitForReply(): Promise<LuaValue> {
     const startMs = stopwatch.monotonicMs();
     const reply = await this.reply;
-    this.spentMs += stopwatch.monotonicMs() - startMs;
+    const tookMs = stopwatch.monotonicMs() - startMs;
+    this.spentMs += tookMs;
+    // Most commands finish in microtasks, so the event loop has not turned during the wait.
+    addBusyTime(tookMs);
     if (this.spentMs > scriptTimeoutMs) throw scriptStoppedError(timeoutReason);
     return reply;
   }

@@ -88,6 +88,17 @@ describe('a Lua script that shares the interpreter with other users', () => {
     expect(finishedAtTurn).to.be.within(1, 99);
   });
 
+  it('lets the event loop turn between slow commands that finish in microtasks', async () => {
+    let hasTurned = false;
+    const slowCommand = async (): Promise<boolean> => {
+      await Promise.resolve();
+      setImmediate(() => (hasTurned = true));
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
+      return hasTurned;
+    };
+    expect(await run('redis.call("a") return redis.call("b")', slowCommand)).to.equal(true);
+  });
+
   for (const source of [
     'return pcall(redis.call, "a")',
     'return pcall(function() redis.call("a") end)',
