@@ -188,6 +188,7 @@ export class Shard {
       random,
       gate: this.readGate,
       now: () => (this.leading ? this.logTime.read(machine.logTimeMs) : undefined),
+      wallMs: () => clock.wallMs(),
       commitLogTime: () => this.proposeCommand(encodeTimeCommand).then(() => undefined),
     });
     machine.onSlotsMoved = () => {

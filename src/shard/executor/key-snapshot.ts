@@ -81,6 +81,13 @@ export class KeySnapshot {
     return { key, stored: undefined, expired: stored };
   }
 
+  /** Returns whether a value that was read, and is not hidden, expires at or before `timeMs`. */
+  hasValueDueBy(timeMs: number): boolean {
+    const isDue = ({ stored }: SnapshotEntry): boolean =>
+      stored !== undefined && isExpired(stored, timeMs);
+    return this.declared.some(isDue) || this.loaded.some(isDue);
+  }
+
   /** The undeclared keys that were read. */
   get loadedKeys(): readonly Uint8Array[] {
     return this.loaded.map(({ key }) => key);

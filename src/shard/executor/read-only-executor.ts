@@ -22,6 +22,8 @@ export interface ReadOnlyExecutorOptions {
   readonly random: () => number;
   /** Returns the shard's current time, or undefined on a follower. */
   readonly now: () => ShardTime | undefined;
+  /** Returns this node's wall-clock time, from which a follower suspects that a key has expired. */
+  readonly wallMs: () => number;
   /** Logs the current time, and resolves when that entry is applied here. */
   readonly commitLogTime: () => Promise<void>;
 }
@@ -38,7 +40,7 @@ export class ReadOnlyExecutor {
    * follower, a job that uses the current time fails with KV_NOT_LEADER (rule D72).
    */
   async execute<T>(job: Job<T>): Promise<T> {
-    const { machine, random, now, commitLogTime } = this.options;
+    const { machine, random, now, wallMs, commitLogTime } = this.options;
     const { keys, execute } = job;
     for (;;) {
       await yieldIfManyKeys(machine, keys);
@@ -59,6 +61,8 @@ export class ReadOnlyExecutor {
           const keyspace = values.createKeyspace(random);
           const result = await execute(keyspace);
           if (leaderTime === undefined && keyspace.hasUsedTime) throw needsLeaderError();
+          // A follower's log time trails, so it would show a key until the leader has swept it.
+          if (leaderTime === undefined && values.hasValueDueBy(wallMs())) throw needsLeaderError();
           // A key that was loaded may have been pinned just before the snapshot was opened (D23).
           const movedKeyError = findMovedError(machine, values.loadedKeys, { slot, state });
           if (movedKeyError !== undefined) throw movedKeyError;

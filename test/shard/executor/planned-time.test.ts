@@ -54,4 +54,14 @@ describe('Redis reads on a follower', () => {
     expect(await run(served, 'get k')).to.equal('v');
     expect(await run(served, 'ttl lasting')).to.equal(':-1');
   });
+
+  it('D72: require the leader once a key is due by the wall clock', async () => {
+    const served = ServedShard.leading();
+    await served.written(write(put('k', 'v', { ttlMs: 20 })));
+    served.group.stepDown({ kind: 'unknown', reason: 'steppedDown' });
+    await served.pass(19);
+    expect(await run(served, 'exists k')).to.equal(':1');
+    await served.pass(1);
+    expect(await run(served, 'exists k')).to.equal('KV_NOT_LEADER');
+  });
 });
