@@ -91,11 +91,14 @@ describe('a Lua script that shares the interpreter with other users', () => {
   it('lets the event loop turn between slow commands that finish in microtasks', async () => {
     let hasTurned = false;
     const slowCommand = async (): Promise<boolean> => {
-      await Promise.resolve();
       setImmediate(() => (hasTurned = true));
+      await Promise.resolve();
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
       return hasTurned;
     };
+    // No turn that an earlier script has requested may be pending.
+    await run('return 1');
+    await new Promise((resolve) => setImmediate(resolve));
     expect(await run('redis.call("a") return redis.call("b")', slowCommand)).to.equal(true);
   });
 
