@@ -132,6 +132,15 @@ const birth = Buffer.alloc(12, 7);
 const element = Buffer.concat([birth, key]);
 /** Encodings of large collections, which have one record per element. */
 const ofElements: Readonly<Record<string, Uint8Array>> = {
+  stream: codec.encodeCommitsCommand(
+    [
+      encodeCommit({
+        readSet: [{ key, revision: 5 }],
+        writeSet: [{ kind: 'store', key, type: 'stream', value, expiresAtMs: 9 }],
+      }),
+    ],
+    timeMs,
+  ),
   expire: codec.encodeExpire(
     (['element', 'garbage'] as const).map((kind) => ({
       slot: 7,

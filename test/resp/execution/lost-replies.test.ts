@@ -146,8 +146,9 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
     expect(await popped).to.deep.equal(['l', 'a']);
   });
 
-  it('executes a transaction once, and publishes its message once', async () => {
-    await client.askAll(['MULTI', 'RPUSH l a', 'PUBLISH news hello', 'LLEN l']);
+  it('executes a transaction once, and publishes the message of its script once', async () => {
+    const publish = "EVAL return(redis.call('publish','news','hello')) 0";
+    await client.askAll(['MULTI', 'RPUSH l a', publish, 'LLEN l']);
     links.push((send, done) => {
       send(() => undefined);
       send(() => {
