@@ -14,6 +14,7 @@ import { median } from '../median.js';
 import { sumCpuSeconds } from '../process-figures.js';
 import { requirePrograms } from '../required-programs.js';
 import { startQuorateRedis, startRedis } from '../stores/redis-server.js';
+import { warmUpSeconds } from '../warm-up.js';
 
 const execFileAsync = promisify(execFile);
 const workerCount = 50;
@@ -23,12 +24,14 @@ interface QueueOptions {
   readonly turns: number;
 }
 
+type Target = Pick<RespServer, 'port' | 'pids'>;
+
 interface Round {
   readonly jobsPerSecond: number;
   readonly cpuUsPerJob: number;
 }
 
-async function runRound({ port, pids }: RespServer, duration: number): Promise<Round> {
+async function runRound({ port, pids }: Target, duration: number): Promise<Round> {
   const { command, args, env } = prepareProgram(
     'queues/bullmq-rate.cjs',
     `redis://127.0.0.1:${port}/1`,
@@ -45,12 +48,12 @@ async function runRound({ port, pids }: RespServer, duration: number): Promise<R
 }
 
 async function compareServers(
-  servers: ReadonlyMap<string, RespServer>,
+  servers: ReadonlyMap<string, Target>,
   { seconds, turns }: QueueOptions,
 ): Promise<void> {
   const sides = [...servers].map(([name, server]) => ({ name, server, rounds: [] as Round[] }));
   // The first round warms up the servers, and does not count.
-  for (const { server } of sides) await runRound(server, seconds);
+  for (const { server } of sides) await runRound(server, warmUpSeconds);
   for (let turn = 0; turn < turns; turn++)
     for (const { server, rounds } of sides) rounds.push(await runRound(server, seconds));
   const rates = sides.map(({ rounds }) => median(rounds.map((round) => round.jobsPerSecond)));
@@ -68,13 +71,20 @@ async function compareServers(
 export async function measureJobQueue(options: QueueOptions): Promise<void> {
   requirePrograms({ 'redis-server': 'redis-server', 'redis-cli': 'redis-tools' });
   const directory = mkdtempSync(join(tmpdir(), 'quorate-bench-'));
-  const servers = new Map<string, RespServer>();
+  const started: RespServer[] = [];
   try {
-    servers.set('Redis, appendfsync always', await startRedis(directory));
-    servers.set('Quorate, 3 nodes', await startQuorateRedis(directory, 1));
-    await compareServers(servers, options);
+    const redis = await startRedis(directory);
+    started.push(redis);
+    const quorate = await startQuorateRedis(directory, 1);
+    started.push(quorate);
+    const targets = new Map<string, Target>([
+      ['Redis, appendfsync always', redis],
+      ['Quorate, at the leader', quorate],
+      ['Quorate, at a follower', { port: quorate.followerPort ?? NaN, pids: quorate.pids }],
+    ]);
+    await compareServers(targets, options);
   } finally {
-    for (const server of servers.values()) await server.stop();
+    for (const server of started) await server.stop();
     rmSync(directory, { recursive: true, force: true });
   }
 }

@@ -17,6 +17,8 @@ export interface RespServer extends ComparedSystem {
   readonly port: number;
   /** The port for Redis Cluster clients, if the server has one. */
   readonly clusterPort?: number;
+  /** The plain port of a node that forwards to the leader, if the server is replicated. */
+  readonly followerPort?: number;
   /** The database that the clients select. */
   readonly database?: number;
   /**

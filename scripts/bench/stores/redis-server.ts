@@ -28,13 +28,13 @@ export async function startQuorateRedis(
     redis: true,
     ...(program !== undefined && { program }),
   });
-  const { redisAddress = '', redisPlainAddress = '' } = cluster.node(
-    (await cluster.leader(1)) ?? 1,
-  );
+  const leader = (await cluster.leader(1)) ?? 1;
+  const { redisAddress = '', redisPlainAddress = '' } = cluster.node(leader);
   return {
     ...system,
     port: parsePort(redisPlainAddress),
     clusterPort: parsePort(redisAddress),
+    followerPort: parsePort(cluster.node(leader === 1 ? 2 : 1).redisPlainAddress ?? ''),
     readCommandCount: (command) =>
       sumMetric(cluster, `quorate_redis_commands_total{command="${command}",error=""}`),
   };
