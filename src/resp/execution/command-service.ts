@@ -5,7 +5,7 @@
 import type { CommandRequest } from '../../../proto/command-messages.js';
 import { allPermissions, UserPermissions, type AccessControlOptions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { invalid } from '../../errors.js';
+import { invalid, KvError } from '../../errors.js';
 import { checkKey } from '../../router/convert.js';
 import type { Dispatch } from '../../router/dispatch.js';
 import type { CallContext, UnaryMethod } from '../../router/unary.js';
@@ -77,7 +77,7 @@ export function createCommandMethod({
           ? built
           : attachSession(built, ticket, slotJob.version);
       const [key] = jobRequest.job.keys;
-      if (key === undefined) throw invalid('the commands name no key: each must have one');
+      if (key === undefined) throw missingKeyError(slotJob.commands);
       for (const each of jobRequest.job.keys) checkKey(each, limits);
       const { mapVersion = 0 } = request.header ?? {};
       const destination = dispatch.findDestination(key);
@@ -97,6 +97,16 @@ export function createCommandMethod({
       done(toKvError(error), undefined);
     }
   };
+}
+
+/** A command such as KEYS needs a Redis connection, unless its job has a key or a numbered database. */
+function missingKeyError([argv]: readonly Argv[]): KvError {
+  const command = findCommand(argv?.[0]);
+  if (command?.kind !== 'node') return invalid('the commands name no key: each must have one');
+  return new KvError(`the command ${command.name} needs a connection to a Redis port`, {
+    code: 'KV_UNIMPLEMENTED',
+    outcome: 'notApplied',
+  });
 }
 
 /**

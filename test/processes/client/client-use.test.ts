@@ -117,7 +117,8 @@ describe('a client of a three-node cluster', function () {
       const before = await readField(plain, 'total_commands_processed:');
       await plain.askAll(['PING', 'GET a']);
       expect(await readField(plain, 'total_commands_processed:')).to.equal(before + 3);
-      expect(await readField(plain, 'total_connections_received:')).to.equal(1);
+      // The node has had one connection on each of its two Redis ports.
+      expect(await readField(plain, 'total_connections_received:')).to.equal(2);
       expect(await readField(plain, 'uptime_in_seconds:')).to.be.within(0, process.uptime());
       const [, , all] = await plain.askAll(['MULTI', 'INFO keyspace', 'EXEC']);
       expect(String(all)).to.match(/^# Keyspace\r\ndb0:keys=\d+,expires=0,avg_ttl=0\r\n$/);

@@ -118,20 +118,23 @@ describe('the client port of nodes without a temporary directory', function () {
         replying.clear();
         return cluster.waitFor('replies', 20_000, () => Promise.resolve(replying.size === 2));
       };
-      const confirmed = Promise.all([
-        incrementByPipeline(node, () => replying.add('grpc')),
-        incrementByRedis(node, () => replying.add('redis')),
-      ]);
+      const byGrpc = incrementByPipeline(node, () => replying.add('grpc'));
+      let isStopping = false;
+      const byEarlyRedis = incrementByRedis(node, () => isStopping || replying.add('redis'));
       await bothReply();
+      isStopping = true;
       const stopped = cluster.terminate(node.node);
       await cluster.waitFor('it is not ready', 20_000, async () => (await readiness()) === 503);
+      // The node closes the plain connections that it has (D115), but still serves new ones.
+      const byLateRedis = incrementByRedis(node, () => replying.add('redis'));
       await bothReply();
       await stopped;
 
       const applied = await Promise.all(
         ['grpc', 'redis'].map((key) => client.get({ key: bytes(key) })),
       );
-      expect(await confirmed).to.deep.equal(applied.map(({ kv }) => Number(text(kv?.value))));
+      const confirmed = [await byGrpc, (await byEarlyRedis) + (await byLateRedis)];
+      expect(confirmed).to.deep.equal(applied.map(({ kv }) => Number(text(kv?.value))));
       cluster.startNode(node.node);
       await cluster.waitUntilReady(30_000);
     });
