@@ -106,6 +106,16 @@ const createEvalRewriter =
     return script === undefined ? argv : [Buffer.from(name), script.source, ...argv.slice(2)];
   };
 
+/**
+ * Caches the script of an EVAL that this node forwards. The client may use its hash for as long as
+ * the connection lasts, although the leader can change meanwhile.
+ */
+function cacheForwardedScript(argv: readonly Buffer[]): readonly Buffer[] {
+  // If the script does not compile, the leader reports that to the client.
+  compileAndCache(argv[1]).catch(() => undefined);
+  return argv;
+}
+
 function splitKeysAndArgs([countArg, ...rest]: readonly Buffer[]): Pick<
   ScriptExecution,
   'keys' | 'args'
@@ -198,9 +208,10 @@ export function createScriptingCommands(
     loadsKeys: true,
     forbiddenInScripts: true,
   };
+  const evalOptions = { ...options, rewriteForLeader: cacheForwardedScript };
   return [
-    define.write('eval', -3, createEvalHandler(compileAndCache, false), options),
-    define.read('eval_ro', -3, createEvalHandler(compileAndCache, true), options),
+    define.write('eval', -3, createEvalHandler(compileAndCache, false), evalOptions),
+    define.read('eval_ro', -3, createEvalHandler(compileAndCache, true), evalOptions),
     define.write('evalsha', -3, createEvalHandler(getCachedScript, false), {
       ...options,
       rewriteForLeader: createEvalRewriter('eval'),

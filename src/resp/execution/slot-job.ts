@@ -145,11 +145,6 @@ export function buildJobRequest(
   origin?: JobOrigin,
 ): RedisJobRequest {
   const steps = slotJob.commands.map(resolveCommand);
-  const resolved = new Set<string>();
-  const commands = steps.map(
-    ({ command, argv }) =>
-      (command.kind === 'slot' ? command.rewriteForLeader?.(argv, resolved) : undefined) ?? argv,
-  );
   const { database = 0 } = slotJob;
   const loadsKeys = steps.some(({ command }) =>
     command.kind === 'slot' ? command.loadsKeys : !command.publishes,
@@ -204,8 +199,20 @@ export function buildJobRequest(
       blocking === undefined && steps.every(({ command }) => command.flags.includes('readonly')),
     growsData: steps.some(({ command }) => command.kind === 'slot' && command.needsDiskSpace),
     buildForwarded: (terms) =>
-      buildForwardedRequest({ ...slotJob, commands }, permissions?.grant, terms),
+      buildForwardedRequest(
+        { ...slotJob, commands: rewriteForLeader(steps) },
+        permissions?.grant,
+        terms,
+      ),
   };
+}
+
+function rewriteForLeader(steps: readonly JobCommand[]): readonly Argv[] {
+  const resolved = new Set<string>();
+  return steps.map(
+    ({ command, argv }) =>
+      (command.kind === 'slot' ? command.rewriteForLeader?.(argv, resolved) : undefined) ?? argv,
+  );
 }
 
 /**

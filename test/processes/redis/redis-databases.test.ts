@@ -1,3 +1,4 @@
+import { createHash } from 'node:crypto';
 import { expect } from 'chai';
 import { Redis } from 'ioredis';
 import { getDatabaseSlot } from '../../../src/slots/databases.js';
@@ -56,6 +57,16 @@ describe('numbered Redis databases on three nodes', function () {
     await zero.set('a', '0');
     await two.flushdb();
     expect(await readKeyspace(one)).to.deep.equal(['db0:keys=1']);
+  });
+
+  it('keep the script of an EVAL on the node that forwards it, for use with the next leader', async () => {
+    for (const { node, redisPlainAddress = '' } of fixture.cluster.nodes) {
+      const redis = connect(1, parsePort(redisPlainAddress));
+      const script = `return redis.call('incr', KEYS[1]) -- through node ${node}`;
+      await redis.eval(script, 1, 'count');
+      const hash = createHash('sha1').update(script).digest('hex');
+      expect(await redis.script('EXISTS', hash), `node ${node}`).to.deep.equal([1]);
+    }
   });
 
   it('cannot be selected on the cluster port', async () => {
