@@ -192,6 +192,8 @@ describe("the dashboard's pages", function () {
       await tab.row('Nodes', 'Node 2').waitFor();
       await tab.visit('migrations');
       await tab.see('This page could not be loaded');
+      // A node answers 503 while it recovers its Raft log.
+      tab.allow(/status of 503/);
       cluster.startNode(1);
       await tab.page.getByText('Not connected').waitFor({ state: 'detached' });
     }));

@@ -23,8 +23,12 @@ export class RealRedis extends RawConnection {
   static async start(flags: readonly string[] = []): Promise<RealRedis> {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-real-redis-'));
     const path = join(directory, 'socket');
-    const options = ['--port', '0', '--unixsocket', path, '--save', '', '--dir', directory];
-    const server = spawn('redis-server', [...options, ...flags], { stdio: 'ignore' });
+    // The server gets a relative path, because CLIENT LIST cannot show a path that has a space.
+    const options = ['--port', '0', '--unixsocket', 'socket', '--save', '', '--dir', directory];
+    const server = spawn('redis-server', [...options, ...flags], {
+      stdio: 'ignore',
+      cwd: directory,
+    });
     for (let tries = 0; tries < 200; tries++) {
       const socket = connect(path);
       const isConnected = await new Promise<boolean>((resolve) => {
