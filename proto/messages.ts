@@ -72,6 +72,11 @@ export interface GetReply {
   kv?: Optional<KeyValueMessage>;
 }
 
+export interface LeaseId {
+  key: Uint8Array;
+  revision: number;
+}
+
 export interface PutRequest {
   header?: Optional<RequestHeader>;
   session?: Optional<SessionMessage>;
@@ -81,6 +86,7 @@ export interface PutRequest {
   ifAbsent?: boolean;
   ifRevision?: Optional<number>;
   returnPrevious?: boolean;
+  lease?: Optional<LeaseId>;
 }
 
 export interface PutReply {

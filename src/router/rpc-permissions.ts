@@ -28,6 +28,11 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     Scan: 'keys',
     ScanPage: 'keys',
     Command: 'keys',
+    Range: 'keys',
+    Watch: 'keys',
+    Grant: 'keys',
+    Renew: 'keys',
+    Revoke: 'keys',
   },
   Topology: { Watch: 'user' },
   Admin: {

@@ -5,6 +5,7 @@
 import { lookupRpcMethod } from '../../proto/definitions.js';
 import type * as backup from '../../proto/backup-messages.js';
 import type * as command from '../../proto/command-messages.js';
+import type * as coordination from '../../proto/coordination-messages.js';
 import type * as dashboard from '../../proto/dashboard-messages.js';
 import type * as discovery from '../../proto/discover-messages.js';
 import type * as message from '../../proto/messages.js';
@@ -20,6 +21,12 @@ export const rpc = {
   pipeline: lookupRpcMethod<message.BatchRequest, message.BatchReply>('KV/Pipeline'),
   command: lookupRpcMethod<command.CommandRequest, command.CommandReply>('KV/Command'),
   scanPage: lookupRpcMethod<message.ScanRequest, message.ScanReply>('KV/ScanPage'),
+
+  range: lookupRpcMethod<coordination.RangeRequest, coordination.RangeReply>('KV/Range'),
+  watch: lookupRpcMethod<coordination.KeyWatchRequest, coordination.KeyWatchReply>('KV/Watch'),
+  grant: lookupRpcMethod<coordination.GrantRequest, coordination.GrantReply>('KV/Grant'),
+  renew: lookupRpcMethod<coordination.RenewRequest, coordination.RenewReply>('KV/Renew'),
+  revoke: lookupRpcMethod<coordination.RevokeRequest, coordination.RevokeReply>('KV/Revoke'),
 
   status: lookupRpcMethod<message.StatusRequest, message.StatusReply>('Admin/Status'),
   discover: lookupRpcMethod<discovery.DiscoverRequest, discovery.DiscoverReply>('Admin/Discover'),

@@ -12,6 +12,7 @@ const source = [
   'dashboard-messages.ts',
   'backup-messages.ts',
   'command-messages.ts',
+  'coordination-messages.ts',
   'discover-messages.ts',
   'replication-messages.ts',
 ]
