@@ -10,8 +10,8 @@
 export type Outcome = 'notApplied' | 'unknown';
 
 /**
- * Stable error codes. Clients should compare these and never messages. `docs/guarantees.md` lists
- * the remedies, and `src/wire/status.ts` maps the codes to gRPC statuses.
+ * Stable error codes. Clients should compare these and never messages. `docs/reference/errors.md`
+ * lists the remedies, and `src/wire/status.ts` maps the codes to gRPC statuses.
  */
 export type ErrorCode =
   | 'KV_INVALID' // The request is malformed; the message names the field.
@@ -31,6 +31,8 @@ export type ErrorCode =
   | 'KV_SESSION_FORGOTTEN'
   | 'KV_SESSION_MISMATCH'
   | 'KV_TOKEN_MISMATCH' // The session token does not match the cluster's state.
+  | 'KV_COMPACTED' // A strict watch has lost events.
+  | 'KV_LEASE_GONE' // The lease has expired or was revoked.
   | 'KV_WRONG_CLUSTER' // The node belongs to a different cluster than the caller.
   | 'KV_UNAUTHENTICATED' // The caller sent no valid token or certificate.
   | 'KV_FORBIDDEN' // The user lacks a permission, which the message names.

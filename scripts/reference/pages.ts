@@ -1,6 +1,7 @@
 /** The generated reference pages. `npm run docs` writes them, and a test fails when one is stale. */
 import { renderCliPage } from './cli-page.js';
 import { renderClusterSettingsPage } from './cluster-settings-page.js';
+import { renderErrorsPage } from './errors-page.js';
 import { renderMetricsPage } from './metrics-page.js';
 import { renderRedisCommandsPage } from './redis-commands-page.js';
 import { renderServerOptionsPage } from './server-options-page.js';
@@ -12,6 +13,7 @@ export const referencePages: ReadonlyMap<string, RenderPage> = new Map<string, R
   ['docs/reference/cli.md', renderCliPage],
   ['docs/reference/server-options.md', renderServerOptionsPage],
   ['docs/reference/cluster-settings.md', renderClusterSettingsPage],
+  ['docs/reference/errors.md', renderErrorsPage],
   ['docs/reference/metrics.md', renderMetricsPage],
   ['docs/reference/redis-commands.md', renderRedisCommandsPage],
 ]);

@@ -28,7 +28,7 @@ export const GrpcStatus = {
   UNAUTHENTICATED: 16,
 } as const;
 
-const grpcStatusByCode: Readonly<Record<ErrorCode, number>> = {
+export const grpcStatusByCode: Readonly<Record<ErrorCode, number>> = {
   KV_INVALID: GrpcStatus.INVALID_ARGUMENT,
   KV_TOO_LARGE: GrpcStatus.INVALID_ARGUMENT,
   KV_NOT_LEADER: GrpcStatus.UNAVAILABLE,
@@ -48,6 +48,8 @@ const grpcStatusByCode: Readonly<Record<ErrorCode, number>> = {
   KV_SESSION_FORGOTTEN: GrpcStatus.FAILED_PRECONDITION,
   KV_SESSION_MISMATCH: GrpcStatus.FAILED_PRECONDITION,
   KV_TOKEN_MISMATCH: GrpcStatus.FAILED_PRECONDITION,
+  KV_COMPACTED: GrpcStatus.OUT_OF_RANGE,
+  KV_LEASE_GONE: GrpcStatus.NOT_FOUND,
   KV_WRONG_CLUSTER: GrpcStatus.FAILED_PRECONDITION,
   KV_UNAUTHENTICATED: GrpcStatus.UNAUTHENTICATED,
   KV_FORBIDDEN: GrpcStatus.PERMISSION_DENIED,

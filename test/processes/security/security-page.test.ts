@@ -30,18 +30,21 @@ describe('the steps of docs/security.md', function () {
   before('run the page, with every client that is installed', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-secure-'));
     const prefix = await freePortPrefix();
-    const page = readFileSync(join(projectRoot, 'docs/security.md'), 'utf8')
-      .replaceAll('7389', String(Number(`${prefix}10`) - 21))
-      .replaceAll('127.0.0.1:74', `127.0.0.1:${prefix}`)
-      // A shorter scrape interval and fewer nodes make the test faster.
-      .replace('scrape_interval: 15s', 'scrape_interval: 1s')
-      .replace('nodes="1 2 3 4 5"', 'nodes="1 2 3"')
-      .replace('quorate=node_modules/.bin/quorate', 'quorate="node quorate.js"')
-      .replace('node_modules/quorate/proto', protoDirectory);
+    const readAdapted = (path: string): string =>
+      readFileSync(join(projectRoot, 'docs', path), 'utf8')
+        .replaceAll('7389', String(Number(`${prefix}10`) - 21))
+        .replaceAll('127.0.0.1:74', `127.0.0.1:${prefix}`)
+        // A shorter scrape interval and fewer nodes make the test faster.
+        .replace('scrape_interval: 15s', 'scrape_interval: 1s')
+        .replace('nodes="1 2 3 4 5"', 'nodes="1 2 3"')
+        .replace('quorate=node_modules/.bin/quorate', 'quorate="node quorate.js"')
+        .replace('node_modules/quorate/proto', protoDirectory);
+    for (const name of ['get.mjs', 'get.py', 'get.go'])
+      writeFileSync(join(directory, name), readAdapted(`examples/tls/${name}`));
     symlinkSync(quorate, join(directory, 'quorate.js'));
-    const blocks = [...page.matchAll(/^```(sh|js|python|go|yaml)\n(.*?)^```/gms)];
+    const blocks = [...readAdapted('security.md').matchAll(/^```(sh|yaml)\n(.*?)^```/gms)];
     for (const [, , text = ''] of blocks) {
-      const [, name] = /^(?:\/\/|#) ([a-z]+\.\w+)\n/.exec(text) ?? [];
+      const [, name] = /^# ([a-z]+\.\w+)\n/.exec(text) ?? [];
       if (name !== undefined) writeFileSync(join(directory, name), text);
     }
     symlinkSync(join(projectRoot, 'node_modules'), join(directory, 'node_modules'));

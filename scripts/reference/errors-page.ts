@@ -1,0 +1,83 @@
+/** Generates docs/reference/errors.md. The compiler requires a description of every error code. */
+import type { ErrorCode, Outcome } from '../../src/errors.js';
+import { GrpcStatus, grpcStatusByCode } from '../../src/wire/status.js';
+import { formatCode, renderPage, renderTable } from './markdown.js';
+
+const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', string]>> = {
+  KV_INVALID: [
+    'notApplied',
+    'Malformed request. With `limit` and `size`: `not_after_ms` is `size` ms ahead of log time',
+  ],
+  KV_TOO_LARGE: ['notApplied', 'See `limit` and `size`'],
+  KV_NOT_LEADER: ['notApplied', 'The request asked for redirects: use `leader_address`'],
+  KV_WRONG_SHARD: [
+    'notApplied',
+    '`shard_id` has owned the slot (or `pin_slot`) since `slot_epoch`. The hint with the higher epoch wins',
+  ],
+  KV_MOVING: [
+    'notApplied',
+    'The slot is being handed over. Nodes and the client library retry automatically',
+  ],
+  KV_UNAVAILABLE: [
+    'notApplied',
+    'The shard or replica cannot answer: retry after `retry_after_ms`',
+  ],
+  KV_OVERLOADED: ['notApplied', 'A queue is full: retry after `retry_after_ms`'],
+  KV_DISK_FULL: [
+    'notApplied',
+    'Most replicas have nearly full disks. Reads and deletes still work',
+  ],
+  KV_DEADLINE: ['either', 'The deadline passed, before or after the write was proposed'],
+  KV_UNKNOWN_OUTCOME: ['unknown', 'Leadership or a connection was lost during the write'],
+  KV_NOT_INTEGER: ['notApplied', 'The value to increment is not a decimal integer'],
+  KV_WRONG_TYPE: ['notApplied', 'The key holds a Redis collection'],
+  KV_OUT_OF_RANGE: ['notApplied', 'The sum would exceed ±(2^53 - 1)'],
+  KV_SESSION_EXPIRED: ['unknown', 'The write arrived after its `not_after_ms`: read to find out'],
+  KV_SESSION_FORGOTTEN: [
+    'either',
+    'The client already reported this write as finished: read to find out. With `succeeded`: the result was [too large to store](../guarantees.md#sessions-in-other-clients)',
+  ],
+  KV_SESSION_MISMATCH: ['notApplied', 'Client bug: the sequence number belongs to another write'],
+  KV_TOKEN_MISMATCH: [
+    'notApplied',
+    'The session token or resume token is from another cluster or a lost state: start a new one',
+  ],
+  KV_COMPACTED: ['notApplied', 'A strict watch has lost events: start it again with `current`'],
+  KV_LEASE_GONE: ['notApplied', 'The lease has expired or was revoked: grant a new one'],
+  KV_WRONG_CLUSTER: [
+    'notApplied',
+    'The node belongs to another cluster: correct the endpoints, or create a new client',
+  ],
+  KV_UNAUTHENTICATED: ['notApplied', 'Send a valid auth token or user certificate'],
+  KV_FORBIDDEN: [
+    'notApplied',
+    'The message names the missing permission, and reveals nothing about the key',
+  ],
+  KV_SLOW_CLIENT: [
+    'unknown',
+    'The client did not read a Pipeline for 30 to 60 s, or a scan for 5 to 10 minutes. Resume a scan at its last `cursor`',
+  ],
+  KV_CANCELLED: ['either', 'The client cancelled the request, or was closed'],
+  KV_UNIMPLEMENTED: [
+    'notApplied',
+    'The server version or the [cluster level](../upgrade.md) is too low',
+  ],
+  KV_INTERNAL: ['unknown', "A bug in Quorate: please report it with the node's log"],
+};
+
+export function renderErrorsPage(): string {
+  const statusNames = new Map<number, string>(
+    Object.entries(GrpcStatus).map(([name, status]) => [status, name]),
+  );
+  const rows = Object.entries(descriptions).map(([code, [outcome, meaning]]) => [
+    formatCode(code),
+    statusNames.get(grpcStatusByCode[code as ErrorCode]) ?? '',
+    outcome,
+    meaning,
+  ]);
+  return renderPage('Errors', [
+    'In gRPC, the code and the [outcome](../guarantees.md#writes) are in `quorate.v1.ErrorDetail`, the first detail of the\n' +
+      '`google.rpc.Status` in the trailer `grpc-status-details-bin`.',
+    renderTable(['code', 'gRPC status', 'outcome', 'meaning and remedy'], rows),
+  ]);
+}
