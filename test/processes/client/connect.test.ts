@@ -435,7 +435,8 @@ function testExamples(): void {
     'low-level.mjs': 'owner: ann\nowner: ann\nKV_NOT_INTEGER notApplied\n',
     'transfer.mjs': 'ann: 40, bob: 60\n',
   };
-  for (const name of new Set([...Object.keys(outputs), ...readdirSync(directory)]))
+  const programs = readdirSync(directory).filter((name) => name.endsWith('.mjs'));
+  for (const name of new Set([...Object.keys(outputs), ...programs]))
     it(`runs ${name}`, async () => {
       const printed = await promisify(execFile)(process.execPath, [join(directory, name)], {
         env: { QUORATE_ENDPOINTS: cluster.endpoints.join(',') },
