@@ -16,10 +16,15 @@ export interface AuthOptions extends ClientTlsOptions {
   readonly token?: string;
 }
 
+/** A node accepts 1,024 concurrent calls on one connection. */
+const streamsPerConnectionMax = 1000;
+
 export class Connections {
   /** Opens a socket to a node, with TLS if it is configured. */
   readonly dial: Dial;
   private readonly connections: NodeConnections;
+  /** Server streams have their own connections, so that any number of them leaves room for other calls. */
+  private readonly streamPools: NodeConnections[] = [];
   private readonly closeController = new AbortController();
   private readonly getClusterIdentity: () => string;
   private readonly authHeaders: Readonly<Record<string, string>>;
@@ -37,12 +42,7 @@ export class Connections {
       checkAuthToken(access, [`${address.host}:${address.port}`]);
       return dial(address);
     };
-    this.connections = new NodeConnections((ms, fire) => {
-      const timer = setTimeout(fire, ms);
-      return () => {
-        clearTimeout(timer);
-      };
-    }, this.dial);
+    this.connections = new NodeConnections(startTimer, this.dial);
     this.getClusterIdentity = getClusterIdentity;
     this.authHeaders = token === undefined ? {} : { authorization: `Bearer ${token}` };
   }
@@ -69,9 +69,22 @@ export class Connections {
    * from a node.
    */
   getConnection(endpoint: string): NodeConnection {
+    return this.getPooledConnection(this.connections, endpoint);
+  }
+
+  /** Works like `getConnection`, but returns a connection that has room for another server stream. */
+  getStreamConnection(endpoint: string): NodeConnection {
+    for (let index = 0; ; index++) {
+      const pool = (this.streamPools[index] ??= new NodeConnections(startTimer, this.dial));
+      const connection = this.getPooledConnection(pool, endpoint);
+      if (connection.callCount < streamsPerConnectionMax) return connection;
+    }
+  }
+
+  private getPooledConnection(pool: NodeConnections, endpoint: string): NodeConnection {
     if (this.closed.aborted) throw closedError('notApplied');
     try {
-      return this.connections.getConnection(endpoint);
+      return pool.getConnection(endpoint);
     } catch (cause) {
       const reason = messageOf(cause);
       throw new KvError(`cannot connect to '${endpoint}': ${reason}`, {
@@ -87,8 +100,15 @@ export class Connections {
     // Abort first, so that RPCs in flight fail with KV_CANCELLED and not with a less specific
     // connection error.
     this.closeController.abort();
-    this.connections.close();
+    for (const pool of [this.connections, ...this.streamPools]) pool.close();
   }
+}
+
+function startTimer(ms: number, fire: () => void): () => void {
+  const timer = setTimeout(fire, ms);
+  return () => {
+    clearTimeout(timer);
+  };
 }
 
 /**

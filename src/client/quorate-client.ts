@@ -4,50 +4,28 @@
  * whether a write may have been applied, and what each endpoint answered.
  */
 import type {
-  ChangeClusterReply,
   DeleteReply,
   DeleteRequest,
   GetReply,
   GetRequest,
   IncrementReply,
   IncrementRequest,
-  InitClusterRequest,
-  PlanRebalanceReply,
-  PlanRebalanceRequest,
   OperationMessage,
   OperationResultMessage,
   PutReply,
   PutRequest,
-  ReplicaHashReply,
-  ReplicaHashRequest,
   ReplyHeader,
   ScanReply,
   ScanRequest,
   SessionMessage,
-  StatusReply,
-  StepMigrationReply,
-  StepMigrationRequest,
-  ShardFiguresReply,
-  ShardFiguresRequest,
-  TakeHashReply,
-  TakeHashRequest,
-  TopologyReply,
-  TransferLeaderReply,
-  TransferLeaderRequest,
   TxnReply,
   TxnRequest,
 } from '../../proto/messages.js';
-import type { Permissions } from '../auth/permissions.js';
-import { KvError } from '../errors.js';
-import {
-  completeEndpoints,
-  timeoutMsMax,
-  type ClientOptions,
-  type CommandOptions,
-  type OperationOptions,
-} from './client-options.js';
+import type { KvError } from '../errors.js';
+import { AdminClient } from './admin-client.js';
+import type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
 import { Batcher } from './batching/batcher.js';
-import { checkAuthToken, closedError, Connections } from './connections.js';
+import { closedError } from './connections.js';
 import { LogTimeFetcher, type RequestContext } from './log-time.js';
 import { Operation } from './batching/operation.js';
 import {
@@ -56,7 +34,6 @@ import {
   checkCommands,
   checkDeadline,
   checkOperationFields,
-  checkOperationOptions,
   checkRequest,
   checkTxn,
   isForAnyReplica,
@@ -65,13 +42,11 @@ import {
   withSession,
   withToken,
 } from './requests.js';
-import { RetryingRpcCaller } from './retried-calls.js';
-import { Routes } from './routing/routes.js';
 import { scanPages } from './scan.js';
 import { PipelineSender, UnarySender } from './batching/senders.js';
 import { SessionTracker } from './session-tracker.js';
 import { TopologyCache } from './routing/topology-cache.js';
-import { asKvError, callUnary, cancelledError } from './unary-call.js';
+import { asKvError, cancelledError } from './unary-call.js';
 import type { WriteKind, RequestOf, ReplyOf } from '../wire/operations.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import { withFields } from '../wire/own-fields.js';
@@ -96,38 +71,19 @@ const rpcMethodsByWriteKind: { readonly [K in WriteKind]: RpcMethod<RequestOf<K>
  * The low-level client; `connect()` offers a simpler API on top. Methods reject with KvError.
  * Writes carry a session, so a retry is never applied twice.
  */
-export class QuorateClient {
-  private readonly timeoutMs: number;
+export class QuorateClient extends AdminClient {
   private readonly batching: boolean;
-  private readonly connections: Connections;
   private readonly sessions = new SessionTracker();
-  private readonly routes: Routes;
-  private readonly calls: RetryingRpcCaller;
   private readonly batcher: Batcher;
   private readonly logTimeFetcher: LogTimeFetcher;
   private readonly topologyCache: TopologyCache;
-  /** The topology version that resulted from this client's most recent cluster change. */
-  private lastChangedTopologyVersion = 0;
 
   constructor(options: ClientOptions) {
-    const {
-      endpoints: given,
-      timeoutMs = 10_000,
-      batching = true,
-      authToken,
-      ...rest
-    } = { ...options };
-    const access = authToken === undefined ? rest : { ...rest, token: authToken };
-    const endpoints = completeEndpoints(given);
-    checkAuthToken(access, endpoints);
-    this.timeoutMs = Math.min(timeoutMs, timeoutMsMax);
+    super(options);
+    const { routes, connections } = this;
+    const { batching = true } = options;
     this.batching = batching;
-    const routes = new Routes(endpoints);
-    this.routes = routes;
-    const connections = new Connections(() => routes.clusterIdentity, access);
-    this.connections = connections;
     this.topologyCache = new TopologyCache(routes, connections);
-    this.calls = new RetryingRpcCaller(connections, routes);
     const alone = new UnarySender(connections);
     const together = batching ? new PipelineSender(connections) : alone;
     const onReply = ({ header }: ReplyWithHeader): void => {
@@ -251,123 +207,6 @@ export class QuorateClient {
     return this.fetchLogTime(key, this.createContext(options));
   }
 
-  /** Returns the status of the node at `endpoint`. The request is not retried. */
-  status(endpoint: string, options: OperationOptions = {}): Promise<StatusReply> {
-    return this.at(endpoint, rpc.status, {}, options);
-  }
-
-  /**
-   * Bootstraps a cluster from its initial nodes, which `endpoints` must list. The call is
-   * idempotent.
-   */
-  async initCluster(
-    request: InitClusterRequest,
-    options: OperationOptions = {},
-  ): Promise<TopologyReply> {
-    return this.calls.call(rpc.initCluster, request, this.createContext(options));
-  }
-
-  /**
-   * Submits a command such as { kind: 'drain', node: 3 } to the metadata group, and rejects with
-   * KV_INVALID if the group rejects it. With `ifVersion`, the command applies only if the topology
-   * still has that version.
-   */
-  async changeCluster(
-    command: object,
-    { ifVersion = 0, ...options }: OperationOptions & { readonly ifVersion?: number } = {},
-  ): Promise<ChangeClusterReply> {
-    const request = { command: JSON.stringify(command), ifVersion };
-    // Repeating these two commands would create more shards. All other commands are idempotent.
-    const once =
-      'kind' in command && (command.kind === 'createShard' || command.kind === 'splitShard');
-    const reply = await this.calls.call(rpc.changeCluster, request, {
-      ...this.createContext(options),
-      atMostOnce: once,
-    });
-    this.lastChangedTopologyVersion = Math.max(this.lastChangedTopologyVersion, reply.version);
-    return reply;
-  }
-
-  /**
-   * Returns the roles, users and tokens that the answering node knows. Requires the permission to
-   * change the cluster.
-   */
-  async rights(options: OperationOptions = {}): Promise<Permissions> {
-    const context = { ...this.createContext(options), isRead: true };
-    const { document } = await this.calls.call(rpc.getRights, {}, context);
-    return JSON.parse(document) as Permissions;
-  }
-
-  /**
-   * Returns the answering node's topology, which is guaranteed to include all changes made through
-   * this client.
-   */
-  async topology(options: OperationOptions = {}): Promise<TopologyReply> {
-    const wanted = this.lastChangedTopologyVersion;
-    return this.calls.call(
-      rpc.getTopology,
-      {},
-      {
-        ...this.createContext(options),
-        isRead: true,
-        validateReply: ({ version }, endpoint) =>
-          version < wanted ? staleTopologyError(endpoint, { version, wanted }) : undefined,
-      },
-    );
-  }
-
-  /** Computes which slots must move to give every shard its share, without moving them. */
-  async planRebalance(
-    request: PlanRebalanceRequest,
-    options: OperationOptions = {},
-  ): Promise<PlanRebalanceReply> {
-    return this.calls.call(rpc.planRebalance, request, {
-      ...this.createContext(options),
-      isRead: true,
-    });
-  }
-
-  /** Transfers the leadership of a group, and resolves once another replica leads it. */
-  async transferLeader(
-    request: TransferLeaderRequest,
-    options: OperationOptions = {},
-  ): Promise<TransferLeaderReply> {
-    return this.calls.call(rpc.transferLeader, request, this.createContext(options));
-  }
-
-  /**
-   * Makes every replica of a group hash its state at the same log index, and returns that index for
-   * `replicaHash`.
-   */
-  async takeHash(request: TakeHashRequest, options: OperationOptions = {}): Promise<TakeHashReply> {
-    return this.calls.call(rpc.takeHash, request, this.createContext(options));
-  }
-
-  /** Returns a shard leader's statistics about its slots and its outgoing migrations. */
-  async shardFigures(
-    request: ShardFiguresRequest,
-    options: OperationOptions = {},
-  ): Promise<ShardFiguresReply> {
-    return this.calls.call(rpc.shardFigures, request, this.createContext(options));
-  }
-
-  /** Executes migration steps at the target shard. Restoring a backup uses this to import slots. */
-  async stepMigration(
-    request: StepMigrationRequest,
-    options: OperationOptions = {},
-  ): Promise<StepMigrationReply> {
-    return this.calls.call(rpc.stepMigration, request, this.createContext(options));
-  }
-
-  /** Returns the state hash of the replica on the node at `endpoint`. */
-  replicaHash(
-    endpoint: string,
-    request: ReplicaHashRequest,
-    options: OperationOptions = {},
-  ): Promise<ReplicaHashReply> {
-    return this.at(endpoint, rpc.replicaHash, request, options);
-  }
-
   /**
    * Closes the client. Operations in flight and all later ones reject with KV_CANCELLED, and the
    * client no longer keeps the process alive.
@@ -376,19 +215,6 @@ export class QuorateClient {
     this.topologyCache.close();
     this.batcher.close();
     this.connections.close();
-  }
-
-  /** Sends one RPC to one specific node, without routing or retries. */
-  async at<Q extends object, R extends object>(
-    endpoint: string,
-    method: RpcMethod<Q, R>,
-    request: Q,
-    options: OperationOptions,
-  ): Promise<R> {
-    return callUnary(this.connections, method, request, {
-      ...this.createContext(options),
-      endpoint,
-    });
   }
 
   private async read(request: GetRequest, options: OperationOptions): Promise<GetReply> {
@@ -548,12 +374,6 @@ export class QuorateClient {
   private recordLogTime(header: ReplyHeader | null | undefined): void {
     this.sessions.recordLogTime(header?.logTimeMs);
   }
-
-  private createContext(options: OperationOptions): RequestContext {
-    checkOperationOptions(options);
-    const { timeoutMs = this.timeoutMs, signal, sessionToken: token = options.token } = options;
-    return { deadline: Date.now() + Math.min(timeoutMs, timeoutMsMax), signal, token };
-  }
 }
 
 /**
@@ -567,14 +387,4 @@ function isWriteDeadlineTooFarAhead({ code, outcome, fields }: KvError): boolean
 function requireReply<R>(reply: R | null | undefined): R {
   if (reply !== null && reply !== undefined) return reply;
   throw asKvError(new Error('the reply answers another kind of operation'));
-}
-
-function staleTopologyError(
-  endpoint: string,
-  { version, wanted }: { readonly version: number; readonly wanted: number },
-): KvError {
-  return new KvError(
-    `the node at ${endpoint} knows version ${version} of the topology, but this client has changed it to version ${wanted}`,
-    { code: 'KV_UNAVAILABLE', outcome: 'notApplied' },
-  );
 }

@@ -110,7 +110,7 @@ function findPinSlotInError({ fields: { pinSlot, shardId = 0 } }: KvError): Slot
 }
 
 /** Sleeps for `ms` milliseconds, or until one of the signals is aborted. */
-function sleepUnlessAborted(
+export function sleepUnlessAborted(
   ms: number,
   signals: readonly (AbortSignal | undefined)[],
 ): Promise<void> {

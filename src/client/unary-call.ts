@@ -65,7 +65,7 @@ export function asKvError(error: unknown): KvError {
   return new KvError(text, { code: 'KV_INTERNAL', outcome: 'unknown', cause: error });
 }
 
-function undecodableReplyError(endpoint: string, cause: unknown): KvError {
+export function undecodableReplyError(endpoint: string, cause: unknown): KvError {
   const reason = messageOf(cause);
   return new KvError(`${endpoint}: the reply cannot be read: ${reason}`, {
     code: 'KV_INTERNAL',

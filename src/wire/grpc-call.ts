@@ -48,6 +48,7 @@ export interface CallEvents {
 }
 
 export class GrpcCall {
+  receivedBytes = 0;
   private readonly connection: NodeConnection;
   private readonly stream: ClientHttp2Stream;
   private readonly events: CallEvents;
@@ -125,10 +126,21 @@ export class GrpcCall {
     this.write(undefined);
   }
 
+  /** Stops reading, so that HTTP/2 flow control holds the node back. Messages of the current chunk still arrive. */
+  pause(): void {
+    this.stream.pause();
+  }
+
+  resume(): void {
+    this.stream.resume();
+  }
+
   /** Cancels the call. No further events are delivered. */
   cancel(): void {
     this.ended = true;
     this.stream.close(constants.NGHTTP2_CANCEL);
+    // A paused stream closes only after its buffered data has been read.
+    this.stream.resume();
   }
 
   private write(bytes: Uint8Array | undefined): void {
@@ -175,6 +187,7 @@ export class GrpcCall {
 
   private onData(chunk: Buffer): void {
     this.connection.progress += chunk.length;
+    this.receivedBytes += chunk.length;
     this.chunks.push(chunk);
     this.bufferedBytes += chunk.length;
     while (!this.ended && this.bufferedBytes >= this.neededBytes) {

@@ -74,6 +74,10 @@ export class NodeConnection {
     return this.connected;
   }
 
+  get callCount(): number {
+    return this.callsInFlight;
+  }
+
   get acceptsCalls(): boolean {
     return !this.session.destroyed && !this.session.closed;
   }

@@ -1,0 +1,201 @@
+/** The base class of `QuorateClient`: its connections and routes, and the calls that administer a cluster. */
+import type {
+  ChangeClusterReply,
+  InitClusterRequest,
+  PlanRebalanceReply,
+  PlanRebalanceRequest,
+  ReplicaHashReply,
+  ReplicaHashRequest,
+  ShardFiguresReply,
+  ShardFiguresRequest,
+  StatusReply,
+  StepMigrationReply,
+  StepMigrationRequest,
+  TakeHashReply,
+  TakeHashRequest,
+  TopologyReply,
+  TransferLeaderReply,
+  TransferLeaderRequest,
+} from '../../proto/messages.js';
+import type { RpcMethod } from '../../proto/rpc-method.js';
+import type { Permissions } from '../auth/permissions.js';
+import { KvError } from '../errors.js';
+import { rpc } from '../wire/rpc.js';
+import {
+  completeEndpoints,
+  timeoutMsMax,
+  type ClientOptions,
+  type OperationOptions,
+} from './client-options.js';
+import { checkAuthToken, Connections } from './connections.js';
+import type { RequestContext } from './log-time.js';
+import { checkOperationOptions } from './requests.js';
+import { RetryingRpcCaller } from './retried-calls.js';
+import { Routes } from './routing/routes.js';
+import { callUnary } from './unary-call.js';
+
+export abstract class AdminClient {
+  protected readonly connections: Connections;
+  protected readonly routes: Routes;
+  protected readonly calls: RetryingRpcCaller;
+  private readonly timeoutMs: number;
+  /** The topology version that resulted from this client's most recent cluster change. */
+  private lastChangedTopologyVersion = 0;
+
+  constructor(options: ClientOptions) {
+    const { endpoints: given, timeoutMs = 10_000, authToken, ...rest } = { ...options };
+    const access = authToken === undefined ? rest : { ...rest, token: authToken };
+    const endpoints = completeEndpoints(given);
+    checkAuthToken(access, endpoints);
+    this.timeoutMs = Math.min(timeoutMs, timeoutMsMax);
+    this.routes = new Routes(endpoints);
+    this.connections = new Connections(() => this.routes.clusterIdentity, access);
+    this.calls = new RetryingRpcCaller(this.connections, this.routes);
+  }
+
+  /** Returns the status of the node at `endpoint`. The request is not retried. */
+  status(endpoint: string, options: OperationOptions = {}): Promise<StatusReply> {
+    return this.at(endpoint, rpc.status, {}, options);
+  }
+
+  /**
+   * Bootstraps a cluster from its initial nodes, which `endpoints` must list. The call is
+   * idempotent.
+   */
+  async initCluster(
+    request: InitClusterRequest,
+    options: OperationOptions = {},
+  ): Promise<TopologyReply> {
+    return this.calls.call(rpc.initCluster, request, this.createContext(options));
+  }
+
+  /**
+   * Submits a command such as { kind: 'drain', node: 3 } to the metadata group, and rejects with
+   * KV_INVALID if the group rejects it. With `ifVersion`, the command applies only if the topology
+   * still has that version.
+   */
+  async changeCluster(
+    command: object,
+    { ifVersion = 0, ...options }: OperationOptions & { readonly ifVersion?: number } = {},
+  ): Promise<ChangeClusterReply> {
+    const request = { command: JSON.stringify(command), ifVersion };
+    // Repeating these two commands would create more shards. All other commands are idempotent.
+    const once =
+      'kind' in command && (command.kind === 'createShard' || command.kind === 'splitShard');
+    const reply = await this.calls.call(rpc.changeCluster, request, {
+      ...this.createContext(options),
+      atMostOnce: once,
+    });
+    this.lastChangedTopologyVersion = Math.max(this.lastChangedTopologyVersion, reply.version);
+    return reply;
+  }
+
+  /**
+   * Returns the roles, users and tokens that the answering node knows. Requires the permission to
+   * change the cluster.
+   */
+  async rights(options: OperationOptions = {}): Promise<Permissions> {
+    const context = { ...this.createContext(options), isRead: true };
+    const { document } = await this.calls.call(rpc.getRights, {}, context);
+    return JSON.parse(document) as Permissions;
+  }
+
+  /**
+   * Returns the answering node's topology, which is guaranteed to include all changes made through
+   * this client.
+   */
+  async topology(options: OperationOptions = {}): Promise<TopologyReply> {
+    const wanted = this.lastChangedTopologyVersion;
+    return this.calls.call(
+      rpc.getTopology,
+      {},
+      {
+        ...this.createContext(options),
+        isRead: true,
+        validateReply: ({ version }, endpoint) =>
+          version < wanted ? staleTopologyError(endpoint, { version, wanted }) : undefined,
+      },
+    );
+  }
+
+  /** Computes which slots must move to give every shard its share, without moving them. */
+  async planRebalance(
+    request: PlanRebalanceRequest,
+    options: OperationOptions = {},
+  ): Promise<PlanRebalanceReply> {
+    return this.calls.call(rpc.planRebalance, request, {
+      ...this.createContext(options),
+      isRead: true,
+    });
+  }
+
+  /** Transfers the leadership of a group, and resolves once another replica leads it. */
+  async transferLeader(
+    request: TransferLeaderRequest,
+    options: OperationOptions = {},
+  ): Promise<TransferLeaderReply> {
+    return this.calls.call(rpc.transferLeader, request, this.createContext(options));
+  }
+
+  /**
+   * Makes every replica of a group hash its state at the same log index, and returns that index for
+   * `replicaHash`.
+   */
+  async takeHash(request: TakeHashRequest, options: OperationOptions = {}): Promise<TakeHashReply> {
+    return this.calls.call(rpc.takeHash, request, this.createContext(options));
+  }
+
+  /** Returns a shard leader's statistics about its slots and its outgoing migrations. */
+  async shardFigures(
+    request: ShardFiguresRequest,
+    options: OperationOptions = {},
+  ): Promise<ShardFiguresReply> {
+    return this.calls.call(rpc.shardFigures, request, this.createContext(options));
+  }
+
+  /** Executes migration steps at the target shard. Restoring a backup uses this to import slots. */
+  async stepMigration(
+    request: StepMigrationRequest,
+    options: OperationOptions = {},
+  ): Promise<StepMigrationReply> {
+    return this.calls.call(rpc.stepMigration, request, this.createContext(options));
+  }
+
+  /** Returns the state hash of the replica on the node at `endpoint`. */
+  replicaHash(
+    endpoint: string,
+    request: ReplicaHashRequest,
+    options: OperationOptions = {},
+  ): Promise<ReplicaHashReply> {
+    return this.at(endpoint, rpc.replicaHash, request, options);
+  }
+
+  /** Sends one RPC to one specific node, without routing or retries. */
+  async at<Q extends object, R extends object>(
+    endpoint: string,
+    method: RpcMethod<Q, R>,
+    request: Q,
+    options: OperationOptions,
+  ): Promise<R> {
+    return callUnary(this.connections, method, request, {
+      ...this.createContext(options),
+      endpoint,
+    });
+  }
+
+  protected createContext(options: OperationOptions): RequestContext {
+    checkOperationOptions(options);
+    const { timeoutMs = this.timeoutMs, signal, sessionToken: token = options.token } = options;
+    return { deadline: Date.now() + Math.min(timeoutMs, timeoutMsMax), signal, token };
+  }
+}
+
+function staleTopologyError(
+  endpoint: string,
+  { version, wanted }: { readonly version: number; readonly wanted: number },
+): KvError {
+  return new KvError(
+    `the node at ${endpoint} knows version ${version} of the topology, but this client has changed it to version ${wanted}`,
+    { code: 'KV_UNAVAILABLE', outcome: 'notApplied' },
+  );
+}
