@@ -52,23 +52,26 @@ async function measureRate(
   return operations / seconds;
 }
 
-/** Returns the rates of XRANGE, XADD and XREADGROUP. The group reads what XADD has just added. */
+/**
+ * Returns the rates of XRANGE, XADD and XREADGROUP. A new group reads what XADD has just added. It is
+ * not destroyed afterwards, because the next round's XADD would then delete its pending entries.
+ */
 async function measureStream(
   server: RespServer,
   key: string,
   length: number,
   calls: number,
+  group: string,
 ): Promise<readonly number[]> {
-  await withRedisClient(server.port, (client) => client.xgroup('CREATE', key, 'workers', '$'));
+  await withRedisClient(server.port, (client) => client.xgroup('CREATE', key, group, '$'));
   const rates = [
     await measureRate(server, `XRANGE ${key} __rand_int__ + COUNT 10`, calls, length),
     await measureRate(server, `XADD ${key} * field ${value}`, calls),
-    await measureRate(server, `XREADGROUP GROUP workers one COUNT 1 STREAMS ${key} >`, calls),
+    await measureRate(server, `XREADGROUP GROUP ${group} one COUNT 1 STREAMS ${key} >`, calls),
   ];
   await withRedisClient(server.port, async (client) => {
-    const [pending] = await client.xpending(key, 'workers');
+    const [pending] = await client.xpending(key, group);
     if (pending !== calls) throw new Error(`${String(pending)} of ${calls} entries were delivered`);
-    await client.xgroup('DESTROY', key, 'workers');
   });
   return rates;
 }
@@ -86,8 +89,8 @@ export function measureStreams({ turns, scale }: StreamOptions): Promise<void> {
       for (let round = 0; round <= turns; round++) {
         await fillStream(server, 'short', shortLength);
         const lpush = await measureRate(server, `LPUSH list ${value}`, calls);
-        const short = await measureStream(server, 'short', shortLength, calls);
-        const long = await measureStream(server, 'long', length, calls);
+        const short = await measureStream(server, 'short', shortLength, calls, `group${round}`);
+        const long = await measureStream(server, 'long', length, calls, `group${round}`);
         const pairs = short.map((rate, at) => [rate, long[at] ?? NaN]);
         if (round > 0) rounds.push([[lpush, short[1] ?? NaN], ...pairs]);
       }

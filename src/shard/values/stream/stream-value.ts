@@ -46,7 +46,7 @@ export interface EntryQuery {
   readonly bytesMax?: number;
 }
 
-/** The most records of garbage that one command deletes in passing. */
+/** One command deletes at most this many garbage records, in addition to its own work. */
 const sweptRecordsMax = 1000;
 /** Writes delete this many records of garbage for each entry that they add or trim. */
 const sweptPerEntry = 2;
