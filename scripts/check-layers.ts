@@ -15,6 +15,7 @@ const layers: readonly (readonly string[])[] = [
   ['src/transport'],
   ['src/group'],
   ['src/shard/migration', 'src/shard/values'],
+  ['src/shard/watch'],
   ['src/shard/apply'],
   ['src/shard', 'src/meta'],
   ['src/cluster/migration'],

@@ -118,8 +118,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks:
       'A key keeps its revision when only its expiry changes, so a migration may restore the old expiry (D20)',
     file: 'src/shard/apply/command-applier.ts',
-    find: 'this.values.storeValue(slot, key, { ...old, ...change, expiresAtMs });',
-    replace: 'this.values.storeValue(slot, key, { ...old, expiresAtMs });',
+    find: 'this.values.storeValue(slot, key, { ...old, ...change, expiresAtMs }, cause);',
+    replace: 'this.values.storeValue(slot, key, { ...old, expiresAtMs }, cause);',
     checks: [tests('shard/machine.property')],
   },
   {

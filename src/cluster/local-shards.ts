@@ -35,6 +35,7 @@ import type { CountedMachine } from '../shard/database-keys.js';
 import { ShardMachine } from '../shard/apply/shard-machine.js';
 import { Shard } from '../shard/shard.js';
 import { findNewOwner, isServing, type SlotState } from '../shard/migration/slot-state.js';
+import type { HistoryRing } from '../shard/watch/history-ring.js';
 import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-balancing.js';
 import { isMembershipReconciled, nextMembershipStep } from './membership-reconciler.js';
@@ -52,6 +53,8 @@ export interface LocalShardsOptions {
   /** Returns true if the disk of `node`, which may be this node, is nearly full. */
   readonly isDiskFull: (node: NodeId) => boolean;
   readonly metadata: MetadataReplica;
+  /** Holds the recent events of all local shards. */
+  readonly historyRing: HistoryRing;
   /**
    * Called when a local shard learns a slot's owner, which happens before the slot map shows it
    * (D31).
@@ -125,6 +128,7 @@ const concurrentCreationsMax = 64;
 const removalGraceRounds = 10;
 
 export class LocalShards {
+  readonly historyRing: HistoryRing;
   private readonly options: LocalShardsOptions;
   private readonly shards = new Map<GroupId, LocalShard>();
   /** All replicas on this node by group id, including the metadata replica. */
@@ -144,10 +148,12 @@ export class LocalShards {
   private readonly orphanedRounds = new Map<ReplicaId, number>();
   private readonly timerCancels: readonly (() => void)[];
   private stopFastReconcile: (() => void) | undefined;
+  private readonly openListeners: ((local: LocalShard) => void)[] = [];
   private closed = false;
 
   constructor(options: LocalShardsOptions) {
     this.options = options;
+    this.historyRing = options.historyRing;
     const { clock } = options;
     this.timerCancels = [
       clock.every(leaderTransferIntervalMs, () => {
@@ -198,6 +204,12 @@ export class LocalShards {
 
   all(): readonly LocalShard[] {
     return [...this.shards.values()];
+  }
+
+  /** Calls `listener` for each local shard, now and whenever another one is opened. */
+  onShardOpened(listener: (local: LocalShard) => void): void {
+    this.openListeners.push(listener);
+    for (const local of this.shards.values()) listener(local);
   }
 
   /**
@@ -352,7 +364,7 @@ export class LocalShards {
       firstMembers: founders.map((founder) => ({ id: founder.replica, node: founder.node })),
       generation,
       createMachine: (prefix) => {
-        machine = new ShardMachine(engine, prefix, clock);
+        machine = new ShardMachine(engine, prefix, clock, this.historyRing);
         machine.onOwnership = (slot, state) => {
           const owner = ownerFromSlotState(id, state);
           if (owner !== undefined) onOwner(slot, owner);
@@ -365,7 +377,9 @@ export class LocalShards {
       this.topology === undefined ? undefined : findShard(this.topology, id)?.birthSlots;
     const level = (): number => this.topology?.level ?? baseClusterLevel;
     const shard = new Shard({ group, machine, clock, log, onFatal, initialSlots, level });
-    this.shards.set(id, { id, group, shard, machine });
+    const local = { id, group, shard, machine };
+    this.shards.set(id, local);
+    for (const listener of this.openListeners) listener(local);
     return group;
   }
 

@@ -214,6 +214,11 @@ const configSchema = z
     logKeptMib: integerOption(1, 1024 * 1024)
       .default(32)
       .describe('Raft log that each group retains so that slow followers need no snapshot, in MiB'),
+    watchHistoryMib: integerOption(0, 2047)
+      .default(32)
+      .describe(
+        'memory for the recent changes of all replicas on this node, from which watches resume, in MiB; a log entry whose changes exceed half of it resets the watches of its shard; 0 disables watch',
+      ),
     bulkMibPerSecond: integerOption(1, 1024 * 1024)
       .default(100)
       .describe(

@@ -179,7 +179,7 @@ export class Applier<R> {
     // The engine cannot have changed during the await above, because the next batch and snapshot
     // installs wait for this batch.
     await engine.write(batch, { sync: false });
-    machine.onWritten();
+    machine.onWritten(last.index);
     for (const range of clears) await engine.clear(range);
     // Start computing the state hash before reporting the index as applied. Otherwise a client
     // could ask for the hash and be told that it is missing.

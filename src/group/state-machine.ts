@@ -7,7 +7,7 @@
  * entry. A rejected command is a normal result; an exception from `apply` is a bug and stops the
  * node.
  */
-import type { Entry } from '../../raft/index.js';
+import type { Entry, LogIndex } from '../../raft/index.js';
 import type { EngineBatch, KeyRange } from '../../storage/index.js';
 import type { ClockRange } from './clock-range.js';
 
@@ -55,9 +55,9 @@ export interface StateMachine<R> {
   ): Promise<Applied<R>>;
   /**
    * Called once the batch of the last `apply` is in the engine, to make its changes visible to
-   * readers.
+   * readers. `appliedIndex` is the batch's last entry, which need not be a command.
    */
-  onWritten(): void;
+  onWritten(appliedIndex: LogIndex): void;
   /**
    * Returns true if the command requests a state hash at its index. Applying such a command changes
    * no data.

@@ -166,6 +166,7 @@ export class ClientPort {
     const { components, status, services } = this.options;
     const { infrastructure, disk } = components;
     const { tls } = infrastructure;
+    const { historyRing } = components.shards;
     const watching = (): number => this.grpc?.health.watcherCount ?? 0;
     const source = createMetricsSource(infrastructure, {
       loopDelay: this.eventLoopDelay,
@@ -177,6 +178,7 @@ export class ClientPort {
         ];
       },
       shardTimes: () => status.shardTimes,
+      watchHistory: () => historyRing,
       gauges: {
         clock_offset_seconds: () => status.clockOffsetMs / 1000,
         client_connections: () => this.listener?.connections ?? 0,
@@ -184,6 +186,7 @@ export class ClientPort {
         client_requests_waiting: () => services.deadlines.size,
         migrations_driven: () => status.migrationsDriven,
         slots_in_migration: () => status.slotsInMigration,
+        watch_history_bytes: () => historyRing.end - historyRing.start,
         plain_connections: () => tls.plainConnections,
         exposed_without_tls: () => Number(tls.isExposed),
         certificate_days_left: () => tls.daysLeft,

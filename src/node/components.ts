@@ -31,6 +31,7 @@ import { getGroupGeneration, type Topology } from '../meta/topology/topology.js'
 import type { Clock } from '../observe/clock.js';
 import { DiskSpace } from '../observe/disk-space.js';
 import type { Log } from '../observe/log.js';
+import { HistoryRing } from '../shard/watch/history-ring.js';
 
 const diskFullWarning =
   'disk nearly full: other nodes take over the leadership of its shards, and a shard refuses writes once ' +
@@ -145,7 +146,7 @@ function updateView(view: ClusterView, topology: Topology, own: number, log: Log
 }
 
 function createLocalShards(
-  { clock, log, onFatal }: InfrastructureOptions,
+  { config, clock, log, onFatal }: InfrastructureOptions,
   { node: own, host, engine, transport }: NodeInfrastructure,
   { disk, metadata, view }: Pick<NodeComponents, 'disk' | 'metadata' | 'view'>,
 ): LocalShards {
@@ -159,6 +160,7 @@ function createLocalShards(
     isConnected: (node) => transport.peers().some((peer) => peer.node === node && peer.connected),
     isDiskFull: (node) => (node === own ? disk.full : transport.isDiskFullAt(node)),
     metadata,
+    historyRing: new HistoryRing(config.watchHistoryMib * MiB),
     onOwner: (slot, owner) => {
       view.learnOwner(slot, owner);
     },

@@ -288,7 +288,7 @@ function buildRaftSettings(config: Config): RaftSettings {
  */
 export function createMetricsSource(
   infrastructure: NodeInfrastructure,
-  rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues' | 'shardTimes'>,
+  rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues' | 'shardTimes' | 'watchHistory'>,
 ): MetricsSource {
   const { host, transport, raftLog, engine, forwarder, peerForwarder, budget } = infrastructure;
   return {

@@ -57,6 +57,8 @@ export interface MetricsSource {
   readonly gauges: Readonly<Record<NodeGauge, () => number>>;
   /** Returns the number of requests that this node has forwarded to other nodes. */
   readonly forwarded: () => number;
+  /** Returns the counters of the history that watches read. */
+  readonly watchHistory: () => { readonly end: number; readonly oversizedEntries: number };
   /** Returns the identity of the node's cluster, or an empty string while it knows none. */
   readonly clusterIdentity: () => string;
   readonly loopDelay: { read(): LoopDelay };
@@ -81,6 +83,7 @@ export const nodeGaugeHelp = {
   client_requests_waiting: 'Client requests in flight',
   migrations_driven: 'Running migrations whose source shard this node leads',
   slots_in_migration: 'Slots that are migrating to or from replicas on this node',
+  watch_history_bytes: 'Memory that holds recent changes for watches, up to --watch-history-mib',
   plain_connections: 'Open plaintext connections to a node that runs with --tls-mode prefer',
   exposed_without_tls: '1 if other machines can reach this node without TLS, otherwise 0',
   certificate_days_left:
@@ -203,6 +206,7 @@ export class Metrics {
     this.registerPeerMetrics();
     this.registerStorageMetrics();
     this.registerQueueMetrics();
+    this.registerHistoryMetrics();
     this.registerEventLoopMetrics();
     for (const name of Object.keys(nodeGaugeHelp) as NodeGauge[])
       this.addGauge(name, nodeGaugeHelp[name], source.gauges[name]);
@@ -294,6 +298,20 @@ export class Metrics {
     return (add) => {
       for (const shard of this.sample.shards) read(shard, { shard: String(shard.shard) }, add);
     };
+  }
+
+  private registerHistoryMetrics(): void {
+    const { watchHistory } = this.source;
+    this.addCounter(
+      'watch_history_written_bytes_total',
+      'Bytes of changes added to the watch history; its size divided by this rate is how long a watch can stay away',
+      () => watchHistory().end,
+    );
+    this.addCounter(
+      'watch_history_oversized_entries_total',
+      "Log entries whose changes exceeded half of the watch history, so that their shard's watches were reset",
+      () => watchHistory().oversizedEntries,
+    );
   }
 
   private registerShardMetrics(): void {

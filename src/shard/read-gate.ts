@@ -10,7 +10,7 @@ import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { isPin } from '../slots/pins.js';
 import { slotOf, type Slot } from '../slots/slot.js';
-import { toKeyValue } from './apply/command-applier.js';
+import { toKeyValue } from './apply/slot-write-applier.js';
 import { isExpired } from './apply/stored-values.js';
 import type { CommandResult, KeyValue } from './apply/command.js';
 import { readError, sessionTokenAheadError } from './shard-errors.js';

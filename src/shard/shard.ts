@@ -11,8 +11,6 @@ import type { Leadership } from '../group/state-machine.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
-import { timeSlice, type Pause } from '../observe/time-slice.js';
-import type { PinRule } from '../slots/pins.js';
 import type { Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
 import { resolveWriteSlot } from './apply/write-slot.js';
@@ -28,9 +26,7 @@ import {
 import type { CommandResult, Write, WriteResult } from './apply/command.js';
 import { ExpirySweep } from './expiry-sweep.js';
 import { LogTime } from './log-time.js';
-import type { ChunkPart, MigrationStep } from './migration/migration-step.js';
-import { readPackedChunk, type ScanPosition } from './packed-export.js';
-import { readPinTransferPart, type PinTransferPart } from './pin-records.js';
+import type { MigrationStep } from './migration/migration-step.js';
 import type { PinStep } from './migration/pin-step.js';
 import { BackupSnapshot } from './backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './read-gate.js';
@@ -40,18 +36,14 @@ import type { ShardMachine } from './apply/shard-machine.js';
 import { ShardReads, type ReadCallback } from './shard-reads.js';
 import type { ReplyBudget } from './reply-budget.js';
 import { ShardScans, type ScanCallback, type ScanPageRequest } from './shard-scans.js';
-import {
-  readChangesPart,
-  readScanPart,
-  type ChunkLimits,
-  type ExportSource,
-} from './slot-export.js';
+import { ShardExports } from './shard-exports.js';
 import { SlotLoad } from './slot-load.js';
 import type { SlotPosition } from './slot-position.js';
 import type { SlotState } from './migration/slot-state.js';
 import { ReadOnlyExecutor } from './executor/read-only-executor.js';
 import { OptimisticExecutor, type Job, type JobCall } from './executor/optimistic-executor.js';
 import { CommitBatcher } from './executor/commit-batcher.js';
+import type { EventHistory } from './watch/event-history.js';
 import { WriteBatcher } from './write-batcher.js';
 
 export type { ReadLevel } from './read-gate.js';
@@ -108,6 +100,9 @@ export interface ShardOptions {
 const writesBeforeJournal = 64;
 
 export class Shard {
+  /** The recent changes of keys, for watchers. */
+  readonly history: EventHistory;
+  readonly exports: ShardExports;
   private readonly group: Group<CommandResult>;
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
@@ -117,8 +112,6 @@ export class Shard {
   private readonly writeBatcher: WriteBatcher;
   private readonly reads: ShardReads;
   private readonly scans: ShardScans;
-  /** All exports share one time slice, because one chunk is read from many slots. */
-  private readonly exportPause: Pause;
   private readonly expirySweep: ExpirySweep;
   private readonly executor: OptimisticExecutor;
   private readonly readOnlyExecutor: ReadOnlyExecutor;
@@ -157,7 +150,12 @@ export class Shard {
     };
     this.reads = new ShardReads(sources);
     this.scans = new ShardScans(sources, clock);
-    this.exportPause = timeSlice(clock);
+    this.history = machine.history;
+    this.exports = new ShardExports(
+      machine,
+      clock,
+      () => this.leadershipCount * (this.leading ? 1 : -1),
+    );
     const shardLog: Log = (severity, fields, message) => {
       log(severity, { group: group.id, ...fields }, message);
     };
@@ -272,6 +270,7 @@ export class Shard {
   close(): void {
     this.logTime.stop();
     this.expirySweep.close();
+    this.history.close();
   }
 
   // ---- Writes
@@ -485,57 +484,6 @@ export class Shard {
 
   get slotsInMigration(): ReadonlySet<Slot> {
     return this.machine.slotsInMigration;
-  }
-
-  /** Reads the next part of a slot's migration scan from the applied state; see `readScanPart`. */
-  exportScanPart(slot: Slot, cursor: Uint8Array, room: ChunkLimits): Promise<ChunkPart> {
-    return readScanPart(this.createExportSource(slot), cursor, room);
-  }
-
-  /** Reads the next part of several slots' scans as one chunk; see `readPackedChunk`. */
-  exportPackedChunk(
-    positions: readonly ScanPosition[],
-    room: ChunkLimits,
-  ): ReturnType<typeof readPackedChunk> {
-    return readPackedChunk(this.machine, positions, room, this.createExportPause());
-  }
-
-  exportChangesPart(
-    slot: Slot,
-    from: { readonly migration: number; readonly after: number },
-    room: ChunkLimits,
-  ): Promise<ChunkPart | undefined> {
-    return readChangesPart(this.createExportSource(slot), from, room);
-  }
-
-  /**
-   * Lists the next records to move out of `slot` for a pin, from the applied state; see
-   * pin-records.ts.
-   */
-  readPinTransferPart(
-    slot: Slot,
-    rule: PinRule,
-    cursor: Uint8Array,
-    room: ChunkLimits,
-  ): Promise<PinTransferPart> {
-    return readPinTransferPart(this.createExportSource(slot), rule, cursor, room);
-  }
-
-  private createExportSource(slot: Slot): ExportSource {
-    const { engine, prefix } = this.machine;
-    const { instance } = this.machine.slotState(slot);
-    return { engine, prefix, slot, instance, pause: this.createExportPause() };
-  }
-
-  private createExportPause(): Pause {
-    const { leading, leadershipCount } = this;
-    return async () => {
-      await this.exportPause();
-      // Abort if leadership changed: a snapshot may replace a follower's data, and the export would
-      // be incomplete.
-      if (this.leading !== leading || this.leadershipCount !== leadershipCount)
-        throw writeError({ kind: 'notApplied', reason: 'notLeader' });
-    };
   }
 
   /**

@@ -142,9 +142,11 @@ export class DrivenMigration {
       slotState: (slot) => machine.slotState(slot),
       slotsInMigration: machine.slotsInMigration,
       level: () => this.level,
-      exportPackedChunk: (positions, room) => readPackedChunk(machine, positions, room),
-      exportScanPart: (slot, cursor, room) => readScanPart(at(slot), cursor, room),
-      exportChangesPart: (slot, from, room) => readChangesPart(at(slot), from, room),
+      exports: {
+        readPackedChunk: (positions, room) => readPackedChunk(machine, positions, room),
+        readScanPart: (slot, cursor, room) => readScanPart(at(slot), cursor, room),
+        readChangesPart: (slot, from, room) => readChangesPart(at(slot), from, room),
+      },
       proposeMigrationStep: async (step) => {
         for (const earlier of this.unapplied.splice(0)) await this.two.step(source, earlier);
         return this.two.step(source, step, Math.floor(this.clock.wallMs()));

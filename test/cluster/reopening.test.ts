@@ -11,6 +11,7 @@ import { quickRaft, tickMs } from '../group/cluster.js';
 import { clusterOf } from '../meta/clusters.js';
 import { SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
 import { ManualClock } from '../support/manual-clock.js';
+import { HistoryRing } from '../../src/shard/watch/history-ring.js';
 
 class CountingHost extends Host {
   readonly opened: GroupId[] = [];
@@ -60,6 +61,7 @@ class LoneNode {
     });
     const open = (): Promise<never> => Promise.reject(new Error('there is no metadata group'));
     const shards = new LocalShards({
+      historyRing: new HistoryRing(0),
       node,
       host,
       engine,

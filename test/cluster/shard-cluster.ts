@@ -28,6 +28,7 @@ import { after, clusterOf } from '../meta/clusters.js';
 import { bytes, put, text } from '../shard/support/command-texts.js';
 import { randomFrom, SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
 import { ManualClock } from '../support/manual-clock.js';
+import { HistoryRing } from '../../src/shard/watch/history-ring.js';
 
 const noMetadata: MetadataReplica = {
   open: () => Promise.reject(new Error('there is no metadata group here')),
@@ -102,7 +103,7 @@ export class ShardNode {
     const told = { onFatal, onOwner, log: silentLog };
     const isDiskFull = (other: NodeId): boolean => this.cluster.fullDisks.has(other);
     const options = { node, host, engine, clock, isConnected, isDiskFull, metadata, ...told };
-    const shards = new LocalShards(options);
+    const shards = new LocalShards({ ...options, historyRing: new HistoryRing(0) });
     await shards.recover(log.recovered);
     shards.applyTopology(shardsOf(topology));
     await host.start();

@@ -30,6 +30,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     engineThreads: 3,
     diskReserveMib: 100,
     logKeptMib: 16,
+    watchHistoryMib: 8,
     bulkMibPerSecond: 50,
     keyBytesMax: 2048,
     valueBytesMax: 100_000,

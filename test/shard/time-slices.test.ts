@@ -88,7 +88,7 @@ describe('a shard on a slow disk', () => {
     let records = 0;
     const stallMs = await longestStall(served.clock, async () => {
       for (const slot of new Set(slotsOf(keys.slice(0, 30))))
-        records += (await served.shard.exportScanPart(slot, bytes(''), room)).records.length;
+        records += (await served.shard.exports.readScanPart(slot, bytes(''), room)).records.length;
     });
     expect(records).to.be.at.least(30);
     expect(stallMs).to.be.at.most(stallMsMax);
@@ -97,7 +97,7 @@ describe('a shard on a slow disk', () => {
   it('aborts an export if leadership is lost while it yields', async () => {
     const { served, engine } = await slowShard();
     engine.blockMs = timeSliceMs;
-    const part = served.shard.exportScanPart(slotOf(bytes('key-0')), bytes(''), room);
+    const part = served.shard.exports.readScanPart(slotOf(bytes('key-0')), bytes(''), room);
     const outcome = part.then(
       () => 'exported',
       (error: { code: string }) => error.code,

@@ -164,9 +164,9 @@ export class MigrationCopy {
     // this part.
     const migration = target.getSlotMigration(slot);
     if (migration?.copied !== true)
-      return shard.exportScanPart(slot, migration?.cursor ?? startCursor, limits);
+      return shard.exports.readScanPart(slot, migration?.cursor ?? startCursor, limits);
     if (this.getSlotLag(slot) === 0) return undefined;
-    return shard.exportChangesPart(slot, { migration: id, after: migration.through }, limits);
+    return shard.exports.readChangesPart(slot, { migration: id, after: migration.through }, limits);
   }
 
   private getSlotLag(slot: Slot): number {

@@ -24,7 +24,7 @@ const burstSeconds = 1 / 8;
 export interface PackedScanOptions {
   /** The id of the migration. */
   readonly id: number;
-  readonly shard: Pick<SourceShard, 'id' | 'exportPackedChunk'>;
+  readonly shard: Pick<SourceShard, 'id' | 'exports'>;
   readonly clock: Clock;
 }
 
@@ -89,7 +89,7 @@ export class PackedScan {
     let [rest, bytes, recordCount] = [from, 0, 0];
     // A chunk with an oversized record takes the room of several.
     for (let room = windowBytes; room >= bytesMax && rest.length > 0;) {
-      const chunk = await shard.exportPackedChunk(rest, limits);
+      const chunk = await shard.exports.readPackedChunk(rest, limits);
       const { parts, records } = chunk;
       steps.push({ kind: 'packedChunk', id, peer: shard.id, parts, records });
       const unfinished = parts.flatMap(({ slot, next, end }) =>

@@ -21,7 +21,7 @@ import { isServing, SlotOwnership } from '../../shard/migration/slot-state.js';
 
 export type PinnedShard = Pick<
   Shard,
-  'id' | 'isLeader' | 'slotState' | 'proposePinStep' | 'readPinTransferPart'
+  'id' | 'isLeader' | 'slotState' | 'proposePinStep' | 'exports'
 >;
 
 export interface PinDriversOptions {
@@ -152,7 +152,7 @@ export class PinDrivers {
       // The slot may change, or another leader may move keys, before this step is applied. That is
       // safe, because the step applies only if the slot's `cursor` and `instance` still match. The
       // step also carries only keys, and their values are read when it is applied.
-      const part = await shard.readPinTransferPart(
+      const part = await shard.exports.readPinTransferPart(
         from,
         toPinRule(pin),
         migration.cursor,

@@ -19,11 +19,10 @@ export type SourceShard = Pick<
   | 'slotState'
   | 'slotsInMigration'
   | 'level'
-  | 'exportScanPart'
-  | 'exportPackedChunk'
-  | 'exportChangesPart'
   | 'proposeMigrationStep'
->;
+> & {
+  readonly exports: Pick<Shard['exports'], 'readScanPart' | 'readPackedChunk' | 'readChangesPart'>;
+};
 
 /** The chunks that travel to the target in one request. */
 export interface Chunks {

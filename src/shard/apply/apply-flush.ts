@@ -63,6 +63,7 @@ export async function applyFlush(
   const flushed = new Set(
     storedSlots.filter((slot) => isFlushable(state, slot, hashSlots) && mayHaveData(state, slot)),
   );
+  markFlush(state, flushed, scope);
   const withSessions = new Set<Slot>();
   for (const slot of flushed) {
     // Every session has an expiry, so most slots of a shard without sessions need no read.
@@ -82,6 +83,17 @@ export async function applyFlush(
     isFlushable(state, slot, hashSlots) &&
     state.slot(slot).pins.every((pin) => isFlushable(state, pin.slot, hashSlots));
   return slotsToSpans([...hashSlots].filter(isEmptied));
+}
+
+/** Tells watchers which hash slots lose keys, because these keys get no events (W2). */
+function markFlush(state: WorkingState, flushed: ReadonlySet<Slot>, database: number): void {
+  const hashSlots = new Set<Slot>();
+  for (const slot of flushed) {
+    const { keys, pins } = state.slot(slot);
+    if (keys > 0) hashSlots.add(pins[0] === undefined ? slot : slotOf(pins[0].key));
+  }
+  const spans = slotsToSpans([...hashSlots].sort((a, b) => a - b));
+  if (spans.length > 0) state.events?.addMark({ kind: 'flush', hashSlots: spans, database });
 }
 
 /** A range delete cannot spare some keys of a slot, because elements are not stored in key order. */

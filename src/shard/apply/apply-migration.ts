@@ -5,8 +5,9 @@
  * Steps are idempotent: a step for another ownership state or migration id changes nothing. For
  * example, a `freeze` that is retried after the handover is ignored.
  */
+import { groupId } from '../../../raft/index.js';
 import { isPin } from '../../slots/pins.js';
-import type { Slot } from '../../slots/slot.js';
+import { slotOf, type Slot } from '../../slots/slot.js';
 import { hasPinInTransfer } from './apply-pin.js';
 import type {
   ChunkPart,
@@ -135,6 +136,7 @@ function applyHandover(target: StepContext, args: SlotStepArgs): 'differs' | und
   // Requests are waiting for this slot, so its data is deleted later, once the target serves it.
   slot.ownership = SlotOwnership.handedOver;
   slot.epoch++;
+  markTransfer(target, 'handover', migration);
   return undefined;
 }
 
@@ -277,6 +279,7 @@ function activateImportedSlot(target: StepContext, { epoch, change }: SlotStepAr
   if (migration.hasTombstones) target.state.dropTombstones(target.slot);
   slot.ownership = SlotOwnership.owned;
   slot.epoch = epoch;
+  markTransfer(target, 'activate', migration);
   slot.lastEndedMigration = target.id;
   slot.migration = undefined;
   recheckExpiry(target, slot);
@@ -304,6 +307,21 @@ function endUnstartedMigration(target: StepContext): void {
   const slot =
     editIfNotStarted(target, SlotOwnership.owned) ?? editIfNotStarted(target, SlotOwnership.absent);
   if (slot !== undefined) slot.lastEndedMigration = target.id;
+}
+
+/** Tells watchers on which shard the slot's events continue, or where the earlier ones are (W1). */
+function markTransfer(
+  { state, slot }: StepContext,
+  kind: 'handover' | 'activate',
+  { peer }: SlotMigration,
+): void {
+  const { epoch, pins } = state.slot(slot);
+  const pin = isPin(slot) ? pins[0] : undefined;
+  const hashSlot = pin === undefined ? slot : slotOf(pin.key);
+  // A restore has no source shard, so its keys have no earlier events.
+  if (peer === 0)
+    state.events?.addMark({ kind: 'flush', hashSlots: [{ first: slot, last: slot }], database: 0 });
+  else state.events?.addMark({ kind, slot, hashSlot, pin, epoch, shard: groupId(peer) });
 }
 
 function createMigrationState({ id, peer }: StepContext, change: number): SlotMigration {

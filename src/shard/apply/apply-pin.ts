@@ -65,6 +65,7 @@ function beginPin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>):
   const pin = { slot, key, isPrefix, epoch: hashSlotState.epoch, change };
   hashSlotState.pins = [...hashSlotState.pins, pin];
   hashSlotState.lastPin = slot;
+  state.events?.addMark({ kind: 'pin', hashSlot: home, pin });
   Object.assign(state.getMutableSlotState(slot), {
     ...absentSlotState,
     ownership: SlotOwnership.filling,
@@ -102,12 +103,13 @@ function beginUnpin(state: WorkingState, pin: Slot, home: Slot): void {
 
 /** Removes an emptied pin, so that the hash slot `home` serves its keys again. */
 function finishUnpin(state: WorkingState, pin: Slot, home: Slot): void {
-  const { ownership, migration, change } = state.slot(pin);
+  const { ownership, migration, change, pins } = state.slot(pin);
   if (ownership !== SlotOwnership.draining || migration?.copied !== true) return;
   const hashSlotState = state.getMutableSlotState(home);
   hashSlotState.pins = hashSlotState.pins.filter(({ slot }) => slot !== pin);
   // Future revisions must exceed every revision that the pin has assigned.
   hashSlotState.change = Math.max(hashSlotState.change, change) + 1;
+  for (const own of pins) state.events?.addMark({ kind: 'unpin', hashSlot: home, pin: own });
   state.dropData(pin);
   const edited = state.getMutableSlotState(pin);
   edited.ownership = SlotOwnership.absent;

@@ -4,11 +4,12 @@
  * example, a transaction that overwrites 1,000 values of 1 MiB loads them one by one.
  */
 import type { ResultBudget } from '../../group/state-machine.js';
-import type { CommandApplier, ApplyStep, ApplySteps } from './command-applier.js';
+import type { CommandApplier } from './command-applier.js';
 import type { Command } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import { keysPerTick, type Overlay } from './overlay.js';
 import type { PrefetchPlanner } from './prefetch-planner.js';
+import type { ApplyStep, ApplySteps } from './slot-write-applier.js';
 
 interface ApplySources {
   readonly applier: CommandApplier;

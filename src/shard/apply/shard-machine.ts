@@ -5,9 +5,10 @@
  * Readers see a batch only after it is in the engine (D23). For example, `apply` of a put leaves
  * `slotState` unchanged; the new change number appears in `onWritten`.
  */
-import type { Entry } from '../../../raft/index.js';
+import type { Entry, LogIndex } from '../../../raft/index.js';
 import {
   KeyKind,
+  readAppliedMarker,
   stateMachineKey,
   stateMachineRange,
   slotKey,
@@ -56,6 +57,8 @@ import { getInitialState, WorkingState, type ShardSummary } from './working-stat
 import { RecentRemovals } from './recent-removals.js';
 import { SlotJournal } from './slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
+import { EventHistory } from '../watch/event-history.js';
+import { HistoryRing } from '../watch/history-ring.js';
 import type { SlotFinder } from './write-slot.js';
 
 type MachineClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
@@ -95,6 +98,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   readonly prefix: Uint8Array;
   readonly engine: Engine;
   readonly atEndOfTick: Clock['atEndOfTick'];
+  /** The recent changes of keys, for watchers. */
+  readonly history: EventHistory;
   readonly dueTimes = new NextExpiryTimes();
   /** The revisions of recently removed keys, which WATCH needs to detect changes. */
   removals = new RecentRemovals();
@@ -134,6 +139,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   private readonly pinsByHashSlot = new Map<Slot, readonly Slot[]>();
   /** The state of the batch that has been applied but is not yet in the engine. */
   private unwrittenState: WorkingState | undefined;
+  /** The log index of the last command that was passed to `apply`. */
+  private lastCommandIndex: LogIndex = 0;
   /** The number of times the state was loaded: once at startup and once per installed snapshot. */
   loadCount = 0;
   /** True while the engine may hold only a part of a flush. */
@@ -142,7 +149,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   bytes = 0;
 
   /** `clock` is used only to yield during long work; no result depends on it. */
-  constructor(engine: Engine, prefix: Uint8Array, clock = stoppedClock) {
+  constructor(engine: Engine, prefix: Uint8Array, clock = stoppedClock, ring = new HistoryRing(0)) {
+    this.history = new EventHistory(ring);
     this.clock = clock;
     this.atEndOfTick = clock.atEndOfTick.bind(clock);
     this.engine = engine;
@@ -249,6 +257,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.summary = summary === undefined ? emptySummary : decodeSummary(summary);
     this.onLogTime(this.logTimeMs);
     this.journal = new SlotJournal(this.prefix);
+    const { index } = await readAppliedMarker(this.engine, this.prefix);
     const pause = timeSlice(this.clock);
     const states = await this.journal.load(this.engine, pause);
     this.removals = new RecentRemovals(states);
@@ -269,6 +278,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
       await pause();
     }
     for (const [slot, state] of states) this.onOwnership(slot, state);
+    // Without a summary, no command has been applied yet, so no event is missing.
+    this.history.reset(summary === undefined ? 0 : index, index);
   }
 
   async apply(
@@ -278,7 +289,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
     getResultBudget: (command: Entry) => ResultBudget = () => unlimitedBudget,
     awaitJob: AwaitJob = (job) => job,
   ): Promise<Applied<CommandResult>> {
-    const commands = entries.map((entry) => decodeCommand(entry.data));
+    const decoded = entries.map((entry) => ({ entry, command: decodeCommand(entry.data) }));
+    const commands = decoded.map(({ command }) => command);
     const { engine, prefix, summary, initialSlots } = this;
     const overlay = new Overlay({ engine, prefix, nextTick, keptBytesMax: this.oldBytesMax });
     const needed = new PrefetchPlanner(this.live, commands);
@@ -292,11 +304,12 @@ export class ShardMachine implements StateMachine<CommandResult> {
       getStateBefore: (slot) => this.slots.get(slot),
       getPinsBefore: (home) => this.listPins(home),
       removals: this.removals,
+      events: this.history.beginBatch(),
     });
     const run = new CommandApplier(state);
     const results: CommandResult[] = [];
     const budgets = entries.map(getResultBudget);
-    for (const [n, command] of commands.entries()) {
+    for (const [n, { entry, command }] of decoded.entries()) {
       const room = budgets[n] ?? unlimitedBudget;
       if (isLoaded) {
         const result = applyPrefetchedCommand(run, command, { reserveResult: room, nextTick });
@@ -316,6 +329,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
         isLoaded = false;
       }
       this.journal.add(state.takeEditedSlots(), state, batch);
+      state.events?.endEntry(entry);
+      this.lastCommandIndex = entry.index;
     }
     overlay.writeTo(batch);
     this.journal.writeTo(batch);
@@ -348,11 +363,12 @@ export class ShardMachine implements StateMachine<CommandResult> {
   }
 
   /** Called once the batch is in the engine. Publishes its state together with its data (D23). */
-  onWritten(): void {
+  onWritten(appliedIndex = this.lastCommandIndex): void {
     if (this.unwrittenState === undefined) return;
     const { logTimeMs, keys, hasLevel4Records, hasJournal, initialSlots, changed, dueTimes } =
       this.unwrittenState;
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
+    const { events } = this.unwrittenState;
     this.unwrittenState = undefined;
     this.isFlushing = false;
     this.summary = { logTimeMs, keys, hasLevel4Records, hasJournal };
@@ -372,6 +388,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     if (hasMoved) this.onSlotsMoved();
     if (dropped.length > 0) this.onStreamsDropped(dropped);
     this.dueTimes.mergeFrom(dueTimes);
+    this.history.publish(events, appliedIndex);
   }
 
   private storeState(slot: Slot, state: SlotState): void {

@@ -1,11 +1,15 @@
 /**
  * Reads and writes values during apply, and keeps their dependent records consistent. For example,
  * overwriting a large hash removes its expiry entry and marks its elements as garbage.
+ *
+ * Every change of a key also becomes an event here. Migrations and pins move records without this
+ * class, so a key that only moves causes none (W1).
  */
 import { KeyKind } from '../../../storage/index.js';
 import type { Slot } from '../../slots/slot.js';
 import { toMapKey } from '../values/packed.js';
 import { collectionIdBytes, encodeGarbageMarker } from '../values/element-codec.js';
+import type { ChangeCause } from '../watch/shard-event.js';
 import { buildGarbageExpiry, buildKeyExpiry } from './expiry-index.js';
 import type { Mutation } from './optimistic-commit.js';
 import {
@@ -13,9 +17,16 @@ import {
   decodeValue,
   encodeValue,
   isStringWithoutExpiry,
+  readExpiry,
   type StoredValue,
 } from './value-codec.js';
 import type { WorkingState } from './working-state.js';
+
+/**
+ * What writes a key. `transient` is a key that one commit stores and then removes, so watchers
+ * never see its value.
+ */
+export type WriteCause = Exclude<ChangeCause, 'expired'> | 'transient';
 
 export class StoredValues {
   private readonly state: WorkingState;
@@ -43,16 +54,10 @@ export class StoredValues {
     return stored === undefined ? undefined : decodeValue(stored);
   }
 
-  writeValue(
-    slot: Slot,
-    key: Uint8Array,
-    value: Omit<StoredValue, 'expiresAtMs'> & { readonly ttlMs: number },
-  ): void {
-    const { revision, ordinal, bytes, ttlMs } = value;
+  /** Converts a TTL to an expiry in log time. For both, 0 means none. */
+  computeExpiry(ttlMs: number): number {
     // Clamp the expiry: a number that cannot be decoded again would stop every replica.
-    const expiresAtMs =
-      ttlMs === 0 ? 0 : Math.min(this.state.logTimeMs + ttlMs, Number.MAX_SAFE_INTEGER);
-    this.storeValue(slot, key, { revision, ordinal, bytes, expiresAtMs });
+    return ttlMs === 0 ? 0 : Math.min(this.state.logTimeMs + ttlMs, Number.MAX_SAFE_INTEGER);
   }
 
   /**
@@ -63,9 +68,12 @@ export class StoredValues {
     slot: Slot,
     key: Uint8Array,
     value: StoredValue,
+    cause: WriteCause,
     liveCollections = noCollectionIds,
   ): void {
     const collectionId = getCollectionId(value);
+    if (cause === 'transient') this.recordRemoval(slot, key, 'job');
+    else this.recordPut(slot, key, value, cause);
     this.releaseOldValue(
       slot,
       key,
@@ -78,9 +86,51 @@ export class StoredValues {
     if (due !== undefined) this.state.scheduleExpiry(slot, due);
   }
 
-  removeValue(slot: Slot, key: Uint8Array, liveCollections = noCollectionIds): void {
+  removeValue(
+    slot: Slot,
+    key: Uint8Array,
+    cause: WriteCause,
+    liveCollections = noCollectionIds,
+  ): void {
+    if (cause !== 'transient') this.recordRemoval(slot, key, cause);
     this.releaseOldValue(slot, key, liveCollections);
     this.state.remove(slot, KeyKind.value, key);
+  }
+
+  /** Removes a value that the expiry sweep has found due, and whose expiry entry it has removed. */
+  expireValue(slot: Slot, key: Uint8Array, old: StoredValue): void {
+    this.state.nextChange(slot);
+    this.state.remove(slot, KeyKind.value, key);
+    this.markElementsAsGarbage(slot, key, old);
+    // A record that is moving to or from a pin may be in either slot. Only the pin's change number
+    // lies between the key's earlier and later revisions.
+    const owner = this.state.findSlot(key);
+    this.state.events?.addRemoval(owner, key, old.type, 'expired', this.getChangeNumber(owner));
+  }
+
+  /** Records a put. If it replaces an expired value, which the sweep will miss, that comes first. */
+  private recordPut(slot: Slot, key: Uint8Array, value: StoredValue, cause: ChangeCause): void {
+    const { events, logTimeMs } = this.state;
+    if (events === undefined) return;
+    const old = this.state.get(slot, KeyKind.value, key);
+    const hasExpired = old !== undefined && isExpired({ expiresAtMs: readExpiry(old) }, logTimeMs);
+    if (hasExpired) this.recordRemoval(slot, key, 'expired');
+    events.addPut(slot, key, value, cause, old === undefined || hasExpired);
+  }
+
+  /** Records the removal of the stored value, if there is one. */
+  private recordRemoval(slot: Slot, key: Uint8Array, cause: ChangeCause): void {
+    const { events, logTimeMs } = this.state;
+    const old = events && this.readIncludingExpired(slot, key);
+    if (old === undefined) return;
+    const revision = this.getChangeNumber(slot);
+    events?.addRemoval(
+      slot,
+      key,
+      old.type,
+      isExpired(old, logTimeMs) ? 'expired' : cause,
+      revision,
+    );
   }
 
   /** Removes the old value's expiry entry and releases its elements, even if it has expired. */
@@ -94,7 +144,7 @@ export class StoredValues {
   }
 
   /** Schedules a collection's elements for incremental removal, since there may be millions. */
-  markElementsAsGarbage(
+  private markElementsAsGarbage(
     slot: Slot,
     key: Uint8Array,
     old: StoredValue,
@@ -119,6 +169,14 @@ export function listCollectionIds(writeSet: readonly Mutation[]): CollectionIds 
     if (mutation.kind === 'store' && mutation.isExpanded === true)
       collectionIds.add(toMapKey(mutation.value.subarray(0, collectionIdBytes)));
   return collectionIds;
+}
+
+/** Returns whether mutation `n` is one of a pair that stores a key and removes it again. */
+export function isTransient(writeSet: readonly Mutation[], n: number): boolean {
+  const at = writeSet[n]?.kind === 'store' ? n : n - 1;
+  const [first, second] = [writeSet[at], writeSet[at + 1]];
+  if (first?.kind !== 'store' || second?.kind !== 'remove') return false;
+  return Buffer.compare(first.key, second.key) === 0;
 }
 
 export function isExpired(value: { readonly expiresAtMs: number }, logTimeMs: number): boolean {

@@ -84,6 +84,11 @@ export function isStringWithoutExpiry(stored: Uint8Array): boolean {
   return stored[0] === valueFormatVersion && stored[1] === stringTypeCode;
 }
 
+/** Returns the expiry of a value record, without decoding the rest. */
+export function readExpiry(stored: Uint8Array): number {
+  return readU64(asBuffer(stored), expiryOffset);
+}
+
 /** Returns the revision of a value record, and throws wherever `decodeValue` would. */
 export function readRevision(stored: Uint8Array): number {
   return isStringWithoutExpiry(stored)

@@ -26,6 +26,7 @@ import { NextExpiryTimes, encodeExpiryKey } from './expiry-index.js';
 import type { CachedRecord, Overlay, RecordId } from './overlay.js';
 import type { RecentRemovals } from './recent-removals.js';
 import { decodeValue } from './value-codec.js';
+import type { EventBatch } from '../watch/event-batch.js';
 import { findSlotOfKey } from '../migration/slot-lookup.js';
 import { encodeChangeKey, getChangeRange, type RecordKind } from '../migration/change-index.js';
 import {
@@ -66,6 +67,7 @@ export interface WorkingStateOptions {
   /** Returns the pins of a hash slot before the batch. */
   readonly getPinsBefore: (home: Slot) => readonly Slot[];
   readonly removals: Pick<RecentRemovals, 'add'>;
+  readonly events: EventBatch | undefined;
 }
 
 /**
@@ -94,6 +96,8 @@ export class WorkingState {
   private editedSlots = new Set<Slot>();
   /** The keys whose streams this batch deleted or replaced. */
   readonly droppedStreams: Uint8Array[] = [];
+  /** Collects the batch's events for watchers. Undefined if this node has no use for them. */
+  readonly events: EventBatch | undefined;
   readonly dueTimes = new NextExpiryTimes();
   /** The local copies of slots whose data this batch dropped. */
   private readonly droppedInstances: (SlotInstance & { readonly slot: Slot })[] = [];
@@ -123,6 +127,7 @@ export class WorkingState {
     this.getStateBefore = getStateBefore;
     this.getPinsBefore = options.getPinsBefore;
     this.removals = options.removals;
+    this.events = options.events;
   }
 
   // ---- slot states

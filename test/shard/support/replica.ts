@@ -25,7 +25,7 @@ import type {
   Write,
   WriteResult,
 } from '../../../src/shard/apply/command.js';
-import { toKeyValue } from '../../../src/shard/apply/command-applier.js';
+import { toKeyValue } from '../../../src/shard/apply/slot-write-applier.js';
 import { isExpired } from '../../../src/shard/apply/stored-values.js';
 import { readEarliestExpiries } from '../../../src/shard/apply/expiry-index.js';
 import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';

@@ -14,7 +14,8 @@ import { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { readChangesPart, readScanPart } from '../../../src/shard/slot-export.js';
 import type { SlotState } from '../../../src/shard/migration/slot-state.js';
 import type { Slot } from '../../../src/slots/slot.js';
-import { Replica } from './replica.js';
+import type { HistoryRing } from '../../../src/shard/watch/history-ring.js';
+import { Replica, WholeShard } from './replica.js';
 
 export const sourceShard = 1;
 export const targetShard = 2;
@@ -46,10 +47,10 @@ export class TwoShards {
   id = 1;
 
   /** `engine` is used by the source shard. */
-  constructor(slots: readonly Slot[], engine?: Engine, targetEngine?: Engine) {
+  constructor(slots: readonly Slot[], engine?: Engine, targetEngine?: Engine, ring?: HistoryRing) {
     this.slots = slots;
-    this.source = Replica.fresh(engine);
-    this.target = Replica.fresh(targetEngine, 2, (...at) => new EmptyShard(...at));
+    this.source = Replica.fresh(engine, 1, (...at) => new WholeShard(...at, undefined, ring));
+    this.target = Replica.fresh(targetEngine, 2, (...at) => new EmptyShard(...at, undefined, ring));
   }
 
   stateAt(replica: Replica, slot = this.slots[0] ?? (0 as Slot)): SlotState {

@@ -370,6 +370,7 @@ export class SimNode {
       engineThreads: 2,
       diskReserveMib: 256,
       logKeptMib: plan.logKeptKib / KiB,
+      watchHistoryMib: 1,
       bulkMibPerSecond: 100,
       keyBytesMax: 4 * KiB,
       valueBytesMax: MiB,

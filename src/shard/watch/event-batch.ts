@@ -1,0 +1,91 @@
+/**
+ * Collects the events of one apply batch as bytes. No reader sees them until the batch is in the
+ * engine and `EventHistory.publish` takes them (W1).
+ */
+import type { LogIndex, Term } from '../../../raft/index.js';
+import type { ByteWriter } from '../../bytes.js';
+import { noKey, type Slot } from '../../slots/slot.js';
+import {
+  encodeEvent,
+  type ChangeCause,
+  type KeyChange,
+  type Mark,
+  type TransferMark,
+} from './shard-event.js';
+
+/** The part of the writer's bytes that holds one log entry's events. */
+interface EntryExtent {
+  readonly index: LogIndex;
+  readonly term: Term;
+  readonly from: number;
+  readonly to: number;
+  readonly activations: readonly TransferMark[];
+}
+
+type PutValue = Pick<KeyChange, 'revision' | 'expiresAtMs'> & {
+  readonly type?: KeyChange['type'];
+  readonly bytes: Uint8Array;
+};
+
+const noBytes = new Uint8Array();
+
+export class EventBatch {
+  readonly writer: ByteWriter;
+  /** The entries that have events. */
+  readonly entries: EntryExtent[] = [];
+  private activations: TransferMark[] = [];
+  /** Every put reuses this object, so that a put allocates nothing for its event. */
+  private readonly put: { -readonly [Field in keyof KeyChange]: KeyChange[Field] } = {
+    kind: 'put',
+    cause: 'set',
+    isNew: false,
+    slot: 0 as Slot,
+    key: noKey,
+    type: undefined,
+    revision: 0,
+    expiresAtMs: 0,
+    value: noBytes,
+  };
+
+  constructor(writer: ByteWriter) {
+    this.writer = writer;
+  }
+
+  addPut(slot: Slot, key: Uint8Array, value: PutValue, cause: ChangeCause, isNew: boolean): void {
+    const { put } = this;
+    put.cause = cause;
+    put.isNew = isNew;
+    put.slot = slot;
+    put.key = key;
+    put.type = value.type;
+    put.revision = value.revision;
+    put.expiresAtMs = value.expiresAtMs;
+    put.value = value.type === undefined ? value.bytes : noBytes;
+    encodeEvent(this.writer, put);
+  }
+
+  addRemoval(
+    slot: Slot,
+    key: Uint8Array,
+    type: KeyChange['type'],
+    cause: ChangeCause,
+    revision: number,
+  ): void {
+    const kind = cause === 'expired' ? 'expired' : 'delete';
+    const [isNew, expiresAtMs, value] = [false, 0, noBytes];
+    encodeEvent(this.writer, { kind, cause, isNew, slot, key, type, revision, expiresAtMs, value });
+  }
+
+  addMark(mark: Mark): void {
+    encodeEvent(this.writer, mark);
+    if (mark.kind === 'activate') this.activations.push(mark);
+  }
+
+  /** Assigns the events that were added since the last call to the log entry at `index`. */
+  endEntry({ index, term }: { readonly index: LogIndex; readonly term: Term }): void {
+    const [from, to] = [this.entries.at(-1)?.to ?? 0, this.writer.size];
+    if (to === from) return;
+    this.entries.push({ index, term, from, to, activations: this.activations });
+    this.activations = [];
+  }
+}
