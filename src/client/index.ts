@@ -1,10 +1,19 @@
 /** The main entry point of the `quorate` and `quorate-client` packages. */
 export { connect, type ConnectOptions, type KvConnection } from './store/connect.js';
-export type { Entry, KvStore, ListEntry, PutResult } from './store/kv-store.js';
+export type {
+  Entry,
+  KvStore,
+  ListEntry,
+  PutResult,
+  StoreEvent,
+  WatchOptions,
+} from './store/kv-store.js';
 export type {
   DeleteOptions,
   ExpiryOptions,
   IncrementOptions,
+  LeaseOptions,
+  LifetimeOptions,
   ListOptions,
   PutOptions,
   ReadOptions,
@@ -13,6 +22,10 @@ export type {
 } from './store/options.js';
 export type { RedisArgument, RedisReply } from './store/redis.js';
 export type { CommitResult, KvTransaction } from './store/transaction.js';
+export type { KeyWatch, KeyWatchEvent, Watch } from './coordination/watch.js';
+export type { Lease } from './coordination/lease.js';
+export type { Lock, LockOptions } from './coordination/lock.js';
+export type { Leader } from './coordination/election.js';
 export { QuorateClient } from './quorate-client.js';
 export type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
 export { QuorateLevel, type QuorateLevelOptions } from './level/quorate-level.js';
@@ -21,3 +34,4 @@ export { KvError, type ErrorCode, type FailedAttempt, type Outcome } from '../er
 export { ReadLevel } from '../../proto/messages.js';
 export { slotOf } from '../slots/slot.js';
 export type * from '../../proto/messages.js';
+export type * from '../../proto/coordination-messages.js';

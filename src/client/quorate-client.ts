@@ -1,390 +1,49 @@
-/**
- * `QuorateClient`, the low-level client whose requests and replies mirror kv.proto. It batches
- * operations, routes them to shard leaders, and retries them until their deadline. Errors report
- * whether a write may have been applied, and what each endpoint answered.
- */
-import type {
-  DeleteReply,
-  DeleteRequest,
-  GetReply,
-  GetRequest,
-  IncrementReply,
-  IncrementRequest,
-  OperationMessage,
-  OperationResultMessage,
-  PutReply,
-  PutRequest,
-  ReplyHeader,
-  ScanReply,
-  ScanRequest,
-  SessionMessage,
-  TxnReply,
-  TxnRequest,
-} from '../../proto/messages.js';
-import type { KvError } from '../errors.js';
-import { AdminClient } from './admin-client.js';
-import type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
-import { Batcher } from './batching/batcher.js';
-import { closedError } from './connections.js';
-import { LogTimeFetcher, type RequestContext } from './log-time.js';
-import { Operation } from './batching/operation.js';
-import {
-  checkBatch,
-  checkBytes,
-  checkCommands,
-  checkDeadline,
-  checkOperationFields,
-  checkRequest,
-  checkTxn,
-  isForAnyReplica,
-  findWrittenKey,
-  takeOperationSlice,
-  withSession,
-  withToken,
-} from './requests.js';
-import { scanPages } from './scan.js';
-import { PipelineSender, UnarySender } from './batching/senders.js';
-import { SessionTracker } from './session-tracker.js';
-import { TopologyCache } from './routing/topology-cache.js';
-import { asKvError, cancelledError } from './unary-call.js';
-import type { WriteKind, RequestOf, ReplyOf } from '../wire/operations.js';
-import type { RpcMethod } from '../../proto/rpc-method.js';
-import { withFields } from '../wire/own-fields.js';
-import { rpc } from '../wire/rpc.js';
-import { unwrapResult } from '../wire/operations.js';
-import { toErrorDetail } from '../wire/status.js';
-
-type Put = Omit<PutRequest, 'header' | 'session'>;
-type Delete = Omit<DeleteRequest, 'header' | 'session'>;
-type Increment = Omit<IncrementRequest, 'header' | 'session' | 'delta'> & { delta?: number };
-type Txn = Omit<TxnRequest, 'header' | 'session'>;
-/** A scan request whose prefix may also be a string, which is encoded as UTF-8. */
-type Scan = Omit<ScanRequest, 'prefix'> & { prefix?: Uint8Array | string };
-interface ReplyWithHeader {
-  header?: ReplyHeader | null | undefined;
-}
-
-const rpcMethodsByWriteKind: { readonly [K in WriteKind]: RpcMethod<RequestOf<K>, ReplyOf<K>> } =
-  rpc;
+/** `QuorateClient`, the low-level client: administration, the calls of kv.proto, and the locks that are built on them. */
+import type { Leader } from './coordination/election.js';
+import type { Lock, LockOptions } from './coordination/lock.js';
+import { KvClient } from './kv-client.js';
+import { textCodec } from './store/codecs.js';
+import { KvStore } from './store/kv-store.js';
+import type { LeaseOptions, RequestOptions } from './store/options.js';
 
 /**
  * The low-level client; `connect()` offers a simpler API on top. Methods reject with KvError.
  * Writes carry a session, so a retry is never applied twice.
  */
-export class QuorateClient extends AdminClient {
-  private readonly batching: boolean;
-  private readonly sessions = new SessionTracker();
-  private readonly batcher: Batcher;
-  private readonly logTimeFetcher: LogTimeFetcher;
-  private readonly topologyCache: TopologyCache;
+export class QuorateClient extends KvClient {
+  /** Locks and elections have text names and values in both APIs. */
+  private readonly textStore = new KvStore({
+    client: this,
+    prefix: '',
+    codec: textCodec,
+    sessionToken: undefined,
+  });
 
-  constructor(options: ClientOptions) {
-    super(options);
-    const { routes, connections } = this;
-    const { batching = true } = options;
-    this.batching = batching;
-    this.topologyCache = new TopologyCache(routes, connections);
-    const alone = new UnarySender(connections);
-    const together = batching ? new PipelineSender(connections) : alone;
-    const onReply = ({ header }: ReplyWithHeader): void => {
-      this.recordLogTime(header);
-    };
-    this.batcher = new Batcher({ routes, batchSender: together, unarySender: alone, onReply });
-    this.logTimeFetcher = new LogTimeFetcher(this.sessions, (key, deadline) =>
-      this.fetchLogTime(key, { deadline, signal: undefined }),
-    );
+  /** Waits for a lock; see `KvStore.lock`. */
+  lock(name: string, options: LockOptions = {}): Promise<Lock> {
+    return this.textStore.lock(name, options);
   }
 
-  get(request: GetRequest, options: OperationOptions = {}): Promise<GetReply> {
-    return this.read(request, options);
+  /** Works like `lock`, but returns undefined instead of waiting. */
+  tryLock(name: string, options: LeaseOptions = {}): Promise<Lock | undefined> {
+    return this.textStore.tryLock(name, options);
   }
 
-  put(request: Put, options: OperationOptions = {}): Promise<PutReply> {
-    return this.writeOne('put', request, options);
+  /** Waits to become the leader of an election; see `KvStore.elect`. */
+  elect(name: string, value: string, options: LockOptions = {}): Promise<Lock> {
+    return this.textStore.elect(name, value, options);
   }
 
-  delete(request: Delete, options: OperationOptions = {}): Promise<DeleteReply> {
-    return this.writeOne('delete', request, options);
+  /** Returns the leader of an election, or undefined if it has none. */
+  leader(name: string, options: RequestOptions = {}): Promise<Leader<string> | undefined> {
+    return this.textStore.leader(name, options);
   }
 
-  /** Adds `delta`, which defaults to 1, to a counter. */
-  async increment(request: Increment, options: OperationOptions = {}): Promise<IncrementReply> {
-    checkRequest('increment', request);
-    return this.writeOne('increment', withFields(request, { delta: request.delta ?? 1 }), options);
+  /** Yields the leader of an election, or undefined for none: first the current one, then each change. */
+  observeLeader(
+    name: string,
+    options: RequestOptions = {},
+  ): AsyncGenerator<Leader<string> | undefined, void> {
+    return this.textStore.observeLeader(name, options);
   }
-
-  /** Executes a transaction. All keys must be in one slot, which a common `{tag}` ensures. */
-  async txn(request: Txn, options: OperationOptions = {}): Promise<TxnReply> {
-    checkRequest('txn', request);
-    const key = checkTxn(request);
-    return this.write(key, options, (session, context) =>
-      this.writeUnary(rpc.txn, withFields(request, { session }), key, context),
-    );
-  }
-
-  /**
-   * Executes one Redis command, such as ['HGET', key, 'field'], and returns the raw RESP reply,
-   * including error replies. The command is not retried after an unknown outcome, because it could
-   * be applied twice.
-   */
-  async command(
-    key: Uint8Array,
-    argv: readonly (Uint8Array | string)[],
-    options: CommandOptions = {},
-  ): Promise<Uint8Array> {
-    const [reply] = await this.commands(key, [argv], options);
-    if (reply === undefined) throw asKvError(new Error('a command has no reply'));
-    return reply;
-  }
-
-  /**
-   * Works like `command` for several commands on the keys of one slot, which are executed
-   * atomically.
-   */
-  async commands(
-    key: Uint8Array,
-    commands: readonly (readonly (Uint8Array | string)[])[],
-    options: CommandOptions = {},
-  ): Promise<readonly Uint8Array[]> {
-    checkCommands(key, commands);
-    const context = { ...this.createContext(options), key, atMostOnce: true };
-    const request = {
-      commands: commands.map((argv) => ({ words: argv.map((argument) => Buffer.from(argument)) })),
-      protocol: options.protocol ?? 2,
-    };
-    return (await this.calls.call(rpc.command, request, context)).replies ?? [];
-  }
-
-  /**
-   * Executes any number of independent operations, each with its own retries. Results are in
-   * request order, and a failed operation has an `error` result. The promise rejects if the call is
-   * cancelled, or if no node reports the log time that writes need.
-   */
-  async batch(
-    operations: readonly OperationMessage[],
-    options: OperationOptions = {},
-  ): Promise<readonly OperationResultMessage[]> {
-    checkBatch(operations);
-    const { closed } = this.connections;
-    if (closed.aborted) throw closedError('notApplied');
-    this.topologyCache.open();
-    const context = this.createContext(options);
-    const writtenKey = operations.map(findWrittenKey).find((key) => key !== undefined);
-    if (writtenKey !== undefined) await this.ensureLogTime(writtenKey, context);
-    const results: OperationResultMessage[] = [];
-    while (results.length < operations.length) {
-      if (context.signal?.aborted === true)
-        throw cancelledError(results.length > 0 ? 'unknown' : 'notApplied');
-      const slice = takeOperationSlice(operations, results.length);
-      results.push(
-        ...(await Promise.all(slice.map((each) => this.executeBatchOperation(each, context)))),
-      );
-      if (closed.aborted) throw closedError('unknown');
-    }
-    return results;
-  }
-
-  /**
-   * Yields the pages of a scan, slot by slot. The scan survives node failures and slot migrations
-   * without repeating a key. The timeout applies to each page. After an error, resume with the last
-   * `cursor`.
-   */
-  async *scan(request: Scan, options: OperationOptions = {}): AsyncGenerator<ScanReply> {
-    checkRequest('scan', request);
-    const prefix =
-      typeof request.prefix === 'string' ? Buffer.from(request.prefix) : request.prefix;
-    const encoded = { ...request, prefix: prefix ?? new Uint8Array() };
-    this.topologyCache.open();
-    yield* scanPages(this.calls, encoded, () => this.createContext(options));
-  }
-
-  /**
-   * Reads the log time of the key's shard, which is the clock for key expiry. Write permission on
-   * the key is sufficient.
-   */
-  async readLogTime(key: Uint8Array, options: OperationOptions = {}): Promise<number> {
-    checkBytes('key', key);
-    return this.fetchLogTime(key, this.createContext(options));
-  }
-
-  /**
-   * Closes the client. Operations in flight and all later ones reject with KV_CANCELLED, and the
-   * client no longer keeps the process alive.
-   */
-  close(): void {
-    this.topologyCache.close();
-    this.batcher.close();
-    this.connections.close();
-  }
-
-  private async read(request: GetRequest, options: OperationOptions): Promise<GetReply> {
-    this.topologyCache.open();
-    checkRequest('get', request);
-    const context = this.createContext(options);
-    checkOperationFields({ get: request });
-    const reply = this.batching
-      ? requireReply((await this.submitOperation({ get: request }, context)).get)
-      : await this.readUnary(request, context);
-    context.token?.learn(reply.header);
-    return reply;
-  }
-
-  private async readUnary(request: GetRequest, context: RequestContext): Promise<GetReply> {
-    const { token } = context;
-    const get = (token && withToken({ get: request }, token).get) ?? request;
-    const reply = await this.calls.call(rpc.get, get, {
-      anyReplica: isForAnyReplica(get.level),
-      key: get.key,
-      header: get.header ?? undefined,
-      isRead: true,
-      ...context,
-    });
-    this.recordLogTime(reply.header);
-    return reply;
-  }
-
-  /** Fetches the log time (the shard's replicated clock) from the leader of the key's shard. */
-  private async fetchLogTime(key: Uint8Array, context: RequestContext): Promise<number> {
-    const options = { ...context, key, isRead: true, header: { wantLogTime: true } };
-    const { header } = await this.calls.call(rpc.get, { key, withoutValue: true }, options);
-    this.recordLogTime(header);
-    if (!header?.logTimeMs) throw asKvError(new Error('the leader did not report its log time'));
-    return header.logTimeMs;
-  }
-
-  private async ensureLogTime(key: Uint8Array, context: RequestContext): Promise<void> {
-    if (!this.sessions.knowsLogTime) await this.logTimeFetcher.waitUntilKnown(key, context);
-  }
-
-  private async writeOne<K extends WriteKind>(
-    kind: K,
-    request: Omit<RequestOf<K>, 'header' | 'session'> & { readonly key: Uint8Array },
-    options: OperationOptions,
-  ): Promise<ReplyOf<K>> {
-    checkRequest(kind, request);
-    checkOperationFields({ [kind]: request });
-    return this.write(request.key, options, async (session, context) => {
-      const full = withFields(request, { session }) as unknown as RequestOf<K>;
-      return this.batching
-        ? requireReply(
-            (await this.submitOperation({ [kind]: full }, context))[kind] as ReplyOf<K> | undefined,
-          )
-        : this.writeUnary(rpcMethodsByWriteKind[kind], full, request.key, context);
-    });
-  }
-
-  /** Sends a write as a unary RPC instead of in a batch. */
-  private writeUnary<Q extends object, R extends object>(
-    method: RpcMethod<Q, R>,
-    request: Q,
-    key: Uint8Array,
-    context: RequestContext,
-  ): Promise<R> {
-    const header = context.token?.headerOf('none');
-    return this.calls.call(method, request, { header, key, ...context });
-  }
-
-  /**
-   * Executes a write exactly once. `key` determines the routing; for a transaction, any of its keys
-   * will do.
-   */
-  private async write<R extends ReplyWithHeader>(
-    key: Uint8Array,
-    options: OperationOptions,
-    send: (session: SessionMessage, context: RequestContext) => Promise<R>,
-  ): Promise<R> {
-    this.topologyCache.open();
-    const context = this.createContext(options);
-    checkDeadline(context.deadline);
-    await this.ensureLogTime(key, context);
-    const reply = await this.sendWithSession(key, (session) => send(session, context));
-    this.recordLogTime(reply.header);
-    context.token?.learn(reply.header, 'unknown');
-    return reply;
-  }
-
-  /**
-   * Calls `send` with a new session, which holds the write's sequence number and its deadline
-   * `notAfterMs`. A shard whose clock lags far behind the others rejects that deadline as too far
-   * ahead. The write is then sent once more, with a new sequence number and a deadline based on
-   * that shard's clock.
-   */
-  private async sendWithSession<R>(
-    key: Uint8Array,
-    send: (session: SessionMessage) => Promise<R>,
-    mayRetry = true,
-  ): Promise<R> {
-    const shard = this.routes.findShard(this.routes.findSlot(key)) ?? 0;
-    const session = this.sessions.beginWrite(shard);
-    try {
-      return await send(session);
-    } catch (reason) {
-      const error = asKvError(reason);
-      if (error.code === 'KV_SESSION_EXPIRED') this.sessions.clearShardLag(shard);
-      if (!mayRetry || !isWriteDeadlineTooFarAhead(error)) throw error;
-      this.sessions.markShardLagging(shard, (session.notAfterMs ?? 0) - (error.fields.size ?? 0));
-    } finally {
-      this.sessions.endWrite(session);
-    }
-    return this.sendWithSession(key, send, false);
-  }
-
-  /** Executes one operation of `batch`, and converts a failure into an `error` result. */
-  private async executeBatchOperation(
-    operation: OperationMessage,
-    context: RequestContext,
-  ): Promise<OperationResultMessage> {
-    const key = findWrittenKey(operation);
-    try {
-      const result =
-        key === undefined
-          ? await this.submitOperation(operation, context)
-          : await this.sendWithSession(key, (session) =>
-              this.submitOperation(withSession(operation, session), context),
-            );
-      const { kind, reply } = unwrapResult(result) ?? {};
-      context.token?.learn(reply?.header, kind === 'get' ? 'notApplied' : 'unknown');
-      return result;
-    } catch (error) {
-      return { error: toErrorDetail(asKvError(error)) };
-    }
-  }
-
-  private submitOperation(
-    message: OperationMessage,
-    context: RequestContext,
-  ): Promise<OperationResultMessage> {
-    return new Promise((resolve, reject) => {
-      if (context.signal?.aborted === true) throw cancelledError('notApplied');
-      checkOperationFields(message);
-      checkDeadline(context.deadline);
-      const operation = new Operation({
-        deadline: context.deadline,
-        signal: context.signal,
-        message: context.token === undefined ? message : withToken(message, context.token),
-        done: (error, result) => {
-          if (result !== undefined) resolve(result);
-          else reject(asKvError(error));
-        },
-      });
-      this.batcher.submit(operation);
-    });
-  }
-
-  private recordLogTime(header: ReplyHeader | null | undefined): void {
-    this.sessions.recordLogTime(header?.logTimeMs);
-  }
-}
-
-/**
- * Returns whether the shard rejected a write because `notAfterMs` is too far ahead of its log time.
- * Such a write was never applied.
- */
-function isWriteDeadlineTooFarAhead({ code, outcome, fields }: KvError): boolean {
-  return code === 'KV_INVALID' && outcome === 'notApplied' && (fields.limit ?? 0) > 0;
-}
-
-function requireReply<R>(reply: R | null | undefined): R {
-  if (reply !== null && reply !== undefined) return reply;
-  throw asKvError(new Error('the reply answers another kind of operation'));
 }

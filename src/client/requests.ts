@@ -6,6 +6,7 @@ import protobuf from 'protobufjs';
 import { lookupMessageType } from '../../proto/definitions.js';
 import {
   ReadLevel,
+  type LeaseId,
   type OperationMessage,
   type SessionMessage,
   type TxnRequest,
@@ -85,6 +86,10 @@ const usageExamples = {
   increment: "increment({ key: Buffer.from('name'), delta: 1 })",
   txn: 'txn({ compare: [...], then: [...], else: [...] })',
   scan: "scan({ prefix: 'user:' })",
+  grant: "grant({ key: Buffer.from('{name}lease'), ttlMs: 10_000 })",
+  lease: "lease({ key: Buffer.from('{name}lease'), ttlMs: 10_000 })",
+  renew: 'renew({ leases: [id] })',
+  revoke: 'revoke({ lease: id })',
   batch: "batch([{ get: { key: Buffer.from('name') } }])",
 } as const;
 
@@ -171,6 +176,18 @@ export function checkInteger(field: string, value: unknown, min = 0): void {
   );
 }
 
+export function isLeaseId(value: unknown): value is LeaseId {
+  const { key, revision }: Partial<Record<keyof LeaseId, unknown>> = value ?? {};
+  return key instanceof Uint8Array && Number.isSafeInteger(revision) && Number(revision) > 0;
+}
+
+export function checkLeaseId(field: string, value: unknown): asserts value is LeaseId {
+  if (!isLeaseId(value))
+    throw invalid(
+      `${field} must be the id of a lease, with its key and revision, got ${describeValue(value)}`,
+    );
+}
+
 /** Rejects a deadline that is NaN, which happens if the caller's `timeoutMs` is not a number. */
 export function checkDeadline(deadline: number): void {
   if (!Number.isNaN(deadline)) return;
@@ -185,6 +202,9 @@ type FieldValidator = (name: string, value: unknown) => void;
 const validatorsByFieldType: Readonly<Partial<Record<string, FieldValidator>>> = {
   bytes: checkBytes,
   ReadLevel: checkReadLevel,
+  LeaseId: (name, value) => {
+    if (value !== undefined && value !== null) checkLeaseId(name, value);
+  },
   uint64: (name, value) => {
     checkInteger(name, value);
   },

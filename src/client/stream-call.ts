@@ -50,8 +50,12 @@ export async function* callStream<Request extends object, Reply extends object>(
       wake();
     },
   });
-  const abandon = (error: KvError): void => {
+  const stop = (): void => {
+    for (const each of [signal, connections.closed]) unwatchAbort(each, onAbort);
     call.cancel();
+  };
+  const abandon = (error: KvError): void => {
+    stop();
     unread.length = 0;
     end = error;
     wake();
@@ -80,8 +84,7 @@ export async function* callStream<Request extends object, Reply extends object>(
       else if (end !== undefined) throw end;
     }
   } finally {
-    for (const each of [signal, connections.closed]) unwatchAbort(each, onAbort);
-    call.cancel();
+    stop();
   }
 }
 

@@ -3,6 +3,17 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { GetReply, KeyValueMessage } from '../../../proto/messages.js';
 import { invalid, KvError } from '../../errors.js';
 import { detailToError } from '../../wire/status.js';
+import { observeLeader, readLeader, type Leader } from '../coordination/election.js';
+import { defaultLeaseTtlMs, type Lease } from '../coordination/lease.js';
+import { acquireLock, tryAcquireLock, type Lock, type LockOptions } from '../coordination/lock.js';
+import {
+  watchStartRules,
+  type KeyWatchEvent,
+  type Watch,
+  type WatchEventBase,
+  type WatchMark,
+  type WatchStart,
+} from '../coordination/watch.js';
 import { bytesCodec, createJsonCodec, decodeKey } from './codecs.js';
 import {
   checkArgument,
@@ -11,14 +22,18 @@ import {
   deleteRules,
   incrementRules,
   integerRule,
+  leaseRules,
   listRules,
   putRules,
   readRules,
+  requestRules,
   stringRule,
   updateRules,
   type DeleteOptions,
   type IncrementOptions,
+  type LeaseOptions,
   type ListOptions,
+  type OptionRules,
   type PutOptions,
   type ReadOptions,
   type RequestOptions,
@@ -53,6 +68,35 @@ export interface PutResult {
   /** The new revision, or the key's current revision if the write was not applied. */
   readonly revision: number;
 }
+
+/** `timeoutMs` limits the time until the watch is established, and `signal` ends it. */
+export interface WatchOptions extends WatchStart, Omit<RequestOptions, 'sessionToken'> {
+  /** Watches only this key. */
+  readonly key?: string | undefined;
+  /** Watches the keys that start with this prefix. Without `key` and `prefix`, the whole namespace is watched. */
+  readonly prefix?: string | undefined;
+}
+
+interface KeyChange extends WatchEventBase {
+  /** The key without the namespace. */
+  readonly key: string;
+  readonly revision: number;
+}
+
+/** An event of `KvStore.watch`. `collection` means that the key now holds a Redis collection of this `type`. */
+export type StoreEvent<V> =
+  | WatchMark
+  | (KeyChange & Entry<V> & { readonly kind: 'put' })
+  | (KeyChange & { readonly kind: 'delete' | 'expired' })
+  | (KeyChange & { readonly kind: 'collection'; readonly type: string });
+
+const watchRules: OptionRules<WatchOptions> = {
+  key: stringRule,
+  prefix: stringRule,
+  ...watchStartRules,
+  timeoutMs: requestRules.timeoutMs,
+  signal: requestRules.signal,
+};
 
 const defaultUpdateAttempts = 64;
 const updateBackoffMsMax = 100;
@@ -135,6 +179,7 @@ export class KvStore<V> {
       ttlMs,
       ifAbsent,
       ifRevision,
+      lease: options.lease,
     };
     try {
       const reply = await scope.client.put(request, toOperationOptions(scope, options));
@@ -227,6 +272,93 @@ export class KvStore<V> {
   txn(...extra: readonly never[]): KvTransaction<V> {
     checkNoArguments(extra, "txn().check('{a}x', revision).put('{a}y', value).commit()");
     return new KvTransaction(this.scope);
+  }
+
+  /**
+   * Starts watching a key or prefix; see `Watch`. A value that this view cannot decode ends the watch with
+   * KV_WRONG_TYPE.
+   *
+   *     for await (const event of kv.watch({ prefix: 'config/', current: true })) console.log(event);
+   */
+  watch(options: WatchOptions = {}): Watch<StoreEvent<V>> {
+    const usage = "watch({ prefix: 'config/', current: true })";
+    const { scope } = this;
+    checkOptions(options, watchRules, usage);
+    const {
+      key,
+      prefix = key === undefined ? '' : undefined,
+      resumeToken,
+      current,
+      strict,
+    } = options;
+    const encode = (text: string | undefined): Buffer | undefined =>
+      text === undefined ? undefined : encodeKey(scope, text, usage);
+    const request = { key: encode(key), prefix: encode(prefix), resumeToken, current, strict };
+    return scope.client
+      .watch(request, toOperationOptions(scope, options))
+      .map((event) => this.decodeEvent(event));
+  }
+
+  /**
+   * Grants a lease under a key that does not exist yet, and renews it until it is revoked or the client closes. Keys
+   * that are put with `{ lease: lease.id }` must share its slot, as '{web}/1' does with '{web}.lease/1'.
+   */
+  async lease(key: string, options: LeaseOptions = {}): Promise<Lease> {
+    const usage = "lease('{web}.lease/1', { ttlMs: 10_000 })";
+    const { scope } = this;
+    checkOptions(options, leaseRules, usage);
+    const request = {
+      key: encodeKey(scope, key, usage),
+      ttlMs: options.ttlMs ?? defaultLeaseTtlMs,
+    };
+    return scope.client.lease(request, toOperationOptions(scope, options));
+  }
+
+  /**
+   * Waits for a lock, which contenders get in order of arrival. It is not reentrant. The user needs to read and write
+   * the prefix `lock/{NAME}` of the namespace.
+   */
+  lock(name: string, options: LockOptions = {}): Promise<Lock<V>> {
+    return acquireLock(this.scope, { name, value: new Uint8Array(), options });
+  }
+
+  /** Works like `lock`, but returns undefined instead of waiting. */
+  tryLock(name: string, options: LeaseOptions = {}): Promise<Lock<V> | undefined> {
+    return tryAcquireLock(this.scope, { name, value: new Uint8Array(), options });
+  }
+
+  /** Waits to become the leader. An election is a lock whose holder publishes a value; `release` resigns. */
+  async elect(name: string, value: V, options: LockOptions = {}): Promise<Lock<V>> {
+    return acquireLock(this.scope, { name, value: this.scope.codec.encode(value, name), options });
+  }
+
+  /** Returns the leader of an election, or undefined if it has none. */
+  leader(name: string, options: RequestOptions = {}): Promise<Leader<V> | undefined> {
+    return readLeader(this.scope, name, options);
+  }
+
+  /** Yields the leader of an election, or undefined for none: first the current one, then each change. */
+  observeLeader(
+    name: string,
+    options: RequestOptions = {},
+  ): AsyncGenerator<Leader<V> | undefined, void> {
+    return observeLeader(this.scope, name, options);
+  }
+
+  private decodeEvent(event: KeyWatchEvent): StoreEvent<V> {
+    switch (event.kind) {
+      case 'synced':
+      case 'reset':
+        return event;
+      default: {
+        const { kind, kv, resumeToken } = event;
+        const key = decodeKey(kv.key).slice(this.scope.prefix.length);
+        const change = { key, revision: kv.revision, resumeToken };
+        if (kind !== 'put') return { kind, ...change };
+        if (kv.type) return { kind: 'collection', type: kv.type, ...change };
+        return { kind, ...change, ...this.decodeEntry(key, kv) };
+      }
+    }
   }
 
   private read(key: string, options: ReadOptions, usage: string): Promise<GetReply> {

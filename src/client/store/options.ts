@@ -2,10 +2,10 @@
  * Defines and validates the options of `connect()` and its operations. TypeScript does not protect plain JavaScript
  * callers, and an ignored option can do harm: `{ ttl: 5 }` would store a key that never expires.
  */
-import { ReadLevel } from '../../../proto/messages.js';
+import { ReadLevel, type LeaseId } from '../../../proto/messages.js';
 import { invalid } from '../../errors.js';
 import { timeoutMsMax } from '../client-options.js';
-import { describeValue } from '../requests.js';
+import { describeValue, isLeaseId } from '../requests.js';
 import { SessionToken } from '../session-token.js';
 
 export const readLevels = {
@@ -50,7 +50,17 @@ export interface DeleteOptions extends RequestOptions {
   readonly ifRevision?: number | undefined;
 }
 
-export interface PutOptions extends DeleteOptions, ExpiryOptions {
+export interface LifetimeOptions extends ExpiryOptions {
+  /** The `id` of a lease in the key's slot. The key is deleted when the lease ends. Excludes `ttlMs`. */
+  readonly lease?: LeaseId | undefined;
+}
+
+export interface LeaseOptions extends RequestOptions {
+  /** The lease ends this long after its last renewal: from 1,000 (1 s) to 86,400,000 (24 h). Default: 10,000. */
+  readonly ttlMs?: number | undefined;
+}
+
+export interface PutOptions extends DeleteOptions, LifetimeOptions {
   /** Applies the write only if the key does not exist. */
   readonly ifAbsent?: boolean | undefined;
 }
@@ -120,12 +130,17 @@ export const listRules: OptionRules<ListOptions> = {
   ...readRules,
 };
 export const expiryRules: OptionRules<ExpiryOptions> = { ttlMs: positiveIntegerRule };
+export const lifetimeRules: OptionRules<LifetimeOptions> = {
+  ...expiryRules,
+  lease: { expected: 'the id of a lease', accepts: isLeaseId },
+};
+export const leaseRules: OptionRules<LeaseOptions> = { ...expiryRules, ...requestRules };
 export const deleteRules: OptionRules<DeleteOptions> = {
   ifRevision: revisionRule,
   ...requestRules,
 };
 export const putRules: OptionRules<PutOptions> = {
-  ...expiryRules,
+  ...lifetimeRules,
   ifAbsent: booleanRule,
   ...deleteRules,
 };

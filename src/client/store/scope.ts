@@ -1,7 +1,7 @@
 /** The state that a store shares with its transactions: the client, the key prefix and the value codec. */
 import { invalid, KvError } from '../../errors.js';
 import type { OperationOptions } from '../client-options.js';
-import type { QuorateClient } from '../quorate-client.js';
+import type { KvClient } from '../kv-client.js';
 import type { SessionToken } from '../session-token.js';
 import { encodeText, type ValueCodec } from './codecs.js';
 import {
@@ -13,7 +13,7 @@ import {
 } from './options.js';
 
 export interface Scope<V> {
-  readonly client: QuorateClient;
+  readonly client: KvClient;
   /** The namespace, which is prepended to every key. */
   readonly prefix: string;
   readonly codec: ValueCodec<V>;

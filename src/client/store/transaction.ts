@@ -11,9 +11,11 @@ import {
   checkOptions,
   expiryRules,
   integerRule,
+  lifetimeRules,
   requestRules,
   revisionRule,
   type ExpiryOptions,
+  type LifetimeOptions,
   type RequestOptions,
 } from './options.js';
 import { encodeKey, recoverWriteResult, toOperationOptions, type Scope } from './scope.js';
@@ -28,10 +30,11 @@ export interface CommitResult {
 /** Collects checks and writes, and sends nothing until `commit`. The builder methods throw KV_INVALID synchronously. */
 export class KvTransaction<V> {
   private readonly scope: Scope<V>;
-  private readonly checks: CompareMessage[] = [];
+  private readonly checks: CompareMessage[];
   private readonly writes: OperationMessage[] = [];
 
-  constructor(scope: Scope<V>) {
+  constructor(scope: Scope<V>, checks: readonly CompareMessage[] = []) {
+    this.checks = [...checks];
     this.scope = scope;
   }
 
@@ -43,14 +46,15 @@ export class KvTransaction<V> {
     return this;
   }
 
-  put(key: string, value: V, options: ExpiryOptions = {}): this {
+  put(key: string, value: V, options: LifetimeOptions = {}): this {
     const usage = "txn().put('key', value, { ttlMs: 60_000 })";
     const { prefix, codec } = this.scope;
-    checkOptions(options, expiryRules, usage);
+    checkOptions(options, lifetimeRules, usage);
     const put = {
       key: encodeKey(this.scope, key, usage),
       value: codec.encode(value, prefix + key),
       ttlMs: options.ttlMs ?? 0,
+      lease: options.lease,
     };
     this.writes.push({ put });
     return this;

@@ -1,0 +1,263 @@
+/**
+ * Leases that renew themselves. The cluster starts a lease's TTL when it applies a grant or renewal, which is after
+ * the client sent it. The client counts from the sending and stops at 0.9 TTL, so the holder gives up before the
+ * cluster does, even if their clocks run at slightly different rates.
+ */
+import type { GrantReply, RenewReply } from '../../../proto/coordination-messages.js';
+import type { LeaseId } from '../../../proto/messages.js';
+import { KvError } from '../../errors.js';
+import { detailToError } from '../../wire/status.js';
+import { unwatchAbort, watchAbort } from '../abort-watch.js';
+import { isTransientError } from '../attempts.js';
+import type { OperationOptions } from '../client-options.js';
+import { closedError } from '../connections.js';
+import { asKvError } from '../unary-call.js';
+
+export const defaultLeaseTtlMs = 10_000;
+const trustedShareOfTtl = 0.9;
+const renewalsPerTtl = 3;
+const renewalRetryMs = 50;
+const leasesPerRenewalMax = 1000;
+
+export interface Lease {
+  /** Pass it as `lease` to a put, to attach the key. */
+  readonly id: LeaseId;
+  readonly ttlMs: number;
+  /**
+   * Aborts when the lease can no longer be relied on, and never later than 0.9 TTL after the last successful renewal
+   * was sent. `aborted` reads the clock, so it is correct even right after the process was paused. The reason is a
+   * KvError: KV_LEASE_GONE if the lease was lost, and KV_CANCELLED after `revoke` or the client's `close`.
+   */
+  readonly signal: AbortSignal;
+  /** Aborts `signal`, then ends the lease and deletes its keys. It succeeds if the lease has already ended. */
+  revoke(options?: OperationOptions): Promise<void>;
+  /** Aborts `signal`, and leaves the lease to expire. */
+  abandon(reason?: KvError): void;
+}
+
+/** The calls of `QuorateClient` that leases need. */
+export interface LeaseCalls {
+  grant(
+    request: { key: Uint8Array; ttlMs: number },
+    options: OperationOptions,
+  ): Promise<GrantReply>;
+  renew(request: { leases: LeaseId[] }, options: OperationOptions): Promise<RenewReply>;
+  revoke(request: { lease: LeaseId }, options?: OperationOptions): Promise<unknown>;
+}
+
+/** Returns a function that tells the milliseconds since this call. */
+export type StartStopwatch = () => () => number;
+
+/** The monotonic clock omits the time for which the machine was suspended, so the wall clock counts too. */
+const startSystemStopwatch: StartStopwatch = () => {
+  const [monotonicMs, wallMs] = [performance.now(), Date.now()];
+  return () => Math.max(performance.now() - monotonicMs, Date.now() - wallMs);
+};
+
+export interface LeaseKeeperOptions {
+  readonly calls: LeaseCalls;
+  /** Aborts when the client closes. */
+  readonly closed: AbortSignal;
+  readonly findShard: (key: Uint8Array) => number | undefined;
+  readonly startStopwatch?: StartStopwatch;
+}
+
+/** Renews the leases of one client. Those of one shard that are due at about the same time share a request. */
+export class LeaseKeeper {
+  readonly calls: LeaseCalls;
+  /** The leases that wait for their next renewal. */
+  readonly waiting = new Set<KeptLease>();
+  readonly closed: AbortSignal;
+  private readonly findShard: LeaseKeeperOptions['findShard'];
+  private readonly startStopwatch: StartStopwatch;
+
+  constructor({
+    calls,
+    closed,
+    findShard,
+    startStopwatch = startSystemStopwatch,
+  }: LeaseKeeperOptions) {
+    this.calls = calls;
+    this.closed = closed;
+    this.findShard = findShard;
+    this.startStopwatch = startStopwatch;
+  }
+
+  async grant(key: Uint8Array, ttlMs: number, options: OperationOptions): Promise<Lease> {
+    let readAgeMs = this.startStopwatch();
+    const { applied, lease: id } = await this.calls.grant({ key, ttlMs }, options);
+    if (!applied || !id)
+      throw new KvError(
+        `cannot grant a lease under '${Buffer.from(key).toString()}', because that key exists: choose another`,
+        { code: 'KV_INVALID', outcome: 'notApplied' },
+      );
+    // A grant that had to wait, as for an election, would otherwise start with little or no trusted time.
+    if (readAgeMs() > ttlMs / renewalsPerTtl) {
+      const readRenewalAgeMs = this.startStopwatch();
+      const { results } = await this.calls.renew({ leases: [id] }, options);
+      if (results?.[0] && !results[0].error) readAgeMs = readRenewalAgeMs;
+    }
+    if (this.closed.aborted) throw closedError('unknown');
+    return new KeptLease(this, { id, ttlMs }, readAgeMs);
+  }
+
+  /** Renews every lease that is at least halfway to its renewal, so that their schedules converge. */
+  renewDueLeases(): void {
+    const leasesByShard = new Map<number | undefined, KeptLease[]>();
+    for (const lease of this.waiting) {
+      if (lease.readAgeMs() < lease.ttlMs / renewalsPerTtl / 2) continue;
+      this.waiting.delete(lease);
+      const shard = this.findShard(lease.id.key);
+      const leases = leasesByShard.get(shard) ?? [];
+      leasesByShard.set(shard, leases);
+      leases.push(lease);
+    }
+    for (const leases of leasesByShard.values())
+      while (leases.length > 0) void this.renew(leases.splice(0, leasesPerRenewalMax));
+  }
+
+  private async renew(leases: readonly KeptLease[]): Promise<void> {
+    const readAgeMs = this.startStopwatch();
+    // A request that retries for long is replaced, because its success would count only from its first attempt.
+    const intervalMs = Math.min(...leases.map(({ ttlMs }) => ttlMs)) / renewalsPerTtl;
+    const timeoutMs = Math.max(1000, intervalMs / 2);
+    try {
+      const { results = [] } = await this.calls.renew(
+        { leases: leases.map(({ id }) => id) },
+        { timeoutMs },
+      );
+      if (results.length !== leases.length) throw new Error('a renewal lacks some results');
+      for (const [index, { error }] of results.entries()) {
+        if (error) leases[index]?.onRenewalFailed(detailToError(error));
+        else leases[index]?.onRenewed(readAgeMs);
+      }
+    } catch (error) {
+      for (const lease of leases) lease.onRenewalFailed(asKvError(error));
+    }
+  }
+}
+
+class KeptLease implements Lease {
+  readonly id: LeaseId;
+  readonly ttlMs: number;
+  readonly signal: AbortSignal;
+  /** Tells how long ago the last successful grant or renewal was sent. */
+  readAgeMs: () => number;
+  private readonly keeper: LeaseKeeper;
+  private readonly controller = new AbortController();
+  private hasEnded = false;
+  private lastFailure: KvError | undefined;
+  private renewalTimer: NodeJS.Timeout | undefined;
+  private expiryTimer: NodeJS.Timeout | undefined;
+
+  constructor(
+    keeper: LeaseKeeper,
+    { id, ttlMs }: Pick<Lease, 'id' | 'ttlMs'>,
+    readAgeMs: () => number,
+  ) {
+    this.keeper = keeper;
+    this.id = id;
+    this.ttlMs = ttlMs;
+    this.readAgeMs = readAgeMs;
+    this.signal = checkBeforeReads(this.controller.signal, () => {
+      this.endIfOverdue();
+    });
+    watchAbort(keeper.closed, this.onClientClosed);
+    this.onRenewed(readAgeMs);
+  }
+
+  async revoke(options: OperationOptions = {}): Promise<void> {
+    this.abandon();
+    try {
+      await this.keeper.calls.revoke({ lease: this.id }, options);
+    } catch (error) {
+      if (asKvError(error).code !== 'KV_LEASE_GONE') throw error;
+    }
+  }
+
+  abandon(reason?: KvError): void {
+    if (this.hasEnded) return;
+    this.hasEnded = true;
+    clearTimeout(this.renewalTimer);
+    clearTimeout(this.expiryTimer);
+    this.keeper.waiting.delete(this);
+    unwatchAbort(this.keeper.closed, this.onClientClosed);
+    this.controller.abort(
+      reason ??
+        new KvError('the lease was given up', { code: 'KV_CANCELLED', outcome: 'notApplied' }),
+    );
+  }
+
+  onRenewed(readAgeMs: () => number): void {
+    this.readAgeMs = readAgeMs;
+    this.lastFailure = undefined;
+    this.scheduleRenewal(this.ttlMs / renewalsPerTtl - readAgeMs());
+    this.scheduleExpiry();
+  }
+
+  onRenewalFailed(error: KvError): void {
+    this.lastFailure = error;
+    if (error.code === 'KV_LEASE_GONE') this.abandon(error);
+    else this.scheduleRenewal(isTransientError(error) ? renewalRetryMs : this.ttlMs / 10);
+  }
+
+  private readonly onClientClosed = (): void => {
+    this.abandon(closedError('notApplied'));
+  };
+
+  private scheduleRenewal(delayMs: number): void {
+    if (this.hasEnded) return;
+    this.keeper.waiting.add(this);
+    clearTimeout(this.renewalTimer);
+    this.renewalTimer = setTimeout(
+      () => {
+        this.endIfOverdue();
+        if (this.keeper.waiting.has(this)) this.keeper.renewDueLeases();
+        // The wall clock may have been set back since it made the lease look old.
+        if (this.keeper.waiting.has(this)) this.scheduleRenewal(renewalRetryMs);
+      },
+      Math.max(0, delayMs),
+    );
+  }
+
+  private scheduleExpiry(): void {
+    clearTimeout(this.expiryTimer);
+    this.endIfOverdue();
+    if (this.hasEnded) return;
+    this.expiryTimer = setTimeout(() => {
+      this.scheduleExpiry();
+    }, this.trustedMsLeft);
+  }
+
+  private get trustedMsLeft(): number {
+    return trustedShareOfTtl * this.ttlMs - this.readAgeMs();
+  }
+
+  private endIfOverdue(): void {
+    if (this.hasEnded || this.trustedMsLeft > 0) return;
+    const cause = this.lastFailure;
+    const problem = `the lease '${Buffer.from(this.id.key).toString()}' was not renewed in time for its TTL of ${this.ttlMs} ms`;
+    this.abandon(
+      new KvError(cause ? `${problem}: ${cause.message}` : problem, {
+        code: 'KV_LEASE_GONE',
+        outcome: 'notApplied',
+        cause,
+      }),
+    );
+  }
+}
+
+/**
+ * Makes a signal call `check` before it reports its state. After a pause of the process, application code may run
+ * before the timer that would abort the signal.
+ */
+function checkBeforeReads(signal: AbortSignal, check: () => void): AbortSignal {
+  for (const name of ['aborted', 'reason', 'throwIfAborted'])
+    Object.defineProperty(signal, name, {
+      get: (): unknown => {
+        check();
+        return Reflect.get(AbortSignal.prototype, name, signal);
+      },
+    });
+  return signal;
+}

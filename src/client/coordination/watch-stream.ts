@@ -1,0 +1,158 @@
+/**
+ * Turns a series of KV.Watch calls into one sequence without gaps or repetitions. When a call fails, the next one
+ * continues on another node from the last token. Only whole log entries are passed on, because a resumed call repeats
+ * the fragments of an unfinished one.
+ */
+import {
+  KeyEventKind,
+  type KeyEvent,
+  type KeyWatchReply,
+  type KeyWatchRequest,
+} from '../../../proto/coordination-messages.js';
+import { KvError } from '../../errors.js';
+import type { Slot } from '../../slots/slot.js';
+import { rpc } from '../../wire/rpc.js';
+import { Attempts } from '../attempts.js';
+import type { Connections } from '../connections.js';
+import { sleepUnlessAborted } from '../retried-calls.js';
+import type { Routes } from '../routing/routes.js';
+import { callStream } from '../stream-call.js';
+import { asKvError, cancelledError } from '../unary-call.js';
+
+/** Nodes send a heartbeat every 5 s. */
+const silenceMsMax = 12_000;
+/** The delay between attempts doubles up to this limit. */
+const retryDelayMsMax = 1000;
+
+/** Events that may be handed to the application, and the position after them. A listing has no position. */
+export interface WatchBatch {
+  readonly events: readonly KeyEvent[];
+  readonly token: Uint8Array | undefined;
+}
+
+export interface WatchStreamContext {
+  readonly connections: Connections;
+  readonly routes: Routes;
+  /** The time at which the first reply must have arrived, in milliseconds since 1970. Later outages have no limit. */
+  readonly deadline: number;
+}
+
+/** Follows the replies of successive calls, and knows where the next call must start. */
+export class WatchPosition {
+  private readonly request: KeyWatchRequest;
+  private token: Uint8Array | undefined;
+  private isListing: boolean;
+  /** Whether the application has received keys of a listing that is not complete yet. */
+  private hasListedKeys = false;
+  /** The fragments of one log entry, whose size the node limits. */
+  private fragments: KeyEvent[] = [];
+
+  constructor(request: KeyWatchRequest) {
+    this.request = request;
+    this.token = request.resumeToken;
+    this.isListing = request.current === true && this.token === undefined;
+  }
+
+  get nextRequest(): KeyWatchRequest {
+    return {
+      ...this.request,
+      current: this.isListing,
+      resumeToken: this.token ?? new Uint8Array(),
+    };
+  }
+
+  onReply({ events = [], resumeToken }: KeyWatchReply): WatchBatch {
+    const released: KeyEvent[] = [];
+    for (const event of events) {
+      if (event.kind === KeyEventKind.RESET) this.restartListing();
+      else if (this.isListing) this.hasListedKeys = event.kind !== KeyEventKind.SYNCED;
+      (this.isListing ? released : this.fragments).push(event);
+      if (event.kind === KeyEventKind.SYNCED) this.isListing = false;
+    }
+    if (this.isListing || resumeToken === undefined || resumeToken.byteLength === 0)
+      return { events: released, token: undefined };
+    this.token = resumeToken;
+    return { events: released.concat(this.fragments.splice(0)), token: resumeToken };
+  }
+
+  /**
+   * Returns the events that a broken call causes. A listing cannot be resumed, and the next one may lack keys that
+   * this one had, so the application must discard them.
+   */
+  onBreak(): WatchBatch {
+    this.fragments = [];
+    if (!this.hasListedKeys) return { events: [], token: undefined };
+    if (this.request.strict === true)
+      throw new KvError('the watch broke while it listed the existing keys: start it again', {
+        code: 'KV_COMPACTED',
+        outcome: 'notApplied',
+        isRead: true,
+      });
+    return this.onReply({ events: [{ kind: KeyEventKind.RESET }] });
+  }
+
+  private restartListing(): void {
+    this.isListing = true;
+    this.hasListedKeys = false;
+    this.token = undefined;
+    this.fragments = [];
+  }
+}
+
+/** Yields a batch for each reply, the first when the watch is established. Ends only by throwing a KvError. */
+export async function* streamWatchBatches(
+  request: KeyWatchRequest,
+  context: WatchStreamContext,
+  signal: AbortSignal,
+): AsyncGenerator<WatchBatch, never> {
+  const { connections, routes } = context;
+  const position = new WatchPosition(request);
+  const slot = findOnlySlot(request, routes);
+  let { deadline } = context;
+  let attempts = new Attempts(true);
+  let failures = 0;
+  // The leader learns of a commit first. After a failure, any node will do.
+  let endpoint =
+    slot === undefined ? routes.pickReplicaEndpoint() : routes.pickLeaderEndpoint(slot);
+  for (;;) {
+    const firstReplyMsMax = Math.max(1, Math.min(silenceMsMax, deadline - Date.now()));
+    const options = { endpoint, signal, silenceMsMax, firstReplyMsMax };
+    let error = new KvError(`${endpoint}: the watch was ended`, {
+      code: 'KV_UNAVAILABLE',
+      outcome: 'notApplied',
+    });
+    try {
+      for await (const reply of callStream(connections, rpc.watch, position.nextRequest, options)) {
+        routes.onSuccess(endpoint, reply.header?.mapVersion);
+        if (failures > 0) attempts = new Attempts(true);
+        [deadline, failures] = [Infinity, 0];
+        yield position.onReply(reply);
+      }
+    } catch (reason) {
+      error = asKvError(reason);
+    }
+    const waitMs = attempts.recordFailure(endpoint, error, deadline);
+    if (waitMs === undefined && error.code !== 'KV_SLOW_CLIENT') throw attempts.toFinalError(error);
+    // A watch also fails for reasons that say nothing about who leads the slot, so only the node is reported.
+    routes.onFailure(undefined, endpoint, error);
+    const batch = position.onBreak();
+    if (batch.events.length > 0) yield batch;
+    const backoffMs =
+      Math.random() * Math.min(retryDelayMsMax, 25 * 2 ** failures++, deadline - Date.now());
+    await sleepUnlessAborted(Math.max(waitMs ?? 0, backoffMs), [signal]);
+    if (signal.aborted) throw cancelledError('notApplied');
+    endpoint = pickOtherEndpoint(routes, endpoint);
+  }
+}
+
+function pickOtherEndpoint(routes: Routes, failed: string): string {
+  const endpoint = routes.pickReplicaEndpoint();
+  return endpoint === failed ? routes.pickReplicaEndpoint() : endpoint;
+}
+
+/** Returns the slot of a key, or of a prefix that contains a whole hash tag. */
+function findOnlySlot({ key, prefix }: KeyWatchRequest, routes: Routes): Slot | undefined {
+  const isInOneSlot =
+    prefix !== true || /^[^{]*\{[^}]+\}/.test(Buffer.from(key).toString('latin1'));
+  return isInOneSlot ? routes.findSlot(key) : undefined;
+}
