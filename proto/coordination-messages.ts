@@ -18,6 +18,7 @@ export interface RangeRequest {
   limit?: number;
   reverse?: boolean;
   keysOnly?: boolean;
+  collections?: boolean;
 }
 
 export interface RangeReply {

@@ -63,7 +63,7 @@ export interface SnapshotPageOptions extends KeyRange {
  */
 export interface EngineSnapshot {
   get(key: Uint8Array): Uint8Array | undefined;
-  /** Returns the first pairs of a range, or the last ones with `reverse`. Large values shorten the page. */
+  /** Returns the first pairs of a range, or the last ones with `reverse`. Only a page of more than 256 KiB may end early. */
   page(options: SnapshotPageOptions): readonly Pair[];
   close(): void;
 }

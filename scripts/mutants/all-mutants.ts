@@ -10,6 +10,7 @@ import { endpointMutants } from './endpoint-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
+import { rangeMutants } from './range-mutants.js';
 import { scriptMutants } from './script-mutants.js';
 import { redisMutants } from './redis-mutants.js';
 import { serviceMutants } from './service-mutants.js';
@@ -40,6 +41,7 @@ export const allMutants: readonly Mutant[] = [
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
   ...largeShardMutants,
 ];

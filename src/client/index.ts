@@ -29,6 +29,8 @@ export type { Leader } from './coordination/election.js';
 export { QuorateClient } from './quorate-client.js';
 export type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
 export { QuorateLevel, type QuorateLevelOptions } from './level/quorate-level.js';
+export type { Range } from './range.js';
+export type { RangeReply } from '../../proto/coordination-messages.js';
 export { SessionToken } from './session-token.js';
 export { KvError, type ErrorCode, type FailedAttempt, type Outcome } from '../errors.js';
 export { ReadLevel } from '../../proto/messages.js';

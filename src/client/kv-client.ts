@@ -9,6 +9,7 @@ import type {
   RenewRequest,
   RevokeReply,
   RevokeRequest,
+  RangeReply,
 } from '../../proto/coordination-messages.js';
 import type {
   DeleteReply,
@@ -53,6 +54,7 @@ import {
   withSession,
   withToken,
 } from './requests.js';
+import { rangePages, type Range } from './range.js';
 import { scanPages } from './scan.js';
 import { PipelineSender, UnarySender } from './batching/senders.js';
 import { SessionTracker } from './session-tracker.js';
@@ -209,6 +211,19 @@ export abstract class KvClient extends AdminClient {
     const encoded = { ...request, prefix: prefix ?? new Uint8Array() };
     this.topologyCache.open();
     yield* scanPages(this.calls, encoded, () => this.createContext(options));
+  }
+
+  /**
+   * Yields pages of keys in key order, from `start` (inclusive) to `end` (exclusive) and with the
+   * `prefix`. Each shard is read linearizably at one moment, but the cluster is not. After a node
+   * failure the range continues behind its last key. The timeout applies to each page. A prefix with
+   * a whole `{tag}` reads only that slot. Needs cluster level 5.
+   */
+  async *range(request: Range, options: OperationOptions = {}): AsyncGenerator<RangeReply, void> {
+    checkRequest('range', request);
+    this.topologyCache.open();
+    const { connections, routes } = this;
+    yield* rangePages({ connections, routes }, request, () => this.createContext(options));
   }
 
   /**

@@ -109,6 +109,8 @@ export interface Group<R> {
   atEndOfTick(run: () => void): void;
   /** Performs a ReadIndex request, on a leader or a follower. `done` is called exactly once. */
   readIndex(options: { readonly lease: boolean }, done: (outcome: ReadOutcome) => void): void;
+  /** Runs `work` while no batch is being applied, so that the engine matches `appliedIndex`. */
+  runBetweenBatches<T>(work: () => Promise<T>): Promise<T>;
   changeMembership(
     change: MembershipChange,
     done: (outcome: ProposeOutcome<undefined>) => void,

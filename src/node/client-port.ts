@@ -175,6 +175,7 @@ export class ClientPort {
         return [
           { queue: 'health_watchers', length: watching(), limit: watchersMax },
           { queue: 'unfinished_request_bytes', length: bytes, limit: bytesMax },
+          ...services.views.listQueues(),
         ];
       },
       shardTimes: () => status.shardTimes,

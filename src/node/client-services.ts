@@ -11,6 +11,8 @@ import { toMethodLabel } from '../api/endpoints/client-listener.js';
 import { PeerEndpoint } from '../api/endpoints/peer-endpoint.js';
 import { KvService } from '../api/kv-service.js';
 import { defaultLimits, stepBytesMax, type ApiLimits } from '../config/limits.js';
+import { streamRange } from '../api/range-service.js';
+import { RangeViews } from '../router/views/range-views.js';
 import { ScanService } from '../api/scan-service.js';
 import type { TopologyFeed } from '../api/topology-feed.js';
 import type { TopologyService } from '../api/topology-service.js';
@@ -54,6 +56,8 @@ export class ClientServices {
   /** Serves the requests that other nodes forward on their peer connections. */
   readonly peerEndpoint: PeerEndpoint;
   readonly keyCounts: KeyCounts;
+  /** Opens the views of shards that ranges and watches read. */
+  readonly views: RangeViews;
   private readonly options: ClientServicesOptions;
   /** Returns this node's sections of INFO for forwarded scripts. The Redis ports set it. */
   buildRedisInfo: JobHost['info'] = () => ({});
@@ -84,6 +88,9 @@ export class ClientServices {
     });
     const clusterLevel = (): number => decodeClusterLevel(components.view.topology.level);
     this.keyCounts = new KeyCounts(components, options.leaderCalls);
+    const views = createRangeViews(components);
+    const ranges = { views, limits, clusterLevel, mapVersion: dispatch.mapVersion };
+    this.views = views;
     this.messages = messages;
     this.limits = limits;
     this.dispatch = dispatch;
@@ -92,6 +99,7 @@ export class ClientServices {
       ...kv.unaryMethods,
       [rpc.batch.path, batches.handleUnaryBatch] as const,
       [rpc.scanPage.path, scans.handleScanPage] as const,
+      [rpc.shardView.path, views.server.handle] as const,
       [
         rpc.command.path,
         createCommandMethod({
@@ -106,6 +114,7 @@ export class ClientServices {
     ]);
     this.streamMethods = {
       scan: (request, sink) => scans.scan(request, sink),
+      range: (request, sink) => streamRange(ranges, request, sink),
       pipeline: (requests, sink) => batches.pipeline(requests, sink),
       watch: (request, sink) => topologies.watch(request, sink),
     };
@@ -179,6 +188,7 @@ export class ClientServices {
    */
   failPendingRequests(): void {
     this.deadlines.close();
+    this.views.server.closeAll();
   }
 
   private createDispatch(): Dispatch {
@@ -226,6 +236,17 @@ export class ClientServices {
     const node = local ? local.leaderNode : record && view.getRemoteReplicas(record).bestNode;
     return { shard, epoch, node };
   }
+}
+
+function createRangeViews(components: NodeComponents): RangeViews {
+  const { clock, infrastructure, view, shards, findClientAddress } = components;
+  return new RangeViews({
+    clock,
+    link: infrastructure.link,
+    cluster: view,
+    findLocal: (shard) => shards.findServingShard(groupId(shard))?.shard.views,
+    findAddress: findClientAddress,
+  });
 }
 
 function buildApiLimits(config: Config): ApiLimits {

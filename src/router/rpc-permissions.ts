@@ -29,6 +29,7 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     ScanPage: 'keys',
     Command: 'keys',
     Range: 'keys',
+    ShardView: 'node',
     Watch: 'keys',
     Grant: 'keys',
     Renew: 'keys',

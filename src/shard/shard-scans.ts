@@ -9,8 +9,10 @@ import { KiB } from '../bytes.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { timeSlice, type Pause } from '../observe/time-slice.js';
-import { keySuccessor, prefixSuccessor, type HashSlotSegment } from '../slots/pins.js';
+import { isPin, keySuccessor, prefixSuccessor, type HashSlotSegment } from '../slots/pins.js';
 import { slotCount, type Slot } from '../slots/slot.js';
+import { findPrefixSlot } from '../slots/key-interval.js';
+import { allSlotsFilter, type SlotFilter } from './apply/prefix-bitmaps.js';
 import type { KeyValue } from './apply/command.js';
 import { decodeVisibleValue, type ReadLease, type ReadGate, type ReadLevel } from './read-gate.js';
 import { encodeCursor, findScanStart, type ScanPosition } from './scan-cursor.js';
@@ -77,6 +79,8 @@ interface SlotPage {
   readonly last: Uint8Array | undefined;
   /** The latest expiry time among the keys hidden as expired, or 0 if there are none. */
   readonly expiredAtMs: number;
+  /** True if the whole slot was searched, and has no record with the prefix. */
+  readonly isEmptySlot?: boolean;
 }
 
 const emptyPage: SlotPage = {
@@ -146,13 +150,14 @@ export class ShardScans {
   ): Promise<ScanPage | KvError> {
     const kvs: KeyValue[] = [];
     const positions: SlotPosition[] = [];
-    const { loadCount } = this.machine;
+    const [{ loadCount }, { lengthMax }] = [this.machine, request];
     const untilMs = this.clock.monotonicMs() + pageMsMax;
     let { slot: home, from } = start;
     let [bytes, leftOut] = [0, 0];
     let end: ScanPosition | undefined;
     const lastSlot = request.slot ?? slotCount - 1;
     let prefetchedSlot = -1;
+    const filter = this.openFilter(request);
     for (let slotsVisited = 0; end === undefined; slotsVisited++) {
       const segment = this.machine.findSegment(home, from);
       const { slot } = segment;
@@ -165,19 +170,17 @@ export class ShardScans {
         end = { slot: home, from };
         break;
       }
-      const limits = {
-        bytesMax: request.bytesMax - bytes,
-        lengthMax: request.lengthMax - kvs.length,
-      };
+      const room = { bytesMax: request.bytesMax - bytes, lengthMax: lengthMax - kvs.length };
       const { lastPin } = this.machine.slotState(home);
       // Skip an empty slot by its key count, because an engine read costs about 30 us.
-      const found =
-        state.keys === 0 ? emptyPage : await this.scanSegment(request, segment, from, limits);
+      const isRead = state.keys > 0 && filter.mayMatch(slot);
+      const found = isRead ? await this.scanSegment(request, segment, from, room) : emptyPage;
       // The slot may have migrated during the read (D23), or keys may have been pinned or unpinned.
       const now = this.machine.slotState(slot);
       if (!isServing(now) || now.epoch !== state.epoch) return notServedError(now, slot);
       const isSame = isSameSegment(segment, this.machine.findSegment(home, from));
       if (!isSame || this.machine.slotState(home).lastPin !== lastPin) return keyMovedError();
+      if (isRead && found.isEmptySlot === true) filter.markEmpty(slot);
       kvs.push(...found.kvs);
       bytes += found.bytes;
       leftOut += found.leftOut;
@@ -197,11 +200,11 @@ export class ShardScans {
       if (home >= lastSlot) break;
       home = (home + 1) as Slot;
       from = request.prefix;
-      const isFull = bytes >= request.bytesMax || kvs.length >= request.lengthMax;
-      const isLate = state.keys > 0 && this.clock.monotonicMs() >= untilMs;
+      const isFull = bytes >= request.bytesMax || kvs.length >= lengthMax;
+      const isLate = isRead && this.clock.monotonicMs() >= untilMs;
       if (isFull || isLate || slotsVisited >= slotsPerPageMax) end = { slot: home, from };
-      else if (state.keys > 0 && found.last === undefined && home > prefetchedSlot)
-        prefetchedSlot = await this.prefetchSlots(home, request.prefix);
+      else if (isRead && found.last === undefined && home > prefetchedSlot)
+        prefetchedSlot = await this.prefetchSlots(home, request.prefix, filter);
     }
     if (this.gate.wasStateReplacedSince(loadCount)) return readError('restoring');
     if (lease?.isLeaseValid() === false) return readError('leaseLost');
@@ -210,17 +213,29 @@ export class ShardScans {
     return { kvs, cursor, done: end === undefined, positions, leftOut, logTimeMs };
   }
 
+  /** Returns the slots worth reading: those of the prefix's tag, or else those in its bitmap. */
+  private openFilter({ prefix, slot }: ScanPageRequest): SlotFilter {
+    if (slot !== undefined) return allSlotsFilter;
+    const only = findPrefixSlot(prefix);
+    if (only === undefined) return this.machine.prefixBitmaps.openFilter(prefix);
+    return { ...allSlotsFilter, mayMatch: (each) => each === only || isPin(each) };
+  }
+
   /**
    * On a slow disk, loads the blocks at which the scan will seek in the slots from `first` on.
    * Returns the last slot that was covered.
    */
-  private async prefetchSlots(first: Slot, prefix: Uint8Array): Promise<number> {
+  private async prefetchSlots(
+    first: Slot,
+    prefix: Uint8Array,
+    filter: SlotFilter,
+  ): Promise<number> {
     const { machine } = this;
     const loading: Promise<void>[] = [];
     let slot = first;
     for (; slot < slotCount && loading.length < slotsPerPrefetch; slot = (slot + 1) as Slot) {
       const { keys, instance } = machine.slotState(slot);
-      if (keys === 0) continue;
+      if (keys === 0 || !filter.mayMatch(slot)) continue;
       const slotInstance = { slot, instance };
       const prefetch = machine.engine.prefetchPage?.(() => ({
         ...kindRange(machine.prefix, slotInstance, KeyKind.value, prefix),
@@ -249,6 +264,7 @@ export class ShardScans {
     const end =
       upperBound === undefined ? all.end : minKey(all.end, this.machine.valueKey(slot, upperBound));
     const range = { start, end };
+    const isWholeSlot = upperBound === undefined && Buffer.compare(from, prefix) <= 0;
     const kvs: KeyValue[] = [];
     let [bytes, leftOut, expiredAtMs] = [0, 0, 0];
     let last: Uint8Array | undefined;
@@ -263,7 +279,9 @@ export class ShardScans {
       for (;;) {
         const page = await iterator.next();
         await this.pause();
-        if (page.length === 0) return { kvs, leftOut, bytes, done: true, last, expiredAtMs };
+        const isEmptySlot = last === undefined && isWholeSlot;
+        if (page.length === 0)
+          return { kvs, leftOut, bytes, done: true, last, expiredAtMs, isEmptySlot };
         for (const { key, value: stored } of page) {
           const { userKey } = decodeSlotKey(key);
           last = userKey;

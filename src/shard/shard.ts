@@ -44,6 +44,7 @@ import { ReadOnlyExecutor } from './executor/read-only-executor.js';
 import { OptimisticExecutor, type Job, type JobCall } from './executor/optimistic-executor.js';
 import { CommitBatcher } from './executor/commit-batcher.js';
 import type { EventHistory } from './watch/event-history.js';
+import { ShardViews } from './views/shard-view.js';
 import { WriteBatcher } from './write-batcher.js';
 
 export type { ReadLevel } from './read-gate.js';
@@ -103,6 +104,7 @@ export class Shard {
   /** The recent changes of keys, for watchers. */
   readonly history: EventHistory;
   readonly exports: ShardExports;
+  readonly views: ShardViews;
   private readonly group: Group<CommandResult>;
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
@@ -156,6 +158,7 @@ export class Shard {
       clock,
       () => this.leadershipCount * (this.leading ? 1 : -1),
     );
+    this.views = new ShardViews({ group, machine, gate: this.readGate, clock, onFatal });
     const shardLog: Log = (severity, fields, message) => {
       log(severity, { group: group.id, ...fields }, message);
     };
@@ -189,6 +192,11 @@ export class Shard {
       wallMs: () => clock.wallMs(),
       commitLogTime: () => this.proposeCommand(encodeTimeCommand).then(() => undefined),
     });
+    this.listenToMachine();
+  }
+
+  private listenToMachine(): void {
+    const { machine } = this;
     machine.onSlotsMoved = () => {
       this.executor.onSlotsMoved();
     };

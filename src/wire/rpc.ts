@@ -10,6 +10,7 @@ import type * as dashboard from '../../proto/dashboard-messages.js';
 import type * as discovery from '../../proto/discover-messages.js';
 import type * as message from '../../proto/messages.js';
 import type * as replication from '../../proto/replication-messages.js';
+import type * as view from '../../proto/view-messages.js';
 
 export const rpc = {
   get: lookupRpcMethod<message.GetRequest, message.GetReply>('KV/Get'),
@@ -23,6 +24,7 @@ export const rpc = {
   scanPage: lookupRpcMethod<message.ScanRequest, message.ScanReply>('KV/ScanPage'),
 
   range: lookupRpcMethod<coordination.RangeRequest, coordination.RangeReply>('KV/Range'),
+  shardView: lookupRpcMethod<view.ShardViewRequest, view.ShardViewReply>('KV/ShardView'),
   watch: lookupRpcMethod<coordination.KeyWatchRequest, coordination.KeyWatchReply>('KV/Watch'),
   grant: lookupRpcMethod<coordination.GrantRequest, coordination.GrantReply>('KV/Grant'),
   renew: lookupRpcMethod<coordination.RenewRequest, coordination.RenewReply>('KV/Renew'),

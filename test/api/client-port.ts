@@ -53,6 +53,7 @@ export async function openPort(options: {
     unaryMethods,
     streamMethods: {
       scan: () => Promise.resolve(),
+      range: () => Promise.resolve(),
       pipeline: () => Promise.resolve(),
       watch: () => Promise.resolve(),
       ...options.streamMethods,

@@ -24,6 +24,8 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'KV/Scan': 'keys',
   'KV/ScanPage': 'keys',
   'KV/Command': 'keys',
+  'KV/Range': 'keys',
+  'KV/ShardView': 'node',
   'Topology/Watch': 'user',
   'Admin/Status': 'user',
   'Admin/GetTopology': 'user',

@@ -2,6 +2,7 @@
  * Defines the interfaces and limits of the streaming RPCs, independently of the HTTP/2
  * implementation that carries them.
  */
+import type { RangeReply, RangeRequest } from '../../../proto/coordination-messages.js';
 import type {
   BatchReply,
   BatchRequest,
@@ -41,6 +42,7 @@ export type PipelineSink = Omit<ReplySink<BatchReply>, 'flush'>;
 /** The handlers of the streaming RPCs. They reject with KvError. */
 export interface StreamMethods {
   scan(request: ScanRequest, sink: ReplySink<ScanReply>): Promise<void>;
+  range(request: RangeRequest, sink: ReplySink<RangeReply>): Promise<void>;
   /** Executes a stream of batches, and replies to each in any order. */
   readonly pipeline: (requests: AsyncIterable<BatchRequest>, sink: PipelineSink) => Promise<void>;
   /** Sends encoded topology events until the watcher disconnects. */

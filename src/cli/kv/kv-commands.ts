@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs';
 import { Command } from 'commander';
 import type { KeyValueMessage } from '../../../proto/messages.js';
-import type { SessionToken } from '../../client/index.js';
+import type { QuorateClient, SessionToken } from '../../client/index.js';
 import {
   ExitCode,
   formatKeyValueJson,
@@ -71,6 +71,10 @@ interface ScanFlags extends ReadFlags {
   readonly slot?: string;
   readonly limit: string;
   readonly keysOnly?: boolean;
+  readonly sorted?: boolean;
+  readonly reverse?: boolean;
+  readonly start?: string;
+  readonly end?: string;
 }
 
 function addReadFlags(command: Command): Command {
@@ -344,27 +348,24 @@ export function casCommand(): Command {
 
 export function scanCommand(): Command {
   return addReadFlags(
-    new Command('scan').description('print keys slot by slot, in key order within a slot'),
+    new Command('scan').description('print keys slot by slot, or in key order with --sorted'),
   )
     .option('--prefix <text>', 'only keys with this prefix', '')
     .option('--slot <n>', 'only this slot')
     .option('--limit <n>', 'maximum number of keys', '100')
     .option('--keys-only', 'print no values')
+    .option('--sorted', 'in key order; always linearizable; needs cluster level 5')
+    .option('--reverse', 'in descending key order; implies --sorted')
+    .option('--start <key>', 'only this key and greater ones; implies --sorted')
+    .option('--end <key>', 'only keys less than this one; implies --sorted')
     .action((flags: ScanFlags) =>
       withClient(flags, async (client) => {
         const rows: KeyValueMessage[] = [];
         let found = 0;
         const limit = parseInteger('--limit', flags.limit, 1, intMax - 1);
         const session = parseSessionFlags(flags);
-        const scan = {
-          prefix: toUtf8Bytes(flags.prefix),
-          slot: flags.slot === undefined ? null : parseInteger('--slot', flags.slot, 0, 16_383),
-          // One extra key is requested to find out whether more keys exist.
-          limit: limit + 1,
-          ...parseReadFlags(flags),
-          keysOnly: flags.keysOnly ?? false,
-        };
-        for await (const page of client.scan(scan, session)) {
+        // One extra key is requested to find out whether more keys exist.
+        for await (const page of readScanPages(client, flags, limit + 1, session)) {
           const shown = (page.kvs ?? []).slice(0, limit - found);
           found += page.kvs?.length ?? 0;
           if (flags.output === 'json') for (const kv of shown) printJson(formatKeyValueJson(kv));
@@ -375,6 +376,25 @@ export function scanCommand(): Command {
         printSessionToken(session);
       }),
     );
+}
+
+function readScanPages(
+  client: QuorateClient,
+  flags: ScanFlags,
+  limit: number,
+  session: SessionOptions,
+): AsyncIterable<{ readonly kvs?: readonly KeyValueMessage[] }> {
+  const { sorted = false, reverse = false, start, end, slot, level = 'linearizable' } = flags;
+  const request = { prefix: toUtf8Bytes(flags.prefix), limit, keysOnly: flags.keysOnly ?? false };
+  if (!sorted && !reverse && start === undefined && end === undefined) {
+    const only = slot === undefined ? null : parseInteger('--slot', slot, 0, 16_383);
+    return client.scan({ ...request, slot: only, ...parseReadFlags(flags) }, session);
+  }
+  if ((slot ?? session.token ?? flags.maxStaleness) !== undefined || level !== 'linearizable')
+    throw new UsageError(
+      'a sorted scan reads all slots linearizably: omit --slot, --level, --max-staleness and --session-token',
+    );
+  return client.range({ ...request, reverse, start: start ?? '', end: end ?? '' });
 }
 
 function printKeyValueTable(rows: readonly KeyValueMessage[], keysOnly: boolean): void {

@@ -15,6 +15,7 @@ import {
   type WatchStart,
 } from '../coordination/watch.js';
 import { bytesCodec, createJsonCodec, decodeKey } from './codecs.js';
+import { listPages } from './list.js';
 import {
   checkArgument,
   checkNoArguments,
@@ -246,21 +247,14 @@ export class KvStore<V> {
   }
 
   /**
-   * Iterates over the entries of the namespace, fetching them page by page. Keys are sorted only within a slot. Redis
-   * collections are skipped. The timeout applies to each page.
+   * Iterates over the entries of the namespace, fetching them page by page. Without `sorted`, keys are in order
+   * only within a slot. Redis collections are skipped. The timeout applies to each page.
    */
   async *list(options: ListOptions = {}): AsyncGenerator<ListEntry<V>, void> {
     const usage = "list({ prefix: 'user:', limit: 100 })";
     const { scope } = this;
     checkOptions(options, listRules, usage);
-    const { prefix = '', after, limit = 0 } = options;
-    const request = {
-      prefix: encodeKey(scope, prefix, usage),
-      limit,
-      ...(after !== undefined && { afterKey: encodeKey(scope, after, usage) }),
-      ...toConsistencyFields(scope, options),
-    };
-    for await (const page of scope.client.scan(request, toOperationOptions(scope, options))) {
+    for await (const page of listPages(scope, options, usage)) {
       for (const kv of page.kvs ?? []) {
         const key = decodeKey(kv.key).slice(scope.prefix.length);
         yield { key, ...this.decodeEntry(key, kv) };

@@ -38,6 +38,17 @@ export interface ListOptions extends ReadOptions {
   readonly after?: string | undefined;
   /** Stops the listing after this many entries. */
   readonly limit?: number | undefined;
+  /**
+   * Lists in the order of the keys' UTF-8 bytes. This needs cluster level 5, always reads linearizably, and neither
+   * uses nor advances a session token. `reverse`, `start` and `end` imply it.
+   */
+  readonly sorted?: boolean | undefined;
+  /** Lists in descending order. */
+  readonly reverse?: boolean | undefined;
+  /** Lists only this key and greater ones. */
+  readonly start?: string | undefined;
+  /** Lists only keys that are less than this one. */
+  readonly end?: string | undefined;
 }
 
 export interface ExpiryOptions {
@@ -126,6 +137,10 @@ export const readRules: OptionRules<ReadOptions> = {
 export const listRules: OptionRules<ListOptions> = {
   prefix: stringRule,
   after: stringRule,
+  sorted: booleanRule,
+  reverse: booleanRule,
+  start: stringRule,
+  end: stringRule,
   limit: positiveIntegerRule,
   ...readRules,
 };

@@ -49,7 +49,7 @@ export async function openWaitingPort(options: WaitingPortOptions): Promise<() =
   const grpc = createGrpcServer({
     ...terms,
     unaryMethods,
-    streamMethods: { scan: refuse, pipeline: refuse, watch: refuse },
+    streamMethods: { scan: refuse, range: refuse, pipeline: refuse, watch: refuse },
     adminMethods: {
       ...Object.fromEntries(adminNames.map((name) => [name, refuse])),
       Discover: () => Promise.resolve(source.report),

@@ -44,6 +44,7 @@ import { applyInParts, applyPrefetchedCommand } from './incremental-apply.js';
 import { clearOrphanedData } from '../migration/orphaned-ranges.js';
 import { importPackedChunk } from './packed-import.js';
 import { PrefetchPlanner } from './prefetch-planner.js';
+import { PrefixBitmaps } from './prefix-bitmaps.js';
 import { keysPerTick, Overlay, type RecordId } from './overlay.js';
 import { findSlotOfKey, findSegment, type SlotStates } from '../migration/slot-lookup.js';
 import {
@@ -101,6 +102,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** The recent changes of keys, for watchers. */
   readonly history: EventHistory;
   readonly dueTimes = new NextExpiryTimes();
+  readonly prefixBitmaps = new PrefixBitmaps();
+  /** Increases whenever the ownership or the pins of a slot may have changed. */
+  layoutVersion = 0;
   /** The revisions of recently removed keys, which WATCH needs to detect changes. */
   removals = new RecentRemovals();
   /**
@@ -244,6 +248,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
 
   async load(): Promise<void> {
     this.loadCount++;
+    this.layoutVersion++;
+    this.prefixBitmaps.clear();
     this.slots.clear();
     this.bytes = 0;
     this.migratingSlots.clear();
@@ -369,10 +375,12 @@ export class ShardMachine implements StateMachine<CommandResult> {
       this.unwrittenState;
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
     const { events } = this.unwrittenState;
+    this.prefixBitmaps.onInserted(this.unwrittenState.insertedKeys);
     this.unwrittenState = undefined;
     this.isFlushing = false;
     this.summary = { logTimeMs, keys, hasLevel4Records, hasJournal };
     this.onLogTime(logTimeMs);
+    if (this.initialSlots !== initialSlots) this.layoutVersion++;
     this.initialSlots = initialSlots;
     let hasMoved = false;
     for (const [slot, state] of changed) {
@@ -392,8 +400,13 @@ export class ShardMachine implements StateMachine<CommandResult> {
   }
 
   private storeState(slot: Slot, state: SlotState): void {
+    const before = this.live.slotState(slot);
+    const { ownership, epoch, pins } = state;
+    if (ownership !== before.ownership || epoch !== before.epoch || pins !== before.pins) {
+      this.layoutVersion++;
+      this.prefixBitmaps.onSlotReplaced(slot);
+    }
     this.slots.set(slot, state);
-    const { ownership } = state;
     const settled = ownership === SlotOwnership.owned || ownership === SlotOwnership.absent;
     if (settled) this.migratingSlots.delete(slot);
     else this.migratingSlots.add(slot);

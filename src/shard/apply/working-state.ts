@@ -24,6 +24,7 @@ import { addChecksum, computeRecordChecksum, subtractChecksum } from './content-
 import { decodeElement, encodeScoreKey } from '../values/element-codec.js';
 import { NextExpiryTimes, encodeExpiryKey } from './expiry-index.js';
 import type { CachedRecord, Overlay, RecordId } from './overlay.js';
+import type { InsertedKey } from './prefix-bitmaps.js';
 import type { RecentRemovals } from './recent-removals.js';
 import { decodeValue } from './value-codec.js';
 import type { EventBatch } from '../watch/event-batch.js';
@@ -98,6 +99,8 @@ export class WorkingState {
   readonly droppedStreams: Uint8Array[] = [];
   /** Collects the batch's events for watchers. Undefined if this node has no use for them. */
   readonly events: EventBatch | undefined;
+  /** The keys that this batch added to a slot. */
+  readonly insertedKeys: InsertedKey[] = [];
   readonly dueTimes = new NextExpiryTimes();
   /** The local copies of slots whose data this batch dropped. */
   private readonly droppedInstances: (SlotInstance & { readonly slot: Slot })[] = [];
@@ -274,6 +277,7 @@ export class WorkingState {
 
   put(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
     const record = this.find(slot, kind, key);
+    if (kind === KeyKind.value && record.value === undefined) this.insertedKeys.push({ slot, key });
     this.subtractFromTotals(slot, kind, key, record);
     this.overlay.set(record, stored, this.addToTotals(slot, kind, key, stored));
     this.recordInChangeIndex(slot, kind, key);
@@ -281,6 +285,7 @@ export class WorkingState {
 
   /** Inserts a record that is known not to exist, so it need not be loaded first. */
   add(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
+    if (kind === KeyKind.value) this.insertedKeys.push({ slot, key });
     this.addToTotals(slot, kind, key, stored);
     this.overlay.put({ slot, instance: this.slot(slot).instance, kind, key }, stored);
     this.recordInChangeIndex(slot, kind, key);

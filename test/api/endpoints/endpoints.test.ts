@@ -88,6 +88,7 @@ class FakeService {
 const scans = { pages: 0, over: 0 };
 
 const streams: StreamMethods = {
+  range: () => Promise.resolve(),
   async scan(request, sink) {
     if (request.limit === 13)
       throw new KvError('no such luck', { code: 'KV_INVALID', outcome: 'notApplied' });

@@ -60,6 +60,7 @@ async function openPort(kind: Kind): Promise<{ port: number; close(): Promise<vo
     unaryMethods: new Map(),
     streamMethods: {
       scan: () => Promise.resolve(),
+      range: () => Promise.resolve(),
       pipeline: () => new Promise<void>(() => undefined),
       watch: () => Promise.resolve(),
     },

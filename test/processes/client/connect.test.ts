@@ -9,6 +9,7 @@ import { promisify } from 'node:util';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { connect, KvError, SessionToken, type KvConnection } from '../../../src/client/index.js';
 import { startCluster, type TestCluster } from '../../../src/testing/index.js';
+import { QuorateCommand } from '../support/quorate-command.js';
 
 /** Passes a value that only plain JavaScript could pass. */
 const untyped = (value: unknown): never => value as never;
@@ -220,6 +221,47 @@ function testList(): void {
     expect(await listKeys({ prefix: 'k1' })).to.eql(all.filter((key) => key.startsWith('k1')));
     expect(await listKeys({ limit: 45 })).to.eql(all.slice(0, 45));
     expect(await listKeys({ after: all[44] })).to.eql(all.slice(45));
+  });
+
+  it('lists in key order with sorted, reverse, start or end, and resumes with after', async () => {
+    const sorted = keys.toSorted();
+    expect(await listKeys({ sorted: true })).to.eql(sorted);
+    expect(await listKeys({ sorted: true, after: 'k57' })).to.eql([
+      'k58',
+      'k59',
+      'k6',
+      'k7',
+      'k8',
+      'k9',
+    ]);
+    expect(await listKeys({ reverse: true, after: 'k2', limit: 2 })).to.eql(['k19', 'k18']);
+    expect(await listKeys({ prefix: 'k1', start: 'k18', end: 'k5' })).to.eql(['k18', 'k19']);
+    expect(await listKeys({ end: 'k10' })).to.eql(['k0', 'k1']);
+    expect(await collect(kv.list({ end: '' }))).to.eql([]);
+    await expectError(
+      () => listKeys({ sorted: true, level: 'stale' }),
+      'KV_INVALID',
+      'linearizable',
+    );
+    await expectError(() => listKeys({ sorted: false, reverse: true }), 'KV_INVALID', 'sorted');
+  });
+
+  it('has the order of quorate kv scan --sorted, whose client can include collections', async () => {
+    const cli = new QuorateCommand(cluster.endpoints);
+    const scan = 'kv scan --keys-only --prefix lïst:';
+    await cli.expect(
+      `${scan} --sorted --limit 3`,
+      0,
+      /k0 .*\n.*k1 .*\n.*k10 .*\n3 keys\nmore keys/,
+    );
+    await cli.expect(
+      `${scan} --reverse --start lïst:k7 --end lïst:k9`,
+      0,
+      /k8 .*\n.*k7 .*\n2 keys\n$/,
+    );
+    await cli.expect(`${scan} --sorted --slot 1`, 2, /omit --slot/);
+    const [page] = await collect(kv.client.range({ prefix: 'lïst:', limit: 1, collections: true }));
+    expect(page?.kvs?.map(({ type }) => type)).to.eql(['set']);
   });
 
   it('returns keys of the same hash slot in sorted order', async () => {

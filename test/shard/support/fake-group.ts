@@ -61,6 +61,11 @@ export class FakeGroup implements Group<CommandResult> {
     return this.state.index;
   }
 
+  async runBetweenBatches<T>(work: () => Promise<T>): Promise<T> {
+    await this.state.idle;
+    return work();
+  }
+
   wakeUp(): void {
     // The fake group is never quiescent.
   }

@@ -60,6 +60,8 @@ export class Replica {
   readonly machine: ShardMachine;
   readonly prefix: Uint8Array;
   index = 0;
+  /** Settles when the latest batch has been applied. */
+  idle: Promise<unknown> = Promise.resolve();
   /** The log: all commands in order. */
   readonly applied: Uint8Array[] = [];
   /** The key ranges that the last batch deleted. */
@@ -108,8 +110,11 @@ export class Replica {
       isHashRequest: () => false,
       needsOwnBatch: (command) => this.machine.needsOwnBatch(command),
     });
-    for (const batch of batches)
-      results.push(...(await this.applyBatch(batch.entries, beforeClears)));
+    for (const batch of batches) {
+      const applied = this.applyBatch(batch.entries, beforeClears);
+      this.idle = applied;
+      results.push(...(await applied));
+    }
     return results;
   }
 

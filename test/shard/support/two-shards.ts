@@ -90,8 +90,8 @@ export class TwoShards {
       this.target,
       'importBegin',
       this.slots.map((slot) => {
-        const { epoch, migration } = this.stateAt(this.source, slot);
-        return { ...emptyStepArgs, slot, epoch, change: migration?.from ?? 0 };
+        const { epoch, migration, pins, lastPin } = this.stateAt(this.source, slot);
+        return { ...emptyStepArgs, slot, epoch, change: migration?.from ?? 0, pins, lastPin };
       }),
     );
   }

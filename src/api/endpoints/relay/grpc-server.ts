@@ -17,6 +17,7 @@ import {
   type ServiceDefinition,
   type UntypedServiceImplementation,
 } from '@grpc/grpc-js';
+import type { RangeReply, RangeRequest } from '../../../../proto/coordination-messages.js';
 import { serviceDefinition } from '../../../../proto/definitions.js';
 import type {
   BatchReply,
@@ -184,6 +185,10 @@ function createKvImplementation(options: GrpcServerOptions): UntypedServiceImple
     Scan: (call: ServerWritableStream<ScanRequest, ScanReply>) => {
       const sink = new StreamSink<ScanReply>(call, options, scanUnreadMsMax);
       void finishStream(call, streamMethods.scan(call.request, sink));
+    },
+    Range: (call: ServerWritableStream<RangeRequest, RangeReply>) => {
+      const sink = new StreamSink<RangeReply>(call, options, scanUnreadMsMax);
+      void finishStream(call, streamMethods.range(call.request, sink));
     },
     Pipeline: (call: ServerDuplexStream<BatchRequest, BatchReply>) => {
       const sink = new StreamSink<BatchReply>(call, options);

@@ -1,0 +1,70 @@
+/** Reads a range of keys in key order. A broken stream continues on another node after its last key. */
+import type { RangeReply, RangeRequest } from '../../proto/coordination-messages.js';
+import {
+  findIntervalSlot,
+  isEmptyInterval,
+  resumeInterval,
+  toKeyInterval,
+} from '../slots/key-interval.js';
+import { rpc } from '../wire/rpc.js';
+import { Attempts } from './attempts.js';
+import type { Connections } from './connections.js';
+import type { RequestContext } from './log-time.js';
+import { checkBytes, checkInteger } from './requests.js';
+import { sleepUnlessAborted } from './retried-calls.js';
+import type { Routes } from './routing/routes.js';
+import { callStream } from './stream-call.js';
+import { asKvError } from './unary-call.js';
+
+type Bound = 'prefix' | 'start' | 'end';
+
+/** A range request whose prefix and bounds may also be strings, which are encoded as UTF-8. */
+export type Range = Omit<RangeRequest, 'header' | Bound> & { [B in Bound]?: Uint8Array | string };
+
+/** Yields the non-empty pages of a range. `createContext` supplies a new deadline for each page. */
+export async function* rangePages(
+  { connections, routes }: { readonly connections: Connections; readonly routes: Routes },
+  request: Range,
+  createContext: () => RequestContext,
+): AsyncGenerator<RangeReply, void> {
+  const [prefix, start, end] = (['prefix', 'start', 'end'] as const).map((field) => {
+    const { [field]: bound = '' } = request;
+    if (typeof bound !== 'string') checkBytes(field, bound);
+    return Buffer.from(bound);
+  });
+  checkInteger('limit', request.limit);
+  const { reverse = false, keysOnly = false, collections = false } = request;
+  let range = toKeyInterval({ prefix, start, end });
+  let left = request.limit || Infinity;
+  let [context, attempts] = [createContext(), new Attempts(true)];
+  const { signal } = context;
+  const silenceMsMax = Math.max(1, context.deadline - Date.now());
+  while (left > 0 && !isEmptyInterval(range)) {
+    // The leader of a tagged range needs the fewest messages for its read index.
+    const slot = findIntervalSlot(range) === undefined ? undefined : routes.findSlot(range.start);
+    const endpoint = routes.pickLeaderEndpoint(slot);
+    const message = { ...range, reverse, keysOnly, collections, limit: left < Infinity ? left : 0 };
+    const firstReplyMsMax = Math.max(1, context.deadline - Date.now());
+    const options = { endpoint, signal, silenceMsMax, firstReplyMsMax };
+    try {
+      for await (const page of callStream(connections, rpc.range, message, options)) {
+        routes.onSuccess(endpoint, page.header?.mapVersion);
+        const last = page.kvs?.at(-1);
+        if (last === undefined) continue;
+        range = resumeInterval(range, last.key, reverse);
+        left -= page.kvs?.length ?? 0;
+        yield page;
+        [context, attempts] = [createContext(), new Attempts(true)];
+      }
+      return;
+    } catch (reason) {
+      const error = asKvError(reason);
+      // The node has dropped a stream that the caller did not read for minutes.
+      if (error.code === 'KV_SLOW_CLIENT') continue;
+      const waitMs = attempts.recordFailure(endpoint, error, context.deadline);
+      routes.onFailure(slot, endpoint, error);
+      if (waitMs === undefined) throw attempts.toFinalError(error);
+      await sleepUnlessAborted(waitMs, [signal, connections.closed]);
+    }
+  }
+}

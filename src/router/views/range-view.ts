@@ -1,0 +1,133 @@
+/** Merges the views of several shards into one sequence in key order. */
+import { KiB, MiB } from '../../bytes.js';
+import { KvError } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
+import type { KeyValue } from '../../shard/apply/command.js';
+import { MergeHeap } from '../../shard/views/merge-heap.js';
+import {
+  countPageBytes,
+  type ShardView,
+  type ViewPage,
+  type ViewQuery,
+} from '../../shard/views/shard-view.js';
+import type { ViewPosition } from '../../shard/views/view-position.js';
+import type { Permit, ViewPermits } from './view-permits.js';
+
+export const pageBytesMax = 256 * KiB;
+/** The shards of one call share this much buffer memory, but each gets at least the minimum. */
+const bufferBytes = 2 * MiB;
+const shardPageBytesMin = 8 * KiB;
+
+interface ShardSource {
+  readonly view: ShardView;
+  /** The next key is the last element. */
+  buffer: KeyValue[];
+  isDone: boolean;
+}
+
+export class RangeView {
+  readonly positions: readonly ViewPosition[];
+  private readonly sources: readonly ShardSource[];
+  private readonly heap: MergeHeap<ShardSource>;
+  private readonly clock: Clock;
+  private keysLeft: number;
+  private isClosed = false;
+  private permit: Permit | undefined;
+  private releasePermit = (): void => undefined;
+
+  constructor(views: readonly ShardView[], query: ViewQuery, clock: Clock) {
+    this.positions = views.map(({ position }) => position);
+    this.sources = views.map((view) => ({ view, buffer: [], isDone: false }));
+    this.heap = new MergeHeap(query.reverse ?? false);
+    this.keysLeft = query.limit ?? Infinity;
+    this.clock = clock;
+  }
+
+  /** Makes this view the holder of a permit. */
+  hold(permit: Permit, permits: ViewPermits): void {
+    this.permit = permit;
+    permit.idleSinceMs = this.clock.monotonicMs();
+    permit.onRevoked = () => {
+      this.close();
+    };
+    this.releasePermit = () => {
+      permits.release(permit);
+    };
+  }
+
+  /**
+   * Reads a page from each shard that has none buffered, and returns whether all have ended. Rejects
+   * like `read`.
+   */
+  async fill(): Promise<boolean> {
+    const share = Math.floor(bufferBytes / this.sources.length);
+    const bytesMax = Math.min(pageBytesMax, Math.max(shardPageBytesMin, share));
+    const fillSource = async (source: ShardSource): Promise<void> => {
+      const { kvs, done } = await source.view.read(bytesMax);
+      source.buffer = kvs.toReversed();
+      source.isDone = done;
+      this.enqueue(source);
+    };
+    try {
+      await Promise.all(this.sources.filter(needsPage).map(fillSource));
+    } catch (error) {
+      this.close();
+      throw error;
+    }
+    return this.sources.every(({ isDone }) => isDone);
+  }
+
+  /** Returns the next page. Rejects with KV_UNAVAILABLE if the view was lost or revoked. */
+  async read(): Promise<ViewPage> {
+    if (this.isClosed) throw viewLostError('it was not read for too long');
+    const { permit, sources } = this;
+    if (permit !== undefined) permit.idleSinceMs = undefined;
+    const hasAllKeys = await this.fill();
+    if (permit !== undefined) permit.idleSinceMs = this.clock.monotonicMs();
+    if (hasAllKeys) this.releasePermit();
+    const kvs = sources.some(needsPage) ? [] : this.mergeBuffers();
+    const done = this.keysLeft === 0 || (hasAllKeys && this.heap.isEmpty);
+    if (done) this.close();
+    return { kvs, done };
+  }
+
+  close(): void {
+    if (this.isClosed) return;
+    this.isClosed = true;
+    for (const { view } of this.sources) view.close();
+    this.releasePermit();
+  }
+
+  private mergeBuffers(): readonly KeyValue[] {
+    const kvs: KeyValue[] = [];
+    for (let bytes = 0; bytes < pageBytesMax && this.keysLeft > 0; this.keysLeft--) {
+      const source = this.heap.pop();
+      const kv = source?.buffer.pop();
+      if (source === undefined || kv === undefined) break;
+      kvs.push(kv);
+      // The next key of a shard without a buffer is unknown, and may precede all others.
+      bytes = needsPage(source) ? Infinity : bytes + countPageBytes(kv);
+      this.enqueue(source);
+    }
+    return kvs;
+  }
+
+  private enqueue(source: ShardSource): void {
+    const next = source.buffer.at(-1);
+    if (next !== undefined) this.heap.push(source, next.key);
+  }
+}
+
+function needsPage({ buffer, isDone }: ShardSource): boolean {
+  return buffer.length === 0 && !isDone;
+}
+
+export function viewLostError(reason: string): KvError {
+  return new KvError(
+    `the view of a shard has ended, because ${reason}: continue after the last key`,
+    {
+      code: 'KV_UNAVAILABLE',
+      outcome: 'notApplied',
+    },
+  );
+}

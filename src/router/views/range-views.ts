@@ -1,0 +1,215 @@
+/**
+ * Opens views of all shards that hold an interval of keys, for ranges and watches. Each shard is read
+ * at one moment, but the cluster is not. The routing table only suggests the shards: their own logs
+ * say which slots they own, and the opening is repeated until each slot has one owner (D155).
+ */
+import { KvError, noClusterMessage } from '../../errors.js';
+import type { ClusterView } from '../../cluster/cluster-view.js';
+import { toPinRule } from '../../meta/topology/pins.js';
+import { findShard, type ShardRecord } from '../../meta/topology/topology.js';
+import type { Clock } from '../../observe/clock.js';
+import type { QueueSample } from '../../observe/metrics.js';
+import type { ShardView, ShardViews, ViewQuery } from '../../shard/views/shard-view.js';
+import { hasOneOwnerPerSlot, type ViewPosition } from '../../shard/views/view-position.js';
+import {
+  findIntervalSlot,
+  pinContainsInterval,
+  pinOverlapsInterval,
+  type KeyInterval,
+} from '../../slots/key-interval.js';
+import { countSlots } from '../../slots/slot-spans.js';
+import { toKvError } from '../../wire/status.js';
+import type { NodeLink } from '../node-link.js';
+import { RangeView } from './range-view.js';
+import { openRemoteView, servedViewsMax, ViewServer } from './remote-views.js';
+import {
+  callEndedError,
+  permitsMax,
+  waitingCallsMax,
+  ViewPermits,
+  type ViewCall,
+} from './view-permits.js';
+
+const retryDelayMs = 15;
+const retryTimeoutMs = 5000;
+/** A local replica that has no read index after this time may be cut off, so another is asked. */
+const localOpenMsMax = 2000;
+
+export interface RangeQuery extends ViewQuery {
+  /** True if an interval that spans several slots needs the positions of all shards. */
+  readonly everyShard?: boolean;
+}
+
+export interface RangeViewsOptions {
+  readonly clock: Clock;
+  readonly link: Pick<NodeLink, 'call'>;
+  readonly cluster: ClusterView;
+  /** Returns the views of this node's replica of a shard, if that can serve reads. */
+  readonly findLocal: (shard: number) => Pick<ShardViews, 'open'> | undefined;
+  readonly findAddress: (node: number) => string | undefined;
+}
+
+/** What the failed attempts of one opening have found out. */
+interface Hints {
+  isRetry: boolean;
+  /** True if the interval is untagged, or pins divide it. */
+  spansSlots: boolean;
+  readonly successors: Set<number>;
+  /** The shards whose next attempt avoids the local replica. */
+  readonly failedLocally: Set<number>;
+}
+
+export class RangeViews {
+  private readonly permits: ViewPermits;
+  readonly server: ViewServer;
+  private readonly options: RangeViewsOptions;
+
+  constructor(options: RangeViewsOptions) {
+    this.options = options;
+    this.permits = new ViewPermits(options.clock);
+    this.server = new ViewServer(options.clock, (shard, query) => this.openLocal(shard, query));
+  }
+
+  /** Returns the positions that `open` would have with `everyShard`. Never waits for a permit. */
+  async locate(range: KeyInterval, call: ViewCall): Promise<readonly ViewPosition[]> {
+    const view = await this.openConsistent({ range, limit: 0, everyShard: true }, call);
+    view.close();
+    return view.positions;
+  }
+
+  /** Opens a view of a non-empty interval, which the caller must close. Rejects with KvError. */
+  async open(query: RangeQuery, call: ViewCall): Promise<RangeView> {
+    const { permits } = this;
+    if (findIntervalSlot(query.range) !== undefined) {
+      // A tagged interval that fits one page, such as the queue of a lock, needs no permit.
+      const view = await this.openConsistent(query, call);
+      if (await view.fill()) return view;
+      const permit = permits.tryAcquire();
+      if (permit !== undefined) {
+        view.hold(permit, permits);
+        return view;
+      }
+      view.close();
+    }
+    const permit = await permits.acquire(call);
+    try {
+      const view = await this.openConsistent(query, call);
+      view.hold(permit, permits);
+      return view;
+    } catch (error) {
+      permits.release(permit);
+      throw error;
+    }
+  }
+
+  listQueues(): readonly QueueSample[] {
+    const { permits, server } = this;
+    return [
+      { queue: 'open_ranges', length: permits.grantedCount, limit: permitsMax },
+      { queue: 'waiting_ranges', length: permits.waitingCount, limit: waitingCallsMax },
+      { queue: 'views_for_peers', length: server.size, limit: servedViewsMax },
+    ];
+  }
+
+  private async openConsistent(query: RangeQuery, call: ViewCall): Promise<RangeView> {
+    const { clock } = this.options;
+    const untilMs = clock.monotonicMs() + retryTimeoutMs;
+    const hints: Hints = {
+      isRetry: false,
+      spansSlots: findIntervalSlot(query.range) === undefined,
+      successors: new Set(),
+      failedLocally: new Set(),
+    };
+    for (;;) {
+      if (call.ended) throw callEndedError();
+      const result = await this.attempt(query, hints);
+      if (!(result instanceof KvError)) return new RangeView(result, query, clock);
+      if (clock.monotonicMs() >= untilMs) throw result;
+      await new Promise<void>((resolve) => clock.after(retryDelayMs, resolve));
+    }
+  }
+
+  private async attempt(query: RangeQuery, hints: Hints): Promise<readonly ShardView[] | KvError> {
+    const { range, everyShard = false } = query;
+    const needsAll = everyShard && hints.spansSlots;
+    const { shards: all } = this.options.cluster.topology;
+    const shards = needsAll ? all : this.listLikelyOwners(range, hints);
+    const results = await Promise.allSettled(
+      shards.map((shard) => this.openShard(shard, query, hints)),
+    );
+    const opened = results.flatMap((each) => (each.status === 'fulfilled' ? [each.value] : []));
+    const failure = results.find((each) => each.status === 'rejected');
+    const positions = opened.map(({ position }) => position);
+    const complete = opened.find(({ position }) => position.isComplete);
+    hints.spansSlots ||= countSlots(positions.flatMap(({ slots }) => slots)) > 1;
+    const lacksShards = everyShard && hints.spansSlots && (!needsAll || failure !== undefined);
+    const isUsable = !lacksShards && hasOneOwnerPerSlot(positions, range);
+    const owners = opened.filter(({ position }) => needsAll || position.slots.length > 0);
+    const chosen = complete ? [complete] : isUsable ? owners : [];
+    for (const view of opened) if (!chosen.includes(view)) view.close();
+    if (chosen.length > 0) return chosen;
+    hints.isRetry = true;
+    for (const shard of positions.flatMap(({ successors }) => successors))
+      hints.successors.add(shard);
+    if (failure !== undefined) return unavailableError(toKvError(failure.reason).message);
+    return unavailableError(all.length === 0 ? noClusterMessage : slotsMovingText);
+  }
+
+  private listLikelyOwners(
+    range: KeyInterval,
+    { successors, isRetry }: Hints,
+  ): readonly ShardRecord[] {
+    const { cluster } = this.options;
+    const { topology } = cluster;
+    const only = findIntervalSlot(range);
+    const pins = topology.pins.map(toPinRule).filter((pin) => pinOverlapsInterval(pin, range));
+    const ids = new Set([...successors, ...pins.map(({ slot }) => cluster.findOwner(slot)?.shard)]);
+    // A pin that holds the whole interval suffices, unless the routing table is outdated.
+    const isInPin = !isRetry && pins.some((pin) => pinContainsInterval(pin, range));
+    if (only === undefined) for (const { shard } of topology.slots) ids.add(shard);
+    else if (!isInPin) ids.add(cluster.findOwner(only)?.shard);
+    return [...ids].flatMap((id) => (id === undefined ? [] : (findShard(topology, id) ?? [])));
+  }
+
+  private async openShard(shard: ShardRecord, query: ViewQuery, hints: Hints): Promise<ShardView> {
+    const { cluster, findLocal, findAddress, link, clock } = this.options;
+    const replicas = cluster.getRemoteReplicas(shard);
+    const node = replicas.bestNode;
+    const address = node === undefined ? undefined : findAddress(node);
+    const isLocal = findLocal(shard.id) !== undefined && !hints.failedLocally.delete(shard.id);
+    const isRemote = !isLocal && node !== undefined && address !== undefined;
+    const readsAhead = findIntervalSlot(query.range) !== undefined;
+    try {
+      return await (isRemote
+        ? openRemoteView({ link, clock, address, shard: shard.id }, query, readsAhead)
+        : this.openLocal(shard.id, query));
+    } catch (error) {
+      if (isRemote) replicas.avoid(node);
+      else hints.failedLocally.add(shard.id);
+      throw error;
+    }
+  }
+
+  private openLocal(shard: number, query: ViewQuery): Promise<ShardView> {
+    return new Promise((resolve, reject) => {
+      const local = this.options.findLocal(shard);
+      if (local === undefined) throw unavailableError(`this node does not serve shard ${shard}`);
+      let isLate = false;
+      const cancel = this.options.clock.after(localOpenMsMax, () => {
+        isLate = true;
+        reject(unavailableError(`shard ${shard} has no reachable leader: try again`));
+      });
+      const deliver = (view: ShardView): void => {
+        if (isLate) view.close();
+        else resolve(view);
+      };
+      void local.open(query).then(deliver, reject).finally(cancel);
+    });
+  }
+}
+
+const slotsMovingText = 'slots of these keys are moving to another shard: try again';
+
+function unavailableError(message: string): KvError {
+  return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 });
+}

@@ -1,0 +1,191 @@
+/**
+ * Both ends of `KV.ShardView`, with which a node reads a shard that has no replica on it. The calling
+ * node has checked the client's permissions, and holds the permit.
+ */
+import { randomUUID } from 'node:crypto';
+import type { ShardViewReply, ShardViewRequest } from '../../../proto/view-messages.js';
+import { invalid, KvError, messageOf } from '../../errors.js';
+import type { Cancel, Clock } from '../../observe/clock.js';
+import type { ShardView, ViewPage, ViewQuery } from '../../shard/views/shard-view.js';
+import { isEmptyInterval } from '../../slots/key-interval.js';
+import { rpc } from '../../wire/rpc.js';
+import { toKvError } from '../../wire/status.js';
+import type { NodeLink } from '../node-link.js';
+import type { UnaryMethod } from '../unary.js';
+import { pageBytesMax, viewLostError } from './range-view.js';
+import { viewIdleMsMax } from './view-permits.js';
+
+/** The views that a node keeps for all others. One call can need as many as there are shards. */
+export const servedViewsMax = 1024;
+const pageTimeoutMs = 10_000;
+
+export interface RemoteViewTarget {
+  readonly link: Pick<NodeLink, 'call'>;
+  readonly clock: Clock;
+  readonly address: string;
+  readonly shard: number;
+}
+
+/** Opens a view on another node. With `readsAhead`, its first page takes no further round trip. */
+export async function openRemoteView(
+  { link, clock, address, shard }: RemoteViewTarget,
+  { range, limit, ...flags }: ViewQuery,
+  readsAhead: boolean,
+): Promise<ShardView> {
+  const viewId = randomUUID();
+  const send = (request: Omit<ShardViewRequest, 'viewId'>): Promise<ShardViewReply> =>
+    link.call(
+      address,
+      rpc.shardView,
+      { viewId, ...request },
+      request.open ? {} : { withinMs: pageTimeoutMs },
+    );
+  // If such a request is lost, the view idles out or its next read fails.
+  const notify = (close: boolean): void => void send({ close }).catch(() => undefined);
+  const open = { shardId: shard, ...range, ...flags, ...(Number.isFinite(limit) && { limit }) };
+  const first = await send({ open, pageBytes: readsAhead ? pageBytesMax : 0 }).catch(
+    (error: unknown) => {
+      if (toKvError(error).outcome === 'unknown') notify(true);
+      throw error;
+    },
+  );
+  const { position } = first;
+  if (!position) throw viewLostError(`the node at ${address} sent no position`);
+  let unread = readsAhead || first.done ? first : undefined;
+  // While the caller reads other shards, this view must not idle out.
+  let cancelKeepAlive = first.done
+    ? undefined
+    : clock.every(viewIdleMsMax / 3, () => {
+        notify(false);
+      });
+  const stop = (): void => {
+    cancelKeepAlive?.();
+    cancelKeepAlive = undefined;
+  };
+  const { generation, index, slots, pins, isComplete, successors } = position;
+  return {
+    position: { shard, generation, index, slots, pins, isComplete, successors },
+    read: async (pageBytes) => {
+      const { kvs, done } =
+        unread ??
+        (await send({ pageBytes }).catch((error: unknown) => {
+          throw viewLostError(`reading it failed (${messageOf(error)})`);
+        }));
+      unread = undefined;
+      if (done) stop();
+      return { kvs, done };
+    },
+    close: () => {
+      if (cancelKeepAlive !== undefined) notify(true);
+      stop();
+    },
+  };
+}
+
+interface ServedView {
+  readonly view: ShardView;
+  cancelIdleTimer: Cancel;
+  isReading: boolean;
+}
+
+/** Keeps the views that other nodes have opened on this node's replicas. */
+export class ViewServer {
+  private readonly clock: Clock;
+  private readonly openLocal: (shard: number, query: ViewQuery) => Promise<ShardView>;
+  private readonly views = new Map<string, ServedView>();
+
+  constructor(clock: Clock, openLocal: ViewServer['openLocal']) {
+    this.clock = clock;
+    this.openLocal = openLocal;
+  }
+
+  get size(): number {
+    return this.views.size;
+  }
+
+  readonly handle: UnaryMethod = (bytes, _call, done) => {
+    this.execute(bytes).then(
+      (reply) => {
+        done(undefined, rpc.shardView.reply.encode(reply));
+      },
+      (error: unknown) => {
+        done(toKvError(error), undefined);
+      },
+    );
+  };
+
+  closeAll(): void {
+    for (const id of this.views.keys()) this.close(id);
+  }
+
+  private async execute(bytes: Uint8Array): Promise<ShardViewReply> {
+    const { viewId, open, pageBytes = 0, close = false } = decodeRequest(bytes);
+    if (close) {
+      this.close(viewId);
+      return { kvs: [], done: true };
+    }
+    const opened = open ? await this.open(viewId, open) : undefined;
+    const page = open?.limit === 0 ? { kvs: [], done: true } : await this.read(viewId, pageBytes);
+    const position = opened && {
+      ...opened,
+      slots: [...opened.slots],
+      pins: [...opened.pins],
+      successors: [...opened.successors],
+    };
+    return { position, kvs: [...page.kvs], done: page.done };
+  }
+
+  private async open(
+    id: string,
+    request: NonNullable<ShardViewRequest['open']>,
+  ): Promise<ShardView['position']> {
+    const { shardId, start, end, reverse = false, keysOnly = false, collections = false } = request;
+    const range = { start, end };
+    if (isEmptyInterval(range)) throw invalid('a view needs a start below its end');
+    const limit = request.limit ?? Infinity;
+    const view = await this.openLocal(shardId, { range, reverse, keysOnly, collections, limit });
+    if (limit === 0) return view.position;
+    this.close(id);
+    if (this.views.size >= servedViewsMax) {
+      view.close();
+      throw new KvError(`other nodes hold ${servedViewsMax} views on this node: try again later`, {
+        code: 'KV_OVERLOADED',
+        outcome: 'notApplied',
+      });
+    }
+    this.views.set(id, { view, cancelIdleTimer: () => undefined, isReading: false });
+    return view.position;
+  }
+
+  private async read(id: string, pageBytes: number): Promise<ViewPage> {
+    const served = this.views.get(id);
+    if (served === undefined) throw viewLostError('it was idle, or its node has restarted');
+    served.cancelIdleTimer();
+    served.cancelIdleTimer = this.clock.after(viewIdleMsMax, () => {
+      this.close(id);
+    });
+    if (pageBytes === 0) return { kvs: [], done: false };
+    if (served.isReading) throw invalid('a view is read one page at a time');
+    served.isReading = true;
+    const page = await served.view.read(Math.min(pageBytes, pageBytesMax));
+    served.isReading = false;
+    if (page.done) this.close(id);
+    return page;
+  }
+
+  private close(id: string): void {
+    const served = this.views.get(id);
+    served?.cancelIdleTimer();
+    served?.view.close();
+    this.views.delete(id);
+  }
+}
+
+function decodeRequest(bytes: Uint8Array): ShardViewRequest {
+  try {
+    // The bounds outlive the receive buffer, so they are decoded from a copy.
+    return rpc.shardView.request.decode(Buffer.from(bytes));
+  } catch (error) {
+    throw invalid(`malformed protobuf: ${messageOf(error)}`);
+  }
+}

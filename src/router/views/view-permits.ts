@@ -1,0 +1,111 @@
+/**
+ * Limits the calls that hold views, because a view keeps old data from being compacted and takes
+ * memory. A call needs one permit, from the node that it entered, however many shards it reads. So
+ * no call waits while it holds something, and calls cannot deadlock.
+ *
+ * A permit is revoked when its holder leaves it idle for 30 s. While other calls wait, it is revoked
+ * after one idle second, or 30 s after it was granted, so that slow clients cannot starve them.
+ */
+import { KvError } from '../../errors.js';
+import type { Cancel, Clock } from '../../observe/clock.js';
+
+export const permitsMax = 64;
+export const viewIdleMsMax = 30_000;
+const contendedIdleMsMax = 1000;
+const contendedHoldMsMax = 30_000;
+export const waitingCallsMax = 10_000;
+const checkIntervalMs = 250;
+
+export interface ViewCall {
+  /** True once the client has cancelled the call or disconnected. */
+  readonly ended: boolean;
+}
+
+export interface Permit {
+  /** The time since which the holder has waited for its client, or undefined while it works. */
+  idleSinceMs: number | undefined;
+  /** Closes the holder's views. Called only while the permit is idle. */
+  onRevoked: () => void;
+  readonly grantedAtMs: number;
+}
+
+interface WaitingCall {
+  readonly call: ViewCall;
+  readonly resolve: (permit: Permit) => void;
+  readonly reject: (error: KvError) => void;
+}
+
+export class ViewPermits {
+  private readonly clock: Clock;
+  private readonly granted = new Set<Permit>();
+  private waiting: WaitingCall[] = [];
+  private cancelChecks: Cancel | undefined;
+
+  constructor(clock: Clock) {
+    this.clock = clock;
+  }
+
+  get grantedCount(): number {
+    return this.granted.size;
+  }
+
+  get waitingCount(): number {
+    return this.waiting.length;
+  }
+
+  tryAcquire(): Permit | undefined {
+    if (this.granted.size >= permitsMax) return undefined;
+    const grantedAtMs = this.clock.monotonicMs();
+    const permit: Permit = { idleSinceMs: undefined, onRevoked: () => undefined, grantedAtMs };
+    this.granted.add(permit);
+    this.cancelChecks ??= this.clock.every(checkIntervalMs, () => {
+      this.check();
+    });
+    return permit;
+  }
+
+  /** Grants permits in order of arrival. Rejects with KvError if the call ends or too many wait. */
+  acquire(call: ViewCall): Promise<Permit> {
+    return new Promise((resolve, reject) => {
+      const permit = this.tryAcquire();
+      if (permit !== undefined) resolve(permit);
+      else if (this.waiting.length >= waitingCallsMax) reject(overloadedError());
+      else this.waiting.push({ call, resolve, reject });
+    });
+  }
+
+  release(permit: Permit): void {
+    if (!this.granted.delete(permit)) return;
+    const next = this.waiting.shift();
+    const handedOver = next && this.tryAcquire();
+    if (handedOver !== undefined) next?.resolve(handedOver);
+    if (this.granted.size > 0) return;
+    this.cancelChecks?.();
+    this.cancelChecks = undefined;
+  }
+
+  private check(): void {
+    for (const { call, reject } of this.waiting) if (call.ended) reject(callEndedError());
+    this.waiting = this.waiting.filter(({ call }) => !call.ended);
+    const nowMs = this.clock.monotonicMs();
+    for (const permit of this.granted) {
+      if (permit.idleSinceMs === undefined) continue;
+      const [idleMs, heldMs] = [nowMs - permit.idleSinceMs, nowMs - permit.grantedAtMs];
+      const isSlow = idleMs >= contendedIdleMsMax || heldMs >= contendedHoldMsMax;
+      if (idleMs < viewIdleMsMax && !(isSlow && this.waiting.length > 0)) continue;
+      permit.onRevoked();
+      this.release(permit);
+    }
+  }
+}
+
+export function callEndedError(): KvError {
+  return new KvError('the call has ended', { code: 'KV_CANCELLED', outcome: 'notApplied' });
+}
+
+function overloadedError(): KvError {
+  return new KvError(
+    `${waitingCallsMax} ranges and watches already wait for this node: try again later`,
+    { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 1000 },
+  );
+}

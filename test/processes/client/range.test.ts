@@ -1,0 +1,131 @@
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect } from 'chai';
+import { createCertificates, enableAccessControl } from '../../../src/cli/local/secure.js';
+import { addToken } from '../../../src/cli/security/auth-steps.js';
+import { QuorateClient, type ClientOptions, type Range } from '../../../src/client/index.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { errorOf } from '../../client/support/fake-cluster.js';
+import { bytes } from '../support/fixture.js';
+import { migrate, migrationOf } from '../support/migrating.js';
+
+const keys = Array.from({ length: 60_000 }, (_, n) => `key/${n}`).sort();
+const rareKeys = Array.from({ length: 10 }, (_, n) => `rare/${n}`);
+/** Their values exceed what a connection buffers, so that a stream stays open while it is not read. */
+const largeKeys = Array.from({ length: 48 }, (_, n) => `large/${10 + n}`);
+const largeValue = Buffer.alloc(500_000, 'v');
+
+let cluster: LocalCluster;
+let options: ClientOptions;
+let client: QuorateClient;
+
+async function readKeys(
+  request: Range,
+  through = client,
+  onPage = (): Promise<unknown> => Promise.resolve(),
+): Promise<readonly string[]> {
+  const found: string[] = [];
+  for await (const { kvs = [] } of through.range(request)) {
+    found.push(...kvs.map(({ key }) => Buffer.from(key).toString()));
+    await onPage();
+  }
+  return found;
+}
+
+// Each of the four nodes lacks a replica of one shard, which it must read on another node.
+describe('ranges on a real cluster with access control', function () {
+  this.timeout(120_000);
+  let directory: string;
+
+  before(async () => {
+    directory = mkdtempSync(join(tmpdir(), 'quorate-range-'));
+    const certificates = await createCertificates(directory);
+    const flags = { tls: certificates.node };
+    const layout = { nodes: 4, shards: 4, replicas: 3 };
+    cluster = await LocalCluster.start({ ...layout, basePort: 0, directory, flags });
+    await enableAccessControl(cluster, certificates);
+    options = { endpoints: cluster.endpoints, tls: certificates.user, timeoutMs: 60_000 };
+    client = new QuorateClient(options);
+    const puts = [...keys, ...rareKeys].map((key) => ({
+      put: { key: bytes(key), value: bytes('v') },
+    }));
+    expect((await client.batch(puts)).filter(({ error }) => error)).to.eql([]);
+    for (const key of largeKeys) await client.put({ key: bytes(key), value: largeValue });
+  });
+
+  after(async () => {
+    client?.close();
+    await cluster?.stop();
+    rmSync(directory, { recursive: true, force: true });
+  });
+
+  it('returns 60,000 keys in order, and parts of them in reverse', async () => {
+    expect(await readKeys({ prefix: 'key/' })).to.eql(keys);
+    const bounds = { start: 'key/2', end: 'key/3', reverse: true, limit: 3 };
+    expect(await readKeys(bounds)).to.eql(['key/29999', 'key/29998', 'key/29997']);
+  });
+
+  it('D155: answers 200 concurrent callers exactly while slots migrate', async () => {
+    expect(await readKeys({ prefix: 'rare/' })).to.eql(rareKeys);
+    const id = await migrate(client, { source: 1, target: 2, first: 0, last: 2000 });
+    const callers = Array.from({ length: 200 }, () => readKeys({ prefix: 'rare/' }));
+    for (const found of await Promise.all(callers)) expect(found).to.eql(rareKeys);
+    await cluster.waitFor('the end of the migration', 90_000, async () => {
+      expect(await readKeys({ prefix: 'rare/' })).to.eql(rareKeys);
+      return (await migrationOf(client, id)).endedMs > 0;
+    });
+  });
+
+  it('serves a caller behind 70 that never read, and after they have disconnected', async () => {
+    const stalled = new QuorateClient(options);
+    try {
+      await readKeys({ prefix: 'large/', keysOnly: true });
+      await Promise.all(
+        Array.from({ length: 70 }, () => stalled.range({ prefix: 'large/' }).next()),
+      );
+      expect(await readKeys({ prefix: 'rare/' })).to.eql(rareKeys);
+    } finally {
+      stalled.close();
+    }
+    expect(await readKeys({ prefix: 'rare/' })).to.eql(rareKeys);
+  });
+
+  it('lets a user read only permitted prefixes, and open no view of a shard', async () => {
+    const read = [Buffer.from('rare/').toString('base64')];
+    const role = { name: 'reader', read, write: [], backup: false, operate: false };
+    await client.changeCluster({ kind: 'setRole', ...role });
+    await client.changeCluster({ kind: 'setUser', name: 'reader', roles: ['reader'] });
+    const { token } = await addToken(client, 'reader', 1);
+    const reader = new QuorateClient({ ...options, token });
+    const open = { shardId: 1, start: bytes(''), end: bytes('') };
+    try {
+      for (const endpoint of cluster.endpoints)
+        await cluster.waitFor('the refusal of a known user', 20_000, async () => {
+          const { code } = await errorOf(
+            reader.at(endpoint, rpc.shardView, { viewId: 'a', open }, {}),
+          );
+          return code === 'KV_FORBIDDEN';
+        });
+      expect(await readKeys({ start: 'rare/8', end: 'rare0' }, reader)).to.eql([
+        'rare/8',
+        'rare/9',
+      ]);
+      expect((await errorOf(readKeys({ start: 'rare/8' }, reader))).code).to.equal('KV_FORBIDDEN');
+    } finally {
+      reader.close();
+    }
+  });
+
+  it('continues after its last key when the node that serves it is killed', async () => {
+    const fresh = new QuorateClient(options);
+    let killed: Promise<void> | undefined;
+    try {
+      const found = await readKeys({ prefix: 'large/' }, fresh, () => (killed ??= cluster.kill(1)));
+      expect(found).to.eql(largeKeys);
+    } finally {
+      fresh.close();
+    }
+  });
+});

@@ -1,0 +1,100 @@
+/** An entry node with a replica of shard 1, and another node with shard 2, on one manual clock. */
+import { groupId, nodeId } from '../../../raft/index.js';
+import type { RangeRequest } from '../../../proto/coordination-messages.js';
+import { streamRange } from '../../../src/api/range-service.js';
+import type { UserPermissions } from '../../../src/auth/access.js';
+import { ClusterView } from '../../../src/cluster/cluster-view.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { emptyTopology, type ShardRecord } from '../../../src/meta/topology/topology.js';
+import { NodeLink } from '../../../src/router/node-link.js';
+import { RangeViews } from '../../../src/router/views/range-views.js';
+import type { Slot } from '../../../src/slots/slot.js';
+import { text } from '../../shard/support/command-texts.js';
+import { ServedShard } from '../../shard/support/served-shard.js';
+import { TwoShards } from '../../shard/support/two-shards.js';
+import { ManualClock } from '../../support/manual-clock.js';
+
+/** The client of one Range call. */
+export class Reader {
+  ended = false;
+  readonly keys: string[] = [];
+  readonly values: string[] = [];
+  permissions: UserPermissions | undefined;
+  /** Called after each reply. The stream continues when its promise resolves. */
+  onReply = (): Promise<unknown> => Promise.resolve();
+}
+
+export class TwoNodes {
+  readonly clock = new ManualClock();
+  /** The slots of the next migration. */
+  readonly moving: Slot[] = [];
+  readonly shards = new TwoShards(this.moving);
+  readonly local = new ServedShard(this.shards.source, this.clock);
+  readonly remote = new ServedShard(this.shards.target, this.clock);
+  readonly entry = this.createViews(1, this.local);
+  readonly peer = this.createViews(2, this.remote);
+  level = 5;
+
+  async range(request: RangeRequest, reader = new Reader()): Promise<readonly string[]> {
+    const node = { clusterLevel: () => this.level, mapVersion: () => 1 };
+    await streamRange({ ...node, views: this.entry, limits: defaultLimits }, request, {
+      send: async ({ kvs = [] }) => {
+        reader.keys.push(...kvs.map(({ key }) => text(key)));
+        reader.values.push(...kvs.map(({ value }) => text(value)));
+        await reader.onReply();
+      },
+      access: () => reader.permissions,
+      get ended(): boolean {
+        return reader.ended;
+      },
+    });
+    return reader.keys;
+  }
+
+  /** Advances the clock until `work` settles. */
+  async finish<T>(work: Promise<T>, stepMs = 20): Promise<T> {
+    const state = { isSettled: false };
+    void Promise.allSettled([work]).then(() => (state.isSettled = true));
+    for (let steps = 0; steps < 1000; steps++) {
+      await this.clock.settle();
+      if (state.isSettled) return work;
+      this.clock.jump(stepMs);
+    }
+    throw new Error('the work does not end');
+  }
+
+  async pass(seconds: number): Promise<void> {
+    for (let n = 0; n < seconds; n++) await this.local.pass(1000);
+  }
+
+  /** Returns the numbers of open ranges, of waiting ranges, and of views on the other node. */
+  countOpen(): readonly unknown[] {
+    const [open, waiting] = this.entry.listQueues();
+    return [open?.length, waiting?.length, this.peer.server.size];
+  }
+
+  /** The routing table is never updated: it says that shard 1 owns all slots. */
+  private createViews(own: number, served: ServedShard): RangeViews {
+    const { clock } = this;
+    served.group.caughtUpAtMs = 0;
+    const cluster = new ClusterView(nodeId(own));
+    const shards = [1, 2].map(
+      (id) => ({ id: groupId(id), replicas: [{ node: nodeId(id) }] }) as unknown as ShardRecord,
+    );
+    const slots = [{ first: 0, last: 16_383, shard: 1, epoch: 1 }];
+    cluster.update({ ...emptyTopology, version: 1, shards, slots });
+    const link = new NodeLink(
+      {
+        forward: ({ request, call }, done) => {
+          this.peer.server.handle(request, call, done);
+        },
+        forwarded: 0,
+        close: () => undefined,
+      },
+      clock,
+    );
+    const findLocal = (shard: number): ServedShard['shard']['views'] | undefined =>
+      shard === own ? served.shard.views : undefined;
+    return new RangeViews({ clock, link, cluster, findLocal, findAddress: String });
+  }
+}
