@@ -150,8 +150,8 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'partial-flush-not-applied',
     breaks: 'FLUSHALL says that nothing was applied after it has deleted keys (D04)',
     file: 'src/resp/commands/server/server.ts',
-    find: 'hasDeleted ||= keys.length > 0;',
-    replace: 'hasDeleted = keys.length < 0;',
+    find: 'hasDeleted ||= removals.length > 0;',
+    replace: 'hasDeleted = removals.length < 0;',
     checks: [keyScanTests],
   },
   {

@@ -30,7 +30,7 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
   KV_DEADLINE: ['either', 'The deadline passed, before or after the write was proposed'],
   KV_UNKNOWN_OUTCOME: ['unknown', 'Leadership or a connection was lost during the write'],
   KV_NOT_INTEGER: ['notApplied', 'The value to increment is not a decimal integer'],
-  KV_WRONG_TYPE: ['notApplied', 'The key holds a Redis collection'],
+  KV_WRONG_TYPE: ['notApplied', 'The key holds a Redis collection or a lease'],
   KV_OUT_OF_RANGE: ['notApplied', 'The sum would exceed ±(2^53 - 1)'],
   KV_SESSION_EXPIRED: ['unknown', 'The write arrived after its `not_after_ms`: read to find out'],
   KV_SESSION_FORGOTTEN: [

@@ -17,6 +17,7 @@ import {
 } from '../../proto/messages.js';
 import type { KvError } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
+import { growsData, readsLeaseMembers } from '../shard/apply/write-slot.js';
 import type { ReplyBudget } from '../shard/shard.js';
 import { mergePosition, type SlotPosition } from '../shard/slot-position.js';
 import { slotOf, type Slot } from '../slots/slot.js';
@@ -36,7 +37,6 @@ import {
   type ReadResult,
   type RequestContext,
   type Destination,
-  growsData,
 } from '../router/dispatch.js';
 import type { PipelineSink } from './endpoints/stream-methods.js';
 import type { ApiLimits } from '../config/limits.js';
@@ -52,7 +52,7 @@ import { toErrorDetail, toKvError } from '../wire/status.js';
 import type { CallContext, RpcEnvironment, UnaryDone, UnaryMethod } from '../router/unary.js';
 import { rpc } from '../wire/rpc.js';
 import { isWrite, unwrapOperation } from '../wire/operations.js';
-import type { WriteResults } from '../router/outcomes.js';
+import { isOperationOutcome, type WriteResults } from '../router/outcomes.js';
 import { readRequestOptions } from './request-header.js';
 
 const { request: requestCodec, reply: replyCodec } = rpc.batch;
@@ -289,7 +289,9 @@ class BatchExecution {
     const slot = this.dispatch.findSlot(key);
     const own = decodeToken(header, this.dispatch.clusterId, home);
     if (isWrite(body)) {
-      writes.push({ index, operation: parseWrite(body, this.limits), key, home, slot });
+      const write = parseWrite(body, this.limits);
+      if (readsLeaseMembers(write.operation)) this.dispatch.requireLeases();
+      writes.push({ index, operation: write, key, home, slot });
       return;
     }
     checkKey(key, this.limits);
@@ -361,7 +363,7 @@ class BatchExecution {
     for (const [n, routed] of subBatch.entries()) {
       const { index, key } = routed;
       const result = results[n];
-      if (result === undefined || result.kind === 'transaction')
+      if (result === undefined || !isOperationOutcome(result))
         this.failOperation(index, toKvError(new Error('a write of a batch has no result')));
       else if (result.kind !== 'failed')
         this.setResult(

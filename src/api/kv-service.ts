@@ -1,5 +1,5 @@
 /**
- * Implements the unary KV RPCs: Get, Put, Delete, Increment and Txn. Each handler decodes and
+ * Implements the unary KV RPCs: Get, Put, Delete, Increment, Txn, Grant and Revoke. Each handler decodes and
  * validates the request, dispatches it to the owning shard, and encodes the reply. The handlers use
  * callbacks instead of promises, because they are on the hot path.
  */
@@ -7,11 +7,14 @@ import { type RpcMethod } from '../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
 import { KvError, invalid, messageOf } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
+import { readsLeaseMembers } from '../shard/apply/write-slot.js';
 import type { SlotPosition } from '../shard/slot-position.js';
 import { slotOf } from '../slots/slot.js';
 import {
   checkKey,
   toResultMessage,
+  parseGrant,
+  parseLeaseId,
   parseSession,
   listTransactionKeys,
   parseTransaction,
@@ -40,7 +43,7 @@ import { toRejectionError } from '../router/rejections.js';
  * Decodes a request, and reports a failure as the client's error (KV_INVALID) instead of an
  * internal one.
  */
-function decodeRequest<T extends object>(
+export function decodeRequest<T extends object>(
   { request }: Pick<RpcMethod<T, object>, 'request'>,
   bytes: Uint8Array,
 ): T {
@@ -52,7 +55,7 @@ function decodeRequest<T extends object>(
 }
 
 /** Wraps a handler so that a synchronous exception becomes the error reply of the request. */
-function catchErrors(method: UnaryMethod): UnaryMethod {
+export function catchErrors(method: UnaryMethod): UnaryMethod {
   return (bytes, call, done) => {
     try {
       method(bytes, call, done);
@@ -90,6 +93,8 @@ export class KvService {
     this.unaryMethods = new Map([
       [rpc.get.path, guarded(this.handleGet)],
       [rpc.txn.path, guarded(this.handleTxn)],
+      [rpc.grant.path, guarded(this.handleGrant)],
+      [rpc.revoke.path, guarded(this.handleRevoke)],
       ...writeKinds.map(
         (kind) => [writeRpcs[kind].path, guarded(this.createWriteHandler(kind))] as const,
       ),
@@ -189,8 +194,33 @@ export class KvService {
     );
   }
 
+  private handleGrant(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+    const request = decodeRequest(rpc.grant, bytes);
+    const { key } = request;
+    const operation = parseGrant(request, this.limits);
+    call.access?.requireKey('write', key);
+    this.dispatch.requireLeases();
+    const reply: WriteCall['reply'] = (result, header) => {
+      const { applied, revision } = expectKind(result, 'grant');
+      return rpc.grant.reply.encode({ header, applied, lease: applied ? { key, revision } : null });
+    };
+    const write = { operation, session: parseSession(request.session) };
+    this.dispatchWrite(call, { header: request.header, write, key, reply }, done);
+  }
+
+  private handleRevoke(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
+    const request = decodeRequest(rpc.revoke, bytes);
+    const { key, revision } = parseLeaseId(request.lease, this.limits);
+    call.access?.requireKey('write', key);
+    const operation = { kind: 'revoke', key, revision, ifRenewal: 0 } as const;
+    const reply: WriteCall['reply'] = (_, header) => rpc.revoke.reply.encode({ header });
+    const write = { operation, session: parseSession(request.session) };
+    this.dispatchWrite(call, { header: request.header, write, key, reply }, done);
+  }
+
   private dispatchWrite(call: CallContext, writeCall: WriteCall, done: UnaryDone): void {
     const { header, write, key, reply } = writeCall;
+    if (readsLeaseMembers(write.operation)) this.dispatch.requireLeases();
     // A write ignores the positions in a session token, but must still reject a token from another
     // cluster.
     decodeToken(header, this.dispatch.clusterId);

@@ -116,6 +116,8 @@ class SlotDumpConverter {
       this.keyPrefix,
     );
     if (!matchesPrefix || (expiresAtMs > 0 && expiresAtMs <= this.backupTimeMs)) return;
+    // A lease's id means nothing in another cluster, so a dump has only its keys.
+    if (type === 'lease') return;
     if (type === undefined) {
       yield { key, value: bytes, expiresAtMs };
       return;

@@ -18,6 +18,9 @@ export const baseClusterLevel = 3;
 /** The highest cluster level that this version supports. */
 export const supportedClusterLevel = 5;
 
+/** The level that enables leases and `quorate recover advance`. */
+export const leaseLevel = 5;
+
 /**
  * Decodes the level field of a message. Old versions omit the field, which protobuf decodes as 0.
  */

@@ -10,6 +10,7 @@ import type { StreamMethods } from '../api/endpoints/stream-methods.js';
 import { toMethodLabel } from '../api/endpoints/client-listener.js';
 import { PeerEndpoint } from '../api/endpoints/peer-endpoint.js';
 import { KvService } from '../api/kv-service.js';
+import { LeaseService } from '../api/lease-service.js';
 import { defaultLimits, stepBytesMax, type ApiLimits } from '../config/limits.js';
 import { streamRange } from '../api/range-service.js';
 import { RangeViews } from '../router/views/range-views.js';
@@ -97,6 +98,7 @@ export class ClientServices {
     this.deadlines = deadlines;
     this.unaryMethods = new Map([
       ...kv.unaryMethods,
+      [rpc.renew.path, new LeaseService({ dispatch, limits, clock }).handleRenew] as const,
       [rpc.batch.path, batches.handleUnaryBatch] as const,
       [rpc.scanPage.path, scans.handleScanPage] as const,
       [rpc.shardView.path, views.server.handle] as const,
@@ -206,6 +208,7 @@ export class ClientServices {
       findAddress: findClientAddress,
       clusterId: config.clusterId,
       mapVersion: () => view.version,
+      clusterLevel: () => (view.version === 0 ? 0 : decodeClusterLevel(view.topology.level)),
       findOwner: (slot) => this.findOwnerHint(slot),
       onOwner: (slot, owner) => {
         view.learnOwner(slot, owner);

@@ -17,6 +17,9 @@ const singleOperationMethods: ReadonlySet<string> = new Set([
   'Delete',
   'Increment',
   'Txn',
+  'Grant',
+  'Renew',
+  'Revoke',
   'ScanPage',
   'Command',
 ]);

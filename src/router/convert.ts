@@ -5,6 +5,7 @@
  * Decoded byte fields alias the receive buffer. No copies are needed: a write is encoded into its
  * command before the RPC ends, and a read keeps its key only until it is answered.
  */
+import type { GrantRequest } from '../../proto/coordination-messages.js';
 import type {
   CompareMessage,
   DeleteRequest,
@@ -20,12 +21,16 @@ import { KvError, invalid } from '../errors.js';
 import type {
   Compare,
   Condition,
+  KeyOperation,
+  LeaseId,
+  LeaseOperation,
   Operation,
   Session,
   Transaction,
   Write,
-  WriteOperation,
 } from '../shard/apply/command.js';
+import { groupKeysByLease } from '../shard/apply/leases/lease-applier.js';
+import { slotOf } from '../slots/slot.js';
 import type { ApiLimits } from '../config/limits.js';
 import {
   unwrapOperation,
@@ -39,6 +44,10 @@ import { toErrorDetail, detailToError } from '../wire/status.js';
 
 const sequenceMax = Number.MAX_SAFE_INTEGER;
 const clientIdBytes = 16;
+const leaseTtlMsMin = 1000;
+const leaseTtlMsMax = 86_400_000;
+/** A put may rewrite all members of its lease, and a migration must send a change in one piece. */
+const leasesPerTransactionMax = 4;
 
 export function overLimitError(what: string, size: number, limit: number): KvError {
   return new KvError(`${what} is ${size}, the limit is ${limit}`, {
@@ -107,22 +116,50 @@ function parseCondition(
   return { kind: 'revision', revision };
 }
 
-function parsePut(request: PutRequest, limits: ApiLimits): WriteOperation {
+function parsePut(request: PutRequest, limits: ApiLimits): KeyOperation {
   checkKey(request.key, limits);
   checkValue(request.value, limits);
   const ttlMs = request.ttlMs ?? 0;
   checkNonNegativeInteger('ttl_ms', ttlMs);
-  return {
+  const put = {
     kind: 'put',
     key: request.key,
     value: request.value,
     ttlMs,
     condition: parseCondition(request.ifAbsent, request.ifRevision),
     returnPrevious: request.returnPrevious ?? false,
-  };
+  } as const;
+  if (!request.lease) return put;
+  const lease = parseLeaseId(request.lease, limits);
+  if (ttlMs !== 0) throw invalid('lease and ttl_ms exclude each other: send one of them');
+  if (slotOf(lease.key) !== slotOf(request.key)) throw otherSlotError(lease);
+  return { ...put, lease };
 }
 
-function parseDelete(request: DeleteRequest, limits: ApiLimits): WriteOperation {
+function otherSlotError({ key }: LeaseId): KvError {
+  const name = Buffer.from(key).toString();
+  const tag = /^[^{]*\{([^}]+)\}/.exec(name)?.[1] ?? name;
+  const remedy = tag.includes('}') ? 'give both the same {tag}' : `put the tag {${tag}} in the key`;
+  return invalid(`a key must be in the slot of its lease: ${remedy}`);
+}
+
+export function parseLeaseId(message: LeaseId | null | undefined, limits: ApiLimits): LeaseId {
+  if (!message || message.key.length === 0 || message.revision === 0)
+    throw invalid('lease needs the key and the revision that Grant returned');
+  const { key, revision } = message;
+  checkKey(key, limits);
+  checkNonNegativeInteger('lease.revision', revision);
+  return { key, revision };
+}
+
+export function parseGrant({ key, ttlMs }: GrantRequest, limits: ApiLimits): LeaseOperation {
+  checkKey(key, limits);
+  if (ttlMs < leaseTtlMsMin || ttlMs > leaseTtlMsMax)
+    throw invalid(`ttl_ms must be from ${leaseTtlMsMin} to ${leaseTtlMsMax}, got ${ttlMs}`);
+  return { kind: 'grant', key, ttlMs };
+}
+
+function parseDelete(request: DeleteRequest, limits: ApiLimits): KeyOperation {
   checkKey(request.key, limits);
   return {
     kind: 'delete',
@@ -132,7 +169,7 @@ function parseDelete(request: DeleteRequest, limits: ApiLimits): WriteOperation 
   };
 }
 
-function parseIncrement(request: IncrementRequest, limits: ApiLimits): WriteOperation {
+function parseIncrement(request: IncrementRequest, limits: ApiLimits): KeyOperation {
   checkKey(request.key, limits);
   if (!Number.isSafeInteger(request.delta)) {
     throw new KvError(`delta must lie within +-(2^53 - 1), got ${request.delta}`, {
@@ -171,7 +208,7 @@ export function requireOperationBody(message: OperationMessage): OperationBody {
 /** Converts a write request to its operation and session. Throws KvError if it is invalid. */
 export function parseWrite(body: WriteBody, limits: ApiLimits): Write {
   // The cast is safe, because `parseOperation` preserves the kind.
-  const operation = parseOperation(body, limits) as WriteOperation;
+  const operation = parseOperation(body, limits) as KeyOperation;
   return { operation, session: parseSession(body.request.session) };
 }
 
@@ -199,6 +236,9 @@ export function parseTransaction(request: TxnRequest, limits: ApiLimits): Transa
   if (length === 0) throw invalid('the transaction is empty: give compare, then or else');
   if (length > limits.batchLengthMax)
     throw overLimitError('number of operations', length, limits.batchLengthMax);
+  const leases = groupKeysByLease([...whenTrue, ...whenFalse]).length;
+  if (leases > leasesPerTransactionMax)
+    throw overLimitError('number of leases', leases, leasesPerTransactionMax);
   return { kind: 'transaction', compare, then: whenTrue, else: whenFalse };
 }
 
@@ -244,9 +284,17 @@ export function toOperationMessage(
     case 'get':
       return { get: { key: operation.key } };
     case 'put': {
-      const { key, value, ttlMs, returnPrevious, condition } = operation;
+      const { key, value, ttlMs, returnPrevious, condition, lease } = operation;
       return {
-        put: { session, key, value, ttlMs, returnPrevious, ...toConditionFields(condition) },
+        put: {
+          session,
+          key,
+          value,
+          ttlMs,
+          returnPrevious,
+          ...(lease && { lease }),
+          ...toConditionFields(condition),
+        },
       };
     }
     case 'delete': {

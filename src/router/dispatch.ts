@@ -5,15 +5,16 @@
  * arrives during an election is retried every 15 ms, so the client sees a delay, not an error.
  */
 import type { ErrorDetail } from '../../proto/messages.js';
+import { checkClusterLevel, leaseLevel } from '../config/level.js';
 import { KvError, type ErrorCode } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Write } from '../shard/apply/command.js';
+import { growsData, listWriteKeys } from '../shard/apply/write-slot.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
 import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
 import type { ReadResult, ScanPage, ScanPageRequest, Job, AppliedWrites } from '../shard/shard.js';
 import { isPin } from '../slots/pins.js';
 import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';
-import { listTransactionKeys } from './convert.js';
 import {
   diskFullError,
   isRejectedWrite,
@@ -102,6 +103,8 @@ export interface DispatchOptions {
   readonly findAddress: (node: number) => string | undefined;
   readonly clusterId: string;
   readonly mapVersion: () => number;
+  /** Returns the cluster level, or 0 while this node has no topology. */
+  readonly clusterLevel?: () => number;
   /** Returns the slot's shard and a node to contact, or undefined before bootstrap. */
   readonly findOwner: (slot: Slot) => OwnerHint | undefined;
   /** Called when another node reports the owner of a slot. */
@@ -281,6 +284,14 @@ export class Dispatch {
     });
   }
 
+  /** Throws KvError below the level of leases, where an older leader would ignore a put's lease. */
+  requireLeases(): void {
+    const has = this.options.clusterLevel?.() ?? 0;
+    if (has === 0) throw notLeaderError(undefined, undefined);
+    const refusal = checkClusterLevel('a lease', { has, needs: leaseLevel });
+    if (refusal !== undefined) throw refusal;
+  }
+
   write(request: WriteRequest, done: Done<WriteResults>): void {
     this.executeWithRetry(request, done, this.attemptWrite);
   }
@@ -333,10 +344,11 @@ export class Dispatch {
       const { refusal, pin, remembered } = result;
       const operation = writes[n]?.operation;
       const error =
-        refusal === 'tooManySlots' && pin !== undefined && operation?.kind === 'transaction'
+        refusal === 'tooManySlots' && pin !== undefined && operation !== undefined
           ? crossPinError(
               pin,
-              listTransactionKeys(operation).find((key) => this.findSlot(key) === pin),
+              listWriteKeys(operation).find((key) => this.findSlot(key) === pin),
+              operation.kind === 'transaction',
             )
           : toRejectionError(refusal, pin, remembered);
       return { kind: 'failed', error };
@@ -531,19 +543,7 @@ function changesData(routed: object): boolean {
 
 /** Returns the hash slot of a write's key, or of a transaction's first key. */
 function findHashSlot(write: Write | undefined): Slot {
-  const operation = write?.operation;
-  const key =
-    operation?.kind === 'transaction' ? listTransactionKeys(operation)[0] : operation?.key;
-  return slotOf(key ?? noKey);
-}
-
-/** Returns true if a write may need disk space. Deletes are allowed on a nearly full disk. */
-export function growsData(operation: Write['operation']): boolean {
-  if (operation.kind === 'delete') return false;
-  if (operation.kind !== 'transaction') return true;
-  return [...operation.then, ...operation.else].some(
-    ({ kind }) => kind !== 'get' && kind !== 'delete',
-  );
+  return slotOf((write && listWriteKeys(write.operation)[0]) ?? noKey);
 }
 
 /** Returns true if a failed attempt should be retried on this node. */

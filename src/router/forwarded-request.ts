@@ -12,7 +12,13 @@ import {
   type SessionMessage,
 } from '../../proto/messages.js';
 import type { KvError } from '../errors.js';
-import type { KeyValue, Transaction, Write, WriteOperation } from '../shard/apply/command.js';
+import type {
+  KeyOperation,
+  KeyValue,
+  LeaseOperation,
+  Transaction,
+  Write,
+} from '../shard/apply/command.js';
 import type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
 import type { SlotPosition } from '../shard/slot-position.js';
 import { noKey, slotOf } from '../slots/slot.js';
@@ -53,10 +59,13 @@ export function buildForwardedWrites(
   context: ForwardingContext,
 ): ForwardedRequest<WriteResults> {
   const [first] = writes;
-  if (writes.length === 1 && first !== undefined)
-    return first.operation.kind === 'transaction'
-      ? buildForwardedTransaction(first.operation, first.session, context)
-      : buildForwardedWrite(first.operation, first.session, context);
+  if (writes.length === 1 && first !== undefined) {
+    const { operation, session } = first;
+    if (isKeyOperation(operation)) return buildForwardedWrite(operation, session, context);
+    return operation.kind === 'transaction'
+      ? buildForwardedTransaction(operation, session, context)
+      : buildForwardedLeaseWrite(operation, session, context);
+  }
   const header = buildHeader(context);
   return {
     path: rpc.batch.path,
@@ -74,7 +83,7 @@ export function buildForwardedWrites(
 
 /** Forwards a single write with its own RPC, which costs the leader less than a batch. */
 function buildForwardedWrite(
-  operation: WriteOperation,
+  operation: KeyOperation,
   session: SessionMessage | undefined,
   context: ForwardingContext,
 ): ForwardedRequest<WriteResults> {
@@ -97,8 +106,48 @@ function buildForwardedWrite(
 }
 
 const writeRpcs: Readonly<
-  Record<WriteOperation['kind'], RpcMethod<object, Pick<PutReply, 'header'>>>
+  Record<KeyOperation['kind'], RpcMethod<object, Pick<PutReply, 'header'>>>
 > = rpc;
+
+function isKeyOperation(operation: Write['operation']): operation is KeyOperation {
+  return operation.kind === 'put' || operation.kind === 'delete' || operation.kind === 'increment';
+}
+
+function buildForwardedLeaseWrite(
+  operation: LeaseOperation,
+  session: SessionMessage | undefined,
+  context: ForwardingContext,
+): ForwardedRequest<WriteResults> {
+  const header = buildHeader(context);
+  const forward = <Q extends object, R extends Pick<PutReply, 'header'>>(
+    { path, request, reply }: RpcMethod<Q, R>,
+    message: Q,
+    parseReply: (reply: R) => WriteOutcome,
+  ): ForwardedRequest<WriteResults> => ({
+    path,
+    encodeRequest: () => request.encode(message),
+    decodeReply: (bytes) => {
+      const decoded = reply.decode(bytes);
+      const outcome = decoded.header ? parseReply(decoded) : parseOutcome(undefined);
+      return { results: [outcome], ...readReplyMetadata(decoded.header, context) };
+    },
+  });
+  if (operation.kind === 'grant') {
+    const { key, ttlMs } = operation;
+    return forward(rpc.grant, { header, session, key, ttlMs }, ({ applied, lease }) => ({
+      kind: 'grant',
+      applied,
+      revision: lease?.revision ?? 0,
+    }));
+  }
+  const lease = { key: operation.key, revision: operation.revision };
+  if (operation.kind === 'revoke')
+    return forward(rpc.revoke, { header, session, lease }, () => ({ kind: 'revoke' }));
+  return forward(rpc.renew, { header, leases: [lease] }, ({ results }) => {
+    const ttlMs = results?.[0]?.ttlMs ?? 0;
+    return ttlMs === 0 ? parseOutcome(undefined) : { kind: 'renew', ttlMs };
+  });
+}
 
 function buildForwardedTransaction(
   { compare, then, else: otherwise }: Transaction,
@@ -245,8 +294,8 @@ function checkResultKind({ operation }: Write, outcome: OperationOutcome): Opera
 }
 
 function toWriteMessage({ operation, session }: Write): OperationMessage {
-  if (operation.kind !== 'transaction') return toOperationMessage(operation, session);
-  throw new TypeError('a transaction is passed on alone');
+  if (isKeyOperation(operation)) return toOperationMessage(operation, session);
+  throw new TypeError(`a ${operation.kind} is passed on alone`);
 }
 
 interface ReplyMetadata {

@@ -1,6 +1,7 @@
 /** The outcomes of writes, in one form for both local and forwarded execution. */
 import { KvError } from '../errors.js';
 import type {
+  LeaseResult,
   OmittedResult,
   OperationResult,
   ValueOrigin,
@@ -18,6 +19,7 @@ export type OperationOutcome = Exclude<OperationResult, OmittedResult> | FailedO
 
 export type WriteOutcome =
   | OperationOutcome
+  | LeaseResult
   | {
       readonly kind: 'transaction';
       readonly succeeded: boolean;
@@ -81,4 +83,10 @@ export function valueOmittedError(
       size,
     },
   );
+}
+
+/** Returns whether the outcome is of a kind that a batch can contain. */
+export function isOperationOutcome(outcome: WriteOutcome): outcome is OperationOutcome {
+  const { kind } = outcome;
+  return kind !== 'transaction' && kind !== 'grant' && kind !== 'renew' && kind !== 'revoke';
 }

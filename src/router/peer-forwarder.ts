@@ -38,6 +38,9 @@ export const peerMethodPaths: readonly string[] = [
   rpc.batch.path,
   rpc.scanPage.path,
   rpc.command.path,
+  rpc.grant.path,
+  rpc.renew.path,
+  rpc.revoke.path,
 ];
 
 /** The most request bytes that may wait to be sent to one peer, and so delay its heartbeats. */

@@ -1,5 +1,6 @@
 import type { RejectionReason, ResultSummary } from '../shard/apply/command.js';
 import { KvError } from '../errors.js';
+import { leaseKeyBytesMax, leaseKeysMax } from '../shard/apply/leases/lease-codec.js';
 import { resultBytesMax } from '../shard/apply/sessions.js';
 import type { Slot } from '../slots/slot.js';
 import { movingRetryMs, wrongTypeText } from '../shard/shard-errors.js';
@@ -27,6 +28,23 @@ const rejectionErrors: Readonly<
     code: 'KV_WRONG_TYPE',
     outcome: 'notApplied',
     message: wrongTypeText,
+  },
+  holdsLease: {
+    code: 'KV_WRONG_TYPE',
+    outcome: 'notApplied',
+    message: 'the key holds a lease, which cannot be overwritten or deleted: revoke it',
+  },
+  leaseGone: {
+    code: 'KV_LEASE_GONE',
+    outcome: 'notApplied',
+    message: 'the lease has expired or was revoked, and its keys are deleted: grant a new one',
+  },
+  leaseFull: {
+    code: 'KV_TOO_LARGE',
+    outcome: 'notApplied',
+    message:
+      `a lease holds up to ${leaseKeysMax} keys, whose names have up to ${leaseKeyBytesMax} bytes in all: ` +
+      'use another lease',
   },
   outOfRange: {
     code: 'KV_OUT_OF_RANGE',
@@ -77,6 +95,7 @@ export function toRejectionError(
     code,
     outcome,
     ...retry,
+    ...(reason === 'leaseFull' ? { limit: leaseKeysMax } : {}),
     ...(pin === undefined ? {} : { pinSlot: pin }),
   });
 }
@@ -104,11 +123,16 @@ function lostResultError({ succeeded, hasWritten, revision }: ResultSummary): Kv
  * Builds the error for a transaction that mixes a pinned key, which has its own slot, with keys of
  * another slot. `key` is the pinned key, or undefined if this node does not know the pin yet.
  */
-export function crossPinError(pin: Slot, key: Uint8Array | undefined): KvError {
+export function crossPinError(
+  pin: Slot,
+  key: Uint8Array | undefined,
+  isTransaction = true,
+): KvError {
+  const subject = isTransaction ? 'the keys of a transaction' : 'the key and its lease';
   const which =
     key === undefined ? 'one of them' : `'${Buffer.from(key.subarray(0, 64)).toString('utf8')}'`;
   return new KvError(
-    `the keys of a transaction lie in more than one slot: ${which} is pinned, and pin ${pin} is a slot of ` +
+    `${subject} lie in more than one slot: ${which} is pinned, and pin ${pin} is a slot of ` +
       'its own; pin all of them by one prefix, or unpin it (quorate slot unpin)',
     { code: 'KV_INVALID', outcome: 'notApplied', pinSlot: pin },
   );

@@ -104,6 +104,7 @@ export function authorizeOperation(
 ): void {
   const { key } = request;
   if (kind !== 'get') access.requireKey('write', key);
+  if (kind === 'put' && request.lease) access.requireKey('write', request.lease.key);
   if (kind === 'get' || kind === 'increment' || revealsValue(request))
     access.requireKey('read', key);
 }

@@ -150,8 +150,9 @@ export function isCrossSlotError({ code, message }: KvError): boolean {
 export const wrongTypeText =
   'the key holds a collection of a Redis client, not a string: use a Redis command, or delete it';
 
-export function wrongTypeError(): KvError {
-  return new KvError(wrongTypeText, { code: 'KV_WRONG_TYPE', outcome: 'notApplied' });
+export function wrongTypeError(type: string): KvError {
+  const message = type === 'lease' ? 'the key holds a lease, which has no value' : wrongTypeText;
+  return new KvError(message, { code: 'KV_WRONG_TYPE', outcome: 'notApplied' });
 }
 
 /** Builds the error for a value that was not read because earlier values fill the reply. */

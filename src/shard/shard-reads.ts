@@ -239,7 +239,7 @@ export class ShardReads {
       const error =
         checkOwnershipAfterRead(this.machine, lookup) ??
         (isOmitted ? replyFullError(budget.bytes, budget.bytesMax) : undefined) ??
-        (lookup.visible?.kv?.type ? wrongTypeError() : undefined);
+        (lookup.visible?.kv?.type ? wrongTypeError(lookup.visible.kv.type) : undefined);
       if (error === undefined) continue;
       (refused ??= new Map()).set(n, error);
       releaseBudget(lookup);

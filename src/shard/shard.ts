@@ -25,6 +25,7 @@ import {
 } from './apply/command-codec.js';
 import type { CommandResult, Write, WriteResult } from './apply/command.js';
 import { ExpirySweep } from './expiry-sweep.js';
+import { LeaseTimers } from './leases/lease-timers.js';
 import { LogTime } from './log-time.js';
 import type { MigrationStep } from './migration/migration-step.js';
 import type { PinStep } from './migration/pin-step.js';
@@ -115,6 +116,7 @@ export class Shard {
   private readonly reads: ShardReads;
   private readonly scans: ShardScans;
   private readonly expirySweep: ExpirySweep;
+  private readonly leaseTimers: LeaseTimers;
   private readonly executor: OptimisticExecutor;
   private readonly readOnlyExecutor: ReadOnlyExecutor;
   private readonly initialSlots: ShardOptions['initialSlots'];
@@ -174,6 +176,7 @@ export class Shard {
         this.proposeBootstrap();
       },
     });
+    this.leaseTimers = new LeaseTimers({ machine, clock, onFatal, shard: this });
     const commitBatcher = new CommitBatcher(group, () => this.logTime.now(machine.logTimeMs));
     this.executor = new OptimisticExecutor({
       machine,
@@ -224,6 +227,7 @@ export class Shard {
       this.executor.onLeadershipLost();
     }
     this.expirySweep.setLeading(leading);
+    this.leaseTimers.setLeading(leading);
   }
 
   get id(): GroupId {
@@ -268,6 +272,11 @@ export class Shard {
     return this.machine.dueTimes.earliestMs < Number.POSITIVE_INFINITY;
   }
 
+  /** The number of leases that this leader is timing, and of those that it has expired. */
+  get leaseCounts(): { readonly timed: number; readonly expired: number } {
+    return { timed: this.leaseTimers.count, expired: this.leaseTimers.expiredCount };
+  }
+
   /** The clock skew and expiry lag that are shown to operators, or undefined on a follower. */
   get timeSample(): ShardTimeSample | undefined {
     if (!this.leading) return undefined;
@@ -279,6 +288,7 @@ export class Shard {
     this.logTime.stop();
     this.expirySweep.close();
     this.history.close();
+    this.leaseTimers.setLeading(false);
   }
 
   // ---- Writes

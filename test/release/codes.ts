@@ -97,6 +97,10 @@ const writes: Readonly<Record<string, Write>> = {
   delete: { operation: operations.delete, session: undefined },
   increment: { operation: operations.increment, session: undefined },
   transaction: { operation: transaction, session: undefined },
+  grant: { operation: { kind: 'grant', key, ttlMs: 9000 }, session },
+  renew: { operation: { kind: 'renew', key, revision: 5 }, session: undefined },
+  revoke: { operation: { kind: 'revoke', key, revision: 5, ifRenewal: 6 }, session: undefined },
+  leasedPut: { operation: { ...operations.put, lease: { key, revision: 5 } }, session: undefined },
 };
 
 const commands: Readonly<
@@ -222,6 +226,9 @@ const results: ByKind<Exclude<WriteResult, { readonly kind: 'refused' | 'leftOut
   put: { kind: 'put', applied: true, revision: 5, previous: undefined },
   delete: { kind: 'delete', applied: true, existed: true, revision: 5, previous: kv },
   increment: { kind: 'increment', value: -2, revision: 5 },
+  grant: { kind: 'grant', applied: true, revision: 5 },
+  renew: { kind: 'renew', ttlMs: 9000 },
+  revoke: { kind: 'revoke' },
   transaction: {
     kind: 'transaction',
     succeeded: true,
@@ -236,6 +243,9 @@ const refusals: Readonly<Record<Exclude<RejectionReason, 'resultForgotten'>, tru
   notInteger: true,
   outOfRange: true,
   wrongType: true,
+  holdsLease: true,
+  leaseGone: true,
+  leaseFull: true,
   sessionExpired: true,
   sessionForgotten: true,
   sessionMismatch: true,

@@ -99,6 +99,7 @@ describe('a write that is forwarded to another node', () => {
         if (brought.kind === 'refused') return;
         const result = toWriteOutcome(brought, undefined);
         if (result.kind === 'get' || result.kind === 'failed') return;
+        if (result.kind === 'grant' || result.kind === 'renew' || result.kind === 'revoke') return;
         const write = { operation: examples[result.kind], session: undefined };
         const expectResult = (writes: readonly Write[], reply: Uint8Array): void => {
           const [found] = buildForwardedWrites(writes, terms).decodeReply(reply).results;

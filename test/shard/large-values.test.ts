@@ -49,6 +49,7 @@ async function filled(): Promise<{ replica: Replica; engine: CountingEngine }> {
 async function applied(
   { replica, engine }: { readonly replica: Replica; readonly engine: CountingEngine },
   command: Uint8Array,
+  passes = 1,
 ): Promise<unknown> {
   const batch = engine.batch();
   const entry = entryOf(command, replica.index + 1);
@@ -56,7 +57,7 @@ async function applied(
   await engine.write(batch, { sync: false });
   replica.machine.onWritten();
   expect(Math.max(...engine.turns), 'bytes read in one turn').to.be.below(2 ** 20 + 2 * valueBytes);
-  expect(engine.turns.length).to.be.within(7, 12);
+  expect(engine.turns.length).to.be.within(7 * passes, 12 * passes);
   expect(replica.machine.keys).to.equal(0);
   return results;
 }
@@ -78,7 +79,8 @@ describe('applying writes that overwrite or delete large values', () => {
       [],
       keys.map((key) => remove(key)),
     );
-    const results = await applied(world, encodeWrites([write(deletes)], 1000));
+    // The first pass checks that no key holds a lease.
+    const results = await applied(world, encodeWrites([write(deletes)], 1000), 2);
     expect(results).to.have.nested.property(`[0].results[0].results[${count - 1}].existed`, true);
   });
 

@@ -340,6 +340,8 @@ async function readItems(
 ): Promise<readonly DumpItem[] | AsyncGenerator<DumpItem>> {
   const { key, value, type, expiresAtMs } = kv;
   if (!type) return [{ key, value, expiresAtMs }];
+  // A lease's id means nothing in another cluster, so a dump has only its keys.
+  if (type === 'lease') return [];
   if (isCollectionType(type) && (await isLargeCollection(client, key)))
     return readCollectionParts(client, kv, type);
   const reply = requireSuccessReply(key, await client.command(key, ['DUMP', key]));

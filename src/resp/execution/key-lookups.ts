@@ -7,5 +7,5 @@ import { extractKeys, type Argv, type Command } from '../command.js';
 export function countKeyLookups(command: Command, argv: Argv, keyspace: TransactionKeyspace): void {
   // The read-only commands that scripts cannot call, WATCH and EVAL_RO, read no value themselves.
   if (!command.flags.includes('readonly') || command.forbiddenInScripts) return;
-  for (const key of extractKeys(command, argv)) countLookup(keyspace.get(key) !== undefined);
+  for (const key of extractKeys(command, argv)) countLookup(keyspace.getType(key) !== undefined);
 }

@@ -342,10 +342,11 @@ function getReplyBytesMax(keys: number): number {
 }
 
 async function executeHandler(
-  { execute, argv }: JobCommand,
+  { command, execute, argv }: JobCommand,
   { keyspace, job }: JobRun,
 ): Promise<Reply> {
   try {
+    if (command.flags.includes('write')) keyspace.rejectLeases(() => extractKeys(command, argv));
     return await execute(argv.slice(1), keyspace, job);
   } catch (cause) {
     // A command that throws one of these errors has changed nothing, so the job's other commands

@@ -78,7 +78,9 @@ export class Store {
       sendBatch: (keys) => this.readBatch(keys),
     });
     this.writeBatcher = new RequestBatcher({
-      getBatchKey: ({ key }) => findOwner(key),
+      // A batch cannot hold a revoke, so each is sent alone.
+      getBatchKey: (operation) =>
+        operation.kind === 'revoke' ? operation : findOwner(operation.key),
       measureBytes: (operation) => (operation.kind === 'put' ? operation.value.length : 0),
       sendBatch: (operations) => this.writeBatch(operations),
       atEndOfTick,

@@ -76,6 +76,7 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
   const args = argv.slice(1);
   const run = (): Awaitable<Reply> => {
     countKeyLookups(command, argv, keyspace);
+    if (command.flags.includes('write')) keyspace.rejectLeases(() => keys);
     return execute(args, keyspace, job);
   };
   return loadKeys(keys, keyspace)?.then(run) ?? run();

@@ -53,6 +53,15 @@ export function hasPinInTransfer(state: WorkingState, { pins }: SlotState): bool
   return pins.some(({ slot }) => isInPinTransfer(state.slot(slot)));
 }
 
+/** Returns whether the slot has a new pin that may still be cancelled, because no key has moved. */
+export function hasUncheckedPin(state: WorkingState, slot: Slot): boolean {
+  return state.slot(slot).pins.some((pin) => isUncheckedPin(state.slot(pin.slot)));
+}
+
+export function isUncheckedPin({ ownership, migration }: SlotState): boolean {
+  return ownership === SlotOwnership.filling && migration?.cursor.length === 0 && !migration.copied;
+}
+
 /** Creates an empty pin (a separate slot for a hot key or prefix) and starts filling it. */
 function beginPin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>): void {
   const { pin: slot, id, key, isPrefix } = step;

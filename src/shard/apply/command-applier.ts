@@ -6,7 +6,8 @@
 import { KeyKind } from '../../../storage/index.js';
 import type { ResultBudget } from '../../group/state-machine.js';
 import { noKey, type Slot } from '../../slots/slot.js';
-import { applyPinStep } from './apply-pin.js';
+import { applyPinStep, hasUncheckedPin } from './apply-pin.js';
+import type { ApplySteps } from './apply-steps.js';
 import { applyMigrationStep } from './apply-migration.js';
 import type { Command, DecodedWrite, DueRecord } from './command-codec.js';
 import type { Mutation, ElementMutation, OptimisticCommit } from './optimistic-commit.js';
@@ -28,12 +29,7 @@ import {
   encodeSessionRecord,
   type StoredValue,
 } from './value-codec.js';
-import {
-  omitIfOverBudget,
-  SlotWriteApplier,
-  type ApplySteps,
-  type ReserveBytes,
-} from './slot-write-applier.js';
+import { omitIfOverBudget, SlotWriteApplier, type ReserveBytes } from './slot-write-applier.js';
 import {
   isTransient,
   listCollectionIds,
@@ -44,6 +40,7 @@ import {
 import type { WorkingState } from './working-state.js';
 import {
   listWriteKeys,
+  readsLeaseMembers,
   refused,
   resolveSlot,
   resolveWriteSlot,
@@ -77,7 +74,11 @@ export class CommandApplier {
         for (const write of command.writes) {
           const { operation, session } = write;
           // Fast path for simple writes: a nested generator would cost as much as the write itself.
-          if (session === undefined && operation.kind !== 'transaction') {
+          if (
+            session === undefined &&
+            operation.kind !== 'transaction' &&
+            !readsLeaseMembers(operation)
+          ) {
             yield operation.key;
             results.push(omitIfOverBudget(this.applyOperation(operation), reserveBytes));
           } else results.push(yield* this.applyWrite(write, reserveBytes));
@@ -126,7 +127,9 @@ export class CommandApplier {
 
   private applyOperation(operation: WriteOperation): WriteResult {
     const { slot, rejection } = resolveSlot(this.state.findSlot(operation.key), this.state);
-    return rejection ?? new SlotWriteApplier(this.values, slot).applyOperation(operation);
+    return (
+      rejection ?? new SlotWriteApplier(this.state, this.values, slot).applyOperation(operation)
+    );
   }
 
   private *applyWrite(write: DecodedWrite, reserveBytes: ReserveBytes): ApplySteps<WriteResult> {
@@ -137,6 +140,8 @@ export class CommandApplier {
     const isAcrossPin =
       routingRejection?.refusal === 'tooManySlots' && findHashSlot(write) === slot;
     if (routingRejection !== undefined && !isAcrossPin) return routingRejection;
+    // The end of a lease would hide from the pin's check that it has a key in the pin (rule D159).
+    if (readsLeaseMembers(operation) && hasUncheckedPin(this.state, slot)) return refused('moving');
     // A write without keys has no slot and was rejected above, so `noKey` is never used.
     const [key = noKey] = listWriteKeys(operation);
     yield key;
@@ -144,7 +149,10 @@ export class CommandApplier {
       return (
         routingRejection ??
         omitIfOverBudget(
-          yield* new SlotWriteApplier(this.values, slot).applyWrite(operation, reserveBytes),
+          yield* new SlotWriteApplier(this.state, this.values, slot).applyWrite(
+            operation,
+            reserveBytes,
+          ),
           reserveBytes,
         )
       );
@@ -160,7 +168,7 @@ export class CommandApplier {
     // Reject only after the session check: this may be the retry of a write that was applied before
     // its keys were split across slots.
     if (routingRejection !== undefined) return routingRejection;
-    const slotWrite = new SlotWriteApplier(this.values, slot);
+    const slotWrite = new SlotWriteApplier(this.state, this.values, slot);
     const result = yield* slotWrite.applyWrite(operation, reserveBytes);
     yield key;
     const change = slotWrite.ensureChangeNumber();

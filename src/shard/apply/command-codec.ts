@@ -21,6 +21,11 @@
  *                          increment (3) key, delta as f64, ttl u64
  *                          transaction (4) compares, then, else, each list preceded by count u32
  *                          get (5) key
+ *                          grant (6) key, ttl u64
+ *                          renew (7) lease
+ *                          revoke (8) lease, timed renewal u64 (0: unconditional)
+ *                          put with a lease (9) lease, then the fields of a put
+ *   lease       = key, grant revision u64
  *   condition   = kind u8: none (0), absent (1), revision (2) u64
  *   key, value  = length u32, bytes
  */
@@ -32,6 +37,7 @@ import { decodePinStep, encodePinStep, type PinStep } from '../migration/pin-ste
 import type {
   Compare,
   Condition,
+  LeaseId,
   Operation,
   Session,
   Transaction,
@@ -53,7 +59,17 @@ const commandKind = {
   journal: 9,
   flush: 15,
 } as const;
-const operationKind = { put: 1, delete: 2, increment: 3, transaction: 4, get: 5 } as const;
+const operationKind = {
+  put: 1,
+  delete: 2,
+  increment: 3,
+  transaction: 4,
+  get: 5,
+  grant: 6,
+  renew: 7,
+  revoke: 8,
+  leasedPut: 9,
+} as const;
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
 const noBytes = Buffer.alloc(0);
@@ -62,8 +78,8 @@ const clientIdBytes = 16;
 const logTimeOffset = 2;
 const countOffset = logTimeOffset + 8;
 
-/** Stored codes of the kinds of records that expire. Code 4 is reserved for leases. */
-export const dueKinds = { key: 1, session: 2, garbage: 3, element: 5 } as const;
+/** Stored codes of the kinds of records that expire. A lease is indexed, but never due. */
+export const dueKinds = { key: 1, session: 2, garbage: 3, lease: 4, element: 5 } as const;
 
 /** A record that is due for removal. `apply` checks again that the record has really expired. */
 export interface DueRecord {
@@ -371,8 +387,10 @@ export function decodeDueKind(code: number): DueRecord['kind'] {
   return kind;
 }
 
-function encodeOperation(writer: ByteWriter, operation: Operation | Transaction): void {
-  writer.u8(operationKind[operation.kind]);
+function encodeOperation(writer: ByteWriter, operation: Operation | Write['operation']): void {
+  const lease = operation.kind === 'put' ? operation.lease : undefined;
+  writer.u8(lease === undefined ? operationKind[operation.kind] : operationKind.leasedPut);
+  if (lease !== undefined) encodeLeaseId(writer, lease);
   switch (operation.kind) {
     case 'put':
       writer.lengthPrefixed(operation.key);
@@ -397,7 +415,27 @@ function encodeOperation(writer: ByteWriter, operation: Operation | Transaction)
     case 'transaction':
       encodeTransaction(writer, operation);
       break;
+    case 'grant':
+      writer.lengthPrefixed(operation.key);
+      writer.u64(operation.ttlMs);
+      break;
+    case 'renew':
+      encodeLeaseId(writer, operation);
+      break;
+    case 'revoke':
+      encodeLeaseId(writer, operation);
+      writer.u64(operation.ifRenewal);
+      break;
   }
+}
+
+function encodeLeaseId(writer: ByteWriter, { key, revision }: LeaseId): void {
+  writer.lengthPrefixed(key);
+  writer.u64(revision);
+}
+
+function decodeLeaseId(reader: ByteReader): LeaseId {
+  return { key: reader.lengthPrefixed(), revision: reader.u64() };
 }
 
 function encodeTransaction(writer: ByteWriter, transaction: Transaction): void {
@@ -426,22 +464,37 @@ function decodeOperation(
   reader: ByteReader,
 ): WriteOperation | Transaction | Extract<Operation, { kind: 'get' }> {
   const kind = reader.u8();
-  if (kind === operationKind.transaction) return decodeTransaction(reader);
-  return decodeSingleOperation(reader, kind);
+  switch (kind) {
+    case operationKind.transaction:
+      return decodeTransaction(reader);
+    case operationKind.grant:
+      return { kind: 'grant', key: reader.lengthPrefixed(), ttlMs: reader.u64() };
+    case operationKind.renew:
+      return { kind: 'renew', ...decodeLeaseId(reader) };
+    case operationKind.revoke:
+      return { kind: 'revoke', ...decodeLeaseId(reader), ifRenewal: reader.u64() };
+    default:
+      return decodeSingleOperation(reader, kind);
+  }
+}
+
+function decodePut(reader: ByteReader): Extract<Operation, { kind: 'put' }> {
+  return {
+    kind: 'put',
+    key: reader.lengthPrefixed(),
+    value: reader.lengthPrefixed(),
+    ttlMs: reader.u64(),
+    condition: decodeCondition(reader),
+    returnPrevious: reader.bool(),
+  };
 }
 
 function decodeSingleOperation(reader: ByteReader, kind: number): Operation {
   switch (kind) {
-    case operationKind.put: {
-      return {
-        kind: 'put',
-        key: reader.lengthPrefixed(),
-        value: reader.lengthPrefixed(),
-        ttlMs: reader.u64(),
-        condition: decodeCondition(reader),
-        returnPrevious: reader.bool(),
-      };
-    }
+    case operationKind.put:
+      return decodePut(reader);
+    case operationKind.leasedPut:
+      return { lease: decodeLeaseId(reader), ...decodePut(reader) };
     case operationKind.delete:
       return {
         kind: 'delete',

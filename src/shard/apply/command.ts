@@ -12,7 +12,14 @@ export type Condition =
   | { readonly kind: 'absent' }
   | { readonly kind: 'revision'; readonly revision: number };
 
-export type WriteOperation =
+/** Identifies a lease by the key of its record and the revision of its grant. */
+export interface LeaseId {
+  readonly key: Uint8Array;
+  readonly revision: number;
+}
+
+/** A write that a batch or a transaction may contain. */
+export type KeyOperation =
   | {
       readonly kind: 'put';
       readonly key: Uint8Array;
@@ -21,6 +28,8 @@ export type WriteOperation =
       readonly ttlMs: number;
       readonly condition: Condition;
       readonly returnPrevious: boolean;
+      /** The lease to attach the key to. Requires cluster level 5. */
+      readonly lease?: LeaseId;
     }
   | {
       readonly kind: 'delete';
@@ -35,7 +44,16 @@ export type WriteOperation =
       readonly ttlMs: number;
     };
 
-export type Operation = WriteOperation | { readonly kind: 'get'; readonly key: Uint8Array };
+/** Requires cluster level 5. */
+export type LeaseOperation =
+  | { readonly kind: 'grant'; readonly key: Uint8Array; readonly ttlMs: number }
+  | ({ readonly kind: 'renew' } & LeaseId)
+  /** An expiry sets `ifRenewal` to the revision of the renewal that it has timed. Otherwise it is 0. */
+  | ({ readonly kind: 'revoke'; readonly ifRenewal: number } & LeaseId);
+
+export type WriteOperation = KeyOperation | LeaseOperation;
+
+export type Operation = KeyOperation | { readonly kind: 'get'; readonly key: Uint8Array };
 
 export type Compare =
   | { readonly kind: 'exists'; readonly key: Uint8Array; readonly exists: boolean }
@@ -75,7 +93,7 @@ export interface KeyValue {
   readonly revision: number;
   /** The expiry in log time (Unix ms), or 0 if the key never expires. */
   readonly expiresAtMs: number;
-  /** The collection type, in which case `value` is empty. Empty or undefined for a string. */
+  /** The collection type or 'lease', in which case `value` is empty. Empty or undefined for a string. */
   readonly type?: string;
 }
 
@@ -120,14 +138,24 @@ export type RejectionReason =
   | 'notInteger' // the value to increment is not a decimal integer
   | 'outOfRange' // the sum exceeds +-(2^53 - 1)
   | 'wrongType' // the value to increment is a collection
+  | 'holdsLease' // the key to write holds a lease
+  | 'leaseGone' // the lease has expired or was revoked
+  | 'leaseFull' // the lease has no room for another key
   | 'sessionExpired' // not_after has passed, so an earlier attempt's outcome is unknown
   | 'sessionForgotten' // the sequence is below first_unacknowledged; its result was dropped
   | 'resultForgotten' // a retry whose result was too large to store; see `remembered`
   | 'sessionMismatch' // the sequence number was already used for a different write
   | 'tooManySlots'; // the transaction spans more than one slot
 
+export type LeaseResult =
+  /** `applied` is false, and `revision` is 0, if the key exists. */
+  | { readonly kind: 'grant'; readonly applied: boolean; readonly revision: number }
+  | { readonly kind: 'renew'; readonly ttlMs: number }
+  | { readonly kind: 'revoke' };
+
 export type WriteResult =
   | OperationResult
+  | LeaseResult
   | {
       readonly kind: 'transaction';
       readonly succeeded: boolean;

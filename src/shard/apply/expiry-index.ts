@@ -12,6 +12,7 @@ import {
   kindRange,
   slotKey,
   type Engine,
+  type KeyRange,
   type SlotInstance,
 } from '../../../storage/index.js';
 import type { Slot } from '../../slots/slot.js';
@@ -23,6 +24,8 @@ import { readU64 } from '../../bytes.js';
 const headerBytes = 17;
 /** The index is read in small pages, because a slot usually has few entries that are due. */
 const pageLength = 4;
+/** Leases are indexed only so that a leader finds them. Log time never reaches this due time. */
+const leaseDueMs = Number.MAX_SAFE_INTEGER;
 
 export function encodeExpiryKey(
   prefix: Uint8Array,
@@ -39,7 +42,7 @@ export function encodeExpiryKey(
   return slotKey(prefix, slotInstance, KeyKind.expiry, name);
 }
 
-function decodeExpiryKey(key: Uint8Array): DueRecord {
+export function decodeExpiryKey(key: Uint8Array): DueRecord {
   const { slot, userKey } = decodeSlotKey(key);
   const name = Buffer.from(userKey.buffer, userKey.byteOffset, userKey.length);
   return {
@@ -54,9 +57,17 @@ function decodeExpiryKey(key: Uint8Array): DueRecord {
 /** Builds a value's entry for the expiry index. Returns undefined if the value never expires. */
 export function buildKeyExpiry(
   key: Uint8Array,
-  { expiresAtMs, revision }: StoredValue,
+  { type, expiresAtMs, revision }: StoredValue,
 ): Omit<DueRecord, 'slot'> | undefined {
+  if (type === 'lease') return { dueMs: leaseDueMs, kind: 'lease', revision: 0, key };
   return expiresAtMs === 0 ? undefined : { dueMs: expiresAtMs, kind: 'key', revision, key };
+}
+
+/** Returns the part of a slot's expiry index that lists its leases. */
+export function getLeaseIndexRange(prefix: Uint8Array, slotInstance: SlotInstance): KeyRange {
+  const start = Buffer.alloc(9, dueKinds.lease);
+  start.writeBigUInt64BE(BigInt(leaseDueMs));
+  return kindRange(prefix, slotInstance, KeyKind.expiry, start);
 }
 
 /** Builds the expiry index entry of a session, due just after the deadline of its last write. */

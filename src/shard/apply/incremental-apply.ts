@@ -4,17 +4,26 @@
  * example, a transaction that overwrites 1,000 values of 1 MiB loads them one by one.
  */
 import type { ResultBudget } from '../../group/state-machine.js';
+import type { ApplyStep, ApplySteps } from './apply-steps.js';
 import type { CommandApplier } from './command-applier.js';
 import type { Command } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import { keysPerTick, type Overlay } from './overlay.js';
 import type { PrefetchPlanner } from './prefetch-planner.js';
-import type { ApplyStep, ApplySteps } from './slot-write-applier.js';
+import { readsLeaseMembers } from './write-slot.js';
 
 interface ApplySources {
   readonly applier: CommandApplier;
   readonly overlay: Overlay;
   readonly prefetch: PrefetchPlanner;
+}
+
+/** Returns false if some records of a command are known only once others have been read. */
+export function canPrefetch(command: Command): boolean {
+  return (
+    command.kind !== 'writes' ||
+    !command.writes.some(({ operation }) => readsLeaseMembers(operation))
+  );
 }
 
 /** Applies a command whose records are all loaded. Returns a promise only if it has many keys. */
@@ -88,7 +97,9 @@ async function applyPart(
   const steps = applier.apply(part, reserveResult);
   let step = steps.next();
   while (step.done !== true) {
-    await load(buildSingleKeyPrefetchCommand(part, step.value));
+    const { value } = step;
+    if (!(value instanceof Uint8Array) && value.kind === 'record') await overlay.load([value.id]);
+    else await load(buildSingleKeyPrefetchCommand(part, value));
     step = steps.next();
   }
   return step.value;
@@ -105,7 +116,10 @@ function splitCommand(command: Command): readonly Command[] {
 }
 
 /** Builds a stand-in command that makes the prefetch load only `key` and the write's session. */
-function buildSingleKeyPrefetchCommand(part: Command, key: ApplyStep): Command {
+function buildSingleKeyPrefetchCommand(
+  part: Command,
+  key: Exclude<ApplyStep, { kind: 'record' }>,
+): Command {
   if (part.kind === 'runs') {
     // Keep one key of the read set, because it determines the record's slot.
     if ('kind' in key)

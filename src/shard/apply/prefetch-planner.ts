@@ -18,6 +18,7 @@ import { getTombstoneId } from './working-state.js';
 
 const keyKindByDueKind = {
   key: KeyKind.value,
+  lease: KeyKind.value,
   session: KeyKind.session,
   garbage: KeyKind.garbage,
   element: KeyKind.element,

@@ -1,7 +1,7 @@
 /** Encodes write results for session records, so that a retry receives the original result. */
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { KeyValue, OperationResult, RejectionReason, WriteResult } from './command.js';
-import { encodeType, parseCollectionType, decodeType } from '../values/collection-type.js';
+import { encodeType, parseStoredType, decodeStoredType } from '../values/collection-type.js';
 
 const resultKindCodes = {
   get: 1,
@@ -10,6 +10,9 @@ const resultKindCodes = {
   increment: 4,
   transaction: 5,
   refused: 6,
+  grant: 7,
+  renew: 8,
+  revoke: 9,
 } as const;
 /**
  * The rejections that can be stored; the index is the stored code. `resultForgotten` is absent
@@ -25,6 +28,9 @@ const rejectionCodes: readonly RejectionReason[] = [
   'tooManySlots',
   'moving',
   'wrongType',
+  'holdsLease',
+  'leaseGone',
+  'leaseFull',
 ];
 
 export function encodeResult(result: WriteResult): Uint8Array {
@@ -61,6 +67,15 @@ function writeResult(writer: ByteWriter, result: WriteResult): void {
       writer.u32(result.results.length);
       for (const each of result.results) writeResult(writer, each);
       break;
+    case 'grant':
+      writer.bool(result.applied);
+      writer.u64(result.revision);
+      break;
+    case 'renew':
+      writer.u64(result.ttlMs);
+      break;
+    case 'revoke':
+      break;
     case 'refused':
       writer.u8(rejectionCodes.indexOf(result.refusal));
       break;
@@ -69,7 +84,7 @@ function writeResult(writer: ByteWriter, result: WriteResult): void {
 
 function writeKv(writer: ByteWriter, kv: KeyValue | undefined): void {
   // The tag is 0 for no value, 1 for a string, and otherwise the collection's type code.
-  writer.u8(kv === undefined ? 0 : encodeType(kv.type ? parseCollectionType(kv.type) : undefined));
+  writer.u8(kv === undefined ? 0 : encodeType(kv.type ? parseStoredType(kv.type) : undefined));
   if (kv === undefined) return;
   writer.lengthPrefixed(kv.key);
   writer.lengthPrefixed(kv.value);
@@ -100,6 +115,10 @@ function readResult(reader: ByteReader): WriteResult {
     if (refusal === undefined) throw new RangeError('unknown refusal in a session record');
     return { kind: 'refused', refusal };
   }
+  if (kind === resultKindCodes.grant)
+    return { kind: 'grant', applied: reader.bool(), revision: reader.u64() };
+  if (kind === resultKindCodes.renew) return { kind: 'renew', ttlMs: reader.u64() };
+  if (kind === resultKindCodes.revoke) return { kind: 'revoke' };
   return readOperationResult(reader, kind);
 }
 
@@ -132,7 +151,7 @@ function readOperationResult(reader: ByteReader, kind: number): OperationResult 
 function readKv(reader: ByteReader): KeyValue | undefined {
   const code = reader.u8();
   if (code === 0) return undefined;
-  const type = decodeType(code);
+  const type = decodeStoredType(code);
   return {
     ...(type === undefined ? {} : { type }),
     key: reader.lengthPrefixed(),

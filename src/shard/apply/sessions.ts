@@ -207,6 +207,9 @@ export function countValueBytes(result: WriteResult): number {
     case 'leftOut':
       return Infinity;
     case 'increment':
+    case 'grant':
+    case 'renew':
+    case 'revoke':
     case 'refused':
       return 0;
   }

@@ -40,7 +40,7 @@ import {
 } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import { NextExpiryTimes, readEarliestExpiries } from './expiry-index.js';
-import { applyInParts, applyPrefetchedCommand } from './incremental-apply.js';
+import { applyInParts, applyPrefetchedCommand, canPrefetch } from './incremental-apply.js';
 import { clearOrphanedData } from '../migration/orphaned-ranges.js';
 import { importPackedChunk } from './packed-import.js';
 import { PrefetchPlanner } from './prefetch-planner.js';
@@ -54,7 +54,12 @@ import {
   tryUpdateCounters,
   type SlotState,
 } from '../migration/slot-state.js';
-import { getInitialState, WorkingState, type ShardSummary } from './working-state.js';
+import {
+  getInitialState,
+  WorkingState,
+  type LeaseChange,
+  type ShardSummary,
+} from './working-state.js';
 import { RecentRemovals } from './recent-removals.js';
 import { SlotJournal } from './slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
@@ -92,6 +97,14 @@ const summaryVersions = [1, 2, 3] as const;
 const bootstrapVersion = 1;
 const bootstrapKeyName = 'founding';
 
+/** Learns what a batch has done to the shard's leases, once the batch is in the engine. */
+export interface LeaseListener {
+  onLeaseChange(change: LeaseChange): void;
+  /** Called with the slots whose ownership or epoch has changed. */
+  onSlotsMoved(slots: readonly Slot[]): void;
+  onFlush(): void;
+}
+
 export class ShardMachine implements StateMachine<CommandResult> {
   /** The engine key range that holds this replica's state. */
   readonly range: KeyRange;
@@ -126,6 +139,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onSlotsMoved: () => void = () => undefined;
   /** Called after a batch that deleted the streams at these keys, or with 'any' after a flush. */
   onStreamsDropped: (keys: readonly Uint8Array[] | 'any') => void = () => undefined;
+  leaseListener: LeaseListener | undefined;
   /** Called with the log time after each batch and during `load`. */
   onLogTime: (logTimeMs: number) => void = () => undefined;
   /** Bytes of old values cached during apply. Must fit a session record, which has up to 4 MiB. */
@@ -317,6 +331,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const budgets = entries.map(getResultBudget);
     for (const [n, { entry, command }] of decoded.entries()) {
       const room = budgets[n] ?? unlimitedBudget;
+      // Loading on demand may evict records, so all later commands must do the same.
+      isLoaded &&= canPrefetch(command);
       if (isLoaded) {
         const result = applyPrefetchedCommand(run, command, { reserveResult: room, nextTick });
         results.push(result instanceof Promise ? await result : result);
@@ -374,7 +390,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { logTimeMs, keys, hasLevel4Records, hasJournal, initialSlots, changed, dueTimes } =
       this.unwrittenState;
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
-    const { events } = this.unwrittenState;
+    const { events, leaseChanges } = this.unwrittenState;
     this.prefixBitmaps.onInserted(this.unwrittenState.insertedKeys);
     this.unwrittenState = undefined;
     this.isFlushing = false;
@@ -382,7 +398,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.onLogTime(logTimeMs);
     if (this.initialSlots !== initialSlots) this.layoutVersion++;
     this.initialSlots = initialSlots;
-    let hasMoved = false;
+    const moved: Slot[] = [];
     for (const [slot, state] of changed) {
       const known = this.slots.get(slot);
       this.bytes += state.bytes - (known?.bytes ?? 0);
@@ -391,9 +407,14 @@ export class ShardMachine implements StateMachine<CommandResult> {
       this.storeState(slot, state);
       if (state.ownership === ownership && state.epoch === epoch) continue;
       this.onOwnership(slot, state);
-      hasMoved = true;
+      moved.push(slot);
     }
-    if (hasMoved) this.onSlotsMoved();
+    for (const change of leaseChanges) this.leaseListener?.onLeaseChange(change);
+    if (dropped === 'any') this.leaseListener?.onFlush();
+    if (moved.length > 0) {
+      this.onSlotsMoved();
+      this.leaseListener?.onSlotsMoved(moved);
+    }
     if (dropped.length > 0) this.onStreamsDropped(dropped);
     this.dueTimes.mergeFrom(dueTimes);
     this.history.publish(events, appliedIndex);

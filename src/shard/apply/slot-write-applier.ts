@@ -1,9 +1,11 @@
-/** Applies a direct write to its slot: a put, delete or increment, or a transaction of these. */
+/** Applies a direct write to its slot: a put, delete, increment, transaction or lease operation. */
 import type { Slot } from '../../slots/slot.js';
 import { toMapKey } from '../values/packed.js';
+import type { ApplySteps } from './apply-steps.js';
 import type {
   Compare,
   Condition,
+  KeyOperation,
   KeyValue,
   OmittedResult,
   Operation,
@@ -13,19 +15,16 @@ import type {
   WriteOperation,
   WriteResult,
 } from './command.js';
-import type { ElementMutation, Receipt } from './optimistic-commit.js';
+import { LeaseApplier } from './leases/lease-applier.js';
+import { decodeLease } from './leases/lease-codec.js';
 import { countValueBytes, resultBytesMax } from './sessions.js';
 import type { StoredValues } from './stored-values.js';
 import type { StoredValue } from './value-codec.js';
+import type { WorkingState } from './working-state.js';
 import { refused } from './write-slot.js';
 
-/**
- * A generator that yields each key, element mutation or receipt before using it, so that the caller can load
- * the records needed for it. For a key, these include the session record. Earlier records may be
- * evicted at each yield.
- */
-export type ApplySteps<T> = Generator<ApplyStep, T, void>;
-export type ApplyStep = Uint8Array | ElementMutation | Receipt;
+type ResultOrRejection =
+  OperationResult | { readonly kind: 'refused'; readonly refusal: RejectionReason };
 
 /** Reserves space for a value in the reply to a write. Returns false if the value does not fit. */
 export type ReserveBytes = (bytes: number) => boolean;
@@ -37,10 +36,12 @@ const integerPattern = /^-?(0|[1-9]\d{0,15})$/;
 export class SlotWriteApplier {
   private revision = 0;
   private nextOrdinal = 0;
+  private readonly state: WorkingState;
   private readonly values: StoredValues;
   private readonly slot: Slot;
 
-  constructor(values: StoredValues, slot: Slot) {
+  constructor(state: WorkingState, values: StoredValues, slot: Slot) {
+    this.state = state;
     this.values = values;
     this.slot = slot;
   }
@@ -50,9 +51,42 @@ export class SlotWriteApplier {
     operation: WriteOperation | Transaction,
     reserveBytes: ReserveBytes,
   ): ApplySteps<WriteResult> {
-    return operation.kind === 'transaction'
-      ? yield* this.applyTransaction(operation, reserveBytes)
-      : this.applyOperation(operation);
+    if (operation.kind === 'transaction')
+      return yield* this.applyTransaction(operation, reserveBytes);
+    if (operation.kind === 'revoke') return yield* this.leases.revoke(operation);
+    if (operation.kind !== 'put' || operation.lease === undefined)
+      return this.applyOperation(operation);
+    const refusal = yield* this.findRejection([operation]);
+    if (refusal !== undefined) return refused(refusal);
+    yield operation.key;
+    const result = this.put(operation);
+    yield* this.attachIfApplied(operation, result);
+    return result;
+  }
+
+  /** Applies an operation that needs no record but that of its key. */
+  applyOperation(operation: WriteOperation): WriteResult {
+    if (operation.kind === 'grant') return this.leases.grant(operation);
+    if (operation.kind === 'renew') return this.leases.renew(operation);
+    if (operation.kind === 'revoke') throw new TypeError('a revoke is applied in steps');
+    if (this.values.holdsLease(this.slot, operation.key)) return refused('holdsLease');
+    return this.applyToKey(operation);
+  }
+
+  private get leases(): LeaseApplier {
+    const { state, values, slot } = this;
+    const ensureChangeNumber = (): number => this.ensureChangeNumber();
+    return new LeaseApplier({ state, values, slot, ensureChangeNumber });
+  }
+
+  /** Called right after a put, whose ordinal is therefore the latest. */
+  private *attachIfApplied(
+    { key, lease }: Extract<KeyOperation, { kind: 'put' }>,
+    result: OperationResult,
+  ): ApplySteps<void> {
+    if (lease === undefined || result.kind !== 'put' || !result.applied) return;
+    const member = { key, revision: this.revision, ordinal: this.nextOrdinal - 1 };
+    yield* this.leases.attach(lease, member);
   }
 
   /** Returns the write's change number, allocated on first use so that a no-op consumes none. */
@@ -75,9 +109,10 @@ export class SlotWriteApplier {
     for (const operation of operations) {
       yield operation.key;
       const result =
-        operation.kind === 'get' ? this.get(operation.key) : this.applyOperation(operation);
+        operation.kind === 'get' ? this.get(operation.key) : this.applyToKey(operation);
       if (result.kind === 'refused')
         throw new Error(`transaction: ${result.refusal} was not foreseen`);
+      if (operation.kind === 'put') yield* this.attachIfApplied(operation, result);
       valueBytes += countValueBytes(result);
       // The session record stores small results in full, even if no client waits for them.
       results.push(valueBytes > resultBytesMax ? omitIfOverBudget(result, reserveBytes) : result);
@@ -86,8 +121,8 @@ export class SlotWriteApplier {
   }
 
   /**
-   * Checks whether any operation would be rejected, without writing. Only increments can be
-   * rejected, and several increments of one key add up.
+   * Checks whether any operation would be rejected, without writing. Several increments of one key
+   * add up.
    */
   private *findRejection(
     operations: readonly Operation[],
@@ -102,8 +137,9 @@ export class SlotWriteApplier {
         : this.values.read(this.slot, key);
     for (const operation of operations) {
       if (operation.kind === 'get') continue;
+      yield operation.key;
+      if (this.values.holdsLease(this.slot, operation.key)) return 'holdsLease';
       if (operation.kind === 'increment') {
-        yield operation.key;
         const sum = addToCounter(readCounter(operation.key), operation.delta);
         if (typeof sum !== 'number') return sum;
         pendingValues.set(toMapKey(operation.key), { bytes: Buffer.from(String(sum)) });
@@ -117,7 +153,7 @@ export class SlotWriteApplier {
         return 'notInteger';
       }
     }
-    return undefined;
+    return yield* this.leases.findRejection(operations);
   }
 
   private *evaluateCompares(compares: readonly Compare[]): ApplySteps<boolean> {
@@ -134,7 +170,7 @@ export class SlotWriteApplier {
       case 'exists':
         return (value !== undefined) === compare.exists;
       case 'revision':
-        return (value?.revision ?? 0) === compare.revision;
+        return (value === undefined ? 0 : getVisibleRevision(value)) === compare.revision;
       case 'value':
         return (
           value !== undefined &&
@@ -149,9 +185,7 @@ export class SlotWriteApplier {
     return { kind: 'get', kv: value === undefined ? undefined : toKeyValue(key, value) };
   }
 
-  applyOperation(
-    operation: WriteOperation,
-  ): OperationResult | { readonly kind: 'refused'; readonly refusal: RejectionReason } {
+  private applyToKey(operation: KeyOperation): ResultOrRejection {
     switch (operation.kind) {
       case 'put':
         return this.put(operation);
@@ -204,9 +238,7 @@ export class SlotWriteApplier {
     };
   }
 
-  private increment(
-    operation: Extract<WriteOperation, { kind: 'increment' }>,
-  ): OperationResult | { readonly kind: 'refused'; readonly refusal: RejectionReason } {
+  private increment(operation: Extract<WriteOperation, { kind: 'increment' }>): ResultOrRejection {
     const { key, delta, ttlMs } = operation;
     const old = this.values.read(this.slot, key);
     const sum = addToCounter(old, delta);
@@ -227,7 +259,12 @@ export class SlotWriteApplier {
 export function toKeyValue(key: Uint8Array, value: StoredValue): KeyValue {
   const { type, bytes, revision, expiresAtMs } = value;
   if (type === undefined) return { key, value: bytes, revision, expiresAtMs };
-  return { key, value: noBytes, revision, expiresAtMs, type };
+  return { key, value: noBytes, revision: getVisibleRevision(value), expiresAtMs, type };
+}
+
+/** Clients see a lease with the revision of its grant, so that key and revision are its id. */
+function getVisibleRevision(value: StoredValue): number {
+  return value.type === 'lease' ? decodeLease(value).grant : value.revision;
 }
 
 /** Values up to this size are never omitted, because the error in their place is as large. */

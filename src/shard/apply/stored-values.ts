@@ -16,6 +16,7 @@ import {
   getCollectionId,
   decodeValue,
   encodeValue,
+  isLeaseRecord,
   isStringWithoutExpiry,
   readExpiry,
   type StoredValue,
@@ -52,6 +53,10 @@ export class StoredValues {
   readIncludingExpired(slot: Slot, key: Uint8Array): StoredValue | undefined {
     const stored = this.state.get(slot, KeyKind.value, key);
     return stored === undefined ? undefined : decodeValue(stored);
+  }
+
+  holdsLease(slot: Slot, key: Uint8Array): boolean {
+    return isLeaseRecord(this.state.get(slot, KeyKind.value, key));
   }
 
   /** Converts a TTL to an expiry in log time. For both, 0 means none. */

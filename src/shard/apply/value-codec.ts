@@ -1,8 +1,8 @@
 /**
  * Binary encoding of value records and session records in the engine.
  *
- *   value      = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream),
- *                u32 (0), revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
+ *   value      = version u8, type u8 (1 string, 2 hash, 3 list, 4 set, 5 sorted set, 6 stream,
+ *                7 lease), u32 (0), revision u64, ordinal u16 (within its transaction), expires at u64 (log time ms,
  *                0 never), then the string's bytes or a collection
  *   collection = form u8, then for form 1 (packed): the elements, see values/packed.ts;
  *                for form 2 (expanded, one record per element): metadata, see values/collections.ts
@@ -12,7 +12,7 @@
  */
 import { allocateScratch } from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../bytes.js';
-import { encodeType, decodeType, type CollectionType } from '../values/collection-type.js';
+import { encodeType, decodeStoredType, type StoredType } from '../values/collection-type.js';
 import { collectionIdBytes } from '../values/element-codec.js';
 
 const valueFormatVersion = 1;
@@ -22,10 +22,11 @@ const [packedForm, expandedForm] = [1, 2];
 export const valueHeaderBytes = 24;
 const expiryOffset = 16;
 const stringTypeCode = encodeType(undefined);
+const leaseTypeCode = encodeType('lease');
 
 export interface StoredValue {
-  /** The collection type, or undefined for a string. */
-  readonly type?: CollectionType | undefined;
+  /** The collection type, 'lease' (leases/lease-codec.ts), or undefined for a string. */
+  readonly type?: StoredType | undefined;
   /** True if each element has its own record. `bytes` then starts with the collection id. */
   readonly isExpanded?: boolean | undefined;
   readonly revision: number;
@@ -69,7 +70,7 @@ export function decodeValue(stored: Uint8Array): StoredValue {
     expiresAtMs: readU64(bytes, expiryOffset),
     bytes: bytes.subarray(valueHeaderBytes),
   };
-  const type = decodeType(bytes[1] ?? 0);
+  const type = decodeStoredType(bytes[1] ?? 0);
   if (type === undefined) return value;
   const form = value.bytes[0] ?? 0;
   if (form !== packedForm) checkVersion(form, expandedForm, `form of a ${type}`);
@@ -87,6 +88,10 @@ export function isStringWithoutExpiry(stored: Uint8Array): boolean {
 /** Returns the expiry of a value record, without decoding the rest. */
 export function readExpiry(stored: Uint8Array): number {
   return readU64(asBuffer(stored), expiryOffset);
+}
+
+export function isLeaseRecord(stored: Uint8Array | undefined): boolean {
+  return stored?.[1] === leaseTypeCode;
 }
 
 /** Returns the revision of a value record, and throws wherever `decodeValue` would. */

@@ -23,6 +23,7 @@ import type { DueRecord } from './command-codec.js';
 import { addChecksum, computeRecordChecksum, subtractChecksum } from './content-checksum.js';
 import { decodeElement, encodeScoreKey } from '../values/element-codec.js';
 import { NextExpiryTimes, encodeExpiryKey } from './expiry-index.js';
+import type { Lease } from './leases/lease-codec.js';
 import type { CachedRecord, Overlay, RecordId } from './overlay.js';
 import type { InsertedKey } from './prefix-bitmaps.js';
 import type { RecentRemovals } from './recent-removals.js';
@@ -79,6 +80,13 @@ interface RecentLookup extends SlotInstance {
   readonly record: CachedRecord;
 }
 
+/** A grant or renewal, or the end of a lease if `lease` is undefined. */
+export interface LeaseChange {
+  readonly slot: Slot;
+  readonly key: Uint8Array;
+  readonly lease: Lease | undefined;
+}
+
 const noBytes = Buffer.alloc(0);
 
 export class WorkingState {
@@ -101,6 +109,7 @@ export class WorkingState {
   readonly events: EventBatch | undefined;
   /** The keys that this batch added to a slot. */
   readonly insertedKeys: InsertedKey[] = [];
+  readonly leaseChanges: LeaseChange[] = [];
   readonly dueTimes = new NextExpiryTimes();
   /** The local copies of slots whose data this batch dropped. */
   private readonly droppedInstances: (SlotInstance & { readonly slot: Slot })[] = [];

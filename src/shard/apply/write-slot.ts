@@ -3,6 +3,8 @@ import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { isMoving, isServing, type SlotState } from '../migration/slot-state.js';
 import type {
+  LeaseId,
+  Operation,
   RejectionReason,
   Transaction,
   Write,
@@ -31,7 +33,8 @@ interface SlotResolution {
 
 /** Returns the slot of a write, with a rejection if it spans slots or is not served here. */
 export function resolveWriteSlot({ operation }: Write, finder: SlotFinder): SlotResolution {
-  if (operation.kind !== 'transaction') return resolveSlot(finder.findSlot(operation.key), finder);
+  if (operation.kind !== 'transaction' && findLease(operation) === undefined)
+    return resolveSlot(finder.findSlot(operation.key), finder);
   return resolveKeysSlot(listWriteKeys(operation), finder);
 }
 
@@ -79,8 +82,35 @@ export function findHashSlot({ operation }: Write): Slot | undefined {
   return rest.every((slot) => slot === first) ? first : undefined;
 }
 
-/** Lists every user key that a write reads or writes. */
+/** Lists every user key that a write reads or writes, followed by the keys of its leases. */
 export function listWriteKeys(operation: WriteOperation | Transaction): readonly Uint8Array[] {
-  if (operation.kind !== 'transaction') return [operation.key];
-  return [...operation.compare, ...operation.then, ...operation.else].map((each) => each.key);
+  if (operation.kind !== 'transaction') {
+    const lease = findLease(operation);
+    return lease === undefined ? [operation.key] : [operation.key, lease.key];
+  }
+  const operations = [...operation.then, ...operation.else];
+  const leases = operations.map(findLease).filter((lease) => lease !== undefined);
+  return [...operation.compare, ...operations, ...leases].map((each) => each.key);
+}
+
+/** Returns the lease to which a put attaches its key. */
+export function findLease(operation: Operation | WriteOperation): LeaseId | undefined {
+  return operation.kind === 'put' ? operation.lease : undefined;
+}
+
+/** Returns whether a write revokes a lease or attaches a key to one. */
+export function readsLeaseMembers(operation: Operation | Write['operation']): boolean {
+  if (operation.kind === 'transaction')
+    return operation.then.some(readsLeaseMembers) || operation.else.some(readsLeaseMembers);
+  return operation.kind === 'revoke' || findLease(operation) !== undefined;
+}
+
+/** Returns true if a write may need disk space. The others are allowed on a nearly full disk. */
+export function growsData(operation: Write['operation']): boolean {
+  if (operation.kind === 'delete') return false;
+  if (operation.kind !== 'transaction')
+    return operation.kind !== 'renew' && operation.kind !== 'revoke';
+  return [...operation.then, ...operation.else].some(
+    ({ kind }) => kind !== 'get' && kind !== 'delete',
+  );
 }

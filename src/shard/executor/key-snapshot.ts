@@ -234,6 +234,7 @@ function toKeyEntry(
     const value = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
     return { value, expiresAtMs, revision };
   }
+  if (type === 'lease') return { value: Buffer.alloc(0), expiresAtMs, revision, isLease: true };
   if (isExpanded !== true) return { value: decodeCollection(type, bytes), expiresAtMs, revision };
   if (reader === undefined) throw new Error('a collection without a view of its elements');
   return { value: openCollection(type, bytes, reader), expiresAtMs, revision };

@@ -3,7 +3,10 @@
 /** The names as the Redis TYPE command reports them, in code order starting at 2. */
 const collectionTypes = ['hash', 'list', 'set', 'zset', 'stream'] as const;
 export type CollectionType = (typeof collectionTypes)[number];
+/** A lease is stored like a collection, but Redis commands cannot open it. */
+export type StoredType = CollectionType | 'lease';
 const stringTypeCode = 1;
+const leaseTypeCode = 7;
 
 /** Validates the name of a collection type. Throws RangeError for an unknown name. */
 export function parseCollectionType(name: string): CollectionType {
@@ -12,7 +15,16 @@ export function parseCollectionType(name: string): CollectionType {
   return type;
 }
 
-export function encodeType(type: CollectionType | undefined): number {
+export function parseStoredType(name: string): StoredType {
+  return name === 'lease' ? name : parseCollectionType(name);
+}
+
+export function decodeStoredType(code: number): StoredType | undefined {
+  return code === leaseTypeCode ? 'lease' : decodeType(code);
+}
+
+export function encodeType(type: StoredType | undefined): number {
+  if (type === 'lease') return leaseTypeCode;
   return type === undefined ? stringTypeCode : stringTypeCode + 1 + collectionTypes.indexOf(type);
 }
 

@@ -12,7 +12,7 @@
  *                 Each replica derives this index from the elements.
  *   garbage     = version u8, change number u64, due u64; key: id of a deleted collection
  */
-import { encodeType, decodeType, type CollectionType } from './collection-type.js';
+import { encodeType, decodeStoredType, type StoredType } from './collection-type.js';
 
 export const collectionIdBytes = 12;
 const formatVersion = 1;
@@ -20,7 +20,7 @@ const headerBytes = 10;
 const hashBytes = 4;
 
 export interface StoredElement {
-  readonly type: CollectionType;
+  readonly type: StoredType;
   /** The number of the slot change that wrote this element (rule D20). */
   readonly change: number;
   readonly content: Uint8Array;
@@ -45,7 +45,7 @@ export function encodeElement({ type, change, content }: StoredElement): Uint8Ar
 /** Decodes an element whose content aliases `stored`. Throws RangeError if corrupt or too new. */
 export function decodeElement(stored: Uint8Array): StoredElement {
   const bytes = checkRecordHeader(stored, headerBytes, 'element');
-  const type = decodeType(bytes[1] ?? 0);
+  const type = decodeStoredType(bytes[1] ?? 0);
   if (type === undefined) throw new RangeError('an element of a string');
   return { type, change: Number(bytes.readBigUInt64BE(2)), content: bytes.subarray(headerBytes) };
 }

@@ -8,6 +8,8 @@ export interface KeyEntry {
   readonly expiresAtMs: number;
   /** The key's revision when it was loaded, or undefined if the job stored this value. */
   readonly revision?: number;
+  /** True if the key holds a lease. `value` is then empty, and commands never see it. */
+  readonly isLease?: boolean;
 }
 
 /** A key with its entry, and with the revision of an expired value that is still stored. */
@@ -19,7 +21,7 @@ export type FoundKey = readonly [
 
 export interface ScannedKey {
   readonly key: Uint8Array;
-  readonly type: ValueType;
+  readonly type: ValueType | 'lease';
 }
 
 export interface KeyPage {

@@ -144,6 +144,7 @@ export class TransactionKeyspace {
   hasScanned = false;
   private readonly source: KeySource | undefined;
   private readonly latest: KeyLookup = { key: noKey, database: 0, state: undefined };
+  private hasLeases = false;
   private jobNumber = 0;
   private touchedByJob: FirstAccess[] = [];
   private readonly wallClockMs: number;
@@ -168,6 +169,7 @@ export class TransactionKeyspace {
 
   private addKey([key, entry, expiredRevision = 0]: FoundKey): void {
     const changesBefore = entry === undefined ? 0 : getChangeCount(entry.value);
+    this.hasLeases ||= entry?.isLease === true;
     this.keyStates.set(toMapKey(key), {
       key,
       before: entry,
@@ -223,7 +225,7 @@ export class TransactionKeyspace {
     for (const [name, { key, entry }] of this.keyStates) {
       const isInPage = (from === undefined || name > from) && (to === undefined || name <= to);
       if (isInPage && name.startsWith(start ?? '') && entry !== undefined && !isEmpty(entry.value))
-        keys.push({ key, type: getValueType(entry.value) });
+        keys.push({ key, type: getEntryType(entry) });
     }
     keys.sort((a, b) => Buffer.compare(a.key, b.key));
     return {
@@ -269,11 +271,27 @@ export class TransactionKeyspace {
     return { changedKeys, elementChanges };
   }
 
-  /** Returns the value of a key, of any type. An empty collection counts as absent. */
+  /**
+   * Returns the value of a key, of any type. An empty collection counts as absent. Throws
+   * WrongTypeError for a lease.
+   */
   get(key: Uint8Array): Value | undefined {
     const { entry } = this.touchKey(key);
     if (entry === undefined || isEmpty(entry.value)) return undefined;
+    if (entry.isLease === true) throw new WrongTypeError();
     return entry.value;
+  }
+
+  /** Returns the type of a key, or undefined if it is absent. */
+  getType(key: Uint8Array): ValueType | 'lease' | undefined {
+    const { entry } = this.touchKey(key);
+    return entry === undefined || isEmpty(entry.value) ? undefined : getEntryType(entry);
+  }
+
+  /** Throws WrongTypeError if one of the keys holds a lease. Called before a command writes. */
+  rejectLeases(listKeys: () => readonly Uint8Array[]): void {
+    if (this.hasLeases && listKeys().some((key) => this.getType(key) === 'lease'))
+      throw new WrongTypeError();
   }
 
   /** Returns the value of a key. Throws WrongTypeError if it is not of the given type. */
@@ -407,6 +425,10 @@ export class TransactionKeyspace {
     entry.hadValue ||= hasBeenFilled(entry.entry);
     return entry;
   }
+}
+
+function getEntryType({ value, isLease }: KeyEntry): ValueType | 'lease' {
+  return isLease === true ? 'lease' : getValueType(value);
 }
 
 function computeChange({

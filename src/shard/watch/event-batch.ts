@@ -5,6 +5,7 @@
 import type { LogIndex, Term } from '../../../raft/index.js';
 import type { ByteWriter } from '../../bytes.js';
 import { noKey, type Slot } from '../../slots/slot.js';
+import type { StoredType } from '../values/collection-type.js';
 import {
   encodeEvent,
   type ChangeCause,
@@ -23,7 +24,7 @@ interface EntryExtent {
 }
 
 type PutValue = Pick<KeyChange, 'revision' | 'expiresAtMs'> & {
-  readonly type?: KeyChange['type'];
+  readonly type?: StoredType | undefined;
   readonly bytes: Uint8Array;
 };
 
@@ -52,6 +53,8 @@ export class EventBatch {
   }
 
   addPut(slot: Slot, key: Uint8Array, value: PutValue, cause: ChangeCause, isNew: boolean): void {
+    // Watchers see the keys of a lease, but not the lease itself.
+    if (value.type === 'lease') return;
     const { put } = this;
     put.cause = cause;
     put.isNew = isNew;
@@ -67,10 +70,11 @@ export class EventBatch {
   addRemoval(
     slot: Slot,
     key: Uint8Array,
-    type: KeyChange['type'],
+    type: StoredType | undefined,
     cause: ChangeCause,
     revision: number,
   ): void {
+    if (type === 'lease') return;
     const kind = cause === 'expired' ? 'expired' : 'delete';
     const [isNew, expiresAtMs, value] = [false, 0, noBytes];
     encodeEvent(this.writer, { kind, cause, isNew, slot, key, type, revision, expiresAtMs, value });

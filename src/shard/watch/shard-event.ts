@@ -19,7 +19,7 @@ import { decodeType, encodeType, type CollectionType } from '../values/collectio
 const causes = ['set', 'incrby', 'del', 'expired', 'job'] as const;
 /**
  * What changed a key. `set`, `incrby` and `del` are direct writes, also within a Txn. `job` is the
- * net change of Redis commands or lease calls that the leader planned together. Every `expired`
+ * net change of Redis commands that the leader planned together. Every `expired`
  * event has the cause `expired`, also if a write found the key expired.
  */
 export type ChangeCause = (typeof causes)[number];

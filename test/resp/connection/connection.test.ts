@@ -81,6 +81,7 @@ class HeldStore {
       this.values.set(name, String(value));
       return { kind: 'increment', value, revision: 1 } as const;
     }
+    if (operation.kind !== 'put') throw new TypeError(operation.kind);
     this.values.set(name, Buffer.from(operation.value).toString());
     return { kind: 'put', applied: true, revision: 1, previous: undefined } as const;
   }

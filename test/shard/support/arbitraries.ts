@@ -9,7 +9,7 @@ import type {
   OperationResult,
   Session,
   Write,
-  WriteOperation,
+  KeyOperation,
   WriteResult,
 } from '../../../src/shard/apply/command.js';
 
@@ -28,7 +28,7 @@ const condition: fc.Arbitrary<Condition> = fc.oneof(
   fc.record({ kind: fc.constant('revision' as const), revision: count }),
 );
 
-const operation: fc.Arbitrary<WriteOperation> = fc.oneof(
+const operation: fc.Arbitrary<KeyOperation> = fc.oneof(
   fc.record({
     kind: fc.constant('put' as const),
     key,

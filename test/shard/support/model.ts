@@ -246,7 +246,9 @@ class ModelWrite {
   }
 
   run(operation: Write['operation']): Plain {
-    return operation.kind === 'transaction' ? this.transaction(operation) : this.operate(operation);
+    return operation.kind === 'transaction'
+      ? this.transaction(operation)
+      : this.operate(operation as Operation);
   }
 
   /** Executes the operations in order, and rolls all of them back if one is rejected. */

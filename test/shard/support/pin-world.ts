@@ -25,7 +25,7 @@ import type {
   OperationResult,
   CommitResult,
   Write,
-  WriteOperation,
+  KeyOperation,
   WriteResult,
 } from '../../../src/shard/apply/command.js';
 import {
@@ -229,8 +229,7 @@ export class PinWorld {
     result: Exclude<WriteResult, { kind: 'refused' }>,
   ): void {
     if (operation.kind !== 'transaction') {
-      if (result.kind === 'transaction') throw new TypeError(result.kind);
-      this.apply(shard, operation, result);
+      this.apply(shard, operation as KeyOperation, result as OperationResult);
       return;
     }
     if (result.kind !== 'transaction') throw new TypeError(result.kind);
@@ -242,7 +241,7 @@ export class PinWorld {
     }
   }
 
-  private apply(shard: SimulatedShard, operation: WriteOperation, result: OperationResult): void {
+  private apply(shard: SimulatedShard, operation: KeyOperation, result: OperationResult): void {
     const key = text(operation.key);
     const { logTimeMs } = shard.first.machine;
     const old = this.visible(key, logTimeMs);

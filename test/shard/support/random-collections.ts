@@ -11,6 +11,7 @@ import {
 } from '../../../src/shard/apply/value-codec.js';
 import type { CollectionType } from '../../../src/shard/values/collection-type.js';
 import type { SimRandom } from '../../sim/random.js';
+import { parseCollectionType } from '../../../src/shard/values/collection-type.js';
 import { bytes } from './command-texts.js';
 import { birth, putElement, storeExpanded } from './expanded.js';
 import type { Replica } from './replica.js';
@@ -52,7 +53,7 @@ export class CollectionWork {
     const removed = { kind: 'remove', key: bytes(key) } as const;
     if (kind === 'rename') return { readSet: read, writeSet: [stored(other, found), removed] };
     if (kind === 'remove' || of === undefined) return { readSet: read, writeSet: [removed] };
-    const changes = await this.changes(replica, of, found.type ?? 'hash');
+    const changes = await this.changes(replica, of, parseCollectionType(found.type ?? 'hash'));
     return { readSet: read, writeSet: [...changes, stored(key, found)] };
   }
 
@@ -90,7 +91,14 @@ function stored(
   key: string,
   { type, isExpanded, bytes: value, expiresAtMs }: StoredValue,
 ): Mutation {
-  return { kind: 'store', key: bytes(key), type, isExpanded, value, expiresAtMs };
+  return {
+    kind: 'store',
+    key: bytes(key),
+    type: type && parseCollectionType(type),
+    isExpanded,
+    value,
+    expiresAtMs,
+  };
 }
 
 async function valueOf(

@@ -1,6 +1,6 @@
 /** Simulated clients that write to a few keys, and retry within their sessions. */
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
-import type { Operation, Write, WriteOperation } from '../../../src/shard/apply/command.js';
+import type { Operation, Write, KeyOperation } from '../../../src/shard/apply/command.js';
 import type { SimRandom } from '../../sim/random.js';
 import {
   bytes,
@@ -24,7 +24,7 @@ export const keysOf = (slot: Slot): readonly string[] =>
 /** Retry windows of sessions. Most are longer than the clock skew between shards. */
 const patienceMs = [300, 3000, 3000, 3000];
 
-function operationOn(keys: readonly string[], random: SimRandom): WriteOperation {
+function operationOn(keys: readonly string[], random: SimRandom): KeyOperation {
   const key = random.pick(keys) ?? '';
   const ttlMs = random.chance(0.3) ? random.integer(1, 250) : 0;
   const kind = random.weighted([

@@ -1,7 +1,7 @@
 /** The generic commands, which work on keys of any type, such as DEL, EXISTS, RENAME and TYPE. */
 import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { getValueType, type Value } from '../../../shard/values/value.js';
+import type { Value } from '../../../shard/values/value.js';
 import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import {
   allKeys,
@@ -24,7 +24,7 @@ const define = createCommandBuilder('generic');
 
 /** Counts the keys that exist. As in Redis, a key that is named twice counts twice. */
 function existsCommand(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
-  return integer(args.filter((key) => keyspace.get(key) !== undefined).length);
+  return integer(args.filter((key) => keyspace.getType(key) !== undefined).length);
 }
 
 function del(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
@@ -83,8 +83,7 @@ async function cloneValue(value: Value): Promise<Value> {
 }
 
 const typeCommand: SlotHandler = ([key = emptyBuffer], keyspace) => {
-  const value = keyspace.get(key);
-  return { kind: 'status', text: value === undefined ? 'none' : getValueType(value) };
+  return { kind: 'status', text: keyspace.getType(key) ?? 'none' };
 };
 
 const rename: SlotHandler = (args, keyspace) => {

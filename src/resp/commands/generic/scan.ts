@@ -85,7 +85,7 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
     prefix: glob.prefix,
     lengthMax: keysPerPageMax,
   })) {
-    for (const key of page) if (glob.matches(key)) found.push(key);
+    for (const { key } of page) if (glob.matches(key)) found.push(key);
     if (found.length > keysInReplyMax) throw tooManyKeysError();
   }
   return array(found.map(bulk));
@@ -102,7 +102,7 @@ async function randomkey(_: readonly Buffer[], context: CommandContext): Promise
   for (const cursor of [randomStart, undefined])
     for await (const keys of scanKeyPages(context, { database, cursor, lengthMax })) {
       const randomKey = keys[randomInt(Math.max(1, keys.length))];
-      if (randomKey !== undefined) return bulk(randomKey);
+      if (randomKey !== undefined) return bulk(randomKey.key);
     }
   return nil;
 }

@@ -29,6 +29,7 @@ import {
   numberedDatabases,
   toStoredKey,
 } from '../../../slots/databases.js';
+import type { KeyValue, WriteOperation } from '../../../shard/apply/command.js';
 import { slotOf } from '../../../slots/slot.js';
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 import { listSlotsToScan, scanKeyPages } from '../support/key-scan.js';
@@ -92,7 +93,6 @@ async function flush(
     throw new CommandError(
       'ERR this command deletes all keys, and is off: start each node with --redis-flush true',
     );
-  const condition = { kind: 'none' } as const;
   const slots = listSlotsToScan(context);
   const emptied = new Set(iterateSlots(await flushWholeSlots(context, slots, database)));
   const left = slotsToSpans([...iterateSlots(slots)].filter((slot) => !emptied.has(slot)));
@@ -105,22 +105,37 @@ async function flush(
       left,
     )) {
       // A page may reach into emptied slots, whose keys were written after the flush.
-      const keys = page
-        .map((key) => toStoredKey(database ?? 0, key))
-        .filter((key) => !emptied.has(slotOf(key)));
-      await awaitAllParts(
-        keys.map((key) =>
-          callbackToPromise((done) => {
-            store.write({ kind: 'delete', key, condition, returnPrevious: false }, done);
-          }),
-        ),
-      );
-      hasDeleted ||= keys.length > 0;
+      const removals = page
+        .map((kv) => buildRemoval(toStoredKey(database ?? 0, kv.key), kv))
+        .filter(({ key }) => !emptied.has(slotOf(key)));
+      await awaitAllParts(removals.map((operation) => applyRemoval(store, operation)));
+      hasDeleted ||= removals.length > 0;
     }
   } catch (cause) {
     throw hasDeleted ? partlyAppliedError(toKvError(cause)) : cause;
   }
   return ok;
+}
+
+function buildRemoval(key: Uint8Array, { type, revision }: KeyValue): WriteOperation {
+  return type === 'lease'
+    ? { kind: 'revoke', key, revision, ifRenewal: 0 }
+    : { kind: 'delete', key, condition: { kind: 'none' }, returnPrevious: false };
+}
+
+async function applyRemoval(
+  store: CommandContext['store'],
+  removal: WriteOperation,
+): Promise<void> {
+  try {
+    await callbackToPromise((done) => {
+      store.write(removal, done);
+    });
+  } catch (cause) {
+    // Since the scan, the lease has ended, or a new lease has taken the place of the key.
+    const { code } = toKvError(cause);
+    if (code !== 'KV_LEASE_GONE' && code !== 'KV_WRONG_TYPE') throw cause;
+  }
 }
 
 /** Flushes those slots that hold no keys of another database, and returns the emptied ones. */

@@ -163,8 +163,8 @@ const strlen: SlotHandler = ([key = emptyBuffer], keyspace) =>
 const mget: SlotHandler = (args, keyspace) =>
   array(
     args.map((key) => {
-      const value = keyspace.get(key);
-      return Buffer.isBuffer(value) ? bulk(value) : nil;
+      const value = keyspace.getType(key) === 'string' ? keyspace.find(key, 'string') : undefined;
+      return value === undefined ? nil : bulk(value);
     }),
   );
 

@@ -92,10 +92,10 @@ export async function* scanKeyPages(
   context: ScanContext,
   scan: Omit<KeyScan, 'slots'>,
   slots = listSlotsToScan(context),
-): AsyncGenerator<readonly Uint8Array[]> {
+): AsyncGenerator<KeyPage['kvs']> {
   for (let { cursor } = scan; ;) {
     const page = await readKeyPage(context, { ...scan, slots, cursor });
-    yield page.kvs.map(({ key }) => key);
+    yield page.kvs;
     if (page.done) return;
     ({ cursor } = page);
   }

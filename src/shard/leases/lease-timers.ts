@@ -1,0 +1,199 @@
+/**
+ * Times the leases of a shard on its leader, and proposes their expiry.
+ *
+ * Invariant (L1): a lease never ends early. A timer runs on the monotonic clock for a full TTL. It
+ * starts only when this leader sees the grant or renewal applied, which is after the client sent it.
+ * The expiry names that renewal, and has no effect if another one precedes it in the log.
+ *
+ * No deadline is stored or passed on. For example, a lease of 10 s whose leader fails after 9 s
+ * gets another 10 s from the next leader, so its holder has time to reconnect.
+ */
+import type { KvError } from '../../errors.js';
+import type { Cancel, Clock } from '../../observe/clock.js';
+import { timeSlice } from '../../observe/time-slice.js';
+import { isPin } from '../../slots/pins.js';
+import { slotOf, type Slot } from '../../slots/slot.js';
+import type { CommandResult, Write } from '../apply/command.js';
+import type { ShardMachine } from '../apply/shard-machine.js';
+import type { LeaseChange } from '../apply/working-state.js';
+import { isServing } from '../migration/slot-state.js';
+import { writeError } from '../shard-errors.js';
+import { toMapKey } from '../values/packed.js';
+import { readLeases, type StoredLease } from './stored-leases.js';
+
+/** The delay before an expiry is proposed again, for example after a full queue. */
+const retryDelayMs = 100;
+
+export interface LeaseTimersOptions {
+  readonly machine: ShardMachine;
+  readonly clock: Clock;
+  readonly shard: {
+    write(
+      writes: readonly Write[],
+      call: { readonly deadlineMs: number; mayHaveApplied: boolean },
+      done: (error: KvError | undefined, applied: CommandResult | undefined) => void,
+    ): void;
+  };
+  readonly onFatal: (error: Error) => void;
+}
+
+interface LeaseTimer {
+  readonly key: Uint8Array;
+  readonly slot: Slot;
+  readonly grant: number;
+  readonly renewal: number;
+  /** The monotonic time at which the lease may expire. */
+  readonly deadlineMs: number;
+  cancel: Cancel;
+}
+
+export class LeaseTimers {
+  /** The number of leases that this replica has expired as a leader. */
+  expiredCount = 0;
+  private readonly options: LeaseTimersOptions;
+  private readonly timers = new Map<string, LeaseTimer>();
+  /** The slots whose stored leases may have no timer yet. */
+  private readonly unreadSlots = new Set<Slot>();
+  private isReading = false;
+  private leading = false;
+  /** Changes when all timers are dropped, which ends a read in progress. */
+  private resetCount = 0;
+
+  constructor(options: LeaseTimersOptions) {
+    this.options = options;
+    options.machine.leaseListener = {
+      onLeaseChange: (change) => {
+        if (this.leading) this.onLeaseChange(change);
+      },
+      onSlotsMoved: (slots) => {
+        if (this.leading) this.onSlotsMoved(slots);
+      },
+      onFlush: () => {
+        if (this.leading) this.onFlush();
+      },
+    };
+  }
+
+  /** The number of leases that are being timed. */
+  get count(): number {
+    return this.timers.size;
+  }
+
+  /** A new leader starts a full TTL for every lease. */
+  setLeading(leading: boolean): void {
+    this.leading = leading;
+    this.resetCount++;
+    this.stopTimers(() => true);
+    this.unreadSlots.clear();
+    if (leading) this.readSlots(Array.from(this.options.machine.servedSlots(), ([slot]) => slot));
+  }
+
+  private onLeaseChange({ slot, key, lease }: LeaseChange): void {
+    if (lease === undefined) this.stopTimer(toMapKey(key));
+    else this.startTimer(slot, { key, lease });
+  }
+
+  /** A slot that does not serve takes no renewals, so its TTLs start anew when it serves again. */
+  private onSlotsMoved(slots: readonly Slot[]): void {
+    const { live } = this.options.machine;
+    const stopped = new Set(slots.filter((slot) => !isServing(live.slotState(slot))));
+    if (stopped.size > 0) this.stopTimers(({ slot }) => stopped.has(slot));
+    // A pin that ends returns its leases to the hash slot, whose ownership does not change.
+    const pins = slots.filter(isPin).flatMap((slot) => live.slotState(slot).pins);
+    this.readSlots([...slots, ...pins.map(({ key }) => slotOf(key))]);
+  }
+
+  private onFlush(): void {
+    const { live } = this.options.machine;
+    this.stopTimers(({ slot }) => live.slotState(slot).keys === 0);
+  }
+
+  private readSlots(slots: readonly Slot[]): void {
+    for (const slot of slots) if (this.mayHaveLeases(slot)) this.unreadSlots.add(slot);
+    if (this.isReading || this.unreadSlots.size === 0) return;
+    this.isReading = true;
+    const { resetCount } = this;
+    this.readUnreadSlots().catch((error: unknown) => {
+      // After a reset the replica may be closed, and then its engine fails too.
+      if (resetCount === this.resetCount)
+        this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
+    });
+  }
+
+  private mayHaveLeases(slot: Slot): boolean {
+    const state = this.options.machine.live.slotState(slot);
+    return isServing(state) && state.expiring && state.keys > 0;
+  }
+
+  private async readUnreadSlots(): Promise<void> {
+    const { machine, clock } = this.options;
+    const { resetCount } = this;
+    const yieldIfDue = timeSlice(clock);
+    const pause = async (): Promise<void> => {
+      await yieldIfDue();
+      if (resetCount !== this.resetCount)
+        throw writeError({ kind: 'notApplied', reason: 'notLeader' });
+    };
+    try {
+      for (const slot of this.unreadSlots) {
+        this.unreadSlots.delete(slot);
+        for await (const stored of readLeases(machine, slot, pause))
+          if (this.leading && this.mayHaveLeases(slot)) this.startTimer(slot, stored);
+      }
+    } finally {
+      this.isReading = false;
+      if (resetCount !== this.resetCount) this.readSlots([]);
+    }
+  }
+
+  private startTimer(slot: Slot, { key, lease }: StoredLease): void {
+    const name = toMapKey(key);
+    const { grant, renewal, ttlMs } = lease;
+    const known = this.timers.get(name);
+    // A read of the stored leases may be overtaken by a renewal, or find one that is timed already.
+    if (known !== undefined && known.renewal >= renewal + (known.slot === slot ? 0 : 1)) return;
+    known?.cancel();
+    const deadlineMs = this.options.clock.monotonicMs() + ttlMs;
+    // Copy the key, so that the timer does not retain a whole log entry.
+    const timer = { key: Buffer.from(key), slot, grant, renewal, deadlineMs, cancel: () => {} };
+    this.timers.set(name, timer);
+    this.expireAfter(timer, ttlMs);
+  }
+
+  private expireAfter(timer: LeaseTimer, delayMs: number): void {
+    const { clock } = this.options;
+    timer.cancel = clock.after(delayMs, () => {
+      // A Node.js timer can fire up to a millisecond early.
+      const remainingMs = timer.deadlineMs - clock.monotonicMs();
+      if (remainingMs > 0) this.expireAfter(timer, Math.ceil(remainingMs));
+      else this.proposeExpiry(timer);
+    });
+  }
+
+  private proposeExpiry(timer: LeaseTimer): void {
+    const { machine, shard } = this.options;
+    const { key, grant, renewal } = timer;
+    const operation = { kind: 'revoke', key, revision: grant, ifRenewal: renewal } as const;
+    const call = { deadlineMs: Infinity, mayHaveApplied: false };
+    // Any error is transient: a full queue, or a change of leader that will stop this timer.
+    shard.write([{ operation, session: undefined }], call, (_error, applied) => {
+      const result = applied?.results[0];
+      if (result?.kind === 'revoke') this.expiredCount++;
+      const name = toMapKey(key);
+      if (this.timers.get(name) !== timer) return;
+      const isGone = result?.kind === 'refused' && result.refusal === 'leaseGone';
+      // If the lease's slot serves again, `onSlotsMoved` starts a new timer.
+      if (isGone || !isServing(machine.live.slotState(machine.findSlot(key)))) this.stopTimer(name);
+      else this.expireAfter(timer, retryDelayMs);
+    });
+  }
+
+  private stopTimer(name: string): void {
+    this.timers.get(name)?.cancel();
+    this.timers.delete(name);
+  }
+
+  private stopTimers(shouldStop: (timer: LeaseTimer) => boolean): void {
+    for (const [name, timer] of this.timers) if (shouldStop(timer)) this.stopTimer(name);
+  }
+}
