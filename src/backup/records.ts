@@ -40,8 +40,8 @@ export function computeTotals(chunk: Uint8Array): RecordTotals {
   return totals;
 }
 
-export function containsStream(chunk: Uint8Array): boolean {
+export function needsLevel5(chunk: Uint8Array): boolean {
   for (const record = new RecordCursor(chunk); record.advance();)
-    if (record.isOfStream) return true;
+    if (record.needsLevel5) return true;
   return false;
 }

@@ -44,7 +44,7 @@ export async function restoreBackup(
   const level = decodeClusterLevel(topology.level);
   if (manifest.hasStreams === true && level < streamsLevel)
     throw new UsageError(
-      `backup ${manifest.id} has streams, which need cluster level ${streamsLevel}, and the new cluster has level ${level}: ` +
+      `backup ${manifest.id} has streams or leases, which need cluster level ${streamsLevel}, and the new cluster has level ${level}: ` +
         'start nodes of this version with empty data directories',
     );
   const homes = groupByHashSlot(manifest);

@@ -20,6 +20,7 @@ import {
   SlotOwnership,
   type SlotState,
 } from '../shard/migration/slot-state.js';
+import { changeNumberGap } from '../shard/apply/apply-advance.js';
 import { RecordCursor } from '../shard/backup-records.js';
 import type { Slot } from '../slots/slot.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
@@ -61,12 +62,6 @@ const restoreMigrationId = 1;
  * 0, which no real shard has.
  */
 const sourceShardId = 0;
-/**
- * A restore raises each slot's change number (its write counter) by this amount. The old cluster
- * may have issued more numbers after the backup, and no revision or fencing token may be issued
- * twice.
- */
-const changeNumberGap = 1e9;
 const chunkBytesMax = 512 * KiB;
 const chunkRecordsMax = 2048;
 /** The size limits of a batch of slots, which begin to serve together. */
@@ -278,7 +273,10 @@ function buildScanStep(parts: readonly ScanPart[], isPacked: boolean): Migration
   };
 }
 
-/** Builds the step that raises the slots' change numbers by `changeNumberGap`. */
+/**
+ * Builds the step that raises the slots' change numbers. The old cluster may have issued more after
+ * the backup, and no revision or fencing token may be issued twice.
+ */
 function buildChangesStep(hashSlots: readonly HashSlotData[]): MigrationStep {
   return buildChunkStep(
     hashSlots.map(({ slot, change }) => ({

@@ -23,7 +23,7 @@ import {
 } from './manifest.js';
 import { runWorkers } from './parallel.js';
 import { packDirectory, PackWriter, UnreadablePack, type PackSizes } from './packs.js';
-import { addTotals, computeTotals, containsStream, emptyTotals } from './records.js';
+import { addTotals, computeTotals, needsLevel5, emptyTotals } from './records.js';
 import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';
 import { SlotReader } from './slot-reader.js';
 import { verifyWrittenRuns, type WrittenRun } from './verify.js';
@@ -141,7 +141,7 @@ class BackupWriter {
   private readonly writtenRuns: WrittenRun[] = [];
   private readonly startedMs = performance.now();
   private bytesRead = 0;
-  private hasWrittenStream = false;
+  private hasWrittenLevel5 = false;
 
   constructor(
     repository: BackupRepository,
@@ -179,7 +179,7 @@ class BackupWriter {
       isConsistent,
       // Below cluster level 5 the manifest names no base, which keeps it in format 1.
       ...(base !== undefined && requestChanges !== undefined && { base: base.id }),
-      ...((this.hasWrittenStream || base?.hasStreams === true) && { hasStreams: true }),
+      ...((this.hasWrittenLevel5 || base?.hasStreams === true) && { hasStreams: true }),
       packs,
       slots: slots.toSorted((a, b) => a.slot - b.slot),
     };
@@ -365,7 +365,7 @@ class BackupWriter {
   ): Promise<Extent[]> {
     let crc = 0;
     const places = await writer.write(chunks, (chunk) => {
-      this.hasWrittenStream ||= containsStream(chunk);
+      this.hasWrittenLevel5 ||= needsLevel5(chunk);
       if (chunk.byteLength > 0) crc = crc32(chunk, crc);
     });
     this.writtenRuns.push({ slot, places, crc });

@@ -17,6 +17,10 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
+import type {
+  AdvanceRevisionsReply,
+  AdvanceRevisionsRequest,
+} from '../../proto/shard-call-messages.js';
 import type { RpcMethod } from '../../proto/rpc-method.js';
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
@@ -151,6 +155,14 @@ export abstract class AdminClient {
     options: OperationOptions = {},
   ): Promise<ShardFiguresReply> {
     return this.calls.call(rpc.shardFigures, request, this.createContext(options));
+  }
+
+  /** Raises the revisions of a shard's slots. `quorate recover advance` uses this. */
+  async advanceRevisions(
+    request: AdvanceRevisionsRequest,
+    options: OperationOptions = {},
+  ): Promise<AdvanceRevisionsReply> {
+    return this.calls.call(rpc.advanceRevisions, request, this.createContext(options));
   }
 
   /** Executes migration steps at the target shard. Restoring a backup uses this to import slots. */

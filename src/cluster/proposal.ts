@@ -5,7 +5,12 @@
  */
 import { isListenOnlyAddress } from '../config/address.js';
 import { invalid, KvError } from '../errors.js';
-import { checkClusterLevel, baseClusterLevel, supportedClusterLevel } from '../config/level.js';
+import {
+  checkClusterLevel,
+  baseClusterLevel,
+  leaseLevel,
+  supportedClusterLevel,
+} from '../config/level.js';
 import {
   requiredCommandVersion,
   type CommandOf,
@@ -58,6 +63,7 @@ export function prepareProposal(
   if (error !== undefined) throw error;
   if (command.kind === 'enableRights') checkTlsForPermissions(command, leaderState);
   if (command.kind === 'pinKeys') checkPinKeepsDatabase(command);
+  if (command.kind === 'pinKeys' && topology.level >= leaseLevel) checkPinKeepsLockQueue(command);
   if (command.kind === 'unpinKeys') {
     checkUnpin(command, topology);
     return { command, ifVersion: ifVersion === 0 ? topology.version : ifVersion };
@@ -107,6 +113,16 @@ function checkPinKeepsDatabase(command: CommandOf<'pinKeys'>): void {
   throw invalid(
     `${describePin(command)} is a part of Redis database ${database}, whose keys must share a slot: ` +
       `pin the prefix ${prefix.toString()} instead`,
+  );
+}
+
+/** Rejects a pin that would divide a lock's queue, whose order relies on one slot's revisions (D159). */
+function checkPinKeepsLockQueue(command: CommandOf<'pinKeys'>): void {
+  const name = /^lock\/\{([^}]+)\}\/./s.exec(Buffer.from(decodePinKey(command)).toString())?.[1];
+  if (name === undefined) return;
+  throw invalid(
+    `${describePin(command)} is a part of the queue of a lock, whose keys must share a slot: ` +
+      `pin the prefix lock/{${name}} instead`,
   );
 }
 

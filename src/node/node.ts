@@ -85,6 +85,7 @@ export class QuorateNode {
       view,
       link,
       clock,
+      checkPin: (request) => this.leaderCalls.checkPin(request, false),
     });
     this.admission = new ClusterAdmission(components, this.metadataCalls);
     this.seedWatcher = new SeedWatcher(components, this.admission, this.status);

@@ -16,6 +16,12 @@ import type {
   StepMigrationRequest,
   StepMigrationReply,
 } from '../../proto/messages.js';
+import type {
+  AdvanceRevisionsReply,
+  AdvanceRevisionsRequest,
+  CheckPinReply,
+  CheckPinRequest,
+} from '../../proto/shard-call-messages.js';
 import type { ShardReplicationReply } from '../../proto/replication-messages.js';
 import type { Group } from '../group/group.js';
 import { readError } from '../shard/shard-errors.js';
@@ -23,7 +29,7 @@ import { buildShardStats } from '../router/shard-stats.js';
 import { applyStepsAtTarget } from '../router/migration-steps.js';
 import { countDatabaseKeys } from '../shard/database-keys.js';
 import { databaseCount } from '../slots/databases.js';
-import { slotCount } from '../slots/slot.js';
+import { pinSlotMax, slotCount } from '../slots/slot.js';
 import { mergeSpans } from '../slots/slot-spans.js';
 
 export class ReplicaAdmin {
@@ -55,6 +61,8 @@ export class ReplicaAdmin {
       stepMigration: (request) => this.stepMigration(request),
       getReplication: () => readReplication(group),
       flush: (request) => this.flush(request),
+      checkPin: (request) => this.checkPin(request),
+      advanceRevisions: (request) => this.advanceRevisions(request),
       getShardStats: (request) => this.getShardStats(group.id, request),
     }));
   }
@@ -99,6 +107,23 @@ export class ReplicaAdmin {
     // caller then deletes the keys one by one.
     const emptied = config.redisFlush ? await local.shard.flush(mergeSpans(slots), database) : [];
     return { emptiedSlots: [...emptied] };
+  }
+
+  private async checkPin({ shardId, key, isPrefix }: CheckPinRequest): Promise<CheckPinReply> {
+    const local = this.components.shards.get(groupId(shardId));
+    if (local === undefined) throw invalid('only shards have keys: name one, from 1 up');
+    return { problem: (await local.shard.exports.checkPin({ key, isPrefix })) ?? '' };
+  }
+
+  private async advanceRevisions({
+    shardId,
+    skippedSlots,
+  }: AdvanceRevisionsRequest): Promise<AdvanceRevisionsReply> {
+    const local = this.components.shards.get(groupId(shardId));
+    if (local === undefined) throw invalid('only shards have revisions: name one, from 1 up');
+    if (skippedSlots.some(({ first, last }) => first > last || last > pinSlotMax))
+      throw invalid(`skipped_slots takes ascending ranges of slots, from 0 to ${pinSlotMax}`);
+    return { advancedSlots: [...(await local.shard.advanceRevisions(mergeSpans(skippedSlots)))] };
   }
 
   private async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {

@@ -9,6 +9,8 @@ export const keyspaceCounts = {
   misses: 0,
   /** The expired keys whose removal this node has committed as a leader. */
   expired: 0,
+  /** The leases whose expiry this node has committed as a leader. */
+  expiredLeases: 0,
 };
 
 export function countLookup(isFound: boolean): void {

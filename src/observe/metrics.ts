@@ -4,6 +4,7 @@
  * every scrape, so they disappear when a shard leaves the node.
  */
 import { Counter, Gauge, Registry, collectDefaultMetrics } from 'prom-client';
+import { keyspaceCounts } from './keyspace-counts.js';
 import type { LoopDelay } from './loop-delay.js';
 import type { Meters } from './meters.js';
 
@@ -30,6 +31,8 @@ export interface ShardTimeSample {
   readonly aheadMs: number;
   /** The age of the oldest expired record that is still stored. */
   readonly expiryLagMs: number;
+  /** The number of leases that the leader is timing. */
+  readonly leases: number;
 }
 
 export interface PeerSample {
@@ -393,6 +396,20 @@ export class Metrics {
     };
     gauge('log_time_ahead', "How far log time is ahead of the voters' clocks", 'aheadMs');
     gauge('expiry_lag', 'Age of the oldest expired record that is still stored', 'expiryLagMs');
+    this.addCounter(
+      'leases_expired_total',
+      'Leases that this node has expired as a leader',
+      () => keyspaceCounts.expiredLeases,
+    );
+    this.addGaugeFamily({
+      name: 'shard_leases',
+      help: 'Leases that have not ended; only the leader reports it',
+      labels: ['shard'],
+      read: (add) => {
+        for (const each of this.source.shardTimes())
+          add({ shard: String(each.shard) }, each.leases);
+      },
+    });
   }
 
   private registerPeerMetrics(): void {

@@ -21,6 +21,12 @@ import type {
   ShardReplicationReply,
   ShardReplicationRequest,
 } from '../../proto/replication-messages.js';
+import type {
+  AdvanceRevisionsReply,
+  AdvanceRevisionsRequest,
+  CheckPinReply,
+  CheckPinRequest,
+} from '../../proto/shard-call-messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
 import { KvError, invalid } from '../errors.js';
 import type { HashAt, ReplicaHash } from '../group/group.js';
@@ -67,6 +73,10 @@ export interface AdminGroup {
   getReplication(): Promise<ShardReplicationReply>;
   /** Deletes the keys of the given hash slots. Leader only; rejects with KvError. */
   flush(request: FlushShardRequest): Promise<FlushShardReply>;
+  /** Checks a pin against the shard's leases. Rejects with KvError. */
+  checkPin(request: CheckPinRequest): Promise<CheckPinReply>;
+  /** Raises the change numbers of the shard's slots. Leader only; rejects with KvError. */
+  advanceRevisions(request: AdvanceRevisionsRequest): Promise<AdvanceRevisionsReply>;
 }
 
 export interface LeaderCallsOptions {
@@ -132,6 +142,24 @@ export class LeaderCalls {
     return this.runAtGroupLeader(request.shardId, forwarded, {
       executeLocally: (group) => group.flush(request),
       forwardTo: (address) => this.options.link.flushShard(address, request),
+    });
+  }
+
+  checkPin(request: CheckPinRequest, forwarded: boolean): Promise<CheckPinReply> {
+    return this.runAtGroupLeader(request.shardId, forwarded, {
+      executeLocally: (group) => group.checkPin(request),
+      forwardTo: (address) => this.options.link.checkPin(address, request),
+    });
+  }
+
+  advanceRevisions(
+    request: AdvanceRevisionsRequest,
+    forwarded: boolean,
+  ): Promise<AdvanceRevisionsReply> {
+    return this.runAtGroupLeader(request.shardId, forwarded, {
+      executeLocally: (group) => group.advanceRevisions(request),
+      forwardTo: (address, remainingMs) =>
+        this.options.link.advanceRevisions(address, request, remainingMs),
     });
   }
 

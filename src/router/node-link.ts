@@ -23,6 +23,12 @@ import type {
   ShardReplicationReply,
   ShardReplicationRequest,
 } from '../../proto/replication-messages.js';
+import type {
+  AdvanceRevisionsReply,
+  AdvanceRevisionsRequest,
+  CheckPinReply,
+  CheckPinRequest,
+} from '../../proto/shard-call-messages.js';
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
@@ -92,6 +98,18 @@ export class NodeLink {
 
   flushShard(address: string, request: FlushShardRequest): Promise<FlushShardReply> {
     return this.call(address, rpc.flushShard, request, { withinMs: flushTimeoutMs });
+  }
+
+  checkPin(address: string, request: CheckPinRequest): Promise<CheckPinReply> {
+    return this.call(address, rpc.checkPin, request);
+  }
+
+  advanceRevisions(
+    address: string,
+    request: AdvanceRevisionsRequest,
+    withinMs: number,
+  ): Promise<AdvanceRevisionsReply> {
+    return this.call(address, rpc.advanceRevisions, request, { withinMs });
   }
 
   /** Sends migration steps, and fails if no reply arrives within `withinMs`. */

@@ -51,6 +51,8 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     GetRights: 'operate',
     // Restoring a backup also uses this RPC.
     StepMigration: 'operate',
+    AdvanceRevisions: 'operate',
+    CheckPin: 'node',
     Discover: 'node',
     Join: 'node',
     FlushShard: 'node',

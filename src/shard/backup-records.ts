@@ -20,7 +20,7 @@ const fingerprintBytes = 4;
 /** The key follows the kind u8, the change number u64 and the key's length u32. */
 const keyOffset = 13;
 const lengthBytes = 4;
-const streamTypeCode = encodeType('stream');
+const level5TypeCodes = [encodeType('stream'), encodeType('lease')];
 
 /** The key count, size and checksum of records. A shard tracks the same numbers (slot-state.ts). */
 export interface RecordTotals {
@@ -79,10 +79,10 @@ export class RecordCursor {
     return this.end;
   }
 
-  /** True if the record belongs to a stream. Values and elements have their type in byte 1. */
-  get isOfStream(): boolean {
+  /** True if the record belongs to a stream or lease. Values and elements have their type in byte 1. */
+  get needsLevel5(): boolean {
     const hasType = !this.isTombstone && this.kind !== KeyKind.garbage;
-    return hasType && this.block[this.keyEnd + lengthBytes + 1] === streamTypeCode;
+    return hasType && level5TypeCodes.includes(this.block[this.keyEnd + lengthBytes + 1] ?? 0);
   }
 
   get change(): number {

@@ -4,17 +4,18 @@
  */
 import type { GroupId, LogIndex, NodeId } from '../../raft/index.js';
 import { toKvError } from '../wire/status.js';
-import { checkClusterLevel } from '../config/level.js';
+import { checkClusterLevel, leaseLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
 import type { Leadership } from '../group/state-machine.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
-import type { Slot } from '../slots/slot.js';
-import type { SlotSpan } from '../slots/slot-spans.js';
+import { slotCount, type Slot } from '../slots/slot.js';
+import { iterateSlots, mergeSpans, slotsToSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { resolveWriteSlot } from './apply/write-slot.js';
 import {
+  encodeAdvanceCommand,
   encodeBootstrap,
   encodeFlushCommand,
   encodeHashCommand,
@@ -40,7 +41,7 @@ import { ShardScans, type ScanCallback, type ScanPageRequest } from './shard-sca
 import { ShardExports } from './shard-exports.js';
 import { SlotLoad } from './slot-load.js';
 import type { SlotPosition } from './slot-position.js';
-import type { SlotState } from './migration/slot-state.js';
+import { isServing, type SlotState } from './migration/slot-state.js';
 import { ReadOnlyExecutor } from './executor/read-only-executor.js';
 import { OptimisticExecutor, type Job, type JobCall } from './executor/optimistic-executor.js';
 import { CommitBatcher } from './executor/commit-batcher.js';
@@ -100,6 +101,8 @@ export interface ShardOptions {
  * it.
  */
 const writesBeforeJournal = 64;
+/** Applying an entry that changes the states of this many slots takes a few milliseconds. */
+const slotsPerAdvanceMax = 1024;
 
 export class Shard {
   /** The recent changes of keys, for watchers. */
@@ -272,16 +275,16 @@ export class Shard {
     return this.machine.dueTimes.earliestMs < Number.POSITIVE_INFINITY;
   }
 
-  /** The number of leases that this leader is timing, and of those that it has expired. */
-  get leaseCounts(): { readonly timed: number; readonly expired: number } {
-    return { timed: this.leaseTimers.count, expired: this.leaseTimers.expiredCount };
-  }
-
   /** The clock skew and expiry lag that are shown to operators, or undefined on a follower. */
   get timeSample(): ShardTimeSample | undefined {
     if (!this.leading) return undefined;
     const { logMs, wallMs } = this.logTime.read(this.machine.logTimeMs);
-    return { shard: this.id, aheadMs: logMs - wallMs, expiryLagMs: this.expirySweep.lagMs };
+    return {
+      shard: this.id,
+      aheadMs: logMs - wallMs,
+      expiryLagMs: this.expirySweep.lagMs,
+      leases: this.leaseTimers.count,
+    };
   }
 
   close(): void {
@@ -462,6 +465,23 @@ export class Shard {
   async flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
     const encode = (ms: number): Uint8Array => encodeFlushCommand(slots, ms, scope);
     return this.level() < 5 ? [] : ((await this.proposeCommand(encode)).emptiedSlots ?? []);
+  }
+
+  /** Advances the served slots and pins, except `skipped`, and returns them (apply-advance.ts). */
+  async advanceRevisions(skipped: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
+    const refusal = checkClusterLevel('recover advance', { has: this.level(), needs: leaseLevel });
+    if (refusal !== undefined) throw refusal;
+    const served = new Set(iterateSlots([{ first: 0, last: slotCount - 1 }]));
+    for (const [slot] of this.machine.servedSlots()) served.add(slot);
+    for (const slot of iterateSlots(skipped)) served.delete(slot);
+    const slots = [...served].filter((slot) => isServing(this.machine.live.slotState(slot)));
+    const advanced: SlotSpan[] = [];
+    while (slots.length > 0) {
+      const spans = slotsToSpans(slots.splice(0, slotsPerAdvanceMax));
+      const result = await this.proposeCommand((ms) => encodeAdvanceCommand(spans, ms));
+      advanced.push(...(result.advancedSlots ?? []));
+    }
+    return mergeSpans(advanced);
   }
 
   private proposeCommand(encode: (logTimeMs: number) => Uint8Array): Promise<CommandResult> {

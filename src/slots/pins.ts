@@ -18,6 +18,9 @@ export interface PinRule {
   readonly isPrefix: boolean;
 }
 
+/** The keys of a pin that has no slot number yet. */
+export type PinKeys = Omit<PinRule, 'slot'>;
+
 /**
  * A contiguous key range of a hash slot, and the slot (the hash slot itself or a pin) that stores
  * it.
@@ -39,7 +42,7 @@ export function isPin(slot: Slot): boolean {
   return slot >= slotCount;
 }
 
-export function pinCoversKey({ key, isPrefix }: PinRule, userKey: Uint8Array): boolean {
+export function pinCoversKey({ key, isPrefix }: PinRule | PinKeys, userKey: Uint8Array): boolean {
   const length = key.length;
   if (isPrefix ? userKey.length < length : userKey.length !== length) return false;
   return Buffer.compare(userKey.subarray(0, length), key) === 0;

@@ -11,6 +11,7 @@ import type * as discovery from '../../proto/discover-messages.js';
 import type * as message from '../../proto/messages.js';
 import type * as replication from '../../proto/replication-messages.js';
 import type * as view from '../../proto/view-messages.js';
+import type * as shardCall from '../../proto/shard-call-messages.js';
 
 export const rpc = {
   get: lookupRpcMethod<message.GetRequest, message.GetReply>('KV/Get'),
@@ -63,6 +64,11 @@ export const rpc = {
   flushShard: lookupRpcMethod<message.FlushShardRequest, message.FlushShardReply>(
     'Admin/FlushShard',
   ),
+  checkPin: lookupRpcMethod<shardCall.CheckPinRequest, shardCall.CheckPinReply>('Admin/CheckPin'),
+  advanceRevisions: lookupRpcMethod<
+    shardCall.AdvanceRevisionsRequest,
+    shardCall.AdvanceRevisionsReply
+  >('Admin/AdvanceRevisions'),
   shardReplication: lookupRpcMethod<
     replication.ShardReplicationRequest,
     replication.ShardReplicationReply

@@ -2,8 +2,8 @@
  * One example of every kind of record that nodes write to logs, engines and peer messages. The
  * types require an example per kind, so a new kind does not compile until it has one.
  */
-import { EntryKind } from '../../raft/index.js';
-import { KeyKind } from '../../storage/index.js';
+import { EntryKind, groupId, replicaId } from '../../raft/index.js';
+import { KeyKind, replicaPrefix } from '../../storage/index.js';
 import { RecordKind } from '../../storage/raft-log/record.js';
 import {
   encodeMetaCommand,
@@ -23,6 +23,14 @@ import type {
 } from '../../src/shard/apply/command.js';
 import { type ChunkPart, type SlotStepKind } from '../../src/shard/migration/migration-step.js';
 import type { PinStep } from '../../src/shard/migration/pin-step.js';
+import { getLeaseIndexRange } from '../../src/shard/apply/expiry-index.js';
+import {
+  createLease,
+  encodeBucket,
+  encodeBucketKey,
+  encodeLease,
+  findBucket,
+} from '../../src/shard/apply/leases/lease-codec.js';
 import { encodeResult } from '../../src/shard/apply/result-codec.js';
 import {
   encodeSlotState,
@@ -113,6 +121,7 @@ const commands: Readonly<
   time: codec.encodeTimeCommand(timeMs),
   found: codec.encodeBootstrap([{ first: 0, last: 99 }], timeMs),
   hash: codec.encodeHashCommand(timeMs),
+  advance: codec.encodeAdvanceCommand([{ first: 0, last: 99 }], timeMs),
   flush: codec.encodeFlushCommand([{ first: 0, last: 99 }], timeMs),
   journal: codec.encodeEnableJournalCommand(timeMs),
   runs: codec.encodeCommitsCommand(
@@ -206,6 +215,7 @@ const pinSteps: ByKind<PinStep> = {
   pin: { kind: 'pin', pin, id: 2, isPrefix: true, key },
   pinned: { kind: 'pinned', pin, id: 2 },
   unpin: { kind: 'unpin', pin, hashSlot: home },
+  cancel: { kind: 'cancel', pin, hashSlot: home },
   unpinned: { kind: 'unpinned', pin, hashSlot: home },
   carry: {
     kind: 'carry',
@@ -299,6 +309,7 @@ const metaCommands: { readonly [K in MetaCommand['kind']]: CommandOf<K> } = {
   splitShard: { kind: 'splitShard', shard: 1, into: 2, replication: 3, nowMs },
   pinKeys: { kind: 'pinKeys', key: 'a2V5', isPrefix: false, shard: 1, nowMs },
   unpinKeys: { kind: 'unpinKeys', key: 'a2V5', isPrefix: false, nowMs },
+  pinCancelled: { kind: 'pinCancelled', slot: 16384 },
   pinFilled: { kind: 'pinFilled', slot: 16384, nowMs },
   pinGone: { kind: 'pinGone', slot: 16384 },
   setLeaders: { kind: 'setLeaders', leaders: [{ shard: 3, node: 2 }] },
@@ -334,6 +345,8 @@ export function codesNow(): Codes {
   );
   const entry = { sequence: 3, hash: 4, length: 5, notAfterMs: 6, result: value };
   const record = { change: 5, floor: 2, lastNotAfterMs: 8, entries: [entry] };
+  const members = { memberCount: 1, memberBytes: 3, bucketMask: 4 };
+  const lease = { ...createLease(home, 5, 9000), renewal: 6, ...members };
   const migration = {
     id: 2,
     peer: 3,
@@ -387,6 +400,13 @@ export function codesNow(): Codes {
         expiresAtMs: 9,
         bytes: birth,
       }),
+    ),
+    'stored lease': hex(encodeValue(encodeLease(lease, 7))),
+    'stored lease bucket': hex(encodeBucket([{ key, revision: 7, ordinal: 1 }], 7)),
+    'stored lease bucket key': hex(encodeBucketKey(lease, findBucket(key))),
+    'stored lease index range': hex(
+      getLeaseIndexRange(replicaPrefix(groupId(1), replicaId(1)), { slot: home, instance: 2 })
+        .start,
     ),
     'stored element': hex(encodeElement({ type: 'hash', change: 5, content: value })),
     'stored garbage': hex(encodeGarbageMarker({ change: 5, dueMs: 9 })),

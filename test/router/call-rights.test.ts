@@ -44,6 +44,8 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/ChangeCluster': 'operate',
   'Admin/GetRights': 'operate',
   'Admin/StepMigration': 'operate',
+  'Admin/AdvanceRevisions': 'operate',
+  'Admin/CheckPin': 'node',
   'Admin/Discover': 'node',
   'Admin/Join': 'node',
   'Admin/FlushShard': 'node',

@@ -3,7 +3,14 @@
  * quorum.
  */
 import { Command } from 'commander';
-import { parseOutputFormat } from '../options.js';
+import {
+  parseInteger,
+  parseOutputFormat,
+  withClient,
+  withClientFlags,
+  type ClientFlags,
+} from '../options.js';
+import { runAdvance } from './recover-advance.js';
 import type * as recovery from './recovery.js';
 
 type RecoveryModule = typeof recovery;
@@ -35,6 +42,17 @@ export function recoverCommand(): Command {
     .action(async (...args: Parameters<RecoveryModule['runApply']>) =>
       (await importRecoveryModule()).runApply(...args),
     );
+  withClientFlags(recover.command('advance'))
+    .description('raise all revisions of the running cluster, so that no fencing token repeats')
+    .option('--within <seconds>', 'how long to wait for slots that are moving', '60')
+    .addHelpText(
+      'after',
+      '\nRun it before clients return. Repeating it is harmless. The exit code is 3 if slots are left.',
+    )
+    .action((flags: ClientFlags & { readonly within: string }) => {
+      const waitMs = 1000 * parseInteger('--within', flags.within, 0, 86_400);
+      return withClient(flags, (client) => runAdvance(client, flags, waitMs));
+    });
   return recover;
 }
 

@@ -210,6 +210,7 @@ function applyTopologyCommand(
     case 'pinFilled':
       return applyPinFilled(topology, command);
     case 'pinGone':
+    case 'pinCancelled':
       return applyPinGone(topology, command);
     case 'setLevel':
       return applySetLevel(topology, command.level);

@@ -224,10 +224,13 @@ export function applyPinFilled(topology: Topology, command: CommandOf<'pinFilled
 
 /**
  * Removes a pin from the topology, after its shard has reported that the keys are back in their
- * hash slot.
+ * hash slot, or have never left it.
  */
-export function applyPinGone(topology: Topology, { slot }: CommandOf<'pinGone'>): CommandEffect {
+export function applyPinGone(
+  topology: Topology,
+  { kind, slot }: CommandOf<'pinGone' | 'pinCancelled'>,
+): CommandEffect {
   const pin = topology.pins.find((each) => each.slot === slot);
-  if (pin?.state !== 'unpinning') return unchanged();
+  if (pin?.state !== (kind === 'pinGone' ? 'unpinning' : 'pinning')) return unchanged();
   return changed({ ...topology, pins: topology.pins.filter((each) => each !== pin) });
 }

@@ -40,6 +40,9 @@ export function applyPinStep(state: WorkingState, step: PinStep): void {
     case 'unpinned':
       finishUnpin(state, step.pin, step.hashSlot);
       break;
+    case 'cancel':
+      if (isUncheckedPin(state.slot(step.pin))) removePin(state, step.pin, step.hashSlot);
+      break;
     case 'carry':
       transferRecords(state, step);
   }
@@ -112,8 +115,13 @@ function beginUnpin(state: WorkingState, pin: Slot, home: Slot): void {
 
 /** Removes an emptied pin, so that the hash slot `home` serves its keys again. */
 function finishUnpin(state: WorkingState, pin: Slot, home: Slot): void {
-  const { ownership, migration, change, pins } = state.slot(pin);
+  const { ownership, migration } = state.slot(pin);
   if (ownership !== SlotOwnership.draining || migration?.copied !== true) return;
+  removePin(state, pin, home);
+}
+
+function removePin(state: WorkingState, pin: Slot, home: Slot): void {
+  const { change, pins } = state.slot(pin);
   const hashSlotState = state.getMutableSlotState(home);
   hashSlotState.pins = hashSlotState.pins.filter(({ slot }) => slot !== pin);
   // Future revisions must exceed every revision that the pin has assigned.

@@ -6,6 +6,7 @@
 import { KeyKind } from '../../../storage/index.js';
 import type { ResultBudget } from '../../group/state-machine.js';
 import { noKey, type Slot } from '../../slots/slot.js';
+import { applyAdvance } from './apply-advance.js';
 import { applyPinStep, hasUncheckedPin } from './apply-pin.js';
 import type { ApplySteps } from './apply-steps.js';
 import { applyMigrationStep } from './apply-migration.js';
@@ -111,6 +112,8 @@ export class CommandApplier {
           results: [],
           mismatchedSlots: applyMigrationStep(this.state, command.step),
         };
+      case 'advance':
+        return { logTimeMs, results: [], advancedSlots: applyAdvance(this.state, command.slots) };
       case 'pin':
         applyPinStep(this.state, command.step);
         return { logTimeMs, results: [] };

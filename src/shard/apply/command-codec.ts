@@ -14,6 +14,7 @@
  *   pin (7)       a pin step, see pin-step.ts
  *   runs (8)      optimistic commits, see optimistic-commit.ts
  *   journal (9)   (empty)
+ *   advance (14)  slots as in `found`, which may include pins
  *   flush (15)    scope u8 (0: all keys; 1 to 15: only slots that hold just that database), hash slots
  *                 as in `found`
  *   operation   = kind u8: put (1) key, value, ttl u64, condition, flags u8 (1: return previous)
@@ -57,6 +58,7 @@ const commandKind = {
   pin: 7,
   runs: 8,
   journal: 9,
+  advance: 14,
   flush: 15,
 } as const;
 const operationKind = {
@@ -130,6 +132,8 @@ export type Command =
     }
   /** Enables batched storage of slot states (slot-journal.ts). Requires cluster feature level 4. */
   | { readonly kind: 'journal'; readonly logTimeMs: number }
+  /** Raises the change numbers of these slots (apply-advance.ts). Requires cluster level 5. */
+  | { readonly kind: 'advance'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] }
   /** Deletes all keys of these hash slots (apply-flush.ts). Requires cluster feature level 5. */
   | {
       readonly kind: 'flush';
@@ -229,6 +233,12 @@ export function encodeBootstrap(slots: readonly SlotSpan[], logTimeMs: number): 
   return writer.finish();
 }
 
+export function encodeAdvanceCommand(slots: readonly SlotSpan[], logTimeMs: number): Uint8Array {
+  const writer = beginCommand(commandKind.advance, logTimeMs);
+  encodeSlotSpans(writer, slots);
+  return writer.finish();
+}
+
 export function encodeFlushCommand(
   slots: readonly SlotSpan[],
   logTimeMs: number,
@@ -323,6 +333,8 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { kind: 'journal', logTimeMs };
     case commandKind.found:
       return { kind: 'found', logTimeMs, slots: decodeSlotSpans(reader) };
+    case commandKind.advance:
+      return { kind: 'advance', logTimeMs, slots: decodeSlotSpans(reader) };
     case commandKind.hash:
       return { kind: 'hash', logTimeMs };
     case commandKind.step:

@@ -199,4 +199,6 @@ export interface CommandResult {
   readonly mismatchedSlots?: readonly Slot[];
   /** The hash slots in which a flush has left no key. */
   readonly emptiedSlots?: readonly SlotSpan[];
+  /** The slots whose change numbers an `advance` command has raised. */
+  readonly advancedSlots?: readonly SlotSpan[];
 }

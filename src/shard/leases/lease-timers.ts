@@ -10,6 +10,7 @@
  */
 import type { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
+import { keyspaceCounts } from '../../observe/keyspace-counts.js';
 import { timeSlice } from '../../observe/time-slice.js';
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
@@ -48,8 +49,6 @@ interface LeaseTimer {
 }
 
 export class LeaseTimers {
-  /** The number of leases that this replica has expired as a leader. */
-  expiredCount = 0;
   private readonly options: LeaseTimersOptions;
   private readonly timers = new Map<string, LeaseTimer>();
   /** The slots whose stored leases may have no timer yet. */
@@ -178,7 +177,7 @@ export class LeaseTimers {
     // Any error is transient: a full queue, or a change of leader that will stop this timer.
     shard.write([{ operation, session: undefined }], call, (_error, applied) => {
       const result = applied?.results[0];
-      if (result?.kind === 'revoke') this.expiredCount++;
+      if (result?.kind === 'revoke') keyspaceCounts.expiredLeases++;
       const name = toMapKey(key);
       if (this.timers.get(name) !== timer) return;
       const isGone = result?.kind === 'refused' && result.refusal === 'leaseGone';

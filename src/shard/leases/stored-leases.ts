@@ -1,7 +1,7 @@
 /** Reads the leases of a slot from the engine, outside `apply`. The expiry index lists them. */
 import { KeyKind, slotKey } from '../../../storage/index.js';
 import type { Pause } from '../../observe/time-slice.js';
-import { pinCoversKey, type PinRule } from '../../slots/pins.js';
+import { pinCoversKey, type PinKeys } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { decodeExpiryKey, getLeaseIndexRange } from '../apply/expiry-index.js';
 import {
@@ -41,18 +41,15 @@ export async function* readLeases(
   }
 }
 
-/** An attached key that a pin would put into another slot than its lease. */
-export interface SeparatedKey {
-  readonly key: Uint8Array;
-  readonly leaseKey: Uint8Array;
-}
-
-/** Checks a pin against the leases of its hash slot, before any key has moved (rule D159). */
-export async function findSeparatedKey(
+/**
+ * Checks a pin against the leases of its hash slot, before any key has moved. Returns a message if
+ * it would put an attached key into another slot than its lease (rule D159).
+ */
+export async function checkPinKeepsLeases(
   machine: ShardMachine,
-  rule: PinRule,
+  rule: PinKeys,
   pause: Pause,
-): Promise<SeparatedKey | undefined> {
+): Promise<string | undefined> {
   const slot = slotOf(rule.key);
   const slotInstance = { slot, instance: machine.live.slotState(slot).instance };
   for await (const { key: leaseKey, lease } of readLeases(machine, slot, pause)) {
@@ -65,10 +62,15 @@ export async function findSeparatedKey(
       const { key } = member;
       if (pinCoversKey(rule, key) === pinCoversKey(rule, leaseKey)) continue;
       await pause();
-      if (isAttached(member, await readValue(machine, slot, key))) return { key, leaseKey };
+      if (isAttached(member, await readValue(machine, slot, key)))
+        return `the pin would separate the key ${quote(key)} from its lease ${quote(leaseKey)}: pin a prefix of both, or revoke the lease`;
     }
   }
   return undefined;
+}
+
+function quote(key: Uint8Array): string {
+  return JSON.stringify(Buffer.from(key.subarray(0, 64)).toString());
 }
 
 async function readValue(

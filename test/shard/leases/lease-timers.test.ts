@@ -1,5 +1,6 @@
 /** Tests how a leader times leases, with a manual clock. */
 import { expect } from 'chai';
+import { keyspaceCounts } from '../../../src/observe/keyspace-counts.js';
 import { encodeMigrationStep } from '../../../src/shard/apply/command-codec.js';
 import type { LeaseId } from '../../../src/shard/apply/command.js';
 import { toEmptyStepArgs } from '../../../src/shard/migration/migration-step.js';
@@ -39,9 +40,11 @@ describe('the timers of leases', () => {
     await served.replica.write([], served.clock.wallMs());
     await served.pass(2000);
     served.clock.wallOffsetMs -= 7_200_000;
-    expect(served.shard.leaseCounts).to.deep.equal({ timed: 1, expired: 0 });
+    expect(served.shard.timeSample?.leases).to.equal(1);
+    const { expiredLeases } = keyspaceCounts;
     await expectEndAfter(served, ttlMs - 2000);
-    expect(served.shard.leaseCounts).to.deep.equal({ timed: 0, expired: 1 });
+    expect(served.shard.timeSample?.leases).to.equal(0);
+    expect(keyspaceCounts.expiredLeases).to.equal(expiredLeases + 1);
   });
 
   it('L1: starts a full TTL at a renewal, but not when a key is attached', async () => {
@@ -141,7 +144,7 @@ describe('the timers of leases', () => {
     const { served } = await leadWithLease();
     toLeaseId('{b}lease', (await served.written(grant('{b}lease'))).results[0]);
     await served.shard.flush([{ first: slot, last: slot }]);
-    expect(served.shard.leaseCounts.timed).to.equal(1);
+    expect(served.shard.timeSample?.leases).to.equal(1);
     await expectEndAfter(served, ttlMs);
   });
 });

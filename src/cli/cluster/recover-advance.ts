@@ -1,0 +1,48 @@
+/** Implements `quorate recover advance`, which makes revisions rise across a forced recovery. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { QuorateClient } from '../../client/index.js';
+import { slotCount, type Slot } from '../../slots/slot.js';
+import { formatSpans, iterateSlots, slotsToSpans } from '../../slots/slot-spans.js';
+import type { ClientFlags } from '../options.js';
+import { formatCount, printJson, Unhealthy } from '../output.js';
+
+const pollIntervalMs = 200;
+
+/**
+ * Asks every shard to advance the slots that it owns, until all slots are advanced. The shards
+ * decide, because a recovered metadata group may have missed a migration or a pin.
+ */
+export async function runAdvance(
+  client: Pick<QuorateClient, 'topology' | 'advanceRevisions'>,
+  flags: Pick<ClientFlags, 'output'>,
+  waitMs: number,
+): Promise<void> {
+  const advanced = new Set<Slot>();
+  const untilMs = Date.now() + waitMs;
+  for (;;) {
+    const { shards, pins } = await client.topology();
+    for (const { shardId } of shards) {
+      const skippedSlots = [...toSpans(advanced)];
+      const { advancedSlots } = await client.advanceRevisions({ shardId, skippedSlots });
+      for (const slot of iterateSlots(advancedSlots)) advanced.add(slot);
+    }
+    const all = [
+      { first: 0, last: slotCount - 1 },
+      ...pins.map(({ slot }) => ({ first: slot, last: slot })),
+    ];
+    const left = [...iterateSlots(all)].filter((slot) => !advanced.has(slot));
+    if (left.length === 0) break;
+    if (Date.now() >= untilMs)
+      throw new Unhealthy(
+        `slots ${formatSpans(toSpans(left))} are moving and were not advanced: wait for their migration or ` +
+          'cancel it (quorate migration list), then repeat this command',
+      );
+    await sleep(pollIntervalMs);
+  }
+  if (flags.output === 'json') printJson({ advancedSlots: advanced.size });
+  else process.stdout.write(`advanced the revisions of ${formatCount(advanced.size)} slots\n`);
+}
+
+function toSpans(slots: Iterable<Slot>): ReturnType<typeof slotsToSpans> {
+  return slotsToSpans([...slots].sort((a, b) => a - b));
+}
