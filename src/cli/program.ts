@@ -51,8 +51,23 @@ const commands: readonly LazyCommand[] = [
   },
   {
     name: 'kv',
-    summary: 'read and write keys: scan, incr, cas, txn, load, dump, shell',
+    summary: 'read and write keys: scan, watch, incr, cas, txn, load, dump, shell',
     load: async () => (await import('./kv/kv-group.js')).kvCommand(),
+  },
+  {
+    name: 'lease',
+    summary: 'grant, renew and revoke leases, whose keys are deleted when they end',
+    load: async () => (await import('./coordination/lease-commands.js')).leaseCommand(),
+  },
+  {
+    name: 'lock',
+    summary: 'run a command while holding a lock',
+    load: async () => (await import('./coordination/lock-commands.js')).lockCommand(),
+  },
+  {
+    name: 'elect',
+    summary: 'take part in a leader election, or observe it',
+    load: async () => (await import('./coordination/lock-commands.js')).electCommand(),
   },
   {
     name: 'status',

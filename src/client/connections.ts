@@ -104,7 +104,7 @@ export class Connections {
   }
 }
 
-function startTimer(ms: number, fire: () => void): () => void {
+export function startTimer(ms: number, fire: () => void): () => void {
   const timer = setTimeout(fire, ms);
   return () => {
     clearTimeout(timer);

@@ -11,6 +11,7 @@ import {
   formatTextOrBase64,
   UsageError,
 } from '../output.js';
+import { parseLeaseId } from '../coordination/lease-flags.js';
 import { deletePrefix } from './delete-prefix.js';
 import { parseDurationMs } from '../duration.js';
 import {
@@ -45,6 +46,7 @@ interface PutFlags extends SessionTokenFlags {
   /** If true, the key's previous value is printed. */
   readonly previous?: boolean;
   readonly file?: string;
+  readonly lease?: string;
 }
 
 interface DeleteFlags extends SessionTokenFlags {
@@ -163,6 +165,7 @@ export function putCommand(): Command {
       '--ttl <duration>',
       'time to live, e.g. 60s or 5m (bare number: milliseconds; 0: no expiry)',
     )
+    .option('--lease <id>', 'delete the key when this lease ends (see `quorate lease`)')
     .option('--if-absent', 'only if the key does not exist')
     .option('--if-revision <n>', 'only if the key has this revision')
     .option('--previous', 'print the previous value')
@@ -180,6 +183,7 @@ export function putCommand(): Command {
               ? toUtf8Bytes(value ?? '')
               : readFileSync(flags.file === '-' ? 0 : flags.file),
           ttlMs: parseTtlMs(flags),
+          lease: flags.lease === undefined ? null : parseLeaseId(flags.lease),
           ifAbsent: flags.ifAbsent ?? false,
           ifRevision: parseOptionalRevision(flags.ifRevision),
           returnPrevious: flags.previous ?? false,

@@ -12,6 +12,7 @@ import { addLoadAndDumpCommands } from './load-dump.js';
 import { withClientFlags, type ClientFlags } from '../options.js';
 import { runShell } from './shell.js';
 import { addTxnCommand } from './txn-command.js';
+import { watchCommand } from './watch-command.js';
 
 export function kvCommand(): Command {
   const kv = new Command('kv')
@@ -23,6 +24,7 @@ export function kvCommand(): Command {
     .addCommand(casCommand());
   addTxnCommand(kv);
   kv.addCommand(scanCommand());
+  kv.addCommand(watchCommand());
   addLoadAndDumpCommands(kv);
   withClientFlags(
     kv.command('shell').description('open an interactive prompt for these commands'),

@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs';
 import type { Command } from 'commander';
 import type { OperationMessage, OperationResultMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
+import { parseLeaseId } from '../coordination/lease-flags.js';
 import { JsonFields, parseJson, decodeUtf8 } from './json-input.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { ExitCode, formatKeyValueJson, printJson, UsageError } from '../output.js';
@@ -14,7 +15,7 @@ The transaction is JSON, from the argument or from standard input ("-"):
   {"compare": [{"key": "a{x}", "revision": 3}, {"key": "b{x}", "exists": false}, {"key": "c{x}", "value": "v"}],
    "then":    [{"put": {"key": "a{x}", "value": "1"}}, {"delete": {"key": "c{x}"}}, {"increment": {"key": "n{x}", "delta": 2}}],
    "else":    [{"get": {"key": "a{x}"}}]}
-"put" also takes ttl_ms, if_absent and if_revision, "delete" if_revision, "increment" ttl_ms.
+"put" also takes ttl_ms, lease, if_absent and if_revision, "delete" if_revision, "increment" ttl_ms.
 For binary data use "key_base64", "value_base64". All keys must be in the same slot: give them the same {tag}.`;
 
 export function addTxnCommand(kv: Command): void {
@@ -89,12 +90,14 @@ function parseOperation(operation: unknown, list: string): OperationMessage {
     case 'get':
       return { get: { key: readFields().requiredBytes('key') } };
     case 'put': {
-      const fields = readFields(...valueFieldNames, 'ttl_ms', 'if_absent', 'if_revision');
+      const fields = readFields(...valueFieldNames, 'ttl_ms', 'lease', 'if_absent', 'if_revision');
+      const lease = fields.optionalBytes('lease');
       return {
         put: {
           key: fields.requiredBytes('key'),
           value: fields.requiredBytes('value'),
           ttlMs: fields.optionalInteger('ttl_ms', 0) ?? 0,
+          ...(lease && { lease: parseLeaseId(Buffer.from(lease).toString()) }),
           ifAbsent: fields.optionalBoolean('if_absent') ?? false,
           ifRevision: fields.optionalInteger('if_revision', 0) ?? null,
         },

@@ -1,7 +1,7 @@
 /**
  * Leases that renew themselves. The cluster starts a lease's TTL when it applies a grant or renewal, which is after
  * the client sent it. The client counts from the sending and stops at 0.9 TTL, so the holder gives up before the
- * cluster does, even if their clocks run at slightly different rates.
+ * cluster does, even if their clocks run at slightly different rates (D164).
  */
 import type { GrantReply, RenewReply } from '../../../proto/coordination-messages.js';
 import type { LeaseId } from '../../../proto/messages.js';
@@ -10,7 +10,7 @@ import { detailToError } from '../../wire/status.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { isTransientError } from '../attempts.js';
 import type { OperationOptions } from '../client-options.js';
-import { closedError } from '../connections.js';
+import { closedError, startTimer } from '../connections.js';
 import { asKvError } from '../unary-call.js';
 
 export const defaultLeaseTtlMs = 10_000;
@@ -45,21 +45,34 @@ export interface LeaseCalls {
   revoke(request: { lease: LeaseId }, options?: OperationOptions): Promise<unknown>;
 }
 
-/** Returns a function that tells the milliseconds since this call. */
-export type StartStopwatch = () => () => number;
+export interface LeaseClock {
+  monotonicMs(): number;
+  wallMs(): number;
+  /** Calls `fire` after the delay, and returns a function that cancels the timer. */
+  after(delayMs: number, fire: () => void): () => void;
+}
 
-/** The monotonic clock omits the time for which the machine was suspended, so the wall clock counts too. */
-const startSystemStopwatch: StartStopwatch = () => {
-  const [monotonicMs, wallMs] = [performance.now(), Date.now()];
-  return () => Math.max(performance.now() - monotonicMs, Date.now() - wallMs);
+const systemClock: LeaseClock = {
+  monotonicMs: () => performance.now(),
+  wallMs: Date.now,
+  after: startTimer,
 };
+
+/**
+ * Returns a function that tells the milliseconds since this call. The monotonic clock omits the time for which the
+ * machine was suspended, so the wall clock counts too.
+ */
+function startStopwatch(clock: LeaseClock): () => number {
+  const [monotonicMs, wallMs] = [clock.monotonicMs(), clock.wallMs()];
+  return () => Math.max(clock.monotonicMs() - monotonicMs, clock.wallMs() - wallMs);
+}
 
 export interface LeaseKeeperOptions {
   readonly calls: LeaseCalls;
   /** Aborts when the client closes. */
   readonly closed: AbortSignal;
   readonly findShard: (key: Uint8Array) => number | undefined;
-  readonly startStopwatch?: StartStopwatch;
+  readonly clock?: LeaseClock;
 }
 
 /** Renews the leases of one client. Those of one shard that are due at about the same time share a request. */
@@ -68,23 +81,18 @@ export class LeaseKeeper {
   /** The leases that wait for their next renewal. */
   readonly waiting = new Set<KeptLease>();
   readonly closed: AbortSignal;
+  readonly clock: LeaseClock;
   private readonly findShard: LeaseKeeperOptions['findShard'];
-  private readonly startStopwatch: StartStopwatch;
 
-  constructor({
-    calls,
-    closed,
-    findShard,
-    startStopwatch = startSystemStopwatch,
-  }: LeaseKeeperOptions) {
+  constructor({ calls, closed, findShard, clock = systemClock }: LeaseKeeperOptions) {
     this.calls = calls;
     this.closed = closed;
     this.findShard = findShard;
-    this.startStopwatch = startStopwatch;
+    this.clock = clock;
   }
 
   async grant(key: Uint8Array, ttlMs: number, options: OperationOptions): Promise<Lease> {
-    let readAgeMs = this.startStopwatch();
+    let readAgeMs = startStopwatch(this.clock);
     const { applied, lease: id } = await this.calls.grant({ key, ttlMs }, options);
     if (!applied || !id)
       throw new KvError(
@@ -93,7 +101,7 @@ export class LeaseKeeper {
       );
     // A grant that had to wait, as for an election, would otherwise start with little or no trusted time.
     if (readAgeMs() > ttlMs / renewalsPerTtl) {
-      const readRenewalAgeMs = this.startStopwatch();
+      const readRenewalAgeMs = startStopwatch(this.clock);
       const { results } = await this.calls.renew({ leases: [id] }, options);
       if (results?.[0] && !results[0].error) readAgeMs = readRenewalAgeMs;
     }
@@ -117,7 +125,7 @@ export class LeaseKeeper {
   }
 
   private async renew(leases: readonly KeptLease[]): Promise<void> {
-    const readAgeMs = this.startStopwatch();
+    const readAgeMs = startStopwatch(this.clock);
     // A request that retries for long is replaced, because its success would count only from its first attempt.
     const intervalMs = Math.min(...leases.map(({ ttlMs }) => ttlMs)) / renewalsPerTtl;
     const timeoutMs = Math.max(1000, intervalMs / 2);
@@ -147,8 +155,8 @@ class KeptLease implements Lease {
   private readonly controller = new AbortController();
   private hasEnded = false;
   private lastFailure: KvError | undefined;
-  private renewalTimer: NodeJS.Timeout | undefined;
-  private expiryTimer: NodeJS.Timeout | undefined;
+  private cancelRenewal: (() => void) | undefined;
+  private cancelExpiry: (() => void) | undefined;
 
   constructor(
     keeper: LeaseKeeper,
@@ -178,8 +186,8 @@ class KeptLease implements Lease {
   abandon(reason?: KvError): void {
     if (this.hasEnded) return;
     this.hasEnded = true;
-    clearTimeout(this.renewalTimer);
-    clearTimeout(this.expiryTimer);
+    this.cancelRenewal?.();
+    this.cancelExpiry?.();
     this.keeper.waiting.delete(this);
     unwatchAbort(this.keeper.closed, this.onClientClosed);
     this.controller.abort(
@@ -208,25 +216,22 @@ class KeptLease implements Lease {
   private scheduleRenewal(delayMs: number): void {
     if (this.hasEnded) return;
     this.keeper.waiting.add(this);
-    clearTimeout(this.renewalTimer);
-    this.renewalTimer = setTimeout(
-      () => {
-        this.endIfOverdue();
-        if (this.keeper.waiting.has(this)) this.keeper.renewDueLeases();
-        // The wall clock may have been set back since it made the lease look old.
-        if (this.keeper.waiting.has(this)) this.scheduleRenewal(renewalRetryMs);
-      },
-      Math.max(0, delayMs),
-    );
+    this.cancelRenewal?.();
+    this.cancelRenewal = this.keeper.clock.after(Math.max(0, delayMs), () => {
+      this.endIfOverdue();
+      if (this.keeper.waiting.has(this)) this.keeper.renewDueLeases();
+      // The wall clock may have been set back since it made the lease look old.
+      if (this.keeper.waiting.has(this)) this.scheduleRenewal(renewalRetryMs);
+    });
   }
 
   private scheduleExpiry(): void {
-    clearTimeout(this.expiryTimer);
+    this.cancelExpiry?.();
     this.endIfOverdue();
     if (this.hasEnded) return;
-    this.expiryTimer = setTimeout(() => {
+    this.cancelExpiry = this.keeper.clock.after(Math.max(1, this.trustedMsLeft), () => {
       this.scheduleExpiry();
-    }, this.trustedMsLeft);
+    });
   }
 
   private get trustedMsLeft(): number {

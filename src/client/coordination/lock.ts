@@ -98,7 +98,7 @@ export class Lock<V = string> {
   }
 
   /**
-   * Starts a transaction that succeeds only while the lock is held. Its keys must be in the lock's slot: those
+   * Starts a transaction that succeeds only while the lock is held (D165). Its keys must be in the lock's slot: those
    * of the lock 'jobs' need the tag `{jobs}`.
    */
   txn(...extra: readonly never[]): KvTransaction<V> {
@@ -243,7 +243,7 @@ class Contender<V> {
 
   /**
    * Reads the queue, and returns the key before the ticket. A vanished predecessor proves nothing: it may have been a
-   * waiter, or the ticket itself may have expired meanwhile. Keys before the ticket can only disappear, so the
+   * waiter, or the ticket itself may have expired meanwhile (D165). Keys before the ticket can only disappear, so the
    * pages need not be one snapshot.
    */
   private async findPredecessor(

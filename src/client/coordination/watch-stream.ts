@@ -1,7 +1,7 @@
 /**
  * Turns a series of KV.Watch calls into one sequence without gaps or repetitions. When a call fails, the next one
  * continues on another node from the last token. Only whole log entries are passed on, because a resumed call repeats
- * the fragments of an unfinished one.
+ * the fragments of an unfinished one (D163).
  */
 import {
   KeyEventKind,
@@ -10,6 +10,7 @@ import {
   type KeyWatchRequest,
 } from '../../../proto/coordination-messages.js';
 import { KvError } from '../../errors.js';
+import { findIntervalSlot, prefixInterval } from '../../slots/key-interval.js';
 import type { Slot } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
 import { Attempts } from '../attempts.js';
@@ -20,7 +21,7 @@ import { callStream } from '../stream-call.js';
 import { asKvError, cancelledError } from '../unary-call.js';
 
 /** Nodes send a heartbeat every 5 s. */
-const silenceMsMax = 12_000;
+const defaultSilenceMsMax = 12_000;
 /** The delay between attempts doubles up to this limit. */
 const retryDelayMsMax = 1000;
 
@@ -35,6 +36,8 @@ export interface WatchStreamContext {
   readonly routes: Routes;
   /** The time at which the first reply must have arrived, in milliseconds since 1970. Later outages have no limit. */
   readonly deadline: number;
+  /** A node that sends nothing for this long is replaced. */
+  readonly silenceMsMax?: number;
 }
 
 /** Follows the replies of successive calls, and knows where the next call must start. */
@@ -105,7 +108,7 @@ export async function* streamWatchBatches(
   context: WatchStreamContext,
   signal: AbortSignal,
 ): AsyncGenerator<WatchBatch, never> {
-  const { connections, routes } = context;
+  const { connections, routes, silenceMsMax = defaultSilenceMsMax } = context;
   const position = new WatchPosition(request);
   const slot = findOnlySlot(request, routes);
   let { deadline } = context;
@@ -152,7 +155,6 @@ function pickOtherEndpoint(routes: Routes, failed: string): string {
 
 /** Returns the slot of a key, or of a prefix that contains a whole hash tag. */
 function findOnlySlot({ key, prefix }: KeyWatchRequest, routes: Routes): Slot | undefined {
-  const isInOneSlot =
-    prefix !== true || /^[^{]*\{[^}]+\}/.test(Buffer.from(key).toString('latin1'));
+  const isInOneSlot = prefix !== true || findIntervalSlot(prefixInterval(key)) !== undefined;
   return isInOneSlot ? routes.findSlot(key) : undefined;
 }

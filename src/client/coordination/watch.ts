@@ -45,9 +45,7 @@ export interface WatchEventBase {
  * `synced` follows the existing keys. `reset` means that events were lost: discard what you know, because the existing
  * keys follow again, and then `synced`.
  */
-export interface WatchMark extends WatchEventBase {
-  readonly kind: 'synced' | 'reset';
-}
+export type WatchMark = WatchEventBase & ({ readonly kind: 'synced' } | { readonly kind: 'reset' });
 
 export type KeyWatchEvent =
   | WatchMark
@@ -127,7 +125,7 @@ export class Watch<Event> implements AsyncIterable<Event> {
   }
 }
 
-/** Hands out the events of a watch one by one, and tracks the position of those that were handed out. */
+/** Hands out the events of a watch one by one, and tracks the position of those that were handed out (D163). */
 export class WatchCursor {
   readonly ready: Promise<void>;
   resumeToken: string | undefined;

@@ -11,6 +11,7 @@ import {
   type UntypedServiceImplementation,
 } from '@grpc/grpc-js';
 import { createCodec, serviceDefinition } from '../../../proto/definitions.js';
+import type { KeyWatchReply, KeyWatchRequest } from '../../../proto/coordination-messages.js';
 import type {
   BatchReply,
   BatchRequest,
@@ -36,6 +37,9 @@ import { slot, slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 type Stream = ServerDuplexStream<BatchRequest, BatchReply>;
 /** The server side of one Topology.Watch stream. */
 export type Watcher = ServerWritableStream<WatchRequest, WatchEvent>;
+
+/** The server side of one KV.Watch stream. */
+export type KeyWatcher = ServerWritableStream<KeyWatchRequest, KeyWatchReply>;
 
 /** A batch received on a stream, with the ways in which a test can handle it. */
 export interface BatchCall {
@@ -179,6 +183,8 @@ export class FakeNode {
   onWatch: (watcher: Watcher) => void = (watcher) => {
     this.tell(watcher);
   };
+  /** Handles a watch of keys. By default the node never answers. */
+  onKeyWatch: (watcher: KeyWatcher) => void = () => undefined;
   endpoint = '';
   private server: Server;
 
@@ -230,6 +236,9 @@ export class FakeNode {
     const kv: UntypedServiceImplementation = {
       Pipeline: (stream: Stream) => {
         this.serve(stream);
+      },
+      Watch: (watcher: KeyWatcher) => {
+        this.onKeyWatch(watcher);
       },
     };
     for (const name of ['Get', 'Put', 'Increment', 'Batch', 'Txn', 'ScanPage', 'Command']) {
@@ -334,7 +343,7 @@ export function refusal(code: string, more: Partial<ErrorDetail> = {}): ErrorDet
   return { code, outcome: OutcomeCode.NOT_APPLIED, message: `refused: ${code}`, ...more };
 }
 
-function metadataOf(detail: ErrorDetail): Metadata {
+export function metadataOf(detail: ErrorDetail): Metadata {
   const value = detailCodec.encode(detail);
   const metadata = new Metadata();
   const encoded = statusCodec.encode({

@@ -1,0 +1,91 @@
+/** Defines `quorate lease`, which grants, renews and revokes leases. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { Command } from 'commander';
+import type { LeaseId } from '../../../proto/messages.js';
+import { isTransientError } from '../../client/attempts.js';
+import type { QuorateClient } from '../../client/index.js';
+import { KvError, messageOf } from '../../errors.js';
+import { detailToError } from '../../wire/status.js';
+import { withClient, withClientFlags, type ClientFlags } from '../options.js';
+import { printJson } from '../output.js';
+import {
+  parseLeaseId,
+  parseLeaseTtlMs,
+  withLeaseTtlFlag,
+  type LeaseTtlFlags,
+} from './lease-flags.js';
+
+const keepAliveRetryMs = 100;
+
+const leaseHelp = `
+A lease deletes its keys when it ends. It is stored under a key of its own, which must share a {tag} with them:
+  id=$(quorate lease grant '{web}.lease/1' --ttl 10s)
+  quorate put '{web}/1' 10.0.0.1:80 --lease "$id"
+  quorate lease keep-alive "$id"`;
+
+export function leaseCommand(): Command {
+  const lease = new Command('lease').addHelpText('after', leaseHelp);
+  const add = (usage: string, description: string): Command =>
+    withClientFlags(lease.command(usage).description(description));
+  withLeaseTtlFlag(
+    add('grant <key>', 'create a lease under a key that does not exist, and print its id'),
+  ).action(runGrant);
+  add('renew <id>', 'restart the TTL of a lease').action((id: string, flags: ClientFlags) =>
+    withClient(flags, async (client) => {
+      await renewLease(client, parseLeaseId(id), flags);
+    }),
+  );
+  add('keep-alive <id>', 'renew a lease until Ctrl-C; fail when it has ended').action(runKeepAlive);
+  add('revoke <id>', 'end a lease and delete its keys').action((id: string, flags: ClientFlags) =>
+    withClient(flags, async (client) => {
+      await client.revoke({ lease: parseLeaseId(id) });
+      if (flags.output === 'json') printJson({ revoked: true });
+      else console.log('ok, revoked');
+    }),
+  );
+  return lease;
+}
+
+function runGrant(key: string, flags: ClientFlags & LeaseTtlFlags): Promise<void> {
+  const ttlMs = parseLeaseTtlMs(flags);
+  return withClient(flags, async (client) => {
+    const { applied, lease } = await client.grant({ key: Buffer.from(key), ttlMs });
+    if (!applied || !lease)
+      throw new Error(`the key '${key}' exists: choose another for the lease`);
+    const id = `${key}@${lease.revision}`;
+    if (flags.output === 'json') printJson({ id, key, revision: lease.revision, ttl_ms: ttlMs });
+    else console.log(id);
+  });
+}
+
+function runKeepAlive(id: string, flags: ClientFlags): Promise<never> {
+  const lease = parseLeaseId(id);
+  return withClient(flags, async (client) => {
+    let intervalMs = (await renewLease(client, lease, flags)) / 3;
+    for (;;) {
+      await sleep(intervalMs);
+      try {
+        intervalMs = (await renewLease(client, lease, flags)) / 3;
+      } catch (error) {
+        // An outage lengthens the lease, so it is worth trying until the cluster answers.
+        if (!(error instanceof KvError) || !isTransientError(error)) throw error;
+        console.error(`not renewed, trying again: ${messageOf(error)}`);
+        intervalMs = keepAliveRetryMs;
+      }
+    }
+  });
+}
+
+/** Renews a lease, prints the result and returns the TTL. */
+async function renewLease(
+  client: QuorateClient,
+  lease: LeaseId,
+  { output }: ClientFlags,
+): Promise<number> {
+  const { results } = await client.renew({ leases: [lease] });
+  const { error, ttlMs = 0 } = results?.[0] ?? {};
+  if (error) throw detailToError(error);
+  if (output === 'json') printJson({ ttl_ms: ttlMs });
+  else console.log(`ok, renewed for ${ttlMs} ms`);
+  return ttlMs;
+}

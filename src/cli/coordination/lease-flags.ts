@@ -1,0 +1,31 @@
+/** Parses the ids and TTLs of leases on the command line. */
+import type { Command } from 'commander';
+import type { LeaseId } from '../../../proto/messages.js';
+import { dayMs, parseDurationMs } from '../duration.js';
+import { UsageError } from '../output.js';
+
+export interface LeaseTtlFlags {
+  readonly ttl: string;
+}
+
+export function withLeaseTtlFlag(command: Command): Command {
+  return command.option(
+    '--ttl <duration>',
+    'time from the last renewal until the lease ends, 1s to 24h (bare number: milliseconds)',
+    '10s',
+  );
+}
+
+export function parseLeaseTtlMs({ ttl }: LeaseTtlFlags): number {
+  return parseDurationMs('--ttl', ttl, { unit: 'ms', min: 1000, max: dayMs });
+}
+
+export function parseLeaseId(text: string): LeaseId {
+  const [, key, digits] = /^(.+)@([1-9]\d*)$/s.exec(text) ?? [];
+  const revision = Number(digits);
+  if (key !== undefined && Number.isSafeInteger(revision))
+    return { key: Buffer.from(key), revision };
+  throw new UsageError(
+    `a lease id must be KEY@REVISION, as \`quorate lease grant\` prints it, got '${text}'`,
+  );
+}

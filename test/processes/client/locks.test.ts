@@ -1,0 +1,274 @@
+import { expect } from 'chai';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { join } from 'node:path';
+import {
+  connect,
+  slotOf,
+  type KeyValueMessage,
+  type KvConnection,
+  type Lock,
+} from '../../../src/client/index.js';
+import { errorOf } from '../../client/support/fake-cluster.js';
+import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
+import { ended, migrate, ownerOf } from '../support/migrating.js';
+
+describe('locks, elections and leases of the client', function () {
+  this.timeout(90_000);
+  let running: RunningCluster;
+  let kv: KvConnection;
+
+  before(async () => {
+    running = await startCluster({ shards: 2 });
+  });
+  beforeEach(() => {
+    kv = connect({ endpoints: running.cluster.endpoints, timeoutMs: 20_000 });
+  });
+  afterEach(() => {
+    kv.close();
+  });
+  after(() => running.stop());
+
+  async function readQueue(name: string): Promise<readonly KeyValueMessage[]> {
+    const queue: KeyValueMessage[] = [];
+    for await (const { kvs = [] } of kv.client.scan({ prefix: `lock/{${name}}/` }))
+      queue.push(...kvs);
+    return queue.sort((one, other) => one.revision - other.revision);
+  }
+
+  const untilQueued = (name: string, length: number): Promise<void> =>
+    running.cluster.waitFor(
+      `${length} contenders`,
+      30_000,
+      async () => (await readQueue(name)).length === length,
+    );
+
+  /** Ends a contender's lease behind its back, as expiry does. */
+  async function revokeContender(name: string, position: number): Promise<void> {
+    const key = bytes(
+      text((await readQueue(name))[position]?.key)?.replace('}/', '}.lease/') ?? '',
+    );
+    for await (const { kvs = [] } of kv.client.scan({ prefix: key, collections: true }))
+      for (const lease of kvs) await kv.client.revoke({ lease });
+  }
+
+  /** Reads a counter and writes the next value under the lock, and returns whether that succeeded. */
+  async function increment(lock: Lock, key: string): Promise<boolean> {
+    const count = Number((await kv.get(key)) ?? 0);
+    return (
+      await lock
+        .txn()
+        .put(key, String(count + 1))
+        .commit()
+    ).succeeded;
+  }
+
+  it('D165: gives fifty waiters fifty rising fences, one at a time', async () => {
+    const fences: number[] = [];
+    const contend = async (): Promise<void> => {
+      const lock = await kv.client.lock('fifty');
+      fences.push(lock.fence);
+      expect(await increment(lock, '{fifty}count')).to.equal(true);
+      await lock.release();
+    };
+    await Promise.all(Array.from({ length: 50 }, contend));
+    expect(fences).to.deep.equal([...new Set(fences)].sort((one, other) => one - other));
+    expect(await kv.get('{fifty}count')).to.equal('50');
+    expect(await readQueue('fifty')).to.deep.equal([]);
+  });
+
+  it('D165: keeps a fenced counter exact when its owner is paused', async () => {
+    const program = join(import.meta.dirname, 'counter-program.js');
+    const child = spawn(process.execPath, [program, running.cluster.endpoints.join()], {
+      stdio: ['ignore', 'pipe', 'inherit'],
+    });
+    try {
+      await once(child.stdout, 'data');
+      const lock = await kv.lock('paused');
+      for (let n = 0; n < 3; n++) await increment(lock, '{paused}count');
+      let out = '';
+      child.stdout.on('data', (piece: Buffer) => (out += piece.toString()));
+      child.kill('SIGCONT');
+      await once(child, 'close');
+      expect(JSON.parse(out)).to.deep.equal({ aborted: true, succeeded: false });
+      expect(await increment(lock, '{paused}count')).to.equal(true);
+      expect(await kv.get('{paused}count')).to.equal('4');
+    } finally {
+      child.kill('SIGKILL');
+    }
+  });
+
+  it('D165: keeps waiting when its predecessor was only a waiter, and queues again when its own lease has ended', async () => {
+    // With this TTL, no renewal reveals the end of a lease.
+    const options = { ttlMs: 600_000 };
+    const order: string[] = [];
+    const contend = async (who: string): Promise<void> => {
+      const lock = await kv.lock('gaps', options);
+      order.push(`${who} ${await increment(lock, '{gaps}count')}`);
+      await lock.release();
+    };
+    const holder = await kv.lock('gaps', options);
+    const waiters = [contend('revoked')];
+    await untilQueued('gaps', 2);
+    waiters.push(contend('next'));
+    await untilQueued('gaps', 3);
+    await revokeContender('gaps', 1);
+    expect(await kv.tryLock('gaps')).to.equal(undefined);
+    expect(await increment(holder, '{gaps}count')).to.equal(true);
+    order.push('holder');
+    await holder.release();
+    await Promise.all(waiters);
+    expect(order).to.deep.equal(['holder', 'next true', 'revoked true']);
+  });
+
+  it('leaves the queue when the wait is cancelled, bounded or not wanted', async () => {
+    const holder = await kv.lock('busy');
+    const controller = new AbortController();
+    const cancelled = errorOf(kv.lock('busy', { signal: controller.signal }));
+    await untilQueued('busy', 2);
+    controller.abort();
+    expect((await cancelled).code).to.equal('KV_CANCELLED');
+    expect((await errorOf(kv.lock('busy', { waitMs: 50 }))).code).to.equal('KV_DEADLINE');
+    expect(await kv.tryLock('busy')).to.equal(undefined);
+    expect(await readQueue('busy')).to.have.length(1);
+    await Promise.all([holder.release(), holder.release()]);
+    expect(holder.signal.aborted).to.equal(true);
+    expect((await kv.tryLock('busy'))?.fence).to.be.above(holder.fence);
+    const closed = errorOf(kv.lock('busy'));
+    await untilQueued('busy', 2);
+    kv.close();
+    expect((await closed).code).to.equal('KV_CANCELLED');
+  });
+
+  it('tells a holder that its key was deleted', async () => {
+    const lock = await kv.lock('broken', { ttlMs: 600_000 });
+    const lost = once(lock.signal, 'abort');
+    await kv.client.delete({ key: lock.guard.key });
+    await lost;
+    expect(lock.signal.reason).to.have.property('code', 'KV_LEASE_GONE');
+    expect(await increment(lock, '{broken}count')).to.equal(false);
+  });
+
+  it('rejects bad names, TTLs and keys of other slots', async () => {
+    const lock = await kv.lock('good');
+    const lease = await kv.lease('{good}.lease');
+    const calls = [
+      ...['', 'a}b', '{a', 7 as unknown as string].map((name) => () => kv.lock(name)),
+      ...[0, 999, 1000.5, 86_400_001].map((ttlMs) => () => kv.lock('ttl', { ttlMs })),
+      () => kv.lock('wait', { waitMs: 2 ** 31 }),
+      () => kv.leader(''),
+      () => kv.lease('{good}.lease'),
+      () => lock.txn().put('elsewhere', '1').commit(),
+      () => kv.put('elsewhere', '1', { lease: lease.id }),
+      () => kv.put('{good}x', '1', { lease: lease.id, ttlMs: 5000 }),
+      () => kv.put('{good}x', '1', { lease: lease as never }),
+    ];
+    for (const call of calls)
+      expect((await errorOf(call())).code, String(call)).to.equal('KV_INVALID');
+    expect((await errorOf(kv.lock('x'.repeat(5000)))).code).to.equal('KV_TOO_LARGE');
+  });
+
+  it('elects one leader after another, and shows each to observers', async () => {
+    const app = kv.namespace('app/').json<{ host: string }>();
+    const observer = app.observeLeader('web');
+    expect(await observer.next()).to.deep.equal({ done: false, value: undefined });
+    const first = await app.elect('web', { host: 'a' });
+    const waiting = app.elect('web', { host: 'b' });
+    expect((await observer.next()).value).to.deep.equal({
+      value: { host: 'a' },
+      fence: first.fence,
+    });
+    await running.cluster.waitFor('a second candidate', 20_000, async () => {
+      const keys = [];
+      for await (const { key } of app.list({ prefix: 'lock/{web}/' })) keys.push(key);
+      return keys.length === 2;
+    });
+    expect((await app.leader('web'))?.value).to.deep.equal({ host: 'a' });
+    await first.release();
+    const second = await waiting;
+    expect((await observer.next()).value).to.deep.equal({
+      value: { host: 'b' },
+      fence: second.fence,
+    });
+    await second.release();
+    expect(await observer.next()).to.deep.equal({ done: false, value: undefined });
+    kv.close();
+    expect((await observer.next()).done).to.equal(true);
+  });
+
+  it('renews a lease, and deletes its keys when it is revoked', async () => {
+    const watch = kv.watch({ prefix: '{web}/' });
+    await watch.ready;
+    const [lease, abandoned] = [
+      await kv.lease('{web}.lease/1', { ttlMs: 2000 }),
+      await kv.lease('{web}.lease/2', { ttlMs: 2100 }),
+    ];
+    await kv.txn().put('{web}/1', 'a', { lease: lease.id }).commit();
+    await kv.put('{web}/2', 'b', { lease: abandoned.id });
+    abandoned.abandon();
+    const seen: string[] = [];
+    for await (const event of watch) {
+      if (event.kind === 'put' || event.kind === 'delete') seen.push(`${event.kind} ${event.key}`);
+      if (seen.length === 3) await lease.revoke();
+      if (seen.length === 4) break;
+    }
+    expect(seen).to.deep.equal(['put {web}/1', 'put {web}/2', 'delete {web}/2', 'delete {web}/1']);
+    await abandoned.revoke();
+  });
+
+  it('keeps a queue whole when its keys are pinned', async () => {
+    const holder = await kv.lock('pinned');
+    const waiting = kv.lock('pinned');
+    await untilQueued('pinned', 2);
+    const shard = 3 - (await ownerOf(kv.client, slotOf(bytes('pinned'))));
+    const key = Buffer.from('lock/{pinned}').toString('base64');
+    await kv.client.changeCluster({ kind: 'pinKeys', key, isPrefix: true, shard });
+    await running.cluster.waitFor(
+      'the pin',
+      30_000,
+      async () => (await kv.client.topology()).pins[0]?.shardId === shard,
+    );
+    expect(await kv.tryLock('pinned')).to.equal(undefined);
+    await holder.release();
+    expect((await waiting).fence).to.be.above(holder.fence);
+  });
+
+  it('keeps a counter, its fences and its watch exact across a migration and a leader kill', async () => {
+    const { cluster, client } = running;
+    const watch = kv.watch({ key: '{moving}count', current: true });
+    await watch.ready;
+    const fences: number[] = [];
+    let [count, isDone] = [0, false];
+    const work = async (): Promise<void> => {
+      while (!isDone) {
+        const lock = await kv.lock('moving', { ttlMs: 60_000 });
+        fences.push(lock.fence);
+        expect(await increment(lock, '{moving}count')).to.equal(true);
+        count += 1;
+        await lock.release();
+      }
+    };
+    const progress = (goal = count + 10): Promise<void> =>
+      cluster.waitFor('more handovers', 30_000, () => Promise.resolve(count >= goal));
+    const disturb = async (): Promise<void> => {
+      const slot = slotOf(bytes('moving'));
+      const source = await ownerOf(client, slot);
+      await progress();
+      await ended(
+        running,
+        await migrate(client, { source, target: 3 - source, first: slot, last: slot }),
+      );
+      await progress();
+      await cluster.kill((await cluster.leader(3 - source)) ?? 0);
+      await progress();
+    };
+    await Promise.all([work(), work(), work(), disturb().finally(() => (isDone = true))]);
+    expect(fences).to.deep.equal([...new Set(fences)].sort((one, other) => one - other));
+    expect(await kv.get('{moving}count')).to.equal(String(count));
+    const values: number[] = [];
+    for await (const event of watch)
+      if (event.kind === 'put' && values.push(Number(event.value)) && event.value === String(count))
+        break;
+    expect(values).to.deep.equal(Array.from({ length: count }, (_, index) => index + 1));
+  });
+});
