@@ -21,6 +21,7 @@ const layers: readonly (readonly string[])[] = [
   ['src/cluster/migration'],
   ['src/cluster'],
   ['src/router'],
+  ['src/watch'],
   ['src/api/endpoints'],
   ['src/api', 'src/resp'],
   ['src/dashboard'],
@@ -117,7 +118,7 @@ const importRules: readonly ImportRule[] = [
 
 /** Request handlers may reach the log and the engine only through `shard/` and `meta/`. */
 const restrictedImports = {
-  from: ['src/router', 'src/api', 'src/resp'],
+  from: ['src/router', 'src/watch', 'src/api', 'src/resp'],
   to: ['raft', 'storage'],
 } as const;
 

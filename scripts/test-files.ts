@@ -85,6 +85,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'scripts/',
       'slots/',
       'soak/',
+      'watch/',
       'wire/',
     ],
   ],

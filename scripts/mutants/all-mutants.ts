@@ -19,6 +19,7 @@ import { storageMutants } from './storage-mutants.js';
 import { timeMutants } from './time-mutants.js';
 import { tlsMutants } from './tls-mutants.js';
 import { topologyMutants } from './topology-mutants.js';
+import { watchServiceMutants } from './watch-service-mutants.js';
 import { wireMutants } from './wire-mutants.js';
 
 /** All mutants. `--slice` takes every n-th entry, so each slice gets mutants from every section. */
@@ -42,6 +43,7 @@ export const allMutants: readonly Mutant[] = [
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
   ...largeShardMutants,
 ];

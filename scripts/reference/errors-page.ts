@@ -55,7 +55,7 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
   ],
   KV_SLOW_CLIENT: [
     'unknown',
-    'The client did not read a Pipeline for 30 to 60 s, or a scan for 5 to 10 minutes. Resume a scan at its last `cursor`',
+    'The client did not read a Pipeline for 30 to 60 s, or a scan for 5 to 10 minutes. Resume a scan at its last `cursor`. A watch is ended only if unread replies exceed 128 MiB on its node',
   ],
   KV_CANCELLED: ['either', 'The client cancelled the request, or was closed'],
   KV_UNIMPLEMENTED: [

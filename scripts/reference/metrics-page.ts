@@ -21,6 +21,7 @@ export const emptyMetricsSource: MetricsSource = {
     Object.keys(nodeGaugeHelp).map((name) => [name, (): number => 0]),
   ) as MetricsSource['gauges'],
   forwarded: () => 0,
+  watchCounts: () => ({ events: 0, resets: 0 }),
   watchHistory: () => ({ end: 0, oversizedEntries: 0 }),
   clusterIdentity: () => '',
   loopDelay: { read: () => ({ p50Ms: 0, p99Ms: 0, p999Ms: 0, maxMs: 0 }) },

@@ -22,6 +22,7 @@ import { StoppablePipelines } from '../api/endpoints/stoppable-pipelines.js';
 import { createBackupReadHandler } from '../api/backup-call.js';
 import { createStepMigrationHandler } from '../api/migration-call.js';
 import { stepMigrationPath } from '../router/unary.js';
+import { keyWatchersMax } from '../watch/watch-service.js';
 import { rpc } from '../wire/rpc.js';
 import type { ClientServices } from './client-services.js';
 import { resolveListenAddress, createMetricsSource } from './infrastructure.js';
@@ -108,6 +109,7 @@ export class ClientPort {
         [rpc.readView.path, createBackupReadHandler(adminMethods)],
       ]),
       pipeline: config.unaryDoor === 'http2' ? streamMethods.pipeline : undefined,
+      watchKeys: config.unaryDoor === 'http2' ? streamMethods.watchKeys : undefined,
       grpcEndpoint,
       tls: infrastructure.tls.ports,
       budget: infrastructure.budget,
@@ -153,6 +155,7 @@ export class ClientPort {
   async close(): Promise<void> {
     this.pipelines.stop(pipelineDrainTimeoutMs);
     this.grpc?.health.close();
+    this.options.services.watches.close();
     await Promise.all([
       this.listener?.close(drainTimeoutMs),
       this.options.services.peerEndpoint.drain(drainTimeoutMs),
@@ -174,13 +177,17 @@ export class ClientPort {
         const { bytes = 0, bytesMax = 0 } = this.listener?.requestBudget ?? {};
         return [
           { queue: 'health_watchers', length: watching(), limit: watchersMax },
+          { queue: 'key_watchers', length: services.watches.watcherCount, limit: keyWatchersMax },
           { queue: 'unfinished_request_bytes', length: bytes, limit: bytesMax },
           ...services.views.listQueues(),
         ];
       },
       shardTimes: () => status.shardTimes,
       watchHistory: () => historyRing,
+      watchCounts: () => services.watches.counts,
       gauges: {
+        watchers: () => services.watches.watcherCount,
+        watchers_stalled: () => services.watches.stalledCount,
         clock_offset_seconds: () => status.clockOffsetMs / 1000,
         client_connections: () => this.listener?.connections ?? 0,
         redis_connections: () => this.redis.connections,

@@ -28,6 +28,8 @@ import type { Slot } from '../slots/slot.js';
 import { iterateSlots, mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { awaitAllParts } from '../resp/execution/partial-failure.js';
 import { findScanStart } from '../shard/scan-cursor.js';
+import { WatchService } from '../watch/watch-service.js';
+import { WatchStarts } from '../watch/watch-starts.js';
 import { rpc } from '../wire/rpc.js';
 import type { JobHost } from '../resp/command.js';
 import { ReplicaWaits } from '../resp/execution/replica-waits.js';
@@ -59,6 +61,7 @@ export class ClientServices {
   readonly keyCounts: KeyCounts;
   /** Opens the views of shards that ranges and watches read. */
   readonly views: RangeViews;
+  readonly watches: WatchService;
   private readonly options: ClientServicesOptions;
   /** Returns this node's sections of INFO for forwarded scripts. The Redis ports set it. */
   buildRedisInfo: JobHost['info'] = () => ({});
@@ -92,6 +95,7 @@ export class ClientServices {
     const views = createRangeViews(components);
     const ranges = { views, limits, clusterLevel, mapVersion: dispatch.mapVersion };
     this.views = views;
+    this.watches = createWatchService(components, views, limits);
     this.messages = messages;
     this.limits = limits;
     this.dispatch = dispatch;
@@ -102,6 +106,7 @@ export class ClientServices {
       [rpc.batch.path, batches.handleUnaryBatch] as const,
       [rpc.scanPage.path, scans.handleScanPage] as const,
       [rpc.shardView.path, views.server.handle] as const,
+      [rpc.readEvents.path, this.watches.handleReadEvents] as const,
       [
         rpc.command.path,
         createCommandMethod({
@@ -119,6 +124,7 @@ export class ClientServices {
       range: (request, sink) => streamRange(ranges, request, sink),
       pipeline: (requests, sink) => batches.pipeline(requests, sink),
       watch: (request, sink) => topologies.watch(request, sink),
+      watchKeys: (request, sink) => this.watches.open(request, sink),
     };
     this.peerEndpoint = this.createPeerEndpoint();
   }
@@ -249,6 +255,24 @@ function createRangeViews(components: NodeComponents): RangeViews {
     cluster: view,
     findLocal: (shard) => shards.findServingShard(groupId(shard))?.shard.views,
     findAddress: findClientAddress,
+  });
+}
+
+function createWatchService(
+  { clock, infrastructure, view, shards, accessControl, findClientAddress }: NodeComponents,
+  views: RangeViews,
+  limits: ApiLimits,
+): WatchService {
+  return new WatchService({
+    clock,
+    limits,
+    node: infrastructure.node,
+    forwarder: infrastructure.peerForwarder,
+    starts: new WatchStarts(views),
+    topology: () => view.topology,
+    findReplica: (shard) => shards.findServingShard(groupId(shard)),
+    findAddress: findClientAddress,
+    getAccessRules: () => accessControl.rules,
   });
 }
 

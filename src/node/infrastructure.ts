@@ -288,7 +288,10 @@ function buildRaftSettings(config: Config): RaftSettings {
  */
 export function createMetricsSource(
   infrastructure: NodeInfrastructure,
-  rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues' | 'shardTimes' | 'watchHistory'>,
+  rest: Pick<
+    MetricsSource,
+    'loopDelay' | 'gauges' | 'queues' | 'shardTimes' | 'watchHistory' | 'watchCounts'
+  >,
 ): MetricsSource {
   const { host, transport, raftLog, engine, forwarder, peerForwarder, budget } = infrastructure;
   return {

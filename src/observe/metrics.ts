@@ -62,6 +62,7 @@ export interface MetricsSource {
   readonly forwarded: () => number;
   /** Returns the counters of the history that watches read. */
   readonly watchHistory: () => { readonly end: number; readonly oversizedEntries: number };
+  readonly watchCounts: () => { readonly events: number; readonly resets: number };
   /** Returns the identity of the node's cluster, or an empty string while it knows none. */
   readonly clusterIdentity: () => string;
   readonly loopDelay: { read(): LoopDelay };
@@ -83,6 +84,8 @@ export const nodeGaugeHelp = {
   clock_offset_seconds: "This node's wall clock minus the time that a majority of nodes agrees on",
   client_connections: 'Open connections on the gRPC client port',
   redis_connections: 'Open connections on the Redis ports',
+  watchers: 'Open KV.Watch streams, and watches of the dashboard and of Redis clients',
+  watchers_stalled: 'Watches that are paused because their client has not read its replies',
   client_requests_waiting: 'Client requests in flight',
   migrations_driven: 'Running migrations whose source shard this node leads',
   slots_in_migration: 'Slots that are migrating to or from replicas on this node',
@@ -226,6 +229,16 @@ export class Metrics {
       'forwarded_requests_total',
       'Requests that this node forwarded to other nodes',
       source.forwarded,
+    );
+    this.addCounter(
+      'watch_events_total',
+      'Events that this node sent to watchers',
+      () => source.watchCounts().events,
+    );
+    this.addCounter(
+      'watch_resets_total',
+      'Gaps that watchers were told of, with RESET or KV_COMPACTED; see --watch-history-mib',
+      () => source.watchCounts().resets,
     );
   }
 

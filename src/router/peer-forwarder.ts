@@ -41,6 +41,7 @@ export const peerMethodPaths: readonly string[] = [
   rpc.grant.path,
   rpc.renew.path,
   rpc.revoke.path,
+  rpc.readEvents.path,
 ];
 
 /** The most request bytes that may wait to be sent to one peer, and so delay its heartbeats. */

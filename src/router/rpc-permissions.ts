@@ -31,6 +31,7 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     Range: 'keys',
     ShardView: 'node',
     Watch: 'keys',
+    ReadEvents: 'node',
     Grant: 'keys',
     Renew: 'keys',
     Revoke: 'keys',

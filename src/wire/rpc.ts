@@ -12,6 +12,7 @@ import type * as message from '../../proto/messages.js';
 import type * as replication from '../../proto/replication-messages.js';
 import type * as view from '../../proto/view-messages.js';
 import type * as shardCall from '../../proto/shard-call-messages.js';
+import type * as watch from '../../proto/watch-messages.js';
 
 export const rpc = {
   get: lookupRpcMethod<message.GetRequest, message.GetReply>('KV/Get'),
@@ -27,6 +28,7 @@ export const rpc = {
   range: lookupRpcMethod<coordination.RangeRequest, coordination.RangeReply>('KV/Range'),
   shardView: lookupRpcMethod<view.ShardViewRequest, view.ShardViewReply>('KV/ShardView'),
   watch: lookupRpcMethod<coordination.KeyWatchRequest, coordination.KeyWatchReply>('KV/Watch'),
+  readEvents: lookupRpcMethod<watch.ReadEventsRequest, watch.ReadEventsReply>('KV/ReadEvents'),
   grant: lookupRpcMethod<coordination.GrantRequest, coordination.GrantReply>('KV/Grant'),
   renew: lookupRpcMethod<coordination.RenewRequest, coordination.RenewReply>('KV/Renew'),
   revoke: lookupRpcMethod<coordination.RevokeRequest, coordination.RevokeReply>('KV/Revoke'),

@@ -56,6 +56,7 @@ export async function openPort(options: {
       range: () => Promise.resolve(),
       pipeline: () => Promise.resolve(),
       watch: () => Promise.resolve(),
+      watchKeys: () => ({ resume: () => undefined, cancel: () => undefined }),
       ...options.streamMethods,
     },
     adminMethods: { Status: () => Promise.resolve({ nodeId: 5 }), ...options.adminMethods },
@@ -70,6 +71,7 @@ export async function openPort(options: {
     terms: { limits, clock, deadlines, cluster: options.cluster ?? (() => ''), ...access },
     unaryMethods,
     pipeline: options.streamMethods?.pipeline,
+    watchKeys: options.streamMethods?.watchKeys,
     grpcEndpoint,
     onCall: () => (code) => counted.push(code),
   });

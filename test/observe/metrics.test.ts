@@ -39,6 +39,7 @@ async function withMetrics(run: (fixture: Fixture) => Promise<void>): Promise<vo
     engine: () => ({ 'block-cache-usage': 77, 'num-files-at-level0': 4 }),
     gauges: { ...emptyMetricsSource.gauges, disk_free_bytes: () => 5e9 },
     forwarded: () => 8,
+    watchCounts: () => ({ events: 0, resets: 0 }),
     watchHistory: () => ({ end: 0, oversizedEntries: 0 }),
     clusterIdentity: () => 'prod/3f9ac21b77e0',
     loopDelay,

@@ -25,6 +25,8 @@ import { RequestBudget } from './request-budget.js';
 import { closeForOverload, firstHeaderValue, UnaryEndpoint } from './unary-endpoint.js';
 import { forwardedHeader, type RpcEnvironment, type UnaryMethods } from '../../router/unary.js';
 import type { StreamMethods } from './stream-methods.js';
+import { WatchAllowance } from './watch-allowance.js';
+import { rpc } from '../../wire/rpc.js';
 
 /**
  * The rate limit for streams that a client resets. It is just below nghttp2's own limit (a burst of
@@ -56,6 +58,8 @@ export interface ClientListenerOptions {
    * grpc-js.
    */
   readonly pipeline?: StreamMethods['pipeline'] | undefined;
+  /** The KV.Watch handler, if `LeanListener` should also serve that RPC itself. */
+  readonly watchKeys?: StreamMethods['watchKeys'] | undefined;
   /** The proxy to grpc-js, for the calls that the listener does not serve itself. */
   readonly grpcEndpoint: GrpcEndpoint;
   /**
@@ -89,6 +93,7 @@ interface OpenSession {
   /** Limits the rate at which this client may reset streams. */
   readonly resets: TokenBucket;
   readonly interceptor: AuthInterceptor;
+  readonly watches: WatchAllowance;
 }
 
 export class ClientListener implements ListeningPort {
@@ -166,6 +171,9 @@ export class ClientListener implements ListeningPort {
       this.sessions.set(session, {
         resets: new TokenBucket(streamResetRateLimit, terms.clock),
         interceptor: new AuthInterceptor(terms, session.socket, toClosableConnection(session)),
+        watches: new WatchAllowance((extra) => {
+          session.settings({ maxConcurrentStreams: terms.limits.streamsMax + extra });
+        }),
       });
       session.setLocalWindowSize(8 * 1024 * 1024);
       session.on('error', () => {
@@ -203,6 +211,7 @@ export class ClientListener implements ListeningPort {
           unaryEndpoint.accept(stream, headers, method, { access, reauthorize });
           return;
         }
+        if (path === rpc.watch.path) this.countWatch(stream);
         const isAnonymous = interceptor.isAnonymous(incoming);
         const origin = {
           identity: interceptor.identity,
@@ -214,6 +223,12 @@ export class ClientListener implements ListeningPort {
         unaryEndpoint.rejectCall(stream, path, toKvError(error));
       }
     });
+  }
+
+  private countWatch(stream: ServerHttp2Stream): void {
+    const watches = stream.session && this.sessions.get(stream.session)?.watches;
+    watches?.onWatchOpened();
+    stream.once('close', () => watches?.onWatchClosed());
   }
 
   /**

@@ -47,6 +47,8 @@ import { AcceptBatch } from '../../wire/accept-batch.js';
 import { withSharedReadBuffer } from '../../wire/shared-reads.js';
 import { rpc } from '../../wire/rpc.js';
 import { PipelineStream } from './pipeline-stream.js';
+import { WatchAllowance } from './watch-allowance.js';
+import { WatchStream } from './watch-stream.js';
 
 const okHeaders = encodeHeaderBlock([
   [':status', '200'],
@@ -68,6 +70,13 @@ interface ConnectionContext {
   /** Delays calls while the client has too many unread replies. */
   readonly flow: ReplyFlowControl;
   readonly interceptor: AuthInterceptor;
+  readonly watches: WatchAllowance;
+}
+
+interface AuthorizedCall extends Pick<UnaryStreamOptions, 'recordStatus'> {
+  readonly incoming: GrpcCallHeaders;
+  /** True if the caller has restricted permissions. */
+  readonly isUser: boolean;
 }
 
 interface RelayOptions extends Pick<UnaryStreamOptions, 'fragments' | 'recordStatus'> {
@@ -143,12 +152,16 @@ export class LeanListener implements ListeningPort {
         connection.closeForOverload(reason);
       },
     });
+    const watches = new WatchAllowance((extra) => {
+      connection.raiseStreamLimit(this.limits.streamsMax + extra);
+    });
     const connection: ServerConnection = new ServerConnection({
       socket,
       clock: this.options.terms.clock,
       limits: this.limits,
       slab: this.slab,
-      onStream: (stream, head) => this.onStream(stream, head, { fragments, flow, interceptor }),
+      onStream: (stream, head) =>
+        this.onStream(stream, head, { fragments, flow, interceptor, watches }),
       onClosed: () => {
         this.open.delete(connection);
       },
@@ -164,9 +177,10 @@ export class LeanListener implements ListeningPort {
   private onStream(
     stream: ServerStream,
     head: RequestHead,
-    { fragments, flow, interceptor }: ConnectionContext,
+    context: ConnectionContext,
   ): StreamConsumer {
-    const { unaryMethods, pipeline, terms, onCall } = this.options;
+    const { fragments, flow, interceptor } = context;
+    const { unaryMethods, onCall } = this.options;
     const budget = this.requestBudget;
     const incoming = extractGrpcCallHeaders(head);
     const recordStatus = onCall(head.path, incoming.forwarded);
@@ -178,21 +192,8 @@ export class LeanListener implements ListeningPort {
     }
     const method = unaryMethods.get(head.path);
     if (method === undefined) {
-      if (pipeline !== undefined && canServePipelineDirectly(head, incoming)) {
-        const call = new PipelineStream({
-          stream,
-          terms,
-          budget,
-          recordStatus,
-          access: () => interceptor.authorize(incoming),
-        });
-        void call.serve(pipeline);
-        return call;
-      }
-      const isAnonymous = interceptor.isAnonymous(incoming);
-      const origin = { identity: interceptor.identity, isUser: access !== undefined, isAnonymous };
-      const limits = { terms, budget, path: head.path, isAnonymous };
-      return this.relayToGrpcJs(stream, head, { fragments, recordStatus, origin, limits });
+      const isUser = access !== undefined;
+      return this.serveStream(stream, head, context, { incoming, isUser, recordStatus });
     }
     const httpStatus = findNonGrpcHttpStatus(head.method, incoming.contentType);
     if (httpStatus !== undefined) {
@@ -211,6 +212,37 @@ export class LeanListener implements ListeningPort {
       reauthorize: access && (() => interceptor.authorize(incoming)),
     });
     return unary;
+  }
+
+  /** Serves an authorized call that has no unary handler. */
+  private serveStream(
+    stream: ServerStream,
+    head: RequestHead,
+    { fragments, interceptor, watches }: ConnectionContext,
+    { incoming, isUser, recordStatus: record }: AuthorizedCall,
+  ): StreamConsumer {
+    const { pipeline, watchKeys: open, terms } = this.options;
+    const budget = this.requestBudget;
+    const isWatch = head.path === rpc.watch.path;
+    if (isWatch) watches.onWatchOpened();
+    const recordStatus = (code: string): void => {
+      if (isWatch) watches.onWatchClosed();
+      record(code);
+    };
+    const access = (): UserPermissions | undefined => interceptor.authorize(incoming);
+    if (pipeline !== undefined && head.path === rpc.pipeline.path && isPlainCall(head, incoming)) {
+      const call = new PipelineStream({ stream, terms, budget, recordStatus, access });
+      void call.serve(pipeline);
+      return call;
+    }
+    if (open !== undefined && isWatch && isPlainCall(head, incoming)) {
+      const { requestBytesMax } = terms.limits;
+      return new WatchStream({ stream, budget, requestBytesMax, open, access, recordStatus });
+    }
+    const isAnonymous = interceptor.isAnonymous(incoming);
+    const origin = { identity: interceptor.identity, isUser, isAnonymous };
+    const limits = { terms, budget, path: head.path, isAnonymous };
+    return this.relayToGrpcJs(stream, head, { fragments, recordStatus, origin, limits });
   }
 
   private rejectCall(
@@ -262,17 +294,13 @@ export class LeanListener implements ListeningPort {
 }
 
 /**
- * Returns true for a Pipeline call that the listener can serve itself. Calls with compression or a
+ * Returns true for a streaming call that the listener can serve itself. Calls with compression or a
  * stream-wide deadline go to grpc-js.
  */
-function canServePipelineDirectly({ method, path }: RequestHead, fields: GrpcCallHeaders): boolean {
+function isPlainCall({ method }: RequestHead, fields: GrpcCallHeaders): boolean {
   const { timeout, encoding = 'identity', contentType } = fields;
   const isPlain = timeout === undefined && encoding === 'identity';
-  return (
-    path === rpc.pipeline.path &&
-    isPlain &&
-    findNonGrpcHttpStatus(method, contentType) === undefined
-  );
+  return isPlain && findNonGrpcHttpStatus(method, contentType) === undefined;
 }
 
 /**

@@ -2,7 +2,11 @@
  * Defines the interfaces and limits of the streaming RPCs, independently of the HTTP/2
  * implementation that carries them.
  */
-import type { RangeReply, RangeRequest } from '../../../proto/coordination-messages.js';
+import type {
+  KeyWatchRequest,
+  RangeReply,
+  RangeRequest,
+} from '../../../proto/coordination-messages.js';
 import type {
   BatchReply,
   BatchRequest,
@@ -13,6 +17,7 @@ import type {
 import type { UserPermissions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
+import type { Watch, WatchSink } from '../../watch/watch-types.js';
 import { rpc } from '../../wire/rpc.js';
 
 /** The destination of a stream's replies. */
@@ -47,6 +52,8 @@ export interface StreamMethods {
   readonly pipeline: (requests: AsyncIterable<BatchRequest>, sink: PipelineSink) => Promise<void>;
   /** Sends encoded topology events until the watcher disconnects. */
   watch(request: WatchRequest, sink: ReplySink<Uint8Array>): Promise<void>;
+  /** Opens a KV.Watch. Throws KvError if it is rejected. */
+  readonly watchKeys: (request: KeyWatchRequest, sink: WatchSink) => Watch;
 }
 
 /** How long a client may leave a stream's replies unread before the stream is cancelled. */

@@ -78,6 +78,7 @@ export class ServerConnection implements StreamOwner {
    */
   private cancelGoawayTimer: Cancel | undefined;
   private isFlushScheduled = false;
+  private streamsMax: number;
   private sawSettings = false;
   private pendingHeaders: PendingHeaderBlock | undefined;
   private lastStreamId = 0;
@@ -102,6 +103,7 @@ export class ServerConnection implements StreamOwner {
   constructor(options: ServerConnectionOptions) {
     const { socket, clock, limits, slab } = options;
     this.options = options;
+    this.streamsMax = limits.streamsMax;
     this.resetLimiter = new TokenBucket(limits.resets, clock);
     this.idleFrameLimiter = new TokenBucket(limits.idleFrames, clock);
     this.decoder = new HpackDecoder({ tableBytesMax, listBytesMax: limits.headerListBytesMax });
@@ -163,6 +165,11 @@ export class ServerConnection implements StreamOwner {
     if (this.isDraining || this.ended) return;
     this.isDraining = true;
     this.sender.sendControl(goawayFrame(this.lastAcceptedId, ErrorCode.NO_ERROR));
+  }
+
+  raiseStreamLimit(streamsMax: number): void {
+    this.streamsMax = streamsMax;
+    this.sender.sendControl(settingsFrame([[Setting.MAX_CONCURRENT_STREAMS, streamsMax]]));
   }
 
   /** Closes the connection immediately. */
@@ -353,7 +360,7 @@ export class ServerConnection implements StreamOwner {
     if (!this.isDraining) this.lastAcceptedId = streamId;
     const { limits, onStream } = this.options;
     const head = fields === undefined ? undefined : parseRequestHead(fields);
-    const full = this.isDraining || this.streams.size >= limits.streamsMax;
+    const full = this.isDraining || this.streams.size >= this.streamsMax;
     if (full) this.refuseStream(streamId, ErrorCode.REFUSED_STREAM, endStream);
     else if (fields === undefined)
       this.refuseStream(streamId, ErrorCode.ENHANCE_YOUR_CALM, endStream);
@@ -468,7 +475,7 @@ export class ServerConnection implements StreamOwner {
     this.rememberReset(streamId);
     this.closeStream(stream);
     stream.consumer?.onAborted(code);
-    this.countReset();
+    if (!stream.endsByReset) this.countReset();
   }
 
   private onSettings({ streamId, flags }: FrameHeader, payload: Buffer): void {

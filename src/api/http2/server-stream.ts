@@ -49,6 +49,8 @@ export class ServerStream {
   closed = false;
   /** True while the stream is in the frame sender's queue. */
   queued = false;
+  /** True for an answered stream that only a reset can end. That reset is not rate-limited. */
+  endsByReset = false;
   consumer: StreamConsumer | undefined;
   /** Called when the queued body has drained to the sender's low-water mark. */
   onDrain: (() => void) | undefined;

@@ -36,6 +36,9 @@ export async function openWaitingPort(options: WaitingPortOptions): Promise<() =
       retryAfterMs: 200,
     });
   const refuse = (): Promise<never> => Promise.reject(createError());
+  const watchKeys = (): never => {
+    throw createError();
+  };
   const refuseUnary: UnaryMethod = (_request, _call, done) => {
     done(createError(), undefined);
   };
@@ -49,7 +52,7 @@ export async function openWaitingPort(options: WaitingPortOptions): Promise<() =
   const grpc = createGrpcServer({
     ...terms,
     unaryMethods,
-    streamMethods: { scan: refuse, range: refuse, pipeline: refuse, watch: refuse },
+    streamMethods: { scan: refuse, range: refuse, pipeline: refuse, watch: refuse, watchKeys },
     adminMethods: {
       ...Object.fromEntries(adminNames.map((name) => [name, refuse])),
       Discover: () => Promise.resolve(source.report),

@@ -89,6 +89,7 @@ const scans = { pages: 0, over: 0 };
 
 const streams: StreamMethods = {
   range: () => Promise.resolve(),
+  watchKeys: () => ({ resume: () => undefined, cancel: () => undefined }),
   async scan(request, sink) {
     if (request.limit === 13)
       throw new KvError('no such luck', { code: 'KV_INVALID', outcome: 'notApplied' });

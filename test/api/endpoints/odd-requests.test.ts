@@ -61,6 +61,7 @@ async function openPort(kind: Kind): Promise<{ port: number; close(): Promise<vo
     streamMethods: {
       scan: () => Promise.resolve(),
       range: () => Promise.resolve(),
+      watchKeys: () => ({ resume: () => undefined, cancel: () => undefined }),
       pipeline: () => new Promise<void>(() => undefined),
       watch: () => Promise.resolve(),
     },

@@ -17,7 +17,11 @@ import {
   type ServiceDefinition,
   type UntypedServiceImplementation,
 } from '@grpc/grpc-js';
-import type { RangeReply, RangeRequest } from '../../../../proto/coordination-messages.js';
+import type {
+  KeyWatchRequest,
+  RangeReply,
+  RangeRequest,
+} from '../../../../proto/coordination-messages.js';
 import { serviceDefinition } from '../../../../proto/definitions.js';
 import type {
   BatchReply,
@@ -30,6 +34,7 @@ import { Caller, type UserPermissions, type AccessControl } from '../../../auth/
 import type { Clock } from '../../../observe/clock.js';
 import { authorizeRpc } from '../../../router/rpc-permissions.js';
 import type { Deadlines, DeadlineWaiter } from '../../../router/deadlines.js';
+import { encodeWatchReply } from '../../../watch/key-events.js';
 import { decodeBatch, encodeBatchReply } from '../../../wire/exact-ids.js';
 import { identityHeader, decodeIdentity } from '../auth-interceptor.js';
 import { readRequests } from './read-requests.js';
@@ -136,7 +141,7 @@ function withRawUnaryMethods(definition: ServiceDefinition): ServiceDefinition {
   const raw = Object.entries(definition).map(
     ([name, method]): [string, MethodDefinition<object, object>] =>
       method.requestStream || method.responseStream
-        ? [name, name === 'Pipeline' ? withLosslessBatchIds(method) : method]
+        ? [name, withStreamCodecs(name, method)]
         : [
             name,
             {
@@ -147,6 +152,14 @@ function withRawUnaryMethods(definition: ServiceDefinition): ServiceDefinition {
           ],
   );
   return Object.fromEntries(raw);
+}
+
+function withStreamCodecs(
+  name: string,
+  method: MethodDefinition<object, object>,
+): MethodDefinition<object, object> {
+  if (name === 'Watch') return { ...method, responseSerialize: asBuffer };
+  return name === 'Pipeline' ? withLosslessBatchIds(method) : method;
 }
 
 /**
@@ -190,6 +203,9 @@ function createKvImplementation(options: GrpcServerOptions): UntypedServiceImple
       const sink = new StreamSink<RangeReply>(call, options, scanUnreadMsMax);
       void finishStream(call, streamMethods.range(call.request, sink));
     },
+    Watch: (call: ServerWritableStream<KeyWatchRequest, Uint8Array>) => {
+      void finishStream(call, serveWatch(call, options));
+    },
     Pipeline: (call: ServerDuplexStream<BatchRequest, BatchReply>) => {
       const sink = new StreamSink<BatchReply>(call, options);
       void finishStream(call, streamMethods.pipeline(readRequests(call), sink));
@@ -199,6 +215,32 @@ function createKvImplementation(options: GrpcServerOptions): UntypedServiceImple
     implementation[path.slice(path.lastIndexOf('/') + 1)] = createUnaryHandler(options, method);
   }
   return implementation;
+}
+
+/** Serves a KV.Watch. Resolves when the client cancels it, and rejects with KvError. */
+function serveWatch(
+  call: ServerWritableStream<KeyWatchRequest, Uint8Array>,
+  options: GrpcServerOptions,
+): Promise<void> {
+  return new Promise((resolve, reject) => {
+    const watch = options.streamMethods.watchKeys(call.request, {
+      access: createAccessCheck(call.metadata, options),
+      end: reject,
+      // Write one reply at a time, because grpc-js would queue sixteen of any size.
+      send: (reply) => {
+        call.write(Buffer.concat(encodeWatchReply(reply)), () => {
+          options.clock.atEndOfTick(() => {
+            watch.resume();
+          });
+        });
+        return false;
+      },
+    });
+    call.on('cancelled', () => {
+      watch.cancel();
+      resolve();
+    });
+  });
 }
 
 function createUnaryHandler(

@@ -1,0 +1,44 @@
+/** TypeScript types for the messages of KV.ReadEvents; see messages.ts. */
+
+export interface FilterKey {
+  key: Uint8Array;
+  prefix: boolean;
+  keysOnly: boolean;
+}
+
+export interface FilterUpdate {
+  id: number;
+  version: number;
+  offset: number;
+  added: FilterKey[];
+}
+
+export interface SlotActivation {
+  slot: number;
+  epoch: number;
+}
+
+export interface ReadEventsRequest {
+  shard: number;
+  generation: number;
+  after: number;
+  confirm: boolean;
+  waitMs: number;
+  activation?: SlotActivation | null | undefined;
+  node: number;
+  filter?: FilterUpdate | null | undefined;
+}
+
+export interface EncodedEntry {
+  index: number;
+  events: Uint8Array;
+}
+
+export interface ReadEventsReply {
+  needsFilter?: boolean;
+  isGap?: boolean;
+  generation?: number;
+  entries?: EncodedEntry[];
+  through?: number;
+  isAtHead?: boolean;
+}

@@ -1,0 +1,23 @@
+/** Mutants of a watch's permission checks, and of its detection of partitions. */
+import { tests, type Mutant } from './mutant.js';
+
+const checks = [tests('watch/watch-service')];
+
+export const watchServiceMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'watch-sends-without-permission',
+    breaks: 'A watch sends events after its permission was revoked (D150)',
+    file: 'src/watch/watcher.ts',
+    find: 'if (this.ended || !this.checkAccess()) return;',
+    replace: 'if (this.ended) return;',
+    checks,
+  },
+  {
+    name: 'watch-never-confirms',
+    breaks: 'A watch on a replica that is cut off stays silent (D151)',
+    file: 'src/watch/shard-feed.ts',
+    find: 'confirmedAtMs >= confirmIntervalMs;',
+    replace: 'confirmedAtMs >= confirmIntervalMs * 1000;',
+    checks,
+  },
+];

@@ -1,0 +1,201 @@
+/**
+ * Reads the event histories of this node's replicas, for its own watchers and, through KV.ReadEvents,
+ * for those of other nodes. Events are filtered here, so a read that waits returns only when someone
+ * wants an event.
+ */
+import type {
+  ReadEventsReply,
+  ReadEventsRequest,
+  SlotActivation,
+} from '../../proto/watch-messages.js';
+import { ByteWriter, KiB } from '../bytes.js';
+import type { LocalShard } from '../cluster/local-shards.js';
+import { KvError } from '../errors.js';
+import type { Clock } from '../observe/clock.js';
+import type { UnaryMethod } from '../router/unary.js';
+import { readError } from '../shard/shard-errors.js';
+import type { EventHistory } from '../shard/watch/event-history.js';
+import { encodeEvent, isKeyChange, type EntryEvents } from '../shard/watch/shard-event.js';
+import { toSlotOrPin } from '../slots/slot.js';
+import { rpc } from '../wire/rpc.js';
+import { toKvError } from '../wire/status.js';
+import { FilterCopies, type EventFilter } from './key-filter.js';
+
+/** The bytes of history that one read examines, unless a single entry is larger. */
+const pageBytesMax = 256 * KiB;
+const waitMsMax = 5000;
+const noValue = new Uint8Array();
+
+/** See ReadEventsRequest in kv.proto. */
+export type EventQuery = Omit<ReadEventsRequest, 'node' | 'filter'>;
+
+export interface EventPage {
+  readonly kind: 'page';
+  readonly generation: number;
+  readonly entries: readonly EntryEvents[];
+  /** The log index up to which the page is complete. */
+  readonly through: number;
+  /** True if the replica has applied no later entry. */
+  readonly isAtHead: boolean;
+}
+
+export type SourceResult = EventPage | { readonly kind: 'gap' };
+
+export interface Replica {
+  readonly group: Pick<LocalShard['group'], 'generation' | 'caughtUpAtMs' | 'readIndex'>;
+  readonly shard: Pick<LocalShard['shard'], 'history' | 'slotState'>;
+}
+
+export interface EventSourceOptions {
+  readonly clock: Clock;
+  /** Returns this node's replica of a shard, if it can serve requests. */
+  readonly findReplica: (shard: number) => Replica | undefined;
+}
+
+/** What is known of one node's reads of one history. */
+interface Poller {
+  /** The version of the filter in the node's latest read. */
+  filterVersion: number;
+  /** Ends the wait of the node's poll. */
+  endWait: (() => void) | undefined;
+}
+
+export class EventSource {
+  private readonly options: EventSourceOptions;
+  private readonly filters = new FilterCopies();
+  private readonly pollers = new WeakMap<EventHistory, Map<number, Poller>>();
+  /** The functions that end the reads that are waiting. */
+  private readonly waits = new Set<() => void>();
+  private isClosed = false;
+
+  constructor(options: EventSourceOptions) {
+    this.options = options;
+  }
+
+  readonly handleReadEvents: UnaryMethod = (bytes, call, done) => {
+    const serve = async (): Promise<Uint8Array> => {
+      call.access?.require('node');
+      return rpc.readEvents.reply.encode(await this.serve(rpc.readEvents.request.decode(bytes)));
+    };
+    serve().then(
+      (reply) => {
+        done(undefined, reply);
+      },
+      (error: unknown) => {
+        done(toKvError(error), undefined);
+      },
+    );
+  };
+
+  private async serve(request: ReadEventsRequest): Promise<ReadEventsReply> {
+    const filter = request.filter && this.filters.update(request.node, request.filter);
+    if (!filter) return { needsFilter: true };
+    const result = await this.read(request, request.node, filter);
+    if (result.kind === 'gap') return { isGap: true };
+    const { generation, through, isAtHead } = result;
+    const entries = result.entries.map(({ index, events }) => {
+      const writer = new ByteWriter();
+      for (const event of events) {
+        const hasUnwantedValue =
+          isKeyChange(event) && !filter.tree.some(event.key, ({ keysOnly }) => !keysOnly);
+        encodeEvent(writer, hasUnwantedValue ? { ...event, value: noValue } : event);
+      }
+      return { index, events: writer.view() };
+    });
+    return { generation, entries, through, isAtHead };
+  }
+
+  /** Reads for the watchers of `node`. Rejects with KvError if this replica cannot answer now. */
+  async read(query: EventQuery, node: number, filter: EventFilter): Promise<SourceResult> {
+    if (this.isClosed) throw unavailableError('it is shutting down');
+    const replica = this.options.findReplica(query.shard);
+    if (replica === undefined) throw unavailableError(`shard ${query.shard} has no replica there`);
+    const { history } = replica.shard;
+    const { generation } = replica.group;
+    if (!history.isEnabled) throw unavailableError('its replica runs with --watch-history-mib 0');
+    // A poll waits only with the node's newest filter, because new watchers cannot use its result.
+    const poller = this.getPoller(history, node);
+    const isOutdated = filter.version < poller.filterVersion;
+    if (filter.version !== poller.filterVersion) poller.endWait?.();
+    poller.filterVersion = filter.version;
+    if (query.confirm) await confirm(replica);
+    if (query.activation) return findActivation(replica, query.activation);
+    // No position of this generation can lie beyond a read index.
+    const isAhead = query.confirm && query.after > history.lastIndex;
+    if (generation !== query.generation || isAhead) return { kind: 'gap' };
+    const matches = (key: Uint8Array): boolean => filter.tree.matches(key);
+    const readAfter = (after: number): SourceResult => {
+      const page = history.read(after, pageBytesMax, matches);
+      if (page.kind === 'gap') return page;
+      const { entries, through } = page;
+      return { kind: 'page', generation, entries, through, isAtHead: through >= history.lastIndex };
+    };
+    const first = readAfter(query.after);
+    if (query.waitMs === 0 || isOutdated || !isIdle(first)) return first;
+    return new Promise((resolve) => {
+      let result: SourceResult = first;
+      const finish = (): void => {
+        cancelTimer();
+        stopListening();
+        this.waits.delete(finish);
+        resolve(result);
+      };
+      const cancelTimer = this.options.clock.after(Math.min(query.waitMs, waitMsMax), finish);
+      const stopListening = history.listen(() => {
+        if (isIdle(result)) result = readAfter(result.through);
+        if (!isIdle(result)) finish();
+      });
+      poller.endWait = finish;
+      this.waits.add(finish);
+    });
+  }
+
+  /** Answers the waiting reads and rejects new ones, so that other nodes change their replica. */
+  close(): void {
+    this.isClosed = true;
+    for (const finish of this.waits) finish();
+  }
+
+  private getPoller(history: EventHistory, node: number): Poller {
+    const pollers = this.pollers.get(history) ?? new Map<number, Poller>();
+    const poller = pollers.get(node) ?? { filterVersion: 0, endWait: undefined };
+    this.pollers.set(history, pollers.set(node, poller));
+    return poller;
+  }
+}
+
+/** Returns an empty page that ends at the entry in which a slot arrived. */
+async function findActivation(replica: Replica, query: SlotActivation): Promise<SourceResult> {
+  const { shard, group } = replica;
+  const slot = toSlotOrPin(query.slot);
+  if (shard.slotState(slot).epoch < query.epoch)
+    throw unavailableError(`slot ${slot} has not arrived yet`);
+  // The slot's state may be ahead of the history while a batch is being written.
+  await confirm(replica);
+  const through = shard.history.findActivation(slot, query.epoch);
+  if (through === undefined) return { kind: 'gap' };
+  return { kind: 'page', generation: group.generation, entries: [], through, isAtHead: false };
+}
+
+function isIdle(result: SourceResult): result is EventPage & { readonly isAtHead: true } {
+  return result.kind === 'page' && result.isAtHead && result.entries.length === 0;
+}
+
+function confirm({ group }: Replica): Promise<void> {
+  return new Promise((resolve, reject) => {
+    group.readIndex({ lease: false }, (outcome) => {
+      if (outcome.kind === 'ready') resolve();
+      else reject(readError(outcome.reason));
+    });
+  });
+}
+
+export function unavailableError(message: string): KvError {
+  return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
+}
+
+export function yieldToEventLoop(clock: Clock): Promise<void> {
+  return new Promise((resolve) => {
+    clock.atEndOfTick(resolve);
+  });
+}

@@ -1,0 +1,92 @@
+/**
+ * Divides a page of a shard's history among the subscriptions of a node. The work depends on the
+ * number of events, and not on the number of watchers.
+ */
+import type { KeyEvent } from '../../proto/coordination-messages.js';
+import { isKeyChange, type Mark } from '../shard/watch/shard-event.js';
+import type { EventPage } from './event-source.js';
+import { measureEvent, toKeyEvent } from './key-events.js';
+import type { PrefixTree } from './prefix-tree.js';
+import type { Subscription } from './subscriptions.js';
+
+/** One subscription's events of one log entry, with all the entry's marks. */
+export interface TrackEntry {
+  readonly index: number;
+  readonly events: KeyEvent[];
+  readonly marks: readonly Mark[];
+  bytes: number;
+}
+
+/** One watcher's share of a page. It can be dropped at any time, and read again. */
+export interface TrackPage {
+  readonly entries: readonly TrackEntry[];
+  /** The number of entries that have been delivered. */
+  delivered: number;
+  readonly through: number;
+  /** Set if the page reaches a read index: the track's `round` when that was requested. */
+  readonly confirmedRound: number | undefined;
+}
+
+export class PageShares<T> {
+  private readonly through: number;
+  /** The entries that have marks, without their events. Every subscription needs them. */
+  private readonly marked: TrackEntry[] = [];
+  private readonly shares = new Map<Subscription<T>, TrackEntry[]>();
+
+  constructor({ entries, through }: EventPage, tree: PrefixTree<Subscription<T>>) {
+    this.through = through;
+    for (const { index, events } of entries) {
+      const marks = events.filter((event): event is Mark => !isKeyChange(event));
+      for (const change of events.filter(isKeyChange)) {
+        // All watchers get the same two objects, so that each is encoded only once.
+        const variants: KeyEvent[] = [];
+        tree.some(change.key, (subscription) => {
+          const { keysOnly } = subscription;
+          const event = (variants[Number(keysOnly)] ??= toKeyEvent(change, keysOnly));
+          const entry = this.getEntry(subscription, index, marks);
+          entry.events.push(event);
+          entry.bytes += measureEvent(event);
+          return false;
+        });
+      }
+      if (marks.length === 0) continue;
+      for (const subscription of this.shares.keys()) this.getEntry(subscription, index, marks);
+      this.marked.push({ index, events: [], marks, bytes: 0 });
+    }
+  }
+
+  get hasMarks(): boolean {
+    return this.marked.length > 0;
+  }
+
+  /** The subscriptions that have events in this page. */
+  get subscriptions(): readonly Subscription<T>[] {
+    return [...this.shares.keys()];
+  }
+
+  /** Returns the page of a watcher that has all events up to the log index `after`. */
+  createPage(
+    subscription: Subscription<T>,
+    after: number,
+    confirmedRound: number | undefined,
+  ): TrackPage {
+    const entries = this.shares.get(subscription) ?? this.marked;
+    const next = entries.findIndex(({ index }) => index > after);
+    const delivered = next < 0 ? entries.length : next;
+    return { entries, delivered, through: this.through, confirmedRound };
+  }
+
+  private getEntry(
+    subscription: Subscription<T>,
+    index: number,
+    marks: readonly Mark[],
+  ): TrackEntry {
+    const entries = this.shares.get(subscription) ?? [...this.marked];
+    const last = entries.at(-1);
+    if (last?.index === index) return last;
+    const entry = { index, events: [], marks, bytes: 0 };
+    entries.push(entry);
+    this.shares.set(subscription, entries);
+    return entry;
+  }
+}

@@ -1,0 +1,161 @@
+/**
+ * Reads a shard's events from whichever replica has them, preferring the one on this node. All
+ * replicas derive the same events at the same log index, so each read may use another one. A gap is
+ * reported only after the other replicas were asked too.
+ */
+import { messageOf } from '../errors.js';
+import { findShard, type Topology } from '../meta/topology/topology.js';
+import type { PeerForwarder } from '../router/peer-forwarder.js';
+import { decodeEvents } from '../shard/watch/shard-event.js';
+import { rpc } from '../wire/rpc.js';
+import {
+  unavailableError,
+  type EventQuery,
+  type EventSource,
+  type EventSourceOptions,
+  type SourceResult,
+} from './event-source.js';
+import type { EventFilter, KeyFilter } from './key-filter.js';
+
+/** A read fails if no replica has answered for this long, which outlasts an election. */
+const retryTimeoutMs = 5000;
+const retryDelayMs = 50;
+/** The time that one replica gets to answer, in addition to the time that it may wait. */
+const attemptTimeoutMs = 2000;
+
+export type ReadResult = SourceResult | { readonly kind: 'removed' };
+
+export interface ReplicaReaderOptions extends EventSourceOptions {
+  /** This node's id. */
+  readonly node: number;
+  readonly topology: () => Topology;
+  readonly findAddress: (node: number) => string | undefined;
+  readonly forwarder: Pick<PeerForwarder, 'forward'>;
+}
+
+/** The keys that this node's watchers follow, for local and for remote reads. */
+export interface WantedKeys {
+  readonly tree: EventFilter['tree'];
+  readonly filter: KeyFilter;
+}
+
+export class ReplicaReader {
+  private readonly options: ReplicaReaderOptions;
+  private readonly source: EventSource;
+  private readonly wanted: WantedKeys;
+  /** For each shard, the time at which a read last failed on each node. */
+  private readonly failures = new Map<number, Map<number, number>>();
+  private isClosed = false;
+
+  constructor(options: ReplicaReaderOptions, source: EventSource, wanted: WantedKeys) {
+    this.options = options;
+    this.source = source;
+    this.wanted = wanted;
+  }
+
+  /** Rejects with KV_UNAVAILABLE if no replica answers in time. */
+  async read(query: EventQuery): Promise<ReadResult> {
+    const { clock, topology } = this.options;
+    const { shard } = query;
+    const untilMs = clock.monotonicMs() + retryTimeoutMs;
+    let problem = 'this node does not know the shard yet';
+    let hadGap = false;
+    while (!this.isClosed && clock.monotonicMs() < untilMs) {
+      if (findShard(topology(), shard) === undefined && shard < topology().next.shard)
+        return { kind: topology().removedShards.some((id) => id === shard) ? 'removed' : 'gap' };
+      const nodes = this.listNodes(shard);
+      let gaps = 0;
+      for (const node of nodes) {
+        try {
+          const result = await this.readFrom(node, query);
+          if (result.kind === 'page') return result;
+          gaps++;
+        } catch (error) {
+          problem = `node ${node}: ${messageOf(error)}`;
+          const failures = this.failures.get(shard) ?? new Map<number, number>();
+          this.failures.set(shard, failures.set(node, clock.monotonicMs()));
+          if (clock.monotonicMs() >= untilMs) break;
+        }
+      }
+      // A replica that failed gets a second chance, because it may have been in an election.
+      if (gaps > 0 && (hadGap || gaps === nodes.length)) return { kind: 'gap' };
+      hadGap ||= gaps > 0;
+      await new Promise<void>((resolve) => clock.after(retryDelayMs, resolve));
+    }
+    if (hadGap) return { kind: 'gap' };
+    throw unavailableError(
+      `cannot follow shard ${shard} (${problem}): resume the watch, on another node if possible`,
+    );
+  }
+
+  close(): void {
+    this.isClosed = true;
+  }
+
+  /** Lists the nodes to ask. Those that failed come last, the latest failure at the end. */
+  private listNodes(shard: number): readonly number[] {
+    const { node: own, topology, findReplica } = this.options;
+    const others = (findShard(topology(), shard)?.replicas ?? [])
+      .map(({ node }): number => node)
+      .filter((node) => node !== own);
+    const local = findReplica(shard);
+    const nodes = local === undefined ? others : [own, ...others];
+    const failures = this.failures.get(shard);
+    if (failures === undefined) return nodes;
+    if (local !== undefined && local.group.caughtUpAtMs > (failures.get(own) ?? Infinity))
+      failures.delete(own);
+    return nodes.sort((a, b) => (failures.get(a) ?? -1) - (failures.get(b) ?? -1));
+  }
+
+  private readFrom(node: number, query: EventQuery): Promise<SourceResult> {
+    const { clock } = this.options;
+    const { tree, filter } = this.wanted;
+    const timeoutMs = query.waitMs + attemptTimeoutMs;
+    const reading =
+      node === this.options.node
+        ? this.source.read(query, node, { tree, version: filter.version })
+        : this.readRemotely(node, query, clock.monotonicMs() + timeoutMs);
+    return new Promise((resolve, reject) => {
+      const cancel = clock.after(timeoutMs, () => {
+        reject(unavailableError(`no answer within ${timeoutMs} ms`));
+      });
+      reading.then(resolve, reject).finally(cancel);
+    });
+  }
+
+  private async readRemotely(
+    node: number,
+    query: EventQuery,
+    deadlineMs: number,
+  ): Promise<SourceResult> {
+    const { filter } = this.wanted;
+    const update = filter.buildUpdate(node);
+    const request = { ...query, node: this.options.node, filter: update };
+    const bytes = await this.send(node, rpc.readEvents.request.encode(request), deadlineMs);
+    const reply = rpc.readEvents.reply.decode(bytes);
+    if (reply.needsFilter === true) {
+      filter.onCopyLost(node);
+      if (update.offset === 0) throw unavailableError('it does not accept the filter');
+      return this.readRemotely(node, query, deadlineMs);
+    }
+    filter.onCopied(node, update);
+    if (reply.isGap === true) return { kind: 'gap' };
+    const { generation = 0, through = 0, isAtHead = false, entries: encoded = [] } = reply;
+    const entries = encoded.map(({ index, events }) => ({ index, events: decodeEvents(events) }));
+    return { kind: 'page', generation, entries, through, isAtHead };
+  }
+
+  private send(node: number, request: Uint8Array, deadlineMs: number): Promise<Uint8Array> {
+    const address = this.options.findAddress(node);
+    if (address === undefined) throw unavailableError('its address is unknown');
+    const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+    const { path } = rpc.readEvents;
+    return new Promise((resolve, reject) => {
+      this.options.forwarder.forward({ node, address, path, request, call }, (error, reply) => {
+        if (reply === undefined) reject(error ?? unavailableError('it sent no reply'));
+        // Copy the reply, because its events outlive the receive buffer.
+        else resolve(Buffer.from(reply));
+      });
+    });
+  }
+}

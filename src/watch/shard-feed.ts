@@ -1,0 +1,223 @@
+/**
+ * Reads the events of one shard for all watchers of this node, and hands each watcher its share.
+ *
+ * A watcher that is up to date is *live*: its position is that of the feed, so an entry that it does
+ * not want costs it nothing. A watcher that cannot take its events keeps only its log index (rule
+ * W4). It later catches up from the shard's history, with reads that all such watchers share, and
+ * then becomes live again.
+ */
+import type { KvError } from '../errors.js';
+import type { Clock } from '../observe/clock.js';
+import type { Pause } from '../observe/time-slice.js';
+import { toKvError } from '../wire/status.js';
+import { yieldToEventLoop, type EventPage } from './event-source.js';
+import { PageShares, type TrackPage } from './page-shares.js';
+import type { ReplicaReader } from './replica-reader.js';
+import type { Subscription, Subscriptions } from './subscriptions.js';
+
+/** A feed proves this often, with a read index, that its replica is not cut off from the shard. */
+const confirmIntervalMs = 5000;
+/** The longest time for which a read waits for an event. */
+const pollWaitMs = 1000;
+
+/** A feed wakes this many watchers between two checks of its time slice. */
+const wakesPerCheck = 128;
+
+/** A watcher, as its feeds see it. */
+export interface Subscriber {
+  readonly subscription: Subscription<Subscriber>;
+  /** Called when one of the watcher's tracks has a page, or may become live. */
+  advance(): void;
+  /** Called when no replica has the events after the track's index. */
+  onGap(track: Track, isShardRemoved: boolean): void;
+  fail(error: KvError): void;
+}
+
+/** The position of one watcher in one shard. */
+export class Track {
+  readonly subscriber: Subscriber;
+  readonly feed: ShardFeed;
+  /** All events up to this log index have been delivered. While live, see `position`. */
+  index: number;
+  isLive = false;
+  page: TrackPage | undefined;
+  /** True once the track has reached a read index that was requested in this round. */
+  isConfirmed = false;
+  round = 0;
+  /** The index of the latest entry at which the track had to wait for another shard. */
+  blockedIndex = 0;
+
+  constructor(subscriber: Subscriber, feed: ShardFeed, index: number) {
+    this.subscriber = subscriber;
+    this.feed = feed;
+    this.index = index;
+  }
+
+  get position(): number {
+    return this.isLive ? Math.max(this.index, this.feed.index) : this.index;
+  }
+
+  /** Stops moving with the feed. */
+  detach(): void {
+    this.index = this.position;
+    this.isLive = false;
+  }
+
+  /** Makes the track read up to a new read index before it becomes live again. */
+  requireConfirmation(): void {
+    this.detach();
+    this.isConfirmed = false;
+    this.round++;
+  }
+}
+
+export interface ShardFeedOptions {
+  readonly shard: number;
+  readonly generation: number;
+  readonly clock: Clock;
+  /** All feeds share one time slice. */
+  readonly pause: Pause;
+  readonly reader: Pick<ReplicaReader, 'read'>;
+  readonly subscriptions: Subscriptions<Subscriber>;
+  /** Called when the last track has left. The feed must not be used afterwards. */
+  readonly onUnused: () => void;
+}
+
+export class ShardFeed {
+  readonly shard: number;
+  readonly generation: number;
+  /** The log index up to which the live tracks have all their events. */
+  index = 0;
+  private readonly options: ShardFeedOptions;
+  private readonly tracks = new Map<Subscriber, Track>();
+  /** The tracks that wait for a catch-up read, oldest first. */
+  private readonly lagging = new Set<Track>();
+  /** The tracks that are up to date, but whose keys the poll in flight would not report. */
+  private readonly joining = new Set<Track>();
+  private pollFilterVersion = 0;
+  private isPolling = false;
+  private isCatchingUp = false;
+
+  constructor(options: ShardFeedOptions) {
+    this.options = options;
+    this.shard = options.shard;
+    this.generation = options.generation;
+  }
+
+  add(subscriber: Subscriber, index: number): Track {
+    const track = new Track(subscriber, this, index);
+    this.tracks.set(subscriber, track);
+    return track;
+  }
+
+  remove(track: Track): void {
+    this.tracks.delete(track.subscriber);
+    this.lagging.delete(track);
+    this.joining.delete(track);
+    if (this.tracks.size === 0) this.options.onUnused();
+  }
+
+  /** Makes a track live, or else arranges its next page. Called when it has nothing to deliver. */
+  request(track: Track): void {
+    if (this.lagging.has(track)) return;
+    this.joining.delete(track);
+    if (track.isConfirmed && !this.isPolling) this.run(this.poll(track.index));
+    if (!track.isConfirmed || track.index < this.index) {
+      this.lagging.add(track);
+      if (!this.isCatchingUp) this.run(this.catchUp());
+    } else if (track.subscriber.subscription.filterVersion > this.pollFilterVersion)
+      this.joining.add(track);
+    else track.isLive = true;
+  }
+
+  /** Ends all watchers of the shard if `work` fails, which means that no replica is usable. */
+  private run(work: Promise<void>): void {
+    work.catch((error: unknown) => {
+      for (const subscriber of this.tracks.keys()) subscriber.fail(toKvError(error));
+    });
+  }
+
+  /** Follows the head of the shard's history with long polls, for the live tracks. */
+  private async poll(from: number): Promise<void> {
+    const { shard, generation, clock, reader, subscriptions } = this.options;
+    this.isPolling = true;
+    this.index = from;
+    let confirmedAtMs = clock.monotonicMs();
+    while (this.tracks.size > 0) {
+      this.pollFilterVersion = subscriptions.filter.version;
+      for (const { subscriber } of Array.from(this.joining)) subscriber.advance();
+      const confirm = clock.monotonicMs() - confirmedAtMs >= confirmIntervalMs;
+      if (confirm) confirmedAtMs = clock.monotonicMs();
+      const waitMs = confirm ? 0 : pollWaitMs;
+      const result = await reader.read({ shard, generation, after: this.index, confirm, waitMs });
+      if (result.kind !== 'page') break;
+      await this.deliverToLiveTracks(result);
+      if (!result.isAtHead) await yieldToEventLoop(clock);
+    }
+    // After a gap, each track finds out for itself whether it has lost events.
+    const tracks = [...this.tracks.values()];
+    for (const track of tracks) track.requireConfirmation();
+    this.isPolling = false;
+    await this.wake(tracks);
+  }
+
+  private deliverToLiveTracks(page: EventPage): Promise<void> {
+    const shares = new PageShares<Subscriber>(page, this.options.subscriptions.tree);
+    const affected = shares.hasMarks
+      ? [...this.tracks.values()]
+      : shares.subscriptions.flatMap(({ members }) =>
+          [...members].flatMap((subscriber) => this.tracks.get(subscriber) ?? []),
+        );
+    const live = affected.filter(({ isLive }) => isLive);
+    // Detach first, so that no token includes events that its watcher has not received.
+    for (const track of live) {
+      track.detach();
+      track.page = shares.createPage(track.subscriber.subscription, track.index, undefined);
+    }
+    this.index = Math.max(this.index, page.through);
+    return this.wake(live);
+  }
+
+  /** Reads for the track that has waited longest, and serves all others that the page helps. */
+  private async catchUp(): Promise<void> {
+    const { shard, generation, clock, reader } = this.options;
+    this.isCatchingUp = true;
+    for (;;) {
+      await yieldToEventLoop(clock);
+      const [first] = this.lagging;
+      if (first === undefined) break;
+      const after = first.index;
+      const rounds = new Map<Track, number>();
+      for (const track of this.lagging) if (track.index >= after) rounds.set(track, track.round);
+      const result = await reader.read({ shard, generation, after, confirm: true, waitMs: 0 });
+      if (result.kind === 'page') await this.deliverToLaggingTracks(result, rounds);
+      else
+        for (const track of rounds.keys())
+          if (track.index === after && this.lagging.delete(track))
+            track.subscriber.onGap(track, result.kind === 'removed');
+    }
+    this.isCatchingUp = false;
+  }
+
+  private deliverToLaggingTracks(page: EventPage, rounds: Map<Track, number>): Promise<void> {
+    const shares = new PageShares<Subscriber>(page, this.options.subscriptions.tree);
+    for (const [track, round] of rounds) {
+      if (track.index > page.through || !this.lagging.delete(track)) rounds.delete(track);
+      else
+        track.page = shares.createPage(
+          track.subscriber.subscription,
+          track.index,
+          page.isAtHead ? round : undefined,
+        );
+    }
+    return this.wake([...rounds.keys()]);
+  }
+
+  /** Lets the tracks' watchers send. A large fan-out yields, so that it cannot delay Raft. */
+  private async wake(tracks: readonly Track[]): Promise<void> {
+    for (const [n, { subscriber }] of tracks.entries()) {
+      subscriber.advance();
+      if (n % wakesPerCheck === wakesPerCheck - 1) await this.options.pause();
+    }
+  }
+}

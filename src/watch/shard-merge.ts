@@ -1,0 +1,276 @@
+/**
+ * Merges the shards of one watch into its replies, from a position until a gap.
+ *
+ * Invariant (W1): a token covers exactly the events that were sent before it, and a key's events from
+ * its old shard precede those from its new one. A watch of several shards waits at an `activate` for
+ * the `handover` (slots-in-transit.ts). A watch of one slot follows one shard, and jumps from the
+ * `handover` to the `activate`.
+ */
+import type { KeyEvent } from '../../proto/coordination-messages.js';
+import { KiB } from '../bytes.js';
+import type { Mark, TransferMark } from '../shard/watch/shard-event.js';
+import type { Slot } from '../slots/slot.js';
+import { toKvError } from '../wire/status.js';
+import { measureEvent } from './key-events.js';
+import type { TrackEntry, TrackPage } from './page-shares.js';
+import type { ReplicaReader } from './replica-reader.js';
+import type { ShardPosition, WatchPosition } from './resume-token.js';
+import type { ShardFeed, Subscriber, Track } from './shard-feed.js';
+import { passMarks, type SlotsInTransit } from './slots-in-transit.js';
+import { followSlot, isFlushed } from './watch-scope.js';
+
+/** The size of a reply, unless a single event is larger. */
+export const replyBytesMax = 64 * KiB;
+
+/** The node's services that a merge needs. */
+export interface MergeHost {
+  readonly reader: Pick<ReplicaReader, 'read'>;
+  /**
+   * Returns false for a shard that a watch cannot have missed: one that was removed, or that began
+   * with slots. A token lacks it only because another node knew of its removal.
+   */
+  mayBeNewShard(shard: number): boolean;
+  getFeed(shard: number, generation: number): ShardFeed;
+}
+
+/** The watcher that a merge belongs to. */
+export interface MergeOwner extends Subscriber {
+  /** The hash slot of all watched keys, or undefined for a prefix without a hash tag. */
+  readonly hashSlot: Slot | undefined;
+  /** True while the watcher can take no reply. */
+  readonly isStalled: boolean;
+  /** Sends events. A fragment of a log entry has no position. */
+  sendChanges(events: readonly KeyEvent[], position: WatchPosition | undefined): void;
+  /** Reports that events were lost. The merge is closed before this returns. */
+  reset(reason: string): void;
+}
+
+export class ShardMerge {
+  private readonly owner: MergeOwner;
+  private readonly host: MergeHost;
+  private tracks: readonly Track[] = [];
+  private slot: Slot | undefined;
+  private inTransit: SlotsInTransit;
+  /** The track whose next entry is being sent in fragments, and the number of events sent. */
+  private fragmented: { readonly track: Track; readonly sent: number } | undefined;
+  /** For a one-slot watch at a handover, the position of the activation. */
+  private arrival: ShardPosition | 'searching' | undefined;
+  private knownShards: unknown;
+  private isClosed = false;
+
+  constructor(owner: MergeOwner, host: MergeHost, { slot, shards, inTransit }: WatchPosition) {
+    this.owner = owner;
+    this.host = host;
+    this.slot = slot;
+    this.inTransit = inTransit;
+    for (const position of shards) this.addTrack(position);
+  }
+
+  /** The position after the replies so far, or undefined between the fragments of an entry. */
+  get position(): WatchPosition | undefined {
+    if (this.fragmented !== undefined) return undefined;
+    const shards = this.tracks.map(({ feed: { shard, generation }, position: index }) => ({
+      shard,
+      generation,
+      index,
+    }));
+    return { slot: this.slot, shards, inTransit: this.inTransit };
+  }
+
+  /** Follows new shards before they have slots, so that their histories need not reach far back. */
+  followNewShards(shards: readonly { readonly id: number }[]): void {
+    if (shards !== this.knownShards) for (const { id } of shards) this.followShard(id);
+    this.knownShards = shards;
+  }
+
+  /** Makes a watch of several shards follow a shard that is new to it, from its first entry. */
+  private followShard(shard: number): Track | undefined {
+    if (this.slot !== undefined || this.isClosed) return undefined;
+    const known = this.tracks.find(({ feed }) => feed.shard === shard);
+    if (known !== undefined || !this.host.mayBeNewShard(shard)) return known;
+    return this.addTrack({ shard, generation: 0, index: 0 });
+  }
+
+  onGap(track: Track, isShardRemoved: boolean): void {
+    // If the removed shard had undelivered events, the activation of their slot causes a reset.
+    if (isShardRemoved && this.tracks.length > 1 && this.fragmented?.track !== track) {
+      this.removeTrack(track);
+      this.advance();
+    } else
+      this.owner.reset(
+        `no replica of shard ${track.feed.shard} has the events after log index ${track.index}`,
+      );
+  }
+
+  /** Frees the events that a stalled watcher has not taken (W4). */
+  dropPages(): void {
+    for (const track of this.tracks) track.page = undefined;
+  }
+
+  close(): void {
+    this.isClosed = true;
+    for (const track of this.tracks) track.feed.remove(track);
+    this.tracks = [];
+  }
+
+  /** Sends what can be sent, and requests what is missing. */
+  advance(): void {
+    for (let hasProgressed = true; hasProgressed;) {
+      hasProgressed = false;
+      let waits: Map<Track, Track> | undefined;
+      for (const track of this.tracks) {
+        if (this.isClosed || this.owner.isStalled) return;
+        if (track.isLive || (this.fragmented?.track ?? track) !== track) continue;
+        if (track.page === undefined) {
+          track.feed.request(track);
+          continue;
+        }
+        const step = this.deliver(track, track.page);
+        if (step === 'progress') hasProgressed = true;
+        else if (step !== 'wait') (waits ??= new Map()).set(track, step);
+      }
+      if (!hasProgressed && waits !== undefined && isStuck(waits))
+        this.owner.reset('a slot arrived without its earlier events');
+    }
+  }
+
+  /** Sends at most one reply from a page. Returns the track that must advance first, if any. */
+  private deliver(track: Track, page: TrackPage): 'progress' | 'wait' | Track {
+    const first = page.entries[page.delivered];
+    const events: KeyEvent[] = [];
+    if (first !== undefined) {
+      const pass = first.marks.length === 0 ? undefined : this.checkMarks(track, first);
+      if (pass !== undefined && typeof pass !== 'function') return pass;
+      if (!this.takeEvents(track, first, events)) {
+        this.owner.sendChanges(events, undefined);
+        return 'progress';
+      }
+      track.index = first.index;
+      page.delivered++;
+      if (pass === undefined) takeSmallEntries(track, page, events, replyBytesMax - first.bytes);
+      else pass();
+    }
+    if (page.delivered === page.entries.length) {
+      track.index = Math.max(track.index, page.through);
+      track.page = undefined;
+      track.isConfirmed ||= page.confirmedRound === track.round;
+    }
+    if (events.length > 0) this.owner.sendChanges(events, this.position);
+    return 'progress';
+  }
+
+  /** Takes the next events of an entry, and returns false if they are only a fragment (W3). */
+  private takeEvents(track: Track, entry: TrackEntry, events: KeyEvent[]): boolean {
+    let sent = this.fragmented?.sent ?? 0;
+    let bytes = 0;
+    for (let event = entry.events[sent]; event !== undefined; event = entry.events[++sent]) {
+      bytes += measureEvent(event);
+      if (bytes > replyBytesMax && events.length > 0) break;
+      events.push(event);
+    }
+    this.fragmented = sent < entry.events.length ? { track, sent } : undefined;
+    return this.fragmented === undefined;
+  }
+
+  /** Returns a function that applies an entry's marks, or else the reason why they must wait. */
+  private checkMarks(
+    track: Track,
+    { index, marks }: TrackEntry,
+  ): (() => void) | 'progress' | 'wait' | Track {
+    const { subscription: keys, hashSlot } = this.owner;
+    if (marks.some((mark) => mark.kind === 'flush' && isFlushed(mark, keys, hashSlot)))
+      return this.reset('a flush or a restore has replaced the keys');
+    if (this.slot !== undefined) {
+      const move = followSlot(marks, keys, this.slot);
+      if (move.kind === 'divided') return this.reset('a pin has divided the prefix');
+      if (move.kind === 'leaves') return this.checkArrival(track, move.handover);
+      return () => (this.slot = move.slot);
+    }
+    const moves = hashSlot === undefined ? marks : marks.filter((m) => movesSlot(m, hashSlot));
+    const passage = passMarks(this.inTransit, track.feed.shard, moves);
+    if (passage.kind === 'passed')
+      return () => {
+        this.inTransit = passage.inTransit;
+        for (const target of passage.targets) this.followShard(target);
+      };
+    const source = this.followShard(passage.source);
+    if (source === undefined) return this.reset(`shard ${passage.source} was removed`);
+    if (track.blockedIndex === index) return source;
+    // The handover precedes any read index that the source is asked for from now on.
+    track.blockedIndex = index;
+    source.requireConfirmation();
+    return 'progress';
+  }
+
+  private checkArrival(track: Track, handover: TransferMark): (() => void) | 'wait' {
+    const { arrival } = this;
+    if (arrival === undefined) {
+      this.arrival = 'searching';
+      this.findArrival(handover).catch((error: unknown) => {
+        if (!this.isClosed) this.owner.fail(toKvError(error));
+      });
+    }
+    if (typeof arrival !== 'object') return 'wait';
+    return () => {
+      this.arrival = undefined;
+      this.removeTrack(track);
+      this.addTrack(arrival);
+    };
+  }
+
+  private async findArrival({ shard, slot, epoch }: TransferMark): Promise<void> {
+    const query = { shard, generation: 0, after: 0, confirm: true, waitMs: 0 };
+    const result = await this.host.reader.read({ ...query, activation: { slot, epoch } });
+    if (this.isClosed) return;
+    if (result.kind !== 'page') this.reset(`shard ${shard} lacks the events of slot ${slot}`);
+    else {
+      this.arrival = { shard, generation: result.generation, index: result.through };
+      this.advance();
+    }
+  }
+
+  private reset(reason: string): 'wait' {
+    this.owner.reset(reason);
+    return 'wait';
+  }
+
+  private addTrack({ shard, generation, index }: ShardPosition): Track {
+    const track = this.host.getFeed(shard, generation).add(this.owner, index);
+    this.tracks = [...this.tracks, track];
+    return track;
+  }
+
+  private removeTrack(track: Track): void {
+    track.feed.remove(track);
+    this.tracks = this.tracks.filter((each) => each !== track);
+  }
+}
+
+function movesSlot(mark: Mark, hashSlot: Slot): boolean {
+  return mark.kind !== 'flush' && mark.hashSlot === hashSlot;
+}
+
+/** Takes the following entries of a page, as long as they fit and have no marks. */
+function takeSmallEntries(track: Track, page: TrackPage, events: KeyEvent[], bytes: number): void {
+  let room = bytes;
+  for (let next = page.entries[page.delivered]; next?.marks.length === 0 && next.bytes <= room;) {
+    events.push(...next.events);
+    room -= next.bytes;
+    track.index = next.index;
+    next = page.entries[++page.delivered];
+  }
+}
+
+/**
+ * Returns true if a track waits for a handover that will never come: its source has been read to the
+ * end, or the tracks wait in a circle. That needs a lost history, or a start during two migrations
+ * of one slot.
+ */
+function isStuck(waits: ReadonlyMap<Track, Track>): boolean {
+  return [...waits.values()].some((source) => {
+    let awaited: Track | undefined = source;
+    for (let steps = waits.size; steps > 0 && awaited !== undefined; steps--)
+      awaited = waits.get(awaited);
+    return awaited !== undefined || source.isConfirmed;
+  });
+}

@@ -1,0 +1,201 @@
+/**
+ * Serves the watches that enter the cluster at this node. It admits them, shares one feed per shard
+ * among them, and sends their heartbeats.
+ */
+import type { KeyWatchRequest } from '../../proto/coordination-messages.js';
+import { MiB } from '../bytes.js';
+import { checkClusterLevel, decodeClusterLevel } from '../config/level.js';
+import { invalid, KvError, noClusterMessage } from '../errors.js';
+import { findShard } from '../meta/topology/topology.js';
+import type { Cancel } from '../observe/clock.js';
+import { timeSlice, type Pause } from '../observe/time-slice.js';
+import { formatClusterIdentity } from '../router/cluster-guard.js';
+import { checkKey } from '../router/convert.js';
+import type { UnaryMethod } from '../router/unary.js';
+import type { ApiLimits } from '../config/limits.js';
+import { EventSource, unavailableError } from './event-source.js';
+import { ReplicaReader, type ReplicaReaderOptions } from './replica-reader.js';
+import { TokenCodec } from './resume-token.js';
+import { ShardFeed, type Subscriber } from './shard-feed.js';
+import { Subscriptions } from './subscriptions.js';
+import type { Watch, WatchSink } from './watch-types.js';
+import { Watcher, type WatcherHost, type WatchStart } from './watcher.js';
+
+export const keyWatchersMax = 10_000;
+const heartbeatIntervalMs = 5000;
+/** Heartbeats are sent to this many groups of watchers in turn, to keep the event loop responsive. */
+const heartbeatGroups = 20;
+/** The most memory that the unread replies of watchers may hold for longer than a heartbeat. */
+const unreadBytesMax = 128 * MiB;
+
+export interface WatchServiceOptions extends ReplicaReaderOptions {
+  readonly limits: ApiLimits;
+  readonly starts: WatcherHost['starts'];
+  /** Returns a value that changes whenever the permissions do. */
+  readonly getAccessRules: () => unknown;
+}
+
+export class WatchService {
+  /** The totals since the node started, for the metrics. */
+  readonly counts = { events: 0, resets: 0 };
+  readonly handleReadEvents: UnaryMethod;
+  private readonly options: WatchServiceOptions;
+  private readonly watchers = new Map<Watcher, { readonly group: number }>();
+  private readonly subscriptions: Subscriptions<Subscriber>;
+  private readonly source: EventSource;
+  private readonly pause: Pause;
+  private readonly reader: ReplicaReader;
+  private readonly feeds = new Map<string, ShardFeed>();
+  private readonly host: WatcherHost;
+  private stopTimer: Cancel | undefined;
+  private opened = 0;
+  private ticks = 0;
+  private checkedRules: unknown;
+  private isClosed = false;
+
+  constructor(options: WatchServiceOptions) {
+    const { clock, starts, topology } = options;
+    const source = new EventSource(options);
+    this.options = options;
+    this.handleReadEvents = source.handleReadEvents;
+    this.source = source;
+    this.pause = timeSlice(clock);
+    this.subscriptions = new Subscriptions(Math.floor(clock.wallMs()));
+    this.reader = new ReplicaReader(options, source, this.subscriptions);
+    this.host = {
+      clock,
+      starts,
+      reader: this.reader,
+      counts: this.counts,
+      listShards: () => topology().shards,
+      mayBeNewShard: (shard) =>
+        shard >= topology().next.shard || findShard(topology(), shard)?.birthSlots.length === 0,
+      getFeed: (shard, generation) => this.getFeed(shard, generation),
+      onClosed: (watcher) => {
+        this.remove(watcher);
+      },
+    };
+  }
+
+  get watcherCount(): number {
+    return this.watchers.size;
+  }
+
+  get stalledCount(): number {
+    return [...this.watchers.keys()].filter(({ isStalled }) => isStalled).length;
+  }
+
+  /** Opens a watch. Throws KvError if it is rejected, and calls the sink only after returning. */
+  open(request: KeyWatchRequest, sink: WatchSink): Watch {
+    const { prefix = false, keysOnly = false, strict = false } = request;
+    const { limits, topology, clock } = this.options;
+    if (!prefix || request.key.length > 0) checkKey(request.key, limits);
+    sink.access?.()?.requireKey('read', request.key);
+    this.checkAvailability();
+    const keys = { key: request.key, prefix, keysOnly };
+    const tokens = new TokenCodec(formatClusterIdentity(topology()), keys);
+    const from = parseStart(request, tokens);
+    const subscription = this.subscriptions.getOrCreate(keys);
+    const watcher = new Watcher({ subscription, strict, sink, tokens }, this.host);
+    this.watchers.set(watcher, { group: this.opened++ % heartbeatGroups });
+    subscription.members.add(watcher);
+    this.stopTimer ??= clock.every(heartbeatIntervalMs / heartbeatGroups, () => {
+      this.tick();
+    });
+    watcher.start(from);
+    return watcher;
+  }
+
+  /** Ends all watches, so that their clients resume on other nodes. */
+  close(): void {
+    this.isClosed = true;
+    for (const watcher of this.watchers.keys()) watcher.fail(stoppingError());
+    this.reader.close();
+    this.source.close();
+  }
+
+  private checkAvailability(): void {
+    const { version, level } = this.options.topology();
+    if (this.isClosed) throw stoppingError();
+    if (version === 0) throw unavailableError(noClusterMessage);
+    const refusal = checkClusterLevel('a watch', { has: decodeClusterLevel(level), needs: 5 });
+    if (refusal !== undefined) throw refusal;
+    if (this.watchers.size < keyWatchersMax) return;
+    throw new KvError(
+      `this node already serves ${keyWatchersMax} watches, which is its limit: use another node, ` +
+        'or watch a prefix instead of many keys',
+      { code: 'KV_OVERLOADED', outcome: 'notApplied', limit: keyWatchersMax, retryAfterMs: 1000 },
+    );
+  }
+
+  private remove(watcher: Watcher): void {
+    this.watchers.delete(watcher);
+    this.subscriptions.removeMember(watcher.subscription, watcher);
+    if (this.watchers.size > 0) return;
+    this.subscriptions.filter.compact();
+    this.stopTimer?.();
+    this.stopTimer = undefined;
+  }
+
+  private getFeed(shard: number, generation: number): ShardFeed {
+    const name = `${shard}/${generation}`;
+    const feed =
+      this.feeds.get(name) ??
+      new ShardFeed({
+        shard,
+        generation,
+        clock: this.options.clock,
+        reader: this.reader,
+        pause: this.pause,
+        subscriptions: this.subscriptions,
+        onUnused: () => this.feeds.delete(name),
+      });
+    this.feeds.set(name, feed);
+    return feed;
+  }
+
+  private tick(): void {
+    const due = ++this.ticks % heartbeatGroups;
+    const rules = this.options.getAccessRules();
+    const haveRulesChanged = rules !== this.checkedRules;
+    this.checkedRules = rules;
+    for (const [watcher, { group }] of this.watchers)
+      if (group === due) watcher.sendHeartbeat();
+      else if (haveRulesChanged) watcher.checkAccess();
+    if (due !== 0) return;
+    this.subscriptions.filter.compact();
+    this.limitUnreadBytes();
+  }
+
+  /** Ends the watchers that have been stalled longest, if their replies hold too much memory. */
+  private limitUnreadBytes(): void {
+    const beforeMs = this.options.clock.monotonicMs() - heartbeatIntervalMs;
+    const stalled = [...this.watchers.keys()]
+      .filter(({ stalledSinceMs = Infinity }) => stalledSinceMs <= beforeMs)
+      .sort((a, b) => (b.stalledSinceMs ?? 0) - (a.stalledSinceMs ?? 0));
+    let bytes = 0;
+    for (const watcher of stalled) {
+      bytes += watcher.lastReplyBytes;
+      if (bytes > unreadBytesMax) watcher.fail(slowClientError());
+    }
+  }
+}
+
+function parseStart({ resumeToken, current }: KeyWatchRequest, tokens: TokenCodec): WatchStart {
+  if (resumeToken === undefined || resumeToken.length === 0)
+    return current === true ? 'current' : 'now';
+  if (current === true) throw invalid('resume_token and current exclude each other: send one');
+  return tokens.decode(resumeToken);
+}
+
+function stoppingError(): KvError {
+  return unavailableError('the node is shutting down: resume the watch on another node');
+}
+
+function slowClientError(): KvError {
+  return new KvError(
+    `the unread replies of this node's watches exceed ${unreadBytesMax / MiB} MiB: ` +
+      'resume the watch, and read its replies as they arrive',
+    { code: 'KV_SLOW_CLIENT', outcome: 'unknown' },
+  );
+}

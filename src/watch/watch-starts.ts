@@ -1,0 +1,95 @@
+/**
+ * Finds the position at which a watch starts. At that position each watched slot has exactly one
+ * owner (D155), so no slot is in transit.
+ */
+import { KeyEventKind, type KeyEvent } from '../../proto/coordination-messages.js';
+import type { RangeViews } from '../router/views/range-views.js';
+import type { ViewCall } from '../router/views/view-permits.js';
+import type { ViewPosition } from '../shard/views/view-position.js';
+import {
+  findPrefixSlot,
+  prefixInterval,
+  singleKeyInterval,
+  type KeyInterval,
+} from '../slots/key-interval.js';
+import { countSlots } from '../slots/slot-spans.js';
+import { noKey, slotOf, toSlotOrPin, type Slot } from '../slots/slot.js';
+import type { WatchPosition } from './resume-token.js';
+import { noSlotsInTransit } from './slots-in-transit.js';
+import type { WatchedKeys } from './watch-types.js';
+
+/** The keys that exist at a position. The caller must close it. */
+export interface Listing {
+  readonly position: WatchPosition;
+  /** Returns the next keys as PUT events. Rejects with KvError if the view was lost. */
+  read(): Promise<{ readonly events: readonly KeyEvent[]; readonly done: boolean }>;
+  close(): void;
+}
+
+const allKeys: WatchedKeys = { key: noKey, prefix: true, keysOnly: true };
+
+export class WatchStarts {
+  private readonly views: Pick<RangeViews, 'locate' | 'open'>;
+  /** Settles when the latest search for the position of all shards has ended. */
+  private lastSearch: Promise<unknown> = Promise.resolve();
+  /** The search that has not begun yet. A watch that arrives now can still use it. */
+  private nextSearch: Promise<WatchPosition> | undefined;
+
+  constructor(views: Pick<RangeViews, 'locate' | 'open'>) {
+    this.views = views;
+  }
+
+  /** Returns a position after every write that was acknowledged before this call. */
+  locate(keys: WatchedKeys): Promise<WatchPosition> {
+    if (findHashSlot(keys) !== undefined) return this.search(keys);
+    if (this.nextSearch !== undefined) return this.nextSearch;
+    const search = this.lastSearch.then(() => {
+      this.nextSearch = undefined;
+      return this.search(allKeys);
+    });
+    this.nextSearch = search;
+    this.lastSearch = Promise.allSettled([search]);
+    return search;
+  }
+
+  async list(keys: WatchedKeys, call: ViewCall): Promise<Listing> {
+    const { keysOnly } = keys;
+    const query = { range: toInterval(keys), keysOnly, collections: true, everyShard: true };
+    const view = await this.views.open(query, call);
+    return {
+      position: toWatchPosition(keys, view.positions),
+      read: async () => {
+        const { kvs, done } = await view.read();
+        const visible = kvs.filter(({ type }) => type !== 'lease');
+        return { events: visible.map((kv) => ({ kind: KeyEventKind.PUT, kv })), done };
+      },
+      close: () => {
+        view.close();
+      },
+    };
+  }
+
+  private async search(keys: WatchedKeys): Promise<WatchPosition> {
+    return toWatchPosition(keys, await this.views.locate(toInterval(keys), { ended: false }));
+  }
+}
+
+/** Returns the hash slot of all watched keys, or undefined for a prefix without a hash tag. */
+export function findHashSlot({ key, prefix }: WatchedKeys): Slot | undefined {
+  return prefix ? findPrefixSlot(key) : slotOf(key);
+}
+
+function toInterval({ key, prefix }: WatchedKeys): KeyInterval {
+  return prefix ? prefixInterval(key) : singleKeyInterval(key);
+}
+
+function toWatchPosition(keys: WatchedKeys, views: readonly ViewPosition[]): WatchPosition {
+  const slots = views.flatMap((view) => view.slots);
+  const only = findHashSlot(keys) !== undefined && countSlots(slots) === 1 ? slots[0] : undefined;
+  const followed = views.filter((view) => only === undefined || view.slots.length > 0);
+  return {
+    slot: only && toSlotOrPin(only.first),
+    shards: followed.map(({ shard, generation, index }) => ({ shard, generation, index })),
+    inTransit: noSlotsInTransit,
+  };
+}

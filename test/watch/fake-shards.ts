@@ -1,0 +1,228 @@
+/**
+ * Watch services over real histories, whose logs a test writes by hand. Each shard has a replica on
+ * nodes 1 and 2, and node 3 has none.
+ */
+import { KeyEventKind, type KeyWatchRequest } from '../../proto/coordination-messages.js';
+import { groupId, nodeId, replicaId } from '../../raft/index.js';
+import type { UserPermissions } from '../../src/auth/access.js';
+import { MiB } from '../../src/bytes.js';
+import { defaultLimits } from '../../src/config/limits.js';
+import type { KvError } from '../../src/errors.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
+import { absentSlotState } from '../../src/shard/migration/slot-state.js';
+import { EventHistory } from '../../src/shard/watch/event-history.js';
+import { HistoryRing } from '../../src/shard/watch/history-ring.js';
+import type { Mark } from '../../src/shard/watch/shard-event.js';
+import { slotOf, type Slot } from '../../src/slots/slot.js';
+import type { Replica } from '../../src/watch/event-source.js';
+import type { WatchPosition } from '../../src/watch/resume-token.js';
+import { noSlotsInTransit } from '../../src/watch/slots-in-transit.js';
+import { WatchService } from '../../src/watch/watch-service.js';
+import { findHashSlot } from '../../src/watch/watch-starts.js';
+import type { Watch, WatchedKeys, WatchReply, WatchSink } from '../../src/watch/watch-types.js';
+import { ManualClock } from '../support/manual-clock.js';
+
+/** A put such as "a=1", or a mark. */
+export type Change = string | Mark;
+
+export class FakeReplica implements Replica {
+  readonly history = new EventHistory(new HistoryRing(8 * MiB));
+  /** A lagging replica applies entries only when it is asked for a read index. */
+  state: 'current' | 'lagging' | 'cutOff' = 'current';
+  readonly shard: Replica['shard'];
+  readonly group: { -readonly [K in keyof Replica['group']]: Replica['group'][K] };
+  private readonly log: readonly (readonly Change[])[];
+  private readonly epochs = new Map<Slot, number>();
+
+  constructor(log: readonly (readonly Change[])[]) {
+    this.log = log;
+    this.shard = {
+      history: this.history,
+      slotState: (slot) => ({ ...absentSlotState, epoch: this.epochs.get(slot) ?? 0 }),
+    };
+    this.group = {
+      generation: 0,
+      caughtUpAtMs: -1,
+      readIndex: (_options, done) => {
+        if (this.state === 'cutOff') return;
+        this.apply();
+        done({ kind: 'ready', index: log.length, isLeaseValid: () => true });
+      },
+    };
+  }
+
+  apply(): void {
+    for (let index = this.history.lastIndex + 1; index <= this.log.length; index++) {
+      const batch = this.history.beginBatch();
+      for (const change of this.log[index - 1] ?? []) {
+        if (typeof change !== 'string') {
+          batch?.addMark(change);
+          if (change.kind === 'activate') this.epochs.set(change.slot, change.epoch);
+          continue;
+        }
+        const [key = noBytes, bytes = noBytes] = change.split('=').map((part) => Buffer.from(part));
+        batch?.addPut(slotOf(key), key, { revision: index, expiresAtMs: 0, bytes }, 'set', true);
+      }
+      batch?.endEntry({ index, term: 1 });
+      this.history.publish(batch, index);
+    }
+  }
+
+  forget(): void {
+    this.history.reset(this.log.length, this.log.length);
+  }
+}
+
+const noBytes = Buffer.alloc(0);
+
+export class FakeShard {
+  readonly id: number;
+  readonly log: (readonly Change[])[] = [];
+  readonly replicas = [new FakeReplica(this.log), new FakeReplica(this.log)] as const;
+
+  constructor(id: number) {
+    this.id = id;
+  }
+
+  /** Commits one log entry. */
+  commit(...changes: readonly Change[]): void {
+    this.log.push(changes);
+    for (const replica of this.replicas) if (replica.state === 'current') replica.apply();
+  }
+
+  setState(state: FakeReplica['state']): void {
+    for (const replica of this.replicas) replica.state = state;
+  }
+}
+
+/** Commits the handover and the activation of a key's slot. */
+export function migrate(key: string, from: FakeShard, to: FakeShard, epoch: number): void {
+  const slot = slotOf(Buffer.from(key));
+  const mark = { slot, hashSlot: slot, pin: undefined, epoch };
+  from.commit({ ...mark, kind: 'handover', shard: groupId(to.id) });
+  to.commit({ ...mark, kind: 'activate', shard: groupId(from.id) });
+}
+
+export class RecordingSink implements WatchSink {
+  readonly replies: WatchReply[] = [];
+  error: KvError | undefined;
+  /** The number of further replies after which the sink stalls. */
+  room = Infinity;
+  access = (): UserPermissions | undefined => undefined;
+  watch: Watch | undefined;
+
+  /** The events so far, such as "a=1" or "reset", with at most 8 characters of each value. */
+  get events(): readonly string[] {
+    return this.replies.flatMap(({ events }) =>
+      events.map(({ kind, kv }) => {
+        if (!kv) return kind === KeyEventKind.RESET ? 'reset' : 'synced';
+        return `${Buffer.from(kv.key).toString()}=${Buffer.from(kv.value.subarray(0, 8)).toString()}`;
+      }),
+    );
+  }
+
+  get token(): Uint8Array {
+    return this.replies.findLast(({ resumeToken }) => resumeToken)?.resumeToken ?? noBytes;
+  }
+
+  send(reply: WatchReply): boolean {
+    this.replies.push(reply);
+    return --this.room > 0;
+  }
+
+  end(error: KvError): void {
+    this.error = error;
+  }
+
+  resume(room = Infinity): void {
+    this.room = room;
+    this.watch?.resume();
+  }
+}
+
+export class FakeCluster {
+  readonly clock = new ManualClock();
+  topology: Topology = { ...emptyTopology, version: 1, level: 5 };
+  /** The requests and the reply bytes that have crossed the network. */
+  readonly traffic = { requests: 0, replyBytes: 0 };
+  private readonly shards = new Map<number, FakeShard>();
+  readonly services = [1, 2, 3].map((node) => this.createService(node));
+
+  /** Adds a shard. The first two begin with slots. */
+  addShard(): FakeShard {
+    const shard = new FakeShard(this.topology.next.shard);
+    const replicas = [1, 2].map((node) => ({ node: nodeId(node), replica: replicaId(node) }));
+    const birthSlots = shard.id <= 2 ? [{ first: shard.id, last: shard.id }] : [];
+    const record = { id: groupId(shard.id), replicas, replication: 2, founders: [], birthSlots };
+    const next = { ...this.topology.next, shard: shard.id + 1 };
+    this.topology = { ...this.topology, shards: [...this.topology.shards, record], next };
+    this.shards.set(shard.id, shard);
+    return shard;
+  }
+
+  removeShard({ id }: FakeShard): void {
+    const shards = this.topology.shards.filter((shard) => shard.id !== id);
+    this.topology = { ...this.topology, shards, removedShards: [groupId(id)] };
+  }
+
+  /** Opens a watch, by default of all keys. */
+  open(node: number, request: Partial<KeyWatchRequest> = {}): RecordingSink {
+    const sink = new RecordingSink();
+    sink.watch = this.services[node - 1]?.open({ key: noBytes, prefix: true, ...request }, sink);
+    return sink;
+  }
+
+  /** Lets the services work for this long. */
+  async run(ms = 0): Promise<void> {
+    await this.clock.settle();
+    for (let passed = 0; passed < ms; passed += 250) {
+      this.clock.jump(250);
+      await this.clock.settle();
+    }
+  }
+
+  /** A watch of one slot starts on the first shard. */
+  private locate(keys: WatchedKeys): WatchPosition {
+    const slot = findHashSlot(keys);
+    const shards = this.topology.shards
+      .flatMap(({ id }) => this.shards.get(id) ?? [])
+      .map(({ id, log, replicas }) => ({
+        shard: id,
+        generation: replicas[0].group.generation,
+        index: log.length,
+      }));
+    return { slot, shards: slot ? shards.slice(0, 1) : shards, inTransit: noSlotsInTransit };
+  }
+
+  private createService(node: number): WatchService {
+    const { clock, traffic } = this;
+    const read = (): Promise<{ events: []; done: true }> =>
+      Promise.resolve({ events: [], done: true });
+    return new WatchService({
+      node,
+      clock,
+      limits: defaultLimits,
+      topology: () => this.topology,
+      getAccessRules: () => undefined,
+      findAddress: String,
+      findReplica: (shard) => this.shards.get(shard)?.replicas[node - 1],
+      starts: {
+        locate: (keys) => Promise.resolve(this.locate(keys)),
+        list: (keys) => Promise.resolve({ position: this.locate(keys), read, close: () => 0 }),
+      },
+      forwarder: {
+        forward: ({ node: to, request, call }, done) => {
+          traffic.requests++;
+          clock.atEndOfTick(() => {
+            this.services[to - 1]?.handleReadEvents(request, call, (error, reply) => {
+              traffic.replyBytes += reply?.length ?? 0;
+              clock.atEndOfTick(() => {
+                done(error, reply);
+              });
+            });
+          });
+        },
+      },
+    });
+  }
+}

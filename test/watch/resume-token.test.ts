@@ -1,0 +1,46 @@
+import { expect } from 'chai';
+import { KvError } from '../../src/errors.js';
+import { slot } from '../../src/slots/slot.js';
+import { TokenCodec, type WatchPosition } from '../../src/watch/resume-token.js';
+
+describe('a resume token', () => {
+  const keys = { key: Buffer.from('a/'), prefix: true };
+  const codec = new TokenCodec('dev/1', keys);
+  const shards = [
+    { shard: 1, generation: 0, index: 2 ** 40 },
+    { shard: 9, generation: 2 ** 50, index: 0 },
+  ];
+  const inTransit = new Map([7, 5, 6, 9, 20_000].map((each) => [each, each === 7 ? 1 : 9]));
+  const position: WatchPosition = { slot: undefined, shards, inTransit };
+  const token = codec.encode(position);
+  const expectError = (decode: () => unknown, code: string): void => {
+    expect(decode).to.throw(KvError).with.property('code', code);
+  };
+
+  it('keeps the shards, the slot and the slots in transit', () => {
+    const ofSlot = { slot: slot(0), shards: shards.slice(1), inTransit: new Map() };
+    for (const each of [position, ofSlot]) expect(codec.decode(codec.encode(each))).to.eql(each);
+  });
+
+  it('is rejected if any byte is changed or missing', () => {
+    for (let at = 0; at < token.length; at++) {
+      const changed = token.map((byte, n) => (n === at ? byte ^ 1 : byte));
+      for (const damaged of [changed, token.subarray(0, at)])
+        expectError(() => codec.decode(damaged), 'KV_INVALID');
+    }
+  });
+
+  it('is rejected if it names no shard, or one shard twice', () => {
+    for (const wrong of [[], [...shards, ...shards]])
+      expectError(() => codec.decode(codec.encode({ ...position, shards: wrong })), 'KV_INVALID');
+  });
+
+  it('is rejected by another cluster, and by a watch of other keys', () => {
+    const others = [
+      new TokenCodec('dev/2', keys),
+      new TokenCodec('dev/1', { ...keys, prefix: false }),
+      new TokenCodec('dev/1', { ...keys, key: Buffer.from('b/') }),
+    ];
+    for (const other of others) expectError(() => other.decode(token), 'KV_TOKEN_MISMATCH');
+  });
+});

@@ -1,0 +1,310 @@
+import { expect } from 'chai';
+import { KvError } from '../../src/errors.js';
+import { getDatabaseSlot } from '../../src/slots/databases.js';
+import { slotOf, toSlotOrPin } from '../../src/slots/slot.js';
+import { encodeWatchReply } from '../../src/watch/key-events.js';
+import { keyWatchersMax } from '../../src/watch/watch-service.js';
+import { FakeCluster, migrate, type FakeShard, type RecordingSink } from './fake-shards.js';
+
+const bytes = (text: string): Buffer => Buffer.from(text);
+const large = (key: string, kib: number): string => `${key}=${'x'.repeat(kib * 1024)}`;
+
+for (const [node, place] of [
+  [1, 'with replicas'],
+  [3, 'without replicas'],
+] as const)
+  describe(`watches on a node ${place}`, () => {
+    let cluster: FakeCluster;
+    let a: FakeShard;
+    let b: FakeShard;
+
+    const open = async (
+      ...request: Parameters<FakeCluster['open']>[1][]
+    ): Promise<RecordingSink> => {
+      const sink = cluster.open(node, ...request);
+      await cluster.run();
+      return sink;
+    };
+    const eventsAfter = async (resumeToken: Uint8Array): Promise<readonly string[]> =>
+      (await open({ resumeToken })).events;
+
+    beforeEach(() => {
+      cluster = new FakeCluster();
+      [a, b] = [cluster.addShard(), cluster.addShard()];
+    });
+
+    it("W1: a key's events from its old shard come first, even if that shard lags", async () => {
+      const sinks = [await open(), await open({ key: bytes('k'), prefix: false })];
+      a.setState('lagging');
+      a.commit('k=1');
+      migrate('k', a, b, 2);
+      b.commit('k=2');
+      await cluster.run(1000);
+      expect(sinks[0]?.events).to.deep.equal(['k=1', 'k=2']);
+      expect(sinks[1]?.events).to.deep.equal(['k=1', 'k=2']);
+    });
+
+    it('W1: every token resumes exactly, across opposite and repeated migrations', async () => {
+      const { token, watch } = await open();
+      watch?.cancel();
+      for (let round = 0; round < 4; round++) {
+        const [ofK, ofL] = round % 2 === 0 ? [a, b] : [b, a];
+        ofK.commit(`k=${round}`);
+        ofL.commit(`l=${round}`);
+        migrate('k', ofK, ofL, round + 2);
+        migrate('l', ofL, ofK, round + 2);
+      }
+      const sink = await open({ resumeToken: token });
+      const byKey = (events: readonly string[]): string =>
+        ['k', 'l'].map((key) => events.filter((event) => event.startsWith(key))).join();
+      let seen = 0;
+      for (const { events, resumeToken = token } of sink.replies) {
+        seen += events.length;
+        const all = [...sink.events.slice(0, seen), ...(await eventsAfter(resumeToken))];
+        expect(byKey(all)).to.equal('k=0,k=1,k=2,k=3,l=0,l=1,l=2,l=3');
+      }
+    });
+
+    it('follows a new shard, and drops a removed one whose slots it has seen leave', async () => {
+      const sink = await open();
+      const c = cluster.addShard();
+      migrate('k', a, c, 2);
+      c.commit('k=1');
+      await cluster.run();
+      const { token } = sink;
+      cluster.removeShard(a);
+      await cluster.run(1000);
+      c.commit('k=2');
+      await cluster.run();
+      expect(sink.events).to.deep.equal(['k=1', 'k=2']);
+      expect(await eventsAfter(token)).to.deep.equal(['k=2']);
+      expect(sink.token.length).to.be.below(token.length);
+    });
+
+    it('W1: does not repeat a removed shard on a node that has not learned of the removal', async () => {
+      a.commit('k=1');
+      migrate('k', a, b, 2);
+      const outdated = cluster.topology;
+      cluster.removeShard(a);
+      const { token: resumeToken, watch } = await open();
+      watch?.cancel();
+      cluster.topology = outdated;
+      const sink = await open({ resumeToken });
+      await cluster.run(5000);
+      expect(sink.events).to.deep.equal([]);
+    });
+
+    it('W2: resets if a shard was removed before its events were delivered', async () => {
+      const { token, watch } = await open();
+      watch?.cancel();
+      a.commit('k=1');
+      migrate('k', a, b, 2);
+      cluster.removeShard(a);
+      expect(await eventsAfter(token)).to.deep.equal(['reset', 'synced']);
+    });
+
+    it('W2: resets if a slot arrives whose handover is not in the history', async () => {
+      const sink = await open();
+      migrate('l', new FakeCluster().addShard(), b, 2);
+      await cluster.run();
+      expect(sink.events).to.include('reset');
+    });
+
+    it('W2: asks the other replica for lost events, and resets only if it lacks them too', async () => {
+      const { token: resumeToken, watch } = await open();
+      watch?.cancel();
+      a.commit('k=1');
+      a.replicas[0].forget();
+      expect(await eventsAfter(resumeToken)).to.deep.equal(['k=1']);
+      a.replicas[1].forget();
+      expect(await eventsAfter(resumeToken)).to.deep.equal(['reset', 'synced']);
+      expect((await open({ resumeToken, strict: true })).error?.code).to.equal('KV_COMPACTED');
+    });
+
+    it('W2: resets for a token of another generation, or beyond the end of the log', async () => {
+      a.commit('k=1');
+      const { token, watch } = await open();
+      watch?.cancel();
+      for (const { group } of b.replicas) group.generation = 7;
+      expect(await eventsAfter(token)).to.deep.equal(['reset', 'synced']);
+      cluster = new FakeCluster();
+      [a, b] = [cluster.addShard(), cluster.addShard()];
+      expect(await eventsAfter(token)).to.deep.equal(['reset', 'synced']);
+    });
+
+    it('W2: a flush resets only the watches whose keys it may have deleted', async () => {
+      const keys = ['', 'k', '{redis.db2}k', '{redis.db3}k'];
+      const sinks = await Promise.all(keys.map((key) => open({ key: bytes(key) })));
+      const slot = getDatabaseSlot(2);
+      a.commit({ kind: 'flush', database: 2, hashSlots: [{ first: slot, last: slot }] });
+      await cluster.run();
+      expect(sinks.map(({ events }) => events[0])).to.eql(['reset', undefined, 'reset', undefined]);
+    });
+
+    it('W2: a pin resets only the watch whose prefix it divides', async () => {
+      const keys = ['{t}', '{t}a', '{t}ab', '{t}b'];
+      const sinks = await Promise.all(keys.map((key) => open({ key: bytes(key) })));
+      const pin = { slot: toSlotOrPin(20_000), key: bytes('{t}a'), isPrefix: true };
+      a.commit({ kind: 'pin', hashSlot: slotOf(pin.key), pin });
+      await cluster.run();
+      expect(sinks.map(({ events }) => events[0])).to.eql([
+        'reset',
+        undefined,
+        undefined,
+        undefined,
+      ]);
+    });
+
+    it('waits for a replica that is behind the token', async () => {
+      a.replicas[0].state = 'lagging';
+      a.commit('k=1');
+      const other = cluster.open(2);
+      await cluster.run();
+      const sink = await open({ resumeToken: other.token });
+      a.commit('k=2');
+      a.replicas[0].apply();
+      await cluster.run();
+      expect(sink.events).to.deep.equal(['k=2']);
+    });
+
+    it('W3: only the last fragment of an entry has a token, and nothing comes between', async () => {
+      const sink = await open();
+      sink.room = 1;
+      a.commit(large('a', 40), large('b', 40), large('c', 40));
+      await cluster.run();
+      b.commit('other=1');
+      await cluster.run(5000);
+      sink.resume(1);
+      await cluster.run(5000);
+      sink.resume();
+      await cluster.run();
+      const replies = sink.replies.slice(1, 5);
+      expect(sink.events.map((event) => event[0]).join('')).to.equal('abco');
+      expect(replies.map(({ events }) => events.length)).to.deep.equal([1, 1, 1, 1]);
+      expect(replies.map(({ resumeToken }) => Boolean(resumeToken))).to.eql([
+        false,
+        false,
+        true,
+        true,
+      ]);
+    });
+
+    it('W4: a stalled watcher gets no reply and delays nobody, and then catches up', async () => {
+      const [stalled, other] = [await open(), await open()];
+      stalled.room = 1;
+      for (let n = 0; n < 30; n++) {
+        (n % 3 === 0 ? a : b).commit(large(`k${n}`, 30));
+        await cluster.run();
+      }
+      await cluster.run(5000);
+      expect([stalled.replies.length, other.events.length]).to.deep.equal([2, 30]);
+      stalled.resume();
+      await cluster.run();
+      a.commit('last=1');
+      await cluster.run();
+      expect(stalled.events).to.have.members(other.events);
+    });
+
+    it('sends a heartbeat every 5 s, whose token is past the events of other keys', async () => {
+      const sink = await open({ key: bytes('k') });
+      a.commit('other=1');
+      await cluster.run(10_000);
+      expect(sink.replies).to.have.length(3);
+      for (const replica of a.replicas) replica.forget();
+      expect((await open({ key: bytes('k'), resumeToken: sink.token })).events).to.deep.equal([]);
+    });
+
+    it('D151: changes to another replica if its own is cut off, and fails if all are', async () => {
+      const [all, ofA] = [await open(), await open({ key: bytes('k'), prefix: false })];
+      b.replicas[0].state = 'cutOff';
+      b.commit('l=1');
+      await cluster.run(8000);
+      expect([all.events, all.error]).to.deep.equal([['l=1'], undefined]);
+      b.setState('cutOff');
+      await cluster.run(13_000);
+      expect([all.error?.code, ofA.error]).to.deep.equal(['KV_UNAVAILABLE', undefined]);
+    });
+
+    it('D150: sends nothing after the credentials have expired, and ends an idle watch', async () => {
+      const [busy, idle] = [await open(), await open({ key: bytes('idle') })];
+      for (const sink of [busy, idle])
+        sink.access = () => {
+          throw new KvError('expired', { code: 'KV_UNAUTHENTICATED', outcome: 'notApplied' });
+        };
+      a.commit('k=1');
+      await cluster.run(5000);
+      expect(busy.events).to.deep.equal([]);
+      expect([busy.error?.message, idle.error?.message]).to.deep.equal(['expired', 'expired']);
+    });
+
+    it('gives a new watcher its events at once, and leaves no timer when all have left', async () => {
+      const sinks = [];
+      for (const key of ['k', 'l', 'm'.repeat(300)]) {
+        sinks.push(await open({ key: bytes(key), prefix: false }));
+        a.commit(`${key}=1`, `${key}2=1`);
+        await cluster.run();
+        expect(sinks.at(-1)?.events).to.deep.equal([`${key}=1`]);
+      }
+      for (const { watch } of sinks) watch?.cancel();
+      await cluster.run(1000);
+      expect(cluster.clock.timersSet).to.equal(0);
+    });
+  });
+
+describe('the watches of a node', () => {
+  let cluster: FakeCluster;
+  let shard: FakeShard;
+
+  beforeEach(() => {
+    cluster = new FakeCluster();
+    shard = cluster.addShard();
+  });
+
+  it('share one read of a remote shard, which omits unwanted keys and values', async () => {
+    const sinks = Array.from({ length: 100 }, () => cluster.open(3, { key: bytes('k') }));
+    const ofNames = cluster.open(3, { key: bytes('n'), keysOnly: true });
+    await cluster.run();
+    Object.assign(cluster.traffic, { requests: 0, replyBytes: 0 });
+    shard.commit(large('other', 10));
+    await cluster.run();
+    shard.commit('k=1', large('n', 10));
+    await cluster.run();
+    expect(cluster.traffic.requests).to.equal(1);
+    expect(cluster.traffic.replyBytes).to.be.below(200);
+    expect(ofNames.events).to.deep.equal(['n=']);
+    const encoded = sinks.map(({ replies }) => encodeWatchReply(replies[1] ?? { events: [] })[0]);
+    expect(new Set(encoded).size).to.equal(1);
+    expect(encoded[0]).not.to.equal(undefined);
+  });
+
+  it('are limited to 10,000', async () => {
+    const sinks = Array.from({ length: keyWatchersMax }, (_, n) =>
+      cluster.open(3, { key: bytes(`k${n}/`) }),
+    );
+    expect(() => cluster.open(3))
+      .to.throw(KvError)
+      .with.property('code', 'KV_OVERLOADED');
+    await cluster.run();
+    shard.commit('k77/a=1');
+    await cluster.run();
+    expect(sinks.filter(({ events }) => events.length > 0)).to.deep.equal([sinks[77]]);
+    sinks[0]?.watch?.cancel();
+    expect(cluster.open(3).watch).not.to.equal(undefined);
+  });
+
+  it('W4: hold at most 128 MiB of unread replies', async () => {
+    const sinks = Array.from({ length: 200 }, () => cluster.open(1));
+    await cluster.run();
+    for (const sink of sinks) sink.room = 1;
+    shard.commit(large('k', 1023));
+    await cluster.run(10_000);
+    expect(sinks.filter(({ error }) => error?.code === 'KV_SLOW_CLIENT')).to.have.length(72);
+  });
+
+  it('need cluster level 5', () => {
+    cluster.topology = { ...cluster.topology, level: 4 };
+    expect(() => cluster.open(1))
+      .to.throw(KvError, 'cluster upgrade')
+      .with.property('code', 'KV_UNIMPLEMENTED');
+  });
+});
