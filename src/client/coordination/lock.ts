@@ -11,6 +11,7 @@ import type { CompareMessage, KeyValueMessage } from '../../../proto/messages.js
 import { KvError } from '../../errors.js';
 import { slotOf } from '../../slots/slot.js';
 import { unwatchAbort, watchAbort } from '../abort-watch.js';
+import { isTransientError } from '../attempts.js';
 import type { OperationOptions } from '../client-options.js';
 import type { KvClient } from '../kv-client.js';
 import {
@@ -138,7 +139,7 @@ export interface LockRequest {
   readonly options: LockOptions;
 }
 
-/** Waits for the lock. A waiter whose lease ends, as after a pause, joins the queue again at its end. */
+/** Waits for the lock. A waiter whose lease ends, as after a pause or an outage, joins the queue again at its end. */
 export async function acquireLock<V>(scope: Scope<V>, request: LockRequest): Promise<Lock<V>> {
   checkOptions(request.options, lockRules, "lock('name', { ttlMs: 10_000, waitMs: 60_000 })");
   const lock = await new Contender(scope, request).acquire(true);
@@ -168,6 +169,7 @@ class Contender<V> {
   private readonly prefix: Buffer;
   /** Aborts when the caller cancels, or `waitMs` has passed. */
   private readonly controller = new AbortController();
+  private hasQueued = false;
 
   constructor(scope: Scope<V>, request: LockRequest) {
     this.scope = scope;
@@ -190,19 +192,22 @@ class Contender<V> {
     if (signal?.aborted === true) cancel();
     try {
       for (;;) {
-        const result = await this.queueOnce(waits);
-        if (result !== 'lost') return result === 'taken' ? undefined : result;
+        try {
+          return await this.queueOnce(waits);
+        } catch (reason) {
+          this.controller.signal.throwIfAborted();
+          const error = asKvError(reason);
+          const outlastsError = waits && this.hasQueued && isOutage(error);
+          if (error.code !== 'KV_LEASE_GONE' && !outlastsError) throw reason;
+        }
       }
-    } catch (error) {
-      this.controller.signal.throwIfAborted();
-      throw error;
     } finally {
       clearTimeout(timer);
       unwatchAbort(signal, cancel);
     }
   }
 
-  private async queueOnce(waits: boolean): Promise<Lock<V> | 'taken' | 'lost'> {
+  private async queueOnce(waits: boolean): Promise<Lock<V> | undefined> {
     const { scope, prefix } = this;
     const { name, value, options } = this.request;
     const { ttlMs = defaultLeaseTtlMs, timeoutMs } = options;
@@ -223,17 +228,17 @@ class Contender<V> {
       this.controller.signal.throwIfAborted();
       const key = Buffer.concat([prefix, Buffer.from(id)]);
       const { revision } = await scope.client.put({ key, value, lease: lease.id }, callOptions);
+      this.hasQueued = true;
       const ticket = { id, lease, key, revision };
       for (;;) {
         const predecessor = await this.findPredecessor(ticket, callOptions);
         lease.signal.throwIfAborted();
         if (predecessor === undefined) return (lock = new Lock(scope, ticket));
-        if (!waits) return 'taken';
+        if (!waits) return undefined;
         await waitUntilGone(scope.client, predecessor, callOptions);
       }
     } catch (error) {
-      const { code } = asKvError(lease.signal.aborted ? lease.signal.reason : error);
-      if (code === 'KV_LEASE_GONE') return 'lost';
+      lease.signal.throwIfAborted();
       throw error;
     } finally {
       unwatchAbort(this.controller.signal, abandon);
@@ -265,6 +270,11 @@ class Contender<V> {
     if (!isQueued) throw keyGoneError(ticket);
     return predecessor;
   }
+}
+
+/** Returns whether a request failed because the cluster was unavailable for its whole timeout. */
+function isOutage(error: KvError): boolean {
+  return isTransientError(error) && error.code !== 'KV_WRONG_CLUSTER' && error.fields.tlsFailed !== true;
 }
 
 async function leaveQueue(id: string, lease: Lease): Promise<void> {

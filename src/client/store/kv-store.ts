@@ -309,7 +309,8 @@ export class KvStore<V> {
   }
 
   /**
-   * Waits for a lock, which contenders get in order of arrival. It is not reentrant. The user needs to read and write
+   * Waits for a lock, which contenders get in order of arrival. It is not reentrant. The call fails if the
+   * cluster is unavailable at first, but a waiter outlasts later outages. The user needs to read and write
    * the prefix `lock/{NAME}` of the namespace.
    */
   lock(name: string, options: LockOptions = {}): Promise<Lock<V>> {

@@ -4,6 +4,7 @@ import { once } from 'node:events';
 import { join } from 'node:path';
 import {
   connect,
+  KvError,
   slotOf,
   type KeyValueMessage,
   type KvConnection,
@@ -138,6 +139,16 @@ describe('locks, elections and leases of the client', function () {
     await untilQueued('busy', 2);
     kv.close();
     expect((await closed).code).to.equal('KV_CANCELLED');
+  });
+
+  it('queues again after an outage that lasts longer than the timeout of a request', async () => {
+    const scan = kv.client.scan.bind(kv.client);
+    kv.client.scan = () => {
+      kv.client.scan = scan;
+      throw new KvError('no leader', { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
+    };
+    const { fence } = await kv.lock('outage');
+    expect((await readQueue('outage')).map(({ revision }) => revision)).to.deep.equal([fence]);
   });
 
   it('tells a holder that its key was deleted', async () => {
