@@ -274,7 +274,9 @@ class Contender<V> {
 
 /** Returns whether a request failed because the cluster was unavailable for its whole timeout. */
 function isOutage(error: KvError): boolean {
-  return isTransientError(error) && error.code !== 'KV_WRONG_CLUSTER' && error.fields.tlsFailed !== true;
+  return (
+    isTransientError(error) && error.code !== 'KV_WRONG_CLUSTER' && error.fields.tlsFailed !== true
+  );
 }
 
 async function leaveQueue(id: string, lease: Lease): Promise<void> {

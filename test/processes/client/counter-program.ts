@@ -4,7 +4,8 @@
  */
 import { connect } from '../../../src/client/index.js';
 
-const kv = connect({ endpoints: process.argv[2], timeoutMs: 20_000 });
+// An idle stream of batches would keep the process alive for some seconds.
+const kv = connect({ endpoints: process.argv[2], timeoutMs: 20_000, batching: false });
 const lock = await kv.lock('paused', { ttlMs: 1000 });
 const { signal } = lock;
 const count = Number((await kv.get('{paused}count')) ?? 0);
@@ -16,5 +17,7 @@ const { succeeded } = await lock
   .put('{paused}count', String(count + 1))
   .commit();
 await lock.release();
+for await (const event of kv.watch({ key: '{paused}count', current: true }))
+  if (event.kind === 'synced') break;
 // The program must exit although it never closes the client.
 console.log(JSON.stringify({ aborted, succeeded }));

@@ -89,8 +89,12 @@ describe('locks, elections and leases of the client', function () {
       for (let n = 0; n < 3; n++) await increment(lock, '{paused}count');
       let out = '';
       child.stdout.on('data', (piece: Buffer) => (out += piece.toString()));
-      child.kill('SIGCONT');
-      await once(child, 'close');
+      const closed = once(child, 'close');
+      // A SIGCONT has no effect if the program has not stopped itself yet.
+      await running.cluster.waitFor('the end of the program', 30_000, () =>
+        Promise.resolve(!child.kill('SIGCONT')),
+      );
+      await closed;
       expect(JSON.parse(out)).to.deep.equal({ aborted: true, succeeded: false });
       expect(await increment(lock, '{paused}count')).to.equal(true);
       expect(await kv.get('{paused}count')).to.equal('4');
