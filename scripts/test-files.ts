@@ -44,6 +44,7 @@ const tierAssignments: readonly (readonly [FileTier, readonly string[]])[] = [
     'full',
     [
       'sim/node/node-sim',
+      'sim/watch/',
       'sim/node/step-kills',
       'sim/node/backups',
       'sim/node/wiped-disks',

@@ -5,6 +5,7 @@ import { clientMutants } from './client-mutants.js';
 import { chunkMutants } from './chunk-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
 import { dashboardMutants } from './dashboard-mutants.js';
+import { eventMutants } from './event-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
@@ -44,6 +45,7 @@ export const allMutants: readonly Mutant[] = [
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
   ...largeShardMutants,
 ];

@@ -1,8 +1,9 @@
-/** The two simulators that the CLI can run: one Raft group, or whole nodes. */
+/** The simulators that the CLI can run: one Raft group, whole nodes, or nodes with watches. */
 import { runCoreSim } from './group/core-sim.js';
 import { covered } from './coverage.js';
 import { runNodeSim } from './node/node-sim.js';
 import { nodeCovered, nodeRare } from './node/node-coverage.js';
+import { watchKind } from './watch/watch-sim.js';
 
 export interface SimOptions {
   readonly seed: number;
@@ -54,4 +55,4 @@ export const nodeKind: SimKind = {
   run: runNodeSim,
 };
 
-export const simKinds: readonly SimKind[] = [coreKind, nodeKind];
+export const simKinds: readonly SimKind[] = [coreKind, nodeKind, watchKind];

@@ -105,10 +105,6 @@ export class Backups implements Script {
     await Promise.all(writing);
   }
 
-  afterEvent(): void {
-    // This script checks only the contents of backups, not individual events.
-  }
-
   /** Writes one chain. Each write has its own key, so a delayed one overwrites nothing. */
   private async write(chain: number): Promise<void> {
     const calls = new ClientCalls(this.world, place + 1 + chain, this.random.split());

@@ -39,11 +39,15 @@ export interface NodeRunResult {
   readonly lines: readonly string[];
 }
 
-/** A scripted scenario that replaces the random faults of a run. */
+/** A scripted scenario, whose end ends the fault phase of a run. */
 export interface Script {
   play(): Promise<void>;
   /** Called after each event, once all promises that it triggered have settled. */
-  afterEvent(): void;
+  afterEvent?(): void;
+  /** Called when a process has opened its replicas, before they apply any entry. */
+  onAssembled?(node: SimNode): void;
+  /** Runs the last checks, once the cluster has healed. */
+  conclude?(): Promise<void>;
 }
 
 export type NewScript = (world: NodeWorld, operator: NodeOperator) => Script;
@@ -76,7 +80,8 @@ export function runNodeScript(plan: NodePlan, newScript: NewScript): Promise<Nod
   return runPlan(plan, { seed: plan.seed, seconds: 0, traceLines: 100 }, newScript);
 }
 
-async function runPlan(
+/** Runs a plan, with or without a script. This never rejects. */
+export async function runPlan(
   plan: NodePlan,
   options: NodeRunOptions,
   newScript?: NewScript,
@@ -186,6 +191,8 @@ class NodeSim implements NodeWorld {
     await this.until('the operator settles', healMaxMs, this.operator.settle());
     await this.while(healMaxMs, 'whole again', () => this.convergence.missing());
     await this.until('new writes in every slot', concludeMaxMs, this.conclude());
+    if (this.script?.conclude !== undefined)
+      await this.until("the script's last checks", healMaxMs, this.script.conclude());
     await this.while(healMaxMs, 'still whole', () => this.convergence.missing());
     await this.until('equal states', healMaxMs, this.convergence.requireEqual());
     this.countEnded();
@@ -208,6 +215,10 @@ class NodeSim implements NodeWorld {
 
   touched(node: SimNode): void {
     this.touchedNodes.add(node);
+  }
+
+  assembled(node: SimNode): void {
+    this.script?.onAssembled?.(node);
   }
 
   started(node: SimNode): void {
@@ -325,7 +336,7 @@ class NodeSim implements NodeWorld {
     await turn();
     for (const node of this.touchedNodes) this.checks.afterEvent(node);
     this.touchedNodes.clear();
-    if (this.isStormy) this.script?.afterEvent();
+    if (this.isStormy) this.script?.afterEvent?.();
     if (this.failure === undefined) return;
     const { error } = this.failure;
     throw error;

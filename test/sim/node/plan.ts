@@ -86,6 +86,8 @@ export interface NodePlan {
   readonly applyMaxMs: number;
   readonly segmentKib: number;
   readonly logKeptKib: number;
+  /** The size of each node's history for watches. */
+  readonly historyKib: number;
   readonly replaceAfterMs: number;
   readonly freezeMsMax: number;
   readonly bytesPerSecond: number;
@@ -177,6 +179,7 @@ export function drawNodePlan(seed: number): NodePlan {
       [8, 3],
       [1024, 3],
     ]),
+    historyKib: 16,
     replaceAfterMs: random.weighted([
       [1000, 3],
       [3000, 3],

@@ -41,6 +41,8 @@ export interface NodeWorld {
   fail(error: unknown): void;
   /** Called when an event has reached the process of this node. */
   touched(node: SimNode): void;
+  /** Called when the process of this node has its components, and has not started them. */
+  assembled(node: SimNode): void;
   /** Called when the process of this node starts serving. */
   started(node: SimNode): void;
   crashed(node: SimNode): void;
@@ -159,7 +161,10 @@ export class SimNode {
       },
       onFatal: stop,
       createPort: (port) => {
-        if (!life.isOver) this.port = port;
+        if (!life.isOver) {
+          this.port = port;
+          world.assembled(this);
+        }
         return {
           open: () => {
             if (!life.isOver)
@@ -370,7 +375,7 @@ export class SimNode {
       engineThreads: 2,
       diskReserveMib: 256,
       logKeptMib: plan.logKeptKib / KiB,
-      watchHistoryMib: 1,
+      watchHistoryMib: plan.historyKib / KiB,
       bulkMibPerSecond: 100,
       keyBytesMax: 4 * KiB,
       valueBytesMax: MiB,

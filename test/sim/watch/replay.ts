@@ -1,0 +1,147 @@
+/**
+ * Checks the replies of one watch, across its connections, against the change log (W1 to W3).
+ *
+ * The exact start of a watch is unknown, so each key has a set of versions that the watcher may
+ * hold. Every event must be the next change after one of them. For example, if a key had versions 3
+ * and 4 while the watch began, its first event must be change 4 or 5.
+ */
+import { KeyEventKind, type KeyEvent } from '../../../proto/coordination-messages.js';
+import type { KeyValueMessage } from '../../../proto/messages.js';
+import type { WatchReply } from '../../../src/watch/watch-types.js';
+import { isSameEvent, toText, type ChangeLog, type LoggedEntry } from './change-log.js';
+
+export interface WatchedNames {
+  readonly key: string;
+  readonly prefix: boolean;
+  readonly keysOnly: boolean;
+}
+
+export class Replay {
+  /** The latest token, or undefined while the watch has no position. */
+  token: Uint8Array | undefined;
+  private readonly log: ChangeLog;
+  private readonly keys: WatchedNames;
+  /** The moments of the change log between which the watch began. */
+  private start = { from: 0, to: 0 };
+  /** The keys that were listed so far, until SYNCED. Undefined for a watch from now. */
+  private listed: Map<string, KeyValueMessage> | undefined;
+  private readonly versions = new Map<string, readonly number[]>();
+  /** The fragments that wait for a token. */
+  private held: KeyEvent[] = [];
+
+  constructor(log: ChangeLog, keys: WatchedNames) {
+    this.log = log;
+    this.keys = keys;
+  }
+
+  /** Called when the watch is opened without a token, or is reset. */
+  restart(current: boolean): void {
+    this.token = undefined;
+    this.start = { from: this.log.now, to: this.log.now };
+    this.listed = current ? new Map() : undefined;
+    this.versions.clear();
+    this.dropFragments();
+  }
+
+  dropFragments(): void {
+    this.held = [];
+  }
+
+  /** Throws if the reply breaks a rule. */
+  take({ events, resumeToken }: WatchReply): void {
+    if (events[0]?.kind === KeyEventKind.RESET) {
+      this.restart(true);
+      return;
+    }
+    if (this.token === undefined) this.takeBeginning(events, resumeToken !== undefined);
+    else this.held.push(...events);
+    if (resumeToken === undefined) return;
+    this.token = resumeToken;
+    this.takeChanges(this.held.splice(0));
+  }
+
+  /** Describes a key whose latest change has not arrived, if there is one. */
+  findMissing(): string | undefined {
+    if (this.token === undefined) return 'it has no position';
+    const key = this.log.keys.find(
+      (each) =>
+        this.matches(each) && !this.getVersions(each).includes(this.log.listChanges(each).length),
+    );
+    return key && `it holds ${this.describe(key)}`;
+  }
+
+  private takeBeginning(events: readonly KeyEvent[], isLast: boolean): void {
+    const { listed, log, keys } = this;
+    const kinds = events.map(({ kind }) => kind).filter((kind) => kind !== KeyEventKind.PUT);
+    const wanted = isLast && listed !== undefined ? [KeyEventKind.SYNCED] : [];
+    if (String(kinds) !== String(wanted))
+      throw new Error(`it begins with the kinds ${String(kinds)}`);
+    for (const { kv } of events) {
+      if (!kv) continue;
+      const key = toText(kv.key);
+      if (listed?.has(key) !== false || !this.matches(key))
+        throw new Error(`it lists ${key} wrongly`);
+      listed.set(key, kv);
+    }
+    if (!isLast) return;
+    this.start.to = log.now;
+    if (listed === undefined) return;
+    for (const key of new Set([
+      ...log.keys.filter((each) => this.matches(each)),
+      ...listed.keys(),
+    ])) {
+      const kv = listed.get(key);
+      this.narrow(key, `the listing at revision ${kv?.revision}`, (version) =>
+        log.isVisibleAs(key, version, kv, keys.keysOnly),
+      );
+    }
+  }
+
+  private takeChanges(events: readonly KeyEvent[]): void {
+    const counts = new Map<LoggedEntry, number>();
+    for (const { kind, kv } of events) {
+      const key = toText(kv?.key);
+      if (!kv || !this.matches(key))
+        throw new Error(`it got an event of kind ${kind} for '${key}'`);
+      const changes = this.log.listChanges(key);
+      const before = this.narrow(
+        key,
+        `an event of kind ${kind} at revision ${kv.revision}`,
+        (version) => isSameEvent(changes[version], kind, kv, this.keys.keysOnly),
+      );
+      this.versions.set(
+        key,
+        before.map((version) => version + 1),
+      );
+      const entry = changes[before[0] ?? 0]?.entry;
+      if (entry !== undefined) counts.set(entry, (counts.get(entry) ?? 0) + 1);
+    }
+    for (const [{ id, changes }, count] of counts)
+      if (changes.filter(({ name }) => this.matches(name)).length !== count)
+        throw new Error(`a token follows ${count} events of ${id}, which are not all`);
+  }
+
+  /** Keeps the versions of a key that can explain what the watcher received. */
+  private narrow(
+    key: string,
+    received: string,
+    fits: (version: number) => boolean,
+  ): readonly number[] {
+    const versions = this.getVersions(key).filter(fits);
+    if (versions.length === 0) throw new Error(`${received} does not fit ${this.describe(key)}`);
+    this.versions.set(key, versions);
+    return versions;
+  }
+
+  private getVersions(key: string): readonly number[] {
+    return this.versions.get(key) ?? this.log.listVersions(key, this.start.from, this.start.to);
+  }
+
+  private describe(key: string): string {
+    return `version ${this.getVersions(key).join(' or ')} of ${key}:${this.log.describe(key)}`;
+  }
+
+  private matches(key: string): boolean {
+    return this.keys.prefix ? key.startsWith(this.keys.key) : key === this.keys.key;
+  }
+}

@@ -1,0 +1,30 @@
+import { expect } from 'chai';
+import { Coverage } from '../coverage.js';
+import { failureReport } from '../failure-report.js';
+import { watchKind } from './watch-sim.js';
+
+/** One seed of each flavour. `npm run verify` runs more. */
+const seeds = 3;
+
+describe('the simulation of watches, ranges and leases', () => {
+  it('W1, W2, W3, W4: watchers replay every change once and in order, or are told of the gap', async function () {
+    this.timeout(120_000);
+    const { seconds, covered } = watchKind;
+    const coverage = new Coverage<string>(covered);
+    for (let seed = 1; seed <= seeds; seed++) {
+      const result = await watchKind.run({ seed, seconds, traceLines: 0 });
+      if (result.failure !== undefined)
+        expect.fail((await failureReport(watchKind, result, seconds)).join('\n'));
+      coverage.add(result.coverage);
+    }
+    const wanted = [
+      'watch resumed',
+      'watch reset',
+      'expiry seen',
+      'range ok',
+      'lease expired',
+      'slot handed over',
+    ];
+    for (const what of wanted) expect(coverage.counts[what], what).to.be.greaterThan(0);
+  });
+});

@@ -1,0 +1,102 @@
+/** What the clients of the watch simulation share, and the plans of its runs. */
+import type { Coverage } from '../coverage.js';
+import { drawNodePlan, type NodeFault, type NodeOperation, type NodePlan } from '../node/plan.js';
+import type { NodeWorld, SimNode } from '../node/sim-node.js';
+import { SimRandom } from '../random.js';
+import { ChangeLog } from './change-log.js';
+import type { WatchedNames } from './replay.js';
+
+export const watchCovered = [
+  'watch from now',
+  'watch with current',
+  'watch resumed',
+  'watch reset',
+  'watch unavailable',
+  'strict watch ended',
+  'watcher stalled',
+  'event',
+  'expiry seen',
+  'fragment',
+  'range ok',
+  'range failed',
+  'lease renewed',
+  'lease revoked',
+  'lease expired',
+] as const;
+
+/**
+ * The seeds take turns. `moves` keeps every event on every replica, `faults` has all faults of the
+ * node simulator, and `tiny` adds a history that holds only a few entries.
+ */
+const flavours = ['moves', 'faults', 'tiny'] as const;
+const getFlavour = (seed: number): (typeof flavours)[number] =>
+  flavours[seed % flavours.length] ?? 'moves';
+
+/** The faults and operations that lose no history. */
+const harmless = new Set<NodeFault | NodeOperation>([
+  'slow disk',
+  'wall clock jump',
+  'migration paused',
+  'migration resumed',
+  'migration cancelled',
+  'leadership transferred',
+  'leader placed',
+  'hash asked for',
+]);
+
+export function drawWatchPlan(seed: number): NodePlan {
+  const plan = drawNodePlan(seed);
+  const random = new SimRandom(seed ^ 0x3a7c4);
+  const flavour = getFlavour(seed);
+  const select = <K extends NodeFault | NodeOperation>(
+    all: ReadonlyMap<K, number>,
+  ): Map<K, number> =>
+    new Map([...all].filter(([name]) => flavour !== 'moves' || harmless.has(name)));
+  const operations = select(plan.operations).set('migration begun', random.between(100, 600));
+  if (random.chance(0.5)) operations.set('keys pinned', 600).set('keys unpinned', 700);
+  if (random.chance(0.15)) operations.set('shard split', 2500);
+  if (random.chance(0.15) && flavour !== 'moves') operations.set('shard merged', 2500);
+  const calm = {
+    logKeptKib: 8192,
+    replaceAfterMs: 300_000,
+    links: { delayMinMs: 0.2, delayMaxMs: random.between(1, 30), loss: 0, longHold: 0 },
+  };
+  return {
+    ...plan,
+    ...(flavour === 'moves' ? calm : {}),
+    shards: Math.max(2, plan.shards),
+    isUpgraded: false,
+    historyKib: flavour === 'tiny' ? (random.pick([1, 4, 16]) ?? 1) : 4096,
+    faults: select(plan.faults),
+    operations,
+  };
+}
+
+export class WatchWorld {
+  readonly sim: NodeWorld;
+  readonly log: ChangeLog;
+  readonly coverage: Coverage<(typeof watchCovered)[number]>;
+
+  constructor(sim: NodeWorld, coverage: WatchWorld['coverage']) {
+    this.sim = sim;
+    this.log = new ChangeLog(sim);
+    this.coverage = coverage;
+  }
+
+  /** With the whole history, only a pin that divides a tagged prefix may reset a watch. */
+  mayReset({ key, prefix }: WatchedNames): boolean {
+    const { seed, operations } = this.sim.plan;
+    return (
+      getFlavour(seed) !== 'moves' || (prefix && key.includes('}') && operations.has('keys pinned'))
+    );
+  }
+
+  /** Picks a node that runs and knows the cluster. */
+  pickNode(random: SimRandom, except?: SimNode): SimNode | undefined {
+    return random.pick(
+      this.sim.nodes.filter(
+        (node) => node !== except && node.isWell && (node.port?.components.view.version ?? 0) > 0,
+      ),
+    );
+  }
+}
