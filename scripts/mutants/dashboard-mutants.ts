@@ -52,8 +52,16 @@ export const dashboardMutants: readonly Omit<Mutant, 'section'>[] = [
     ...dashboard,
     name: 'dashboard-token-checked-once',
     breaks: 'A request is executed although its token was revoked while its body arrived (D105)',
-    find: 'viewer: this.authorize(request, route), query',
-    replace: 'viewer, query',
+    find: 'viewer: authorize(), body',
+    replace: 'viewer, body',
+  },
+  {
+    name: 'dashboard-changes-after-revocation',
+    breaks: 'A waiting request reports changed keys although its token was revoked (D105)',
+    file: 'src/dashboard/key-changes.ts',
+    find: 'authorize();\n  return reply;',
+    replace: 'return reply;',
+    checks: [tests('dashboard/key-changes')],
   },
   {
     name: 'dashboard-reads-as-a-node',

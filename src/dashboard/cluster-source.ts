@@ -1,10 +1,12 @@
 /** What the dashboard needs from the node that serves it. */
+import type { KeyWatchRequest } from '../../proto/coordination-messages.js';
 import type { RpcMethod } from '../../proto/definitions.js';
 import type { PreviewChangeReply } from '../../proto/dashboard-messages.js';
 import type { ChangeClusterReply } from '../../proto/messages.js';
 import type { AccessControl, UserPermissions } from '../auth/access.js';
 import type { Topology } from '../meta/topology/topology.js';
 import type { ScanPosition } from '../shard/scan-cursor.js';
+import type { Watch, WatchSink } from '../watch/watch-types.js';
 
 export interface ClusterSource {
   /** The id of the serving node. */
@@ -30,6 +32,8 @@ export interface ClusterSource {
     request: Q,
     access: UserPermissions | undefined,
   ): Promise<R>;
+  /** Opens a watch, which checks the permissions of its sink. Throws KvError. */
+  watch(request: KeyWatchRequest, sink: WatchSink): Watch;
   /** Previews a metadata command on the current `topology()`. Throws KvError. */
   previewChange(command: object): PreviewChangeReply;
   /** Executes a metadata command. An `ifVersion` of 0 sets no condition. Rejects with KvError. */

@@ -100,13 +100,14 @@ export class Dashboard {
     if ((this.source?.topology().version ?? 0) === 0) return this.answerWithoutCluster(name);
     const route = this.routes.get(name);
     if (route === undefined) throw new ApiError('notFound', 'the dashboard has no such route');
-    const viewer = this.authorize(request, route);
-    this.admit(response);
-    const address = request.socket.remoteAddress;
-    if (request.method === 'GET') return route.answer({ viewer, query, body: undefined, address });
+    const authorize = (): Viewer => this.authorize(request, route);
+    const viewer = authorize();
+    const signal = this.admit(response);
+    const context = { authorize, signal, query, address: request.socket.remoteAddress };
+    if (request.method === 'GET') return route.answer({ ...context, viewer, body: undefined });
     const body = await readJson(request);
     // The token may have been revoked while the body arrived.
-    return route.answer({ viewer: this.authorize(request, route), query, body, address });
+    return route.answer({ ...context, viewer: authorize(), body });
   }
 
   /** The reason is no secret, because `/readyz` tells it to everyone. */
@@ -128,20 +129,23 @@ export class Dashboard {
     return viewer;
   }
 
-  /** Counts a request until its response ends, and limits its duration. */
-  private admit(response: ServerResponse): void {
+  /** Counts a request until its response ends, and limits its duration. The signal reports the end. */
+  private admit(response: ServerResponse): AbortSignal {
     if (this.openResponses.size >= openRequestsMax) throw busyError(openRequestsMax);
     this.openResponses.add(response);
     const { socket } = response.req;
+    const ended = new AbortController();
     const cancel = this.options.clock.after(requestMsMax, () => socket.destroy());
     // A pipelined response that still waits for its turn does not report that its socket closed.
     const release = (): void => {
       socket.off('close', release);
       cancel();
+      ended.abort();
       this.openResponses.delete(response);
     };
     response.on('close', release);
     // Each pipelined request adds a listener, which Node would report as a leak from the tenth on.
     socket.setMaxListeners(2 * openRequestsMax).on('close', release);
+    return ended.signal;
   }
 }

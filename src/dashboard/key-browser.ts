@@ -9,7 +9,7 @@ import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Reply } from '../resp/protocol/reply.js';
 import { decodeReply } from '../resp/protocol/reply-reader.js';
-import { decodeCursor, encodeCursor, findScanStart } from '../shard/scan-cursor.js';
+import { decodeCursor, encodeCursor, findScanStart, type ScanPosition } from '../shard/scan-cursor.js';
 import { parseCollectionType, type CollectionType } from '../shard/values/collection-type.js';
 import { slot as toSlot, slotCount, slotOf } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';
@@ -22,6 +22,7 @@ import type {
   KeyElement,
   KeyPage,
   KeySummary,
+  KeyType,
 } from './protocol.js';
 
 const keysPerPage = 100;
@@ -89,7 +90,18 @@ export class KeyBrowser {
     this.access = access;
   }
 
-  async search(prefix: Uint8Array, start: Uint8Array): Promise<KeyPage> {
+  /** Returns the next page of the keys between two cursors. */
+  async search(prefix: Uint8Array, start: Uint8Array, end?: Uint8Array): Promise<KeyPage> {
+    const page = await this.scan(prefix, start);
+    if (end === undefined) return page;
+    const last = decodeCursor(end);
+    const next = page.cursor === null ? undefined : decodeCursor(fromBase64(page.cursor));
+    if (next !== undefined && isBefore(next, last)) return page;
+    const keys = page.keys.filter(({ key }) => isScannedBefore(fromBase64(key), last));
+    return { ...page, keys, cursor: toBase64(end), progress: last.slot / slotCount };
+  }
+
+  private async scan(prefix: Uint8Array, start: Uint8Array): Promise<KeyPage> {
     const untilMs = this.clock.monotonicMs() + pageMsMax;
     const keys: KeySummary[] = [];
     let cursor = start;
@@ -121,10 +133,7 @@ export class KeyBrowser {
     if (kv === undefined)
       throw new ApiError('notFound', 'the key does not exist: it may have expired or been deleted');
     const summary = this.summarize(kv, header);
-    const content: KeyContent =
-      summary.type === 'string'
-        ? { kind: 'string', value: excerpt(kv.value, valueBytesMax) }
-        : await this.readCollection(key, summary.type);
+    const content = await this.readContent(kv, summary.type);
     return { ...summary, ...this.source.locateKey(key), revision: kv.revision, content };
   }
 
@@ -149,12 +158,12 @@ export class KeyBrowser {
 
   private summarize(kv: KeyValueMessage, header: ReplyHeader | null | undefined): KeySummary {
     // Only a shard's leader reports its log time, which normally equals the wall clock.
-    const nowMs = header?.logTimeMs || this.clock.wallMs();
-    return {
-      key: toBase64(kv.key),
-      type: kv.type ? parseCollectionType(kv.type) : 'string',
-      ttlMs: kv.expiresAtMs === 0 ? null : Math.max(0, kv.expiresAtMs - nowMs),
-    };
+    return summarizeKey(kv, header?.logTimeMs || this.clock.wallMs());
+  }
+
+  private async readContent({ key, value }: KeyValueMessage, type: KeyType): Promise<KeyContent> {
+    if (type === 'string') return { kind: 'string', value: excerpt(value, valueBytesMax) };
+    return type === 'lease' ? { kind: 'lease' } : this.readCollection(key, type);
   }
 
   private async readCollection(key: Uint8Array, type: CollectionType): Promise<KeyContent> {
@@ -192,6 +201,25 @@ export class KeyBrowser {
     const found = isStream ? list.items.length : strings.length / reader.width;
     return { length: Number(length.value), count: found, strings };
   }
+}
+
+export function summarizeKey(kv: KeyValueMessage, nowMs: number): KeySummary {
+  const key = toBase64(kv.key);
+  if (kv.type === 'lease') return { key, type: 'lease', ttlMs: null };
+  return {
+    key,
+    type: kv.type ? parseCollectionType(kv.type) : 'string',
+    ttlMs: kv.expiresAtMs === 0 ? null : Math.max(0, kv.expiresAtMs - nowMs),
+  };
+}
+
+/** Tells whether a scan finds the key before it reaches `end`. */
+export function isScannedBefore(key: Uint8Array, end: ScanPosition | undefined): boolean {
+  return end === undefined || isBefore({ slot: slotOf(key), from: key }, end);
+}
+
+function isBefore(a: ScanPosition, b: ScanPosition): boolean {
+  return (a.slot - b.slot || Buffer.compare(a.from, b.from)) < 0;
 }
 
 function listStrings(items: readonly Reply[]): Uint8Array[] {
@@ -243,6 +271,10 @@ function excerpt(bytes: Uint8Array, bytesMax: number): Excerpt {
   return { bytes: toBase64(bytes.subarray(0, bytesMax)), size: bytes.length };
 }
 
-function toBase64(bytes: Uint8Array): string {
+function fromBase64(text: string): Uint8Array {
+  return Buffer.from(text, 'base64');
+}
+
+export function toBase64(bytes: Uint8Array): string {
   return Buffer.from(bytes).toString('base64');
 }

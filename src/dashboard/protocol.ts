@@ -23,9 +23,11 @@ export interface Routes {
    * The reply gains a sample every 5 s. `?node=ID` selects one node instead of the whole cluster.
    */
   'GET api/charts': { readonly reply: Charts };
-  /** The two key routes only read. They use POST to keep keys out of the logs of proxies. */
+  /** The key routes only read. They use POST to keep keys out of the logs of proxies. */
   'POST api/keys': { readonly request: KeySearch; readonly reply: KeyPage };
   'POST api/key': { readonly request: { readonly key: Base64 }; readonly reply: KeyDetail };
+  /** A long poll: the reply waits up to 20 s for a change. */
+  'POST api/key-changes': { readonly request: KeyWatch; readonly reply: KeyChanges };
   'POST api/preview': { readonly request: { readonly action: Action }; readonly reply: Preview };
   'POST api/confirm': { readonly request: Confirmation; readonly reply: ActionResult };
   'POST api/add-node': { readonly request: NewNode; readonly reply: { readonly command: string } };
@@ -288,7 +290,31 @@ export interface KeySearch {
   readonly prefix: Base64;
   /** The cursor of the previous page. */
   readonly cursor?: Base64;
+  /** A cursor at which the search stops. The last page has it as its cursor. */
+  readonly end?: Base64;
 }
+
+export interface KeyWatch {
+  readonly prefix: Base64;
+  /** The token of the previous reply. Without it, the reply comes at once with a first token. */
+  readonly token?: Base64;
+  /** The cursor of the search. Changes of later keys are left out, except those of `openKey`. */
+  readonly end?: Base64;
+  readonly openKey?: Base64;
+}
+
+export type KeyChanges =
+  /** Each changed key is listed once, with its latest state. */
+  | {
+      readonly kind: 'changes';
+      readonly token: Base64;
+      readonly written: readonly KeySummary[];
+      readonly removed: readonly Base64[];
+    }
+  /** Changes were lost or too many. The page takes a new token and searches again. */
+  | { readonly kind: 'reset' }
+  /** The cluster level is too low for watches. */
+  | { readonly kind: 'unsupported' };
 
 /** At most 100 keys, in the order of their slots. A page can be empty and still have a cursor. */
 export interface KeyPage {
@@ -301,7 +327,7 @@ export interface KeyPage {
   readonly skippedShards?: readonly number[];
 }
 
-export type KeyType = 'string' | 'hash' | 'list' | 'set' | 'zset' | 'stream';
+export type KeyType = 'string' | 'hash' | 'list' | 'set' | 'zset' | 'stream' | 'lease';
 
 export interface KeySummary {
   readonly key: Base64;
@@ -326,6 +352,7 @@ export interface KeyDetail extends KeySummary {
 /** A string shows its first 16 KiB. A collection shows up to 100 elements and 16 KiB in total. */
 export type KeyContent =
   | { readonly kind: 'string'; readonly value: Excerpt }
+  | { readonly kind: 'lease' }
   | {
       readonly kind: 'elements';
       readonly length: number;

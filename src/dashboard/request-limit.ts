@@ -8,11 +8,16 @@ import { ApiError } from './api-error.js';
 export const unsharedRequestsMax = 8;
 
 export class RequestLimit {
+  private readonly limit: number;
   private running = 0;
+
+  constructor(limit = unsharedRequestsMax) {
+    this.limit = limit;
+  }
 
   /** Starts the work, or throws the error `busy` without starting it. */
   run<T>(work: () => Promise<T>): Promise<T> {
-    if (this.running >= unsharedRequestsMax) throw busyError(unsharedRequestsMax);
+    if (this.running >= this.limit) throw busyError(this.limit);
     const result = work();
     this.running++;
     return result.finally(() => this.running--);

@@ -7,6 +7,7 @@ import { shellQuote } from '../config/shell-quote.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { buildServerArgv, newNodeDefaults } from '../overview/new-node.js';
+import { decodeCursor } from '../shard/scan-cursor.js';
 import { rpc } from '../wire/rpc.js';
 import { actionSchema } from './action-plans.js';
 import { Actions } from './actions.js';
@@ -15,6 +16,7 @@ import type { ClusterSource } from './cluster-source.js';
 import { ClusterStatus } from './cluster-status.js';
 import { mayReadKey, type Viewer } from './guards.js';
 import { KeyBrowser } from './key-browser.js';
+import { waitForChanges, waitingRequestsMax } from './key-changes.js';
 import { MigrationsPage } from './migrations-page.js';
 import type { Routes } from './protocol.js';
 import { RequestLimit } from './request-limit.js';
@@ -22,6 +24,10 @@ import { SlotsPage } from './slots-page.js';
 
 export interface ApiRequest {
   readonly viewer: Viewer;
+  /** Identifies the sender again after a wait. Throws if the sender may no longer use the route. */
+  readonly authorize: () => Viewer;
+  /** Aborts when the connection closes. */
+  readonly signal: AbortSignal;
   readonly query: URLSearchParams;
   readonly body: unknown;
   /** The IP address of the sender, for the audit log. */
@@ -47,7 +53,13 @@ export interface RouteOptions {
 
 const bytesSchema = z.base64().transform((text) => Buffer.from(text, 'base64'));
 const nodeQuerySchema = z.coerce.number().int().min(0);
-const searchSchema = z.strictObject({ prefix: bytesSchema, cursor: bytesSchema.prefault('') });
+const searchSchema = z.strictObject({ prefix: bytesSchema, cursor: bytesSchema.prefault(''), end: bytesSchema.optional() });
+const changesSchema = z.strictObject({
+  prefix: bytesSchema,
+  token: bytesSchema.optional(),
+  end: bytesSchema.transform(decodeCursor).optional(),
+  openKey: bytesSchema.optional(),
+});
 const keySchema = z.strictObject({ key: bytesSchema });
 const previewSchema = z.strictObject({ action: actionSchema });
 const confirmationSchema = previewSchema.extend({
@@ -70,6 +82,7 @@ export function createRoutes(source: ClusterSource, options: RouteOptions): Rout
   const charts = new ChartsPage(source, clock);
   const actions = new Actions(source, status, clock);
   const keyReads = new RequestLimit();
+  const keyWatches = new RequestLimit(waitingRequestsMax);
   const previews = new RequestLimit();
   return {
     'GET api/overview': view(rpc.status, async () => (await status.snapshot.get()).reply),
@@ -81,9 +94,9 @@ export function createRoutes(source: ClusterSource, options: RouteOptions): Rout
       charts.get(nodeQuerySchema.parse(query.get('node'))),
     ),
     'POST api/keys': full(rpc.scanPage, ({ viewer, body }) => {
-      const { prefix, cursor } = searchSchema.parse(body);
+      const { prefix, cursor, end } = searchSchema.parse(body);
       return keyReads.run(() =>
-        new KeyBrowser(source, clock, viewer.access).search(prefix, cursor),
+        new KeyBrowser(source, clock, viewer.access).search(prefix, cursor, end),
       );
     }),
     'POST api/key': full(rpc.scanPage, ({ viewer, body }) =>
@@ -91,6 +104,10 @@ export function createRoutes(source: ClusterSource, options: RouteOptions): Rout
         new KeyBrowser(source, clock, viewer.access).show(keySchema.parse(body).key),
       ),
     ),
+    'POST api/key-changes': full(rpc.scanPage, ({ authorize, body, signal }) => {
+      const context = { source, clock, signal, access: () => authorize().access };
+      return keyWatches.run(() => waitForChanges(changesSchema.parse(body), context));
+    }),
     'POST api/preview': full(rpc.previewChange, ({ body }) =>
       previews.run(() => actions.preview(previewSchema.parse(body).action)),
     ),

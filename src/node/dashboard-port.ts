@@ -87,6 +87,7 @@ export function createClusterSource(
     callNode,
     read: (method, request, access) =>
       readLocally(components, services, { method, request, access }),
+    watch: (request, sink) => services.watches.open(request, sink),
     previewChange: (command) => previewJsonCommand(components, JSON.stringify(command)),
     changeCluster: (command, ifVersion): Promise<ChangeClusterReply> =>
       callNode(own, rpc.changeCluster, { command: JSON.stringify(command), ifVersion }),

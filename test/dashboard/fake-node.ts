@@ -2,6 +2,7 @@
 import { once } from 'node:events';
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo } from 'node:net';
+import type { KeyWatchRequest } from '../../proto/coordination-messages.js';
 import type { RpcMethod } from '../../proto/definitions.js';
 import type { PreviewChangeReply, StatsSample } from '../../proto/dashboard-messages.js';
 import type {
@@ -22,6 +23,7 @@ import type { Topology } from '../../src/meta/topology/topology.js';
 import { decodeCursor, encodeCursor, type ScanPosition } from '../../src/shard/scan-cursor.js';
 import { slot as toSlot, slotCount } from '../../src/slots/slot.js';
 import { iterateSlots } from '../../src/slots/slot-spans.js';
+import type { Watch, WatchReply, WatchSink } from '../../src/watch/watch-types.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { TestControl } from '../auth/sample-permissions.js';
 import { createStatus, createTopology } from '../overview/fake-cluster.js';
@@ -53,6 +55,9 @@ export class FakeNode implements ClusterSource {
   /** Runs when an Admin RPC is sent, or when a shard is read. It may throw or wait. */
   beforeCall: (node: number, call: string) => void | Promise<void> = () => undefined;
   beforeRead: (shard: number) => void | Promise<void> = () => undefined;
+  /** Produces the replies of a watch. After the last one, the watch stays open until it is closed. */
+  onWatch: (request: KeyWatchRequest) => Iterable<WatchReply> = () => [];
+  openWatches = 0;
   private reply: TopologyReply | undefined;
 
   constructor({ mode, rights = emptyPermissions, nodes = 4, shards = 4 }: FakeNodeOptions) {
@@ -117,6 +122,20 @@ export class FakeNode implements ClusterSource {
     const rest =
       next < slotCount ? { cursor: encodeCursor({ slot: toSlot(next), from }) } : { done: true };
     return { kvs, ...rest } as R;
+  }
+
+  watch(request: KeyWatchRequest, sink: WatchSink): Watch {
+    const replies = this.onWatch(request);
+    this.openWatches++;
+    setImmediate(() => {
+      for (const reply of replies) if (!sink.send(reply)) break;
+      this.server.emit('watchIdle');
+    });
+    const cancel = (): void => {
+      this.openWatches--;
+      this.server.emit('watchClosed');
+    };
+    return { cancel, resume: () => undefined };
   }
 
   previewChange(command: object): PreviewChangeReply {

@@ -14,7 +14,7 @@ import { withFakeNode, type FakeNode } from './fake-node.js';
 const rights = rightsOf({ boss: { operate: true }, ann: { read: ['shop/'] } });
 const action = { kind: 'createShard', replicas: 3 } as const;
 const viewRoutes = ['overview', 'migrations', 'slots', 'charts'].map((name) => `GET api/${name}`);
-const fullRoutes = ['keys', 'key', 'preview', 'confirm', 'add-node'].map(
+const fullRoutes = ['keys', 'key', 'key-changes', 'preview', 'confirm', 'add-node'].map(
   (name) => `POST api/${name}`,
 );
 

@@ -376,6 +376,15 @@ describe("the dashboard's API with TLS and --instances", function () {
           /^forbidden/,
         );
       expect(await ann.outcome('POST api/key', { key: base64('secret') })).to.match(/^forbidden/);
+      const watch = { prefix: base64('shop/') };
+      const first = await ann.call('POST api/key-changes', watch);
+      for (const key of ['secret', 'shop/1']) await client.delete({ key: bytes(key) });
+      const resumed = { ...watch, token: first.kind === 'changes' && first.token };
+      expect(await ann.call('POST api/key-changes', resumed)).to.deep.include({
+        written: [],
+        removed: [base64('shop/1')],
+      });
+      expect(await ann.outcome('POST api/key-changes', { prefix: '' })).to.match(/^forbidden/);
       await ann.execute({ kind: 'createShard', replicas: 1 });
       await host.logs(/"user":"ann","call":"ChangeCluster".*createShard.*"via":"dashboard"/);
       await client.changeCluster({ kind: 'removeToken', id });

@@ -10,6 +10,7 @@ import { Empty, Skeleton } from '../components/status.js';
 import { Table, type Column } from '../components/table.js';
 import { Bytes, Sentence } from '../components/text.js';
 import { post } from '../state/api.js';
+import { useNow } from '../state/browser.js';
 import { useRequest } from '../state/polling.js';
 import { decodeBase64 } from '../text/escape.js';
 import { countNoun, formatBytes, formatCount, formatDuration } from '../text/format.js';
@@ -21,10 +22,24 @@ export const typeNames: Record<KeyType, string> = {
   set: 'Set',
   zset: 'Sorted set',
   stream: 'Stream',
+  lease: 'Lease',
 };
 
-export const formatExpiry = (ttlMs: number | null): string =>
-  ttlMs === null ? 'Never' : `in ${formatDuration(ttlMs)}`;
+interface ExpiryProps {
+  readonly type: KeyType;
+  readonly ttlMs: number | null;
+  readonly receivedAtMs: number;
+}
+
+export function Expiry({ type, ttlMs, receivedAtMs }: ExpiryProps): JSX.Element {
+  if (type === 'lease') return <>Unless renewed</>;
+  return ttlMs === null ? <span class="muted">Never</span> : <Countdown endMs={receivedAtMs + ttlMs} />;
+}
+
+function Countdown({ endMs }: { readonly endMs: number }): JSX.Element {
+  useNow();
+  return <>in {formatDuration(endMs - Date.now())}</>;
+}
 
 const notations: readonly Choice[] = [
   ['text', 'Text'],
@@ -33,12 +48,20 @@ const notations: readonly Choice[] = [
 
 const countShownBytes = ({ bytes }: Excerpt): number => decodeBase64(bytes).length;
 
-export function KeyDetail({ name }: { readonly name: Base64 }): JSX.Element {
-  const { reply, error, repeat } = useRequest(name, () => post('api/key', { key: name }));
+interface KeyDetailProps {
+  readonly name: Base64;
+  /** The key is read again whenever this number changes. */
+  readonly version: number;
+}
+
+export function KeyDetail({ name, version }: KeyDetailProps): JSX.Element {
+  const { reply, receivedAtMs = 0, error, repeat, refresh } = useRequest(name, () => post('api/key', { key: name }));
+  useEffect(refresh, [version]);
+  const isAnswered = (reply ?? error) !== undefined;
   const [notation, setNotation] = useState('text');
   const top = useRef<HTMLDivElement>(null);
   // On a narrow screen this card is below the list.
-  useEffect(() => void top.current?.scrollIntoView({ block: 'nearest' }), [reply]);
+  useEffect(() => void top.current?.scrollIntoView({ block: 'nearest' }), [isAnswered]);
   const controls = (
     <>
       <IconButton icon="reload" label="Read the key again" onClick={repeat} />
@@ -55,7 +78,7 @@ export function KeyDetail({ name }: { readonly name: Base64 }): JSX.Element {
           <Facts
             facts={{
               Type: typeNames[reply.type],
-              Expires: formatExpiry(reply.ttlMs),
+              Expires: <Expiry type={reply.type} ttlMs={reply.ttlMs} receivedAtMs={receivedAtMs} />,
               Slot: reply.slot,
               Owner: <GroupLink id={reply.shard} />,
               Revision: formatCount(reply.revision),
@@ -66,7 +89,7 @@ export function KeyDetail({ name }: { readonly name: Base64 }): JSX.Element {
       {reply !== undefined && (
         <Content type={reply.type} content={reply.content} isHex={notation === 'hex'} />
       )}
-      {(reply ?? error) === undefined && <Skeleton />}
+      {!isAnswered && <Skeleton />}
       {error !== undefined && (
         <Empty
           icon="warn"
@@ -96,6 +119,12 @@ function Content({ type, content, isHex }: ContentProps): JSX.Element {
       isHex={isHex}
     />
   );
+  if (content.kind === 'lease')
+    return (
+      <p class="card-footer">
+        A lease has no value. Its id is this key and revision. When its owner revokes it or stops renewing it, the keys that are attached to it are deleted.
+      </p>
+    );
   if (content.kind === 'string') {
     const { value } = content;
     const shown = countShownBytes(value);
@@ -122,6 +151,7 @@ function Content({ type, content, isHex }: ContentProps): JSX.Element {
   const shown = type === 'stream' ? new Set(elements.map(({ id }) => id)).size : elements.length;
   const columns: Record<KeyType, readonly Column<KeyElement>[]> = {
     string: [],
+    lease: [],
     stream: [['Entry', ({ id }) => id], ...fieldColumns],
     hash: fieldColumns,
     list: [

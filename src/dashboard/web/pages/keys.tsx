@@ -1,80 +1,33 @@
-/** The Keys page: a read-only search by prefix. */
+/** The Keys page: a read-only search by prefix, whose results follow changes. */
 import type { JSX } from 'preact';
-import { useLayoutEffect, useRef, useState } from 'preact/hooks';
-import type { Base64, KeyPage, KeySummary } from '../../protocol.js';
-
+import { useState } from 'preact/hooks';
+import type { Base64 } from '../../protocol.js';
 import { Card } from '../components/card.js';
 import { Field } from '../components/fields.js';
 import { Icon } from '../components/icon.js';
 import { PageHeader } from '../components/page-header.js';
-import { Empty, Notice, Refusal, Skeleton } from '../components/status.js';
+import { Empty, Notice, Refusal, Skeleton, Status, type Tone } from '../components/status.js';
 import { Table, type Column } from '../components/table.js';
 import { Bytes } from '../components/text.js';
-import { post, toApiError, type ApiError } from '../state/api.js';
 import { useDashboard } from '../state/context.js';
+import { keysListedMax, useLiveSearch, type ListedKey, type Liveness, type Search } from '../state/key-search.js';
 import { decodeTypedBytes, encodeTypedBytes } from '../text/escape.js';
 import { abbreviateList, countNoun } from '../text/format.js';
-import { formatExpiry, KeyDetail, typeNames } from './key-detail.js';
+import { Expiry, KeyDetail, typeNames } from './key-detail.js';
 
-const keysListedMax = 2000;
-/** One click continues a search until it has found this many more keys, or made this many scans. */
-const keysPerClick = 50;
-const scansPerClickMax = 16;
 const prefixesShownMax = 8;
 const skippedShardsShownMax = 20;
 /** The list shows 255 bytes of a key, which are this many characters of base64. */
 const listedBase64Max = 340;
 
-interface Search extends KeyPage {
-  readonly prefix: Base64;
-  readonly isRunning: boolean;
-  readonly error?: ApiError;
-}
-
-const beginSearch = (prefix: Base64): Search => ({
-  prefix,
-  keys: [],
-  cursor: null,
-  progress: 0,
-  isRunning: true,
-});
-
-/** Returns the current search, and a function that replaces it and fetches its next keys. */
-function useSearch(firstPrefix: Base64): readonly [Search, (from: Search) => void] {
-  const [search, setSearch] = useState(beginSearch(firstPrefix));
-  const latest = useRef(0);
-  const run = async (from: Search): Promise<void> => {
-    const { prefix, keys, cursor, progress, skippedShards = [] } = from;
-    const own = ++latest.current;
-    let state: Search = { prefix, keys, cursor, progress, skippedShards, isRunning: true };
-    for (let scans = 1; state.isRunning; scans++) {
-      setSearch(state);
-      try {
-        const page = await post('api/keys', {
-          prefix,
-          ...(state.cursor !== null && { cursor: state.cursor }),
-        });
-        const found = [...state.keys, ...page.keys];
-        const isRunning =
-          page.cursor !== null &&
-          scans < scansPerClickMax &&
-          found.length < keys.length + keysPerClick;
-        const skipped = new Set([...(state.skippedShards ?? []), ...(page.skippedShards ?? [])]);
-        state = { ...page, prefix, keys: found, skippedShards: [...skipped], isRunning };
-      } catch (error) {
-        state = { ...state, isRunning: false, error: toApiError(error) };
-      }
-      if (own !== latest.current) return;
-    }
-    setSearch(state);
-  };
-  // A deferred effect could run after the user's first search, and replace it.
-  useLayoutEffect(() => {
-    void run(search);
-    return () => void latest.current++;
-  }, []);
-  return [search, (from) => void run(from)];
-}
+const livenessLabels: Record<Liveness, readonly [Tone, string]> = {
+  connecting: ['neutral', 'Connecting'],
+  live: ['good', 'Live'],
+  catchingUp: ['active', 'Catching up'],
+  reconnecting: ['warn', 'Reconnecting'],
+  unsupported: ['neutral', 'Not live until the cluster is upgraded'],
+  off: ['neutral', 'Not live'],
+};
 
 export function KeysPage(): JSX.Element {
   const { mode, readablePrefixes } = useDashboard().session;
@@ -105,12 +58,12 @@ export function KeysPage(): JSX.Element {
 function KeyBrowser({ prefixes }: { readonly prefixes: readonly Base64[] }): JSX.Element {
   const firstPrefix = prefixes.includes('') ? '' : (prefixes[0] ?? '');
   const [typed, setTyped] = useState(decodeTypedBytes(firstPrefix));
-  const [search, continueSearch] = useSearch(firstPrefix);
   const [selected, select] = useState<Base64 | undefined>(undefined);
+  const { search, liveness, openKeyVersion, start, resume } = useLiveSearch(firstPrefix, selected);
   const submit = (event: Event): void => {
     event.preventDefault();
     select(undefined);
-    continueSearch(beginSearch(encodeTypedBytes(typed)));
+    start(encodeTypedBytes(typed));
   };
   const allowed = abbreviateList(prefixes.map(decodeTypedBytes), prefixesShownMax);
   const hint =
@@ -133,15 +86,16 @@ function KeyBrowser({ prefixes }: { readonly prefixes: readonly Base64[] }): JSX
         </button>
       </form>
       {search.error !== undefined && (
-        <Refusal error={search.error} onRepeat={() => continueSearch(search)} />
+        <Refusal error={search.error} onRepeat={resume} />
       )}
       <SkippedShards shards={search.skippedShards ?? []} />
       <div class="columns keys">
         <Results
           search={search}
+          liveness={liveness}
           selected={selected}
           onSelect={select}
-          onMore={() => continueSearch(search)}
+          onMore={resume}
         />
         {selected === undefined ? (
           <div class="card secondary">
@@ -150,7 +104,7 @@ function KeyBrowser({ prefixes }: { readonly prefixes: readonly Base64[] }): JSX
             </Empty>
           </div>
         ) : (
-          <KeyDetail name={selected} />
+          <KeyDetail name={selected} version={openKeyVersion} />
         )}
       </div>
     </>
@@ -168,14 +122,15 @@ function SkippedShards({ shards }: { readonly shards: readonly number[] }): JSX.
 
 interface ResultsProps {
   readonly search: Search;
+  readonly liveness: Liveness;
   readonly selected: Base64 | undefined;
   readonly onSelect: (key: Base64) => void;
   readonly onMore: () => void;
 }
 
-function Results({ search, selected, onSelect, onMore }: ResultsProps): JSX.Element {
+function Results({ search, liveness, selected, onSelect, onMore }: ResultsProps): JSX.Element {
   const { keys, cursor, progress, isRunning, error } = search;
-  const columns: readonly Column<KeySummary>[] = [
+  const columns: readonly Column<ListedKey>[] = [
     [
       'Key',
       ({ key }) => (
@@ -193,12 +148,15 @@ function Results({ search, selected, onSelect, onMore }: ResultsProps): JSX.Elem
     ['Type', ({ type }) => typeNames[type]],
     [
       'Expires',
-      ({ ttlMs }) => <span class={ttlMs === null ? 'muted' : ''}>{formatExpiry(ttlMs)}</span>,
+      ({ type, ttlMs, receivedAtMs }) => <Expiry type={type} ttlMs={ttlMs} receivedAtMs={receivedAtMs} />,
       'number',
     ],
   ];
+  const [tone, label] = livenessLabels[liveness];
+  // Screen readers announce the result of a search, but not each later change.
+  const count = <span role="status" aria-live={liveness === 'live' ? 'off' : 'polite'}>{countNoun(keys.length, 'key')}</span>;
   return (
-    <Card title="Results" remark={<span role="status">{countNoun(keys.length, 'key')}</span>}>
+    <Card title="Results" remark={count} controls={<Status tone={tone}>{label}</Status>}>
       {keys.length > 0 && (
         <Table
           label="Keys"

@@ -33,7 +33,8 @@ export class ApiError extends Error {
 export const toApiError = (error: unknown): ApiError =>
   error instanceof ApiError ? error : new ApiError('internal', String(error));
 
-async function send(url: string, token: string | null, body?: unknown): Promise<unknown> {
+async function send(url: string, token: string | null, body?: unknown, stop?: AbortSignal): Promise<unknown> {
+  const timeout = AbortSignal.timeout(body === undefined ? getTimeoutMs : postTimeoutMs);
   let response: Response;
   let reply: unknown;
   try {
@@ -44,9 +45,10 @@ async function send(url: string, token: string | null, body?: unknown): Promise<
         ...(body !== undefined && { 'Content-Type': 'application/json' }),
       },
       ...(body !== undefined && { method: 'POST', body: JSON.stringify(body) }),
-      signal: AbortSignal.timeout(body === undefined ? getTimeoutMs : postTimeoutMs),
+      signal: stop === undefined ? timeout : AbortSignal.any([stop, timeout]),
     });
     reply = await response.json();
+    stop?.throwIfAborted();
   } catch {
     throw new ApiError('noReply', 'The node that serves this page does not answer.');
   }
@@ -58,10 +60,10 @@ async function send(url: string, token: string | null, body?: unknown): Promise<
 }
 
 /** Sends a request with the current token, and logs out if the node rejects that token. */
-async function sendAsUser(url: string, body?: unknown): Promise<unknown> {
+async function sendAsUser(url: string, body?: unknown, stop?: AbortSignal): Promise<unknown> {
   const token = sessionStorage.getItem(tokenItem);
   try {
-    return await send(url, token, body);
+    return await send(url, token, body, stop);
   } catch (error) {
     const isCurrent = token === sessionStorage.getItem(tokenItem);
     if (isCurrent && toApiError(error).kind === 'unauthenticated')
@@ -76,8 +78,9 @@ export const get = <P extends GetPath>(path: P, query = ''): Promise<GetReply<P>
 export const post = <P extends PostPath>(
   path: P,
   request: Routes[`POST ${P}`]['request'],
+  stop?: AbortSignal,
 ): Promise<Routes[`POST ${P}`]['reply']> =>
-  sendAsUser(path, request) as Promise<Routes[`POST ${P}`]['reply']>;
+  sendAsUser(path, request, stop) as Promise<Routes[`POST ${P}`]['reply']>;
 
 /** Stores the token if the node accepts it, and rejects otherwise. */
 export async function logIn(token: string): Promise<void> {

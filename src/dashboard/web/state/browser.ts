@@ -20,6 +20,9 @@ function useEventValue<Value>(target: EventTarget, event: string, read: () => Va
 export const useRoute = (): string =>
   useEventValue(window, 'hashchange', () => location.hash.replace(/^#\/?/, ''));
 
+export const useIsHidden = (): boolean =>
+  useEventValue(document, 'visibilitychange', () => document.hidden);
+
 export type Theme = 'light' | 'dark';
 
 /** Returns the theme and a function that switches it. It follows the system until it is switched. */

@@ -60,6 +60,8 @@ export function usePolling<P extends GetPath>(
 export interface Requested<Reply> extends Polled<Reply> {
   /** Sends the request again. */
   readonly repeat: () => void;
+  /** Sends the request again, and keeps the last answer until the new one arrives. */
+  readonly refresh: () => void;
 }
 
 /**
@@ -75,24 +77,29 @@ export function useRequest<Reply>(
   const [answer, setAnswer] = useState<Polled<Reply> & { readonly identity?: string }>({});
   const [repeats, setRepeats] = useState(0);
   const previous = useRef(Promise.resolve());
+  const enqueue = useRef<() => void>(undefined);
   useEffect(() => {
     let isCurrent = true;
+    let isQueued = false;
     const send = async (): Promise<void> => {
+      isQueued = false;
       if (!isCurrent || request === undefined) return;
       const outcome = await request().then(
-        (reply) => ({ reply }),
+        (reply) => ({ reply, receivedAtMs: Date.now() }),
         (error: unknown) => ({ error: toApiError(error) }),
       );
       if (isCurrent) setAnswer({ identity, ...outcome });
     };
-    const timer = setTimeout(() => {
-      previous.current = previous.current.then(send);
-    }, delayMs);
+    enqueue.current = () => {
+      if (!isQueued) previous.current = previous.current.then(send);
+      isQueued = true;
+    };
+    const timer = setTimeout(enqueue.current, delayMs);
     return () => {
       isCurrent = false;
       clearTimeout(timer);
       setAnswer({});
     };
   }, [identity, repeats]);
-  return { ...(answer.identity === identity && answer), repeat: () => setRepeats(repeats + 1) };
+  return { ...(answer.identity === identity && answer), repeat: () => setRepeats(repeats + 1), refresh: () => enqueue.current?.() };
 }
