@@ -17,6 +17,7 @@ import { promisify } from 'node:util';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { findFreeBasePort } from '../../../src/cli/local/demo-steps.js';
 import { redisPortOffset } from '../../../src/config/address.js';
+import { testCoordinationExamples } from './coordination-examples.js';
 import { readProgramExample, readShellExample } from './readme-examples.js';
 
 const execute = promisify(execFile);
@@ -42,11 +43,11 @@ function emptyProject(folder: string): string {
 }
 
 /** The target es2022 makes the compiler translate `await using`, which Node 20 cannot parse. */
-async function compile(project: string, file: string): Promise<void> {
+async function compile(project: string, ...files: string[]): Promise<void> {
   const types = join(projectRoot, 'node_modules/@types');
   const tsc = join(projectRoot, 'node_modules/.bin/tsc');
   const strict = ['--strict', '--module', 'nodenext', '--target', 'es2022'];
-  await run(project, tsc, ...strict, '--typeRoots', types, '--types', 'node', file);
+  await run(project, tsc, ...strict, '--typeRoots', types, '--types', 'node', ...files);
 }
 
 /** Returns the first code block of docs/testing.md in this language. */
@@ -176,6 +177,10 @@ describe('an installed package', function () {
     expect(replies.filter(({ ok }) => ok !== true)).to.deep.equal([]);
     // The example asks for a leader while node 1 is isolated.
     expect(replies.find(({ id }) => id === 7)?.['node']).to.be.oneOf([2, 3]);
+  });
+
+  describe('with the examples of coordination', () => {
+    testCoordinationExamples(app, compile);
   });
 
   it('can be installed from a git repository', async () => {
