@@ -70,6 +70,8 @@ const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>>
   ClockSkew: vary('quorate_clock_offset_seconds', '-3x9', '-1x9'),
   LogTimeAhead: vary('quorate_shard_log_time_ahead_seconds', '3x9', '2x9'),
   QueueFilling: vary('quorate_queue_length', '51x9', '50x9', { quorate_queue_limit: '100x9' }),
+  WatchersNearLimit: vary('quorate_watchers', '8001x9', '8000x9'),
+  WatchesKeepResetting: vary('quorate_watch_resets_total', '0+1x9', '0x6 900 900 900'),
   SlowDisk: vary(`${syncBucket}{le="0.01"}`, '0+90x9', '0+100x9', {
     [`${syncBucket}{le="0.1"}`]: '0+100x9',
     [`${syncBucket}{le="+Inf"}`]: '0+100x9',
