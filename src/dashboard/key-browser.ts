@@ -9,7 +9,12 @@ import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Reply } from '../resp/protocol/reply.js';
 import { decodeReply } from '../resp/protocol/reply-reader.js';
-import { decodeCursor, encodeCursor, findScanStart, type ScanPosition } from '../shard/scan-cursor.js';
+import {
+  decodeCursor,
+  encodeCursor,
+  findScanStart,
+  type ScanPosition,
+} from '../shard/scan-cursor.js';
 import { parseCollectionType, type CollectionType } from '../shard/values/collection-type.js';
 import { slot as toSlot, slotCount, slotOf } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';

@@ -53,7 +53,11 @@ export interface RouteOptions {
 
 const bytesSchema = z.base64().transform((text) => Buffer.from(text, 'base64'));
 const nodeQuerySchema = z.coerce.number().int().min(0);
-const searchSchema = z.strictObject({ prefix: bytesSchema, cursor: bytesSchema.prefault(''), end: bytesSchema.optional() });
+const searchSchema = z.strictObject({
+  prefix: bytesSchema,
+  cursor: bytesSchema.prefault(''),
+  end: bytesSchema.optional(),
+});
 const changesSchema = z.strictObject({
   prefix: bytesSchema,
   token: bytesSchema.optional(),

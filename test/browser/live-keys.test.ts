@@ -24,6 +24,14 @@ describe("the dashboard's live key browser", function () {
     });
   }
 
+  async function waitForWatchers(count: number): Promise<void> {
+    const { cluster } = running;
+    await cluster.waitFor(`${count} watchers`, 30_000, async () => {
+      const metrics = await fetch(`http://${cluster.node(3).httpAddress}/metrics`);
+      return (await metrics.text()).includes(`\nquorate_watchers ${count}\n`);
+    });
+  }
+
   before(async () => {
     running = await startCluster({ shards: 3, flags: { dashboard: 'full' } });
   });
@@ -94,12 +102,23 @@ describe("the dashboard's live key browser", function () {
 
   it('stops its watch when the page is left', () =>
     withSearch('idle:', async (tab) => {
-      const polled = tab.page.waitForRequest(isPoll);
-      await put('idle:1');
-      await polled;
+      await waitForWatchers(1);
       const aborted = tab.page.waitForEvent('requestfailed', isPoll);
       await tab.visit('overview');
       await aborted;
+      await waitForWatchers(0);
+    }));
+
+  it('still searches if the cluster level is too low for watches', () =>
+    withSearch('old:', async (tab) => {
+      await tab.page.route('**/api/key-changes', (route) =>
+        route.fulfill({ json: { kind: 'unsupported' } }),
+      );
+      await tab.click('Search');
+      await tab.see('Not live until the cluster is upgraded');
+      await put('old:1');
+      await tab.click('Search');
+      await tab.row('Keys', 'old:1').waitFor();
     }));
 
   it('reconnects after a restart of its node, and shows what it has missed', () =>

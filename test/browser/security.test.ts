@@ -90,6 +90,19 @@ describe('the dashboard with TLS and access control', function () {
       await tab.page.reload();
       await tab.see('Log in to Quorate');
     }));
+
+  it('stops following keys when the permission is revoked', () =>
+    withTab(`${url}#/keys`, async (tab) => {
+      const { admin } = running.cluster;
+      tab.allow(/status of 403/);
+      await logIn(tab, (await addToken(admin, 'reader', 1)).token);
+      await tab.see(/^Live$/);
+      const role = { name: 'reader', write: [], backup: false, operate: false };
+      await admin.changeCluster({ kind: 'setRole', ...role, read: [btoa('other/')] });
+      await admin.put({ key: bytes('shop/2'), value: bytes('1') });
+      await tab.see(/may not read 'shop\/'/, tab.page.getByRole('alert'));
+      await tab.see(/^Not live$/);
+    }));
 });
 
 describe('the dashboard without access control', function () {

@@ -132,7 +132,9 @@ for (const [version, commit] of Object.entries(releases))
         expect((await page.call('POST api/key', { key: key.toString('base64') })).type).to.equal(
           'string',
         );
-        expect(await page.call('POST api/key-changes', { prefix: '' })).to.deep.equal({ kind: 'unsupported' });
+        expect(await page.call('POST api/key-changes', { prefix: '' })).to.deep.equal({
+          kind: 'unsupported',
+        });
         await cluster.waitFor('an action', 30_000, async () => {
           const confirmation = await page.prepare({ kind: 'createShard', replicas: 1 });
           return (await page.outcome('POST api/confirm', confirmation)) === 'ok';

@@ -115,7 +115,7 @@ class Lease:
         while not self.is_revoked:
             # The TTL counts from when a renewal is sent, not from when its reply arrives.
             sent_at = time.monotonic()
-            [result] = call(lambda kv: kv.Renew(request, timeout=self.ttl_s / 6)).results
+            [result] = call(lambda kv: kv.Renew(request, timeout=self.ttl_s / 3)).results
             if result.error.code == "KV_LEASE_GONE":
                 self._lose()
             elif result.error.code:

@@ -12,7 +12,7 @@ const waitMsMax = 30_000;
 const python = '/usr/bin/python3';
 const pythonPlugin = '/usr/bin/grpc_python_plugin';
 /** A process that is going to be killed has a short TTL, so that the test waits little. */
-const shortTtlSeconds = 3;
+const shortTtlSeconds = 4;
 const longTtlSeconds = 600;
 const examples = ['config-reload', 'service-discovery', 'leader-election'] as const;
 
@@ -61,7 +61,9 @@ export function testCoordinationExamples(
     try {
       await running.cluster.waitFor(what, waitMsMax, async () => isMet());
     } catch (cause) {
-      const outputs = programs.map(({ child, output }) => `${child.spawnargs.join(' ')}:\n${output}`);
+      const outputs = programs.map(
+        ({ child, output }) => `${child.spawnargs.join(' ')}:\n${output}`,
+      );
       throw new Error(`no ${what}\n${outputs.join('\n')}`, { cause });
     }
   }
@@ -93,9 +95,11 @@ export function testCoordinationExamples(
       start(language, 'service-discovery', id, `${id}:80`, ttlSeconds);
     const [a, b] = [register('ts', 'a', longTtlSeconds), register('py', 'b', longTtlSeconds)];
     await waitForLastLine('web: a:80 b:80', a, b);
-    const [c, d] = [register('ts', 'c', shortTtlSeconds), register('py', 'd', shortTtlSeconds)];
+    const d = register('py', 'd', shortTtlSeconds);
+    await waitForLastLine('web: a:80 b:80 d:80', a, b, d);
+    const c = register('ts', 'c', shortTtlSeconds);
     await waitForLastLine('web: a:80 b:80 c:80 d:80', a, b, c, d);
-    // The Python process outlives a lease that was granted with its own, so it must have renewed.
+    // The Python process outlives a lease that was granted after its own, so it must have renewed.
     c.child.kill('SIGKILL');
     await waitForLastLine('web: a:80 b:80 d:80', a, b, d);
     await interrupt(a);
@@ -144,7 +148,13 @@ export function testCoordinationExamples(
     await put('color', 'blue');
     const readers = [start('ts', 'config-reload'), start('py', 'config-reload')];
     await waitForLastLine('config: {"color":"blue"}', ...readers);
-    await client.command(bytes('{config}/'), ['MSET', '{config}/color', 'red', '{config}/size', '9']);
+    await client.command(bytes('{config}/'), [
+      'MSET',
+      '{config}/color',
+      'red',
+      '{config}/size',
+      '9',
+    ]);
     await waitForLastLine('config: {"color":"red","size":"9"}', ...readers);
     for (const { output } of readers) expect(output.split('\n'), output).to.have.length(3);
     for (const { child } of readers) child.kill('SIGSTOP');

@@ -185,7 +185,7 @@ describe("the dashboard's API on a node without replicas", function () {
     });
     const show = async (key: string): Promise<Extract<KeyContent, { kind: 'elements' }>> => {
       const { content } = await page.call('POST api/key', { key: base64(key) });
-      if (content.kind === 'string') throw new Error(`${key} is a string`);
+      if (content.kind !== 'elements') throw new Error(`${key} is a ${content.kind}`);
       return content;
     };
     expect((await show('hash')).elements).to.deep.equal([

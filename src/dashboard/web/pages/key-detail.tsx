@@ -33,7 +33,11 @@ interface ExpiryProps {
 
 export function Expiry({ type, ttlMs, receivedAtMs }: ExpiryProps): JSX.Element {
   if (type === 'lease') return <>Unless renewed</>;
-  return ttlMs === null ? <span class="muted">Never</span> : <Countdown endMs={receivedAtMs + ttlMs} />;
+  return ttlMs === null ? (
+    <span class="muted">Never</span>
+  ) : (
+    <Countdown endMs={receivedAtMs + ttlMs} />
+  );
 }
 
 function Countdown({ endMs }: { readonly endMs: number }): JSX.Element {
@@ -55,7 +59,13 @@ interface KeyDetailProps {
 }
 
 export function KeyDetail({ name, version }: KeyDetailProps): JSX.Element {
-  const { reply, receivedAtMs = 0, error, repeat, refresh } = useRequest(name, () => post('api/key', { key: name }));
+  const {
+    reply,
+    receivedAtMs = 0,
+    error,
+    repeat,
+    refresh,
+  } = useRequest(name, () => post('api/key', { key: name }));
   useEffect(refresh, [version]);
   const isAnswered = (reply ?? error) !== undefined;
   const [notation, setNotation] = useState('text');
@@ -122,7 +132,8 @@ function Content({ type, content, isHex }: ContentProps): JSX.Element {
   if (content.kind === 'lease')
     return (
       <p class="card-footer">
-        A lease has no value. Its id is this key and revision. When its owner revokes it or stops renewing it, the keys that are attached to it are deleted.
+        A lease has no value. Its id is this key and revision. When its owner revokes it or stops
+        renewing it, the keys that are attached to it are deleted.
       </p>
     );
   if (content.kind === 'string') {

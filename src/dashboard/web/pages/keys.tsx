@@ -10,7 +10,13 @@ import { Empty, Notice, Refusal, Skeleton, Status, type Tone } from '../componen
 import { Table, type Column } from '../components/table.js';
 import { Bytes } from '../components/text.js';
 import { useDashboard } from '../state/context.js';
-import { keysListedMax, useLiveSearch, type ListedKey, type Liveness, type Search } from '../state/key-search.js';
+import {
+  keysListedMax,
+  useLiveSearch,
+  type ListedKey,
+  type Liveness,
+  type Search,
+} from '../state/key-search.js';
 import { decodeTypedBytes, encodeTypedBytes } from '../text/escape.js';
 import { abbreviateList, countNoun } from '../text/format.js';
 import { Expiry, KeyDetail, typeNames } from './key-detail.js';
@@ -85,9 +91,7 @@ function KeyBrowser({ prefixes }: { readonly prefixes: readonly Base64[] }): JSX
           Search
         </button>
       </form>
-      {search.error !== undefined && (
-        <Refusal error={search.error} onRepeat={resume} />
-      )}
+      {search.error !== undefined && <Refusal error={search.error} onRepeat={resume} />}
       <SkippedShards shards={search.skippedShards ?? []} />
       <div class="columns keys">
         <Results
@@ -148,13 +152,19 @@ function Results({ search, liveness, selected, onSelect, onMore }: ResultsProps)
     ['Type', ({ type }) => typeNames[type]],
     [
       'Expires',
-      ({ type, ttlMs, receivedAtMs }) => <Expiry type={type} ttlMs={ttlMs} receivedAtMs={receivedAtMs} />,
+      ({ type, ttlMs, receivedAtMs }) => (
+        <Expiry type={type} ttlMs={ttlMs} receivedAtMs={receivedAtMs} />
+      ),
       'number',
     ],
   ];
   const [tone, label] = livenessLabels[liveness];
   // Screen readers announce the result of a search, but not each later change.
-  const count = <span role="status" aria-live={liveness === 'live' ? 'off' : 'polite'}>{countNoun(keys.length, 'key')}</span>;
+  const count = (
+    <span role="status" aria-live={liveness === 'live' ? 'off' : 'polite'}>
+      {countNoun(keys.length, 'key')}
+    </span>
+  );
   return (
     <Card title="Results" remark={count} controls={<Status tone={tone}>{label}</Status>}>
       {keys.length > 0 && (

@@ -33,7 +33,12 @@ export class ApiError extends Error {
 export const toApiError = (error: unknown): ApiError =>
   error instanceof ApiError ? error : new ApiError('internal', String(error));
 
-async function send(url: string, token: string | null, body?: unknown, stop?: AbortSignal): Promise<unknown> {
+async function send(
+  url: string,
+  token: string | null,
+  body?: unknown,
+  stop?: AbortSignal,
+): Promise<unknown> {
   const timeout = AbortSignal.timeout(body === undefined ? getTimeoutMs : postTimeoutMs);
   let response: Response;
   let reply: unknown;

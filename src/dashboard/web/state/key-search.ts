@@ -32,7 +32,8 @@ export interface Search extends KeyPage {
   readonly error?: ApiError;
 }
 
-export type Liveness = 'connecting' | 'live' | 'catchingUp' | 'reconnecting' | 'unsupported' | 'off';
+export type Liveness =
+  'connecting' | 'live' | 'catchingUp' | 'reconnecting' | 'unsupported' | 'off';
 
 export interface LiveSearch {
   readonly search: Search;

@@ -101,5 +101,9 @@ export function useRequest<Reply>(
       setAnswer({});
     };
   }, [identity, repeats]);
-  return { ...(answer.identity === identity && answer), repeat: () => setRepeats(repeats + 1), refresh: () => enqueue.current?.() };
+  return {
+    ...(answer.identity === identity && answer),
+    repeat: () => setRepeats(repeats + 1),
+    refresh: () => enqueue.current?.(),
+  };
 }
