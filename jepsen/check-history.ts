@@ -4,6 +4,8 @@ import { checkCounter } from './checkers/counter.js';
 import { checkAppend, checkSet } from './checkers/elements.js';
 import { checkLinearizability } from '../src/testing/history/linearizability.js';
 import { listModel, counterModel, registerModel } from '../src/testing/history/models.js';
+import { checkFencedCounters, checkFences, checkLeases } from './checkers/lock.js';
+import { checkWatch } from './checkers/watch.js';
 import { checkQueue } from './checkers/queue.js';
 import type { Operation, Verdict } from '../src/testing/history/history.js';
 import { accountsPerBank, totalBalancePerBank } from './workloads/bank.js';
@@ -20,6 +22,8 @@ const checkersByWorkload: Readonly<Record<string, readonly HistoryChecker[]>> = 
   counter: [checkCounter, (all) => checkLinearizability(all, counterModel)],
   bank: [(all) => checkBank(all, { total: totalBalancePerBank, accounts: accountsPerBank })],
   scan: [(all) => checkLinearizability(convertScansToReads(all), registerModel)],
+  watch: [checkWatch],
+  lock: [checkFences, checkFencedCounters, checkLeases],
 };
 
 /** Runs the workload's checkers on a history. Throws if the workload has none. */

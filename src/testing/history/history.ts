@@ -19,6 +19,11 @@ export const operationNames = [
   'add',
   'transfer',
   'scan',
+  'change',
+  'watch',
+  'lock',
+  'renew',
+  'probe',
 ] as const;
 const operationStatuses = ['ok', 'fail', 'info'] as const;
 
@@ -35,6 +40,10 @@ export type OperationStatus = (typeof operationStatuses)[number];
  * - add: `value` is a counter's increment or a set's element, and `output` may be the new sum.
  * - transfer: `value` is {from, to, amount}, and `output` says whether the transfer was applied.
  * - scan: `output` holds [key, value] pairs, or {account: balance}.
+ * - change: a put or delete whose `output` is the new revision, or null if it was not applied.
+ * - watch: `output` is what a watcher did or received.
+ * - lock: `output` is the fencing token.
+ * - renew, probe: `output` says whether the lease existed. The `value` of a renewal is the TTL.
  */
 export interface Operation {
   readonly client: number;
@@ -82,8 +91,8 @@ export interface Verdict {
   /** The duration of the check, in milliseconds. */
   readonly ms: number;
   /**
-   * The lines of a counterexample, or the reason why the search gave up. The list is empty for a
-   * pass.
+   * The lines of a counterexample, or the reason why the search gave up. A pass has at most a
+   * summary.
    */
   readonly details: readonly string[];
 }

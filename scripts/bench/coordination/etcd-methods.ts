@@ -1,0 +1,49 @@
+/** The methods of etcd's gRPC API that these benchmarks call, with only the fields that they use. */
+import protobuf from 'protobufjs';
+import type { Codec, RpcMethod } from '../../../proto/rpc-method.js';
+
+const { root } = protobuf.parse(`
+  syntax = "proto3";
+  message Empty {}
+  message Key { bytes key = 1; }
+  message Put { bytes key = 1; bytes value = 2; }
+  message WatchRequest { Key create = 1; }
+  message WatchReply { repeated Empty events = 11; }
+  message Lease { int64 ttl = 1; int64 id = 2; }
+  message LockRequest { bytes name = 1; int64 lease = 2; }
+  message LockReply { bytes key = 2; }
+`);
+
+function createCodec<T extends object>(name: string): Codec<T> {
+  const type = root.lookupType(name);
+  return {
+    encode: (message) => type.encode(message).finish(),
+    decode: (bytes) => type.decode(bytes) as unknown as T,
+  };
+}
+
+const defineMethod = <Q extends object, R extends object = object>(
+  path: string,
+  request: string,
+  reply = 'Empty',
+): RpcMethod<Q, R> => ({ path, request: createCodec(request), reply: createCodec(reply) });
+
+interface Key {
+  readonly key: Uint8Array;
+}
+
+export const etcdMethods = {
+  put: defineMethod<Key & { value: Uint8Array }>('/etcdserverpb.KV/Put', 'Put'),
+  watch: defineMethod<{ create: Key }, { events: readonly object[] }>(
+    '/etcdserverpb.Watch/Watch',
+    'WatchRequest',
+    'WatchReply',
+  ),
+  grant: defineMethod<{ ttl: number; id: number }>('/etcdserverpb.Lease/LeaseGrant', 'Lease'),
+  lock: defineMethod<{ name: Uint8Array; lease: number }, Key>(
+    '/v3lockpb.Lock/Lock',
+    'LockRequest',
+    'LockReply',
+  ),
+  unlock: defineMethod<Key>('/v3lockpb.Lock/Unlock', 'Key'),
+};

@@ -1,0 +1,84 @@
+/** A minimal gRPC client without routing or retries, so that Quorate and etcd get the same load. */
+import { connect, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
+import type { RpcMethod } from '../../../proto/rpc-method.js';
+import { frameMessage } from '../load/unary-load.js';
+
+const messagePrefixBytes = 5;
+/** Node's default limit of 10 MB is too small for a thousand open streams. */
+const sessionMemoryMb = 256;
+
+export class GrpcConnection {
+  private readonly session: ClientHttp2Session;
+
+  constructor(address: string) {
+    this.session = connect(`http://${address}`, { maxSessionMemory: sessionMemoryMb });
+  }
+
+  /** Resolves with the last reply when the call has ended, and rejects unless its status is OK. */
+  call<Q extends object, R extends object>(method: RpcMethod<Q, R>, request: Q): Promise<R> {
+    return new Promise((resolve, reject) => {
+      let last: R | undefined;
+      this.open(method, request, {
+        onReply: (reply) => (last = reply),
+        onEnd: (error) => (error === undefined && last ? resolve(last) : reject(error)),
+      });
+    });
+  }
+
+  /** Starts a call. `onEnd` is not called if this connection was closed first. */
+  open<Q extends object, R extends object>(
+    method: RpcMethod<Q, R>,
+    request: Q,
+    handlers: { onReply(reply: R): void; onEnd(error: Error | undefined): void },
+  ): ClientHttp2Stream {
+    const stream = this.session.request({
+      ':method': 'POST',
+      ':path': method.path,
+      'content-type': 'application/grpc',
+      te: 'trailers',
+    });
+    let failure: string | undefined = 'the call ended without a status';
+    for (const event of ['response', 'trailers'])
+      stream.on(event, (headers: Record<string, string | undefined>) => {
+        const { 'grpc-status': status, 'grpc-message': message } = headers;
+        if (status !== undefined) failure = status === '0' ? undefined : `${status} ${message}`;
+      });
+    let rest: Buffer = Buffer.of();
+    stream.on('data', (chunk: Buffer) => {
+      rest = rest.length === 0 ? chunk : Buffer.concat([rest, chunk]);
+      while (rest.length >= messagePrefixBytes) {
+        const end = messagePrefixBytes + rest.readUInt32BE(1);
+        if (rest.length < end) break;
+        handlers.onReply(method.reply.decode(rest.subarray(messagePrefixBytes, end)));
+        rest = rest.subarray(end);
+      }
+    });
+    stream.on('error', (error) => (failure = String(error)));
+    stream.on('close', () => {
+      if (this.session.destroyed) return;
+      handlers.onEnd(failure === undefined ? undefined : new Error(`${method.path}: ${failure}`));
+    });
+    return stream.end(frameMessage(method.request.encode(request)));
+  }
+
+  close(): void {
+    this.session.destroy();
+  }
+}
+
+/** Runs `use` with new connections to one node, and closes them afterwards. */
+export async function withConnections<Result>(
+  address: string,
+  use: (connectAgain: () => GrpcConnection) => Promise<Result>,
+): Promise<Result> {
+  const connections: GrpcConnection[] = [];
+  try {
+    return await use(() => {
+      const connection = new GrpcConnection(address);
+      connections.push(connection);
+      return connection;
+    });
+  } finally {
+    for (const connection of connections) connection.close();
+  }
+}
