@@ -34,6 +34,7 @@ export class Clients {
   readonly actors: readonly Actor[];
   private readonly options: ClientsOptions;
   private readonly connections: readonly QuorateClient[];
+  private readonly closed = new AbortController();
 
   constructor(options: ClientsOptions) {
     const { endpoints, redisEndpoints, clients, timeoutMs, leases, random, recorder } = options;
@@ -50,7 +51,7 @@ export class Clients {
       if (kv === undefined) throw new RangeError('a client without a connection');
       const level = leases && client % 2 === 0 ? ReadLevel.LEASE : ReadLevel.LINEARIZABLE;
       const own = random.split(`client ${client}`);
-      return createActor({ client, kv, redisEndpoints, random: own, level, recorder });
+      return createActor({ client, kv, endpoints, redisEndpoints, random: own, level, recorder });
     });
   }
 
@@ -59,10 +60,13 @@ export class Clients {
    * the test.
    */
   async run(signal: AbortSignal): Promise<void> {
+    const { workload, endpoints, random, recorder } = this.options;
+    workload.start?.({ endpoints, random, recorder, signal: this.closed.signal });
     await Promise.all(this.actors.map((actor) => this.runActorLoop(actor, signal)));
   }
 
   close(): void {
+    this.closed.abort();
     for (const client of this.connections) client.close();
   }
 

@@ -135,6 +135,7 @@ async function runFinalReads(
   actors: readonly Actor[],
   problems: string[],
 ): Promise<number> {
+  if (actors[0] !== undefined) await workload.finish?.(actors[0]);
   const waiting = [...workload.keys];
   const read = async (actor: Actor): Promise<void> => {
     for (let key = waiting.shift(); key !== undefined; key = waiting.shift())

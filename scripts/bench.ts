@@ -45,6 +45,10 @@ import type { LoadResult, LoadSpec } from './bench/load/load-generator.js';
 import { tracePut } from './bench/scenarios/trace.js';
 import { measureStreams } from './bench/scenarios/streams.js';
 import { measureViewers } from './bench/scenarios/viewers.js';
+import { measureLocks } from './bench/coordination/locks.js';
+import { measureRanges } from './bench/coordination/ranges.js';
+import { measureWatchCost } from './bench/coordination/watch-cost.js';
+import { measureWatchLatency } from './bench/coordination/watch-latency.js';
 
 const execFileAsync = promisify(execFile);
 const benchmarkShardId = 1;
@@ -120,6 +124,10 @@ const allBenchmarks: typeof defaultBenchmarks = {
   viewers: measureViewers,
   queue: measureJobQueue,
   streams: measureStreams,
+  watch: measureWatchLatency,
+  watchers: measureWatchCost,
+  ranges: measureRanges,
+  locks: measureLocks,
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
 
@@ -343,7 +351,7 @@ function defineProgram(): Command {
     )
     .option(
       '--scale <share>',
-      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, or for the 1 GiB of catch-up',
+      'factor for the keys, rounds and warm-up of --vs, for the entries of streams, for the sizes of watch, watchers, ranges and locks, or for the 1 GiB of catch-up',
       parsePositiveNumber,
       1,
     )

@@ -9,11 +9,12 @@ import { describeChange, KeyTimeline, type Change } from './key-timeline.js';
 
 /**
  * The `output` of a `watch` operation, whose `client` is the watcher and whose `key` is the watched
- * key or prefix. The operation of a `start` lasts until the watch is established.
+ * key or prefix. The operation of a `start` or `resume` lasts until the watch is established.
  */
 export type WatchStep =
   | { readonly kind: 'start'; readonly from: 'now' | 'current' }
   | { readonly kind: 'events'; readonly changes: readonly Change[] }
+  | { readonly kind: 'error'; readonly message: string }
   | { readonly kind: 'reset' | 'synced' | 'store token' | 'resume' };
 
 /** The positions in a key's timeline at which a watcher can be, and what it believes about the key. */
@@ -122,6 +123,8 @@ class WatcherModel {
       case 'events':
         for (const change of step.changes) this.receive(change);
         return;
+      case 'error':
+        return this.report(`ended instead of moving to another node: ${step.message}`);
       case 'reset':
         this.context.totals.resets++;
         this.listing = new Map();

@@ -3,11 +3,13 @@ import type { Random } from '../random.js';
 import { AppendWorkload } from './append.js';
 import { BankWorkload } from './bank.js';
 import { CounterWorkload } from './counter.js';
+import { LockWorkload } from './lock.js';
 import { QueueWorkload } from './queue.js';
 import { redisCounterOperations, redisListOperations } from './redis.js';
 import { RegisterWorkload } from './register.js';
 import { ScanWorkload } from './scan.js';
 import { SetWorkload } from './set.js';
+import { WatchWorkload } from './watch.js';
 import type { Workload } from './workload.js';
 
 /** Creates a workload that uses `activeKeyCount` keys at the same time. */
@@ -29,4 +31,6 @@ export const workloads: ReadonlyMap<string, WorkloadFactory> = new Map<string, W
     (random, activeKeyCount) => new CounterWorkload(random, activeKeyCount, redisCounterOperations),
   ],
   ['redis-queue', () => new QueueWorkload()],
+  ['watch', (_, activeKeyCount) => new WatchWorkload(activeKeyCount)],
+  ['lock', () => new LockWorkload()],
 ]);

@@ -8,6 +8,8 @@ export interface Actor {
   /** The number that identifies this client in the history. */
   readonly client: number;
   readonly kv: QuorateClient;
+  /** The gRPC addresses of all nodes, for a workload that needs a client of its own. */
+  readonly endpoints: readonly string[];
   /** The plain Redis ports of all nodes, as host:port. */
   readonly redisEndpoints: readonly string[];
   readonly random: Random;
@@ -17,7 +19,20 @@ export interface Actor {
   record<T>(what: Omit<Invocation, 'client'>, act: () => Promise<T>): Promise<T | undefined>;
 }
 
+/** What a workload needs to work beside the clients' loops. */
+export interface BackgroundContext {
+  readonly endpoints: readonly string[];
+  readonly random: Random;
+  readonly recorder: HistoryRecorder;
+  /** Aborts when the run is over. */
+  readonly signal: AbortSignal;
+}
+
 export interface Workload {
+  /** Called before the first step. */
+  start?(context: BackgroundContext): void;
+  /** Called once the cluster has recovered from the last fault, before the final reads. */
+  finish?(actor: Actor): Promise<void>;
   /** Executes and records one operation. */
   step(actor: Actor): Promise<void>;
   /** Reads and records the whole state of `key`. Returns false if the read failed. */
@@ -30,6 +45,7 @@ export function createActor(options: {
   readonly client: number;
   readonly kv: QuorateClient;
   readonly random: Random;
+  readonly endpoints: readonly string[];
   readonly redisEndpoints: readonly string[];
   readonly level: number;
   readonly recorder: HistoryRecorder;

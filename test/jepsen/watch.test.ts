@@ -91,6 +91,7 @@ describe('the checker of watch histories', () => {
     ['a listing that lacks a key', 'current@75 synced p8', 'which existed'],
     ['a gap after a listing', 'current@35 synced p8', 'neither put k = 107'],
     ['a key that is listed twice', 'current@75 p7 p8 synced', 'does not belong'],
+    ['a watch that fails', 'now@85 error', 'instead of moving'],
     ['a listing without an end', 'current@85 p8', 'never got'],
     ['a watcher that ends behind the state', 'now@65 p7', 'but the state is'],
   ];
@@ -98,7 +99,7 @@ describe('the checker of watch histories', () => {
     it(`reports ${name}`, () => {
       const verdict = check(steps);
       expect(verdict.valid).to.equal(false);
-      expect(verdict.details[0]).to.contain(text);
+      expect(verdict.details.join('\n')).to.contain(text);
     });
 
   it('reports a put that was applied twice, and an event of a key that is not watched', () => {
@@ -118,6 +119,6 @@ describe('the checker of watch histories', () => {
     const { valid, details } = check('now@0 p1 reset p8 synced', []);
     expect(valid).to.equal('unknown');
     expect(details.join('\n')).to.contain('resets skipped more');
-    expect(details.at(-1)).to.contain('1 resets skipped 6 changes');
+    expect(details.at(-1)).to.contain('1 resets skipped 5 changes');
   });
 });

@@ -22,6 +22,7 @@ export const operationNames = [
   'change',
   'watch',
   'lock',
+  'unlock',
   'renew',
   'probe',
 ] as const;
@@ -42,7 +43,7 @@ export type OperationStatus = (typeof operationStatuses)[number];
  * - scan: `output` holds [key, value] pairs, or {account: balance}.
  * - change: a put or delete whose `output` is the new revision, or null if it was not applied.
  * - watch: `output` is what a watcher did or received.
- * - lock: `output` is the fencing token.
+ * - lock, unlock: the fencing token is the `output` of the first, and the `value` of the second.
  * - renew, probe: `output` says whether the lease existed. The `value` of a renewal is the TTL.
  */
 export interface Operation {

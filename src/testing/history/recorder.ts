@@ -97,8 +97,10 @@ function isKvError(error: unknown): error is KvError {
   return typeof error === 'object' && error !== null && (error as Error).name === 'KvError';
 }
 
+const readingOperations: ReadonlySet<OperationName> = new Set(['read', 'scan', 'watch', 'probe']);
+
 /** A failed read changes nothing. A failed write may still take effect, unless its error rules that out. */
 function classifyFailure(error: unknown, op: OperationName): 'fail' | 'info' {
-  if (op === 'read' || op === 'scan' || error instanceof NotAppliedError) return 'fail';
+  if (readingOperations.has(op) || error instanceof NotAppliedError) return 'fail';
   return isKvError(error) && error.outcome === 'notApplied' ? 'fail' : 'info';
 }

@@ -1,0 +1,134 @@
+/**
+ * Increments counters by a read and a later write, which only a lock and its fence protect. Some
+ * owners stall beyond their lease between the two. Every fourth client instead renews leases by
+ * hand, often at the last moment, and observes when they end.
+ */
+import { connect, KvError, type LeaseId, type Lock } from '../../src/client/index.js';
+import { KvConnection } from '../../src/client/store/connect.js';
+import type { FencedCount } from '../checkers/lock.js';
+import { pollUntil, sleep } from '../shell.js';
+import { decodeUtf8, encodeUtf8, type Actor, type Workload } from './workload.js';
+
+const lockNames = ['a', 'b', 'c', 'd'];
+const ttlMs = 1000;
+const waitMs = 10_000;
+const stallChance = 0.02;
+const probeIntervalMs = 40;
+/** A lease that outlasts this wait, as during an outage, is checked again at the end of the run. */
+const leaseEndTimeoutMs = 3 * ttlMs;
+const finalLeaseEndTimeoutMs = 30_000;
+
+const formatCounterKey = (name: string): string => `{${name}}/counter`;
+
+export class LockWorkload implements Workload {
+  readonly keys = lockNames.map(formatCounterKey);
+  /** The keys whose leases have not been seen to end. */
+  private readonly leasedKeys = new Set<string>();
+  private leaseCount = 0;
+
+  step(actor: Actor): Promise<void> {
+    const name = actor.random.pick(lockNames);
+    if (actor.client % 4 === 3) return this.observeLease(actor, name);
+    return actor.random.chance(stallChance) ? incrementLate(actor, name) : increment(actor, name);
+  }
+
+  async finish(actor: Actor): Promise<void> {
+    await pollUntil(finalLeaseEndTimeoutMs, async () => {
+      for (const key of this.leasedKeys) await this.probe(actor, key);
+      return this.leasedKeys.size === 0;
+    });
+  }
+
+  async readBack(actor: Actor, key: string): Promise<boolean> {
+    return (await readCounter(actor, key)) !== undefined;
+  }
+
+  /** Attaches a key to a new lease, renews the lease a few times, and then lets it expire. */
+  private async observeLease(actor: Actor, name: string): Promise<void> {
+    const { kv, random } = actor;
+    const key = `{${name}}/leased/${this.leaseCount++}`;
+    let lease: LeaseId | null | undefined;
+    const renewal = { op: 'renew', key, value: ttlMs } as const;
+    // The operation includes the put, so that the key exists for as long as the lease does.
+    const isAttached = await actor.record(renewal, async () => {
+      ({ lease } = await kv.grant({ key: encodeUtf8(`${key}.lease`), ttlMs }));
+      return (await kv.put({ key: encodeUtf8(key), value: encodeUtf8(''), lease })).applied;
+    });
+    if (isAttached !== true || !lease) return;
+    this.leasedKeys.add(key);
+    const leases = [lease];
+    const waitForEnd = (ms: number): Promise<boolean> =>
+      pollUntil(ms, () => this.probe(actor, key), probeIntervalMs);
+    for (let left = random.integer(0, 4); left > 0; left--) {
+      if (await waitForEnd(random.pick([random.next(), 0.9 + 0.2 * random.next()]) * ttlMs)) return;
+      await actor.record(renewal, async () => {
+        const { error } = (await kv.renew({ leases })).results?.[0] ?? {};
+        if (!error || error.code === 'KV_LEASE_GONE') return !error;
+        throw new KvError(error.message, { code: 'KV_UNAVAILABLE', outcome: 'unknown' });
+      });
+    }
+    await waitForEnd(leaseEndTimeoutMs);
+  }
+
+  /** Returns true if the key's lease has ended. */
+  private async probe(actor: Actor, key: string): Promise<boolean> {
+    const read = async (): Promise<boolean> => (await actor.kv.get({ key: encodeUtf8(key) })).found;
+    const hasEnded = (await actor.record({ op: 'probe', key }, read)) === false;
+    if (hasEnded) this.leasedKeys.delete(key);
+    return hasEnded;
+  }
+}
+
+async function increment(actor: Actor, name: string): Promise<void> {
+  const lock = await acquire(actor, new KvConnection(actor.kv, undefined), name);
+  if (lock === undefined) return;
+  await incrementCounter(actor, formatCounterKey(name), lock, async (key, value) => {
+    return (await lock.txn().put(key, value).commit()).succeeded;
+  });
+  await actor.record({ op: 'unlock', key: name, value: lock.fence }, () => lock.release());
+}
+
+/**
+ * Closing the owner's client stops its renewals, as a pause of its process would. The write goes
+ * through another client, so only the cluster can reject it.
+ */
+async function incrementLate(actor: Actor, name: string): Promise<void> {
+  const owner = connect({ endpoints: actor.endpoints });
+  const lock = await acquire(actor, owner, name).finally(() => owner.close());
+  if (lock === undefined) return;
+  await incrementCounter(actor, formatCounterKey(name), lock, async (key, value) => {
+    await sleep(actor.random.integer(0.8 * ttlMs, 2 * ttlMs));
+    const put = { key: encodeUtf8(key), value: encodeUtf8(value) };
+    // oxlint-disable-next-line unicorn/no-thenable -- The field has this name in kv.proto.
+    return (await actor.kv.txn({ compare: [lock.guard], then: [{ put }] })).succeeded;
+  });
+}
+
+async function acquire(actor: Actor, store: KvConnection, name: string): Promise<Lock | undefined> {
+  let lock: Lock | undefined;
+  await actor.record({ op: 'lock', key: name }, async () => {
+    lock = await store.lock(name, { ttlMs, waitMs });
+    return lock.fence;
+  });
+  return lock;
+}
+
+async function incrementCounter(
+  actor: Actor,
+  key: string,
+  { fence }: Lock,
+  writeIfLocked: (key: string, value: string) => Promise<boolean>,
+): Promise<void> {
+  const old = await readCounter(actor, key);
+  if (old === undefined) return;
+  const value: FencedCount = { count: (old?.count ?? 0) + 1, fence };
+  await actor.record({ op: 'cas', key, value }, () => writeIfLocked(key, JSON.stringify(value)));
+}
+
+/** Resolves with null for a counter that was never written, and with undefined if the read failed. */
+function readCounter(actor: Actor, key: string): Promise<FencedCount | null | undefined> {
+  return actor.record({ op: 'read', key }, async () => {
+    const { kv } = await actor.kv.get({ key: encodeUtf8(key), level: actor.level });
+    return kv ? (JSON.parse(decodeUtf8(kv.value)) as FencedCount) : null;
+  });
+}
