@@ -99,7 +99,6 @@ async function incrementLate(actor: Actor, name: string): Promise<void> {
   await incrementCounter(actor, formatCounterKey(name), lock, async (key, value) => {
     await sleep(actor.random.integer(0.8 * ttlMs, 2 * ttlMs));
     const put = { key: encodeUtf8(key), value: encodeUtf8(value) };
-    // oxlint-disable-next-line unicorn/no-thenable -- The field has this name in kv.proto.
     return (await actor.kv.txn({ compare: [lock.guard], then: [{ put }] })).succeeded;
   });
 }
