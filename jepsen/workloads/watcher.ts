@@ -34,7 +34,7 @@ export class Watcher {
   private readonly context: BackgroundContext;
   private replay: Replay = { revisions: new Map(), phase: 'listing' };
   private stored: { readonly resumeToken: string; readonly replay: Replay } | undefined;
-  private unrecordedChanges: Change[] = [];
+  private readonly unrecordedChanges: Change[] = [];
 
   constructor(client: number, role: WatcherRole, context: BackgroundContext) {
     this.client = client;

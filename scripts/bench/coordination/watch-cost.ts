@@ -43,7 +43,11 @@ function withWatchers<Result>(
       count: count - 1,
       connect,
       watch: (connection, n, handlers) =>
-        connection.open(rpc.watch, { key: Buffer.from(`idle/${n}/`), prefix: n % 2 === 0 }, handlers),
+        connection.open(
+          rpc.watch,
+          { key: Buffer.from(`idle/${n}/`), prefix: n % 2 === 0 },
+          handlers,
+        ),
       onEvent: () => failures.push(new Error('an idle watcher got an event')),
       onFailure: (error) => failures.push(error),
     });
@@ -64,11 +68,10 @@ function withWatchers<Result>(
 async function describeMemory(store: ComparedStore, count: number): Promise<string> {
   await waitUntilIdle(store.pids, backgroundWorkTimeoutMs);
   const before = store.pids.map(readRssMiB);
-  const [node] = await withWatchers(store.addresses[0] ?? '', count, async () =>
-    store.pids
-      .map((pid, n) => ({ from: before[n] ?? NaN, to: readRssMiB(pid) }))
-      .toSorted((a, b) => b.to - b.from - (a.to - a.from)),
-  );
+  const readMemory = (): Promise<number[]> => Promise.resolve(store.pids.map(readRssMiB));
+  const [node] = (await withWatchers(store.addresses[0] ?? '', count, readMemory))
+    .map((to, n) => ({ from: before[n] ?? NaN, to }))
+    .toSorted((a, b) => b.to - b.from - (a.to - a.from));
   const { from = NaN, to = NaN } = node ?? {};
   return (
     `Memory of a node: ${from.toFixed(0)} MiB idle, ${to.toFixed(0)} MiB with ${count} watchers ` +

@@ -47,7 +47,7 @@ function measureLatency(
       });
     const writer = connect();
     const latenciesMs: number[] = [];
-    for (const endMs = performance.now() + seconds * 1000; performance.now() < endMs; ) {
+    for (const endMs = performance.now() + seconds * 1000; performance.now() < endMs;) {
       const sentMs = performance.now();
       const [lastEventMs = performance.now()] = await Promise.all([
         count === 0 ? undefined : waitForEvents(),
