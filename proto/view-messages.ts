@@ -1,9 +1,11 @@
 /** The messages of `KV.ShardView`, with which a node reads a shard of another node in key order. */
 import type { KeyValueMessage } from './messages.js';
 
+type Optional<T> = T | null | undefined;
+
 export interface ShardViewRequest {
   viewId: string;
-  open?: ShardViewQuery | null | undefined;
+  open?: Optional<ShardViewQuery>;
   pageBytes?: number;
   close?: boolean;
 }
@@ -15,11 +17,11 @@ export interface ShardViewQuery {
   reverse?: boolean;
   keysOnly?: boolean;
   collections?: boolean;
-  limit?: number | null | undefined;
+  limit?: Optional<number>;
 }
 
 export interface ShardViewReply {
-  position?: ShardViewPosition | null | undefined;
+  position?: Optional<ShardViewPosition>;
   kvs: KeyValueMessage[];
   done: boolean;
 }

@@ -122,7 +122,7 @@ export interface UnaryCallHeaders {
 
 /** The RPCs whose replies contain values, and may therefore be large. */
 export const largeReplyPaths: ReadonlySet<string> = new Set(
-  ['Get', 'Txn', 'Batch', 'ScanPage'].map((method) => `/quorate.v1.KV/${method}`),
+  ['Get', 'Txn', 'Batch', 'ScanPage', 'ShardView'].map((method) => `/quorate.v1.KV/${method}`),
 );
 
 export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Evictable {

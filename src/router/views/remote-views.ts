@@ -17,7 +17,8 @@ import { viewIdleMsMax } from './view-permits.js';
 
 /** The views that a node keeps for all others. One call can need as many as there are shards. */
 export const servedViewsMax = 1024;
-const pageTimeoutMs = 10_000;
+/** A page ends after 100 ms of work. This leaves time to ask another replica before the client gives up. */
+const pageTimeoutMs = 4000;
 
 export interface RemoteViewTarget {
   readonly link: Pick<NodeLink, 'call'>;

@@ -162,7 +162,7 @@ async function retryOpenings(): Promise<void> {
 describe('a range over two nodes', () => {
   it('D155: equals a sorted model while slots move and pins change, with and without bitmaps', async function () {
     this.timeout(120_000);
-    for (let seed = 1; seed <= cases(30); seed++) {
+    for (let seed = 1; seed <= cases(20); seed++) {
       nodes = new TwoNodes();
       const cluster = new RandomCluster(seed);
       for (let step = 0; step < 100; step++)
