@@ -54,6 +54,14 @@ export const rangeMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [viewTests],
   },
   {
+    name: 'view-trusts-newer-bitmap',
+    breaks: 'A view omits a key that was deleted after its index (D156)',
+    file: 'src/shard/views/shard-view.ts',
+    find: ' || machine.getNewestChangeNumber(slot) !== change',
+    replace: '',
+    checks: [viewTests],
+  },
+  {
     name: 'bitmap-misses-arrivals',
     breaks: 'A repeated range misses a migrated slot (D157)',
     file: 'src/shard/apply/shard-machine.ts',

@@ -15,6 +15,7 @@ const source = [
   'coordination-messages.ts',
   'discover-messages.ts',
   'replication-messages.ts',
+  'shard-call-messages.ts',
   'view-messages.ts',
 ]
   .map((file) => readFileSync(join(protoDirectory, file), 'utf8'))

@@ -131,10 +131,12 @@ export class ShardViews {
     for (const { first, last } of limit === 0 ? [] : position.slots)
       for (let slot = first as Slot; slot <= last; slot++) {
         if (!filter.mayMatch(slot)) continue;
-        const { keys, instance, ownership, migration } = machine.live.slotState(slot);
+        const { keys, instance, ownership, migration, change, pins } = machine.live.slotState(slot);
         // The target of a migration continues at the time of the freeze, not at this shard's time.
         const frozenAtMs = ownership === SlotOwnership.frozen ? migration?.logTimeMs : undefined;
-        if (keys > 0) slots.push({ slot, instance, logTimeMs: frozenAtMs ?? machine.logTimeMs });
+        const logTimeMs = frozenAtMs ?? machine.logTimeMs;
+        // Keys move into a pin without a new change number.
+        if (keys > 0) slots.push({ slot, instance, logTimeMs, change: pins.length > 0 ? -1 : change });
       }
     return new LocalView({ ...this.options, pause: this.pause, query, position, slots, filter });
   }
@@ -171,12 +173,14 @@ class LocalView implements ShardView {
   private readonly snapshot: EngineSnapshot | undefined;
   private readonly heap: MergeHeap<SlotCursor>;
   private readonly cursorBufferBytes: number;
+  private readonly loadCount: number;
   private keysLeft: number;
 
   constructor(options: LocalViewOptions) {
     const { machine, query, position, slots } = options;
     this.options = options;
     this.position = position;
+    this.loadCount = machine.loadCount;
     this.snapshot = slots.length === 0 ? undefined : machine.engine.openSnapshot(machine.range);
     this.heap = new MergeHeap(query.reverse ?? false);
     this.cursorBufferBytes = Math.max(cursorBufferBytesMin, bufferBytes / slots.length);
@@ -215,9 +219,20 @@ class LocalView implements ShardView {
     const cursors = slots.map((slot) => new SlotCursor(source, slot));
     await Promise.all(cursors.flatMap((cursor) => this.prefetch(cursor) ?? []));
     for (const cursor of cursors) {
+      if (this.wasFoundEmpty(cursor.slot)) continue;
       if (!this.enqueue(cursor)) filter.markEmpty(cursor.slot.slot);
       await pause();
     }
+  }
+
+  /**
+   * Returns true if another reader has meanwhile found no key in the slot, which is still as in this
+   * view. Concurrent first readers of a prefix, as after a failover, so share their seeks.
+   */
+  private wasFoundEmpty({ slot, change }: ViewSlot): boolean {
+    const { filter, machine, gate } = this.options;
+    if (filter.mayMatch(slot) || machine.getNewestChangeNumber(slot) !== change) return false;
+    return !machine.isFlushing && !gate.wasStateReplacedSince(this.loadCount);
   }
 
   private async mergeSlots(bytesMax: number, untilMs: number): Promise<readonly KeyValue[]> {

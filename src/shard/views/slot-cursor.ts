@@ -36,6 +36,8 @@ export interface ViewSlot extends SlotInstance {
   readonly slot: Slot;
   /** The log time by which the slot's keys are judged as expired. */
   readonly logTimeMs: number;
+  /** The slot's change number in the view, or -1 if its keys can change without it. */
+  readonly change: number;
 }
 
 interface BufferedRecord {

@@ -1,12 +1,12 @@
 import { once } from 'node:events';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import type { IncomingMessage } from 'node:http';
 import { get } from 'node:https';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { expect } from 'chai';
-import { createCertificates, enableAccessControl } from '../../../src/cli/local/secure.js';
+import { createCertificates, enableAccessControl, type LocalCertificates } from '../../../src/cli/local/secure.js';
 import { addToken } from '../../../src/cli/security/auth-steps.js';
 import { QuorateClient, type ClientOptions, type Range } from '../../../src/client/index.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
@@ -23,6 +23,7 @@ const largeKeys = Array.from({ length: 48 }, (_, n) => `large/${10 + n}`);
 const largeValue = Buffer.alloc(500_000, 'v');
 
 let cluster: LocalCluster;
+let certificates: LocalCertificates;
 let options: ClientOptions;
 let client: QuorateClient;
 
@@ -40,9 +41,10 @@ async function readKeys(
 }
 
 async function countOpenViews(): Promise<number> {
+  const [ca, cert, key] = ['ca.crt', 'tls.crt', 'tls.key'].map((name) => readFileSync(join(certificates.user, name)));
   let count = 0;
   for (const { httpAddress } of cluster.nodes) {
-    const request = get(`https://${httpAddress}/metrics`, { rejectUnauthorized: false });
+    const request = get(`https://${httpAddress}/metrics`, { ca, cert, key, servername: 'node.quorate' });
     const [response] = (await once(request, 'response')) as [IncomingMessage];
     const families = parseMetrics(await text(response));
     for (const queue of ['open_ranges', 'views_for_peers'])
@@ -58,7 +60,7 @@ describe('ranges on a real cluster with access control', function () {
 
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-range-'));
-    const certificates = await createCertificates(directory);
+    certificates = await createCertificates(directory);
     const flags = { tls: certificates.node };
     const layout = { nodes: 4, shards: 4, replicas: 3 };
     cluster = await LocalCluster.start({ ...layout, basePort: 0, directory, flags });

@@ -16,7 +16,7 @@ import {
 import { errorOf } from '../../client/support/fake-cluster.js';
 import { bytes, put, remove, text, write } from '../support/command-texts.js';
 import { HookedEngine } from '../support/hooked-engine.js';
-import { pinAt, unpinAt } from '../support/pinning.js';
+import { pinAt, sayOfPin, unpinAt } from '../support/pinning.js';
 import { Replica } from '../support/replica.js';
 import { ServedShard } from '../support/served-shard.js';
 import { TwoShards } from '../support/two-shards.js';
@@ -193,6 +193,19 @@ describe('the slot bitmap of a prefix', () => {
     expect(engine.iterators).to.equal(3);
     await scanKeys(served, 'p1');
     expect(await countSeeks('p1')).to.equal(1);
+  });
+
+  it('D157: lets concurrent first readers share their seeks, except in slots that have changed', async () => {
+    const pin = { slot: 16_384 as Slot, key: bytes('p{t}'), isPrefix: true };
+    await putAll(served.replica, ['p{t}1', 'p{other1}']);
+    await sayOfPin(served.replica, { ...pin, kind: 'pin', pin: pin.slot, id: 1 });
+    const old = await open(served, 'p');
+    await pinAt(served.replica, pin, 1);
+    await served.replica.write([write(remove('p{other1}'))]);
+    const views = await Promise.all(Array.from({ length: 10 }, () => open(served, 'p')));
+    await Promise.all(views.map(readKeys));
+    expect(await readKeys(old)).to.eql(['p1', 'p2', 'p{other1}', 'p{t}1']);
+    expect(engine.seeks).to.be.below(2 * others.length);
   });
 
   it('is kept for the 64 most recent prefixes', async () => {
