@@ -136,7 +136,8 @@ export class ShardViews {
         const frozenAtMs = ownership === SlotOwnership.frozen ? migration?.logTimeMs : undefined;
         const logTimeMs = frozenAtMs ?? machine.logTimeMs;
         // Keys move into a pin without a new change number.
-        if (keys > 0) slots.push({ slot, instance, logTimeMs, change: pins.length > 0 ? -1 : change });
+        if (keys > 0)
+          slots.push({ slot, instance, logTimeMs, change: pins.length > 0 ? -1 : change });
       }
     return new LocalView({ ...this.options, pause: this.pause, query, position, slots, filter });
   }

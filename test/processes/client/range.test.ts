@@ -6,7 +6,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 import { expect } from 'chai';
-import { createCertificates, enableAccessControl, type LocalCertificates } from '../../../src/cli/local/secure.js';
+import {
+  createCertificates,
+  enableAccessControl,
+  type LocalCertificates,
+} from '../../../src/cli/local/secure.js';
 import { addToken } from '../../../src/cli/security/auth-steps.js';
 import { QuorateClient, type ClientOptions, type Range } from '../../../src/client/index.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
@@ -24,6 +28,7 @@ const largeValue = Buffer.alloc(500_000, 'v');
 
 let cluster: LocalCluster;
 let certificates: LocalCertificates;
+let adminToken: string | undefined;
 let options: ClientOptions;
 let client: QuorateClient;
 
@@ -41,10 +46,15 @@ async function readKeys(
 }
 
 async function countOpenViews(): Promise<number> {
-  const [ca, cert, key] = ['ca.crt', 'tls.crt', 'tls.key'].map((name) => readFileSync(join(certificates.user, name)));
+  const ca = readFileSync(join(certificates.user, 'ca.crt'));
+  const headers = { authorization: `Bearer ${adminToken}` };
   let count = 0;
   for (const { httpAddress } of cluster.nodes) {
-    const request = get(`https://${httpAddress}/metrics`, { ca, cert, key, servername: 'node.quorate' });
+    const request = get(`https://${httpAddress}/metrics`, {
+      ca,
+      headers,
+      servername: 'node.quorate',
+    });
     const [response] = (await once(request, 'response')) as [IncomingMessage];
     const families = parseMetrics(await text(response));
     for (const queue of ['open_ranges', 'views_for_peers'])
@@ -64,7 +74,7 @@ describe('ranges on a real cluster with access control', function () {
     const flags = { tls: certificates.node };
     const layout = { nodes: 4, shards: 4, replicas: 3 };
     cluster = await LocalCluster.start({ ...layout, basePort: 0, directory, flags });
-    await enableAccessControl(cluster, certificates);
+    adminToken = await enableAccessControl(cluster, certificates);
     options = { endpoints: cluster.endpoints, tls: certificates.user, timeoutMs: 60_000 };
     client = new QuorateClient(options);
     const puts = [...keys, ...rareKeys].map((key) => ({
