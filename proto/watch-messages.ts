@@ -1,5 +1,7 @@
 /** TypeScript types for the messages of KV.ReadEvents; see messages.ts. */
 
+type Optional<T> = T | null | undefined;
+
 export interface FilterKey {
   key: Uint8Array;
   prefix: boolean;
@@ -24,9 +26,9 @@ export interface ReadEventsRequest {
   after: number;
   confirm: boolean;
   waitMs: number;
-  activation?: SlotActivation | null | undefined;
+  activation?: Optional<SlotActivation>;
   node: number;
-  filter?: FilterUpdate | null | undefined;
+  filter?: Optional<FilterUpdate>;
 }
 
 export interface EncodedEntry {

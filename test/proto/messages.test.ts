@@ -17,6 +17,7 @@ const source = [
   'replication-messages.ts',
   'shard-call-messages.ts',
   'view-messages.ts',
+  'watch-messages.ts',
 ]
   .map((file) => readFileSync(join(protoDirectory, file), 'utf8'))
   .join('\n');

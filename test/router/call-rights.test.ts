@@ -27,6 +27,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'KV/Range': 'keys',
   'KV/ShardView': 'node',
   'KV/Watch': 'keys',
+  'KV/ReadEvents': 'node',
   'KV/Grant': 'keys',
   'KV/Renew': 'keys',
   'KV/Revoke': 'keys',

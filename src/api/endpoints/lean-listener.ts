@@ -230,15 +230,16 @@ export class LeanListener implements ListeningPort {
       record(code);
     };
     const access = (): UserPermissions | undefined => interceptor.authorize(incoming);
-    if (pipeline !== undefined && head.path === rpc.pipeline.path && isPlainCall(head, incoming)) {
+    const { timeout } = incoming;
+    const isPlain = isPlainCall(head, incoming);
+    // A Pipeline with a stream-wide deadline goes to grpc-js.
+    if (pipeline && head.path === rpc.pipeline.path && isPlain && timeout === undefined) {
       const call = new PipelineStream({ stream, terms, budget, recordStatus, access });
       void call.serve(pipeline);
       return call;
     }
-    if (open !== undefined && isWatch && isPlainCall(head, incoming)) {
-      const { requestBytesMax } = terms.limits;
-      return new WatchStream({ stream, budget, requestBytesMax, open, access, recordStatus });
-    }
+    if (open !== undefined && isWatch && isPlain)
+      return new WatchStream({ stream, terms, budget, timeout, open, access, recordStatus });
     const isAnonymous = interceptor.isAnonymous(incoming);
     const origin = { identity: interceptor.identity, isUser, isAnonymous };
     const limits = { terms, budget, path: head.path, isAnonymous };
@@ -293,14 +294,10 @@ export class LeanListener implements ListeningPort {
   }
 }
 
-/**
- * Returns true for a streaming call that the listener can serve itself. Calls with compression or a
- * stream-wide deadline go to grpc-js.
- */
+/** Returns true for an uncompressed gRPC call, which the listener can serve without grpc-js. */
 function isPlainCall({ method }: RequestHead, fields: GrpcCallHeaders): boolean {
-  const { timeout, encoding = 'identity', contentType } = fields;
-  const isPlain = timeout === undefined && encoding === 'identity';
-  return isPlain && findNonGrpcHttpStatus(method, contentType) === undefined;
+  const { encoding = 'identity', contentType } = fields;
+  return encoding === 'identity' && findNonGrpcHttpStatus(method, contentType) === undefined;
 }
 
 /**

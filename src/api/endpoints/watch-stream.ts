@@ -4,11 +4,13 @@
  */
 import type { UserPermissions } from '../../auth/access.js';
 import { ByteWriter, copyIfShared, KiB } from '../../bytes.js';
-import { invalid, messageOf, type KvError } from '../../errors.js';
+import { invalid, KvError, messageOf } from '../../errors.js';
 import type { KeyWatchRequest } from '../../../proto/coordination-messages.js';
 import { frameWatchReply } from '../../watch/key-events.js';
 import type { Watch, WatchReply, WatchSink } from '../../watch/watch-types.js';
-import { parseUnaryBody } from '../../wire/grpc-frame.js';
+import type { DeadlineWaiter } from '../../router/deadlines.js';
+import type { RpcEnvironment } from '../../router/unary.js';
+import { parseTimeoutMs, parseUnaryBody } from '../../wire/grpc-frame.js';
 import { rpc } from '../../wire/rpc.js';
 import { toGrpcStatusName, toKvError } from '../../wire/status.js';
 import { ErrorCode } from '../http2/frames.js';
@@ -30,14 +32,17 @@ const queuedBytesMax = 16 * KiB;
 export interface WatchStreamOptions {
   readonly stream: ServerStream;
   readonly budget: RequestBudget;
-  readonly requestBytesMax: number;
+  readonly terms: RpcEnvironment;
+  /** The `grpc-timeout` header. Unlike that of a unary call, it has no default and no maximum. */
+  readonly timeout: string | undefined;
   readonly open: StreamMethods['watchKeys'];
   readonly access: () => UserPermissions | undefined;
   /** Called once when the call ends, with the name of its gRPC status. */
   readonly recordStatus: (code: string) => void;
 }
 
-export class WatchStream implements StreamConsumer, WatchSink, Evictable {
+export class WatchStream implements StreamConsumer, WatchSink, Evictable, DeadlineWaiter {
+  deadlineMs = Infinity;
   readonly access: () => UserPermissions | undefined;
   private readonly options: WatchStreamOptions;
   private request = new ByteWriter();
@@ -51,7 +56,8 @@ export class WatchStream implements StreamConsumer, WatchSink, Evictable {
   }
 
   onData(bytes: Buffer): void {
-    const { stream, budget, requestBytesMax } = this.options;
+    const { stream, budget, terms } = this.options;
+    const { requestBytesMax } = terms.limits;
     stream.markConsumed(bytes.length);
     if (this.ended) return;
     this.request.raw(bytes);
@@ -62,8 +68,10 @@ export class WatchStream implements StreamConsumer, WatchSink, Evictable {
 
   onEnd(): void {
     if (this.ended) return;
-    const { stream, open } = this.options;
+    const { stream, open, terms, timeout } = this.options;
     try {
+      this.deadlineMs = terms.clock.monotonicMs() + (parseTimeoutMs(timeout) ?? Infinity);
+      if (timeout !== undefined) terms.deadlines.add(this);
       const watch = open(decodeRequest(this.takeRequest()), this);
       this.watch = watch;
       stream.onDrain = () => {
@@ -76,6 +84,11 @@ export class WatchStream implements StreamConsumer, WatchSink, Evictable {
 
   onAborted(): void {
     this.markEnded('CANCELLED');
+  }
+
+  expire(): void {
+    const message = 'the deadline of the watch has passed: resume it from its last token';
+    this.end(new KvError(message, { code: 'KV_DEADLINE', outcome: 'notApplied' }));
   }
 
   evict(error: KvError): void {
@@ -116,6 +129,7 @@ export class WatchStream implements StreamConsumer, WatchSink, Evictable {
     if (this.ended) return false;
     this.ended = true;
     this.takeRequest();
+    this.options.terms.deadlines.remove(this);
     this.watch?.cancel();
     this.options.recordStatus(status);
     return true;

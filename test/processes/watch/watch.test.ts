@@ -99,7 +99,6 @@ describe('KV.Watch with a plain gRPC client', function () {
   it('delivers puts, deletes and expiries of a key or prefix through every node', async () => {
     await put('a/old', '0');
     const ofPrefix = await openEverywhere({ key: 'a/', prefix: true });
-    // A deadline makes the node relay the call to grpc-js.
     const ofKey = await openEverywhere({ key: 'a/1', keysOnly: true, deadline: Date.now() + 1e6 });
     for (const key of ['a/1', 'a/10', 'a', 'b/1', 'a/2', 'a/3']) await put(key, 'x');
     await client.delete({ key: bytes('a/1') });
