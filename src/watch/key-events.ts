@@ -5,7 +5,7 @@ import { framePrefixBytes } from '../wire/grpc-frame.js';
 import { rpc } from '../wire/rpc.js';
 import type { WatchReply } from './watch-types.js';
 
-const noValue = new Uint8Array();
+const noBytes = new Uint8Array();
 /** The most bytes that an encoded event needs besides its key and value. */
 const eventOverheadBytes = 48;
 
@@ -17,7 +17,7 @@ const eventKinds = {
 
 export function toKeyEvent(change: KeyChange, keysOnly: boolean): KeyEvent {
   const { kind, key, revision, expiresAtMs, type } = change;
-  const kv = { key, value: keysOnly ? noValue : change.value, revision, expiresAtMs };
+  const kv = { key, value: keysOnly ? noBytes : change.value, revision, expiresAtMs };
   return { kind: eventKinds[kind], kv: type === undefined ? kv : { ...kv, type } };
 }
 
@@ -25,35 +25,43 @@ export function measureEvent({ kv }: KeyEvent): number {
   return eventOverheadBytes + (kv?.key.length ?? 0) + (kv?.value.length ?? 0);
 }
 
-const encodedEvents = new WeakMap<KeyEvent, Uint8Array>();
-
-/**
- * Encodes a reply as pieces of a protobuf message. The concatenation of messages is their union, so
- * an event is encoded once, however many watchers receive it.
- */
-export function encodeWatchReply({ events, resumeToken }: WatchReply): readonly Uint8Array[] {
-  const pieces = events.map((event) => {
-    let bytes = encodedEvents.get(event);
-    if (bytes === undefined) {
-      bytes = rpc.watch.reply.encode({ events: [event] });
-      encodedEvents.set(event, bytes);
-    }
-    return bytes;
-  });
-  if (resumeToken !== undefined) pieces.push(rpc.watch.reply.encode({ resumeToken }));
-  return pieces;
+interface EncodedEvents {
+  readonly events: readonly KeyEvent[];
+  readonly bytes: Uint8Array;
 }
 
-/** Pieces from this size on are sent as they are, so that all watchers share their memory. */
-const sharedPieceBytesMin = 4096;
+/** The latest encoded list that begins with each event. */
+const encodedLists = new WeakMap<KeyEvent, EncodedEvents>();
+
+function encodeEvents(events: readonly KeyEvent[]): Uint8Array {
+  const [first] = events;
+  if (first === undefined) return noBytes;
+  const known = encodedLists.get(first);
+  if (known?.events.length === events.length && known.events.every((e, n) => e === events[n]))
+    return known.bytes;
+  const bytes = rpc.watch.reply.encode({ events: [...events] });
+  encodedLists.set(first, { events, bytes });
+  return bytes;
+}
+
+/**
+ * Encodes a reply's events and its token. The concatenation of two protobuf messages is their union,
+ * so the events are encoded once for all watchers that receive the same ones.
+ */
+export function encodeWatchReply(reply: WatchReply): readonly [Uint8Array, Uint8Array] {
+  const { events, resumeToken } = reply;
+  return [encodeEvents(events), resumeToken ? rpc.watch.reply.encode({ resumeToken }) : noBytes];
+}
+
+/** Events from this size on are not copied, so that all watchers share their memory. */
+const sharedBytesMin = 1024;
 
 /** Encodes a reply as the chunks of one gRPC message, with its length prefix. */
 export function frameWatchReply(reply: WatchReply): readonly Uint8Array[] {
-  const pieces = encodeWatchReply(reply);
-  const length = pieces.reduce((sum, piece) => sum + piece.length, 0);
+  const [events, token] = encodeWatchReply(reply);
   const prefix = Buffer.allocUnsafe(framePrefixBytes);
   prefix[0] = 0;
-  prefix.writeUInt32BE(length, 1);
-  const chunks = [prefix, ...pieces];
-  return length < sharedPieceBytesMin * pieces.length ? [Buffer.concat(chunks)] : chunks;
+  prefix.writeUInt32BE(events.length + token.length, 1);
+  const chunks = token.length === 0 ? [prefix, events] : [prefix, events, token];
+  return events.length < sharedBytesMin ? [Buffer.concat(chunks)] : chunks;
 }
