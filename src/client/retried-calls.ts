@@ -7,7 +7,7 @@ import { Attempts, attemptMsMax } from './attempts.js';
 import type { Connections } from './connections.js';
 import type { Routes } from './routing/routes.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
-import type { RpcMethod } from '../../proto/definitions.js';
+import type { RpcMethod } from '../../proto/rpc-method.js';
 import { withFields } from '../wire/own-fields.js';
 
 export interface RetriedCallOptions {
