@@ -8,6 +8,7 @@ import { dashboardMutants } from './dashboard-mutants.js';
 import { eventMutants } from './event-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
+import { leaseMutants } from './lease-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
@@ -39,6 +40,7 @@ export const allMutants: readonly Mutant[] = [
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...bootstrapMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...leaseMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

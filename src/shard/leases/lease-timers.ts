@@ -150,21 +150,22 @@ export class LeaseTimers {
     const { grant, renewal, ttlMs } = lease;
     const known = this.timers.get(name);
     // A read of the stored leases may be overtaken by a renewal, or find one that is timed already.
-    if (known !== undefined && known.renewal >= renewal + (known.slot === slot ? 0 : 1)) return;
+    if (known !== undefined && known.renewal > renewal) return;
+    if (known?.renewal === renewal && known.slot === slot) return;
     known?.cancel();
     const deadlineMs = this.options.clock.monotonicMs() + ttlMs;
     // Copy the key, so that the timer does not retain a whole log entry.
     const timer = { key: Buffer.from(key), slot, grant, renewal, deadlineMs, cancel: () => {} };
     this.timers.set(name, timer);
-    this.expireAfter(timer, ttlMs);
+    this.expireAtDeadline(timer);
   }
 
-  private expireAfter(timer: LeaseTimer, delayMs: number): void {
+  private expireAtDeadline(timer: LeaseTimer, delayMsMin = 0): void {
     const { clock } = this.options;
-    timer.cancel = clock.after(delayMs, () => {
+    const remainingMs = Math.ceil(timer.deadlineMs - clock.monotonicMs());
+    timer.cancel = clock.after(Math.max(remainingMs, delayMsMin), () => {
       // A Node.js timer can fire up to a millisecond early.
-      const remainingMs = timer.deadlineMs - clock.monotonicMs();
-      if (remainingMs > 0) this.expireAfter(timer, Math.ceil(remainingMs));
+      if (clock.monotonicMs() < timer.deadlineMs) this.expireAtDeadline(timer);
       else this.proposeExpiry(timer);
     });
   }
@@ -183,7 +184,7 @@ export class LeaseTimers {
       const isGone = result?.kind === 'refused' && result.refusal === 'leaseGone';
       // If the lease's slot serves again, `onSlotsMoved` starts a new timer.
       if (isGone || !isServing(machine.live.slotState(machine.findSlot(key)))) this.stopTimer(name);
-      else this.expireAfter(timer, retryDelayMs);
+      else this.expireAtDeadline(timer, retryDelayMs);
     });
   }
 

@@ -67,6 +67,8 @@ describe('a cluster that lost its majority', function () {
       // Only the majority receives these writes. They are acknowledged, but the forced recovery
       // discards them.
       for (const key of keys) await client.put({ key: bytes(`lost-${key}`), value: bytes('x') });
+      const fence = { key: bytes('fence'), value: bytes('x') };
+      const lostFence = (await client.put(fence)).revision;
       await cluster.kill(2);
       await cluster.kill(3);
       for (const node of [two, three]) renameSync(node.directory, `${node.directory}.lost`);
@@ -87,6 +89,9 @@ describe('a cluster that lost its majority', function () {
 
       cluster.startNode(1);
       const survivor = new QuorateClient({ endpoints: [one.clientAddress], timeoutMs: 20_000 });
+      const advance = ['advance', '--endpoints', one.clientAddress, '--timeout', '20000'];
+      await expectRecover(advance, 0, /advanced the revisions of 16,384 slots/);
+      expect((await survivor.put(fence)).revision).to.be.above(lostFence);
       for (const key of keys) {
         expect(text((await survivor.get({ key: bytes(key) })).kv?.value)).to.equal('old');
         expect((await survivor.get({ key: bytes(`lost-${key}`) })).found).to.equal(false);

@@ -1,0 +1,81 @@
+/** Mutants of leases, of the pins that they restrict, and of `quorate recover advance`. */
+import { tests, type Mutant } from './mutant.js';
+
+const applierTests = tests('shard/leases/lease-applier');
+const timerTests = tests('shard/leases/lease-timers');
+const pinTests = tests('shard/leases/pins-and-advance');
+
+export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'expiry-beats-a-renewal',
+    breaks: 'A lease expires although a renewal precedes the expiry in the log (L1)',
+    file: 'src/shard/leases/lease-timers.ts',
+    find: 'ifRenewal: renewal }',
+    replace: 'ifRenewal: 0 * renewal }',
+    checks: [timerTests],
+  },
+  {
+    name: 'renewal-keeps-the-deadline',
+    breaks: "A renewal does not start a lease's full TTL (L1)",
+    file: 'src/shard/leases/lease-timers.ts',
+    find: 'const deadlineMs = this.options.clock.monotonicMs() + ttlMs;',
+    replace: 'const deadlineMs = known?.deadlineMs ?? this.options.clock.monotonicMs() + ttlMs;',
+    checks: [timerTests],
+  },
+  {
+    name: 'new-leader-forgets-leases',
+    breaks: 'A lease never expires after an election (L1)',
+    file: 'src/shard/leases/lease-timers.ts',
+    find: 'if (leading) this.readSlots(',
+    replace: 'if (leading && this.isReading) this.readSlots(',
+    checks: [timerTests],
+  },
+  {
+    name: 'arrived-lease-is-not-timed',
+    breaks: 'A lease never expires after a migration or a pin (L1)',
+    file: 'src/shard/leases/lease-timers.ts',
+    find: 'this.readSlots([...slots, ...pins',
+    replace: 'this.readSlots([...pins',
+    checks: [timerTests],
+  },
+  {
+    name: 'lease-deletes-a-detached-key',
+    breaks: 'A lease deletes a key that its transaction wrote again without it (D158)',
+    file: 'src/shard/apply/leases/lease-codec.ts',
+    find: ' && value.ordinal === member.ordinal',
+    replace: '',
+    checks: [applierTests],
+  },
+  {
+    name: 'pin-separates-a-lease',
+    breaks: 'A pin takes a key away from its lease, so that it is never deleted (D159)',
+    file: 'src/shard/leases/stored-leases.ts',
+    find: 'pinCoversKey(rule, key) === pinCoversKey(rule, leaseKey)',
+    replace: '!pinCoversKey(rule, key)',
+    checks: [pinTests],
+  },
+  {
+    name: 'lease-ends-during-the-pin-check',
+    breaks: 'A lease that ends while a pin is being checked leaves its pinned key behind (D159)',
+    file: 'src/shard/apply/command-applier.ts',
+    find: 'readsLeaseMembers(operation) && hasUncheckedPin(this.state, slot)',
+    replace: "operation.kind === 'put' && hasUncheckedPin(this.state, slot)",
+    checks: [pinTests],
+  },
+  {
+    name: 'advance-during-a-migration',
+    breaks: 'Advancing a migrating slot leaves a gap that its target waits for (D160)',
+    file: 'src/shard/apply/apply-advance.ts',
+    find: 'slotState.ownership === SlotOwnership.owned',
+    replace: 'slotState.ownership !== SlotOwnership.absent',
+    checks: [pinTests],
+  },
+  {
+    name: 'leased-put-below-level-5',
+    breaks: 'A put with a lease reaches an older leader, which ignores the lease (D16)',
+    file: 'src/api/kv-service.ts',
+    find: 'if (readsLeaseMembers(write.operation)) this',
+    replace: "if (write.operation.kind === 'revoke') this",
+    checks: [tests('api/leases')],
+  },
+];

@@ -1,0 +1,186 @@
+import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { expect } from 'chai';
+import type { LeaseId } from '../../../proto/messages.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import { slotOf } from '../../../src/slots/slot.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { parsePort } from '../../../src/testing/ports.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { errorOf } from '../../client/support/fake-cluster.js';
+import { RedisClient } from '../../support/redis-client.js';
+import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
+import { ended, migrate, ownerOf } from '../support/migrating.js';
+import { argv, QuorateCommand } from '../support/quorate-command.js';
+
+const value = bytes('v');
+const hourMs = 3_600_000;
+
+/** Counts the keys and leases of a tag, at one moment. */
+async function countKeys(client: QuorateClient, tag: string): Promise<number> {
+  const request = { prefix: bytes(`{${tag}}`), slot: slotOf(bytes(tag)), collections: true };
+  let count = 0;
+  for await (const { kvs = [] } of client.scan(request)) count += kvs.length;
+  return count;
+}
+
+describe('leases in a cluster', function () {
+  this.timeout(120_000);
+  let running: RunningCluster;
+  let restored: LocalCluster | undefined;
+  let client: QuorateClient;
+  let quorate: QuorateCommand;
+
+  const findShard = (tag: string): Promise<number> => ownerOf(client, slotOf(bytes(tag)));
+
+  async function findFollower(tag: string): Promise<ReturnType<LocalCluster['node']>> {
+    const leader = await running.cluster.leader(await findShard(tag));
+    return running.cluster.node(leader === 1 ? 2 : 1);
+  }
+
+  /** Grants `{tag}lease` and attaches keys to it, through a node that does not lead its shard. */
+  async function grantWithKeys(tag: string, ttlMs: number, count: number): Promise<LeaseId> {
+    const { clientAddress } = await findFollower(tag);
+    const key = bytes(`{${tag}}lease`);
+    const { lease } = await client.at(clientAddress, rpc.grant, { key, ttlMs }, {});
+    if (!lease) throw new Error(`no lease for ${tag}`);
+    const [first, second, ...others] = Array.from({ length: count }, (_, n) => ({
+      put: { key: bytes(`{${tag}}${n}`), value, lease },
+    }));
+    if (first) await client.at(clientAddress, rpc.put, first.put, {});
+    if (second) await client.at(clientAddress, rpc.txn, { then: [second] }, {});
+    if (others.length > 0) await client.at(clientAddress, rpc.batch, { operations: others }, {});
+    expect(await countKeys(client, tag)).to.equal(count + 1);
+    return { key, revision: lease.revision };
+  }
+
+  before(async () => {
+    const flags = { 'election-ticks': '40', 'redis-flush': 'true' };
+    running = await startCluster({ nodes: 3, shards: 2, redis: true, flags });
+    ({ client } = running);
+    quorate = new QuorateCommand(running.cluster.endpoints);
+  });
+
+  after(async () => {
+    await restored?.stop();
+    await running.stop();
+  });
+
+  it('renews leases of several shards in one call, each with its own result', async () => {
+    const [a, b] = [await grantWithKeys('a', hourMs, 3), await grantWithKeys('b', 2 * hourMs, 3)];
+    expect(await findShard('a')).not.to.equal(await findShard('b'));
+    const { clientAddress } = await findFollower('a');
+    await client.at(clientAddress, rpc.revoke, { lease: a }, {});
+    expect(await countKeys(client, 'a')).to.equal(0);
+    const leases = [await grantWithKeys('a', hourMs, 0), a, b, { ...b, revision: 0 }];
+    for (const endpoint of running.cluster.endpoints) {
+      const { results = [] } = await client.at(endpoint, rpc.renew, { leases }, {});
+      const found = results.map(({ error, ttlMs }) => error?.code ?? ttlMs);
+      expect(found).to.deep.equal([hourMs, 'KV_LEASE_GONE', 2 * hourMs, 'KV_INVALID']);
+    }
+    const gone = await errorOf(client.at(clientAddress, rpc.revoke, { lease: a }, {}));
+    expect(gone).to.include({ code: 'KV_LEASE_GONE', outcome: 'notApplied' });
+  });
+
+  it('shows a lease to Redis clients, who cannot change it but can flush it', async () => {
+    const tag = 'redis.db3';
+    await grantWithKeys(tag, hourMs, 2);
+    const redis = new RedisClient(parsePort((await findFollower(tag)).redisPlainAddress ?? ''));
+    const reads = ['SELECT 3', 'TYPE lease', 'EXISTS lease', 'MGET 0 lease', 'KEYS *', 'SCAN 0 TYPE lease'];
+    expect(await redis.askAll(reads)).to.deep.equal(['OK', 'lease', 1, ['v', null], ['0', '1', 'lease'], ['0', ['lease']]]);
+    const rejected = [
+      ...['GET', 'DUMP', 'INCR', 'PERSIST', 'HGETALL'].map((name) => `${name} lease`),
+      ...['DEL', 'RENAME', 'COPY'].flatMap((name) => [`${name} 0 lease`, `${name} lease 0`]),
+      'SET lease x',
+      'MSET 0 x lease x',
+      'EXPIRE lease 1',
+      "EVAL return(redis.call('del','0','lease')) 0",
+    ];
+    for (const command of rejected) expect(await redis.ask(command), command).to.match(/^-WRONGTYPE/);
+    expect(await redis.ask('GET 0')).to.equal('v');
+    // A key of database 0 in the same slot makes FLUSHDB delete key by key.
+    await client.put({ key: bytes(`other{${tag}}`), value });
+    expect(await redis.ask('FLUSHDB')).to.equal('OK');
+    expect(await countKeys(client, tag)).to.equal(0);
+    expect(await redis.ask('FLUSHALL')).to.equal('OK');
+    expect(await countKeys(client, 'b')).to.equal(0);
+    redis.close();
+  });
+
+  it('dumps only the keys of a lease, and revokes it with its prefix', async () => {
+    await grantWithKeys('c', hourMs, 2);
+    await quorate.expect(argv`kv dump ${join(running.directory, 'dump')} --prefix {c}`, 0, /2 records/);
+    await quorate.expect('kv del --prefix {c}l', 0, /\b1\b/);
+    expect(await countKeys(client, 'c')).to.equal(0);
+  });
+
+  it('D159: rejects a pin that separates a lease from a key, or divides the queue of a lock', async () => {
+    const lease = await grantWithKeys('d', hourMs, 1);
+    const pin = (key: string, isPrefix = false): Promise<unknown> =>
+      client.changeCluster({ kind: 'pinKeys', key: btoa(key), isPrefix, shard: 1 });
+    expect((await errorOf(pin('{d}0'))).message).to.contain('"{d}0" from its lease "{d}lease"');
+    expect((await errorOf(pin('lock/{d}/1', true))).message).to.contain('pin the prefix lock/{d} ');
+    await quorate.expect(`slot pin {d}pinned --shard ${await findShard('d')} --wait`, 0, /./);
+    const error = await errorOf(client.put({ key: bytes('{d}pinned'), value, lease }));
+    expect(error).to.include({ code: 'KV_INVALID', outcome: 'notApplied' });
+    expect(error.message).to.contain('the key and its lease lie in more than one slot');
+    await client.revoke({ lease });
+  });
+
+  it('L1: ends leases with all their keys, and not early, after a migration, a pin, a restart and a restore', async () => {
+    const { cluster, directory } = running;
+    const [ttlMs, tags] = [4000, ['migrated', 'pinned']];
+    const leases: LeaseId[] = [];
+    let [renewedMs, isRenewing] = [0, true];
+    const renewAll = async (): Promise<void> => {
+      const sentMs = performance.now();
+      const { results = [] } = await client.renew({ leases: [...leases] });
+      if (results.every(({ error }) => !error)) renewedMs = sentMs;
+    };
+    leases.push(await grantWithKeys('migrated', ttlMs, 100));
+    const renewals = (async (): Promise<void> => {
+      for (; isRenewing; await sleep(100)) await renewAll();
+    })();
+    const backups = join(directory, 'backups');
+    try {
+      leases.push(await grantWithKeys('pinned', ttlMs, 100));
+      const [slot, source] = [slotOf(bytes('migrated')), await findShard('migrated')];
+      await ended(running, await migrate(client, { source, target: 3 - source, first: slot, last: slot }));
+      await quorate.expect(`slot pin --prefix {pinned} --shard ${3 - (await findShard('pinned'))} --wait`, 0, /./);
+      await quorate.expect(argv`backup create ${backups}`, 0, /is complete/);
+      await quorate.expect('cluster check', 0, /./);
+    } finally {
+      isRenewing = false;
+      await renewals;
+    }
+    const { revision } = await client.put({ key: bytes('fence{pinned}'), value });
+    const leader = (await cluster.leader(await findShard('migrated'))) ?? 1;
+    await cluster.kill(leader);
+    cluster.startNode(leader);
+    const waitForEnd = (at: QuorateClient, tag: string): Promise<void> =>
+      cluster.waitFor(`the end of lease ${tag}`, 60_000, async () => {
+        const count = await countKeys(at, tag);
+        expect(count).to.be.oneOf([0, 101]);
+        if (count === 0) expect(performance.now() - renewedMs).to.be.at.least(ttlMs);
+        return count === 0;
+      });
+    const restore = async (): Promise<void> => {
+      const options = { nodes: 1, directory: join(directory, 'new'), basePort: 0 };
+      const fresh = await LocalCluster.prepare({ ...options, flags: { 'cluster-id': 'new' } });
+      restored = fresh;
+      fresh.startNode(1);
+      await fresh.waitFor('the node answers', 30_000, async () => !!(await fresh.status(1)));
+      const command = argv`backup restore ${backups} --shards 1 --replicas 1`;
+      await new QuorateCommand(fresh.endpoints).expect(command, 0, /20\d keys/);
+      const other = new QuorateClient({ endpoints: fresh.endpoints, timeoutMs: 20_000 });
+      try {
+        expect((await other.put({ key: bytes('fence{pinned}'), value })).revision).to.be.above(revision);
+        await Promise.all(tags.map((tag) => waitForEnd(other, tag)));
+      } finally {
+        other.close();
+      }
+    };
+    await Promise.all([restore(), ...tags.map((tag) => waitForEnd(client, tag))]);
+    expect(text((await client.get({ key: bytes('fence{pinned}') })).kv?.value)).to.equal('v');
+  });
+});
