@@ -36,7 +36,7 @@ export class RaftCore {
   readonly replica: Replica;
   role: CurrentRole;
   /**
-   * No vote is granted before this tick, because the leader's lease may rely on a heartbeat reply
+   * No vote is granted before this tick, because the leader's read lease may rely on a heartbeat reply
    * that this replica sent before it restarted (D03).
    */
   private readonly noVoteUntilTick: number;
@@ -81,7 +81,7 @@ export class RaftCore {
 
   /**
    * Starts an election or a pre-vote (paper §5.2, thesis §9.6). `transfer` is true if the leader requested
-   * the campaign. Voters then ignore its lease, and no pre-vote is needed, because the leader has checked
+   * the campaign. Voters then ignore its read lease, and no pre-vote is needed, because the leader has checked
    * that this log is complete (thesis §3.10).
    */
   campaign(kind: 'preCandidate' | 'candidate', transfer: boolean): void {
@@ -347,7 +347,7 @@ export class RaftCore {
       case 'timeoutNow':
         // Ignore the leadership transfer if our storage is stalled, because we would step down
         // again. Also ignore TimeoutNow from a non-leader: it is stale or forged, and would make
-        // voters ignore the leader's lease.
+        // voters ignore the leader's read lease.
         if (
           this.role.kind === 'follower' &&
           message.from === this.replica.leader &&

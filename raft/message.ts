@@ -22,7 +22,7 @@ interface MessageHeader<T extends string> {
 export interface VoteRequest extends MessageHeader<'vote' | 'preVote'> {
   readonly lastIndex: LogIndex;
   readonly lastTerm: Term;
-  /** True if the old leader requested this campaign. Voters then ignore that leader's lease. */
+  /** True if the old leader requested this campaign. Voters then ignore that leader's read lease. */
   readonly transfer: boolean;
 }
 
@@ -95,7 +95,7 @@ export interface SnapshotRequest extends MessageHeader<'snapshot'> {
 
 /**
  * Tells an up-to-date follower to campaign immediately, for a leadership transfer (thesis §3.10). The
- * leader's lease ends when it sends this message, whatever the result of the campaign (D03).
+ * leader's read lease ends when it sends this message, whatever the result of the campaign (D03).
  */
 export interface TimeoutNow extends MessageHeader<'timeoutNow'> {
   /** An unused field, which is always 0. */

@@ -20,7 +20,7 @@ export interface RaftOptions {
    * The heartbeat interval, below `electionTicks`. At a third or less, one lost heartbeat starts no election.
    */
   readonly heartbeatTicks: number;
-  /** The lease duration, counted from when the confirmed heartbeat round was sent. 0 disables leases. */
+  /** The read lease duration, counted from when the confirmed heartbeat round was sent. 0 disables leases. */
   readonly leaseTicks: number;
   /** Enables pre-vote (thesis §9.6), so that a member returning from a partition does not disrupt the group. */
   readonly preVote: boolean;
@@ -131,7 +131,7 @@ export type ProposeResult =
 export type ReadIndexResult =
   /** The read index will arrive in `Ready.readStates` under the same context. */
   | { readonly kind: 'pending' }
-  /** The lease is valid: read at this index, then check `leaseValid(term)` again before replying. */
+  /** The read lease is valid: read at this index, then check `leaseValid(term)` again before replying. */
   | { readonly kind: 'lease'; readonly index: LogIndex; readonly term: Term }
   | { readonly kind: 'notLeader'; readonly leader: ReplicaId }
   | { readonly kind: 'refused'; readonly reason: 'overloaded' | 'noQuorumYet' };

@@ -207,7 +207,7 @@ export class RawNode {
   /**
    * Reports ticks that passed without `tick()` calls during an event-loop stall. Missed ticks count
    * only towards lease expiry (R30), so a stall starts no election and does not make the disk look
-   * hung. Call this before every use of the lease. Throws RaftInvariantError unless `ticks` is a
+   * hung. Call this before every use of the read lease. Throws RaftInvariantError unless `ticks` is a
    * non-negative integer.
    */
   reportMissedTicks(ticks: number): void {
@@ -267,7 +267,7 @@ export class RawNode {
   /**
    * Returns true if a lease read that started in `term` may still be answered (D03, R30). Call this after
    * reading the state machine and directly before replying, because the process may have paused since
-   * `readIndex`. The term is needed because a lease from a later term says nothing about the old commit
+   * `readIndex`. The term is needed because a read lease from a later term says nothing about the old commit
    * index.
    */
   leaseValid(term: Term): boolean {
@@ -578,7 +578,7 @@ function checkOptions(options: RaftOptions): void {
     leaseTicks < electionTicks,
     () => `leaseTicks ${leaseTicks} must lie below electionTicks ${electionTicks}`,
   );
-  // A lease needs check-quorum, which makes voters ignore candidates while they hear from a leader, and makes
+  // A read lease needs check-quorum, which makes voters ignore candidates while they hear from a leader, and makes
   // an isolated leader step down.
   assert(leaseTicks === 0 || options.checkQuorum, () => 'a lease needs check-quorum');
   assert(

@@ -65,7 +65,7 @@ export class Replica {
   missedTicks = 0;
   /**
    * The value of `ticks` when this replica last heard from a leader of any term. It survives term and role
-   * changes: a leader may hold a lease based on our reply, and learning a higher term does not revoke that
+   * changes: a leader may hold a read lease based on our reply, and learning a higher term does not revoke that
    * reply.
    */
   leaderHeardAt = -Infinity;

@@ -137,7 +137,7 @@ export class Leader {
   }
 
   /**
-   * Sends a final heartbeat with the quiet flag and gives up the lease (D03). A member that misses this
+   * Sends a final heartbeat with the quiet flag and gives up the read lease (D03). A member that misses this
    * heartbeat will time out and request votes, which wakes the leader.
    */
   private becomeQuiet(): void {
@@ -174,7 +174,7 @@ export class Leader {
   /**
    * Sends a round of heartbeats and assigns the queued reads to that round. Their read index is the
    * current commit index, and any reply to this round is sent after the reads arrived (thesis §6.4,
-   * steps 2 and 3). The lease is counted from now and not from the replies (R32).
+   * steps 2 and 3). The read lease is counted from now and not from the replies (R32).
    */
   private sendHeartbeatRound(selectedPeers?: readonly Progress[]): void {
     const { log, now } = this.replica;
@@ -390,7 +390,7 @@ export class Leader {
     this.readIndexMin = Math.max(this.readIndexMin, index);
   }
 
-  /** Starts a read. It is served by the lease if possible, and otherwise by the next heartbeat round. */
+  /** Starts a read. It is served by the read lease if possible, and otherwise by the next heartbeat round. */
   readIndex(context: string, allowLease: boolean): ReadIndexResult {
     const { replica } = this;
     this.wake();
@@ -403,8 +403,8 @@ export class Leader {
   }
 
   /**
-   * True if reads may use the lease. A leadership transfer disables the lease, because voters may
-   * then elect the transfer target before the lease expires.
+   * True if reads may use the read lease. A leadership transfer disables the lease, because voters may
+   * then elect the transfer target before the read lease expires.
    */
   get leaseValid(): boolean {
     return (
@@ -426,7 +426,7 @@ export class Leader {
   }
 
   /**
-   * Confirms the heartbeat rounds that a quorum has acknowledged, extends the lease and releases their reads.
+   * Confirms the heartbeat rounds that a quorum has acknowledged, extends the read lease and releases their reads.
    * If a newer leader had been elected before a round was sent, one member of that quorum would have rejected
    * the heartbeat. So our commit index was the highest in the group at that time (thesis §6.4).
    */
@@ -519,7 +519,7 @@ export class Leader {
 
   /**
    * Sends TimeoutNow once the transfer target has the whole log (thesis §3.10, step 3). Voters grant its
-   * requests even though they still hear from this leader, so the lease ends here, even if the target loses
+   * requests even though they still hear from this leader, so the read lease ends here, even if the target loses
    * (D03).
    */
   private maybeSendTimeoutNow(): void {

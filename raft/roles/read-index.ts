@@ -88,7 +88,7 @@ export class ReadIndexQueue {
  * clock drift (R31).
  *
  * Each follower that acknowledged the round refuses to vote for an election timeout, and a new leader would
- * need one of those votes. So while the lease lasts, the local commit index is the highest in the group, and
+ * need one of those votes. So while the read lease lasts, the local commit index is the highest in the group, and
  * reads need no messages.
  *
  * A restarted follower also refuses to vote for that long (D03). Only TimeoutNow overrides the promise, and
@@ -101,25 +101,25 @@ export class Lease {
    * short, because a leader without a quorum steps down.
    */
   private readonly unconfirmedRounds: { readonly round: number; readonly tick: number }[] = [];
-  /** The tick at which the lease expires. A late reply to an older round never lowers it. */
+  /** The tick at which the read lease expires. A late reply to an older round never lowers it. */
   private expiresAtTick = 0;
-  /** True once TimeoutNow was sent in this term, because its receiver may be elected during the lease (D03). */
+  /** True once TimeoutNow was sent in this term, because its receiver may be elected during the read lease (D03). */
   private isRevoked = false;
 
-  /** A `leaseTicks` of 0 disables the lease. */
+  /** A `leaseTicks` of 0 disables the read lease. */
   constructor(leaseTicks: number) {
     this.leaseTicks = leaseTicks;
   }
 
   /**
    * Records when a heartbeat round was sent. `tick` must not be later than the real send time; an
-   * earlier value only shortens the lease.
+   * earlier value only shortens the read lease.
    */
   onRoundSent(round: number, tick: number): void {
     if (this.leaseTicks > 0) this.unconfirmedRounds.push({ round, tick });
   }
 
-  /** Extends the lease after a quorum of each active configuration has acknowledged `round` (D03). */
+  /** Extends the read lease after a quorum of each active configuration has acknowledged `round` (D03). */
   onRoundConfirmed(round: number): void {
     let last: number | undefined;
     while (
@@ -131,18 +131,18 @@ export class Lease {
       this.expiresAtTick = Math.max(this.expiresAtTick, last + this.leaseTicks);
   }
 
-  /** Expires the lease when the group becomes quiet (D03). The next confirmed round starts a new lease. */
+  /** Expires the read lease when the group becomes quiet (D03). The next confirmed round starts a new lease. */
   expire(): void {
     this.unconfirmedRounds.length = 0;
     this.expiresAtTick = 0;
   }
 
-  /** Disables the lease for the rest of the term, because a sent TimeoutNow may arrive at any time. */
+  /** Disables the read lease for the rest of the term, because a sent TimeoutNow may arrive at any time. */
   revoke(): void {
     this.isRevoked = true;
   }
 
-  /** Returns true if the lease holds at `tick`, which must not lag behind real time (see `Replica.now`). */
+  /** Returns true if the read lease holds at `tick`, which must not lag behind real time (see `Replica.now`). */
   isValid(tick: number): boolean {
     return !this.isRevoked && this.leaseTicks > 0 && tick < this.expiresAtTick;
   }

@@ -71,7 +71,7 @@ export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [pinTests],
   },
   {
-    name: 'leased-put-below-level-5',
+    name: 'leased-put-before-the-upgrade',
     breaks: 'A put with a lease reaches an older leader, which ignores the lease (D16)',
     file: 'src/api/kv-service.ts',
     find: 'if (readsLeaseMembers(write.operation)) this',

@@ -192,7 +192,7 @@ const configSchema = z
       ),
     leasePercent: integerOption(10, 80)
       .default(60)
-      .describe('duration of a leader lease, in percent of the election timeout'),
+      .describe('duration of a read lease, in percent of the election timeout'),
     segmentMib: integerOption(1, 4096)
       .default(64)
       .describe('size of a Raft log segment file, in MiB; values above 2048 act as 2048'),

@@ -161,7 +161,7 @@ export class Host {
         id: replica,
         busyAfter: options.isUrgent === true ? undefined : raft.busyAfter,
         seed: (seed ^ Math.imul(id + 1, 0x9e3779b1)) >>> 0,
-        // A restarted replica may have acknowledged a leader's lease before the restart, so it must
+        // A restarted replica may have acknowledged a leader's read lease before the restart, so it must
         // not vote until that lease has expired (rule D03).
         silentTicks: isNew ? 0 : raft.electionTicks,
       },

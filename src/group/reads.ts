@@ -30,7 +30,7 @@ interface ConfirmedReads {
   readonly isLeaseValid: () => boolean;
 }
 
-/** The lease check for reads that a quorum confirmed, which depend on no lease. */
+/** The read lease check for reads that a quorum confirmed, which depend on no lease. */
 const alwaysValid = (): boolean => true;
 
 export interface ReadsOptions {

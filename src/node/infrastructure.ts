@@ -263,7 +263,7 @@ function buildRaftSettings(config: Config): RaftSettings {
   return {
     electionTicks,
     heartbeatTicks,
-    // The lease is shorter than the election timeout, and the difference is the allowance for clock
+    // The read lease is shorter than the election timeout, and the difference is the allowance for clock
     // drift (R31, R33).
     leaseTicks: config.leases ? Math.floor((electionTicks * config.leasePercent) / 100) : 0,
     preVote: true,

@@ -2,7 +2,7 @@
  * A monotonic clock that includes time during which the machine was suspended, like CLOCK_BOOTTIME.
  *
  * `performance.now()` reads CLOCK_MONOTONIC, which stops during a suspend (clock_gettime(2)). With
- * that clock alone, a leader that wakes after an hour would still trust its lease, and a stale
+ * that clock alone, a leader that wakes after an hour would still trust its read lease, and a stale
  * replica would seem fresh.
  */
 

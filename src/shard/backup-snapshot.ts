@@ -141,7 +141,7 @@ export class BackupSnapshot {
   }
 }
 
-/** Runs a new ReadIndex round, without the lease, and resolves with whether a quorum answered. */
+/** Runs a new ReadIndex round, without the read lease, and resolves with whether a quorum answered. */
 function confirmLeadership(group: Group<unknown>): Promise<boolean> {
   return new Promise((resolve) => {
     group.readIndex({ lease: false }, ({ kind }) => {

@@ -111,7 +111,7 @@ export function diskBacklogError(keysMax: number): KvError {
 }
 
 /**
- * Builds the error for a failed read. `leaseLost` means that the leader's lease expired during the
+ * Builds the error for a failed read. `leaseLost` means that the leader's read lease expired during the
  * read.
  */
 export function readError(

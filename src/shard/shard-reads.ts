@@ -2,7 +2,7 @@
  * Batched point reads: all reads that become ready in one event-loop tick share one engine lookup.
  * Large results are fetched over several ticks, because a batch may request 10,000 values of 1 MiB.
  *
- * Invariant: slot ownership and the lease are checked again after the lookup. For example, if a
+ * Invariant: slot ownership and the read lease are checked again after the lookup. For example, if a
  * slot migrates away during a get, the client receives a routing error, not "key not found".
  */
 import type { KvError } from '../errors.js';
@@ -168,7 +168,7 @@ export class ShardReads {
     try {
       while (reads.length > 0) {
         await this.fetchValues(listPendingLookups(reads));
-        // A slot may have migrated during the lookup, so ownership and the lease are checked again
+        // A slot may have migrated during the lookup, so ownership and the read lease are checked again
         // (rules D23, R30). A snapshot install may also have left only part of the state.
         const replaced = this.gate.wasStateReplacedSince(loadCount);
         const logTimeMs = this.dependencies.nowMs();

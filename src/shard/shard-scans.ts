@@ -29,7 +29,7 @@ import { isServing } from './migration/slot-state.js';
 const slotsPerPageMax = 2048;
 /**
  * After this time a page ends with its current slot, so that a slow disk does not exceed a deadline
- * or the lease.
+ * or the read lease.
  */
 export const pageMsMax = 100;
 /** The maximum number of bytes read from the engine without yielding. */

@@ -40,7 +40,10 @@ class ScriptedNode {
     const dispatch = new Dispatch({
       clock,
       forwarder: { forward: () => undefined },
-      findRoute: (slot) => ({ kind: 'local', shard: slot === slotOf(bytes('silent')) ? silent : answering }),
+      findRoute: (slot) => ({
+        kind: 'local',
+        shard: slot === slotOf(bytes('silent')) ? silent : answering,
+      }),
       findSlot: slotOf,
       findScanStart: () => expect.fail('no scan was sent'),
       findAddress: () => undefined,
@@ -62,7 +65,13 @@ class ScriptedNode {
 
   call<Q extends object, R extends object>(method: RpcMethod<Q, R>, request: Q): Promise<R> {
     const { access } = this;
-    const call = { deadlineMs: 1000, forwarded: false, ended: false, mayHaveApplied: false, access };
+    const call = {
+      deadlineMs: 1000,
+      forwarded: false,
+      ended: false,
+      mayHaveApplied: false,
+      access,
+    };
     return new Promise((resolve, reject) => {
       this.methods.get(method.path)?.(method.request.encode(request), call, (error, reply) => {
         if (reply === undefined) reject(error);
@@ -99,7 +108,9 @@ describe('lease requests', () => {
   it("need the write permission for the lease's key", async () => {
     const node = new ScriptedNode();
     const rights = rightsOf({ writer: { read: [''], write: ['{a}key'] } });
-    node.access = new Caller(new TestControl({ rights }), () => undefined).access(tokenOf('writer'));
+    node.access = new Caller(new TestControl({ rights }), () => undefined).access(
+      tokenOf('writer'),
+    );
     expect(await node.sendAll()).to.deep.equal(Array(5).fill('KV_FORBIDDEN'));
     const own = { key: bytes('{a}key/lease'), revision: 1 };
     const { results = [] } = await node.call(rpc.renew, { leases: [lease, own] });
@@ -110,7 +121,9 @@ describe('lease requests', () => {
 
   it('are rejected with the limit or the remedy', async () => {
     const node = new ScriptedNode();
-    const puts = [1, 2, 3, 4, 5].map((revision) => ({ put: { ...put, lease: { ...lease, revision } } }));
+    const puts = [1, 2, 3, 4, 5].map((revision) => ({
+      put: { ...put, lease: { ...lease, revision } },
+    }));
     const cases: readonly (readonly [Promise<unknown>, RegExp])[] = [
       [node.call(rpc.grant, { key: lease.key, ttlMs: 999 }), /INVALID.*from 1000 to 86400000/],
       [node.call(rpc.grant, { key: lease.key, ttlMs: 86_400_001 }), /INVALID.*got 86400001/],
@@ -129,6 +142,9 @@ describe('lease requests', () => {
     const reply = node.call(rpc.renew, { leases: [{ key: bytes('silent'), revision: 1 }, lease] });
     node.clock.jump(900);
     const { results = [] } = await reply;
-    expect(results.map(({ error, ttlMs }) => error?.code ?? ttlMs)).to.deep.equal(['KV_DEADLINE', 1000]);
+    expect(results.map(({ error, ttlMs }) => error?.code ?? ttlMs)).to.deep.equal([
+      'KV_DEADLINE',
+      1000,
+    ]);
   });
 });

@@ -135,6 +135,8 @@ export class LeaseTimers {
     };
     try {
       for (const slot of this.unreadSlots) {
+        // The slots of a later leadership need a read that this one's `pause` does not end.
+        if (resetCount !== this.resetCount) break;
         this.unreadSlots.delete(slot);
         for await (const stored of readLeases(machine, slot, pause))
           if (this.leading && this.mayHaveLeases(slot)) this.startTimer(slot, stored);

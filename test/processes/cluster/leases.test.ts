@@ -86,8 +86,22 @@ describe('leases in a cluster', function () {
     const tag = 'redis.db3';
     await grantWithKeys(tag, hourMs, 2);
     const redis = new RedisClient(parsePort((await findFollower(tag)).redisPlainAddress ?? ''));
-    const reads = ['SELECT 3', 'TYPE lease', 'EXISTS lease', 'MGET 0 lease', 'KEYS *', 'SCAN 0 TYPE lease'];
-    expect(await redis.askAll(reads)).to.deep.equal(['OK', 'lease', 1, ['v', null], ['0', '1', 'lease'], ['0', ['lease']]]);
+    const reads = [
+      'SELECT 3',
+      'TYPE lease',
+      'EXISTS lease',
+      'MGET 0 lease',
+      'KEYS *',
+      'SCAN 0 TYPE lease',
+    ];
+    expect(await redis.askAll(reads)).to.deep.equal([
+      'OK',
+      'lease',
+      1,
+      ['v', null],
+      ['0', '1', 'lease'],
+      ['0', ['lease']],
+    ]);
     const rejected = [
       ...['GET', 'DUMP', 'INCR', 'PERSIST', 'HGETALL'].map((name) => `${name} lease`),
       ...['DEL', 'RENAME', 'COPY'].flatMap((name) => [`${name} 0 lease`, `${name} lease 0`]),
@@ -96,7 +110,8 @@ describe('leases in a cluster', function () {
       'EXPIRE lease 1',
       "EVAL return(redis.call('del','0','lease')) 0",
     ];
-    for (const command of rejected) expect(await redis.ask(command), command).to.match(/^-WRONGTYPE/);
+    for (const command of rejected)
+      expect(await redis.ask(command), command).to.match(/^-WRONGTYPE/);
     expect(await redis.ask('GET 0')).to.equal('v');
     // A key of database 0 in the same slot makes FLUSHDB delete key by key.
     await client.put({ key: bytes(`other{${tag}}`), value });
@@ -107,9 +122,27 @@ describe('leases in a cluster', function () {
     redis.close();
   });
 
+  it('shows watchers the keys of a lease, but not the lease', async () => {
+    const lease = await grantWithKeys('w', hourMs, 1);
+    const events: string[] = [];
+    for await (const event of client.watch({ prefix: '{w}', current: true })) {
+      events.push('kv' in event ? `${event.kind} ${text(event.kv.key)}` : event.kind);
+      if (events.length === 4) break;
+      if (event.kind !== 'synced') continue;
+      await client.renew({ leases: [lease] });
+      await client.revoke({ lease });
+      await client.put({ key: bytes('{w}end'), value });
+    }
+    expect(events).to.deep.equal(['put {w}0', 'synced', 'delete {w}0', 'put {w}end']);
+  });
+
   it('dumps only the keys of a lease, and revokes it with its prefix', async () => {
     await grantWithKeys('c', hourMs, 2);
-    await quorate.expect(argv`kv dump ${join(running.directory, 'dump')} --prefix {c}`, 0, /2 records/);
+    await quorate.expect(
+      argv`kv dump ${join(running.directory, 'dump')} --prefix {c}`,
+      0,
+      /2 records/,
+    );
     await quorate.expect('kv del --prefix {c}l', 0, /\b1\b/);
     expect(await countKeys(client, 'c')).to.equal(0);
   });
@@ -145,8 +178,15 @@ describe('leases in a cluster', function () {
     try {
       leases.push(await grantWithKeys('pinned', ttlMs, 100));
       const [slot, source] = [slotOf(bytes('migrated')), await findShard('migrated')];
-      await ended(running, await migrate(client, { source, target: 3 - source, first: slot, last: slot }));
-      await quorate.expect(`slot pin --prefix {pinned} --shard ${3 - (await findShard('pinned'))} --wait`, 0, /./);
+      await ended(
+        running,
+        await migrate(client, { source, target: 3 - source, first: slot, last: slot }),
+      );
+      await quorate.expect(
+        `slot pin --prefix {pinned} --shard ${3 - (await findShard('pinned'))} --wait`,
+        0,
+        /./,
+      );
       await quorate.expect(argv`backup create ${backups}`, 0, /is complete/);
       await quorate.expect('cluster check', 0, /./);
     } finally {
@@ -174,7 +214,9 @@ describe('leases in a cluster', function () {
       await new QuorateCommand(fresh.endpoints).expect(command, 0, /20\d keys/);
       const other = new QuorateClient({ endpoints: fresh.endpoints, timeoutMs: 20_000 });
       try {
-        expect((await other.put({ key: bytes('fence{pinned}'), value })).revision).to.be.above(revision);
+        expect((await other.put({ key: bytes('fence{pinned}'), value })).revision).to.be.above(
+          revision,
+        );
         await Promise.all(tags.map((tag) => waitForEnd(other, tag)));
       } finally {
         other.close();

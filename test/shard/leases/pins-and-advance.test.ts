@@ -1,5 +1,8 @@
 /** Tests pins of leases and their keys, and the command of `quorate recover advance`. */
 import { expect } from 'chai';
+import type { TopologyReply } from '../../../proto/messages.js';
+import type { AdvanceRevisionsRequest } from '../../../proto/shard-call-messages.js';
+import { runAdvance } from '../../../src/cli/cluster/recover-advance.js';
 import { PinDrivers } from '../../../src/cluster/migration/pin-drivers.js';
 import type { MetaCommand } from '../../../src/meta/commands/schema.js';
 import { emptyTopology, type Topology } from '../../../src/meta/topology/topology.js';
@@ -105,6 +108,25 @@ describe('advancing revisions', () => {
     for (const result of results) expect(result).to.have.property('revision').above(1e9);
     await shards.migrate();
     expect(shards.target.change('b')).to.equal(1);
+  });
+
+  it('asks each shard from the command line, and names the slots that are left', async () => {
+    const requests: AdvanceRevisionsRequest[] = [];
+    const answers = [[{ first: 0, last: 99 }], [{ first: 101, last: 16_383 }]];
+    const client = {
+      topology: () =>
+        Promise.resolve({
+          shards: [{ shardId: 1 }, { shardId: 2 }],
+          pins: [{ slot }],
+        } as unknown as TopologyReply),
+      advanceRevisions: (request: AdvanceRevisionsRequest) =>
+        Promise.resolve({ advancedSlots: answers[requests.push(request) - 1] ?? [] }),
+    };
+    const error: unknown = await runAdvance(client, { output: 'json' }, 0).catch(
+      (cause: unknown) => cause,
+    );
+    expect(String(error)).to.match(/slots 100, ?16384 are moving/);
+    expect(requests[1]).to.deep.equal({ shardId: 2, skippedSlots: answers[0] });
   });
 
   it('needs cluster level 5', async () => {
