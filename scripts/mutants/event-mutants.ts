@@ -38,7 +38,7 @@ export const eventMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/watch/slots-in-transit.ts',
     find: 'after.get(mark.slot) !== shard',
     replace: 'shard < 0',
-    checks: [simulation, serviceTests],
+    checks: [serviceTests, simulation],
   },
   {
     name: 'history-survives-load',
