@@ -38,7 +38,7 @@ const clusterCovered: readonly NodeCovered[] = [
 export const watchKind = {
   name: 'watch',
   seconds: 6,
-  coverageSeedsMin: 200,
+  coverageSeedsMin: 300,
   covered: [...watchCovered, ...clusterCovered],
   rare: ['watch unavailable'],
   run: async (options: NodeRunOptions) => {

@@ -55,7 +55,9 @@ export function drawWatchPlan(seed: number): NodePlan {
   const operations = select(plan.operations).set('migration begun', random.between(100, 600));
   if (random.chance(0.5)) operations.set('keys pinned', 600).set('keys unpinned', 700);
   if (random.chance(0.15)) operations.set('shard split', 2500);
-  if (random.chance(0.15) && flavour !== 'moves') operations.set('shard merged', 2500);
+  // A merge is rejected while its shard has a migration, so these runs have few.
+  if (random.chance(0.15) && flavour !== 'moves')
+    operations.set('shard merged', 1000).set('migration begun', 3000);
   const calm = {
     logKeptKib: 8192,
     replaceAfterMs: 300_000,
