@@ -18,6 +18,7 @@ export interface CommandRequest {
   waitId?: Uint8Array;
   endWaitId?: Uint8Array;
   wantPosition?: boolean;
+  wantChanges?: boolean;
   watchedAt?: string[];
   grant?: Optional<KeyGrant>;
   startKey?: Uint8Array;

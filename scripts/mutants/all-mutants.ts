@@ -11,6 +11,7 @@ import { endpointMutants } from './endpoint-mutants.js';
 import { leaseMutants } from './lease-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
 import type { Mutant } from './mutant.js';
+import { notificationMutants } from './notification-mutants.js';
 import { raftMutants } from './raft-mutants.js';
 import { rangeMutants } from './range-mutants.js';
 import { scriptMutants } from './script-mutants.js';
@@ -37,6 +38,7 @@ export const allMutants: readonly Mutant[] = [
   ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...redisMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...notificationMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...bootstrapMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

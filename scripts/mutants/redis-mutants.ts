@@ -54,7 +54,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'script-publishes-before-commit',
     breaks: 'A script that runs twice publishes twice (D112)',
     file: 'src/resp/pubsub/outbox.ts',
-    find: 'this.messages.push(message);',
+    find: "this.items.push({ kind: 'message', message });",
     replace: 'this.broker.publish(message);',
     checks: [tests('resp/scripts/script-reach', 'D112')],
   },

@@ -111,6 +111,11 @@ const configSchema = z
     )
       .default('mymaster')
       .describe('master name that Redis Sentinel clients ask for; the same on all nodes'),
+    redisTrackingMib: integerOption(1, 2047)
+      .default(64)
+      .describe(
+        'memory for the keys that Redis clients cache with CLIENT TRACKING, in MiB; each takes its length plus 256 bytes per client, and beyond the limit the oldest are invalidated',
+      ),
     redisFlush: booleanOption
       .default(false)
       .describe('whether Redis clients may delete all keys with FLUSHALL'),

@@ -23,6 +23,8 @@ import type { Config } from '../config/config.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { KvError, noClusterMessage } from '../errors.js';
 import type { NodeComponents } from './components.js';
+import { KeyspaceNotifications } from './keyspace-notifications.js';
+import type { MetadataCalls } from '../router/metadata-calls.js';
 import { KeyCounts } from './key-counts.js';
 import type { Slot } from '../slots/slot.js';
 import { iterateSlots, mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
@@ -45,6 +47,7 @@ export interface ClientServicesOptions {
   readonly topologies: TopologyService;
   /** Sends admin RPCs to the leader of a shard. */
   readonly leaderCalls: LeaderCalls;
+  readonly metadataCalls: MetadataCalls;
 }
 
 export class ClientServices {
@@ -56,6 +59,7 @@ export class ClientServices {
   readonly dispatch: Dispatch;
   /** The pub/sub broker, which relays messages between the Redis clients of all nodes. */
   readonly messages: PubSubBroker;
+  readonly notifications: KeyspaceNotifications;
   /** Serves the requests that other nodes forward on their peer connections. */
   readonly peerEndpoint: PeerEndpoint;
   readonly keyCounts: KeyCounts;
@@ -97,6 +101,7 @@ export class ClientServices {
     this.views = views;
     this.watches = createWatchService(components, views, limits);
     this.messages = messages;
+    this.notifications = new KeyspaceNotifications(components, messages, options.metadataCalls);
     this.limits = limits;
     this.dispatch = dispatch;
     this.deadlines = deadlines;
@@ -113,6 +118,7 @@ export class ClientServices {
           dispatch,
           limits,
           broker: messages,
+          notifier: this.notifications.notifier,
           info: () => this.buildRedisInfo(),
           onDenied: components.accessControl.options.onDenied,
           clusterLevel,

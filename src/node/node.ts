@@ -112,6 +112,7 @@ export class QuorateNode {
       feed: topologyFeed,
       topologies: topologyService,
       leaderCalls,
+      metadataCalls: this.metadataCalls,
     });
     this.history = new ActivityHistory(infrastructure.meters.activity, clock);
     this.adminMethods = this.buildAdminMethods();
@@ -250,6 +251,7 @@ export class QuorateNode {
     view.onUpdate = () => {
       topologies.onTopology();
       this.clientPort.onTopology();
+      this.services.notifications.onTopology();
       this.migrationDrivers.reconcile();
       this.pinDrivers.reconcile();
     };

@@ -18,6 +18,8 @@ import { RespListener, type RespListenerOptions } from '../resp/connection/resp-
 import { ScanCursors } from '../resp/commands/generic/scan-cursors.js';
 import { Store } from '../resp/execution/store.js';
 import type { Sentinel } from '../resp/sentinel/sentinel.js';
+import { Tracker } from '../resp/tracking/tracker.js';
+import { watchAllKeys } from '../resp/tracking/watch-all-keys.js';
 import type { ClientServices } from './client-services.js';
 import { resolveListenAddress } from './infrastructure.js';
 import { createSentinel } from './node-sentinel.js';
@@ -64,6 +66,7 @@ export interface RedisPortsOptions {
 }
 
 export class RedisPorts {
+  readonly tracker: Tracker;
   private readonly options: RedisPortsOptions;
   private readonly commandContext: RespListenerOptions['context'];
   private readonly sentinel: Sentinel | undefined;
@@ -91,6 +94,10 @@ export class RedisPorts {
     this.sentinel =
       listenAddress &&
       createSentinel({ components, broker: services.messages, listenAddress, getListener });
+    this.tracker = new Tracker({
+      tableBytesMax: config.redisTrackingMib * MiB,
+      watchAllKeys: (sink) => watchAllKeys(services.watches, sink),
+    });
     services.buildRedisInfo = () => this.commandContext.info();
     this.commandContext = {
       store: new Store({
@@ -101,6 +108,8 @@ export class RedisPorts {
         atEndOfTick: host.beforePass.bind(host),
       }),
       broker: services.messages,
+      notifier: services.notifications.notifier,
+      tracker: this.tracker,
       scanCursors: new ScanCursors(),
       parameters,
       accessControl: components.accessControl,

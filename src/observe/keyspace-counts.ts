@@ -11,6 +11,20 @@ export const keyspaceCounts = {
   expired: 0,
   /** The leases whose expiry this node has committed as a leader. */
   expiredLeases: 0,
+  /** The keyspace notifications that this node has published. */
+  notifications: 0,
+};
+
+/** What this process has told the clients that cache keys with CLIENT TRACKING. */
+export const trackingCounts = {
+  /** The keys that were invalidated because they changed. */
+  changed: 0,
+  /** The keys that were invalidated because the tracking table was full. */
+  evicted: 0,
+  /** The caches that were invalidated as a whole. */
+  flushed: 0,
+  /** The clients that were disconnected because they could not be told of a change. */
+  disconnected: 0,
 };
 
 export function countLookup(isFound: boolean): void {

@@ -4,7 +4,7 @@
  * every scrape, so they disappear when a shard leaves the node.
  */
 import { Counter, Gauge, Registry, collectDefaultMetrics } from 'prom-client';
-import { keyspaceCounts } from './keyspace-counts.js';
+import { keyspaceCounts, trackingCounts } from './keyspace-counts.js';
 import type { LoopDelay } from './loop-delay.js';
 import type { Meters } from './meters.js';
 
@@ -86,6 +86,9 @@ export const nodeGaugeHelp = {
   redis_connections: 'Open connections on the Redis ports',
   watchers: 'Open KV.Watch streams, and watches of the dashboard and of Redis clients',
   watchers_stalled: 'Watches that are paused because their client has not read its replies',
+  redis_tracking_clients: 'Redis connections with CLIENT TRACKING on',
+  redis_tracking_keys: 'Keys in the tracking table of client-side caching',
+  redis_tracking_bytes: 'Estimated size of the tracking table (--redis-tracking-mib)',
   client_requests_waiting: 'Client requests in flight',
   migrations_driven: 'Running migrations whose source shard this node leads',
   slots_in_migration: 'Slots that are migrating to or from replicas on this node',
@@ -225,6 +228,7 @@ export class Metrics {
         if (identity !== '') add({ identity }, 1);
       },
     });
+    this.registerRedisCounters();
     this.addCounter(
       'forwarded_requests_total',
       'Requests that this node forwarded to other nodes',
@@ -502,6 +506,26 @@ export class Metrics {
         }
       },
     });
+  }
+
+  private registerRedisCounters(): void {
+    this.addCounter(
+      'redis_keyspace_notifications_total',
+      'Keyspace events that this node has published',
+      () => keyspaceCounts.notifications,
+    );
+    const helpByCount = {
+      changed: 'Cached keys that were invalidated because they changed',
+      evicted: 'Cached keys that were invalidated because the tracking table was full',
+      flushed: 'Client-side caches that were invalidated as a whole',
+      disconnected: 'Tracking clients that were disconnected because invalidations could be lost',
+    };
+    for (const name of Object.keys(helpByCount) as (keyof typeof trackingCounts)[])
+      this.addCounter(
+        `redis_tracking_${name}_total`,
+        helpByCount[name],
+        () => trackingCounts[name],
+      );
   }
 
   /**

@@ -7,6 +7,7 @@
 import type { Socket } from 'node:net';
 import type { AccessControl, UserPermissions } from '../auth/access.js';
 import type { ApiLimits } from '../config/limits.js';
+import type { KeyspaceNotifier } from './pubsub/keyspace-notifier.js';
 import type { Outbox } from './pubsub/outbox.js';
 import type { WriteOperation } from '../shard/apply/command.js';
 import type { ReadinessCheck } from '../shard/executor/blocked-jobs.js';
@@ -26,6 +27,8 @@ import type { Sentinel } from './sentinel/sentinel.js';
 import type { Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
 import type { ReplicaWaits } from './execution/replica-waits.js';
+import type { ClientTracking, TrackedConnection } from './tracking/client-tracking.js';
+import type { Tracker } from './tracking/tracker.js';
 import type { Store } from './execution/store.js';
 
 /** One section of the INFO reply, which maps field names to values. */
@@ -56,6 +59,7 @@ export interface ClientState {
   /** True after READONLY, which lets followers serve the client's reads. */
   readsReplicas: boolean;
   readonly subscriptions: Subscriptions;
+  readonly tracking: ClientTracking;
   /** True if the connection closes after the pending replies are sent. */
   isClosing: boolean;
   readonly transaction: TransactionState;
@@ -81,6 +85,7 @@ export interface ConnectedClient extends ClientState {
   /** Ends the blocking command. Resolves to true if the client received `reply`. */
   unblock(reply: Reply): Promise<boolean>;
   abortBlockedCommand(): void;
+  readonly pushInvalidation: TrackedConnection['pushInvalidation'];
 }
 
 export interface CommandContext {
@@ -90,6 +95,10 @@ export interface CommandContext {
     'slotOf' | 'limits' | 'read' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
   >;
   readonly broker: PubSubBroker;
+  /** Publishes keyspace notifications. If this field is absent, they cannot be enabled. */
+  readonly notifier?: KeyspaceNotifier | undefined;
+  /** Serves client-side caching. If this field is absent, it cannot be enabled. */
+  readonly tracker?: Tracker;
   /** The SCAN cursors that this node remembers, shared by all connections. */
   readonly scanCursors: ScanCursors;
   readonly client: ClientState;
@@ -205,6 +214,8 @@ export interface Subcommand {
   /** The length of argv, including both names. A negative arity -n means at least n. */
   readonly arity: number;
   readonly forbiddenInMulti?: boolean;
+  /** True if later commands of the connection must wait for the effect of this one. */
+  readonly runsAlone?: boolean;
   /**
    * True if a short request can get a huge reply. Such a subcommand runs alone and not inside MULTI,
    * so that the limit on a client's unread replies applies before the next one starts.
@@ -280,7 +291,7 @@ export type SlotHandler = (
 ) => Reply | Promise<Reply>;
 
 /** What the node that executes a job provides to it. */
-export type JobHost = Pick<CommandContext, 'broker' | 'info'>;
+export type JobHost = Pick<CommandContext, 'broker' | 'notifier' | 'info'>;
 
 /** What a handler needs to reach beyond its declared keys. */
 export interface JobContext {

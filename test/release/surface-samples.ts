@@ -48,6 +48,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     redisPlainAnnounce: 'db2.example.com:6379',
     redisSentinelName: 'jobs',
     redisFlush: true,
+    redisTrackingMib: 16,
     httpAllowedHosts: 'db.example.com',
     dashboard: 'full',
   },

@@ -43,6 +43,16 @@ async function expectRedisServes({ nodes }: LocalCluster): Promise<void> {
   }
 }
 
+async function expectRedisNamesUpgrade(cluster: LocalCluster): Promise<void> {
+  const redis = new RedisClient(Number(cluster.node(1).redisPlainAddress?.split(':').at(-1)));
+  const replies = await redis.askAll([
+    'CONFIG SET notify-keyspace-events KA',
+    'CLIENT TRACKING ON',
+  ]);
+  redis.close();
+  for (const reply of replies) expect(reply).to.match(/^-ERR .*quorate cluster upgrade/);
+}
+
 for (const [version, commit] of Object.entries(releases))
   describe(`a rolling upgrade from ${version}`, function () {
     this.timeout(180_000);
@@ -105,6 +115,7 @@ for (const [version, commit] of Object.entries(releases))
     it('fails no request of old or new clients, and neither loses nor duplicates a write', () =>
       whileCounting(async (cluster, counting) => {
         await restartAll(cluster, counting, defaultServerEntryPoint);
+        if (version !== '0.1.0') await expectRedisNamesUpgrade(cluster);
         await new QuorateCommand(cluster.endpoints).expect('cluster upgrade', 0, /ok/);
         await counting.goesOn(cluster);
         await expectRedisServes(cluster);

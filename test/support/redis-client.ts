@@ -11,8 +11,10 @@ export class RedisClient {
   private failure: string | undefined;
   private readonly waiting: ((value: RedisValue) => void)[] = [];
 
-  constructor(port: number) {
-    this.socket = connect({ port, host: '127.0.0.1', allowHalfOpen: true });
+  /** Connects to a port on the loopback address, or to the path of a Unix socket. */
+  constructor(port: number | string) {
+    const address = typeof port === 'string' ? { path: port } : { port, host: '127.0.0.1' };
+    this.socket = connect({ ...address, allowHalfOpen: true });
     this.socket.on('data', (piece) => {
       this.text += piece.toString('latin1');
       this.take();
@@ -47,7 +49,23 @@ export class RedisClient {
     return new Promise((resolve) => {
       if (this.failure === undefined) this.waiting.push(resolve);
       else resolve(this.failure);
+      this.take();
     });
+  }
+
+  /** Sends the commands, and returns all unread replies and pushed messages up to a final PING. */
+  async collect(...commands: readonly string[]): Promise<readonly RedisValue[]> {
+    const lines = [...commands, 'PING collected'].map((each) =>
+      RedisClient.encode(each.split(' ')),
+    );
+    this.socket.write(lines.join(''), 'latin1');
+    const values: RedisValue[] = [];
+    for (;;) {
+      const value = await this.reply();
+      if (value === this.failure) return [...values, value];
+      if (['collected', 'pong,collected'].includes(String(value))) return values;
+      values.push(value);
+    }
   }
 
   close(): void {

@@ -104,6 +104,17 @@ const settingDefinitions: ReadonlyMap<string, Setting> = new Map([
       meaning: 'time that all nodes must be up before replicas and leaders are balanced',
     },
   ],
+  [
+    'notifyKeyspaceEvents',
+    {
+      min: 0,
+      max: 2 ** 14 - 1,
+      first: 0,
+      since: 5,
+      meaning:
+        "Redis' keyspace notifications, as a bit mask that CONFIG SET notify-keyspace-events writes; 0 is off",
+    },
+  ],
 ]);
 
 /** Lists all settings with their current values. */

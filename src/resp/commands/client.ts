@@ -17,6 +17,7 @@ import { formatEndpoint } from '../connection/client-registry.js';
 import { defaultUserName } from '../connection/login.js';
 import { parseCountArg, parseIntegerArg, syntaxError, toUpperCase } from '../protocol/arguments.js';
 import { bulk, error, integer, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
+import { trackingSubcommands } from '../tracking/tracking-commands.js';
 import { createCommandBuilder, emptyBuffer } from './support/command-builder.js';
 import { defineContainer } from './support/subcommands.js';
 
@@ -47,6 +48,9 @@ function formatFlags(client: ConnectedClient): string {
     P: client.subscriptions.isActive,
     x: client.transaction.queueSize !== undefined,
     b: client.isBlocked,
+    t: client.tracking.settings !== undefined,
+    R: client.tracking.isRedirectBroken,
+    B: client.tracking.settings?.mode === 'bcast',
     c: client.isClosing,
     r: client.readsReplicas,
     e: client.details.isNoEvict,
@@ -93,7 +97,7 @@ function formatClient(client: ConnectedClient, nowMs: number): string {
     events: `${socket.isPaused() ? '' : 'r'}${socket.writableLength > 0 ? 'w' : ''}`,
     cmd: details.lastCommand,
     user: client.login.user ?? defaultUserName,
-    redir: -1,
+    redir: client.tracking.redirectId,
     resp: client.version,
     'lib-name': details.libraryName,
     'lib-ver': details.libraryVersion,
@@ -256,11 +260,7 @@ export const clientCommand = defineContainer(
       help: ['(LIB-NAME|LIB-VER) <value>', 'Record the client library of this connection.'],
       execute: createSetter(setInfo),
     },
-    getredir: {
-      arity: 2,
-      help: ['', 'Return -1, because client-side caching is never on.'],
-      execute: () => integer(-1),
-    },
+    ...trackingSubcommands,
     info: { arity: 2, help: ['', 'Describe this connection.'], execute: info },
     list: {
       arity: -2,

@@ -100,6 +100,7 @@ const reset: NodeHandler = (_, { client, defaultDatabase = 0 }) => {
   client.database = defaultDatabase;
   client.transaction.reset();
   client.subscriptions.unsubscribeAll();
+  client.tracking.disable();
   client.version = 2;
   client.name = '';
   client.readsReplicas = false;

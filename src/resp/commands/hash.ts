@@ -39,6 +39,7 @@ async function setFields(
   let added = 0;
   for (let index = 0; index < fields.length; index += 2)
     if (await hash.set(fields[index] ?? emptyBuffer, fields[index + 1] ?? emptyBuffer)) added++;
+  keyspace.notify('hset', key);
   return added;
 }
 
@@ -49,16 +50,18 @@ async function hsetnx(
   const hash = keyspace.getOrCreate(key, 'hash');
   if ((await hash.get(field)) !== undefined) return integer(0);
   await hash.set(field, value);
+  keyspace.notify('hset', key);
   return integer(1);
 }
 
 async function hdel(
-  [key, ...fields]: readonly Buffer[],
+  [key = emptyBuffer, ...fields]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const hash = findHashOrEmpty(keyspace, key);
   let removed = 0;
   for (const field of fields) if (await hash.delete(field)) removed++;
+  if (removed > 0) keyspace.notify('hdel', key);
   return integer(removed);
 }
 
@@ -72,6 +75,7 @@ async function hincrby(
   const sum = parseLongArg(old, 'ERR hash value is not an integer') + added;
   if (!fitsInLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
   await hash.set(field, Buffer.from(String(sum)));
+  keyspace.notify('hincrby', key);
   return integer(sum);
 }
 
@@ -89,6 +93,7 @@ async function hincrbyfloat(
   if (sum === undefined) throw new CommandError('ERR increment would produce NaN or Infinity');
   const value = Buffer.from(String(sum));
   await hash.set(field, value);
+  keyspace.notify('hincrbyfloat', key);
   return bulk(value);
 }
 

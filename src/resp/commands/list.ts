@@ -28,6 +28,9 @@ const define = createCommandBuilder('list');
 
 type ListEnd = 'LEFT' | 'RIGHT';
 
+const pushEvents = { LEFT: 'lpush', RIGHT: 'rpush' } as const;
+const popEvents = { LEFT: 'lpop', RIGHT: 'rpop' } as const;
+
 /** A search reads this many elements at a time, because the first match may come early. */
 const searchPageLength = 100;
 
@@ -133,6 +136,7 @@ async function executePop(
   const list = keyspace.find(key, 'list');
   if (list === undefined) return count === undefined ? nil : nilArray;
   const popped = (await popElements(list, end, count ?? 1)).map(bulk);
+  if (popped.length > 0) keyspace.notify(popEvents[end], key);
   return count === undefined ? (popped[0] ?? nil) : array(popped);
 }
 
@@ -150,6 +154,8 @@ async function moveElement(
   const other = keyspace.getOrCreate(target, 'list');
   const moved = await popElements(list, from, 1);
   await pushElements(other, to, moved);
+  keyspace.notify(pushEvents[to], target);
+  keyspace.notify(popEvents[from], source);
   return bulk(moved[0] ?? emptyBuffer);
 }
 
@@ -182,7 +188,10 @@ async function popFromFirstKey(
 ): Promise<readonly [key: Reply, elements: readonly Reply[]] | undefined> {
   for (const key of names) {
     const list = keyspace.find(key, 'list');
-    if (list !== undefined) return [bulk(key), (await popElements(list, end, count)).map(bulk)];
+    if (list === undefined) continue;
+    const popped = await popElements(list, end, count);
+    keyspace.notify(popEvents[end], key);
+    return [bulk(key), popped.map(bulk)];
   }
   return undefined;
 }
@@ -254,6 +263,7 @@ async function linsert(
   const [index] = await collectUpTo(findIndexes(list, pivot, {}), 1);
   if (index === undefined) return integer(-1);
   await list.splice(side === 'BEFORE' ? index : index + 1, 0, [element]);
+  keyspace.notify('linsert', key);
   return integer(list.size);
 }
 
@@ -281,6 +291,7 @@ async function lrem(
     list,
     indexes.filter((index) => index < middle),
   );
+  if (indexes.length > 0) keyspace.notify('lrem', key);
   return integer(indexes.length);
 }
 
@@ -316,6 +327,7 @@ async function lset(
   const index = parseIndex(list, arg);
   if (index < 0 || index >= list.size) throw new CommandError('ERR index out of range');
   await list.splice(index, 1, [value]);
+  keyspace.notify('lset', key);
   return ok;
 }
 
@@ -338,20 +350,23 @@ async function ltrim(
   const list = keyspace.find(key, 'list');
   if (list === undefined) return ok;
   await list.trim(...clampRange(list.size, ...wanted));
+  keyspace.notify('ltrim', key);
   return ok;
 }
 
 function createPushHandler(end: ListEnd): SlotHandler {
-  return async ([key = emptyBuffer, ...elements], keyspace) =>
-    integer(await pushElements(keyspace.getOrCreate(key, 'list'), end, elements));
+  return async ([key = emptyBuffer, ...elements], keyspace) => {
+    const length = await pushElements(keyspace.getOrCreate(key, 'list'), end, elements);
+    keyspace.notify(pushEvents[end], key);
+    return integer(length);
+  };
 }
 
 /** Creates the handler of LPUSHX or RPUSHX, which push only onto an existing list. */
 function createPushxHandler(end: ListEnd): SlotHandler {
-  return async ([key = emptyBuffer, ...elements], keyspace) => {
-    const list = keyspace.find(key, 'list');
-    return integer(list === undefined ? 0 : await pushElements(list, end, elements));
-  };
+  const push = createPushHandler(end);
+  return (args, keyspace) =>
+    keyspace.find(args[0] ?? emptyBuffer, 'list') === undefined ? integer(0) : push(args, keyspace);
 }
 
 /** Creates the handler of BLPOP or BRPOP. The handler only validates the timeout, and replies nil to make the command block. */

@@ -8,6 +8,7 @@ import {
   type SlotHandler,
 } from '../command.js';
 import type { SubscriptionKind } from '../pubsub/broker.js';
+import { isNotificationPrefix } from '../pubsub/notification-channels.js';
 import { array, bulk, integer, type Reply } from '../protocol/reply.js';
 import { findLiteralPrefix } from '../protocol/glob.js';
 import { isSentinelTopic } from '../sentinel/topics.js';
@@ -109,12 +110,16 @@ const subscribeOptions: CommandOptions<NodeCommand> = {
 export const pubSubCommands: readonly NodeCommand[] = [
   define.node('subscribe', -2, createSubscribeHandler('channel'), {
     ...subscribeOptions,
-    findPrefixes: (channels) => channels.filter((name) => !isSentinelTopic('channel', name)),
+    findPrefixes: (channels) =>
+      channels.filter((name) => !isSentinelTopic('channel', name) && !isNotificationPrefix(name)),
   }),
   define.node('psubscribe', -2, createSubscribeHandler('pattern'), {
     ...subscribeOptions,
     findPrefixes: (patterns) =>
-      patterns.filter((name) => !isSentinelTopic('pattern', name)).map(findLiteralPrefix),
+      patterns
+        .filter((name) => !isSentinelTopic('pattern', name))
+        .map(findLiteralPrefix)
+        .filter((prefix) => !isNotificationPrefix(prefix)),
   }),
   define.node('ssubscribe', -2, createSubscribeHandler('shard'), subscribeOptions),
   define.node('unsubscribe', -1, createUnsubscribeHandler('channel'), unsubscribeOptions),

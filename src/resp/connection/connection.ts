@@ -44,6 +44,9 @@ import {
 } from './limits.js';
 import { Login } from './login.js';
 import { ReplyMode } from './reply-mode.js';
+import { ReplyQueue, type PendingReply } from './reply-queue.js';
+import { invalidateBlockedRead, trackCommand } from '../tracking/cacheable-keys.js';
+import { ClientTracking } from '../tracking/client-tracking.js';
 import { Subscriptions } from '../pubsub/subscriptions.js';
 import { encodeReply, error, getErrorCode, noReply, type Reply } from '../protocol/reply.js';
 import { listOrderedSlots, PerSlotCommandOrder } from './slot-order.js';
@@ -55,17 +58,13 @@ import { Transaction } from './transaction.js';
  */
 const httpRequestMarkers: ReadonlySet<string> = new Set(['post', 'host:']);
 
-/**
- * An entry in the ordered queue of replies. `reply` is undefined while the command is in flight.
- */
-interface PendingReply {
-  reply: Buffer | undefined;
-}
-
 interface BlockingCommand {
   readonly command: Command;
   readonly argv: readonly Buffer[];
   readonly abortController: AbortController;
+  readonly pending: PendingReply;
+  /** True if an invalidation was sent ahead of the command's reply. */
+  isOvertaken?: boolean;
   /**
    * Receives the command's reply. CLIENT UNBLOCK sets this callback to learn whether it unblocked
    * the client.
@@ -78,6 +77,7 @@ export class RespConnection implements ConnectedClient {
   version: ClientState['version'] = 2;
   name = '';
   database: number;
+  readonly defaultDatabase: number;
   readsReplicas = false;
   isClosing = false;
   isDisconnected = false;
@@ -92,6 +92,7 @@ export class RespConnection implements ConnectedClient {
   readonly transaction: Transaction;
   readonly login: Login;
   readonly subscriptions: Subscriptions;
+  readonly tracking: ClientTracking;
   readonly replyMode = new ReplyMode();
   readonly details: ClientDetails;
   readonly socket: Socket;
@@ -104,14 +105,12 @@ export class RespConnection implements ConnectedClient {
    * this queue is not empty.
    */
   private readonly commandQueue: ParsedCommand[] = [];
-  private readonly replyQueue: PendingReply[] = [];
+  private readonly replyQueue = new ReplyQueue();
   private keysInFlight = 0;
   private isHalfClosed = false;
   private isFlushScheduled = false;
   /** Resolves the promise of `stop()`. This field is set only during shutdown. */
   private resolveStop: (() => void) | undefined;
-  /** The size of the finished replies that are not yet written to the socket. */
-  private queuedReplyBytes = 0;
   private readonly commandOrder = new PerSlotCommandOrder();
   /** For each slot, the latest batch of pipelined commands, which later commands may join. */
   private readonly openBatches = new Map<Slot, CommandBatch>();
@@ -138,7 +137,7 @@ export class RespConnection implements ConnectedClient {
   ) {
     this.id = id;
     this.socket = socket;
-    this.database = context.defaultDatabase ?? 0;
+    this.database = this.defaultDatabase = context.defaultDatabase ?? 0;
     // The spread comes last, because a property after a spread would give each connection's context
     // its own V8 hidden class.
     this.context = { client: this, ...context };
@@ -149,6 +148,7 @@ export class RespConnection implements ConnectedClient {
     this.login = new Login(context.accessControl, socket);
     this.admission = new AdmissionControl(this.login, tryAdmit);
     this.subscriptions = new Subscriptions(context.broker, this);
+    this.tracking = new ClientTracking(this, context.tracker);
     socket.on('data', (chunk) => {
       this.handleSocketData(chunk);
     });
@@ -161,6 +161,7 @@ export class RespConnection implements ConnectedClient {
     });
     socket.on('close', () => {
       this.reader.close();
+      this.tracking.disable();
       this.subscriptions.unsubscribeAll();
       this.abortBlockedCommand();
     });
@@ -211,7 +212,7 @@ export class RespConnection implements ConnectedClient {
     return {
       inputBytes: this.reader.chargedBytes,
       replies: this.replyQueue.length,
-      replyBytes: this.queuedReplyBytes + this.socket.writableLength,
+      replyBytes: this.replyQueue.bytes + this.socket.writableLength,
     };
   }
 
@@ -242,13 +243,22 @@ export class RespConnection implements ConnectedClient {
    * disconnected.
    */
   pushMessage(bytes: Buffer): void {
+    this.push({ reply: bytes });
+  }
+
+  pushInvalidation(bytes: Buffer, onWritten?: () => void): void {
+    const { blockedCommand } = this;
+    if (blockedCommand !== undefined) blockedCommand.isOvertaken = true;
+    this.push({ reply: bytes, onWritten }, blockedCommand?.pending);
+  }
+
+  private push(entry: PendingReply, next?: PendingReply): void {
     const unreadMax = Math.max(this.limits.unreadBytesMax, subscriberBufferBytesMin);
-    if (this.queuedReplyBytes + this.socket.writableLength > unreadMax) {
+    if (this.replyQueue.bytes + this.socket.writableLength > unreadMax) {
       this.socket.destroy();
       return;
     }
-    this.queuedReplyBytes += bytes.length;
-    this.replyQueue.push({ reply: bytes });
+    this.replyQueue.add(entry, next);
     this.scheduleFlush();
   }
 
@@ -284,6 +294,7 @@ export class RespConnection implements ConnectedClient {
         findPermissionDenial(entry.command, entry.argv, this) !== undefined,
     );
     if (isDenied) this.socket.destroy();
+    this.tracking.recheckPermissions();
   }
 
   private handleSocketData(chunk: Buffer): void {
@@ -351,12 +362,13 @@ export class RespConnection implements ConnectedClient {
     return (
       this.keysInFlight >= keysInFlightMax ||
       this.replyQueue.length >= queuedRepliesPerKey * keysInFlightMax ||
-      this.queuedReplyBytes + this.socket.writableLength > unreadBytesMax
+      this.replyQueue.bytes + this.socket.writableLength > unreadBytesMax
     );
   }
 
   private handleCommand(parsed: ParsedCommand): void {
     if (parsed.kind === 'tooLarge') {
+      this.tracking.onCommandArrived('');
       this.rejectCommand('', `ERR ${parsed.limitName} is over the limit of ${parsed.limit}`);
       return;
     }
@@ -368,6 +380,7 @@ export class RespConnection implements ConnectedClient {
     const name = parseCommandName(argv[0]);
     const command = commands.get(name);
     this.details.lastCommand = command === undefined ? 'NULL' : formatFullName(command, argv);
+    this.tracking.onCommandArrived(name);
     if (httpRequestMarkers.has(name)) {
       this.isClosing = true;
       this.queueReply(error('ERR this port is for Redis clients, not for HTTP'));
@@ -404,16 +417,22 @@ export class RespConnection implements ConnectedClient {
   private passToTransaction(command: Command, argv: Argv): void {
     const decision = this.transaction.handleCommand(command, argv, this.context);
     if (decision.kind === 'reply') this.queueReply(decision.reply);
-    else this.startCommand(decision.command, argv, decision.keys);
+    else this.startCommand(decision.command, argv, decision.keys, decision.readKeys);
   }
 
   private rejectCommand(name: string, message: string): void {
     this.queueReply(this.transaction.rejectCommand(name, message));
   }
 
-  private startCommand(command: Command, argv: Argv, keys: readonly Buffer[]): void {
+  private startCommand(
+    command: Command,
+    argv: Argv,
+    keys: readonly Buffer[],
+    readKeys?: Argv,
+  ): void {
     const pending: PendingReply = { reply: undefined };
-    this.replyQueue.push(pending);
+    this.replyQueue.add(pending);
+    trackCommand(this.tracking, command, argv, readKeys);
     const { publishes } = command;
     const slots = listOrderedSlots(keys, this.database, publishes);
     // A command that reads or deletes all keys, such as SCAN or FLUSHALL, waits for all earlier
@@ -422,9 +441,10 @@ export class RespConnection implements ConnectedClient {
     // A blocking command also runs alone, so no later command starts before it finishes.
     const isBlocked =
       command.kind === 'node' ? command.blocks : findBlocking(command, argv) !== undefined;
-    const isLarge = findSubcommand(command, argv)?.hasLargeReply === true;
-    const runsAlone = isScan || isBlocked || isLarge || command.changesDatabase;
-    if (isBlocked) this.markBlocked(command, argv);
+    const subcommand = findSubcommand(command, argv);
+    const isAloneSubcommand = subcommand?.hasLargeReply === true || subcommand?.runsAlone === true;
+    const runsAlone = isScan || isBlocked || isAloneSubcommand || command.changesDatabase;
+    if (isBlocked) this.markBlocked(command, argv, pending);
     const earlier = this.commandOrder.findPredecessors(runsAlone || publishes ? undefined : slots);
     const weight = runsAlone ? this.limits.keysInFlightMax : Math.max(1, keys.length);
     this.keysInFlight += weight;
@@ -438,8 +458,8 @@ export class RespConnection implements ConnectedClient {
       if (slowLog.isSlow(durationMs) && !isBlocked)
         slowLog.add({ command, argv, client: this, user, durationMs, wallMs: wallMs() });
       // As in Redis, CLIENT REPLY does not silence the confirmations of subscriptions.
-      pending.reply = encodeReply(isMuted && answer.kind !== 'several' ? noReply : answer, version);
-      this.queuedReplyBytes += pending.reply.length;
+      const sent = isMuted && answer.kind !== 'several' ? noReply : answer;
+      this.replyQueue.finish(pending, encodeReply(sent, version));
       this.keysInFlight -= weight;
       if (isBlocked) this.markUnblocked(answer);
       this.commandOrder.endCommand(inFlight, this.closeBatch);
@@ -465,15 +485,18 @@ export class RespConnection implements ConnectedClient {
     return code;
   }
 
-  private markBlocked(command: Command, argv: readonly Buffer[]): void {
+  private markBlocked(command: Command, argv: Argv, pending: PendingReply): void {
     this.blockedBytesReadMax = this.socket.bytesRead + blockedInputBytesMax;
-    this.blockedCommand = { command, argv, abortController: new AbortController() };
+    this.blockedCommand = { command, argv, pending, abortController: new AbortController() };
     if (this.isDisconnected) this.blockedCommand.abortController.abort();
   }
 
   private markUnblocked(reply: Reply): void {
-    this.blockedCommand?.onReply?.(reply);
+    const blocked = this.blockedCommand;
+    blocked?.onReply?.(reply);
     this.blockedCommand = undefined;
+    if (blocked?.isOvertaken === true)
+      invalidateBlockedRead(this.tracking, blocked.command, blocked.argv);
     // As in Redis, if the client disconnected while it was blocked, its remaining pipelined
     // commands are dropped.
     if (reply === noReply) this.isClosing = true;
@@ -536,8 +559,7 @@ export class RespConnection implements ConnectedClient {
   private queueReply(reply: Reply): void {
     this.countError(reply);
     const bytes = encodeReply(this.replyMode.isMuted ? noReply : reply, this.version);
-    this.queuedReplyBytes += bytes.length;
-    this.replyQueue.push({ reply: bytes });
+    this.replyQueue.add({ reply: bytes });
     this.scheduleFlush();
   }
 
@@ -559,18 +581,12 @@ export class RespConnection implements ConnectedClient {
 
   /** Writes all finished replies at the head of the queue to the socket in one call. */
   private flushReplies(): void {
-    const ready: Buffer[] = [];
-    for (const { reply } of this.replyQueue) {
-      if (reply === undefined) break;
-      ready.push(reply);
-      this.queuedReplyBytes -= reply.length;
-    }
-    this.replyQueue.splice(0, ready.length);
-    const [first] = ready;
-    if (first !== undefined && !this.socket.destroyed)
-      this.socket.write(ready.length === 1 ? first : Buffer.concat(ready));
+    this.replyQueue.flush(this.socket);
     const isFinished = (this.isClosing || this.isHalfClosed) && this.replyQueue.length === 0;
-    if (isFinished && (this.isClosing || this.commandQueue.length === 0)) this.socket.end();
+    if (isFinished && (this.isClosing || this.commandQueue.length === 0)) {
+      this.tracking.disable();
+      this.socket.end();
+    }
     if (isFinished) this.resolveStop?.();
     this.startStallTimer();
   }

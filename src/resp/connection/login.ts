@@ -65,6 +65,11 @@ export class Login {
     );
   }
 
+  /** Returns whether the client may read a stored key now. It may not if its token was revoked. */
+  mayRead(key: Uint8Array): boolean {
+    return this.isAuthenticated && this.getPermissions()?.covers('read', key) !== false;
+  }
+
   private getCaller(control: AccessControl): Caller {
     return (this.caller ??= new Caller(control, () => control.identify(this.socket)));
   }

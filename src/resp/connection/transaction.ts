@@ -35,6 +35,7 @@ import {
   type Reply,
 } from '../protocol/reply.js';
 import { executeSlotJob, findJobHandler } from '../execution/slot-job.js';
+import { findCacheableKeys } from '../tracking/cacheable-keys.js';
 
 const define = createCommandBuilder('transactions');
 
@@ -69,6 +70,8 @@ type TransactionDecision =
       readonly command: Command;
       /** The command waits for the connection's earlier commands on the slots of these keys. */
       readonly keys: readonly Buffer[];
+      /** For EXEC, the keys that the client may cache afterwards. */
+      readonly readKeys?: readonly Buffer[];
     };
 
 const queuedCommandsMax = 10_000;
@@ -279,7 +282,10 @@ export class Transaction implements TransactionState {
       publishes,
       changesDatabase: queued.some(({ command }) => command.changesDatabase),
     });
-    return { kind: 'execute', command, keys };
+    const readKeys =
+      client.tracking.settings &&
+      queued.flatMap((each) => findCacheableKeys(each.command, each.argv));
+    return { kind: 'execute', command, keys, readKeys: readKeys ?? [] };
   }
 }
 

@@ -36,6 +36,7 @@ export function createCommandMethod({
   dispatch,
   limits,
   broker,
+  notifier,
   info,
   onDenied,
   clusterLevel,
@@ -69,7 +70,7 @@ export function createCommandMethod({
       }
       const ticket = decodeTicket(request);
       const built = buildJobRequest(slotJob, limits, {
-        host: { broker, info },
+        host: { broker, notifier, info },
         getPermissions: () => findPermissions(call, grant, onDenied),
       });
       const jobRequest =

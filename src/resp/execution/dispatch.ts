@@ -32,6 +32,8 @@ import { awaitAllParts, callbackToPromise } from './partial-failure.js';
 import { findRedirect } from '../cluster/redirects.js';
 import { decodeReply } from '../protocol/reply-reader.js';
 import { bulk, error, integer, nil, ok, type Reply } from '../protocol/reply.js';
+import type { WriteOutcome } from '../../router/outcomes.js';
+import type { OwnChange } from '../tracking/own-writes.js';
 import { executeSlotJob } from './slot-job.js';
 import { executeBlockingCommand } from './blocking.js';
 
@@ -141,13 +143,15 @@ async function executeOnLeader(argv: Argv, context: CommandContext): Promise<Rep
 }
 
 function executePointRead(argv: Argv, context: CommandContext, done: ResultCallback): void {
-  context.store.read(toStoredKey(context.client.database, argv[1] ?? emptyBuffer), (entry) => {
+  const key = toStoredKey(context.client.database, argv[1] ?? emptyBuffer);
+  context.store.read(key, (entry) => {
     if (entry instanceof KvError) done(entry);
     // Only the leader can decide whether a key with a TTL has expired by now.
     else if (entry !== undefined && entry.expiresAtMs > 0)
       forwardResult(executeOnLeader(argv, context), done);
     else {
       countLookup(entry !== undefined);
+      if (entry === undefined) context.notifier?.publish('keymiss', key);
       done(entry === undefined ? nil : bulk(entry.value));
     }
   });
@@ -159,7 +163,9 @@ function executeWriteOperation(
   context: CommandContext,
   done: ResultCallback,
 ): void {
+  const { tracking } = context.client;
   context.store.write(operation, (result) => {
+    endWrite?.(result instanceof KvError ? [] : [findOwnChange(result)]);
     if (!(result instanceof KvError))
       done(result.kind === 'increment' ? integer(result.value) : ok);
     // The increment failed on the fast path, so the command's handler takes over. The handler
@@ -168,6 +174,13 @@ function executeWriteOperation(
       forwardResult(executeOnLeader(argv, context), done);
     else done(result);
   });
+  // This comes second because an invalid key throws. The write is not sent before the tick ends.
+  const endWrite = tracking.settings && tracking.beginWrite([operation.key]);
+}
+
+/** A fast-path write always changes its key, and no other write has the same revision. */
+function findOwnChange(result: WriteOutcome): OwnChange {
+  return result.kind === 'put' || result.kind === 'increment' ? result.revision - 1 : 'none';
 }
 
 /** Splits a multi-key command by slot and executes the parts independently. The command as a whole is not atomic. */

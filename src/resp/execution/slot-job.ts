@@ -40,6 +40,7 @@ import {
   type RespVersion,
 } from '../protocol/reply.js';
 import { Outbox } from '../pubsub/outbox.js';
+import { beginChangeReport, decodeChangeReport } from '../tracking/change-report.js';
 import { countKeyLookups } from './key-lookups.js';
 import { attachSession, executeExactlyOnce, type SessionTicket } from './job-sessions.js';
 import type { RedisJobRequest } from './store.js';
@@ -78,6 +79,8 @@ export interface SlotJob {
    * position in the slot's change history.
    */
   readonly wantPosition?: boolean;
+  /** True if a job that has run all its commands appends a change report, for client-side caching. */
+  readonly wantChanges?: boolean;
   readonly version: RespVersion;
   /** The wait parameters, if the job consists of one blocking command. */
   readonly wait?: WaitOptions | undefined;
@@ -105,6 +108,33 @@ export function executeSlotJob(
   slotJob: SlotJob,
   context: CommandContext,
 ): Promise<readonly Reply[]> {
+  return context.client.tracking.settings === undefined
+    ? sendJob(slotJob, context)
+    : sendTrackedJob(slotJob, context);
+}
+
+/** Sends a job of a client that caches keys, and tells its tracking what the job has changed. */
+async function sendTrackedJob(
+  slotJob: SlotJob,
+  context: CommandContext,
+): Promise<readonly Reply[]> {
+  const { commands, database = 0, wait } = slotJob;
+  const steps = commands.map(resolveCommand);
+  if (!steps.some(({ command }) => command.flags.includes('write')))
+    return sendJob(slotJob, context);
+  const { tracking } = context.client;
+  const keys = steps.flatMap((step) => extractStoredKeys(step, database));
+  const endWrite = tracking.beginWrite(keys, wait !== undefined);
+  let replies: readonly Reply[] = [];
+  try {
+    replies = await sendJob({ ...slotJob, wantChanges: true }, context);
+    return replies.slice(0, commands.length);
+  } finally {
+    endWrite?.(decodeChangeReport(replies[commands.length]));
+  }
+}
+
+function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Reply[]> {
   const { store, client } = context;
   const getPermissions = (): UserPermissions => client.login.getPermissions() ?? allPermissions;
   const origin = { host: context, getPermissions };
@@ -124,7 +154,7 @@ export function executeSlotJob(
   // A script without keys starts on this node, and starts again in the slot of its first key.
   return replies.catch((cause: unknown) => {
     if (!(cause instanceof SlotNeededError)) throw cause;
-    return executeSlotJob({ ...slotJob, startKey: cause.key }, context);
+    return sendJob({ ...slotJob, startKey: cause.key }, context);
   });
 }
 
@@ -156,6 +186,7 @@ export function buildJobRequest(
   checkSize('number of keys', keys.length, limits.batchLengthMax);
   const blocking = slotJob.wait && buildBlockingOptions(steps, slotJob.wait, database);
   let job: JobContext | undefined;
+  let appendReport: (() => void) | undefined;
   return {
     job: {
       keys,
@@ -166,31 +197,22 @@ export function buildJobRequest(
           permissions,
           limits,
           info: origin.host.info,
-          outbox: new Outbox(origin.host.broker),
+          outbox: new Outbox(origin.host.broker, origin.host.notifier),
         };
-        let replies: readonly Reply[];
-        keyspace.database = database;
-        try {
-          replies = await executeJobCommands(
-            blocking?.findResumedSteps?.() ?? steps,
-            { keyspace, job },
-            slotJob,
-            limits.largeReplyBytesMax,
-          );
-        } finally {
-          keyspace.database = 0;
-        }
-        keyspace.chargeMemory(job?.outbox.bytes ?? 0);
-        checkSize(
-          'size of a value in bytes',
-          keyspace.findLongestStringBytes(),
-          limits.valueBytesMax,
-        );
-        return slotJob.wantPosition === true
-          ? [...replies, ...buildHistoryPositionReply(keys, keyspace)]
-          : replies;
+        const run = { keyspace, job };
+        const endReport =
+          slotJob.wantChanges === true ? beginChangeReport(keys, keyspace) : undefined;
+        const replies = await runJob(blocking?.findResumedSteps?.() ?? steps, run, slotJob, limits);
+        const buildReport = replies.length === steps.length ? endReport?.() : undefined;
+        appendReport = buildReport && (() => replies.push(buildReport()));
+        if (slotJob.wantPosition === true)
+          replies.push(...buildHistoryPositionReply(keys, keyspace));
+        return replies;
       },
-      onCommitted: () => job?.outbox.send(),
+      onCommitted: (position) => {
+        job?.outbox.send(position);
+        appendReport?.();
+      },
       isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
       blocking,
     },
@@ -205,6 +227,27 @@ export function buildJobRequest(
         terms,
       ),
   };
+}
+
+/** Runs a job's commands once, in their database. Rejects with KvError if they exceed a limit. */
+async function runJob(
+  steps: readonly JobCommand[],
+  run: JobRun,
+  slotJob: SlotJob,
+  limits: ApiLimits,
+): Promise<Reply[]> {
+  const { keyspace, job } = run;
+  let replies: Reply[];
+  keyspace.database = slotJob.database ?? 0;
+  keyspace.onEvent = job?.outbox.createEventListener();
+  try {
+    replies = await executeJobCommands(steps, run, slotJob, limits.largeReplyBytesMax);
+  } finally {
+    keyspace.database = 0;
+  }
+  keyspace.chargeMemory(job?.outbox.bytes ?? 0);
+  checkSize('size of a value in bytes', keyspace.findLongestStringBytes(), limits.valueBytesMax);
+  return replies;
 }
 
 function rewriteForLeader(steps: readonly JobCommand[]): readonly Argv[] {
@@ -306,7 +349,7 @@ async function executeJobCommands(
   run: JobRun,
   { expected = [], watchedAt = [], version }: SlotJob,
   bytesMax: number,
-): Promise<readonly Reply[]> {
+): Promise<Reply[]> {
   const replies: Reply[] = [];
   let bytes = 0;
   for (const [index, step] of steps.entries()) {
@@ -363,6 +406,7 @@ function buildForwardedRequest(
     expected = [],
     watchedAt = [],
     wantPosition = false,
+    wantChanges = false,
     version,
     wait,
     database = 0,
@@ -389,6 +433,7 @@ function buildForwardedRequest(
         expected: [...expected],
         watchedAt: [...watchedAt],
         wantPosition,
+        wantChanges,
         grant: grant && { user: grant.user, read: [...grant.read], write: [...grant.write] },
         startKey: startKey ?? noBytes,
         session,
@@ -415,6 +460,7 @@ export function decodeSlotJob(request: CommandRequest, signal?: AbortSignal): Sl
     expected,
     watchedAt,
     wantPosition,
+    wantChanges: request.wantChanges === true,
     wait: waitMs === 0 ? undefined : { ms: waitMs, waitedMs, signal },
     commands: commands.map(({ words: argv = [] }) => argv.map((arg) => Buffer.from(arg))),
     version: protocol === 3 ? 3 : 2,

@@ -7,6 +7,7 @@ import { toMapKey } from '../../shard/values/packed.js';
 import { Glob } from '../protocol/glob.js';
 import { bulk, encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 import { isSentinelTopic } from '../sentinel/topics.js';
+import { parseNotification, toDatabaseZero } from './notification-channels.js';
 
 /**
  * The kinds of subscription, for SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE. Each kind has its own
@@ -24,6 +25,9 @@ export interface Message {
 
 export interface Subscriber {
   readonly version: RespVersion;
+  /** The database that the subscriber calls database 0 (`--redis-plain-database`). */
+  readonly defaultDatabase: number;
+  readonly login: { mayRead(storedKey: Uint8Array): boolean };
   /** Sends an encoded pub/sub message to the client. */
   pushMessage(bytes: Buffer): void;
 }
@@ -37,6 +41,9 @@ interface Topic {
   readonly isSentinel: boolean;
   readonly subscribers: Set<Subscriber>;
 }
+
+/** Decides whether a subscriber of a topic receives a message. */
+type DeliveryFilter = (subscriber: Subscriber, topic: Topic) => boolean;
 
 export class PubSubBroker {
   private readonly topics: Readonly<Record<SubscriptionKind, Map<string, Topic>>> = {
@@ -77,17 +84,42 @@ export class PubSubBroker {
   }
 
   /** Delivers a message to the subscribers on this node only. Returns the number of deliveries. */
-  deliver({ channel, payload, isSharded }: Message): number {
+  deliver(message: Message): number {
+    const notification = parseNotification(message.channel, message.payload);
+    if (notification === undefined) return this.deliverIf(message);
+    // A keyspace notification names a key, which only its readers may learn (rule D167).
+    const mayRead: DeliveryFilter = ({ login }) => login.mayRead(notification.key);
+    const { database } = notification;
+    if (database === undefined) return this.deliverIf(message, mayRead);
+    if (database === 0)
+      return this.deliverIf(
+        message,
+        (each, topic) => each.defaultDatabase === 0 && mayRead(each, topic),
+      );
+    // Some subscribers know this database as database 0. A pattern for both names gets only that one.
+    const alias = { ...message, channel: toDatabaseZero(message.channel) };
+    const usesAlias = (each: Subscriber): boolean => each.defaultDatabase === database;
+    return (
+      this.deliverIf(alias, (each, topic) => usesAlias(each) && mayRead(each, topic)) +
+      this.deliverIf(
+        message,
+        (each, topic) =>
+          !(usesAlias(each) && topic.glob?.matches(alias.channel) === true) && mayRead(each, topic),
+      )
+    );
+  }
+
+  private deliverIf({ channel, payload, isSharded }: Message, filter?: DeliveryFilter): number {
     const messageType = isSharded ? 'smessage' : 'message';
     const channelTopic = this.topics[isSharded ? 'shard' : 'channel'].get(toMapKey(channel));
     const content = [channel, payload].map(bulk);
     let count = 0;
     if (channelTopic?.isSentinel === false)
-      count += pushToSubscribers(channelTopic, [bulk(messageType), ...content]);
+      count += pushToSubscribers(channelTopic, [bulk(messageType), ...content], filter);
     if (isSharded) return count;
     for (const topic of this.topics.pattern.values())
       if (!topic.isSentinel && topic.glob?.matches(channel) === true)
-        count += pushToSubscribers(topic, [bulk('pmessage'), bulk(topic.name), ...content]);
+        count += pushToSubscribers(topic, [bulk('pmessage'), bulk(topic.name), ...content], filter);
     return count;
   }
 
@@ -120,15 +152,23 @@ export class PubSubBroker {
 
 /**
  * Pushes a message to all subscribers of a topic, encoding it once per protocol version. Returns
- * the number of subscribers.
+ * the number of deliveries.
  */
-function pushToSubscribers(topic: Topic | undefined, items: readonly Reply[]): number {
+function pushToSubscribers(
+  topic: Topic | undefined,
+  items: readonly Reply[],
+  filter?: DeliveryFilter,
+): number {
+  if (topic === undefined) return 0;
+  let count = 0;
   const encoded = new Map<RespVersion, Buffer>();
-  for (const subscriber of topic?.subscribers ?? []) {
+  for (const subscriber of topic.subscribers) {
+    if (filter?.(subscriber, topic) === false) continue;
+    count++;
     const { version } = subscriber;
     const bytes = encoded.get(version) ?? encodeReply({ kind: 'push', items }, version);
     encoded.set(version, bytes);
     subscriber.pushMessage(bytes);
   }
-  return topic?.subscribers.size ?? 0;
+  return count;
 }

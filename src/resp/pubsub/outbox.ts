@@ -4,17 +4,28 @@
  */
 import { MiB } from '../../bytes.js';
 import { overLimitError } from '../../router/convert.js';
+import type { CommitPosition } from '../../shard/executor/job.js';
+import type { KeyspaceEvent } from '../../shard/values/keyspace-events.js';
 import type { Message, PubSubBroker } from './broker.js';
+import type { KeyspaceNotifier } from './keyspace-notifier.js';
 
 /** Limits the channels and payloads of one job together. */
 const outboxBytesMax = 4 * MiB;
+/** Further keyspace notifications of a job are dropped, because they must not make it fail. */
+const eventsMax = 100_000;
+
+type OutboxItem =
+  | { readonly kind: 'message'; readonly message: Message }
+  | { readonly kind: 'event'; readonly event: KeyspaceEvent; readonly key: Uint8Array };
 
 export class Outbox {
   private readonly broker: PubSubBroker;
-  private readonly messages: Message[] = [];
+  private readonly notifier: KeyspaceNotifier | undefined;
+  private readonly items: OutboxItem[] = [];
   bytes = 0;
 
-  constructor(broker: PubSubBroker) {
+  constructor(broker: PubSubBroker, notifier?: KeyspaceNotifier) {
+    this.notifier = notifier;
     this.broker = broker;
   }
 
@@ -23,11 +34,25 @@ export class Outbox {
     this.bytes += message.channel.length + message.payload.length;
     if (this.bytes > outboxBytesMax)
       throw overLimitError('size of the published messages in bytes', this.bytes, outboxBytesMax);
-    this.messages.push(message);
+    this.items.push({ kind: 'message', message });
     return this.broker.countReceivers(message);
   }
 
-  send(): void {
-    for (const message of this.messages.splice(0)) this.broker.publish(message);
+  /** Returns the function that adds keyspace notifications, or undefined while they are off. */
+  createEventListener(): ((event: KeyspaceEvent, key: Uint8Array) => void) | undefined {
+    const { notifier, items } = this;
+    if (notifier?.isEnabled !== true) return undefined;
+    return (event, key) => {
+      if (notifier.wants(event) && items.length < eventsMax)
+        items.push({ kind: 'event', event, key });
+    };
+  }
+
+  send(position?: CommitPosition): void {
+    if (this.items.length === 0) return;
+    if (position !== undefined) this.notifier?.publishUpTo(position);
+    for (const item of this.items.splice(0))
+      if (item.kind === 'message') this.broker.publish(item.message);
+      else this.notifier?.publish(item.event, item.key);
   }
 }

@@ -4,13 +4,14 @@
  * Each commit is still validated on its own. For example, commits to three slots go into one entry,
  * and a conflict in one of them does not affect the other two.
  */
+import type { LogIndex } from '../../../raft/index.js';
 import type { Group, ProposeOutcome } from '../../group/group.js';
 import { encodeCommitsCommand } from '../apply/command-codec.js';
 import type { CommandResult, CommitResult } from '../apply/command.js';
 import { encodeCommit, type OptimisticCommit } from '../apply/optimistic-commit.js';
 
 export type CommitOutcome =
-  | { readonly kind: 'applied'; readonly result: CommitResult }
+  | { readonly kind: 'applied'; readonly result: CommitResult; readonly index: LogIndex }
   | Exclude<ProposeOutcome<CommandResult>, { readonly kind: 'applied' }>;
 
 /** The approximate size limit of one command. A larger commit is proposed alone. */
@@ -62,7 +63,12 @@ export class CommitBatcher {
     this.group.propose(command, (outcome) => {
       for (const [n, { done }] of pending.entries()) {
         if (outcome.kind !== 'applied') done(outcome);
-        else done({ kind: 'applied', result: outcome.result.commitResults?.[n] ?? 'changed' });
+        else
+          done({
+            kind: 'applied',
+            index: outcome.index,
+            result: outcome.result.commitResults?.[n] ?? 'changed',
+          });
       }
     });
   }

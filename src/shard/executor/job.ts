@@ -1,4 +1,6 @@
 /** The unit of work of the executors. */
+import type { LogIndex } from '../../../raft/index.js';
+import type { Slot } from '../../slots/slot.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
 import type { BlockingOptions } from './blocked-jobs.js';
 
@@ -15,9 +17,9 @@ export interface Job<T> {
   readonly execute: (keyspace: TransactionKeyspace) => Promise<T>;
   /**
    * Called once the last run is known to have taken effect, in the order of the slot's jobs. It is
-   * not called if the outcome is unknown (rule D112).
+   * not called if the outcome is unknown (rule D112). A job that needed no log entry has no position.
    */
-  readonly onCommitted?: (() => void) | undefined;
+  readonly onCommitted?: ((position?: CommitPosition) => void) | undefined;
   /** Set for a blocking command, which waits until a value is available. */
   readonly blocking?: BlockingOptions<T> | undefined;
   /**
@@ -28,6 +30,12 @@ export interface Job<T> {
   readonly isExclusive?: boolean;
   /** If set, the job's result is stored with its writes, and it takes effect at most once. */
   readonly session?: JobSession<T> | undefined;
+}
+
+/** The place of a job's writes in its shard's log. */
+export interface CommitPosition {
+  readonly slot: Slot;
+  readonly index: LogIndex;
 }
 
 /** Identifies a job across leaders. A session runs one job at a time; see job-receipts.ts. */

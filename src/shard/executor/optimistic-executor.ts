@@ -22,7 +22,7 @@ import type { CommitOutcome } from './commit-batcher.js';
 import type { TransactionKeyspace } from '../values/keyspace.js';
 import { OutsideSlotError } from '../values/key-source.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
-import type { Job, JobCall } from './job.js';
+import type { CommitPosition, Job, JobCall } from './job.js';
 import { JobReceipts } from './job-receipts.js';
 
 export type { Job, JobCall } from './job.js';
@@ -280,7 +280,8 @@ export class OptimisticExecutor {
       for (const { reject } of results.keys()) reject(asError(error));
       return [];
     }
-    if (outcome.kind === 'applied') return this.settleJobs(results, outcome.result);
+    if (outcome.kind === 'applied')
+      return this.settleJobs(results, outcome.result, { slot, index: outcome.index });
     if (outcome.kind === 'notApplied') {
       for (const { call } of results.keys()) call.mayHaveApplied = false;
       // A smaller batch may fit in a log entry.
@@ -294,10 +295,11 @@ export class OptimisticExecutor {
   private settleJobs(
     results: ExecutedBatch['results'],
     result: CommitResult,
+    position?: CommitPosition,
   ): readonly QueuedJob[] | 'done' {
     if (result === 'applied') {
       for (const [job, value] of results) {
-        if (!this.receipts.isSettled(job)) job.onCommitted?.();
+        if (!this.receipts.isSettled(job)) job.onCommitted?.(position);
         job.resolve(value);
       }
       return 'done';

@@ -67,7 +67,10 @@ export class ReadOnlyExecutor {
           const movedKeyError = findMovedError(machine, values.loadedKeys, { slot, state });
           if (movedKeyError !== undefined) throw movedKeyError;
           const hasHiddenKeyEarly = values.expiredAtMs > logTimeMs;
-          if (!hasHiddenKeyEarly) return result;
+          if (!hasHiddenKeyEarly) {
+            job.onCommitted?.();
+            return result;
+          }
         }
       } finally {
         values.close();

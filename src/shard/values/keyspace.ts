@@ -17,6 +17,7 @@ import {
   type KeyPageRange,
   type KeySource,
 } from './key-source.js';
+import type { KeyspaceEvent } from './keyspace-events.js';
 import { toMapKey } from './packed.js';
 import {
   getValueType,
@@ -142,6 +143,10 @@ export class TransactionKeyspace {
   database = 0;
   /** Whether a job has listed keys. No read set can validate that, so the slot must be locked. */
   hasScanned = false;
+  /** Receives the current job's events with their stored keys. Undefined while notifications are off. */
+  onEvent: ((event: KeyspaceEvent, storedKey: Uint8Array) => void) | undefined;
+  /** The key that was created since the last event. */
+  private createdKey: KeyState | undefined;
   private readonly source: KeySource | undefined;
   private readonly latest: KeyLookup = { key: noKey, database: 0, state: undefined };
   private hasLeases = false;
@@ -242,6 +247,7 @@ export class TransactionKeyspace {
   /** Resets the per-job limits. Called before each job that shares the keyspace. */
   beginJob(): void {
     this.jobNumber++;
+    this.createdKey = undefined;
     this.touchedByJob = [];
     this.readBudget?.beginJob();
     if (this.storedBytesByKey.size > 0) this.storedBytesByKey.clear();
@@ -326,7 +332,23 @@ export class TransactionKeyspace {
       throw storedTooLargeError(this.storedBytes, storedBytesMax);
     if (this.copiedBytes > copiedBytesMax)
       throw storedTooLargeError(this.copiedBytes, copiedBytesMax);
+    if (this.onEvent !== undefined && !hasValue(entry)) this.createdKey = entry;
     entry.entry = { value, expiresAtMs: clampExpiry(expiresAtMs) };
+  }
+
+  /**
+   * Reports what a command has just done to a key, for keyspace notifications. The event `new` of a
+   * key that the command has created comes first, and `del` follows if it has emptied a collection.
+   */
+  notify(event: KeyspaceEvent, key: Uint8Array): void {
+    const { onEvent, createdKey } = this;
+    if (onEvent === undefined) return;
+    this.createdKey = undefined;
+    if (createdKey !== undefined && hasValue(createdKey)) onEvent('new', createdKey.key);
+    const state = this.touchKey(key);
+    onEvent(event, state.key);
+    const isEmptied = state.entry !== undefined && isEmpty(state.entry.value);
+    if (isEmptied && event !== 'keymiss') onEvent('del', state.key);
   }
 
   /** Deletes a key and returns whether it existed. */
@@ -340,6 +362,21 @@ export class TransactionKeyspace {
   getRevision(key: Uint8Array): number {
     const entry = this.touchKey(key);
     return computeChange(entry) === undefined ? (entry.before?.revision ?? 0) : -1;
+  }
+
+  /** Returns a test of whether the key has been changed since this call. */
+  createChangeTest(key: Uint8Array): () => boolean {
+    const state = this.touchKey(key);
+    const countChanges = (): number => (state.entry ? getChangeCount(state.entry.value) : 0);
+    const [entry, changes] = [hasValue(state) ? state.entry : undefined, countChanges()];
+    return () =>
+      (hasValue(state) ? state.entry : undefined) !== entry || countChanges() !== changes;
+  }
+
+  /** Returns whether the commit changes the key, other than by creating and removing it again. */
+  hasLastingChange(key: Uint8Array): boolean {
+    const change = computeChange(this.touchKey(key));
+    return change !== undefined && !(change.kind === 'remove' && change.isTransient);
   }
 
   /** A token for the slot's current version, to be passed to `hadValueSince` later. */
@@ -446,6 +483,10 @@ function computeChange({
     return { kind: 'store', key, entry };
   if (before.expiresAtMs === entry.expiresAtMs) return undefined;
   return { kind: 'expiry', key, expiresAtMs: entry.expiresAtMs };
+}
+
+function hasValue({ entry }: KeyState): boolean {
+  return entry !== undefined && !isEmpty(entry.value);
 }
 
 /** Returns whether the entry holds or once held data. False for a new, never filled collection. */

@@ -122,7 +122,15 @@ class Stage {
         unblockReply: ok,
         unblockSignal: undefined,
         login: new Login(undefined, new Socket()),
-        subscriptions: new Subscriptions(messages, { version: 2, pushMessage: unused }),
+        subscriptions: new Subscriptions(messages, {
+          version: 2,
+          defaultDatabase: 0,
+          login: { mayRead: () => true },
+          pushMessage: unused,
+        }),
+        get tracking(): never {
+          return unused();
+        },
         get isDisconnected(): boolean {
           return isGone();
         },

@@ -170,6 +170,8 @@ describe('pub/sub messages to other nodes', () => {
     const there = new PubSubBroker(() => expect.fail('it is passed on again'));
     there.subscribe('channel', Buffer.from('c'), {
       version: 2,
+      defaultDatabase: 0,
+      login: { mayRead: () => true },
       pushMessage: (bytes) => heard.push(bytes.toString().split('\r\n').at(-2) ?? ''),
     });
     const answer = createCommandMethod({

@@ -54,7 +54,12 @@ class Fixture {
     const pushMessage = (bytes: Buffer): void => {
       messages.push(bytes.toString().split('\r\n').at(-2) ?? '');
     };
-    this.broker.subscribe(kind, Buffer.from(name), { version: 2, pushMessage });
+    this.broker.subscribe(kind, Buffer.from(name), {
+      version: 2,
+      defaultDatabase: 0,
+      login: { mayRead: () => true },
+      pushMessage,
+    });
     return messages;
   }
 }

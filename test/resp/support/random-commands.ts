@@ -66,6 +66,25 @@ async function sendOneByOne(target: CommandTarget, argvs: Argvs): Promise<readon
   return replies;
 }
 
+/** Expands randomly chosen templates to commands. */
+export function drawCommands({
+  seed,
+  count,
+  commands,
+  words,
+}: RandomCommands): readonly (readonly string[])[] {
+  const random = new Random(seed);
+  const one = (choices: readonly string[]): string => choices[random.nextInt(choices.length)] ?? '';
+  const expand = (text: string): readonly string[] =>
+    text.split(' ').flatMap((word) => {
+      const choices = words[word.replace(/\*$/, '')];
+      if (choices === undefined) return [word];
+      const times = word.endsWith('*') ? random.nextInt(4) : 1;
+      return Array.from({ length: times }, () => expand(one(choices))).flat();
+    });
+  return Array.from({ length: count }, () => expand(one(commands)));
+}
+
 async function compare(
   real: RealRedis,
   sendAll: (argvs: Argvs) => Promise<readonly Buffer[]>,
@@ -81,18 +100,9 @@ async function compare(
   hasRecords: boolean,
 ): Promise<void> {
   const commands = all.filter((text) => !hasRecords || !scans.test(text.split(' ')[0] ?? ''));
-  const random = new Random(seed);
   await real.send([Buffer.from('HELLO'), Buffer.from(String(version))]);
   await real.send([Buffer.from('FLUSHALL')]);
-  const one = (choices: readonly string[]): string => choices[random.nextInt(choices.length)] ?? '';
-  const expand = (text: string): readonly string[] =>
-    text.split(' ').flatMap((word) => {
-      const choices = words[word.replace(/\*$/, '')];
-      if (choices === undefined) return [word];
-      const times = word.endsWith('*') ? random.nextInt(4) : 1;
-      return Array.from({ length: times }, () => expand(one(choices))).flat();
-    });
-  const drawn = Array.from({ length: count }, () => expand(one(commands)));
+  const drawn = drawCommands({ seed, count, commands, words });
   const argvs = drawn.map((command) => command.map((word) => Buffer.from(word, 'latin1')));
   const [theirs, ours] = [await sendPipelined(real, argvs), await sendAll(argvs)];
   for (const [at, [name = '']] of drawn.entries()) {

@@ -46,6 +46,11 @@ export class RealRedis extends RawConnection {
     throw new Error('redis-server did not open its socket within 5 s');
   }
 
+  /** The path of the server's socket, for further connections. */
+  get path(): string {
+    return join(this.directory, 'socket');
+  }
+
   override close(): void {
     super.close();
     this.process.kill();

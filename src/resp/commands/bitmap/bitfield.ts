@@ -122,8 +122,15 @@ function bitfield(
     return array(operations.map((operation) => applyOperation(old, operation)));
   const bits = Math.max(...written.map(({ bitOffset: at, bits }) => at + bits));
   const value = copyWithPadding(old, Math.ceil(bits / 8));
-  const replies = operations.map((operation) => applyOperation(value, operation));
-  setKeepingExpiry(keyspace, key, value);
+  // As in Redis, a change counts even if a later operation undoes it.
+  let changes = value.length - old.length;
+  const replies = operations.map((operation) => {
+    const before = readField(value, operation.field);
+    const reply = applyOperation(value, operation);
+    if (readField(value, operation.field) !== before) changes++;
+    return reply;
+  });
+  if (changes > 0) setKeepingExpiry(keyspace, key, value, 'setbit');
   return array(replies);
 }
 

@@ -10,6 +10,7 @@ import { bitFieldCommands } from './bitfield.js';
 import { readBit, parseBitOffset, writeBit } from './bits.js';
 import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
+import { storeResult } from '../support/key-changes.js';
 
 const define = createCommandBuilder('bitmap');
 
@@ -22,13 +23,11 @@ function setbit(
   const offset = parseBitOffset(offsetArg);
   const bit = parseIntegerArg(arg, invalidBitError);
   if (bit !== 0 && bit !== 1) throw new CommandError(invalidBitError);
-  const value = copyWithPadding(
-    keyspace.find(key, 'string') ?? emptyBuffer,
-    Math.floor(offset / 8) + 1,
-  );
+  const before = keyspace.find(key, 'string') ?? emptyBuffer;
+  const value = copyWithPadding(before, Math.floor(offset / 8) + 1);
   const old = readBit(value, offset);
   writeBit(value, offset, bit);
-  setKeepingExpiry(keyspace, key, value);
+  if (old !== bit || value.length > before.length) setKeepingExpiry(keyspace, key, value, 'setbit');
   return integer(old);
 }
 
@@ -141,8 +140,7 @@ function bitop(
   for (const other of toUpperCase(name) === 'NOT' ? [emptyBuffer] : others)
     for (let offset = 0; offset < length; offset++)
       result[offset] = operation(result[offset] ?? 0, other[offset] ?? 0);
-  if (length === 0) keyspace.delete(to);
-  else keyspace.set(to, result);
+  storeResult(keyspace, to, length > 0 ? result : undefined, 'set');
   return integer(length);
 }
 

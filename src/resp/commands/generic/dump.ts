@@ -95,9 +95,12 @@ async function restore(args: readonly Buffer[], keyspace: TransactionKeyspace): 
   if (!optionNames.has('REPLACE') && keyspace.get(key) !== undefined)
     throw new CommandError('BUSYKEY Target key name already exists.');
   const value = await decodePayload(payload);
+  const existed = keyspace.delete(key);
   keyspace.set(key, value);
   if (ttlMs > 0)
     keyspace.setExpiry(key, optionNames.has('ABSTTL') ? ttlMs : keyspace.nowMs + ttlMs);
+  if (keyspace.get(key) !== undefined) keyspace.notify('restore', key);
+  else if (existed) keyspace.notify('del', key);
   return ok;
 }
 

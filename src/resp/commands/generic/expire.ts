@@ -5,6 +5,7 @@ import { CommandError, type SlotCommand, type SlotHandler } from '../../command.
 import { integer, type Reply } from '../../protocol/reply.js';
 import { parseExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
 import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { changeExpiry } from '../support/key-changes.js';
 
 const define = createCommandBuilder('generic');
 
@@ -41,13 +42,13 @@ const createExpireHandler =
     const old = keyspace.getExpiry(key);
     if (!conditionNames.every((name) => expireConditions[name]?.(expiresAtMs, old)))
       return integer(0);
-    keyspace.setExpiry(key, expiresAtMs);
+    changeExpiry(keyspace, key, expiresAtMs);
     return integer(1);
   };
 
 function persist([key = emptyBuffer]: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
   if (keyspace.getExpiry(key) === 0) return integer(0);
-  keyspace.setExpiry(key, 0);
+  changeExpiry(keyspace, key, 0);
   return integer(1);
 }
 

@@ -19,6 +19,7 @@ import { objectCommand } from './object.js';
 import { scanCommands } from './scan.js';
 import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 import { sortCommands } from './sort.js';
+import { deleteKey } from '../support/key-changes.js';
 
 const define = createCommandBuilder('generic');
 
@@ -28,7 +29,7 @@ function existsCommand(args: readonly Buffer[], keyspace: TransactionKeyspace): 
 }
 
 function del(args: readonly Buffer[], keyspace: TransactionKeyspace): Reply {
-  return integer(args.filter((key) => keyspace.delete(key)).length);
+  return integer(args.filter((key) => deleteKey(keyspace, key)).length);
 }
 
 /**
@@ -43,9 +44,14 @@ function renameKey(
   const value = keyspace.get(from);
   if (value === undefined) throw new CommandError('ERR no such key');
   if (onlyIfAbsent && keyspace.get(to) !== undefined) return false;
+  if (from.equals(to)) return true;
   const expiresAtMs = keyspace.getExpiry(from);
   keyspace.delete(from);
+  // As in Redis, the destination counts as a new key even if it existed.
+  keyspace.delete(to);
   keyspace.set(to, value, expiresAtMs);
+  keyspace.notify('rename_from', from);
+  keyspace.notify('rename_to', to);
   return true;
 }
 
@@ -69,7 +75,10 @@ async function copy(
   if (from.equals(to)) throw new CommandError('ERR source and destination objects are the same');
   const value = keyspace.get(from);
   if (value === undefined || (!shouldReplace && keyspace.get(to) !== undefined)) return integer(0);
-  keyspace.set(to, await cloneValue(value), keyspace.getExpiry(from));
+  const clone = await cloneValue(value);
+  keyspace.delete(to);
+  keyspace.set(to, clone, keyspace.getExpiry(from));
+  keyspace.notify('copy_to', to);
   return integer(1);
 }
 

@@ -21,6 +21,7 @@ import {
 import { array, bulk, integer, nil } from '../../protocol/reply.js';
 import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 import { loadKeys, permissionsUnknownError, rethrowForClient } from '../support/undeclared-keys.js';
+import { storeResult } from '../support/key-changes.js';
 
 const define = createCommandBuilder('generic');
 
@@ -215,7 +216,7 @@ const sort: SlotHandler = async ([key = emptyBuffer, ...args], keyspace, job) =>
     0,
     values.map((value) => value ?? emptyBuffer),
   );
-  keyspace.set(store, list);
+  storeResult(keyspace, store, list.size > 0 ? list : undefined, 'sortstore');
   return integer(values.length);
 };
 

@@ -208,6 +208,7 @@ async function executeSearch(
     keyspace,
     target,
     found.map((match) => ({ member: match.member, score: getStoredScore(match) })),
+    ownTarget === undefined ? 'georadiusstore' : 'geosearchstore',
   );
 }
 

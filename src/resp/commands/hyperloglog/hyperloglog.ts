@@ -38,7 +38,7 @@ function pfadd(
   const sketch = old ?? new HyperLogLog();
   const changes = elements.filter((element) => sketch.add(element)).length;
   if (old !== undefined && changes === 0) return integer(0);
-  setKeepingExpiry(keyspace, key, sketch.encode());
+  setKeepingExpiry(keyspace, key, sketch.encode(), 'pfadd');
   return integer(1);
 }
 
@@ -52,7 +52,12 @@ function mergeSketches(args: readonly Buffer[], keyspace: TransactionKeyspace): 
 const pfcount: SlotHandler = (args, keyspace) => integer(mergeSketches(args, keyspace).count());
 
 const pfmerge: SlotHandler = (args, keyspace) => {
-  setKeepingExpiry(keyspace, args[0] ?? emptyBuffer, mergeSketches(args, keyspace).encode());
+  setKeepingExpiry(
+    keyspace,
+    args[0] ?? emptyBuffer,
+    mergeSketches(args, keyspace).encode(),
+    'pfadd',
+  );
   return ok;
 };
 

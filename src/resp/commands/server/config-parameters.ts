@@ -4,6 +4,10 @@
  * its own storage layout.
  */
 import type { Glob } from '../../protocol/glob.js';
+import { parseNotificationFlags } from '../../pubsub/notification-flags.js';
+
+/** The only parameter that applies to the whole cluster. CONFIG reads and writes a cluster setting. */
+export const notificationsParameter = 'notify-keyspace-events';
 
 /** The settable parameters, with Redis' default values. */
 const encodingParameters = {
@@ -35,15 +39,21 @@ const readOnlyParameters = {
   maxclients: '10000',
   maxmemory: '0',
   'maxmemory-policy': 'noeviction',
-  'notify-keyspace-events': '',
   requirepass: '',
   save: '',
   timeout: '0',
 };
 
+export type ParameterPairs = readonly (readonly [name: string, value: string])[];
+
 export class ConfigParameters {
   private values: ReadonlyMap<string, string> = new Map(
-    Object.entries({ ...readOnlyParameters, ...encodingParameters, ...slowLogParameters }),
+    Object.entries({
+      ...readOnlyParameters,
+      ...encodingParameters,
+      ...slowLogParameters,
+      [notificationsParameter]: '',
+    }),
   );
   /** The slow log's parameters as numbers, because every command reads the threshold. */
   slowLogThresholdMs = 0;
@@ -70,7 +80,21 @@ export class ConfigParameters {
    * Sets all parameters atomically. If any pair is invalid, changes nothing and returns the error
    * message.
    */
-  set(pairs: Iterable<readonly [name: string, value: string]>): string | undefined {
+  set(pairs: ParameterPairs): string | undefined {
+    const values = this.merge(pairs);
+    if (typeof values === 'string') return values;
+    this.values = values;
+    this.parseSlowLogParameters();
+    return undefined;
+  }
+
+  /** Returns the error message that `set` would return, and changes nothing. */
+  validate(pairs: ParameterPairs): string | undefined {
+    const values = this.merge(pairs);
+    return typeof values === 'string' ? values : undefined;
+  }
+
+  private merge(pairs: ParameterPairs): ReadonlyMap<string, string> | string {
     const values = new Map(this.values);
     for (const [givenName, value] of pairs) {
       const name = givenName.toLowerCase().replace('ziplist', 'listpack');
@@ -82,9 +106,7 @@ export class ConfigParameters {
         return `ERR CONFIG SET failed (possibly related to argument '${givenName}') - ${problem}`;
       values.set(name, value);
     }
-    this.values = values;
-    this.parseSlowLogParameters();
-    return undefined;
+    return values;
   }
 
   private parseSlowLogParameters(): void {
@@ -95,7 +117,10 @@ export class ConfigParameters {
 }
 
 function validateParameter(name: string, value: string): string | undefined {
-  if (name === 'notify-keyspace-events') return 'keyspace notifications are not supported';
+  if (name === notificationsParameter)
+    return parseNotificationFlags(value) === undefined
+      ? "Invalid event class character. Use 'Ag$lshzxeKEtmdn'."
+      : undefined;
   if (name in readOnlyParameters) return "can't set immutable config";
   if (!/^-?\d{1,18}$/.test(value)) return "argument couldn't be parsed into an integer";
   if (name === 'list-max-listpack-size') return undefined;

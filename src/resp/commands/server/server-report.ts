@@ -67,7 +67,7 @@ export function buildCommandStatsSection(
 }
 
 function collectSections(context: CommandContext): Record<string, InfoSection> {
-  const { cluster, client, clients, broker } = context;
+  const { cluster, client, clients, broker, tracker } = context;
   const { Server, Stats, ...others } = context.info();
   const connections = clients.buildInfoSections();
   const isCluster = cluster !== undefined;
@@ -79,7 +79,7 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
       quorate_cluster_level: context.clusterLevel?.() ?? 0,
       tcp_port: client.socket.localPort ?? 0,
     },
-    Clients: connections.Clients,
+    Clients: { ...connections.Clients, tracking_clients: tracker?.clientCount ?? 0 },
     ...others,
     Stats: {
       ...connections.Stats,
@@ -87,6 +87,9 @@ function collectSections(context: CommandContext): Record<string, InfoSection> {
       pubsub_channels: broker.listTopics('channel').length,
       pubsub_patterns: broker.listTopics('pattern').length,
       pubsubshard_channels: broker.listTopics('shard').length,
+      tracking_total_keys: tracker?.table.keyCount ?? 0,
+      tracking_total_items: tracker?.table.entryCount ?? 0,
+      tracking_total_prefixes: tracker?.prefixes.prefixCount ?? 0,
     },
     Errorstats: connections.Errorstats,
     Persistence: { loading: 0, rdb_bgsave_in_progress: 0, aof_rewrite_in_progress: 0 },

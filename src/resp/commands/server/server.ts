@@ -34,6 +34,11 @@ import { slotOf } from '../../../slots/slot.js';
 import { iterateSlots, slotsToSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 import { listSlotsToScan, scanKeyPages } from '../support/key-scan.js';
 import { dbsizeInJob } from '../generic/scan-in-job.js';
+import {
+  formatNotificationFlags,
+  parseNotificationFlags,
+} from '../../pubsub/notification-flags.js';
+import { notificationsParameter, type ParameterPairs } from './config-parameters.js';
 import { memoryCommand } from './memory.js';
 import { latencyCommand, slowLogCommand } from './slow-log.js';
 import { listSubcommands } from '../support/subcommands.js';
@@ -44,10 +49,22 @@ const define = createCommandBuilder('server');
 /** FLUSHALL deletes this many keys concurrently in the slots that it must scan. */
 const flushBatchLength = 1000;
 
-function config(
-  args: readonly Buffer[],
-  { parameters, resetStats, clients, cluster, clusterLevel }: CommandContext,
-): Reply {
+/** The cluster setting is stored first, because only that step can fail after the validation. */
+async function setParameters(
+  pairs: ParameterPairs,
+  { parameters, notifier }: CommandContext,
+): Promise<Reply> {
+  const [, letters] =
+    pairs.findLast(([name]) => name.toLowerCase() === notificationsParameter) ?? [];
+  const flags = letters === undefined ? undefined : parseNotificationFlags(letters);
+  if (flags !== undefined && parameters.validate(pairs) === undefined)
+    await notifier?.storeFlags(flags);
+  const problem = parameters.set(pairs);
+  return problem === undefined ? ok : error(problem);
+}
+
+function config(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
+  const { parameters, notifier, resetStats, clients, cluster, clusterLevel } = context;
   const [subcommand, ...rest] = args;
   const texts = rest.map((arg) => arg.toString('latin1'));
   switch (toUpperCase(subcommand)) {
@@ -58,15 +75,17 @@ function config(
       const hasDatabases =
         cluster === undefined && (clusterLevel?.() ?? 0) >= databasesClusterLevel;
       if (hasDatabases && found.has('databases')) found.set('databases', String(databaseCount));
+      if (found.has(notificationsParameter))
+        found.set(notificationsParameter, formatNotificationFlags(notifier?.flags ?? 0));
       return { kind: 'map', entries: [...found].map(([name, value]) => [bulk(name), bulk(value)]) };
     }
     case 'SET': {
       if (texts.length === 0 || texts.length % 2 === 1) throw arityError('config|set');
       const nameIndexes = Array.from({ length: texts.length / 2 }, (_, index) => 2 * index);
-      const problem = parameters.set(
+      return setParameters(
         nameIndexes.map((index) => [texts[index] ?? '', texts[index + 1] ?? '']),
+        context,
       );
-      return problem === undefined ? ok : error(problem);
     }
     case 'RESETSTAT':
       resetStats?.();
@@ -187,7 +206,10 @@ export const serverCommands: readonly Command[] = [
   }),
   define.node('config', -2, config, {
     forbiddenInScripts: true,
-    subcommands: listSubcommands({ get: -3, set: -4, resetstat: 2 }),
+    subcommands: new Map([
+      ...listSubcommands({ get: -3, resetstat: 2 }),
+      ['set', { arity: -4, runsAlone: true }],
+    ]),
     isSecretArgument: (argv, index) =>
       index > 2 && /PASS|AUTH|USER/.test(toUpperCase(argv[index - 1])),
   }),

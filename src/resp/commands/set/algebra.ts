@@ -1,5 +1,6 @@
 /** The set commands that compute intersections, unions and differences. */
 import { newCollection } from '../../../shard/values/collections.js';
+import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import {
@@ -18,6 +19,7 @@ import {
 import { integer, type Reply } from '../../protocol/reply.js';
 import { setReply, findSetOrEmpty } from './members.js';
 import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { storeResult } from '../support/key-changes.js';
 
 const define = createCommandBuilder('set');
 
@@ -64,11 +66,10 @@ function createReplyHandler(operation: SetOperation): SlotHandler {
 }
 
 /** Creates the handler of SINTERSTORE, SUNIONSTORE or SDIFFSTORE. */
-function createStoreHandler(operation: SetOperation): SlotHandler {
+function createStoreHandler(operation: SetOperation, event: KeyspaceEvent): SlotHandler {
   return async ([target = emptyBuffer, ...sources], keyspace) => {
     const result = await operation(sources.map((key) => findSetOrEmpty(keyspace, key)));
-    // Storing an empty set deletes the key.
-    keyspace.set(target, result);
+    storeResult(keyspace, target, result.size > 0 ? result : undefined, event);
     return integer(result.size);
   };
 }
@@ -90,17 +91,17 @@ async function sintercard(args: readonly Buffer[], keyspace: TransactionKeyspace
 
 export const setAlgebraCommands: readonly SlotCommand[] = [
   define.read('sinter', -2, createReplyHandler(intersection), { keys: allKeys }),
-  define.write('sinterstore', -3, createStoreHandler(intersection), {
+  define.write('sinterstore', -3, createStoreHandler(intersection, 'sinterstore'), {
     keys: allKeys,
     permission: 'store',
   }),
   define.read('sunion', -2, createReplyHandler(union), { keys: allKeys }),
-  define.write('sunionstore', -3, createStoreHandler(union), {
+  define.write('sunionstore', -3, createStoreHandler(union, 'sunionstore'), {
     keys: allKeys,
     permission: 'store',
   }),
   define.read('sdiff', -2, createReplyHandler(difference), { keys: allKeys }),
-  define.write('sdiffstore', -3, createStoreHandler(difference), {
+  define.write('sdiffstore', -3, createStoreHandler(difference, 'sdiffstore'), {
     keys: allKeys,
     permission: 'store',
   }),

@@ -19,16 +19,18 @@ async function sadd(
   const set = keyspace.getOrCreate(key, 'set');
   let added = 0;
   for (const member of members) if (await set.add(member)) added++;
+  if (added > 0) keyspace.notify('sadd', key);
   return integer(added);
 }
 
 async function srem(
-  [key, ...members]: readonly Buffer[],
+  [key = emptyBuffer, ...members]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const set = findSetOrEmpty(keyspace, key);
   let removed = 0;
   for (const member of members) if (await set.delete(member)) removed++;
+  if (removed > 0) keyspace.notify('srem', key);
   return integer(removed);
 }
 
@@ -54,7 +56,8 @@ async function smove(
   if (!(await source.has(member))) return integer(0);
   if (!from.equals(to)) {
     await source.delete(member);
-    await keyspace.getOrCreate(to, 'set').add(member);
+    keyspace.notify('srem', from);
+    if (await keyspace.getOrCreate(to, 'set').add(member)) keyspace.notify('sadd', to);
   }
   return integer(1);
 }
@@ -83,20 +86,23 @@ function toSampleSource(set: SetValue): SampleSource<Buffer> {
 }
 
 async function spop(
-  [key, arg, ...rest]: readonly Buffer[],
+  [key = emptyBuffer, arg, ...rest]: readonly Buffer[],
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   if (rest.length > 0) throw new CommandError(syntaxError);
   if (arg === undefined) {
     const set = findSetOrEmpty(keyspace, key);
     const member = await set.pickRandom(keyspace.random());
-    if (member !== undefined) await set.delete(member);
-    return bulkOrNil(member);
+    if (member === undefined) return nil;
+    await set.delete(member);
+    keyspace.notify('spop', key);
+    return bulk(member);
   }
   const count = parseCountArg(arg, 0, 'ERR value is out of range, must be positive');
   const set = findSetOrEmpty(keyspace, key);
   const members = await sampleDistinct(toSampleSource(set), count, keyspace.random);
   for (const member of members) await set.delete(member);
+  if (members.length > 0) keyspace.notify('spop', key);
   return setReply(members);
 }
 

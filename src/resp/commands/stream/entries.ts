@@ -129,16 +129,20 @@ export const xadd: SlotHandler = async (args, keyspace) => {
   const id = chooseId(options.id, known?.head.lastId ?? 0n, keyspace.nowMs);
   const stream = known ?? keyspace.getOrCreate(key, 'stream');
   await stream.append({ id, fields });
-  if (options.threshold !== undefined) await trim(stream, options);
+  keyspace.notify('xadd', key);
+  if (options.threshold !== undefined && (await trim(stream, options)) > 0)
+    keyspace.notify('xtrim', key);
   return idReply(id);
 };
 
 export const xtrim: SlotHandler = async (args, keyspace) => {
   const options = parseOptions(args, false);
-  const stream = keyspace.find(args[0] ?? emptyBuffer, 'stream');
+  const [key = emptyBuffer] = args;
+  const stream = keyspace.find(key, 'stream');
   if (stream === undefined) return integer(0);
   const count = await trim(stream, options);
   if (count === 0) await stream.sweep();
+  else keyspace.notify('xtrim', key);
   return integer(count);
 };
 
@@ -147,6 +151,7 @@ export const xdel: SlotHandler = async ([key = emptyBuffer, ...ids], keyspace) =
   if (stream === undefined) return integer(0);
   let count = 0;
   for (const id of ids.map((arg) => parseId(arg))) if (await stream.delete(id)) count++;
+  if (count > 0) keyspace.notify('xdel', key);
   return integer(count);
 };
 
@@ -195,5 +200,6 @@ export const xsetid: SlotHandler = async ([key = emptyBuffer, idArg, ...options]
     );
   stream.update({ lastId, entriesAdded: entriesAdded ?? stream.head.entriesAdded });
   if (deletedIdMax !== 0n) stream.update({ deletedIdMax });
+  keyspace.notify('xsetid', key);
   return ok;
 };

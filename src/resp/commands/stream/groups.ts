@@ -58,6 +58,7 @@ const create: SlotHandler = async (args, keyspace) => {
   checkLimit('bytes in the name of a group or consumer', name.length);
   checkLimit('groups per stream', (known?.head.groupCount ?? 0) + 1);
   await keyspace.getOrCreate(key, 'stream').createGroup(name, id, entriesRead);
+  keyspace.notify('xgroup-create', key);
   return ok;
 };
 
@@ -70,14 +71,17 @@ const setId: SlotHandler = async (args, keyspace) => {
   group.state.lastDeliveredId = isSymbol(idArg, '$') ? stream.head.lastId : parseIdOrExtreme(idArg);
   group.state.entriesRead = entriesRead;
   await group.save();
+  keyspace.notify('xgroup-setid', key);
   return ok;
 };
 
 const destroy: SlotHandler = async ([key = emptyBuffer, name = emptyBuffer], keyspace) => {
   const stream = requireStream(keyspace, key);
   const group = await stream.findGroup(name);
-  if (group !== undefined) await stream.destroyGroup(group);
-  return integer(group === undefined ? 0 : 1);
+  if (group === undefined) return integer(0);
+  await stream.destroyGroup(group);
+  keyspace.notify('xgroup-destroy', key);
+  return integer(1);
 };
 
 const createConsumer: SlotHandler = async (args, keyspace) => {
@@ -86,6 +90,7 @@ const createConsumer: SlotHandler = async (args, keyspace) => {
   if ((await group.findConsumer(name)) !== undefined) return integer(0);
   await checkConsumer(group, name);
   await group.touchConsumer(name, keyspace.nowMs);
+  keyspace.notify('xgroup-createconsumer', key);
   return integer(1);
 };
 
@@ -93,8 +98,10 @@ const deleteConsumer: SlotHandler = async (args, keyspace) => {
   const [key = emptyBuffer, groupName = emptyBuffer, name = emptyBuffer] = args;
   const group = await requireGroup(requireStream(keyspace, key), key, groupName);
   const consumer = await group.findConsumer(name);
-  if (consumer !== undefined) await group.deleteConsumer(consumer);
-  return integer(consumer?.pendingCount ?? 0);
+  if (consumer === undefined) return integer(0);
+  await group.deleteConsumer(consumer);
+  keyspace.notify('xgroup-delconsumer', key);
+  return integer(consumer.pendingCount);
 };
 
 export const xgroup: Container<TransactionKeyspace> = buildContainer('xgroup', {

@@ -162,12 +162,14 @@ export const xclaim: SlotHandler = async (args, keyspace) => {
     await group.save();
   }
   const claim = new Claim({ stream, group }, consumerName, options, nowMs);
+  const { consumerCount } = group.state;
   for (const id of ids) {
     const pending = await group.findPending(id);
     if (!(await stream.hasEntry(id))) await group.acknowledge(id);
     else if (pending === undefined ? options.isForced : getIdleMs(pending, nowMs) >= idleMsMin)
       await claim.take(id, pending?.deliveryCount ?? 1n);
   }
+  if (group.state.consumerCount > consumerCount) keyspace.notify('xgroup-createconsumer', key);
   return array(claim.replies);
 };
 
@@ -200,6 +202,7 @@ export const xautoclaim: SlotHandler = async (args, keyspace) => {
   const { stream, group } = await requireStreamAndGroup(keyspace, key, name);
   await checkConsumer(group, consumerName);
   const claim = new Claim({ stream, group }, consumerName, options, nowMs);
+  const { consumerCount } = group.state;
   const deleted: Reply[] = [];
   count = Math.min(count, deliveredEntriesMax);
   let [attempts, cursor] = [count * attemptsPerClaim, 0n];
@@ -216,5 +219,6 @@ export const xautoclaim: SlotHandler = async (args, keyspace) => {
       deleted.push(idReply(id));
     } else if (getIdleMs(pending, nowMs) >= idleMsMin) await claim.take(id, pending.deliveryCount);
   }
+  if (group.state.consumerCount > consumerCount) keyspace.notify('xgroup-createconsumer', key);
   return array([idReply(cursor), array(claim.replies), array(deleted)]);
 };

@@ -211,7 +211,10 @@ export const xreadgroup: SlotHandler = async (args, keyspace) => {
     // The group is looked up again, because the command may name a stream twice.
     const read = { ...request, ...(await findSource(key)), room, nowMs: keyspace.nowMs };
     const after = tryParseId(ids[at]);
+    const { consumerCount } = read.group.state;
     const entries = await (after === undefined ? deliverNew(read) : deliverPending(read, after));
+    if (read.group.state.consumerCount > consumerCount)
+      keyspace.notify('xgroup-createconsumer', key);
     if (entries !== undefined) found.push([bulk(key), array(entries)]);
   }
   return toReply(found);

@@ -13,7 +13,7 @@ function incrementBy(key: Buffer, increment: bigint, keyspace: TransactionKeyspa
   const old = keyspace.find(key, 'string');
   const sum = (old === undefined ? 0n : parseLongArg(old)) + increment;
   if (!fitsInLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
-  setKeepingExpiry(keyspace, key, Buffer.from(String(sum)));
+  setKeepingExpiry(keyspace, key, Buffer.from(String(sum)), 'incrby');
   return integer(sum);
 }
 
@@ -36,7 +36,7 @@ function incrbyfloat(
   const sum = parseLongDouble(keyspace.find(key, 'string')).plus(parseLongDouble(increment));
   if (sum === undefined) throw new CommandError('ERR increment would produce NaN or Infinity');
   const value = Buffer.from(String(sum));
-  setKeepingExpiry(keyspace, key, value);
+  setKeepingExpiry(keyspace, key, value, 'incrbyfloat');
   return bulk(value);
 }
 

@@ -16,6 +16,7 @@ import { parsePositiveExpiryTime, type ExpiryFormat } from '../support/expiry-ti
 import { counterCommands } from './counters.js';
 import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 import { checkStringLength, setKeepingExpiry, copyWithPadding } from '../support/strings.js';
+import { changeExpiry, deleteKey, storeResult } from '../support/key-changes.js';
 
 const define = createCommandBuilder('string');
 
@@ -68,7 +69,7 @@ function set(
   const old = returnsOldValue ? stringReply(keyspace.find(key, 'string')) : nil;
   const isConditionUnmet = options.has(keyspace.get(key) === undefined ? 'XX' : 'NX');
   if (isConditionUnmet) return old;
-  if (options.has('KEEPTTL')) setKeepingExpiry(keyspace, key, value);
+  if (options.has('KEEPTTL')) setKeepingExpiry(keyspace, key, value, 'set');
   else setWithExpiry(keyspace, key, value, expiresAtMs);
   return returnsOldValue ? old : ok;
 }
@@ -80,8 +81,11 @@ function setWithExpiry(
   value: Buffer,
   expiresAtMs = 0,
 ): void {
-  keyspace.set(key, value);
+  storeResult(keyspace, key, value, 'set');
+  if (expiresAtMs === 0) return;
   keyspace.setExpiry(key, expiresAtMs);
+  keyspace.notify('expire', key);
+  if (keyspace.get(key) === undefined) keyspace.notify('expired', key);
 }
 
 const createSetexHandler =
@@ -104,7 +108,7 @@ function getex(
   const value = keyspace.find(key, 'string');
   if (value === undefined) return nil;
   const expiresAtMs = options.has('PERSIST') ? 0 : parseExpiryOption(options, 'getex', keyspace);
-  if (expiresAtMs !== undefined) keyspace.setExpiry(key, expiresAtMs);
+  if (expiresAtMs !== undefined) changeExpiry(keyspace, key, expiresAtMs);
   return bulk(value);
 }
 
@@ -119,7 +123,7 @@ function setrange(
   checkStringLength(offset + bytes.byteLength);
   const value = copyWithPadding(old, offset + bytes.byteLength);
   bytes.copy(value, offset);
-  setKeepingExpiry(keyspace, key, value);
+  setKeepingExpiry(keyspace, key, value, 'setrange');
   return integer(value.byteLength);
 }
 
@@ -150,7 +154,7 @@ function setAll(
   if (onlyIfAbsent && args.filter(isKey).some((key) => keyspace.get(key) !== undefined))
     return false;
   for (let index = 0; index < args.length; index += 2)
-    keyspace.set(args[index] ?? emptyBuffer, args[index + 1] ?? emptyBuffer);
+    storeResult(keyspace, args[index] ?? emptyBuffer, args[index + 1] ?? emptyBuffer, 'set');
   return true;
 }
 
@@ -179,19 +183,19 @@ const mset: SlotHandler = (args, keyspace) => {
 
 const getset: SlotHandler = ([key = emptyBuffer, value = emptyBuffer], keyspace) => {
   const old = stringReply(keyspace.find(key, 'string'));
-  keyspace.set(key, value);
+  storeResult(keyspace, key, value, 'set');
   return old;
 };
 
 const getdel: SlotHandler = ([key = emptyBuffer], keyspace) => {
   const old = stringReply(keyspace.find(key, 'string'));
-  keyspace.delete(key);
+  deleteKey(keyspace, key);
   return old;
 };
 
 const append: SlotHandler = ([key = emptyBuffer, bytes = emptyBuffer], keyspace) => {
   const value = Buffer.concat([keyspace.find(key, 'string') ?? emptyBuffer, bytes]);
-  setKeepingExpiry(keyspace, key, value);
+  setKeepingExpiry(keyspace, key, value, 'append');
   return integer(value.byteLength);
 };
 

@@ -1,8 +1,10 @@
 /** Helpers that turn members with scores into a reply or into a new sorted set. */
 import { compareScoredMembers, type ScoredMember } from '../../../shard/values/score-order.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
+import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { array, bulk, double, integer, type Reply } from '../../protocol/reply.js';
+import { storeResult } from './key-changes.js';
 
 export function scoredMembersReply(members: readonly ScoredMember[], withScores: boolean): Reply {
   if (!withScores) return array(members.map(({ member }) => bulk(member)));
@@ -21,12 +23,12 @@ export async function storeSortedSet(
   keyspace: TransactionKeyspace,
   key: Buffer,
   members: readonly ScoredMember[],
+  event: KeyspaceEvent,
 ): Promise<Reply> {
   const set = new SortedSetValue();
   // The members are inserted in sorted order, so that each insertion is an append.
   for (const { member, score } of members.toSorted(compareScoredMembers))
     await set.set(member, score);
-  if (set.size > 0) keyspace.set(key, set);
-  else keyspace.delete(key);
+  storeResult(keyspace, key, set.size > 0 ? set : undefined, event);
   return integer(set.size);
 }

@@ -1,4 +1,5 @@
 /** Helpers that the string, bitmap and HyperLogLog commands share. */
+import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { CommandError } from '../../command.js';
 
@@ -14,9 +15,15 @@ export function checkStringLength(bytes: number): void {
     throw new CommandError('ERR string exceeds maximum allowed size (proto-max-bulk-len)');
 }
 
-/** Stores a string at the key, and keeps the key's expiry time. */
-export function setKeepingExpiry(keyspace: TransactionKeyspace, key: Buffer, value: Buffer): void {
+/** Stores a string at the key, keeps the key's expiry time, and reports the event. */
+export function setKeepingExpiry(
+  keyspace: TransactionKeyspace,
+  key: Buffer,
+  value: Buffer,
+  event: KeyspaceEvent,
+): void {
   keyspace.set(key, value, keyspace.getExpiry(key));
+  keyspace.notify(event, key);
 }
 
 /** Returns a copy of the string, padded with zero bytes to at least `length` bytes. */

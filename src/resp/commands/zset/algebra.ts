@@ -213,13 +213,13 @@ function createReplyHandler(
 
 /** Creates the handler of ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE. */
 function createStoreHandler(
-  name: string,
+  name: 'zunionstore' | 'zinterstore' | 'zdiffstore',
   combine: CombineInputs,
   options: readonly string[],
 ): SlotHandler {
   return async ([target = emptyBuffer, ...args], keyspace) => {
     const { members } = await executeOperation({ name, combine, options }, args, keyspace);
-    return storeSortedSet(keyspace, target, members);
+    return storeSortedSet(keyspace, target, members, name);
   };
 }
 

@@ -4,7 +4,7 @@
  */
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import type { ScoredMember } from '../../../shard/values/score-order.js';
-import { toScoredMember, type SortedSetValue } from '../../../shard/values/sorted-set-value.js';
+import { toScoredMember } from '../../../shard/values/sorted-set-value.js';
 import {
   parseCountArg,
   parseFloatArg,
@@ -85,6 +85,7 @@ export const zadd: SlotHandler = async ([key = emptyBuffer, ...args], keyspace) 
     if (old === undefined) added++;
     else if (old !== last) updated++;
   }
+  if (added + updated > 0) keyspace.notify(flags.has('INCR') ? 'zincr' : 'zadd', key);
   if (flags.has('INCR')) return last === undefined ? nil : double(last);
   return integer(flags.has('CH') ? added + updated : added);
 };
@@ -96,6 +97,7 @@ const zrem: SlotHandler = async ([key = emptyBuffer, ...members], keyspace) => {
   const set = keyspace.find(key, 'zset');
   let removed = 0;
   for (const member of members) if ((await set?.delete(member)) === true) removed++;
+  if (removed > 0) keyspace.notify('zrem', key);
   return integer(removed);
 };
 
@@ -126,11 +128,17 @@ const zrevrank: SlotHandler = async ([key = emptyBuffer, member = emptyBuffer], 
 
 type SortedSetEnd = 'MIN' | 'MAX';
 
-const popMembers = (
-  set: SortedSetValue,
+async function popMembers(
+  keyspace: TransactionKeyspace,
+  key: Buffer,
   end: SortedSetEnd,
   count: number,
-): Promise<readonly ScoredMember[]> => set.removeRange({ isReversed: end === 'MAX', count });
+): Promise<readonly ScoredMember[]> {
+  const popped =
+    (await keyspace.find(key, 'zset')?.removeRange({ isReversed: end === 'MAX', count })) ?? [];
+  if (popped.length > 0) keyspace.notify(end === 'MAX' ? 'zpopmax' : 'zpopmin', key);
+  return popped;
+}
 
 function createPopHandler(end: SortedSetEnd): SlotHandler {
   return async ([key = emptyBuffer, count, ...rest], keyspace) => {
@@ -139,8 +147,7 @@ function createPopHandler(end: SortedSetEnd): SlotHandler {
       count === undefined
         ? 1
         : parseCountArg(count, 0, 'ERR value is out of range, must be positive');
-    const set = keyspace.find(key, 'zset');
-    const popped = set === undefined ? [] : await popMembers(set, end, length);
+    const popped = await popMembers(keyspace, key, end, length);
     return count === undefined
       ? array(popped.flatMap(toMemberScorePair))
       : scoredMembersReply(popped, true);
@@ -177,9 +184,8 @@ async function popFromFirstKey(
   keyspace: TransactionKeyspace,
 ): Promise<readonly [key: Reply, members: readonly (readonly Reply[])[]] | undefined> {
   for (const key of names) {
-    const set = keyspace.find(key, 'zset');
-    if (set !== undefined)
-      return [bulk(key), (await popMembers(set, end, count)).map(toMemberScorePair)];
+    const popped = await popMembers(keyspace, key, end, count);
+    if (popped.length > 0) return [bulk(key), popped.map(toMemberScorePair)];
   }
   return undefined;
 }

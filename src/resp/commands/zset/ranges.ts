@@ -179,6 +179,7 @@ const zrangestore: SlotHandler = async (
     keyspace,
     target,
     set === undefined ? [] : await set.select(await range(set)),
+    'zrangestore',
   );
 };
 
@@ -195,7 +196,9 @@ const createRemoveHandler =
   async ([key = emptyBuffer, ...bounds], keyspace) => {
     const range = parseRange(bounds, { order });
     const set = keyspace.find(key, 'zset');
-    return integer(set === undefined ? 0 : (await set.removeRange(await range(set))).length);
+    const removed = set === undefined ? [] : await set.removeRange(await range(set));
+    if (removed.length > 0) keyspace.notify(`zremrangeby${order}`, key);
+    return integer(removed.length);
   };
 
 export const rangeCommands: readonly SlotCommand[] = [

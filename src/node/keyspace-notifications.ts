@@ -1,0 +1,84 @@
+/** Connects keyspace notifications to the cluster setting and to this node's replicas. */
+import type { LocalShard } from '../cluster/local-shards.js';
+import { checkClusterLevel, decodeClusterLevel } from '../config/level.js';
+import { getSetting, getSettingVersion } from '../meta/topology/settings.js';
+import type { PubSubBroker } from '../resp/pubsub/broker.js';
+import { KeyspaceNotifier } from '../resp/pubsub/keyspace-notifier.js';
+import type { MetadataCalls } from '../router/metadata-calls.js';
+import type { NodeComponents } from './components.js';
+
+const settingName = 'notifyKeyspaceEvents';
+/** CONFIG SET waits this long for the other nodes to learn the setting. */
+const propagationTimeoutMs = 1000;
+const pollIntervalMs = 20;
+
+export class KeyspaceNotifications {
+  readonly notifier: KeyspaceNotifier;
+  private readonly components: NodeComponents;
+  private readonly metadataCalls: MetadataCalls;
+  /** Replicas are observed only while notifications are on, because that copies their events. */
+  private readonly observed = new WeakMap<LocalShard, () => void>();
+
+  constructor(components: NodeComponents, broker: PubSubBroker, metadataCalls: MetadataCalls) {
+    const { clock, shards } = components;
+    this.components = components;
+    this.metadataCalls = metadataCalls;
+    this.notifier = new KeyspaceNotifier({
+      broker,
+      atEndOfTick: clock.atEndOfTick.bind(clock),
+      storeFlags: (flags) => this.storeFlags(flags),
+    });
+    this.onTopology();
+    shards.onShardOpened((local) => {
+      this.updateObserver(local);
+    });
+  }
+
+  onTopology(): void {
+    const { view, shards } = this.components;
+    const flags = getSetting(view.topology.settings, settingName);
+    if (flags === this.notifier.flags) return;
+    this.notifier.configure(flags);
+    for (const local of shards.all()) this.updateObserver(local);
+  }
+
+  private updateObserver(local: LocalShard): void {
+    this.observed.get(local)?.();
+    if (!this.notifier.isEnabled) return;
+    const stop = local.shard.history.observe((entries) => {
+      this.notifier.onApplied(entries, local.group);
+    });
+    this.observed.set(local, stop);
+  }
+
+  /** Changes the setting, and waits for the nodes, so that the client's next write already counts. */
+  private async storeFlags(value: number): Promise<void> {
+    const { view, infrastructure, findClientAddress } = this.components;
+    const levelError = checkClusterLevel('notify-keyspace-events', {
+      has: decodeClusterLevel(view.topology.level),
+      needs: getSettingVersion(settingName),
+    });
+    if (levelError !== undefined && value !== 0) throw levelError;
+    // Applications repeat the command on every connection.
+    if (value === this.notifier.flags) return;
+    const command = JSON.stringify({ kind: 'setSetting', name: settingName, value });
+    const { version } = await this.metadataCalls.submitJsonCommand(command, false);
+    const others = view.topology.nodes.filter(({ id }) => id !== infrastructure.node);
+    const addresses = others.flatMap(({ id }) => findClientAddress(id) ?? []);
+    await Promise.all(addresses.map((address) => this.waitForVersion(address, version)));
+  }
+
+  /** Gives up on a node that is slow or unreachable, which learns the setting later. */
+  private async waitForVersion(address: string, version: number): Promise<void> {
+    const { clock, infrastructure } = this.components;
+    const deadlineMs = clock.monotonicMs() + propagationTimeoutMs;
+    while (clock.monotonicMs() < deadlineMs) {
+      const isBehind = await infrastructure.link.getTopology(address, version).then(
+        (reply) => reply.version < version,
+        () => false,
+      );
+      if (!isBehind) return;
+      await new Promise<void>((resolve) => clock.after(pollIntervalMs, resolve));
+    }
+  }
+}

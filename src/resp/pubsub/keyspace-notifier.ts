@@ -1,0 +1,107 @@
+/**
+ * Publishes Redis' keyspace notifications for the writes that this node commits as a leader.
+ *
+ * The log holds effects but no command names, so the events have two sources. The handlers of a job
+ * name their events, which wait in the job's outbox. The events of direct writes and of expiry come
+ * from `apply`, which runs before the jobs of the same batch learn of their commit. These events are
+ * therefore held until the end of the tick, or until a later job of their slot publishes, so that a
+ * key's events keep the order of the log.
+ */
+import { keyspaceCounts } from '../../observe/keyspace-counts.js';
+import type { CommitPosition } from '../../shard/executor/job.js';
+import { listEventsOfClass, type KeyspaceEvent } from '../../shard/values/keyspace-events.js';
+import { isKeyChange, type EntryEvents, type KeyChange } from '../../shard/watch/shard-event.js';
+import type { PubSubBroker } from './broker.js';
+import { buildNotification, type NotificationKind } from './notification-channels.js';
+import { listNotificationFlags } from './notification-flags.js';
+
+export interface KeyspaceNotifierOptions {
+  readonly broker: Pick<PubSubBroker, 'publish'>;
+  readonly atEndOfTick: (run: () => void) => void;
+  /** Changes the setting for the whole cluster. Rejects with KvError. */
+  readonly storeFlags: (mask: number) => Promise<void>;
+}
+
+interface HeldChange {
+  readonly index: CommitPosition['index'];
+  readonly change: KeyChange;
+}
+
+export class KeyspaceNotifier {
+  /** The cluster setting, as far as this node knows it. */
+  flags = 0;
+  readonly storeFlags: KeyspaceNotifierOptions['storeFlags'];
+  private readonly options: KeyspaceNotifierOptions;
+  private kinds: readonly NotificationKind[] = [];
+  private events: ReadonlySet<KeyspaceEvent> = new Set();
+  private readonly held: HeldChange[] = [];
+
+  constructor(options: KeyspaceNotifierOptions) {
+    this.options = options;
+    this.storeFlags = options.storeFlags;
+  }
+
+  get isEnabled(): boolean {
+    return this.events.size > 0;
+  }
+
+  /** Called when this node learns the cluster setting. */
+  configure(flags: number): void {
+    const letters = listNotificationFlags(flags);
+    this.flags = flags;
+    this.kinds = (['keyspace', 'keyevent'] as const).filter((kind) =>
+      letters.includes(kind === 'keyspace' ? 'K' : 'E'),
+    );
+    this.events = new Set(this.kinds.length > 0 ? letters.flatMap(listEventsOfClass) : []);
+  }
+
+  wants(event: KeyspaceEvent): boolean {
+    return this.events.has(event);
+  }
+
+  /** Publishes an event on all nodes, if its class is enabled. */
+  publish(event: KeyspaceEvent, storedKey: Uint8Array): void {
+    if (!this.wants(event)) return;
+    keyspaceCounts.notifications++;
+    for (const kind of this.kinds)
+      this.options.broker.publish({
+        isSharded: false,
+        ...buildNotification(kind, event, storedKey),
+      });
+  }
+
+  /**
+   * Called with the entries that a local replica has applied. Only the leader of an entry's term
+   * publishes it, because a later leader may apply the entry after its predecessor has (rule D166).
+   */
+  onApplied(
+    entries: readonly (EntryEvents & { readonly term: number })[],
+    group: { readonly isLeader: boolean; readonly term: number },
+  ): void {
+    const wasEmpty = this.held.length === 0;
+    for (const { index, term, events } of entries) {
+      if (!group.isLeader || term !== group.term) continue;
+      for (const change of events)
+        if (isKeyChange(change) && change.cause !== 'job') this.held.push({ index, change });
+    }
+    if (wasEmpty && this.held.length > 0)
+      this.options.atEndOfTick(() => {
+        for (const { change } of this.held.splice(0)) this.publishChange(change);
+      });
+  }
+
+  /** Publishes the held events that precede a job's commit in its slot. */
+  publishUpTo({ slot, index }: CommitPosition): void {
+    for (const each of this.held.splice(0))
+      if (each.change.slot === slot && each.index <= index) this.publishChange(each.change);
+      else this.held.push(each);
+  }
+
+  private publishChange({ cause, key, isNew, expiresAtMs }: KeyChange): void {
+    if (cause === 'job') return;
+    if (isNew) this.publish('new', key);
+    this.publish(cause, key);
+    // An increment keeps the TTL of an existing key.
+    if (expiresAtMs > 0 && (cause === 'set' || isNew)) this.publish('expire', key);
+  }
+}
