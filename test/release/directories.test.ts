@@ -1,7 +1,9 @@
 import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
+import { connect } from '../../src/client/index.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
+import { errorOf } from '../client/support/fake-cluster.js';
 import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
 import {
   clockFrom,
@@ -58,6 +60,24 @@ async function expectDump({ recorded, cluster, directory }: Opened): Promise<voi
   expect([...new Set(items.map((item) => field(item, 'key')))]).to.have.members(
     (recorded.redis ?? recorded.state.entries).map(({ key }) => key),
   );
+}
+
+async function expectListings({ recorded, cluster, client }: Opened): Promise<void> {
+  const kv = connect({ endpoints: cluster.endpoints });
+  try {
+    const { value } = await kv.list({ prefix: 'first-count' }).next();
+    expect(value?.value).to.equal('35');
+    expect((await errorOf(kv.list({ sorted: true }).next())).message).to.include('cluster upgrade');
+  } finally {
+    kv.close();
+  }
+  await cluster.upgrade();
+  // This resolves once the node itself knows the new level.
+  await cluster.admin.topology();
+  const keys: string[] = [];
+  for await (const { kvs = [] } of client.range({}))
+    keys.push(...kvs.map(({ key }) => latin1(key)));
+  expect(keys).to.deep.equal(recorded.state.entries.map(({ key }) => key).sort());
 }
 
 /** Restores the latest recorded backup into new nodes, and compares every key. */
@@ -130,6 +150,9 @@ describe('a data directory written by a release and opened by the current code',
           ).to.include.members(fieldsOf(recordedTopology(release)));
         },
       ));
+
+    it(`lists its keys as before, and in key order only after \`cluster upgrade\`: ${release}`, () =>
+      withRecordedDirectory(release, { wallMs: ({ recordedMs }) => recordedMs }, expectListings));
 
     it(`is exported completely by \`kv dump\`: ${release}`, () =>
       withRecordedDirectory(release, { wallMs: ({ recordedMs }) => recordedMs }, expectDump));
