@@ -39,6 +39,8 @@ describe('a backup with the records of a stream', () => {
     } as unknown as QuorateClient;
     const options = { endpoints: ['node'], shards: 1, replicas: 1 };
     const restore = restoreBackup(client, repository, await repository.read(), options);
-    expect(await restore.catch(String)).to.include('has streams, which need cluster level 5');
+    expect(await restore.catch(String)).to.include(
+      'has streams or leases, which need cluster level 5',
+    );
   });
 });
