@@ -80,7 +80,7 @@ interface RecentLookup extends SlotInstance {
   readonly record: CachedRecord;
 }
 
-/** A grant or renewal, or the end of a lease if `lease` is undefined. */
+/** A grant, a renewal or a new member, or the end of a lease if `lease` is undefined. */
 export interface LeaseChange {
   readonly slot: Slot;
   readonly key: Uint8Array;

@@ -14,7 +14,7 @@ import { keyspaceCounts } from '../../observe/keyspace-counts.js';
 import { timeSlice } from '../../observe/time-slice.js';
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
-import type { CommandResult, Write } from '../apply/command.js';
+import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import type { LeaseChange } from '../apply/working-state.js';
 import { isServing } from '../migration/slot-state.js';
@@ -24,6 +24,11 @@ import { readLeases, type StoredLease } from './stored-leases.js';
 
 /** The delay before an expiry is proposed again, for example after a full queue. */
 const retryDelayMs = 100;
+/**
+ * Further expiries wait while those in flight delete this many keys. After an election many leases
+ * are due at once, and one log entry that ended them all would hold up the shard's other writes.
+ */
+const keysInFlightMax = 2000;
 
 export interface LeaseTimersOptions {
   readonly machine: ShardMachine;
@@ -45,6 +50,8 @@ interface LeaseTimer {
   readonly renewal: number;
   /** The monotonic time at which the lease may expire. */
   readonly deadlineMs: number;
+  /** The number of keys that the expiry may delete, including the lease's own. */
+  keyCount: number;
   cancel: Cancel;
 }
 
@@ -53,6 +60,10 @@ export class LeaseTimers {
   private readonly timers = new Map<string, LeaseTimer>();
   /** The slots whose stored leases may have no timer yet. */
   private readonly unreadSlots = new Set<Slot>();
+  /** The timers that have run out and wait for their turn, oldest first. */
+  private readonly overdue = new Set<LeaseTimer>();
+  private keysInFlight = 0;
+  private isProposing = false;
   private isReading = false;
   private leading = false;
   /** Changes when all timers are dropped, which ends a read in progress. */
@@ -153,11 +164,23 @@ export class LeaseTimers {
     const known = this.timers.get(name);
     // A read of the stored leases may be overtaken by a renewal, or find one that is timed already.
     if (known !== undefined && known.renewal > renewal) return;
-    if (known?.renewal === renewal && known.slot === slot) return;
+    const keyCount = 1 + lease.memberCount;
+    if (known?.renewal === renewal && known.slot === slot) {
+      known.keyCount = Math.max(known.keyCount, keyCount);
+      return;
+    }
     known?.cancel();
     const deadlineMs = this.options.clock.monotonicMs() + ttlMs;
     // Copy the key, so that the timer does not retain a whole log entry.
-    const timer = { key: Buffer.from(key), slot, grant, renewal, deadlineMs, cancel: () => {} };
+    const timer = {
+      key: Buffer.from(key),
+      slot,
+      grant,
+      renewal,
+      deadlineMs,
+      keyCount,
+      cancel: () => {},
+    };
     this.timers.set(name, timer);
     this.expireAtDeadline(timer);
   }
@@ -168,26 +191,52 @@ export class LeaseTimers {
     timer.cancel = clock.after(Math.max(remainingMs, delayMsMin), () => {
       // A Node.js timer can fire up to a millisecond early.
       if (clock.monotonicMs() < timer.deadlineMs) this.expireAtDeadline(timer);
-      else this.proposeExpiry(timer);
+      else this.queueExpiry(timer);
     });
   }
 
+  private queueExpiry(timer: LeaseTimer): void {
+    this.overdue.add(timer);
+    timer.cancel = () => void this.overdue.delete(timer);
+    this.proposeQueuedExpiries();
+  }
+
+  private proposeQueuedExpiries(): void {
+    // A rejected expiry calls back at once, which must not nest a call for each queued one.
+    if (this.isProposing) return;
+    this.isProposing = true;
+    for (const timer of this.overdue) {
+      if (this.keysInFlight >= keysInFlightMax) break;
+      this.overdue.delete(timer);
+      this.proposeExpiry(timer);
+    }
+    this.isProposing = false;
+  }
+
   private proposeExpiry(timer: LeaseTimer): void {
-    const { machine, shard } = this.options;
-    const { key, grant, renewal } = timer;
+    const { shard } = this.options;
+    const { key, grant, renewal, keyCount } = timer;
+    this.keysInFlight += keyCount;
     const operation = { kind: 'revoke', key, revision: grant, ifRenewal: renewal } as const;
     const call = { deadlineMs: Infinity, mayHaveApplied: false };
     // Any error is transient: a full queue, or a change of leader that will stop this timer.
     shard.write([{ operation, session: undefined }], call, (_error, applied) => {
-      const result = applied?.results[0];
-      if (result?.kind === 'revoke') keyspaceCounts.expiredLeases++;
-      const name = toMapKey(key);
-      if (this.timers.get(name) !== timer) return;
-      const isGone = result?.kind === 'refused' && result.refusal === 'leaseGone';
-      // If the lease's slot serves again, `onSlotsMoved` starts a new timer.
-      if (isGone || !isServing(machine.live.slotState(machine.findSlot(key)))) this.stopTimer(name);
-      else this.expireAtDeadline(timer, retryDelayMs);
+      this.keysInFlight -= keyCount;
+      this.onExpiryAnswered(timer, applied?.results[0]);
+      this.proposeQueuedExpiries();
     });
+  }
+
+  private onExpiryAnswered(timer: LeaseTimer, result: WriteResult | undefined): void {
+    const { machine } = this.options;
+    const { key } = timer;
+    if (result?.kind === 'revoke') keyspaceCounts.expiredLeases++;
+    const name = toMapKey(key);
+    if (this.timers.get(name) !== timer) return;
+    const isGone = result?.kind === 'refused' && result.refusal === 'leaseGone';
+    // If the lease's slot serves again, `onSlotsMoved` starts a new timer.
+    if (isGone || !isServing(machine.live.slotState(machine.findSlot(key)))) this.stopTimer(name);
+    else this.expireAtDeadline(timer, retryDelayMs);
   }
 
   private stopTimer(name: string): void {

@@ -140,6 +140,24 @@ describe('the timers of leases', () => {
     await expectEndAfter(served, 100);
   });
 
+  it('ends leases that are due together in several log entries, and lets a waiting one be renewed', async () => {
+    const served = ServedShard.leading();
+    const { replica, group } = served;
+    for (const name of ['{a}1', '{a}2', '{a}3'])
+      await grantWithKeys(replica, name, numberKeys(`${name}/`, 1000));
+    const last = await grantWithKeys(replica, '{a}4');
+    group.atOnce = false;
+    await served.pass(ttlMs);
+    await replica.one(renew(last));
+    await group.applyWaiting();
+    expect(replica.machine.keys, 'keys after the first entry').to.equal(1002);
+    group.atOnce = true;
+    await served.settle();
+    await group.applyWaiting();
+    await served.until('the third expiry', () => replica.machine.keys === 1);
+    await expectEndAfter(served, ttlMs);
+  });
+
   it('drops the timers of flushed leases', async () => {
     const { served } = await leadWithLease();
     toLeaseId('{b}lease', (await served.written(grant('{b}lease'))).results[0]);

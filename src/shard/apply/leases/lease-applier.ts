@@ -114,6 +114,7 @@ export class LeaseApplier {
     if (!fits(lease.memberCount, lease.memberBytes)) lease = yield* this.dropDetached(lease);
     yield id.key;
     this.values.storeValue(this.slot, id.key, encodeLease(lease, member.revision), 'set');
+    this.state.leaseChanges.push({ slot: this.slot, key: id.key, lease });
   }
 
   private find({ key, revision }: LeaseId): Lease | undefined {
