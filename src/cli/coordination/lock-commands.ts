@@ -1,6 +1,7 @@
 /** Defines `quorate lock` and `quorate elect`, which hold a lock while a command runs, or until they are interrupted. */
 import { once } from 'node:events';
 import { Command } from 'commander';
+import { lockNameRule } from '../../client/coordination/lock.js';
 import type { Leader, Lock, LockOptions, QuorateClient } from '../../client/index.js';
 import { messageOf } from '../../errors.js';
 import { parseDurationMs } from '../duration.js';
@@ -34,10 +35,16 @@ function withLockFlags(command: Command): Command {
     .addHelpText('after', commandHelp);
 }
 
+function checkName(name: string): void {
+  if (!lockNameRule.accepts(name))
+    throw new UsageError(`the name must be ${lockNameRule.expected}, got '${name}'`);
+}
+
 export function lockCommand(): Command {
   return withLockFlags(new Command('lock').arguments('<name> [command...]'))
     .option('--try', 'fail instead of waiting')
     .action((name: string, command: readonly string[], flags: LockFlags) => {
+      checkName(name);
       if (flags.try === true && flags.wait !== undefined)
         throw new UsageError('--try and --wait exclude each other: use one');
       return holdLock(command, flags, (client, options) =>
@@ -54,9 +61,13 @@ export function electCommand(): Command {
     .option('--observe', 'print the leader, and then each change (an empty line for no leader)')
     .action(
       (name: string, value: string | undefined, command: readonly string[], flags: LockFlags) => {
+        checkName(name);
         if (value === undefined)
           return withClient(flags, (client) => showLeader(client, name, flags));
         if (flags.observe === true) throw new UsageError('--observe takes no value');
+        // Otherwise, `elect NAME -- sudo job` would publish "sudo" and run "job".
+        if (process.argv.indexOf('--') === process.argv.length - command.length - 2)
+          throw new UsageError('give a value before --: quorate elect NAME VALUE -- COMMAND');
         return holdLock(command, flags, (client, options) => client.elect(name, value, options));
       },
     );

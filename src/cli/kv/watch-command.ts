@@ -43,6 +43,8 @@ function runWatch(key: string | undefined, flags: WatchFlags): Promise<void> {
     throw new UsageError('give a key or --prefix, and not both');
   if (resumeToken !== undefined && current === true)
     throw new UsageError('--from and --current exclude each other: use one');
+  if (resumeToken !== undefined && !/^[\w-]{2,}$/.test(resumeToken))
+    throw new UsageError(`--from must be a token that kv watch has printed, got '${resumeToken}'`);
   return withClient(flags, async (client) => {
     const watch = client.watch({ key, prefix, resumeToken, current, strict, keysOnly });
     const removeHandlers = onInterrupt(() => {

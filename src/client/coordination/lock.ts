@@ -49,7 +49,7 @@ const lockRules: OptionRules<LockOptions> = {
     accepts: (value) => Number.isInteger(value) && Number(value) > 0 && Number(value) <= waitMsMax,
   },
 };
-const nameRule: ValidationRule = {
+export const lockNameRule: ValidationRule = {
   expected: 'a non-empty string without { and }',
   accepts: (value) => typeof value === 'string' && /^[^{}]+$/.test(value),
 };
@@ -158,7 +158,7 @@ export async function tryAcquireLock<V>(
 
 /** Returns the prefix of the contenders' keys. Throws KV_INVALID for a malformed name. */
 export function encodeQueuePrefix(scope: Scope<unknown>, name: string): Buffer {
-  checkArgument('the name', name, nameRule, "lock('jobs')");
+  checkArgument('the name', name, lockNameRule, "lock('jobs')");
   return encodeKey(scope, `lock/{${name}}/`, '');
 }
 

@@ -183,6 +183,9 @@ describe('quorate kv watch, lease, lock and elect, as a user with prefix permiss
       quorate.expect('kv watch', 2, /a key or --prefix/),
       quorate.expect('lock app --ttl 999ms', 2, /--ttl must be/),
       quorate.expect('lease revoke 17', 2, /KEY@REVISION/),
+      quorate.expect('kv watch k --from hello!', 2, /--from must be a token/),
+      quorate.expect('lock {app}', 2, /without { and }, got '{app}'/),
+      quorate.expect('elect app -- echo true', 2, /give a value before --/),
     ]);
   });
 
