@@ -150,13 +150,15 @@ export class Watcher implements Watch, MergeOwner {
     if (from === 'now') return this.host.starts.locate(this.subscription);
     if (from !== 'current') return from;
     if (!(await this.waitForSink())) return undefined;
-    const listing = await this.host.starts.list(this.subscription, this);
+    // Heartbeats start now, because the listing may have to wait for others.
     this.isListing = true;
+    const listing = await this.host.starts.list(this.subscription, this);
     try {
-      while (await this.waitForSink()) {
+      // The listing stays open until its last keys have left, so that open listings bound the memory.
+      for (let isDone = false; (await this.waitForSink()) && !isDone;) {
         const { events, done } = await listing.read();
         await this.sendExistingKeys(events);
-        if (done) break;
+        isDone = done;
       }
     } catch (error) {
       // The view was lost, for example because the client had not read for a long time.

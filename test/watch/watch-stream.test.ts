@@ -1,6 +1,6 @@
 /** Tests how both listeners carry KV.Watch, with a watch service that the test plays. */
 import { once } from 'node:events';
-import type { ClientHttp2Session } from 'node:http2';
+import { constants, type ClientHttp2Session } from 'node:http2';
 import { expect } from 'chai';
 import { KiB } from '../../src/bytes.js';
 import { KvError } from '../../src/errors.js';
@@ -94,6 +94,20 @@ for (const kind of endpointKinds)
       call.stream.resume();
       await until(() => counts.resumed === 1 && call.bytes > kv.value.length);
     });
+
+    if (kind === 'lean')
+      it('frees the replies of an ended watch if the client does not read them', async () => {
+        const call = new RawCall(session, rpc.watch.path, request);
+        call.stream.pause();
+        await until(() => sinks.length === 1);
+        const kv = { key, value: Buffer.alloc(4096 * KiB), revision: 1, expiresAtMs: 0 };
+        sinks[0]?.send({ events: [{ kind: 0, kv }] });
+        sinks[0]?.end(new KvError('revoked', { code: 'KV_FORBIDDEN', outcome: 'notApplied' }));
+        await until(() => call.stream.readableLength > 0);
+        clock.jump(6000);
+        await until(() => call.stream.closed);
+        expect(call.stream.rstCode).to.equal(constants.NGHTTP2_ENHANCE_YOUR_CALM);
+      });
 
     it("does not count against the connection's limit of calls, and ends with it", async () => {
       const calls = Array.from({ length: 20 }, () => new RawCall(session, rpc.watch.path, request));

@@ -29,6 +29,9 @@ const responseHeaders = encodeHeaderBlock(responseFields);
 /** The watch pauses above this many unsent bytes. It is the mark at which a stream reports a drain. */
 const queuedBytesMax = 16 * KiB;
 
+/** After its watch has ended, a client has this long to read the remaining replies and the status. */
+const unreadGraceMs = 5000;
+
 export interface WatchStreamOptions {
   readonly stream: ServerStream;
   readonly budget: RequestBudget;
@@ -87,6 +90,10 @@ export class WatchStream implements StreamConsumer, WatchSink, Evictable, Deadli
   }
 
   expire(): void {
+    if (this.ended) {
+      this.options.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
+      return;
+    }
     const message = 'the deadline of the watch has passed: resume it from its last token';
     this.end(new KvError(message, { code: 'KV_DEADLINE', outcome: 'notApplied' }));
   }
@@ -108,14 +115,17 @@ export class WatchStream implements StreamConsumer, WatchSink, Evictable, Deadli
   }
 
   end(error: KvError): void {
-    const { stream } = this.options;
+    const { stream, terms } = this.options;
     if (!this.markEnded(toGrpcStatusName(error.code))) return;
     const status = Object.entries(buildStatusTrailers(error));
-    // A status would queue behind the unread replies, and keep them in memory.
-    if (stream.bodyBytes > queuedBytesMax && error.code === 'KV_SLOW_CLIENT')
-      stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
-    else
-      stream.end(encodeHeaderBlock(this.hasSentHeaders ? status : [...responseFields, ...status]));
+    stream.end(encodeHeaderBlock(this.hasSentHeaders ? status : [...responseFields, ...status]));
+    if (stream.bodyBytes <= queuedBytesMax) return;
+    // The status queues behind the unread replies, and only a reset frees their memory.
+    if (error.code === 'KV_SLOW_CLIENT') stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
+    else {
+      this.deadlineMs = terms.clock.monotonicMs() + unreadGraceMs;
+      terms.deadlines.add(this);
+    }
   }
 
   private takeRequest(): Buffer {

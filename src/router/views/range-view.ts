@@ -43,7 +43,7 @@ export class RangeView {
     this.clock = clock;
   }
 
-  /** Makes this view the holder of a permit. */
+  /** Holds a permit until `close`, so that it also covers the last page while that is being sent. */
   hold(permit: Permit, permits: ViewPermits): void {
     this.permit = permit;
     permit.idleSinceMs = this.clock.monotonicMs();
@@ -84,11 +84,14 @@ export class RangeView {
     if (permit !== undefined) permit.idleSinceMs = undefined;
     const hasAllKeys = await this.fill();
     if (permit !== undefined) permit.idleSinceMs = this.clock.monotonicMs();
-    if (hasAllKeys) this.releasePermit();
     const kvs = sources.some(needsPage) ? [] : this.mergeBuffers();
     const done = this.keysLeft === 0 || (hasAllKeys && this.heap.isEmpty);
-    if (done) this.close();
     return { kvs, done };
+  }
+
+  countBufferedBytes(): number {
+    const kvs = this.sources.flatMap(({ buffer }) => buffer);
+    return kvs.reduce((sum, kv) => sum + countPageBytes(kv), 0);
   }
 
   close(): void {

@@ -3,6 +3,7 @@
  * at one moment, but the cluster is not. The routing table only suggests the shards: their own logs
  * say which slots they own, and the opening is repeated until each slot has one owner (D155).
  */
+import { KiB } from '../../bytes.js';
 import { KvError, noClusterMessage } from '../../errors.js';
 import type { ClusterView } from '../../cluster/cluster-view.js';
 import { toPinRule } from '../../meta/topology/pins.js';
@@ -30,6 +31,8 @@ import {
   type ViewCall,
 } from './view-permits.js';
 
+/** A tagged interval of up to this size, such as the queue of a lock, needs no permit. */
+const smallRangeBytesMax = 64 * KiB;
 const retryDelayMs = 15;
 const retryTimeoutMs = 5000;
 /** A local replica that has no read index after this time may be cut off, so another is asked. */
@@ -61,12 +64,15 @@ interface Hints {
 
 export class RangeViews {
   private readonly permits: ViewPermits;
+  /** Limits the first pages that are read without a permit, since each may turn out to be large. */
+  private readonly probes: ViewPermits;
   readonly server: ViewServer;
   private readonly options: RangeViewsOptions;
 
   constructor(options: RangeViewsOptions) {
     this.options = options;
     this.permits = new ViewPermits(options.clock);
+    this.probes = new ViewPermits(options.clock);
     this.server = new ViewServer(options.clock, (shard, query) => this.openLocal(shard, query));
   }
 
@@ -81,9 +87,8 @@ export class RangeViews {
   async open(query: RangeQuery, call: ViewCall): Promise<RangeView> {
     const { permits } = this;
     if (findIntervalSlot(query.range) !== undefined) {
-      // A tagged interval that fits one page, such as the queue of a lock, needs no permit.
       const view = await this.openConsistent(query, call);
-      if (await view.fill()) return view;
+      if (await this.isSmall(view, call)) return view;
       const permit = permits.tryAcquire();
       if (permit !== undefined) {
         view.hold(permit, permits);
@@ -109,6 +114,19 @@ export class RangeViews {
       { queue: 'waiting_ranges', length: permits.waitingCount, limit: waitingCallsMax },
       { queue: 'views_for_peers', length: server.size, limit: servedViewsMax },
     ];
+  }
+
+  /** Reads the first page, and returns whether it is small and holds all keys. */
+  private async isSmall(view: RangeView, call: ViewCall): Promise<boolean> {
+    const probe = await this.probes.acquire(call).catch((error: unknown) => {
+      view.close();
+      throw error;
+    });
+    try {
+      return (await view.fill()) && view.countBufferedBytes() <= smallRangeBytesMax;
+    } finally {
+      this.probes.release(probe);
+    }
   }
 
   private async openConsistent(query: RangeQuery, call: ViewCall): Promise<RangeView> {
@@ -178,14 +196,14 @@ export class RangeViews {
     const address = node === undefined ? undefined : findAddress(node);
     const isLocal = findLocal(shard.id) !== undefined && !hints.failedLocally.delete(shard.id);
     const isRemote = !isLocal && node !== undefined && address !== undefined;
-    const readsAhead = findIntervalSlot(query.range) !== undefined;
+    const readsAhead = query.keysOnly === true && findIntervalSlot(query.range) !== undefined;
     try {
       return await (isRemote
         ? openRemoteView({ link, clock, address, shard: shard.id }, query, readsAhead)
         : this.openLocal(shard.id, query));
     } catch (error) {
-      if (isRemote) replicas.avoid(node);
-      else hints.failedLocally.add(shard.id);
+      if (!isRemote) hints.failedLocally.add(shard.id);
+      else if (toKvError(error).code !== 'KV_OVERLOADED') replicas.avoid(node);
       throw error;
     }
   }

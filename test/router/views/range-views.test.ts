@@ -141,12 +141,12 @@ async function fillBoth(): Promise<void> {
 const braces = { prefix: bytes('{') };
 
 /** Starts a range whose client reads nothing after the first reply, until `resume` is called. */
-function startStalled(): { reader: Reader; resume: () => Promise<readonly string[]> } {
+function startStalled(request = braces): { reader: Reader; resume: () => Promise<readonly string[]> } {
   const reader = new Reader();
   let wake = (): void => undefined;
   const stalled = new Promise<void>((resolve) => (wake = resolve));
   reader.onReply = () => stalled;
-  const result = nodes.range(braces, reader);
+  const result = nodes.range(request, reader);
   const resume = (): Promise<readonly string[]> => {
     wake();
     return nodes.finish(result);
@@ -265,7 +265,7 @@ describe('the client of a range', () => {
   });
 
   it('waits behind 64 stalled clients for a second, and not at all with a small tagged range', async () => {
-    const stalled = Array.from({ length: permitsMax }, startStalled);
+    const stalled = Array.from({ length: permitsMax }, () => startStalled());
     await retryOpenings();
     const [waiting, gone] = [nodes.range(braces), new Reader()];
     const cancelled = errorOf(nodes.range(braces, gone));
@@ -282,6 +282,16 @@ describe('the client of a range', () => {
       expect(await resume()).to.eql(reader.ended ? keys.slice(0, 2) : keys);
     expect(nodes.countOpen()).to.eql([0, 0, 0]);
   });
+
+  for (const key of ['{a}1', '{b}1'])
+    it(`shares 64 permits with the other readers of the large value ${key}, until it has taken it`, async () => {
+      const stalled = Array.from({ length: 100 }, () => startStalled({ prefix: bytes(key) }));
+      for (let n = 0; n < 3; n++) await retryOpenings();
+      expect(stalled.filter(({ reader }) => reader.keys.length > 0)).to.have.length(permitsMax);
+      expect(nodes.countOpen()).to.eql([permitsMax, 100 - permitsMax, 0]);
+      for (const { resume } of stalled) expect(await resume()).to.eql([key]);
+      expect(nodes.countOpen()).to.eql([0, 0, 0]);
+    });
 
   it('needs read permission for the common prefix, until the last reply', async () => {
     const grant = (prefix: string): Reader['permissions'] => {
