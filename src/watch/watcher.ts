@@ -15,7 +15,7 @@ import type { TokenCodec, WatchPosition } from './resume-token.js';
 import type { Subscriber, Track } from './shard-feed.js';
 import { replyBytesMax, ShardMerge, type MergeHost, type MergeOwner } from './shard-merge.js';
 import type { Subscription } from './subscriptions.js';
-import { findHashSlot, type WatchStarts } from './watch-starts.js';
+import { findHashSlot, type Listing, type WatchStarts } from './watch-starts.js';
 import type { Watch, WatchReply, WatchSink } from './watch-types.js';
 
 /** The node's services that a watcher needs. */
@@ -155,11 +155,8 @@ export class Watcher implements Watch, MergeOwner {
     const listing = await this.host.starts.list(this.subscription, this);
     try {
       // The listing stays open until its last keys have left, so that open listings bound the memory.
-      for (let isDone = false; (await this.waitForSink()) && !isDone;) {
-        const { events, done } = await listing.read();
-        await this.sendExistingKeys(events);
-        isDone = done;
-      }
+      for (let isDone = false; (await this.waitForSink()) && !isDone;)
+        isDone = await this.sendExistingKeys(listing);
     } catch (error) {
       // The view was lost, for example because the client had not read for a long time.
       if (this.options.strict || toKvError(error).code !== 'KV_UNAVAILABLE') throw error;
@@ -172,15 +169,18 @@ export class Watcher implements Watch, MergeOwner {
     return listing.position;
   }
 
-  private async sendExistingKeys(events: readonly KeyEvent[]): Promise<void> {
+  /** Sends the next page of a listing, and returns whether it was the last. */
+  private async sendExistingKeys(listing: Listing): Promise<boolean> {
+    const { events, done } = await listing.read();
     let [first, bytes] = [0, 0];
     for (const [at, event] of events.entries()) {
       bytes += measureEvent(event);
       if (bytes < replyBytesMax && at < events.length - 1) continue;
-      if (!(await this.waitForSink())) return;
+      if (!(await this.waitForSink())) break;
       this.send({ events: events.slice(first, at + 1) });
       [first, bytes] = [at + 1, 0];
     }
+    return done;
   }
 
   /** Waits until the sink can take a reply. Returns false if the watch has ended. */

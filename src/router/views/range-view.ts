@@ -83,21 +83,26 @@ export class RangeView {
     const { permit, sources } = this;
     if (permit !== undefined) permit.idleSinceMs = undefined;
     const hasAllKeys = await this.fill();
-    if (permit !== undefined) permit.idleSinceMs = this.clock.monotonicMs();
     const kvs = sources.some(needsPage) ? [] : this.mergeBuffers();
+    if (permit !== undefined) {
+      permit.idleSinceMs = this.clock.monotonicMs();
+      permit.pageFactor = Math.max(1, Math.round(countBytes(kvs) / pageBytesMax));
+    }
     const done = this.keysLeft === 0 || (hasAllKeys && this.heap.isEmpty);
     return { kvs, done };
   }
 
   countBufferedBytes(): number {
-    const kvs = this.sources.flatMap(({ buffer }) => buffer);
-    return kvs.reduce((sum, kv) => sum + countPageBytes(kv), 0);
+    return countBytes(this.sources.flatMap(({ buffer }) => buffer));
   }
 
   close(): void {
     if (this.isClosed) return;
     this.isClosed = true;
-    for (const { view } of this.sources) view.close();
+    for (const source of this.sources) {
+      source.view.close();
+      source.buffer = [];
+    }
     this.releasePermit();
   }
 
@@ -119,6 +124,10 @@ export class RangeView {
     const next = source.buffer.at(-1);
     if (next !== undefined) this.heap.push(source, next.key);
   }
+}
+
+function countBytes(kvs: readonly KeyValue[]): number {
+  return kvs.reduce((sum, kv) => sum + countPageBytes(kv), 0);
 }
 
 function needsPage({ buffer, isDone }: ShardSource): boolean {

@@ -4,7 +4,8 @@
  * no call waits while it holds something, and calls cannot deadlock.
  *
  * A permit is revoked when its holder leaves it idle for 30 s. While other calls wait, it is revoked
- * after one idle second, or 30 s after it was granted, so that slow clients cannot starve them.
+ * after one idle second, or 30 s after it was granted, so that slow clients cannot starve them. A
+ * larger page allows more idle time, which limits the rate at which unread pages can pile up.
  */
 import { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
@@ -24,6 +25,8 @@ export interface ViewCall {
 export interface Permit {
   /** The time since which the holder has waited for its client, or undefined while it works. */
   idleSinceMs: number | undefined;
+  /** The size of the holder's latest page, as a multiple of the usual size, and at least 1. */
+  pageFactor: number;
   /** Closes the holder's views. Called only while the permit is idle. */
   onRevoked: () => void;
   readonly grantedAtMs: number;
@@ -56,7 +59,12 @@ export class ViewPermits {
   tryAcquire(): Permit | undefined {
     if (this.granted.size >= permitsMax) return undefined;
     const grantedAtMs = this.clock.monotonicMs();
-    const permit: Permit = { idleSinceMs: undefined, onRevoked: () => undefined, grantedAtMs };
+    const permit: Permit = {
+      idleSinceMs: undefined,
+      pageFactor: 1,
+      onRevoked: () => undefined,
+      grantedAtMs,
+    };
     this.granted.add(permit);
     this.cancelChecks ??= this.clock.every(checkIntervalMs, () => {
       this.check();
@@ -91,7 +99,8 @@ export class ViewPermits {
     for (const permit of this.granted) {
       if (permit.idleSinceMs === undefined) continue;
       const [idleMs, heldMs] = [nowMs - permit.idleSinceMs, nowMs - permit.grantedAtMs];
-      const isSlow = idleMs >= contendedIdleMsMax || heldMs >= contendedHoldMsMax;
+      const isSlow =
+        idleMs >= contendedIdleMsMax * permit.pageFactor || heldMs >= contendedHoldMsMax;
       if (idleMs < viewIdleMsMax && !(isSlow && this.waiting.length > 0)) continue;
       permit.onRevoked();
       this.release(permit);

@@ -141,7 +141,10 @@ async function fillBoth(): Promise<void> {
 const braces = { prefix: bytes('{') };
 
 /** Starts a range whose client reads nothing after the first reply, until `resume` is called. */
-function startStalled(request = braces): { reader: Reader; resume: () => Promise<readonly string[]> } {
+function startStalled(request = braces): {
+  reader: Reader;
+  resume: () => Promise<readonly string[]>;
+} {
   const reader = new Reader();
   let wake = (): void => undefined;
   const stalled = new Promise<void>((resolve) => (wake = resolve));
@@ -292,6 +295,18 @@ describe('the client of a range', () => {
       for (const { resume } of stalled) expect(await resume()).to.eql([key]);
       expect(nodes.countOpen()).to.eql([0, 0, 0]);
     });
+
+  it('keeps its permit for four seconds with a value of 1 MB', async () => {
+    await nodes.shards.source.write([write(put('{a}9', 'v'.repeat(1_000_000)))]);
+    const request = { prefix: bytes('{a}9') };
+    const stalled = Array.from({ length: permitsMax + 1 }, () => startStalled(request));
+    await retryOpenings();
+    await nodes.pass(3);
+    expect(nodes.countOpen()).to.eql([permitsMax, 1, 0]);
+    await nodes.pass(2);
+    expect(stalled.map(({ reader }) => reader.keys.length)).not.to.include(0);
+    for (const { resume } of stalled) await resume();
+  });
 
   it('needs read permission for the common prefix, until the last reply', async () => {
     const grant = (prefix: string): Reader['permissions'] => {
