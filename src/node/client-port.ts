@@ -155,6 +155,7 @@ export class ClientPort {
   async close(): Promise<void> {
     this.pipelines.stop(pipelineDrainTimeoutMs);
     this.grpc?.health.close();
+    this.redis.tracker.markDraining();
     this.options.services.watches.close();
     await Promise.all([
       this.listener?.close(drainTimeoutMs),

@@ -107,6 +107,8 @@ export class RespConnection implements ConnectedClient {
   private readonly commandQueue: ParsedCommand[] = [];
   private readonly replyQueue = new ReplyQueue();
   private keysInFlight = 0;
+  /** The invalidations beyond the limit of unread bytes, which large replies alone may exceed. */
+  private excessBytes = 0;
   private isHalfClosed = false;
   private isFlushScheduled = false;
   /** Resolves the promise of `stop()`. This field is set only during shutdown. */
@@ -208,11 +210,15 @@ export class RespConnection implements ConnectedClient {
       this.socket.setTimeout(this.limits.stallTimeoutMs ?? stallTimeoutMs);
   }
 
+  private get unreadBytes(): number {
+    return this.replyQueue.bytes + this.socket.writableLength;
+  }
+
   get buffers(): ClientBuffers {
     return {
       inputBytes: this.reader.chargedBytes,
       replies: this.replyQueue.length,
-      replyBytes: this.replyQueue.bytes + this.socket.writableLength,
+      replyBytes: this.unreadBytes,
     };
   }
 
@@ -243,22 +249,21 @@ export class RespConnection implements ConnectedClient {
    * disconnected.
    */
   pushMessage(bytes: Buffer): void {
-    this.push({ reply: bytes });
+    const unreadMax = Math.max(this.limits.unreadBytesMax, subscriberBufferBytesMin);
+    this.push({ reply: bytes }, this.unreadBytes > unreadMax);
   }
 
-  pushInvalidation(bytes: Buffer, onWritten?: () => void): void {
+  pushInvalidation(bytes: Buffer, onWritten?: () => void, size = bytes.length): void {
     const { blockedCommand } = this;
     if (blockedCommand !== undefined) blockedCommand.isOvertaken = true;
-    this.push({ reply: bytes, onWritten }, blockedCommand?.pending);
+    this.excessBytes = this.unreadBytes > this.limits.unreadBytesMax ? this.excessBytes + size : 0;
+    const isTooSlow = this.excessBytes > subscriberBufferBytesMin;
+    this.push({ reply: bytes, onWritten }, isTooSlow, blockedCommand?.pending);
   }
 
-  private push(entry: PendingReply, next?: PendingReply): void {
-    const unreadMax = Math.max(this.limits.unreadBytesMax, subscriberBufferBytesMin);
-    if (this.replyQueue.bytes + this.socket.writableLength > unreadMax) {
-      this.socket.destroy();
-      return;
-    }
-    this.replyQueue.add(entry, next);
+  private push(entry: PendingReply, isTooSlow: boolean, next?: PendingReply): void {
+    if (isTooSlow) this.socket.destroy();
+    else this.replyQueue.add(entry, next);
     this.scheduleFlush();
   }
 
@@ -362,7 +367,7 @@ export class RespConnection implements ConnectedClient {
     return (
       this.keysInFlight >= keysInFlightMax ||
       this.replyQueue.length >= queuedRepliesPerKey * keysInFlightMax ||
-      this.replyQueue.bytes + this.socket.writableLength > unreadBytesMax
+      this.unreadBytes > unreadBytesMax
     );
   }
 

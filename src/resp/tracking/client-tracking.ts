@@ -6,6 +6,7 @@ import {
   array,
   bulk,
   encodeReply,
+  estimateReplyBytes,
   integer,
   nil,
   type Reply,
@@ -32,9 +33,9 @@ export interface TrackedConnection {
   readonly transaction: { readonly queueSize: object | undefined };
   /**
    * Sends bytes after the replies of all commands that have started, except a blocking one, and then
-   * calls `onWritten`.
+   * calls `onWritten`. `size` is the memory that is held until then.
    */
-  pushInvalidation(bytes: Buffer, onWritten?: () => void): void;
+  pushInvalidation(bytes: Buffer, onWritten?: () => void, size?: number): void;
 }
 
 export interface TrackingSettings {
@@ -157,11 +158,13 @@ export class ClientTracking implements TrackingClient {
     const keys =
       names === 'all' ? nil : array(names.map((name) => bulk(Buffer.from(name, 'latin1'))));
     const { redirect } = settings;
-    if (redirect !== undefined)
-      // A redirected invalidation also waits for this connection's replies, which it may concern.
-      connection.pushInvalidation(noBytes, () => {
+    if (redirect !== undefined) {
+      const send = (): void => {
         this.sendToRedirect(redirect, keys);
-      });
+      };
+      // A redirected invalidation also waits for this connection's replies, which it may concern.
+      connection.pushInvalidation(noBytes, send, estimateReplyBytes(keys));
+    }
     // As in Redis, a RESP2 client without a redirect has asked for messages that it cannot receive.
     else if (connection.version === 3) push(connection, [bulk('invalidate'), keys]);
   }

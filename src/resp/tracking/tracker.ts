@@ -60,6 +60,7 @@ export class Tracker {
   private readonly waiting: { onReady(): void; reject(error: KvError): void }[] = [];
   private cancelWatch: (() => void) | undefined;
   private isEstablished = false;
+  private isDraining = false;
 
   constructor(options: TrackerOptions) {
     this.options = options;
@@ -138,12 +139,24 @@ export class Tracker {
     client.invalidate('all');
   }
 
+  /**
+   * Called before a shutdown ends the watch. The clients are then flushed instead of disconnected,
+   * because their connections are about to close after the replies to the commands in flight.
+   */
+  markDraining(): void {
+    this.isDraining = true;
+  }
+
+  private flushAll(): void {
+    for (const client of this.clients) this.flush(client);
+  }
+
   private openWatch(): void {
     const sink: ChangeSink = {
       onEstablished: () => {
         this.isEstablished = true;
         this.ownWrites.clear();
-        for (const client of this.clients) this.flush(client);
+        this.flushAll();
         for (const waiter of this.waiting.splice(0)) waiter.onReady();
         this.closeWatchIfUnused();
       },
@@ -170,7 +183,8 @@ export class Tracker {
 
   private failClients(error: KvError): void {
     for (const waiter of this.waiting.splice(0)) waiter.reject(error);
-    for (const client of this.clients) client.disconnect();
+    if (this.isDraining) this.flushAll();
+    else for (const client of this.clients) client.disconnect();
   }
 
   private closeWatchIfUnused(): void {

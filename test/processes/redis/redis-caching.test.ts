@@ -177,4 +177,24 @@ describe('keyspace notifications and client-side caching on three nodes', functi
     expect(client.clientSideCache?.size()).to.equal(0);
     await cluster.heal();
   });
+
+  it('a node that shuts down answers the writes of a caching client that it has started', async () => {
+    await cluster.waitUntilHealthy();
+    const node = await findFollower('count');
+    const client = open(node);
+    await client.askAll(['HELLO 3', 'CLIENT TRACKING ON']);
+    let received = '';
+    client.socket.on('data', (chunk: Buffer) => {
+      received += chunk.toString();
+      // The client always has increments in flight.
+      const count = chunk.toString().split(':').length - 1;
+      if (client.socket.writable) client.socket.write('INCR count\r\n'.repeat(count));
+    });
+    client.socket.write('INCR count\r\n'.repeat(100));
+    await waitFor('an increment is answered', () => received.includes(':'));
+    await cluster.stop(node);
+    await waitFor('the connection ends', () => client.socket.readableEnded || client.socket.closed);
+    const stored = await open((node % 3) + 1).ask('GET count');
+    expect(received.split(':').length - 1).to.equal(Number(stored));
+  });
 });

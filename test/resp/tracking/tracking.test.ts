@@ -1,6 +1,7 @@
 import { once } from 'node:events';
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
+import { MiB } from '../../../src/bytes.js';
 import { KvError } from '../../../src/errors.js';
 import type { RespListenerOptions } from '../../../src/resp/connection/resp-listener.js';
 import { Tracker, type ChangeSink } from '../../../src/resp/tracking/tracker.js';
@@ -274,6 +275,51 @@ describe('client-side caching', () => {
         .trim()
         .split('\n'),
     ).to.have.length(1);
+  });
+
+  it('answers the writes in flight when a shutdown ends the watch, and then flushes the cache', async () => {
+    await client.ask('CLIENT TRACKING ON');
+    await sendUncommitted(client, 'SET a 1');
+    tracker.markDraining();
+    watch.end('KV_UNAVAILABLE');
+    await redis.served.group.applyWaiting();
+    expect(await client.collect()).to.deep.equal(['OK', flush]);
+  });
+
+  describe('behind replies that exceed the limit of unread bytes', () => {
+    const countClients = async (): Promise<number> =>
+      String(await writer.ask('CLIENT LIST')).match(/flags=t/g)?.length ?? 0;
+
+    async function fillBuffer(options: string): Promise<void> {
+      await writer.ask(`SETRANGE big ${MiB - 1} v`);
+      await client.collect(`CLIENT TRACKING ON${options}`, 'GET a');
+      await sendUncommitted(client, 'SET slow 1', `MGET${' big'.repeat(36)}`);
+      while (!/omem=\d{8}/.test(String(await writer.ask('CLIENT LIST')))) await nextTurn();
+    }
+
+    it('keeps the connection and delivers an invalidation', async () => {
+      await fillBuffer('');
+      watch.sink?.onChanges([{ key: Buffer.from('a'), revision: 1 }]);
+      expect(await countClients()).to.equal(1);
+      // The test client parses a reply of this size too slowly.
+      client.socket.removeAllListeners('data');
+      let tail = '';
+      client.socket.on('data', (chunk: Buffer) => {
+        tail = (tail + chunk.subarray(-50).toString()).slice(-50);
+      });
+      await redis.served.group.applyWaiting();
+      while (!tail.includes('invalidate')) await once(client.socket, 'data');
+    });
+
+    for (const isRedirected of [false, true])
+      it(`disconnects when ${isRedirected ? 'redirected' : 'its'} invalidations pile up`, async () => {
+        const redirect = isRedirected ? ` REDIRECT ${String(await writer.ask('CLIENT ID'))}` : '';
+        await fillBuffer(` BCAST${redirect}`);
+        for (let n = 0; n < 1000; n++)
+          watch.sink?.onChanges([{ key: Buffer.alloc(4096, 'k'), revision: n + 1 }]);
+        await once(client.socket, 'end');
+        expect(await countClients()).to.equal(0);
+      });
   });
 
   it('D169: reports a broken redirect in RESP3, and disconnects in RESP2', async () => {
