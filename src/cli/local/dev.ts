@@ -48,7 +48,11 @@ export function createDevCommand(): Command {
     .option('--nodes <n>', 'number of nodes', '3')
     .option('--shards <n>', 'number of shards of a new cluster', '4')
     .option('--data <directory>', 'directory for the data of the nodes', 'quorate-data')
-    .option('--port <n>', 'first client port; each further node adds 10', '7400')
+    .option(
+      '--port <n>',
+      'first client port; its Redis port is 21 lower, and each further node adds 10',
+      '7400',
+    )
     .option(
       '--redis-plain-database <n>',
       'the database that database 0 means on the plain Redis ports',

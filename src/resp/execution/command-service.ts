@@ -46,7 +46,7 @@ export function createCommandMethod({
     try {
       const request = rpc.command.request.decode(bytes);
       const { waitId, endWaitId, grant } = request;
-      if (grant || request.session) call.access?.require('node');
+      if (grant || request.session || request.wantChanges === true) call.access?.require('node');
       if (endWaitId?.length === waitIdBytes) {
         waits.abortWait(endWaitId);
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));

@@ -58,6 +58,9 @@ describe('D111: the permissions of a script that arrives through the Command RPC
       expect(await call('exists {a}other', { access, forwarded })).to.match(/^-NOPERM/);
       const all = { read: [Buffer.alloc(0)], write: [Buffer.alloc(0)] };
       expect(await call('ping', { access, forwarded }, { grant: all })).to.equal('KV_FORBIDDEN');
+      // The report of changes would reveal revisions to a user who may only write.
+      const request = { wantChanges: true };
+      expect(await call('ping', { access, forwarded }, request)).to.equal('KV_FORBIDDEN');
     }
   });
 
