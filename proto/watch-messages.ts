@@ -43,4 +43,5 @@ export interface ReadEventsReply {
   entries?: EncodedEntry[];
   through?: number;
   isAtHead?: boolean;
+  floor?: number;
 }

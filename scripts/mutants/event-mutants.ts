@@ -36,7 +36,7 @@ export const eventMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks:
       "A watch delivers a slot's events from its new shard before those from its old one (W1)",
     file: 'src/watch/slots-in-transit.ts',
-    find: 'after.get(mark.slot) !== shard',
+    find: 'target !== shard',
     replace: 'shard < 0',
     checks: [serviceTests, simulation],
   },

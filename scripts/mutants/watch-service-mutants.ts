@@ -1,4 +1,4 @@
-/** Mutants of a watch's permission checks, and of its detection of partitions. */
+/** Mutants of a watch's permission checks, its detection of partitions, and its catching up. */
 import { tests, type Mutant } from './mutant.js';
 
 const checks = [tests('watch/watch-service')];
@@ -19,5 +19,13 @@ export const watchServiceMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'confirmedAtMs >= confirmIntervalMs;',
     replace: 'confirmedAtMs >= confirmIntervalMs * 1000;',
     checks,
+  },
+  {
+    name: 'gap-search-delays-others',
+    breaks: 'New watchers wait while all replicas are asked for an outdated position (W4)',
+    file: 'src/watch/shard-feed.ts',
+    find: 'reader.read(query, queue.effort)',
+    replace: 'reader.read(query)',
+    checks: [tests('watch/isolation')],
   },
 ];

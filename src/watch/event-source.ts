@@ -15,16 +15,15 @@ import type { Clock } from '../observe/clock.js';
 import type { UnaryMethod } from '../router/unary.js';
 import { readError } from '../shard/shard-errors.js';
 import type { EventHistory } from '../shard/watch/event-history.js';
-import { encodeEvent, isKeyChange, type EntryEvents } from '../shard/watch/shard-event.js';
+import { encodeEvent, type EntryEvents } from '../shard/watch/shard-event.js';
 import { toSlotOrPin } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';
 import { toKvError } from '../wire/status.js';
 import { FilterCopies, type EventFilter } from './key-filter.js';
 
-/** The bytes of history that one read examines, unless a single entry is larger. */
+/** The bytes of events that one read returns, unless a single entry is larger. */
 const pageBytesMax = 256 * KiB;
 const waitMsMax = 5000;
-const noValue = new Uint8Array();
 
 /** See ReadEventsRequest in kv.proto. */
 export type EventQuery = Omit<ReadEventsRequest, 'node' | 'filter'>;
@@ -39,7 +38,19 @@ export interface EventPage {
   readonly isAtHead: boolean;
 }
 
-export type SourceResult = EventPage | { readonly kind: 'gap' };
+export interface Gap {
+  readonly kind: 'gap';
+  /**
+   * All positions below this one have a gap too. If it is not above the requested position, that
+   * position lies beyond the end of the log, so no other replica can have it.
+   */
+  readonly floor: number;
+}
+
+/** The answer of a replica that can serve no position at all. */
+export const totalGap: Gap = { kind: 'gap', floor: Number.MAX_SAFE_INTEGER };
+
+export type SourceResult = EventPage | Gap;
 
 export interface Replica {
   readonly group: Pick<LocalShard['group'], 'generation' | 'caughtUpAtMs' | 'readIndex'>;
@@ -91,15 +102,11 @@ export class EventSource {
     const filter = request.filter && this.filters.update(request.node, request.filter);
     if (!filter) return { needsFilter: true };
     const result = await this.read(request, request.node, filter);
-    if (result.kind === 'gap') return { isGap: true };
+    if (result.kind === 'gap') return { isGap: true, floor: result.floor };
     const { generation, through, isAtHead } = result;
     const entries = result.entries.map(({ index, events }) => {
       const writer = new ByteWriter();
-      for (const event of events) {
-        const hasUnwantedValue =
-          isKeyChange(event) && !filter.tree.some(event.key, ({ keysOnly }) => !keysOnly);
-        encodeEvent(writer, hasUnwantedValue ? { ...event, value: noValue } : event);
-      }
+      for (const event of events) encodeEvent(writer, event);
       return { index, events: writer.view() };
     });
     return { generation, entries, through, isAtHead };
@@ -120,13 +127,16 @@ export class EventSource {
     poller.filterVersion = filter.version;
     if (query.confirm) await confirm(replica);
     if (query.activation) return findActivation(replica, query.activation);
+    if (generation !== query.generation || history.isClosed) return totalGap;
     // No position of this generation can lie beyond a read index.
-    const isAhead = query.confirm && query.after > history.lastIndex;
-    if (generation !== query.generation || isAhead) return { kind: 'gap' };
+    if (query.confirm && query.after > history.lastIndex) return { kind: 'gap', floor: 0 };
     const matches = (key: Uint8Array): boolean => filter.tree.matches(key);
+    const needsValue = (key: Uint8Array): boolean =>
+      filter.tree.some(key, ({ keysOnly }) => !keysOnly);
     const readAfter = (after: number): SourceResult => {
-      const page = history.read(after, pageBytesMax, matches);
-      if (page.kind === 'gap') return page;
+      const page = history.read(after, pageBytesMax, matches, needsValue);
+      if (page.kind === 'gap')
+        return history.isClosed ? totalGap : { kind: 'gap', floor: history.floor };
       const { entries, through } = page;
       return { kind: 'page', generation, entries, through, isAtHead: through >= history.lastIndex };
     };
@@ -173,7 +183,7 @@ async function findActivation(replica: Replica, query: SlotActivation): Promise<
   // The slot's state may be ahead of the history while a batch is being written.
   await confirm(replica);
   const through = shard.history.findActivation(slot, query.epoch);
-  if (through === undefined) return { kind: 'gap' };
+  if (through === undefined) return totalGap;
   return { kind: 'page', generation: group.generation, entries: [], through, isAtHead: false };
 }
 

@@ -31,8 +31,8 @@ export class KeyFilter {
   private id: number;
   private list: WatchedKeys[] = [];
   private readonly items = new Map<string, FilterItem>();
-  /** The length of the list that each other node is known to have. */
-  private readonly copiedLengths = new Map<number, number>();
+  /** The length of the list that each other node has been sent. */
+  private readonly sent = new Map<number, { length: number }>();
 
   /** `firstId` must exceed the ids that the node used before it restarted. */
   constructor(firstId: number) {
@@ -64,23 +64,25 @@ export class KeyFilter {
     if (this.items.size === this.list.length) return;
     this.list = Array.from(this.items.values(), ({ keys }) => keys);
     this.id++;
-    this.copiedLengths.clear();
+    this.sent.clear();
   }
 
-  /** Returns what `node` needs to bring its copy up to date. */
-  buildUpdate(node: number): FilterUpdate {
-    const offset = this.copiedLengths.get(node) ?? 0;
-    return { id: this.id, version: this.version, offset, added: this.list.slice(offset) };
-  }
-
-  /** Records that `node` has applied an update. */
-  onCopied(node: number, { id, offset, added }: FilterUpdate): void {
-    if (id === this.id) this.copiedLengths.set(node, offset + added.length);
-  }
-
-  /** Records that `node` has lost its copy. */
-  onCopyLost(node: number): void {
-    this.copiedLengths.delete(node);
+  /**
+   * Returns the part of the list that `node` has not been sent, so that the reads of many shards
+   * carry it only once. Call `onRefused` if the node lacks the part before it.
+   */
+  takeUpdate(node: number): { readonly update: FilterUpdate; readonly onRefused: () => void } {
+    const sent = this.sent.get(node) ?? { length: 0 };
+    const offset = sent.length;
+    sent.length = this.list.length;
+    this.sent.set(node, sent);
+    return {
+      update: { id: this.id, version: this.version, offset, added: this.list.slice(offset) },
+      onRefused: () => {
+        // Another refused read may have started the list anew already.
+        if (this.sent.get(node) === sent) this.sent.delete(node);
+      },
+    };
   }
 }
 

@@ -1,7 +1,7 @@
 /**
  * Reads a shard's events from whichever replica has them, preferring the one on this node. All
  * replicas derive the same events at the same log index, so each read may use another one. A gap is
- * reported only after the other replicas were asked too.
+ * final only after the other replicas were asked too.
  */
 import { messageOf } from '../errors.js';
 import { findShard, type Topology } from '../meta/topology/topology.js';
@@ -9,6 +9,7 @@ import type { PeerForwarder } from '../router/peer-forwarder.js';
 import { decodeEvents } from '../shard/watch/shard-event.js';
 import { rpc } from '../wire/rpc.js';
 import {
+  totalGap,
   unavailableError,
   type EventQuery,
   type EventSource,
@@ -22,6 +23,8 @@ const retryTimeoutMs = 5000;
 const retryDelayMs = 50;
 /** The time that one replica gets to answer, in addition to the time that it may wait. */
 const attemptTimeoutMs = 2000;
+
+export type ReadEffort = 'quick' | 'thorough';
 
 export type ReadResult = SourceResult | { readonly kind: 'removed' };
 
@@ -53,22 +56,29 @@ export class ReplicaReader {
     this.wanted = wanted;
   }
 
-  /** Rejects with KV_UNAVAILABLE if no replica answers in time. */
-  async read(query: EventQuery): Promise<ReadResult> {
+  /**
+   * Rejects with KV_UNAVAILABLE if no replica answers in time. A `quick` read reports the first gap
+   * that it meets. A `thorough` one asks all replicas, which takes seconds if one is unreachable.
+   */
+  async read(query: EventQuery, effort: ReadEffort = 'thorough'): Promise<ReadResult> {
     const { clock, topology } = this.options;
     const { shard } = query;
     const untilMs = clock.monotonicMs() + retryTimeoutMs;
     let problem = 'this node does not know the shard yet';
     let hadGap = false;
+    let { floor } = totalGap;
     while (!this.isClosed && clock.monotonicMs() < untilMs) {
       if (findShard(topology(), shard) === undefined && shard < topology().next.shard)
-        return { kind: topology().removedShards.some((id) => id === shard) ? 'removed' : 'gap' };
+        return topology().removedShards.some((id) => id === shard) ? { kind: 'removed' } : totalGap;
       const nodes = this.listNodes(shard);
       let gaps = 0;
       for (const node of nodes) {
         try {
           const result = await this.readFrom(node, query);
-          if (result.kind === 'page') return result;
+          if (result.kind === 'page' || effort === 'quick') return result;
+          // The position lies beyond the end of the log.
+          if (result.floor <= query.after) return result;
+          floor = Math.min(floor, result.floor);
           gaps++;
         } catch (error) {
           problem = `node ${node}: ${messageOf(error)}`;
@@ -78,11 +88,11 @@ export class ReplicaReader {
         }
       }
       // A replica that failed gets a second chance, because it may have been in an election.
-      if (gaps > 0 && (hadGap || gaps === nodes.length)) return { kind: 'gap' };
+      if (gaps > 0 && (hadGap || gaps === nodes.length)) return { kind: 'gap', floor };
       hadGap ||= gaps > 0;
       await new Promise<void>((resolve) => clock.after(retryDelayMs, resolve));
     }
-    if (hadGap) return { kind: 'gap' };
+    if (hadGap) return { kind: 'gap', floor };
     throw unavailableError(
       `cannot follow shard ${shard} (${problem}): resume the watch, on another node if possible`,
     );
@@ -129,17 +139,16 @@ export class ReplicaReader {
     deadlineMs: number,
   ): Promise<SourceResult> {
     const { filter } = this.wanted;
-    const update = filter.buildUpdate(node);
+    const { update, onRefused } = filter.takeUpdate(node);
     const request = { ...query, node: this.options.node, filter: update };
     const bytes = await this.send(node, rpc.readEvents.request.encode(request), deadlineMs);
     const reply = rpc.readEvents.reply.decode(bytes);
     if (reply.needsFilter === true) {
-      filter.onCopyLost(node);
+      onRefused();
       if (update.offset === 0) throw unavailableError('it does not accept the filter');
       return this.readRemotely(node, query, deadlineMs);
     }
-    filter.onCopied(node, update);
-    if (reply.isGap === true) return { kind: 'gap' };
+    if (reply.isGap === true) return { kind: 'gap', floor: reply.floor ?? 0 };
     const { generation = 0, through = 0, isAtHead = false, entries: encoded = [] } = reply;
     const entries = encoded.map(({ index, events }) => ({ index, events: decodeEvents(events) }));
     return { kind: 'page', generation, entries, through, isAtHead };

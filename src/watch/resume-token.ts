@@ -11,13 +11,20 @@
 import { crc32 } from 'node:zlib';
 import { asBuffer, ByteReader, ByteWriter } from '../bytes.js';
 import { invalid, KvError } from '../errors.js';
-import type { Slot } from '../slots/slot.js';
+import type { Topology } from '../meta/topology/topology.js';
+import { pinSlotMax, toSlotOrPin, type Slot } from '../slots/slot.js';
+import { unavailableError } from './event-source.js';
 import { noSlotsInTransit, type SlotsInTransit } from './slots-in-transit.js';
 import type { WatchedKeys } from './watch-types.js';
 
 const formatVersion = 1;
 const allSlots = 0xffff;
 const checksumBytes = 4;
+/** A token may name this many shards and pins that are newer than this node's topology. */
+const unknownIdsMax = 16;
+
+/** The ids that the next shard and the next pin will get. They bound the cost of a token. */
+type NextIds = Pick<Topology['next'], 'shard' | 'pin'>;
 
 export interface ShardPosition {
   readonly shard: number;
@@ -44,8 +51,7 @@ export class TokenCodec {
   }
 
   encode({ slot, shards, inTransit }: WatchPosition): Uint8Array {
-    const transit = encodeTransit(inTransit);
-    const writer = new ByteWriter(19 + 20 * shards.length + transit.length);
+    const writer = new ByteWriter(23 + 20 * shards.length + 8 * inTransit.length);
     writer.u8(formatVersion);
     writer.u32(this.cluster);
     writer.u32(this.keys);
@@ -56,75 +62,73 @@ export class TokenCodec {
       writer.u64(generation);
       writer.u64(index);
     }
-    writer.raw(transit);
+    writer.u32(inTransit.length);
+    for (const { first, last, target } of inTransit) {
+      writer.u16(first);
+      writer.u16(last);
+      writer.u32(target);
+    }
     writer.u32(crc32(writer.view()));
     return writer.view();
   }
 
-  /** Throws KV_INVALID for a damaged token, and KV_TOKEN_MISMATCH for that of another watch. */
-  decode(token: Uint8Array): WatchPosition {
+  /**
+   * Throws KV_INVALID for a damaged token, KV_TOKEN_MISMATCH for that of another watch, and
+   * KV_UNAVAILABLE for one that is far ahead of this node's topology.
+   */
+  decode(token: Uint8Array, next: NextIds): WatchPosition {
     const body = token.subarray(0, -checksumBytes);
     if (body.length === 0 || asBuffer(token).readUInt32BE(body.length) !== crc32(body))
       throw damagedError();
     try {
-      return this.readPosition(new ByteReader(body));
+      return this.readPosition(new ByteReader(body), next);
     } catch (error) {
       throw error instanceof RangeError ? damagedError() : error;
     }
   }
 
-  private readPosition(reader: ByteReader): WatchPosition {
+  private readPosition(reader: ByteReader, next: NextIds): WatchPosition {
     if (reader.u8() !== formatVersion) throw damagedError();
     if (reader.u32() !== this.cluster) throw mismatchError('another cluster');
     if (reader.u32() !== this.keys) throw mismatchError('a watch of another key or prefix');
     const slot = reader.u16();
-    const shards = reader.list(() => ({
-      shard: reader.u32(),
-      generation: reader.u64(),
-      index: reader.u64(),
-    }));
-    const inTransit = readTransit(reader);
+    const shards = readShards(reader, next);
+    const inTransit = readTransit(reader, next);
     reader.expectEnd('resume token');
-    const distinct = new Set(shards.map(({ shard }) => shard)).size;
-    if (distinct === 0 || distinct < shards.length || (slot !== allSlots && distinct > 1))
-      throw damagedError();
-    return { slot: slot === allSlots ? undefined : (slot as Slot), shards, inTransit };
+    if (shards.length === 0 || (slot !== allSlots && shards.length > 1)) throw damagedError();
+    return { slot: slot === allSlots ? undefined : toSlotOrPin(slot), shards, inTransit };
   }
 }
 
-const encodedTransits = new WeakMap<SlotsInTransit, Uint8Array>();
-
-function encodeTransit(inTransit: SlotsInTransit): Uint8Array {
-  const known = encodedTransits.get(inTransit);
-  if (known !== undefined) return known;
-  const runs: { first: number; last: number; target: number }[] = [];
-  for (const [slot, target] of [...inTransit].sort(([a], [b]) => a - b)) {
-    const run = runs.at(-1);
-    if (run?.last === slot - 1 && run.target === target) run.last = slot;
-    else runs.push({ first: slot, last: slot, target });
-  }
-  const writer = new ByteWriter();
-  writer.u32(runs.length);
-  for (const { first, last, target } of runs) {
-    writer.u16(first);
-    writer.u16(last);
-    writer.u32(target);
-  }
-  const bytes = writer.finish();
-  encodedTransits.set(inTransit, bytes);
-  return bytes;
+function readShards(reader: ByteReader, next: NextIds): readonly ShardPosition[] {
+  const seen = new Set<number>();
+  return reader.list(() => {
+    const shard = reader.u32();
+    if (seen.has(shard)) throw damagedError();
+    seen.add(shard);
+    checkKnown('shard', shard, next);
+    return { shard, generation: reader.u64(), index: reader.u64() };
+  });
 }
 
-function readTransit(reader: ByteReader): SlotsInTransit {
-  const inTransit = new Map<number, number>();
+function readTransit(reader: ByteReader, next: NextIds): SlotsInTransit {
   let previous = -1;
-  for (let runs = reader.u32(); runs > 0; runs--) {
+  const runs = reader.list(() => {
     const [first, last, target] = [reader.u16(), reader.u16(), reader.u32()];
-    if (first <= previous || last < first) throw damagedError();
-    for (let slot = first; slot <= last; slot++) inTransit.set(slot, target);
+    if (first <= previous || last < first || last > pinSlotMax) throw damagedError();
+    checkKnown('pin', last, next);
+    checkKnown('shard', target, next);
     previous = last;
-  }
-  return inTransit.size === 0 ? noSlotsInTransit : inTransit;
+    return { first, last, target };
+  });
+  return runs.length === 0 ? noSlotsInTransit : runs;
+}
+
+function checkKnown(kind: keyof NextIds, id: number, next: NextIds): void {
+  if (id < next[kind] + unknownIdsMax) return;
+  throw unavailableError(
+    `resume_token names ${kind} ${id}, which this node does not know: resume on another node`,
+  );
 }
 
 function damagedError(): KvError {

@@ -4,7 +4,8 @@
  * A watcher that is up to date is *live*: its position is that of the feed, so an entry that it does
  * not want costs it nothing. A watcher that cannot take its events keeps only its log index (rule
  * W4). It later catches up from the shard's history, with reads that all such watchers share, and
- * then becomes live again.
+ * then becomes live again. A watcher whose events the first replica lacks moves to a second queue,
+ * because asking all replicas may take seconds.
  */
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
@@ -12,7 +13,7 @@ import type { Pause } from '../observe/time-slice.js';
 import { toKvError } from '../wire/status.js';
 import { yieldToEventLoop, type EventPage } from './event-source.js';
 import { PageShares, type TrackPage } from './page-shares.js';
-import type { ReplicaReader } from './replica-reader.js';
+import type { ReadEffort, ReplicaReader } from './replica-reader.js';
 import type { Subscription, Subscriptions } from './subscriptions.js';
 
 /** A feed proves this often, with a read index, that its replica is not cut off from the shard. */
@@ -71,6 +72,13 @@ export class Track {
   }
 }
 
+/** The tracks that wait for one kind of catch-up read, oldest first. */
+interface ReadQueue {
+  readonly effort: ReadEffort;
+  readonly tracks: Set<Track>;
+  isRunning: boolean;
+}
+
 export interface ShardFeedOptions {
   readonly shard: number;
   readonly generation: number;
@@ -90,13 +98,13 @@ export class ShardFeed {
   index = 0;
   private readonly options: ShardFeedOptions;
   private readonly tracks = new Map<Subscriber, Track>();
-  /** The tracks that wait for a catch-up read, oldest first. */
-  private readonly lagging = new Set<Track>();
+  private readonly lagging: ReadQueue = { effort: 'quick', tracks: new Set(), isRunning: false };
+  /** The tracks whose quick read has met a gap. */
+  private readonly searching: ReadQueue = { effort: 'thorough', tracks: new Set(), isRunning: false };
   /** The tracks that are up to date, but whose keys the poll in flight would not report. */
   private readonly joining = new Set<Track>();
   private pollFilterVersion = 0;
   private isPolling = false;
-  private isCatchingUp = false;
 
   constructor(options: ShardFeedOptions) {
     this.options = options;
@@ -112,22 +120,26 @@ export class ShardFeed {
 
   remove(track: Track): void {
     this.tracks.delete(track.subscriber);
-    this.lagging.delete(track);
+    this.lagging.tracks.delete(track);
+    this.searching.tracks.delete(track);
     this.joining.delete(track);
     if (this.tracks.size === 0) this.options.onUnused();
   }
 
   /** Makes a track live, or else arranges its next page. Called when it has nothing to deliver. */
   request(track: Track): void {
-    if (this.lagging.has(track)) return;
+    if (this.lagging.tracks.has(track) || this.searching.tracks.has(track)) return;
     this.joining.delete(track);
     if (track.isConfirmed && !this.isPolling) this.run(this.poll(track.index));
-    if (!track.isConfirmed || track.index < this.index) {
-      this.lagging.add(track);
-      if (!this.isCatchingUp) this.run(this.catchUp());
-    } else if (track.subscriber.subscription.filterVersion > this.pollFilterVersion)
+    if (!track.isConfirmed || track.index < this.index) this.enqueue(this.lagging, track);
+    else if (track.subscriber.subscription.filterVersion > this.pollFilterVersion)
       this.joining.add(track);
     else track.isLive = true;
+  }
+
+  private enqueue(queue: ReadQueue, track: Track): void {
+    queue.tracks.add(track);
+    if (!queue.isRunning) this.run(this.catchUp(queue));
   }
 
   /** Ends all watchers of the shard if `work` fails, which means that no replica is usable. */
@@ -179,30 +191,37 @@ export class ShardFeed {
   }
 
   /** Reads for the track that has waited longest, and serves all others that the page helps. */
-  private async catchUp(): Promise<void> {
+  private async catchUp(queue: ReadQueue): Promise<void> {
     const { shard, generation, clock, reader } = this.options;
-    this.isCatchingUp = true;
+    queue.isRunning = true;
     for (;;) {
       await yieldToEventLoop(clock);
-      const [first] = this.lagging;
+      const [first] = queue.tracks;
       if (first === undefined) break;
       const after = first.index;
       const rounds = new Map<Track, number>();
-      for (const track of this.lagging) if (track.index >= after) rounds.set(track, track.round);
-      const result = await reader.read({ shard, generation, after, confirm: true, waitMs: 0 });
-      if (result.kind === 'page') await this.deliverToLaggingTracks(result, rounds);
-      else
-        for (const track of rounds.keys())
-          if (track.index === after && this.lagging.delete(track))
-            track.subscriber.onGap(track, result.kind === 'removed');
+      for (const track of queue.tracks) if (track.index >= after) rounds.set(track, track.round);
+      const query = { shard, generation, after, confirm: true, waitMs: 0 };
+      const result = await reader.read(query, queue.effort);
+      if (result.kind === 'page') {
+        await this.deliverToLaggingTracks(queue, result, rounds);
+        continue;
+      }
+      const floor = result.kind === 'gap' ? result.floor : Infinity;
+      for (const track of Array.from(queue.tracks)) {
+        const hasGap = track.index < floor || (track.index === after && rounds.has(track));
+        if (!hasGap || !queue.tracks.delete(track)) continue;
+        if (queue === this.lagging) this.enqueue(this.searching, track);
+        else track.subscriber.onGap(track, result.kind === 'removed');
+      }
     }
-    this.isCatchingUp = false;
+    queue.isRunning = false;
   }
 
-  private deliverToLaggingTracks(page: EventPage, rounds: Map<Track, number>): Promise<void> {
+  private deliverToLaggingTracks(queue: ReadQueue, page: EventPage, rounds: Map<Track, number>): Promise<void> {
     const shares = new PageShares<Subscriber>(page, this.options.subscriptions.tree);
     for (const [track, round] of rounds) {
-      if (track.index > page.through || !this.lagging.delete(track)) rounds.delete(track);
+      if (track.index > page.through || !queue.tracks.delete(track)) rounds.delete(track);
       else
         track.page = shares.createPage(
           track.subscriber.subscription,

@@ -63,7 +63,7 @@ export class ShardMerge {
     this.host = host;
     this.slot = slot;
     this.inTransit = inTransit;
-    for (const position of shards) this.addTrack(position);
+    this.tracks = shards.map((position) => this.createTrack(position));
   }
 
   /** The position after the replies so far, or undefined between the fragments of an entry. */
@@ -234,8 +234,12 @@ export class ShardMerge {
     return 'wait';
   }
 
-  private addTrack({ shard, generation, index }: ShardPosition): Track {
-    const track = this.host.getFeed(shard, generation).add(this.owner, index);
+  private createTrack({ shard, generation, index }: ShardPosition): Track {
+    return this.host.getFeed(shard, generation).add(this.owner, index);
+  }
+
+  private addTrack(position: ShardPosition): Track {
+    const track = this.createTrack(position);
     this.tracks = [...this.tracks, track];
     return track;
   }

@@ -8,10 +8,20 @@
  */
 import type { Mark } from '../shard/watch/shard-event.js';
 
-/** The target shard of each slot in transit. The maps are immutable, so that watchers share them. */
-export type SlotsInTransit = ReadonlyMap<number, number>;
+/** Consecutive slots on their way to one shard. */
+export interface TransitRun {
+  readonly first: number;
+  readonly last: number;
+  readonly target: number;
+}
 
-export const noSlotsInTransit: SlotsInTransit = new Map();
+/**
+ * The runs in slot order, as in a token, so that a short token cannot take much memory. The lists
+ * are immutable, so that watchers share them.
+ */
+export type SlotsInTransit = readonly TransitRun[];
+
+export const noSlotsInTransit: SlotsInTransit = [];
 
 export type Passage =
   | {
@@ -34,13 +44,42 @@ export function passMarks(before: SlotsInTransit, shard: number, marks: readonly
 }
 
 function computePassage(before: SlotsInTransit, shard: number, marks: readonly Mark[]): Passage {
-  const after = new Map(before);
+  const after = [...before];
   for (const mark of marks) {
-    if (mark.kind === 'handover') after.set(mark.slot, mark.shard);
-    if (mark.kind !== 'activate') continue;
-    if (after.get(mark.slot) !== shard) return { kind: 'blocked', source: mark.shard };
-    after.delete(mark.slot);
+    if (mark.kind !== 'handover' && mark.kind !== 'activate') continue;
+    const target = removeSlot(after, mark.slot);
+    if (mark.kind === 'handover') addSlot(after, mark.slot, mark.shard);
+    else if (target !== shard) return { kind: 'blocked', source: mark.shard };
   }
-  const inTransit = after.size === 0 ? noSlotsInTransit : after;
-  return { kind: 'passed', inTransit, targets: new Set(after.values()) };
+  const inTransit = after.length === 0 ? noSlotsInTransit : after;
+  return { kind: 'passed', inTransit, targets: new Set(after.map(({ target }) => target)) };
+}
+
+/** Removes a slot from the runs. Returns its target, or undefined if it was not in transit. */
+function removeSlot(runs: TransitRun[], slot: number): number | undefined {
+  const at = runs.findLastIndex(({ first }) => first <= slot);
+  const run = runs[at];
+  if (run === undefined || run.last < slot) return undefined;
+  const parts = [
+    { ...run, last: slot - 1 },
+    { ...run, first: slot + 1 },
+  ];
+  runs.splice(at, 1, ...parts.filter(({ first, last }) => first <= last));
+  return run.target;
+}
+
+/** Adds a slot that is in no run, and joins it with its neighbors if they have the same target. */
+function addSlot(runs: TransitRun[], slot: number, target: number): void {
+  let at = runs.findLastIndex(({ first }) => first < slot) + 1;
+  const [below, above] = [runs[at - 1], runs[at]];
+  const run = { first: slot, last: slot, target };
+  if (above?.first === slot + 1 && above.target === target) {
+    run.last = above.last;
+    runs.splice(at, 1);
+  }
+  if (below?.last === slot - 1 && below.target === target) {
+    run.first = below.first;
+    runs.splice(--at, 1);
+  }
+  runs.splice(at, 0, run);
 }

@@ -6,7 +6,7 @@ import type { KeyWatchRequest } from '../../proto/coordination-messages.js';
 import { MiB } from '../bytes.js';
 import { checkClusterLevel, decodeClusterLevel } from '../config/level.js';
 import { invalid, KvError, noClusterMessage } from '../errors.js';
-import { findShard } from '../meta/topology/topology.js';
+import { findShard, type Topology } from '../meta/topology/topology.js';
 import type { Cancel } from '../observe/clock.js';
 import { timeSlice, type Pause } from '../observe/time-slice.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
@@ -94,7 +94,7 @@ export class WatchService {
     this.checkAvailability();
     const keys = { key: request.key, prefix, keysOnly };
     const tokens = new TokenCodec(formatClusterIdentity(topology()), keys);
-    const from = parseStart(request, tokens);
+    const from = parseStart(request, tokens, topology());
     const subscription = this.subscriptions.getOrCreate(keys);
     const watcher = new Watcher({ subscription, strict, sink, tokens }, this.host);
     this.watchers.set(watcher, { group: this.opened++ % heartbeatGroups });
@@ -181,11 +181,11 @@ export class WatchService {
   }
 }
 
-function parseStart({ resumeToken, current }: KeyWatchRequest, tokens: TokenCodec): WatchStart {
+function parseStart({ resumeToken, current }: KeyWatchRequest, tokens: TokenCodec, topology: Topology): WatchStart {
   if (resumeToken === undefined || resumeToken.length === 0)
     return current === true ? 'current' : 'now';
   if (current === true) throw invalid('resume_token and current exclude each other: send one');
-  return tokens.decode(resumeToken);
+  return tokens.decode(resumeToken, topology.next);
 }
 
 function stoppingError(): KvError {

@@ -143,8 +143,8 @@ export class RecordingSink implements WatchSink {
 export class FakeCluster {
   readonly clock = new ManualClock();
   topology: Topology = { ...emptyTopology, version: 1, level: 5 };
-  /** The requests and the reply bytes that have crossed the network. */
-  readonly traffic = { requests: 0, replyBytes: 0 };
+  /** The requests and the bytes that have crossed the network. */
+  readonly traffic = { requests: 0, requestBytes: 0, replyBytes: 0 };
   private readonly shards = new Map<number, FakeShard>();
   readonly services = [1, 2, 3].map((node) => this.createService(node));
 
@@ -163,6 +163,11 @@ export class FakeCluster {
   removeShard({ id }: FakeShard): void {
     const shards = this.topology.shards.filter((shard) => shard.id !== id);
     this.topology = { ...this.topology, shards, removedShards: [groupId(id)] };
+  }
+
+  /** Replaces a node's service by one that knows nothing of the other nodes. */
+  restart(node: number): void {
+    this.services[node - 1] = this.createService(node);
   }
 
   /** Opens a watch, by default of all keys. */
@@ -213,6 +218,7 @@ export class FakeCluster {
       forwarder: {
         forward: ({ node: to, request, call }, done) => {
           traffic.requests++;
+          traffic.requestBytes += request.length;
           clock.atEndOfTick(() => {
             this.services[to - 1]?.handleReadEvents(request, call, (error, reply) => {
               traffic.replyBytes += reply?.length ?? 0;

@@ -10,7 +10,12 @@ describe('a resume token', () => {
     { shard: 1, generation: 0, index: 2 ** 40 },
     { shard: 9, generation: 2 ** 50, index: 0 },
   ];
-  const inTransit = new Map([7, 5, 6, 9, 20_000].map((each) => [each, each === 7 ? 1 : 9]));
+  const inTransit = [
+    { first: 5, last: 6, target: 9 },
+    { first: 7, last: 7, target: 1 },
+    { first: 20_000, last: 20_000, target: 9 },
+  ];
+  const next = { shard: 10, pin: 20_001 };
   const position: WatchPosition = { slot: undefined, shards, inTransit };
   const token = codec.encode(position);
   const expectError = (decode: () => unknown, code: string): void => {
@@ -18,21 +23,21 @@ describe('a resume token', () => {
   };
 
   it('keeps the shards, the slot and the slots in transit', () => {
-    const ofSlot = { slot: slot(0), shards: shards.slice(1), inTransit: new Map() };
-    for (const each of [position, ofSlot]) expect(codec.decode(codec.encode(each))).to.eql(each);
+    const ofSlot = { slot: slot(0), shards: shards.slice(1), inTransit: [] };
+    for (const each of [position, ofSlot]) expect(codec.decode(codec.encode(each), next)).to.eql(each);
   });
 
   it('is rejected if any byte is changed or missing', () => {
     for (let at = 0; at < token.length; at++) {
       const changed = token.map((byte, n) => (n === at ? byte ^ 1 : byte));
       for (const damaged of [changed, token.subarray(0, at)])
-        expectError(() => codec.decode(damaged), 'KV_INVALID');
+        expectError(() => codec.decode(damaged, next), 'KV_INVALID');
     }
   });
 
   it('is rejected if it names no shard, or one shard twice', () => {
     for (const wrong of [[], [...shards, ...shards]])
-      expectError(() => codec.decode(codec.encode({ ...position, shards: wrong })), 'KV_INVALID');
+      expectError(() => codec.decode(codec.encode({ ...position, shards: wrong }), next), 'KV_INVALID');
   });
 
   it('is rejected by another cluster, and by a watch of other keys', () => {
@@ -41,6 +46,6 @@ describe('a resume token', () => {
       new TokenCodec('dev/1', { ...keys, prefix: false }),
       new TokenCodec('dev/1', { ...keys, key: Buffer.from('b/') }),
     ];
-    for (const other of others) expectError(() => other.decode(token), 'KV_TOKEN_MISMATCH');
+    for (const other of others) expectError(() => other.decode(token, next), 'KV_TOKEN_MISMATCH');
   });
 });

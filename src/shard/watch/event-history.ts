@@ -36,7 +36,13 @@ export type HistoryPage =
 /** Selects keys. It must not keep `key`, whose bytes will be overwritten. */
 export type KeyFilter = (key: Uint8Array) => boolean;
 
+const anyKey: KeyFilter = () => true;
+
 type Observer = (entries: readonly (EntryEvents & { readonly term: Term })[]) => void;
+
+/** What a read counts for examining an event. Skipping costs the same, however large the value. */
+const examinedEventBytes = 16;
+const noValue = new Uint8Array();
 
 export class EventHistory implements RingUser {
   /** The index up to which events are published. It is never below the group's applied index. */
@@ -70,10 +76,11 @@ export class EventHistory implements RingUser {
   }
 
   /**
-   * Reads the events after a position: all marks, and the changes of keys that match. It stops
-   * once it has examined `bytesMax` bytes and at least one entry, so a page may have no entries.
+   * Reads the events after a position: all marks, and the changes of keys that match, with the
+   * values that are needed. It stops after the entry that uses up `bytesMax`. Skipped events count a
+   * little, so a page may have no entries.
    */
-  read(after: LogIndex, bytesMax: number, matches?: KeyFilter): HistoryPage {
+  read(after: LogIndex, bytesMax: number, matches: KeyFilter = anyKey, needsValue: KeyFilter = anyKey): HistoryPage {
     if (this.isClosed || after < this.floor) return { kind: 'gap' };
     const entries: EntryEvents[] = [];
     let examined = 0;
@@ -82,9 +89,10 @@ export class EventHistory implements RingUser {
       if (examined > 0 && examined >= bytesMax)
         return { kind: 'events', entries, through: index - 1 };
       const bytes = this.ring.view(this.offsets[at] ?? 0, this.lengths[at] ?? 0);
-      const events = copyEvents(bytes, matches);
-      if (events.length > 0) entries.push({ index, events });
-      examined += bytes.length;
+      const events = decodeEvents(bytes);
+      const wanted = copyWanted(events, matches, needsValue);
+      if (wanted !== undefined) entries.push({ index, events: decodeEvents(wanted) });
+      examined += events.length * examinedEventBytes + (wanted?.length ?? 0);
     }
     return { kind: 'events', entries, through: Math.max(after, this.lastIndex) };
   }
@@ -204,13 +212,15 @@ export class EventHistory implements RingUser {
   }
 }
 
-/** Decodes an entry from the ring. Only the bytes of the wanted events are copied. */
-function copyEvents(bytes: Buffer, matches: KeyFilter | undefined): readonly ShardEvent[] {
-  if (matches === undefined) return decodeEvents(Buffer.from(bytes));
-  const wanted = new ByteWriter();
-  for (const event of decodeEvents(bytes))
-    if (!isKeyChange(event) || matches(event.key)) encodeEvent(wanted, event);
-  return wanted.size === 0 ? [] : decodeEvents(wanted.finish());
+/** Encodes the wanted events into new memory. Returns undefined if there are none. */
+function copyWanted(events: readonly ShardEvent[], matches: KeyFilter, needsValue: KeyFilter): Uint8Array | undefined {
+  let writer: ByteWriter | undefined;
+  for (const event of events) {
+    if (isKeyChange(event) && !matches(event.key)) continue;
+    const isWhole = !isKeyChange(event) || needsValue(event.key);
+    encodeEvent((writer ??= new ByteWriter()), isWhole ? event : { ...event, value: noValue });
+  }
+  return writer?.finish();
 }
 
 /** Counts the elements of an ascending array that are at most `limit`, by binary search. */
