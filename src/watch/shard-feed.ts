@@ -100,7 +100,11 @@ export class ShardFeed {
   private readonly tracks = new Map<Subscriber, Track>();
   private readonly lagging: ReadQueue = { effort: 'quick', tracks: new Set(), isRunning: false };
   /** The tracks whose quick read has met a gap. */
-  private readonly searching: ReadQueue = { effort: 'thorough', tracks: new Set(), isRunning: false };
+  private readonly searching: ReadQueue = {
+    effort: 'thorough',
+    tracks: new Set(),
+    isRunning: false,
+  };
   /** The tracks that are up to date, but whose keys the poll in flight would not report. */
   private readonly joining = new Set<Track>();
   private pollFilterVersion = 0;
@@ -218,7 +222,11 @@ export class ShardFeed {
     queue.isRunning = false;
   }
 
-  private deliverToLaggingTracks(queue: ReadQueue, page: EventPage, rounds: Map<Track, number>): Promise<void> {
+  private deliverToLaggingTracks(
+    queue: ReadQueue,
+    page: EventPage,
+    rounds: Map<Track, number>,
+  ): Promise<void> {
     const shares = new PageShares<Subscriber>(page, this.options.subscriptions.tree);
     for (const [track, round] of rounds) {
       if (track.index > page.through || !queue.tracks.delete(track)) rounds.delete(track);

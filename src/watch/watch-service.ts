@@ -181,7 +181,11 @@ export class WatchService {
   }
 }
 
-function parseStart({ resumeToken, current }: KeyWatchRequest, tokens: TokenCodec, topology: Topology): WatchStart {
+function parseStart(
+  { resumeToken, current }: KeyWatchRequest,
+  tokens: TokenCodec,
+  topology: Topology,
+): WatchStart {
   if (resumeToken === undefined || resumeToken.length === 0)
     return current === true ? 'current' : 'now';
   if (current === true) throw invalid('resume_token and current exclude each other: send one');

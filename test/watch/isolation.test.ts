@@ -69,12 +69,20 @@ describe('the cost of a watch to others', () => {
     const many = Array.from({ length: 2000 }, (_, n) => n + 1);
     const tokens = [
       [await buildToken(many, []), 'KV_UNAVAILABLE'],
-      [await buildToken([1], many.map((n) => [n, n, n] as const)), 'KV_UNAVAILABLE'],
+      [
+        await buildToken(
+          [1],
+          many.map((n) => [n, n, n] as const),
+        ),
+        'KV_UNAVAILABLE',
+      ],
       [await buildToken([1], [[0, 60_000, 1]]), 'KV_UNAVAILABLE'],
       [await buildToken([1], [[0, 65_535, 1]]), 'KV_INVALID'],
     ] as const;
     for (const [resumeToken, code] of tokens)
-      expect(() => cluster.open(1, { resumeToken })).to.throw(KvError).with.property('code', code);
+      expect(() => cluster.open(1, { resumeToken }))
+        .to.throw(KvError)
+        .with.property('code', code);
   });
 
   it('a token may name a shard that the node learns of a moment later', async () => {
@@ -97,7 +105,8 @@ describe('the cost of a watch to others', () => {
 
     it(`W4: one search answers all outdated watchers on node ${node}`, async () => {
       const sinks = [];
-      for (const resumeToken of await outdateTokens()) sinks.push(await open(node, { resumeToken }));
+      for (const resumeToken of await outdateTokens())
+        sinks.push(await open(node, { resumeToken }));
       await cluster.run(5000);
       expect(sinks.map(({ events }) => events[0])).to.deep.equal(Array(6).fill('reset'));
     });
@@ -161,6 +170,8 @@ describe('the cost of a watch to others', () => {
     it(`a bulk load does not outrun the watcher of ${name}`, async () => {
       const sink = await open(3, { ...request, strict: true });
       const put = `bulk=${'x'.repeat(256 * 1024)}`;
+      // This ends the waiting poll, which would have seen the entries one by one.
+      shard.commit('quiet=first');
       // Each tick adds 1 MiB to a history of 8 MiB.
       for (let tick = 0; tick < 16; tick++) {
         for (let n = 0; n < 4; n++) shard.commit(put);

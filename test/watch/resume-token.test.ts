@@ -24,7 +24,8 @@ describe('a resume token', () => {
 
   it('keeps the shards, the slot and the slots in transit', () => {
     const ofSlot = { slot: slot(0), shards: shards.slice(1), inTransit: [] };
-    for (const each of [position, ofSlot]) expect(codec.decode(codec.encode(each), next)).to.eql(each);
+    for (const each of [position, ofSlot])
+      expect(codec.decode(codec.encode(each), next)).to.eql(each);
   });
 
   it('is rejected if any byte is changed or missing', () => {
@@ -37,7 +38,10 @@ describe('a resume token', () => {
 
   it('is rejected if it names no shard, or one shard twice', () => {
     for (const wrong of [[], [...shards, ...shards]])
-      expectError(() => codec.decode(codec.encode({ ...position, shards: wrong }), next), 'KV_INVALID');
+      expectError(
+        () => codec.decode(codec.encode({ ...position, shards: wrong }), next),
+        'KV_INVALID',
+      );
   });
 
   it('is rejected by another cluster, and by a watch of other keys', () => {

@@ -80,7 +80,12 @@ export class EventHistory implements RingUser {
    * values that are needed. It stops after the entry that uses up `bytesMax`. Skipped events count a
    * little, so a page may have no entries.
    */
-  read(after: LogIndex, bytesMax: number, matches: KeyFilter = anyKey, needsValue: KeyFilter = anyKey): HistoryPage {
+  read(
+    after: LogIndex,
+    bytesMax: number,
+    matches: KeyFilter = anyKey,
+    needsValue: KeyFilter = anyKey,
+  ): HistoryPage {
     if (this.isClosed || after < this.floor) return { kind: 'gap' };
     const entries: EntryEvents[] = [];
     let examined = 0;
@@ -213,7 +218,11 @@ export class EventHistory implements RingUser {
 }
 
 /** Encodes the wanted events into new memory. Returns undefined if there are none. */
-function copyWanted(events: readonly ShardEvent[], matches: KeyFilter, needsValue: KeyFilter): Uint8Array | undefined {
+function copyWanted(
+  events: readonly ShardEvent[],
+  matches: KeyFilter,
+  needsValue: KeyFilter,
+): Uint8Array | undefined {
   let writer: ByteWriter | undefined;
   for (const event of events) {
     if (isKeyChange(event) && !matches(event.key)) continue;
