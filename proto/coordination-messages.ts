@@ -87,3 +87,14 @@ export interface RevokeRequest {
 export interface RevokeReply {
   header?: Optional<ReplyHeader>;
 }
+
+export interface ShowLeaseRequest {
+  header?: Optional<RequestHeader>;
+  lease?: Optional<LeaseId>;
+}
+
+export interface ShowLeaseReply {
+  header?: Optional<ReplyHeader>;
+  ttlMs: number;
+  keys?: Uint8Array[];
+}

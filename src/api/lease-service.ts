@@ -1,6 +1,6 @@
 /**
- * Implements KV.Renew. Each lease is a write of its own, so it is routed and retried like any other.
- * The shard's leader combines the writes of one event-loop tick into one log entry.
+ * Implements KV.Renew and KV.ShowLease. Each renewal is a write of its own, so it is routed and
+ * retried like any other. The shard's leader combines those of one event-loop tick into one entry.
  */
 import type { RenewResult } from '../../proto/coordination-messages.js';
 import type { ApiLimits } from '../config/limits.js';
@@ -8,9 +8,13 @@ import { invalid, KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { missingResultError, overLimitError, parseLeaseId } from '../router/convert.js';
 import type { Dispatch, RequestContext } from '../router/dispatch.js';
+import { buildForwardedLeaseRead } from '../router/forwarded-request.js';
+import { toRejectionError } from '../router/rejections.js';
 import { decodeToken } from '../router/session-token.js';
-import type { CallContext, UnaryDone } from '../router/unary.js';
+import type { CallContext, UnaryDone, UnaryMethods } from '../router/unary.js';
 import type { LeaseId } from '../shard/apply/command.js';
+import type { LeaseContents } from '../shard/values/key-source.js';
+import type { TransactionKeyspace } from '../shard/values/keyspace.js';
 import { rpc } from '../wire/rpc.js';
 import { toErrorDetail, toKvError } from '../wire/status.js';
 import { catchErrors, decodeRequest } from './kv-service.js';
@@ -35,7 +39,48 @@ export class LeaseService {
     this.options = options;
   }
 
-  readonly handleRenew = catchErrors((bytes, call, done) => {
+  get unaryMethods(): UnaryMethods {
+    return new Map([
+      [rpc.renew.path, this.handleRenew],
+      [rpc.showLease.path, this.handleShow],
+    ]);
+  }
+
+  private readonly handleShow = catchErrors((bytes, call, done) => {
+    const { dispatch, limits } = this.options;
+    const request = decodeRequest(rpc.showLease, bytes);
+    const lease = parseLeaseId(request.lease, limits);
+    call.access?.requireKey('read', lease.key);
+    decodeToken(request.header, dispatch.clusterId);
+    dispatch.requireLeases();
+    const destination = dispatch.findDestination(lease.key);
+    const execute = (keyspace: TransactionKeyspace): Promise<LeaseContents | undefined> =>
+      keyspace.readLease(lease.key, lease.revision);
+    dispatch.execute(
+      {
+        ...readRequestOptions(request.header, call),
+        destination,
+        job: { keys: [lease.key], loadsKeys: true, execute },
+        isRead: true,
+        growsData: false,
+        buildForwarded: (context) => buildForwardedLeaseRead(lease, context),
+      },
+      (error, found) => {
+        if (found === undefined) {
+          done(
+            dispatch.addOwnerHint(error ?? toRejectionError('leaseGone'), destination),
+            undefined,
+          );
+          return;
+        }
+        const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
+        const keys = found.keys.filter((key) => call.access?.covers('read', key) ?? true);
+        done(undefined, rpc.showLease.reply.encode({ header, ttlMs: found.ttlMs, keys }));
+      },
+    );
+  });
+
+  private readonly handleRenew = catchErrors((bytes, call, done) => {
     const { dispatch, limits } = this.options;
     const { header, leases = [] } = decodeRequest(rpc.renew, bytes);
     if (leases.length === 0) throw invalid('leases is empty: name at least one lease');

@@ -9,6 +9,7 @@ import { readElementCount } from '../shard/values/collections.js';
 import { collectionIdBytes, decodeElement } from '../shard/values/element-codec.js';
 import { PackedReader } from '../shard/values/packed.js';
 import { Unhealthy } from '../command-errors.js';
+import { findAttachedKeys, type IsAttached } from './attached-keys.js';
 import { encodeBulkStrings, type DumpItem, type CollectionType } from './dump-item.js';
 import type { BackupRepository } from './repository.js';
 import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
@@ -34,17 +35,24 @@ const lineElementsMax = 1000;
 
 /**
  * Yields the items of all keys that start with `prefix`, slot by slot. Keys that had expired at
- * backup time are skipped.
+ * backup time are skipped. So are leases and their keys, which a load would make permanent;
+ * `onLeasedKey` is called for each of those keys.
  */
 export async function* readDumpItems(
   repository: BackupRepository,
   manifest: Manifest,
   prefix: Uint8Array,
+  onLeasedKey: () => void = () => undefined,
 ): AsyncGenerator<DumpItem> {
   const slots = manifest.slots.filter((each) => mayContainPrefix(each, prefix));
-  const reader = new SlotReader(repository.store, manifest.packs, slots);
+  const openReader = (): SlotReader => new SlotReader(repository.store, manifest.packs, slots);
+  const mayHaveLeases = manifest.hasStreams === true;
+  const isAttached = mayHaveLeases
+    ? await findAttachedKeys(openReader().readAll(slots))
+    : undefined;
+  const reader = openReader();
   for (const slot of slots) {
-    const items = new SlotDumpConverter(prefix, slot.logTimeMs);
+    const items = new SlotDumpConverter(prefix, slot.logTimeMs, { isAttached, onLeasedKey });
     for await (const block of reader.read(slot))
       for (const record of decodeRecords(block)) yield* items.convertRecord(record);
     items.finish();
@@ -71,6 +79,11 @@ interface IncompleteCollection {
   left: number;
 }
 
+interface LeasedKeys {
+  readonly isAttached: IsAttached | undefined;
+  readonly onLeasedKey: () => void;
+}
+
 interface ElementConverter {
   /** Converts a record, whose key is given without the collection id, to the strings of a dump. */
   convert(key: Buffer, content: Buffer): readonly Buffer[];
@@ -85,10 +98,12 @@ interface ElementConverter {
 class SlotDumpConverter {
   private readonly keyPrefix: Uint8Array;
   private readonly backupTimeMs: number;
+  private readonly leasedKeys: LeasedKeys;
   /** Large collections that are still incomplete, by collection id. */
   private readonly incompleteCollections = new Map<string, IncompleteCollection>();
 
-  constructor(prefix: Uint8Array, logTimeMs: number) {
+  constructor(prefix: Uint8Array, logTimeMs: number, leasedKeys: LeasedKeys) {
+    this.leasedKeys = leasedKeys;
     this.keyPrefix = prefix;
     this.backupTimeMs = logTimeMs;
   }
@@ -111,13 +126,16 @@ class SlotDumpConverter {
   }
 
   private *convertValue(key: Uint8Array, value: StoredValue): Generator<DumpItem> {
-    const { type, expiresAtMs, bytes } = value;
+    const { type, expiresAtMs, bytes, revision, ordinal } = value;
     const matchesPrefix = Buffer.from(key.subarray(0, this.keyPrefix.byteLength)).equals(
       this.keyPrefix,
     );
     if (!matchesPrefix || (expiresAtMs > 0 && expiresAtMs <= this.backupTimeMs)) return;
-    // A lease's id means nothing in another cluster, so a dump has only its keys.
     if (type === 'lease') return;
+    if (this.leasedKeys.isAttached?.({ key, revision, ordinal }) === true) {
+      this.leasedKeys.onLeasedKey();
+      return;
+    }
     if (type === undefined) {
       yield { key, value: bytes, expiresAtMs };
       return;

@@ -10,6 +10,8 @@ import type {
   RevokeReply,
   RevokeRequest,
   RangeReply,
+  ShowLeaseReply,
+  ShowLeaseRequest,
 } from '../../proto/coordination-messages.js';
 import type {
   DeleteReply,
@@ -285,6 +287,22 @@ export abstract class KvClient extends AdminClient {
       { leases },
       { ...this.createContext(options), key: leases[0]?.key },
     );
+  }
+
+  /**
+   * Returns the granted TTL of a lease, and those of its keys that the user may read. Rejects with
+   * KV_LEASE_GONE if it has ended.
+   */
+  async showLease(
+    request: Omit<ShowLeaseRequest, 'header'>,
+    options: OperationOptions = {},
+  ): Promise<ShowLeaseReply> {
+    checkRequest('showLease', request);
+    const { lease } = request;
+    checkLeaseId('lease', lease);
+    this.topologyCache.open();
+    const context = { ...this.createContext(options), key: lease.key, isRead: true };
+    return this.calls.call(rpc.showLease, { lease }, context);
   }
 
   /** Ends a lease and deletes its keys. Rejects with KV_LEASE_GONE if it has already ended. */

@@ -90,6 +90,7 @@ const usageExamples = {
   lease: "lease({ key: Buffer.from('{name}lease'), ttlMs: 10_000 })",
   renew: 'renew({ leases: [id] })',
   revoke: 'revoke({ lease: id })',
+  showLease: 'showLease({ lease: id })',
   range: "range({ prefix: 'user:' })",
   batch: "batch([{ get: { key: Buffer.from('name') } }])",
 } as const;

@@ -107,7 +107,7 @@ export class ClientServices {
     this.deadlines = deadlines;
     this.unaryMethods = new Map([
       ...kv.unaryMethods,
-      [rpc.renew.path, new LeaseService({ dispatch, limits, clock }).handleRenew] as const,
+      ...new LeaseService({ dispatch, limits, clock }).unaryMethods,
       [rpc.batch.path, batches.handleUnaryBatch] as const,
       [rpc.scanPage.path, scans.handleScanPage] as const,
       [rpc.shardView.path, views.server.handle] as const,

@@ -20,6 +20,7 @@ const singleOperationMethods: ReadonlySet<string> = new Set([
   'Grant',
   'Renew',
   'Revoke',
+  'ShowLease',
   'ScanPage',
   'Command',
 ]);

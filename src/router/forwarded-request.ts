@@ -15,12 +15,14 @@ import type { KvError } from '../errors.js';
 import type {
   KeyOperation,
   KeyValue,
+  LeaseId,
   LeaseOperation,
   Transaction,
   Write,
 } from '../shard/apply/command.js';
 import type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
 import type { SlotPosition } from '../shard/slot-position.js';
+import type { LeaseContents } from '../shard/values/key-source.js';
 import { noKey, slotOf } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';
 import type { BlockingControl } from './forwarder.js';
@@ -147,6 +149,22 @@ function buildForwardedLeaseWrite(
     const ttlMs = results?.[0]?.ttlMs ?? 0;
     return ttlMs === 0 ? parseOutcome(undefined) : { kind: 'renew', ttlMs };
   });
+}
+
+export function buildForwardedLeaseRead(
+  lease: LeaseId,
+  context: ForwardingContext,
+): ForwardedRequest<LeaseContents> {
+  const { path, request, reply } = rpc.showLease;
+  return {
+    path,
+    encodeRequest: () => request.encode({ header: buildHeader(context), lease }),
+    decodeReply: (bytes) => {
+      const { header, ttlMs, keys = [] } = reply.decode(bytes);
+      context.onMapVersion(header?.mapVersion);
+      return { ttlMs, keys };
+    },
+  };
 }
 
 function buildForwardedTransaction(

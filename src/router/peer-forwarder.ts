@@ -42,6 +42,7 @@ export const peerMethodPaths: readonly string[] = [
   rpc.renew.path,
   rpc.revoke.path,
   rpc.readEvents.path,
+  rpc.showLease.path,
 ];
 
 /** The most request bytes that may wait to be sent to one peer, and so delay its heartbeats. */

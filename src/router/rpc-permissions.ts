@@ -35,6 +35,7 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     Grant: 'keys',
     Renew: 'keys',
     Revoke: 'keys',
+    ShowLease: 'keys',
   },
   Topology: { Watch: 'user' },
   Admin: {

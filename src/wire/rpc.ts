@@ -32,6 +32,9 @@ export const rpc = {
   grant: lookupRpcMethod<coordination.GrantRequest, coordination.GrantReply>('KV/Grant'),
   renew: lookupRpcMethod<coordination.RenewRequest, coordination.RenewReply>('KV/Renew'),
   revoke: lookupRpcMethod<coordination.RevokeRequest, coordination.RevokeReply>('KV/Revoke'),
+  showLease: lookupRpcMethod<coordination.ShowLeaseRequest, coordination.ShowLeaseReply>(
+    'KV/ShowLease',
+  ),
 
   status: lookupRpcMethod<message.StatusRequest, message.StatusReply>('Admin/Status'),
   discover: lookupRpcMethod<discovery.DiscoverRequest, discovery.DiscoverReply>('Admin/Discover'),

@@ -35,7 +35,9 @@ class ScriptedNode {
       const results = [{ kind: 'renew', ttlMs: 1000 } as const];
       done(undefined, { logTimeMs: 1, results, getPositions: () => [] });
     };
-    const answering = { id: 1, isLeader: true, write } as ShardAccess;
+    const contents = { ttlMs: 1000, keys: [bytes('{a}hidden'), bytes('{a}key')] };
+    const executeReadOnly = (_job: unknown): Promise<unknown> => Promise.resolve(contents);
+    const answering = { id: 1, isLeader: true, write, executeReadOnly } as ShardAccess;
     const silent = { ...answering, write: () => undefined };
     const dispatch = new Dispatch({
       clock,
@@ -58,7 +60,7 @@ class ScriptedNode {
     const batches = new BatchService({ dispatch, limits, clock, deadlines: new Deadlines(clock) });
     this.methods = new Map([
       ...new KvService({ dispatch, limits }).unaryMethods,
-      [rpc.renew.path, new LeaseService({ dispatch, limits, clock }).handleRenew],
+      ...new LeaseService({ dispatch, limits, clock }).unaryMethods,
       [rpc.batch.path, batches.handleUnaryBatch],
     ]);
   }
@@ -100,6 +102,8 @@ describe('lease requests', () => {
     expect(await node.sendAll()).to.deep.equal(Array(5).fill('KV_UNIMPLEMENTED'));
     const { message } = await errorOf(node.call(rpc.renew, { leases: [lease] }));
     expect(message).to.contain('quorate cluster upgrade');
+    const shown = await errorOf(node.call(rpc.showLease, { lease }));
+    expect(shown).to.include({ code: 'KV_UNIMPLEMENTED' });
     node.level = 0;
     expect(await errorOf(node.call(rpc.put, put))).to.include({ code: 'KV_UNAVAILABLE' });
     expect(node.writes).to.deep.equal([]);
@@ -119,6 +123,18 @@ describe('lease requests', () => {
     expect(await errorOf(foreignKey)).to.include({ code: 'KV_FORBIDDEN' });
   });
 
+  it('show a lease and its keys only to a user who may read them', async () => {
+    const node = new ScriptedNode();
+    const rights = rightsOf({ reader: { read: ['{a}key'], write: ['{a}lease'] } });
+    node.access = new Caller(new TestControl({ rights }), () => undefined).access(
+      tokenOf('reader'),
+    );
+    expect(await errorOf(node.call(rpc.showLease, { lease }))).to.include({ code: 'KV_FORBIDDEN' });
+    const own = { key: bytes('{a}key/lease'), revision: 1 };
+    const { keys = [] } = await node.call(rpc.showLease, { lease: own });
+    expect(keys.map((key) => Buffer.from(key).toString())).to.deep.equal(['{a}key']);
+  });
+
   it('are rejected with the limit or the remedy', async () => {
     const node = new ScriptedNode();
     const puts = [1, 2, 3, 4, 5].map((revision) => ({
@@ -128,6 +144,7 @@ describe('lease requests', () => {
       [node.call(rpc.grant, { key: lease.key, ttlMs: 999 }), /INVALID.*from 1000 to 86400000/],
       [node.call(rpc.grant, { key: lease.key, ttlMs: 86_400_001 }), /INVALID.*got 86400001/],
       [node.call(rpc.revoke, {}), /INVALID.*that Grant returned/],
+      [node.call(rpc.showLease, {}), /INVALID.*that Grant returned/],
       [node.call(rpc.renew, {}), /INVALID.*at least one lease/],
       [node.call(rpc.put, { ...put, ttlMs: 1 }), /INVALID.*lease and ttl_ms/],
       [node.call(rpc.put, { ...put, key: bytes('b') }), /INVALID.*put the tag \{a\} in the key/],

@@ -31,6 +31,7 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'KV/Grant': 'keys',
   'KV/Renew': 'keys',
   'KV/Revoke': 'keys',
+  'KV/ShowLease': 'keys',
   'Topology/Watch': 'user',
   'Admin/Status': 'user',
   'Admin/GetTopology': 'user',

@@ -93,7 +93,7 @@ function addRepositoryCommands(backup: Command): void {
     );
   backup
     .command('cat <directory> [backup]')
-    .description('print keys and values as JSON lines for quorate kv load')
+    .description('print keys and values as JSON lines for quorate kv load, except leased keys')
     .option('--prefix <prefix>', 'only keys with this prefix', '')
     .action(async (...args: Parameters<RepositoryCommands['runCat']>) =>
       (await importRepositoryCommands()).runCat(...args),

@@ -193,8 +193,12 @@ export async function runCat(
 ): Promise<void> {
   const repository = await openRepository(path);
   const manifest = await repository.read(name);
-  for await (const item of readDumpItems(repository, manifest, Buffer.from(prefix)))
+  let leasedCount = 0;
+  const items = readDumpItems(repository, manifest, Buffer.from(prefix), () => leasedCount++);
+  for await (const item of items)
     if (!process.stdout.write(`${formatDumpLine(item)}\n`)) await once(process.stdout, 'drain');
+  if (leasedCount > 0)
+    console.error(`keys omitted because they are attached to leases: ${leasedCount}`);
 }
 
 export async function runPrune(path: string, flags: { readonly keep: string }): Promise<void> {

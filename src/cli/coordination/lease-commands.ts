@@ -1,4 +1,4 @@
-/** Defines `quorate lease`, which grants, renews and revokes leases. */
+/** Defines `quorate lease`, which grants, shows, renews and revokes leases. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import type { LeaseId } from '../../../proto/messages.js';
@@ -7,7 +7,7 @@ import type { QuorateClient } from '../../client/index.js';
 import { KvError, messageOf } from '../../errors.js';
 import { detailToError } from '../../wire/status.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
-import { printJson } from '../output.js';
+import { encodeBytesField, formatTextOrBase64, printJson } from '../output.js';
 import {
   parseLeaseId,
   parseLeaseTtlMs,
@@ -30,6 +30,9 @@ export function leaseCommand(): Command {
   withLeaseTtlFlag(
     add('grant <key>', 'create a lease under a key that does not exist, and print its id'),
   ).action(runGrant);
+  add('show <id>', 'print the granted TTL of a lease, and its keys that you may read').action(
+    runShow,
+  );
   add('renew <id>', 'restart the TTL of a lease').action((id: string, flags: ClientFlags) =>
     withClient(flags, async (client) => {
       await renewLease(client, parseLeaseId(id), flags);
@@ -55,6 +58,19 @@ function runGrant(key: string, flags: ClientFlags & LeaseTtlFlags): Promise<void
     const id = `${key}@${lease.revision}`;
     if (flags.output === 'json') printJson({ id, key, revision: lease.revision, ttl_ms: ttlMs });
     else console.log(id);
+  });
+}
+
+function runShow(id: string, flags: ClientFlags): Promise<void> {
+  const lease = parseLeaseId(id);
+  return withClient(flags, async (client) => {
+    const { ttlMs, keys = [] } = await client.showLease({ lease });
+    if (flags.output === 'json') {
+      printJson({ id, ttl_ms: ttlMs, keys: keys.map((key) => encodeBytesField('key', key)) });
+      return;
+    }
+    console.log(`granted for ${ttlMs} ms, ${keys.length} ${keys.length === 1 ? 'key' : 'keys'}`);
+    for (const key of keys) console.log(formatTextOrBase64(key));
   });
 }
 

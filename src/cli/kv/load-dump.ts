@@ -375,6 +375,10 @@ export function addLoadAndDumpCommands(kv: Command): void {
       .command('dump [file]')
       .description('write all keys and values as JSON lines to a file or standard output (-)'),
   )
+    .addHelpText(
+      'after',
+      '\nLeases are omitted, but not their keys, which kv load makes permanent. backup cat omits both.',
+    )
     .option('--prefix <text>', 'only keys with this prefix', '')
     .option('--after <key>', 'start after this key')
     .option('--resume', 'continue an interrupted dump after the last line of the file')

@@ -16,6 +16,7 @@ import {
   type KeyPage,
   type KeyPageRange,
   type KeySource,
+  type LeaseContents,
 } from './key-source.js';
 import type { KeyspaceEvent } from './keyspace-events.js';
 import { toMapKey } from './packed.js';
@@ -184,6 +185,12 @@ export class TransactionKeyspace {
       hadValue: false,
       lastJob: notTouched,
     });
+  }
+
+  /** See `KeySource.readLease`. The job must declare the lease's key, and set `loadsKeys`. */
+  readLease(key: Uint8Array, grant: number): Promise<LeaseContents | undefined> {
+    if (this.source === undefined) throw new SlotNeededError(key);
+    return this.source.readLease(key, grant);
   }
 
   /**

@@ -127,6 +127,14 @@ describe('quorate kv watch, lease, lock and elect, as a user with prefix permiss
       quorate.expect(argv`kv txn ${txn} ${user}`, 0, /"succeeded":true/),
       quorate.expect(argv`lease renew ${id} ${user}`, 0, /renewed for 60000 ms/),
     ]);
+    await Promise.all([
+      quorate.expect(
+        argv`lease show ${id} ${user}`,
+        0,
+        /^granted for 60000 ms, 2 keys\n\{app\}1\n\{app\}2\n$/,
+      ),
+      quorate.expect(argv`lease show ${id} --output json ${user}`, 0, /"key": ?"\{app\}2"/),
+    ]);
     await quorate.expect(argv`lease revoke ${id} ${user}`, 0, /revoked/);
     expect(await kv.getMany(['{app}1', '{app}2'])).to.deep.equal([undefined, undefined]);
     await quorate.expect(argv`lease keep-alive ${id} ${user}`, 1, /KV_LEASE_GONE/);

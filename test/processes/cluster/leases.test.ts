@@ -82,6 +82,33 @@ describe('leases in a cluster', function () {
     expect(gone).to.include({ code: 'KV_LEASE_GONE', outcome: 'notApplied' });
   });
 
+  it('shows the TTL of a lease and the keys that are still attached, through every node', async () => {
+    const lease = await grantWithKeys('s', hourMs, 100);
+    await client.put({ key: bytes('{s}0'), value });
+    await client.delete({ key: bytes('{s}1') });
+    // The two writes have the same revision, and the second detaches the key.
+    const put = { key: bytes('{s}2'), value };
+    await client.txn({ then: [{ put: { ...put, lease } }, { put }] });
+    const attached = Array.from({ length: 97 }, (_, n) => `{s}${n + 3}`).sort();
+    for (const endpoint of running.cluster.endpoints) {
+      const { ttlMs, keys = [] } = await client.at(endpoint, rpc.showLease, { lease }, {});
+      expect([ttlMs, keys.map(text)]).to.deep.equal([hourMs, attached]);
+    }
+    await quorate.expect(
+      `slot pin --prefix {s} --shard ${3 - (await findShard('s'))} --wait`,
+      0,
+      /./,
+    );
+    expect((await client.showLease({ lease })).keys?.map(text)).to.deep.equal(attached);
+    await client.revoke({ lease });
+    const next = await client.grant({ key: lease.key, ttlMs: hourMs });
+    expect((await client.showLease({ lease: next.lease })).keys ?? []).to.deep.equal([]);
+    for (const gone of [lease, { ...lease, key: put.key }, { ...lease, key: bytes('absent') }])
+      expect(await errorOf(client.showLease({ lease: gone }))).to.include({
+        code: 'KV_LEASE_GONE',
+      });
+  });
+
   it('shows a lease to Redis clients, who cannot change it but can flush it', async () => {
     const tag = 'redis.db3';
     await grantWithKeys(tag, hourMs, 2);
@@ -145,6 +172,21 @@ describe('leases in a cluster', function () {
     );
     await quorate.expect('kv del --prefix {c}l', 0, /\b1\b/);
     expect(await countKeys(client, 'c')).to.equal(0);
+  });
+
+  it('omits the attached keys when it prints a backup', async () => {
+    // The lease is outside the prefix that is printed.
+    const lease = await grantWithKeys('e', hourMs, 0);
+    const put = (name: string, id?: LeaseId): Promise<unknown> =>
+      client.put({ key: bytes(`{e}key/${name}`), value, lease: id });
+    await Promise.all([put('attached', lease), put('detached', lease), put('plain'), put('late')]);
+    const backups = join(running.directory, 'printed');
+    await Promise.all([put('detached'), put('late', lease)]);
+    await quorate.expect(argv`backup create ${backups}`, 0, /is complete/);
+    const { out, err } = await quorate.expect(argv`backup cat ${backups} --prefix {e}key/`, 0, /./);
+    expect(out.match(/(?<=key\/)\w+/g)).to.deep.equal(['detached', 'plain']);
+    expect(err).to.contain('attached to leases: 2');
+    await client.revoke({ lease });
   });
 
   it('D159: rejects a pin that separates a lease from a key, or divides the queue of a lock', async () => {
