@@ -39,11 +39,17 @@ describe('leases in a cluster', function () {
   }
 
   /** Grants `{tag}lease` and attaches keys to it, through a node that does not lead its shard. */
-  async function grantWithKeys(tag: string, ttlMs: number, count: number): Promise<LeaseId> {
+  async function grantWithKeys(
+    tag: string,
+    ttlMs: number,
+    count: number,
+    onGranted?: (lease: LeaseId) => void,
+  ): Promise<LeaseId> {
     const { clientAddress } = await findFollower(tag);
     const key = bytes(`{${tag}}lease`);
     const { lease } = await client.at(clientAddress, rpc.grant, { key, ttlMs }, {});
     if (!lease) throw new Error(`no lease for ${tag}`);
+    onGranted?.(lease);
     const [first, second, ...others] = Array.from({ length: count }, (_, n) => ({
       put: { key: bytes(`{${tag}}${n}`), value, lease },
     }));
@@ -205,20 +211,21 @@ describe('leases in a cluster', function () {
   it('L1: ends leases with all their keys, and not early, after a migration, a pin, a restart and a restore', async () => {
     const { cluster, directory } = running;
     const [ttlMs, tags] = [4000, ['migrated', 'pinned']];
-    const leases: LeaseId[] = [];
-    let [renewedMs, isRenewing] = [0, true];
-    const renewAll = async (): Promise<void> => {
-      const sentMs = performance.now();
-      const { results = [] } = await client.renew({ leases: [...leases] });
-      if (results.every(({ error }) => !error)) renewedMs = sentMs;
+    const renewedMs = new Map<string, number>();
+    const renewals: Promise<void>[] = [];
+    let isRenewing = true;
+    // Each lease is renewed on its own and from its grant on, so that no slow step can end it.
+    const keepRenewing = async (tag: string, lease: LeaseId): Promise<void> => {
+      for (; isRenewing; await sleep(100)) {
+        const sentMs = performance.now();
+        const { results = [] } = await client.renew({ leases: [lease] });
+        if (!results[0]?.error) renewedMs.set(tag, sentMs);
+      }
     };
-    leases.push(await grantWithKeys('migrated', ttlMs, 100));
-    const renewals = (async (): Promise<void> => {
-      for (; isRenewing; await sleep(100)) await renewAll();
-    })();
     const backups = join(directory, 'backups');
     try {
-      leases.push(await grantWithKeys('pinned', ttlMs, 100));
+      for (const tag of tags)
+        await grantWithKeys(tag, ttlMs, 100, (lease) => renewals.push(keepRenewing(tag, lease)));
       const [slot, source] = [slotOf(bytes('migrated')), await findShard('migrated')];
       await ended(
         running,
@@ -233,7 +240,7 @@ describe('leases in a cluster', function () {
       await quorate.expect('cluster check', 0, /./);
     } finally {
       isRenewing = false;
-      await renewals;
+      await Promise.all(renewals);
     }
     const { revision } = await client.put({ key: bytes('fence{pinned}'), value });
     const leader = (await cluster.leader(await findShard('migrated'))) ?? 1;
@@ -243,7 +250,8 @@ describe('leases in a cluster', function () {
       cluster.waitFor(`the end of lease ${tag}`, 60_000, async () => {
         const count = await countKeys(at, tag);
         expect(count).to.be.oneOf([0, 101]);
-        if (count === 0) expect(performance.now() - renewedMs).to.be.at.least(ttlMs);
+        if (count === 0)
+          expect(performance.now() - (renewedMs.get(tag) ?? NaN)).to.be.at.least(ttlMs);
         return count === 0;
       });
     const restore = async (): Promise<void> => {
