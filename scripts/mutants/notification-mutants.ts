@@ -65,7 +65,7 @@ export const notificationMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'failed-watch-keeps-clients',
     breaks: 'A node that is cut off keeps its caching clients',
     file: 'src/resp/tracking/tracker.ts',
-    find: 'for (const client of this.clients) client.disconnect();',
+    find: 'else for (const client of this.clients) client.disconnect();',
     replace: '',
     checks: [tests(tracking, 'D169')],
   },
