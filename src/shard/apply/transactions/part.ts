@@ -1,0 +1,76 @@
+/**
+ * The log commands of two-phase commit. A round is one attempt to commit a batch of transactions.
+ * Its coordinator executes them, and describes the result as one part for each slot.
+ */
+import type { GroupId } from '../../../../raft/index.js';
+import type { Slot } from '../../../slots/slot.js';
+import type { Session } from '../command.js';
+import type { OptimisticCommit } from '../optimistic-commit.js';
+import type { Fingerprint } from '../sessions.js';
+
+/** Names a round. `shard` is its coordinator, and `counter` is unique within that leader's term. */
+export interface RoundId {
+  readonly shard: GroupId;
+  readonly generation: number;
+  readonly term: number;
+  readonly counter: number;
+}
+
+/** Returns the id as text, for map keys and log messages. */
+export function formatRoundId({ shard, generation, term, counter }: RoundId): string {
+  return `${shard}.${generation}.${term}.${counter}`;
+}
+
+/** What a round has read from a slot. It is valid while the slot is unlocked and unchanged (T1). */
+export interface SlotRead {
+  readonly slot: Slot;
+  /** The slot's change number when it was read. */
+  readonly change: number;
+  /** The revisions reveal keys that have expired, which takes no change number. */
+  readonly readSet: OptimisticCommit['readSet'];
+}
+
+/** The result of a transaction, to be added to its client's session record (T7). */
+export interface SessionResult {
+  readonly session: Session;
+  readonly fingerprint: Fingerprint;
+  /** The result as result-codec.ts encodes it. */
+  readonly result: Uint8Array;
+}
+
+/** Writes that share one change number. There must be at least one. */
+export interface PartChange extends Pick<OptimisticCommit, 'writeSet' | 'receipts'> {
+  /** Only the coordinator's own parts have one. */
+  readonly sessionResult?: SessionResult | undefined;
+}
+
+/** What a round has read from a slot, and what it writes there. */
+export interface Part extends SlotRead {
+  /** The first of these gets the change number `change + 1`. Empty if the slot was only read. */
+  readonly changes: readonly PartChange[];
+}
+
+/** A participant validates its parts, stores them and locks their slots, or refuses them all. */
+export interface Prepare {
+  readonly round: RoundId;
+  readonly parts: readonly Part[];
+}
+
+/** The coordinator validates and applies its own parts. This is the commit point. */
+export interface Commit {
+  readonly round: RoundId;
+  readonly parts: readonly Part[];
+  /** The other shards, which have all prepared. If there are any, a decision record names them. */
+  readonly participants: readonly GroupId[];
+}
+
+export type Decision = 'committed' | 'aborted';
+
+/** A participant applies or drops the parts of a round, and unlocks their slots. */
+export interface Finish {
+  readonly round: RoundId;
+  readonly decision: Decision;
+}
+
+/** The result of validating parts. `changed` is a conflict, after which the round runs again. */
+export type Vote = 'valid' | 'changed';

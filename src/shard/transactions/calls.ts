@@ -1,0 +1,154 @@
+/** The calls between a round's coordinator and its participants, which are all shard leaders. */
+import type { GroupId } from '../../../raft/index.js';
+import type { KeyKind, Pair } from '../../../storage/index.js';
+import type { Slot } from '../../slots/slot.js';
+import type {
+  Decision,
+  Finish,
+  Prepare,
+  RoundId,
+  SlotRead,
+  Vote,
+} from '../apply/transactions/part.js';
+
+/** Decides which of two rounds gets a slot. The earlier arrival wins, and then the lower shard id. */
+export interface Claim {
+  readonly round: RoundId;
+  /** The wall-clock time at which the round's oldest job arrived. It is kept across retries. */
+  readonly arrivedAtMs: number;
+}
+
+export interface ReserveRequest {
+  /** Undefined for a read-only job's first attempt, which only waits until the slots are unlocked (T8). */
+  readonly claim: Claim | undefined;
+  /** The keys whose slots to reserve, and whose values to read. Every call renews the claim's reservations. */
+  readonly keys: readonly Uint8Array[];
+}
+
+/** A slot as it was when a round reserved it. */
+export interface ReservedSlot {
+  readonly slot: Slot;
+  readonly epoch: number;
+  readonly change: number;
+  /** The slot's position for WATCH (see slot-history.ts). */
+  readonly historyPosition: string;
+}
+
+export interface ReservedKey {
+  /** The slot in which the shard stores the key, which may be a pin that the caller does not know. */
+  readonly slot: Slot;
+  /** The encoded value record, even if it has expired. */
+  readonly record: Uint8Array | undefined;
+}
+
+export type ReserveReply =
+  | {
+      readonly kind: 'granted';
+      /** The shard's time (see time-scale.ts). `appliedMs` is the log time of its last applied entry. */
+      readonly time: {
+        readonly wallMs: number;
+        readonly logMs: number;
+        readonly appliedMs: number;
+      };
+      readonly slots: readonly ReservedSlot[];
+      /** One for each key of the request. */
+      readonly keys: readonly ReservedKey[];
+      /** True if the shard's disks are too full for data to grow. */
+      readonly isDiskFull: boolean;
+    }
+  /** The slots of these keys were not free in time. `lockedBy` is the coordinator that has locked one. */
+  | {
+      readonly kind: 'busy';
+      readonly keyIndexes: readonly number[];
+      readonly lockedBy: GroupId | undefined;
+    }
+  /** An older round has taken one of the claim's reservations. */
+  | { readonly kind: 'wounded' };
+
+/** A range of a slot's records of one kind. The keys are those that `slotKey` takes. */
+export interface RecordRange {
+  readonly kind: KeyKind;
+  readonly start: Uint8Array;
+  /** The exclusive upper bound, or undefined for the last record of that kind. */
+  readonly end: Uint8Array | undefined;
+  readonly reverse: boolean;
+  readonly lengthMax: number;
+}
+
+export type SlotQuery =
+  | { readonly kind: 'record'; readonly recordKind: KeyKind; readonly key: Uint8Array }
+  | { readonly kind: 'page'; readonly range: RecordRange }
+  /** See `SlotHistory.hadValueSince`. */
+  | {
+      readonly kind: 'history';
+      readonly key: Uint8Array;
+      readonly position: string;
+      readonly storedRevision: number;
+    };
+
+export type SlotAnswer =
+  | { readonly kind: 'record'; readonly record: Uint8Array | undefined }
+  /** As in `EngineSnapshot.page`, only a page of more than 256 KiB may end early. */
+  | { readonly kind: 'page'; readonly pairs: readonly Pair[] }
+  | { readonly kind: 'history'; readonly hadValue: boolean };
+
+export interface ReadRequest {
+  readonly claim: Claim | undefined;
+  /** Each query is answered only while its slot has this change number. */
+  readonly queries: readonly {
+    readonly slot: Slot;
+    readonly change: number;
+    readonly query: SlotQuery;
+  }[];
+}
+
+export type ReadReply =
+  | { readonly kind: 'answered'; readonly answers: readonly SlotAnswer[] }
+  | { readonly kind: 'changed' };
+
+export interface CheckRequest {
+  /** The round whose reservations end with this call, if there is one. */
+  readonly round: RoundId | undefined;
+  readonly reads: readonly SlotRead[];
+}
+
+export interface AwaitRequest {
+  readonly key: Uint8Array;
+  /** The revision that the caller has seen, or 0 if the key was absent. */
+  readonly revision: number;
+  readonly timeoutMs: number;
+}
+
+/**
+ * The calls that a shard answers. Each rejects with KvError, for example KV_NOT_LEADER, or
+ * KV_WRONG_SHARD if a key has moved. A rejected `prepare` or `finish` may still take effect.
+ */
+export interface TransactionCalls {
+  /** Waits for up to 200 ms until the slots are free. Nothing is logged. */
+  reserve(request: ReserveRequest): Promise<ReserveReply>;
+  read(request: ReadRequest): Promise<ReadReply>;
+  /** Resolves once the prepare is applied. It never waits for a slot. */
+  prepare(request: Prepare): Promise<Vote>;
+  /** Ends the round's reservations too. Resolves once the round holds no lock here (T6). */
+  finish(request: Finish): Promise<void>;
+  /** Asks a round's coordinator for its decision (T5). */
+  status(round: RoundId): Promise<Decision | 'pending'>;
+  /** Validates reads behind a new read index (T8). */
+  check(request: CheckRequest): Promise<Vote>;
+  /** Resolves when the key's revision differs, its leader or owner changes, or the time is over. */
+  awaitChange(request: AwaitRequest): Promise<'changed' | 'timedOut'>;
+}
+
+/** How a shard reaches other shards and itself. */
+export interface TransactionLink {
+  /** Returns the slot and shard of a key as far as this node knows, or undefined before bootstrap. */
+  locate(key: Uint8Array): { readonly slot: Slot; readonly shard: GroupId } | undefined;
+  /**
+   * Returns the calls of a shard's leader. Each call is one attempt, ends within a bounded time, and
+   * corrects what this node knows of leaders and owners. A removed shard answers `status` with
+   * `aborted` and accepts `finish` (T6).
+   */
+  leaderOf(shard: GroupId): TransactionCalls;
+  /** Returns this node's replica of a shard, or else its leader. Any replica answers calls without a claim. */
+  nearestOf(shard: GroupId): Pick<TransactionCalls, 'reserve' | 'read' | 'check'>;
+}

@@ -1,0 +1,88 @@
+/**
+ * What a round executes. The protocol knows slots and parts, but no commands: an executor turns jobs
+ * into parts. There is one executor for gRPC transactions, and one for Redis commands.
+ */
+import type { LogIndex } from '../../../raft/index.js';
+import type { Part } from '../apply/transactions/part.js';
+import type { JobCall } from '../executor/job.js';
+import type { ShardTime } from '../time-scale.js';
+import type { ReservedSlot, SlotAnswer, SlotQuery } from './calls.js';
+
+/** One client transaction. The leader of its first key's shard coordinates it. */
+export interface RoundJob {
+  /** The declared keys, which the round loads before it executes the job. */
+  readonly keys: readonly Uint8Array[];
+  readonly call: JobCall;
+  /** True if the job cannot write, so that the entry node tries it once without reservations (T8). */
+  readonly isReadOnly: boolean;
+  /** How long the job has waited before it was submitted, which raises its priority. */
+  readonly waitedMs?: number;
+  /** Fails the job for a reason of the protocol, such as a shard without a leader. */
+  readonly reject: (error: Error) => void;
+}
+
+/** A slot that a round has reserved. All its reads show the state with the change number `change`. */
+export interface SlotSnapshot extends ReservedSlot {
+  /** The time of the slot's own shard, which decides what has expired. It is fixed for the round. */
+  readonly time: ShardTime;
+  readonly isDiskFull: boolean;
+  /** The queries of one event-loop tick share a call. Rejects like `RoundReader.load`. */
+  query<Q extends SlotQuery>(query: Q): Promise<Extract<SlotAnswer, { kind: Q['kind'] }>>;
+}
+
+export interface LoadedKey {
+  readonly slot: SlotSnapshot;
+  /** The encoded value record, even if it has expired. */
+  readonly record: Uint8Array | undefined;
+}
+
+/** Reads the data of one round. */
+export interface RoundReader {
+  /** The coordinator's time. */
+  readonly time: ShardTime;
+  /** True once the round has run so long or read so much that it should take no further job. */
+  readonly isFull: boolean;
+  /** Returns a key that is declared or loaded, and otherwise undefined. */
+  find(key: Uint8Array): LoadedKey | undefined;
+  /**
+   * Reserves and reads further keys. If that fails, it rejects with `RoundInterrupted`. The
+   * coordinator then discards the execution, even if a job has caught the error.
+   */
+  load(keys: readonly Uint8Array[], job: RoundJob): Promise<void>;
+}
+
+/** Ends the execution of a round that has lost a slot, or cannot get one. */
+export class RoundInterrupted extends Error {
+  override readonly name = 'RoundInterrupted';
+}
+
+/** Where a round was committed. A round that wrote nothing has no position. */
+export interface RoundPosition {
+  /** The index of the `commit` entry in the coordinator's log. */
+  readonly index: LogIndex;
+  readonly logTimeMs: number;
+}
+
+export interface Execution<J extends RoundJob> {
+  /** One for each slot that the finished jobs have read or written. */
+  readonly parts: readonly Part[];
+  /**
+   * Holds, in order, a function for each finished job that delivers its result or its own error. They
+   * are called only once the round is validated. The other jobs wait for the next round.
+   */
+  readonly finished: ReadonlyMap<J, (position: RoundPosition | undefined) => void>;
+}
+
+export interface RoundExecutor<J extends RoundJob> {
+  /**
+   * Executes the jobs in order, each on the writes of those before it, and finishes at least one. A
+   * job that fails leaves no write. A job may be executed many times, and only the last time counts.
+   */
+  execute(jobs: readonly J[], reader: RoundReader): Promise<Execution<J>>;
+}
+
+/** Runs jobs. It reports every outcome through the job itself. */
+export interface RoundRunner {
+  /** Queues a job at the leader of its first key's shard. Jobs with the same executor share rounds. */
+  submit<J extends RoundJob>(job: J, executor: RoundExecutor<J>): void;
+}
