@@ -35,6 +35,8 @@ import { CommitBatcher } from './executor/commit-batcher.js';
 import type { EventHistory } from './watch/event-history.js';
 import { ShardViews } from './views/shard-view.js';
 import type { ShardTime } from './time-scale.js';
+import type { TransactionLink } from './transactions/calls.js';
+import { noLink, ShardTransactions } from './transactions/shard-transactions.js';
 import { WriteBatcher } from './write-batcher.js';
 import { ShardCommands } from './writes/shard-commands.js';
 import { ShardWrites, type ShardCall, type WriteCallback } from './writes/shard-writes.js';
@@ -61,6 +63,10 @@ export interface ShardOptions {
   readonly level: () => number;
   /** Returns a number in [0, 1), for Redis commands that choose randomly. */
   readonly random?: () => number;
+  /** Reaches the other shards of a transaction. */
+  readonly link?: TransactionLink;
+  /** Returns true if too few replicas of the shard have free disk space. */
+  readonly isDiskFull?: () => boolean;
 }
 
 export class Shard {
@@ -68,6 +74,7 @@ export class Shard {
   readonly history: EventHistory;
   readonly exports: ShardExports;
   readonly views: ShardViews;
+  readonly transactions: ShardTransactions;
   private readonly group: Group<CommandResult>;
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
@@ -136,6 +143,8 @@ export class Shard {
       wallMs: () => clock.wallMs(),
       commitLogTime: () => this.commands.propose(encodeTimeCommand).then(() => undefined),
     });
+    const { link = noLink, isDiskFull = () => false } = options;
+    this.transactions = new ShardTransactions({ ...common, link, isDiskFull });
     this.listenToMachine();
   }
 

@@ -69,7 +69,10 @@ export class ShardCommands {
 
   /** Advances the served slots and pins, except `skipped`, and returns them (apply-advance.ts). */
   async advanceRevisions(skipped: readonly SlotSpan[]): Promise<readonly SlotSpan[]> {
-    const refusal = checkClusterLevel('recover advance', { has: this.options.level(), needs: leaseLevel });
+    const refusal = checkClusterLevel('recover advance', {
+      has: this.options.level(),
+      needs: leaseLevel,
+    });
     if (refusal !== undefined) throw refusal;
     const served = new Set(iterateSlots([{ first: 0, last: slotCount - 1 }]));
     for (const [slot] of this.machine.servedSlots()) served.add(slot);

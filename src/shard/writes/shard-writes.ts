@@ -93,7 +93,10 @@ export class ShardWrites {
     if (this.writeBatcher.isEmpty) this.slotLoad.rotateWindow();
     const rejections = this.findRoutingRejections(writes);
     if (rejections !== undefined) {
-      done(undefined, this.toAppliedWrites({ logTimeMs: this.options.nowMs(), results: rejections }));
+      done(
+        undefined,
+        this.toAppliedWrites({ logTimeMs: this.options.nowMs(), results: rejections }),
+      );
       return;
     }
     this.maybeEnableJournal(writes.length);
@@ -113,7 +116,8 @@ export class ShardWrites {
     return {
       logTimeMs,
       results,
-      getPositions: (key) => this.options.readGate.getPositions(this.machine.findSlot(key), logTimeMs),
+      getPositions: (key) =>
+        this.options.readGate.getPositions(this.machine.findSlot(key), logTimeMs),
     };
   }
 
