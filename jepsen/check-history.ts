@@ -4,6 +4,7 @@ import { checkCounter } from './checkers/counter.js';
 import { checkAppend, checkSet } from './checkers/elements.js';
 import { checkLinearizability } from '../src/testing/history/linearizability.js';
 import { listModel, counterModel, registerModel } from '../src/testing/history/models.js';
+import { checkStrictSerializable } from '../src/testing/history/strict-serializability.js';
 import { checkFencedCounters, checkFences, checkLeases } from './checkers/lock.js';
 import { checkWatch } from './checkers/watch.js';
 import { checkQueue } from './checkers/queue.js';
@@ -11,6 +12,9 @@ import type { Operation, Verdict } from '../src/testing/history/history.js';
 import { accountsPerBank, totalBalancePerBank } from './workloads/bank.js';
 
 type HistoryChecker = (operations: readonly Operation[]) => Verdict;
+
+const checkBanks: HistoryChecker = (all) =>
+  checkBank(all, { total: totalBalancePerBank, accounts: accountsPerBank });
 
 const checkersByWorkload: Readonly<Record<string, readonly HistoryChecker[]>> = {
   append: [checkAppend, (all) => checkLinearizability(all, listModel)],
@@ -20,7 +24,8 @@ const checkersByWorkload: Readonly<Record<string, readonly HistoryChecker[]>> = 
   set: [checkSet],
   register: [(all) => checkLinearizability(all, registerModel)],
   counter: [checkCounter, (all) => checkLinearizability(all, counterModel)],
-  bank: [(all) => checkBank(all, { total: totalBalancePerBank, accounts: accountsPerBank })],
+  bank: [checkBanks],
+  txn: [checkStrictSerializable, (all) => checkBanks(all.filter(({ op }) => op !== 'txn'))],
   scan: [(all) => checkLinearizability(convertScansToReads(all), registerModel)],
   watch: [checkWatch],
   lock: [checkFences, checkFencedCounters, checkLeases],

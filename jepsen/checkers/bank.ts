@@ -1,5 +1,5 @@
 /**
- * Checks the bank workload, which transfers money between accounts in one slot. Every read of all
+ * Checks the bank workload, which transfers money between accounts. Every read of all
  * accounts must find the same total, and no negative balance.
  */
 import type { Operation, Verdict } from '../../src/testing/history/history.js';

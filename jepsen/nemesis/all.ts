@@ -10,6 +10,7 @@ import type { Nemesis } from './nemesis.js';
 import { partitionNemesis } from './partition.js';
 import { pauseNemesis } from './pause.js';
 import { powerLossNemesis } from './power.js';
+import { pinNemesis, splitMergeNemesis } from './reshard.js';
 import { snapshotNemesis } from './snapshot.js';
 import { suspendNemesis } from './suspend.js';
 import { leaderTransferNemesis } from './transfer.js';
@@ -24,6 +25,8 @@ const allNemeses: readonly Nemesis[] = [
   slowNetworkNemesis,
   leaderTransferNemesis,
   migrationNemesis,
+  splitMergeNemesis,
+  pinNemesis,
   membershipNemesis,
   snapshotNemesis,
   largeSnapshotNemesis,

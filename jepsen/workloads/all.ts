@@ -9,6 +9,7 @@ import { redisCounterOperations, redisListOperations } from './redis.js';
 import { RegisterWorkload } from './register.js';
 import { ScanWorkload } from './scan.js';
 import { SetWorkload } from './set.js';
+import { TxnWorkload } from './txn.js';
 import { WatchWorkload } from './watch.js';
 import type { Workload } from './workload.js';
 
@@ -32,5 +33,6 @@ export const workloads: ReadonlyMap<string, WorkloadFactory> = new Map<string, W
   ],
   ['redis-queue', () => new QueueWorkload()],
   ['watch', (_, activeKeyCount) => new WatchWorkload(activeKeyCount)],
+  ['txn', (random, activeKeyCount) => new TxnWorkload(random, activeKeyCount)],
   ['lock', () => new LockWorkload()],
 ]);

@@ -1,6 +1,6 @@
 /**
- * Transfers money between accounts in one slot: reads the balances, then writes both if neither has
- * changed. A read fetches all accounts in one transaction.
+ * Transfers money between accounts: reads the balances, then writes both if neither has changed. A
+ * read fetches all accounts in one transaction.
  */
 import type { OperationMessage } from '../../src/client/index.js';
 import type { Random } from '../random.js';
@@ -17,14 +17,20 @@ interface Balance {
   readonly revision: number;
 }
 
+type AccountNaming = (bank: string, account: number) => string;
+const accountsInOneSlot: AccountNaming = (bank, account) => `{${bank}}account-${account}`;
+export const accountsInAnySlots: AccountNaming = (bank, account) => `${bank}/account-${account}`;
+
 export class BankWorkload implements Workload {
   private readonly keyPool: KeyPool;
   /**
    * The banks whose accounts have been created. None of their accounts may be missing afterwards.
    */
   private readonly initializedBanks = new Set<string>();
+  private readonly formatAccountKey: AccountNaming;
 
-  constructor(random: Random, activeKeyCount: number) {
+  constructor(random: Random, activeKeyCount: number, naming: AccountNaming = accountsInOneSlot) {
+    this.formatAccountKey = naming;
     this.keyPool = new KeyPool('bank', random, activeKeyCount);
   }
 
@@ -64,8 +70,8 @@ export class BankWorkload implements Workload {
     const balances = await this.readBalances(actor, key).catch((error: unknown) => {
       throw new NotAppliedError(`could not look: ${String(error)}`);
     });
-    const giver = balances.find(({ name }) => name === formatAccountKey(key, from));
-    const taker = balances.find(({ name }) => name === formatAccountKey(key, to));
+    const giver = balances.find(({ name }) => name === this.formatAccountKey(key, from));
+    const taker = balances.find(({ name }) => name === this.formatAccountKey(key, to));
     if (giver === undefined || taker === undefined)
       throw new NotAppliedError('an account is missing');
     if (giver.amount < amount) throw new NotAppliedError('not enough money');
@@ -81,7 +87,7 @@ export class BankWorkload implements Workload {
 
   /** Reads all accounts of a bank atomically, and creates them first if necessary. */
   private async readBalances({ kv }: Actor, key: string): Promise<readonly Balance[]> {
-    const names = Array.from({ length: accountsPerBank }, (_, n) => formatAccountKey(key, n));
+    const names = Array.from({ length: accountsPerBank }, (_, n) => this.formatAccountKey(key, n));
     const gets = names.map((name): OperationMessage => ({ get: { key: encodeUtf8(name) } }));
     if (!this.initializedBanks.has(key)) {
       await kv.txn({
@@ -98,10 +104,6 @@ export class BankWorkload implements Workload {
       return [{ name, amount: Number(decodeUtf8(found.value)), revision: found.revision }];
     });
   }
-}
-
-function formatAccountKey(key: string, account: number): string {
-  return `{${key}}account-${account}`;
 }
 
 function buildPutOperation(name: string, amount: number): OperationMessage {

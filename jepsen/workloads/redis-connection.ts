@@ -46,8 +46,7 @@ export class RedisConnection {
     if (reply === undefined && this.socketError !== undefined)
       throw createUnknownOutcomeError(this.socketError.message);
     if (reply?.startsWith('-') !== true) return reply;
-    if (!/^-(CLUSTERDOWN|TRYAGAIN|OOM)/.test(reply)) throw createUnknownOutcomeError(reply);
-    throw new KvError(reply, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
+    throw parseErrorReply(reply.slice(1));
   }
 
   /** Works like `sendCommand`, but rejects if the node closes the connection without a reply. */
@@ -56,6 +55,12 @@ export class RedisConnection {
     if (reply === undefined) throw createUnknownOutcomeError('the node has closed the connection');
     return reply;
   }
+}
+
+/** Converts the text of an error reply to an error that says whether the command may have applied. */
+export function parseErrorReply(text: string): KvError {
+  if (!/^(CLUSTERDOWN|TRYAGAIN|OOM)/.test(text)) return createUnknownOutcomeError(text);
+  return new KvError(text, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
 }
 
 export function createUnknownOutcomeError(why: string): KvError {

@@ -3,6 +3,7 @@ export { startCluster, type StartClusterOptions } from './start-cluster.js';
 export type { SlowOptions, TestCluster, TestNode, WaitOptions } from './test-cluster.js';
 export { FaultUnavailableError } from './network/network.js';
 export { checkLinearizable, LinearizabilityError } from './history/check-linearizable.js';
+export { checkStrictSerializable, type TxnStep } from './history/strict-serializability.js';
 export { readHistory, type Operation, type Verdict } from './history/history.js';
 export type { SearchLimits } from './history/linearizability.js';
 export {

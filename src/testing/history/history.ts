@@ -25,6 +25,7 @@ export const operationNames = [
   'unlock',
   'renew',
   'probe',
+  'txn',
 ] as const;
 const operationStatuses = ['ok', 'fail', 'info'] as const;
 
@@ -45,6 +46,7 @@ export type OperationStatus = (typeof operationStatuses)[number];
  * - watch: `output` is what a watcher did or received.
  * - lock, unlock: the fencing token is the `output` of the first, and the `value` of the second.
  * - renew, probe: `output` says whether the lease existed. The `value` of a renewal is the TTL.
+ * - txn: `value` lists appends and reads of several keys, and `output` adds what they read (TxnStep).
  */
 export interface Operation {
   readonly client: number;
