@@ -21,6 +21,9 @@ export const supportedClusterLevel = 5;
 /** The level that enables leases and `quorate recover advance`. */
 export const leaseLevel = 5;
 
+/** The level that enables transactions over keys of several slots. */
+export const transactionLevel = 5;
+
 /**
  * Decodes the level field of a message. Old versions omit the field, which protobuf decodes as 0.
  */

@@ -5,14 +5,14 @@
  * arrives during an election is retried every 15 ms, so the client sees a delay, not an error.
  */
 import type { ErrorDetail } from '../../proto/messages.js';
-import { checkClusterLevel, leaseLevel } from '../config/level.js';
+import { checkClusterLevel, leaseLevel, transactionLevel } from '../config/level.js';
 import { KvError, type ErrorCode } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
 import type { Write } from '../shard/apply/command.js';
 import { growsData, listWriteKeys } from '../shard/apply/write-slot.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
 import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
-import type { ReadResult, ScanPage, ScanPageRequest, Job, AppliedWrites } from '../shard/shard.js';
+import type { ReadResult, ScanPage, AppliedWrites } from '../shard/shard.js';
+import { RoundInterrupted } from '../shard/transactions/job.js';
 import { isPin } from '../slots/pins.js';
 import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';
 import {
@@ -22,11 +22,21 @@ import {
   notLeaderError,
   unreadableReplyError,
 } from './dispatch-errors.js';
-import type { PeerForwarder } from './peer-forwarder.js';
+import type {
+  Destination,
+  DispatchOptions,
+  Done,
+  JobRequest,
+  ReadRequest,
+  RequestContext,
+  RoundRequest,
+  Route,
+  RoutedRequest,
+  ScanDispatchRequest,
+  WriteRequest,
+} from './dispatch-types.js';
 import { readWithLogTime } from './log-time-read.js';
-import type { Level } from './read-level.js';
 import { toKvError } from '../wire/status.js';
-import type { CallContext } from './unary.js';
 import { toWriteOutcome, type WriteResults, type WriteOutcome } from './outcomes.js';
 import type { ForwardedRequest } from './forwarded-request.js';
 import {
@@ -42,96 +52,9 @@ const retryDelayMs = 15;
 /** The default time after which retries stop and the client receives the error. */
 const retryTimeoutMsDefault = 5000;
 
-export type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
-
-/** The local replica of a shard, as `Dispatch` uses it. Each callback is called exactly once. */
-export interface ShardAccess {
-  readonly id: number;
-  readonly isLeader: boolean;
-  /** The leader's node id, as far as this replica knows. */
-  readonly leaderNode: number | undefined;
-  /** Proposes the writes as one command, after setting `call.mayHaveApplied`. */
-  write(
-    writes: readonly Write[],
-    call: CallContext,
-    done: (error: KvError | undefined, result: AppliedWrites | undefined) => void,
-  ): void;
-  read(
-    keys: readonly Uint8Array[],
-    level: Level,
-    call: CallContext,
-    done: (error: KvError | undefined, result: ReadResult | undefined) => void,
-  ): void;
-  /** Reads one page of a scan. Fails with KV_INVALID for a malformed cursor. */
-  scan(
-    page: ScanPageRequest,
-    call: CallContext,
-    done: (error: KvError | undefined, result: ScanPage | undefined) => void,
-  ): void;
-  /** Runs a job, such as a Redis command, on the leader. Both methods reject with KvError. */
-  execute<T>(job: Job<T>, call: CallContext): Promise<T>;
-  executeReadOnly<T>(job: Job<T>): Promise<T>;
-}
-
-/** A shard that has no replica on this node, so that its requests must be forwarded. */
-export interface RemoteShard {
-  /** The last known leader, or else any node that has a replica. */
-  readonly bestNode: number | undefined;
-  /** Records that another node named `leader` as the shard's leader. */
-  learnLeader(leader: number): void;
-  /** Records that a request to `node` failed, so that another node is tried next. */
-  avoid(node: number): void;
-}
-
-/** The route to a slot's shard, as far as this node knows. */
-export type Route =
-  | { readonly kind: 'local'; readonly shard: ShardAccess }
-  | { readonly kind: 'remote'; readonly shard: RemoteShard }
-  /** No route is known yet; `error` gives the reason. */
-  | { readonly kind: 'none'; readonly error: KvError };
-
-export interface DispatchOptions {
-  readonly clock: Clock;
-  readonly forwarder: Pick<PeerForwarder, 'forward'>;
-  /** Returns a slot's route. All slots of one shard share the same `shard` object. */
-  readonly findRoute: (slot: Slot) => Route;
-  /** Returns a key's dedicated slot if it is known to be pinned, or else its hash slot. */
-  readonly findSlot: (key: Uint8Array) => Slot;
-  /** Returns the slot in which a scan starts. Throws KV_INVALID for a bad cursor. */
-  readonly findScanStart: (page: ScanStart) => Destination;
-  /** Returns a node's client address, or undefined if it is unknown. */
-  readonly findAddress: (node: number) => string | undefined;
-  readonly clusterId: string;
-  readonly mapVersion: () => number;
-  /** Returns the cluster level, or 0 while this node has no topology. */
-  readonly clusterLevel?: () => number;
-  /** Returns the slot's shard and a node to contact, or undefined before bootstrap. */
-  readonly findOwner: (slot: Slot) => OwnerHint | undefined;
-  /** Called when another node reports the owner of a slot. */
-  readonly onOwner: (slot: Slot, owner: Omit<OwnerHint, 'node'>) => void;
-  /** Called when a client or node knows a newer version of the slot map. */
-  readonly onMapVersion: (version: number) => void;
-  /** Returns true if too few replicas of the shard have free disk space. */
-  readonly isDiskFull: (shard: number) => boolean;
-}
-
-export interface OwnerHint {
-  readonly shard: number;
-  /** The slot's ownership epoch, which increases when the slot changes owner. */
-  readonly epoch: number;
-  /** The shard's leader if known, or else a node that has a replica. */
-  readonly node: number | undefined;
-}
+export type * from './dispatch-types.js';
 
 type HintFields = Pick<ErrorDetail, 'shardId' | 'slotEpoch' | 'mapVersion' | 'pinSlot'>;
-
-/** The slot to which a request is routed. */
-export interface Destination {
-  /** The hash slot of the request's key, or of one of its keys. */
-  readonly hashSlot: Slot;
-  /** Returns the key's dedicated slot if it is known to be pinned, or else its hash slot. */
-  readonly slot: () => Slot;
-}
 
 /** Error codes that send the caller to another node, and therefore carry a routing hint. */
 const redirectCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
@@ -139,56 +62,6 @@ const redirectCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_WRONG_SHARD',
   'KV_UNAVAILABLE',
 ]);
-
-/** The routing options that all requests have in common. */
-export interface RequestContext {
-  readonly call: CallContext;
-  /** True if the client wants a redirect instead of forwarding. */
-  readonly redirect: boolean;
-  /** The version of the client's slot map, or 0 if it has none. */
-  readonly mapVersion: number;
-  /** True if the reply must include slot positions for the client's session token. */
-  readonly wantPositions: boolean;
-  /** The time after which retries stop; `retryTimeoutMsDefault` if omitted. */
-  readonly retryTimeoutMs?: number;
-}
-
-/** A request whose destination slot is known. */
-export interface RoutedRequest extends RequestContext {
-  readonly destination: Destination;
-  /** True if the keys lie in several slots, which a migration may split between shards. */
-  readonly spansSlots?: boolean;
-}
-
-export interface WriteRequest extends RoutedRequest {
-  readonly writes: readonly Write[];
-}
-
-export interface ReadRequest extends RoutedRequest {
-  readonly keys: readonly Uint8Array[];
-  readonly level: Level;
-  /** True if the leader must serve the read and report the shard's clock (log time). */
-  readonly wantLogTime?: boolean;
-  /** True if the reply should omit the value. */
-  readonly withoutValue?: boolean;
-}
-
-export interface ScanDispatchRequest extends RequestContext {
-  readonly page: ScanPageRequest;
-}
-
-/** A request to execute a job, such as a Redis command, on the keys of one slot. */
-export interface JobRequest<T> extends RoutedRequest {
-  readonly job: Job<T>;
-  /** True if the job is read-only. */
-  readonly isRead: boolean;
-  /** True if the job may need more disk space. */
-  readonly growsData: boolean;
-  /** Builds the equivalent request for forwarding to the leader. */
-  readonly buildForwarded: (context: ForwardingContext) => ForwardedRequest<T>;
-}
-
-export type Done<T> = (error: KvError | undefined, result: T | undefined) => void;
 
 type KnownRoute = Exclude<Route, { kind: 'none' }>;
 
@@ -433,6 +306,47 @@ export class Dispatch {
           },
         );
       }
+    });
+  }
+
+  /**
+   * Executes a job over any keys at its coordinator, which leads the shard of its first key. The
+   * node that a read-only job enters first tries it itself (rule T8).
+   */
+  coordinate<T>(request: RoundRequest<T>, done: Done<T>): void {
+    const { readOnlyRunner, clusterLevel } = this.options;
+    const { call, isRead, run } = request;
+    // The forwarding node has checked the level, and may have learned of an upgrade first.
+    const has = call.forwarded ? transactionLevel : (clusterLevel?.() ?? transactionLevel);
+    const refusal =
+      has === 0
+        ? notLeaderError(undefined, undefined)
+        : checkClusterLevel('a transaction over several slots', { has, needs: transactionLevel });
+    if (refusal !== undefined) done(refusal, undefined);
+    else if (!isRead || call.forwarded || readOnlyRunner === undefined)
+      this.executeInRound(request, done);
+    else
+      run(readOnlyRunner).then(
+        (result) => done(undefined, result),
+        (thrown: unknown) => {
+          if (thrown instanceof RoundInterrupted || isTransientError(toKvError(thrown)))
+            this.executeInRound(request, done);
+          else done(toKvError(thrown), undefined);
+        },
+      );
+  }
+
+  private executeInRound<T>(request: RoundRequest<T>, done: Done<T>): void {
+    const buildForwarded = (): ForwardedRequest<T> =>
+      request.buildForwarded(this.buildForwardingContext(request));
+    this.executeWithRetry(request, done, (route, respond) => {
+      const runner = route.kind === 'local' && route.shard.isLeader && route.shard.transactions;
+      if (!runner) this.forwardByRoute(route, request, buildForwarded, respond);
+      else
+        request.run(runner).then(
+          (result) => respond(undefined, result),
+          (thrown: unknown) => respond(toKvError(thrown), undefined),
+        );
     });
   }
 

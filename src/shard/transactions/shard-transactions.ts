@@ -29,6 +29,15 @@ export class ShardTransactions {
   constructor(options: ShardTransactionsOptions) {
     this.options = options;
   }
+
+  readonly submit = rejectCall;
+  readonly reserve = rejectCall;
+  readonly read = rejectCall;
+  readonly prepare = rejectCall;
+  readonly finish = rejectCall;
+  readonly status = rejectCall;
+  readonly check = rejectCall;
+  readonly awaitChange = rejectCall;
 }
 
 function rejectCall(): never {
