@@ -45,6 +45,7 @@ import type { LoadResult, LoadSpec } from './bench/load/load-generator.js';
 import { tracePut } from './bench/scenarios/trace.js';
 import { measureStreams } from './bench/scenarios/streams.js';
 import { measureViewers } from './bench/scenarios/viewers.js';
+import { measureTransactions } from './bench/scenarios/transactions.js';
 import { measureLocks } from './bench/coordination/locks.js';
 import { measureRanges } from './bench/coordination/ranges.js';
 import { measureWatchCost } from './bench/coordination/watch-cost.js';
@@ -128,6 +129,7 @@ const allBenchmarks: typeof defaultBenchmarks = {
   watchers: measureWatchCost,
   ranges: measureRanges,
   locks: measureLocks,
+  transactions: measureTransactions,
   large: (options) => measureLargeData({ ...options, program: undefined }),
 };
 

@@ -70,7 +70,7 @@ class SoakTest {
     this.heapSnapshotDirectory = folder;
     const { endpoints } = cluster;
     this.client = new QuorateClient({ endpoints, timeoutMs: 20_000 });
-    const options: WorkerOptions = { endpoints, cycleMs: runMs / keyCleanupsPerRun };
+    const options: WorkerOptions = { endpoints, redisAddress: cluster.node(1).redisPlainAddress ?? '', cycleMs: runMs / keyCleanupsPerRun };
     const program = join(import.meta.dirname, `soak/load-worker${extname(import.meta.filename)}`);
     this.loadWorker = fork(program, [JSON.stringify(options)], {
       execArgv: [...process.execArgv, ...buildHeapSnapshotFlags(folder)],
@@ -236,6 +236,7 @@ async function runSoak(
   const cluster = await LocalCluster.start({
     nodes: 3,
     shards: 4,
+    redis: true,
     directory: folder,
     basePort: 0,
     startMsMax: 180_000,

@@ -53,6 +53,11 @@ export class QueueWorkload implements Workload {
   }
 }
 
+/** Half of the workers also wait for an empty list in another slot, whose shard then coordinates. */
+function chooseBlockingKeys({ random }: Actor, key: string): string {
+  return random.chance(0.5) ? key : `empty-${random.integer(0, 9)} ${key}`;
+}
+
 /**
  * Pushes the job through the worker's node after that node has seen the disconnect, so the worker
  * must not pop it.
@@ -60,7 +65,7 @@ export class QueueWorkload implements Workload {
 async function pushAfterDisconnect({ actor, key, job, worker, other }: QueueRound): Promise<void> {
   await actor.record({ op: 'pop', key }, async () => {
     await worker.sendAndRequireReply('PING');
-    worker.socket.write(`BLPOP ${key} 0\r\n`);
+    worker.socket.write(`BLPOP ${chooseBlockingKeys(actor, key)} 0\r\n`);
     await sleep(actor.random.integer(0, 30));
     worker.socket.destroy();
     const goneAtMs = performance.now();
@@ -89,7 +94,7 @@ async function pushDuringUnblock({ actor, key, job, worker, other }: QueueRound)
   const pop = async (): Promise<number | null> => {
     const id = (await worker.sendAndRequireReply('CLIENT ID')).slice(1);
     const [reply] = await Promise.all([
-      worker.sendAndRequireReply(`BLPOP ${key} 1`),
+      worker.sendAndRequireReply(`BLPOP ${chooseBlockingKeys(actor, key)} 1`),
       sleep(unblockAtMs).then(() => other.sendAndRequireReply(`CLIENT UNBLOCK ${id}`)),
     ]);
     return reply === '*-1' ? null : Number(reply);

@@ -4,6 +4,7 @@
  */
 import { readdirSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { Redis } from 'ioredis';
 import { QuorateClient } from '../../src/client/index.js';
 
 /** A control message from the parent process. `stop` ends the worker. */
@@ -11,6 +12,8 @@ export type ControlMessage = 'pause' | 'resume' | 'stop';
 
 export interface WorkerOptions {
   readonly endpoints: readonly string[];
+  /** The plain Redis port of one node, as host:port. */
+  readonly redisAddress: string;
   /** Interval at which the keys that accumulate under `grown/` are deleted. */
   readonly cycleMs: number;
 }
@@ -40,6 +43,8 @@ const requestTimeoutMs = 30_000;
 /** Interval at which a short-lived client connects, sends a request and disconnects. */
 const shortLivedClientIntervalMs = 1000;
 const deleteConcurrency = 500;
+const transferConcurrency = 8;
+const accountCount = 1000;
 
 const smallValue = Buffer.alloc(256, 'v');
 const largeValue = Buffer.alloc(largeValueBytes, 'l');
@@ -47,6 +52,8 @@ const largeValue = Buffer.alloc(largeValueBytes, 'l');
 class SoakLoad {
   private readonly options: WorkerOptions;
   private readonly client: QuorateClient;
+  private readonly producer: Redis;
+  private readonly consumer: Redis;
   private readonly runningLoops: Promise<void>[];
   private lastControlMessage: ControlMessage = 'resume';
   private operationsInFlight = 0;
@@ -65,10 +72,16 @@ class SoakLoad {
   constructor(options: WorkerOptions) {
     this.options = options;
     this.client = new QuorateClient({ endpoints: options.endpoints, timeoutMs: requestTimeoutMs });
+    this.producer = new Redis(`redis://${options.redisAddress}`);
+    this.consumer = this.producer.duplicate();
     this.runningLoops = [
       ...Array.from({ length: concurrency }, (_, lane) =>
         this.repeatUntilStopped((n) => this.runMixedOperation(lane + n * concurrency)),
       ),
+      ...Array.from({ length: transferConcurrency }, (_, lane) =>
+        this.repeatUntilStopped((n) => this.runTransaction(lane + n * transferConcurrency)),
+      ),
+      this.repeatUntilStopped((n) => this.runAndRecordLatency(true, () => this.passJob(n))),
       this.repeatUntilStopped(() => this.deleteAccumulatedKeysIfDue()),
       this.repeatUntilStopped(() => this.runShortLivedClient()),
     ];
@@ -81,6 +94,8 @@ class SoakLoad {
   async closeWhenStopped(): Promise<void> {
     await Promise.all(this.runningLoops);
     this.client.close();
+    this.producer.disconnect();
+    this.consumer.disconnect();
   }
 
   takeReport(): LoadReport {
@@ -153,6 +168,24 @@ class SoakLoad {
       return this.runAndRecordLatency(true, () => client.increment({ key: counter, delta: 1 }));
     }
     return this.runAndRecordLatency(false, () => client.get({ key }));
+  }
+
+  /** Transfers between two accounts of any shards, or reads both. */
+  private runTransaction(n: number): Promise<void> {
+    const keys = [7919, 104_729].map((prime, at) => Buffer.from(`account/${(n * prime + at) % accountCount}`));
+    const isWrite = n % 3 !== 0;
+    const then = keys.map((key, at) => (isWrite ? { increment: { key, delta: 2 * at - 1 } } : { get: { key } }));
+    return this.runAndRecordLatency(isWrite, () => this.client.txn({ then }));
+  }
+
+  /** Passes a job through a Redis queue, with a MULTI and a blocking pop that both span slots. */
+  private async passJob(n: number): Promise<void> {
+    const [job, queue] = [`job/${n % accountCount}`, `queue/${n % 2}`];
+    const [popped] = await Promise.all([
+      this.consumer.blpop('queue/0', 'queue/1', requestTimeoutMs / 1000),
+      this.producer.multi().hset(job, 'number', n).rpush(queue, job).exec(),
+    ]);
+    if (popped?.[1] !== job) throw new Error(`${job} was pushed, and ${String(popped)} was popped`);
   }
 
   /** Reads the first pages of a scan and then abandons it. */

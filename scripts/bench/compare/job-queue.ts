@@ -31,10 +31,10 @@ interface Round {
   readonly cpuUsPerJob: number;
 }
 
-async function runRound({ port, pids }: Target, duration: number): Promise<Round> {
+export async function runQueueRound({ port, pids }: Target, duration: number, database = 1): Promise<Round> {
   const { command, args, env } = prepareProgram(
     'queues/bullmq-rate.cjs',
-    `redis://127.0.0.1:${port}/1`,
+    `redis://127.0.0.1:${port}/${database}`,
     String(workerCount),
     String(duration),
   );
@@ -53,9 +53,9 @@ async function compareServers(
 ): Promise<void> {
   const sides = [...servers].map(([name, server]) => ({ name, server, rounds: [] as Round[] }));
   // The first round warms up the servers, and does not count.
-  for (const { server } of sides) await runRound(server, warmUpSeconds);
+  for (const { server } of sides) await runQueueRound(server, warmUpSeconds);
   for (let turn = 0; turn < turns; turn++)
-    for (const { server, rounds } of sides) rounds.push(await runRound(server, seconds));
+    for (const { server, rounds } of sides) rounds.push(await runQueueRound(server, seconds));
   const rates = sides.map(({ rounds }) => median(rounds.map((round) => round.jobsPerSecond)));
   printTable(
     [`BullMQ, ${workerCount} workers`, 'jobs/s', 'of Redis', 'server CPU us/job'],

@@ -154,7 +154,11 @@ export async function compareWithRedis(options: RedisComparisonOptions): Promise
     'redis-cli': 'redis-tools',
   });
   const { ledis } = options;
-  const measured = { name: 'Quorate', start: startQuorateRedis };
+  const measured = {
+    name: 'Quorate',
+    start: (directory: string, shards: number): Promise<RespServer> =>
+      startQuorateRedis(directory, shards, { flags: { 'redis-plain-order': 'slot' } }),
+  };
   const tables = buildTables(scaleKeyCount(options));
   console.log('Three replicas of Quorate on shared cores are compared with one process.');
   await runComparison({ base: { name: 'Redis', start: startRedis }, measured, tables }, options);

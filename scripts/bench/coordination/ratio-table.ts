@@ -62,9 +62,9 @@ export async function measureRate(
 export class RatioTable {
   private readonly rows: string[][] = [];
 
-  constructor({ seconds, turns, scale }: RoundOptions) {
+  constructor({ seconds, turns, scale }: RoundOptions, shards = '1 shard') {
     const warning = scale < 1 ? 'SHORTENED RUN: ' : '';
-    console.log(`${warning}3 nodes, 1 shard; medians of ${turns} rounds of ${seconds} s.`);
+    console.log(`${warning}3 nodes, ${shards}; medians of ${turns} rounds of ${seconds} s.`);
   }
 
   add({ name, comparedWith, unit, target }: RatioCase, pairs: readonly Pair[]): void {

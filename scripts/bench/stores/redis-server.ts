@@ -8,6 +8,7 @@ import { mkdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
+import type { LocalCluster, LocalClusterOptions } from '../../../src/testing/local-cluster.js';
 import { freePortBlock, parsePort } from '../../../src/testing/ports.js';
 import { sumMetric } from '../node-metrics.js';
 import type { RespServer } from '../load/redis-benchmark.js';
@@ -17,21 +18,26 @@ const execFileAsync = promisify(execFile);
 const startTimeoutMs = 10_000;
 const pollIntervalMs = 50;
 
+export interface QuorateRespServer extends RespServer {
+  readonly cluster: LocalCluster;
+}
+
 /** Starts three Quorate nodes. Clients connect to the node that leads the first shard. */
 export async function startQuorateRedis(
   directory: string,
   shards: number,
-  program?: string,
-): Promise<RespServer> {
+  options: Pick<LocalClusterOptions, 'program' | 'flags'> = {},
+): Promise<QuorateRespServer> {
   const { cluster, system } = await startProbedCluster(directory, {
     shards,
     redis: true,
-    ...(program !== undefined && { program }),
+    ...options,
   });
   const leader = (await cluster.leader(1)) ?? 1;
   const { redisAddress = '', redisPlainAddress = '' } = cluster.node(leader);
   return {
     ...system,
+    cluster,
     port: parsePort(redisPlainAddress),
     clusterPort: parsePort(redisAddress),
     followerPort: parsePort(cluster.node(leader === 1 ? 2 : 1).redisPlainAddress ?? ''),
