@@ -70,7 +70,11 @@ class SoakTest {
     this.heapSnapshotDirectory = folder;
     const { endpoints } = cluster;
     this.client = new QuorateClient({ endpoints, timeoutMs: 20_000 });
-    const options: WorkerOptions = { endpoints, redisAddress: cluster.node(1).redisPlainAddress ?? '', cycleMs: runMs / keyCleanupsPerRun };
+    const options: WorkerOptions = {
+      endpoints,
+      redisAddress: cluster.node(1).redisPlainAddress ?? '',
+      cycleMs: runMs / keyCleanupsPerRun,
+    };
     const program = join(import.meta.dirname, `soak/load-worker${extname(import.meta.filename)}`);
     this.loadWorker = fork(program, [JSON.stringify(options)], {
       execArgv: [...process.execArgv, ...buildHeapSnapshotFlags(folder)],

@@ -35,7 +35,7 @@ const descriptions: Readonly<Record<ErrorCode, readonly [Outcome | 'either', str
   KV_SESSION_EXPIRED: ['unknown', 'The write arrived after its `not_after_ms`: read to find out'],
   KV_SESSION_FORGOTTEN: [
     'either',
-    'The client already reported this write as finished: read to find out. With `succeeded`: the result was [too large to store](../guarantees.md#sessions-in-other-clients)',
+    'The client already reported this write as finished: read to find out. With `succeeded`: the result was [too large to store](../../proto/README.md#sessions)',
   ],
   KV_SESSION_MISMATCH: ['notApplied', 'Client bug: the sequence number belongs to another write'],
   KV_TOKEN_MISMATCH: [

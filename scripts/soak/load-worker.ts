@@ -172,9 +172,13 @@ class SoakLoad {
 
   /** Transfers between two accounts of any shards, or reads both. */
   private runTransaction(n: number): Promise<void> {
-    const keys = [7919, 104_729].map((prime, at) => Buffer.from(`account/${(n * prime + at) % accountCount}`));
+    const keys = [7919, 104_729].map((prime, at) =>
+      Buffer.from(`account/${(n * prime + at) % accountCount}`),
+    );
     const isWrite = n % 3 !== 0;
-    const then = keys.map((key, at) => (isWrite ? { increment: { key, delta: 2 * at - 1 } } : { get: { key } }));
+    const then = keys.map((key, at) =>
+      isWrite ? { increment: { key, delta: 2 * at - 1 } } : { get: { key } },
+    );
     return this.runAndRecordLatency(isWrite, () => this.client.txn({ then }));
   }
 

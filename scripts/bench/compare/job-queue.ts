@@ -31,7 +31,11 @@ interface Round {
   readonly cpuUsPerJob: number;
 }
 
-export async function runQueueRound({ port, pids }: Target, duration: number, database = 1): Promise<Round> {
+export async function runQueueRound(
+  { port, pids }: Target,
+  duration: number,
+  database = 1,
+): Promise<Round> {
   const { command, args, env } = prepareProgram(
     'queues/bullmq-rate.cjs',
     `redis://127.0.0.1:${port}/${database}`,

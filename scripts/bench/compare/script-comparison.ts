@@ -60,7 +60,10 @@ export function compareScripts(
   const workloads = [{ name: 'script with 20 calls', codePath: 'script', run: runScripts }];
   return runComparison(
     {
-      base: { name, start: (directory, shards) => startQuorateRedis(directory, shards, { program: server }) },
+      base: {
+        name,
+        start: (directory, shards) => startQuorateRedis(directory, shards, { program: server }),
+      },
       measured: { name: 'this build', start: startQuorateRedis },
       tables: [{ title: 'Lua scripts on one slot, sent to its leader', shards: 1, workloads }],
     },

@@ -4,7 +4,13 @@
  */
 import { QuorateClient, slotOf } from '../../../src/client/index.js';
 import { runQueueRound } from '../compare/job-queue.js';
-import { alternate, measureRate, RatioTable, type RatioCase, type RoundOptions } from '../coordination/ratio-table.js';
+import {
+  alternate,
+  measureRate,
+  RatioTable,
+  type RatioCase,
+  type RoundOptions,
+} from '../coordination/ratio-table.js';
 import { valueBytes } from '../load/key-space.js';
 import { runRedisBenchmark, type RedisTest, type RespServer } from '../load/redis-benchmark.js';
 import { median } from '../median.js';
@@ -21,7 +27,10 @@ const transferClientCount = 64;
 
 /** Runs one side of a case for the given time, and returns its figure. */
 type Side = (seconds: number) => Promise<number>;
-type Compare = (ratioCase: RatioCase, sides: { readonly measured: Side; readonly base: Side }) => Promise<void>;
+type Compare = (
+  ratioCase: RatioCase,
+  sides: { readonly measured: Side; readonly base: Side },
+) => Promise<void>;
 type Accounts = readonly [from: string, to: string];
 
 const drawNumber = (): number => Math.floor(Math.random() * keyCount);
@@ -32,7 +41,9 @@ function drawAccountsInOneSlot(): Accounts {
 }
 
 async function transfer(client: QuorateClient, accounts: Accounts): Promise<void> {
-  const then = accounts.map((name, n) => ({ increment: { key: Buffer.from(name), delta: 2 * n - 1 } }));
+  const then = accounts.map((name, n) => ({
+    increment: { key: Buffer.from(name), delta: 2 * n - 1 },
+  }));
   const { succeeded } = await client.txn({ then });
   if (!succeeded) throw new Error(`a transfer between ${accounts.join(' and ')} has failed`);
 }
@@ -48,59 +59,102 @@ async function compareTransfers(compare: Compare, client: QuorateClient): Promis
     const [from, to] = drawAccounts();
     return findShard(from) === findShard(to) ? drawAccountsInTwoShards() : [from, to];
   };
-  const measureLatency = (draw: () => Accounts): Side => async (seconds) => {
-    const latenciesMs: number[] = [];
-    const timeTransfer = async (): Promise<void> => {
-      const startMs = performance.now();
-      await transfer(client, draw());
-      latenciesMs.push(performance.now() - startMs);
+  const measureLatency =
+    (draw: () => Accounts): Side =>
+    async (seconds) => {
+      const latenciesMs: number[] = [];
+      const timeTransfer = async (): Promise<void> => {
+        const startMs = performance.now();
+        await transfer(client, draw());
+        latenciesMs.push(performance.now() - startMs);
+      };
+      await measureRate(seconds, [timeTransfer]);
+      return median(latenciesMs);
     };
-    await measureRate(seconds, [timeTransfer]);
-    return median(latenciesMs);
-  };
-  const measureTransfers = (draw: () => Accounts): Side => (seconds) =>
-    measureRate(seconds, Array.from({ length: transferClientCount }, () => () => transfer(client, draw())));
+  const measureTransfers =
+    (draw: () => Accounts): Side =>
+    (seconds) =>
+      measureRate(
+        seconds,
+        Array.from({ length: transferClientCount }, () => () => transfer(client, draw())),
+      );
   await compare(
-    { name: `random transfers, ${transferClientCount} clients`, comparedWith: 'one slot', unit: '/s', target: 0.15 },
+    {
+      name: `random transfers, ${transferClientCount} clients`,
+      comparedWith: 'one slot',
+      unit: '/s',
+      target: 0.15,
+    },
     { measured: measureTransfers(drawAccounts), base: measureTransfers(drawAccountsInOneSlot) },
   );
   await compare(
     { name: 'Txn on two shards, one client', comparedWith: 'one slot', unit: 'ms', target: 5 },
-    { measured: measureLatency(drawAccountsInTwoShards), base: measureLatency(drawAccountsInOneSlot) },
+    {
+      measured: measureLatency(drawAccountsInTwoShards),
+      base: measureLatency(drawAccountsInOneSlot),
+    },
   );
 }
 
-async function comparePlainOrders(compare: Compare, ordered: RespServer, bySlot: RespServer): Promise<void> {
+async function comparePlainOrders(
+  compare: Compare,
+  ordered: RespServer,
+  bySlot: RespServer,
+): Promise<void> {
   const key = 'key:__rand_int__';
-  const compareCommand = (name: string, target: number, test: Pick<RedisTest, 'name' | 'args' | 'depth'>): Promise<void> => {
+  const compareCommand = (
+    name: string,
+    target: number,
+    test: Pick<RedisTest, 'name' | 'args' | 'depth'>,
+  ): Promise<void> => {
     const run = runByDuration(2000, (server: RespServer, calls) =>
       runRedisBenchmark(server, { ...test, calls, keyRange: keyCount, prefersCluster: false }),
     );
-    const measure = (server: RespServer): Side => async (duration) => {
-      const { operations, seconds } = await run(server, duration);
-      return operations / seconds;
-    };
+    const measure =
+      (server: RespServer): Side =>
+      async (duration) => {
+        const { operations, seconds } = await run(server, duration);
+        return operations / seconds;
+      };
     return compare(
       { name, comparedWith: '--redis-plain-order slot', unit: '/s', target },
       { measured: measure(ordered), base: measure(bySlot) },
     );
   };
-  await compareCommand('SET in pipelines of 16', 0.5, { name: 'set', args: [key, 'v'.repeat(valueBytes)], depth: 16 });
-  await compareCommand('MGET of 10 keys', 0.4, { name: 'mget', args: Array<string>(10).fill(key), depth: 1 });
+  await compareCommand('SET in pipelines of 16', 0.5, {
+    name: 'set',
+    args: [key, 'v'.repeat(valueBytes)],
+    depth: 16,
+  });
+  await compareCommand('MGET of 10 keys', 0.4, {
+    name: 'mget',
+    args: Array<string>(10).fill(key),
+    depth: 1,
+  });
 }
 
 async function compareQueues(compare: Compare, server: QuorateRespServer): Promise<void> {
   const readCounters = (): Promise<readonly number[]> =>
-    Promise.all(['jobs', 'attempts'].map((name) => sumMetric(server.cluster, `quorate_transaction_${name}_total`)));
-  const measure = (database: number): Side => async (seconds) =>
-    (await runQueueRound(server, seconds, database)).jobsPerSecond;
+    Promise.all(
+      ['jobs', 'attempts'].map((name) =>
+        sumMetric(server.cluster, `quorate_transaction_${name}_total`),
+      ),
+    );
+  const measure =
+    (database: number): Side =>
+    async (seconds) =>
+      (await runQueueRound(server, seconds, database)).jobsPerSecond;
   const before = await readCounters();
   await compare(
     { name: 'BullMQ, 50 workers, database 0', comparedWith: 'database 1', unit: '/s', target: 0.1 },
     { measured: measure(0), base: measure(1) },
   );
-  const [jobs = NaN, attempts = NaN] = (await readCounters()).map((count, n) => count - (before[n] ?? NaN));
-  console.log(`BullMQ in database 0: ${(attempts / jobs).toFixed(2)} attempts per transaction (target: <= 1.5)`);
+  const [jobs = NaN, attempts = NaN] = (await readCounters()).map(
+    (count, n) => count - (before[n] ?? NaN),
+  );
+  console.log(
+    `BullMQ in database 0: ${(attempts / jobs).toFixed(2)} attempts per transaction (target: <= 1.5)`,
+  );
 }
 
 export function measureTransactions(options: RoundOptions): Promise<void> {
