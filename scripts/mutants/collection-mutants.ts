@@ -69,8 +69,8 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'expired-on-the-way-to-a-pin',
     breaks: 'Elements are lost if their collection expires while it moves to a pinned slot',
     file: 'src/shard/apply/command-applier.ts',
-    find: 'if (isKey && this.isInPinTransfer(slot, due.key)) {',
-    replace: 'if (isKey && this.isInPinTransfer(slot, due.key) && slot < 0) {',
+    find: '(isKey && this.isInPinTransfer(slot, due.key))',
+    replace: '(isKey && this.isInPinTransfer(slot, due.key) && slot < 0)',
     checks: [pinnedCollectionTests],
   },
   {

@@ -117,9 +117,9 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'expiry-without-a-revision',
     breaks:
       'A key keeps its revision when only its expiry changes, so a migration may restore the old expiry (D20)',
-    file: 'src/shard/apply/command-applier.ts',
-    find: 'this.values.storeValue(slot, key, { ...old, ...change, expiresAtMs }, cause);',
-    replace: 'this.values.storeValue(slot, key, { ...old, expiresAtMs }, cause);',
+    file: 'src/shard/apply/apply-mutation.ts',
+    find: 'values.storeValue(slot, key, { ...old, ...change, expiresAtMs }, cause);',
+    replace: 'values.storeValue(slot, key, { ...old, expiresAtMs }, cause);',
     checks: [tests('shard/machine.property')],
   },
   {

@@ -38,6 +38,9 @@ import {
   SlotOwnership,
 } from '../../src/shard/migration/slot-state.js';
 import { encodeSessionRecord, encodeValue } from '../../src/shard/apply/value-codec.js';
+import * as rounds from '../../src/shard/apply/transactions/commands.js';
+import { encodePrepare } from '../../src/shard/apply/transactions/part-codec.js';
+import type { Part } from '../../src/shard/apply/transactions/part.js';
 import { firstNode } from '../meta/clusters.js';
 import { encodeCommit } from '../../src/shard/apply/optimistic-commit.js';
 import { encodeElement, encodeGarbageMarker } from '../../src/shard/values/element-codec.js';
@@ -111,6 +114,32 @@ const writes: Readonly<Record<string, Write>> = {
   leasedPut: { operation: { ...operations.put, lease: { key, revision: 5 } }, session: undefined },
 };
 
+const round = { shard: groupId(2), generation: 1, term: 3, counter: 4 };
+const part: Part = {
+  slot: home,
+  change: 5,
+  readSet: [{ key, revision: 5 }],
+  changes: [
+    {
+      writeSet: [
+        { kind: 'store', key, type: 'lease', isExpanded: true, value, expiresAtMs: 0 },
+        { kind: 'store', key, type: undefined, value, expiresAtMs: 9, cause: 'set', ordinal: 1 },
+        { kind: 'store', key, type: undefined, value, expiresAtMs: 9, cause: 'incrby' },
+        { kind: 'remove', key, cause: 'del' },
+      ],
+      receipts: [{ kind: 'receipt', sessionId: session.clientId, sequence: 3, result: value }],
+    },
+    {
+      writeSet: [],
+      sessionResult: {
+        session,
+        fingerprint: { hash: 6, length: 7 },
+        result: encodeResult({ kind: 'transaction', succeeded: true, results: [], revision: 7 }),
+      },
+    },
+  ],
+};
+
 const commands: Readonly<
   Record<Exclude<codec.Command['kind'], 'writes' | 'step' | 'pin'>, Uint8Array>
 > = {
@@ -123,6 +152,13 @@ const commands: Readonly<
   hash: codec.encodeHashCommand(timeMs),
   advance: codec.encodeAdvanceCommand([{ first: 0, last: 99 }], timeMs),
   flush: codec.encodeFlushCommand([{ first: 0, last: 99 }], timeMs),
+  prepare: rounds.encodePrepareCommand([encodePrepare({ round, parts: [part] })], timeMs),
+  commit: rounds.encodeCommitCommand({ round, parts: [part], participants: [groupId(3)] }, timeMs),
+  finish: rounds.encodeFinishCommand(
+    (['committed', 'aborted'] as const).map((decision) => ({ round, decision })),
+    timeMs,
+  ),
+  forget: rounds.encodeForgetCommand([round], timeMs),
   journal: codec.encodeEnableJournalCommand(timeMs),
   runs: codec.encodeCommitsCommand(
     [

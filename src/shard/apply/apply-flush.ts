@@ -110,9 +110,10 @@ async function holdsOnlyDatabase(
 
 /**
  * Returns false for a slot whose records are being copied or moved. Range deletes bypass the change
- * index, so a migration's target would keep the keys (D88).
+ * index, so a migration's target would keep the keys (D88). A locked slot stays too (T2).
  */
 function isFlushable(state: WorkingState, slot: Slot, hashSlots: ReadonlySet<Slot>): boolean {
+  if (state.locks.has(slot)) return false;
   const slotState = state.slot(slot);
   if (slotState.ownership !== SlotOwnership.owned) return false;
   const [pin] = slotState.pins;

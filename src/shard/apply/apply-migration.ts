@@ -102,6 +102,8 @@ function applyExportBegin(target: StepContext): undefined {
 }
 
 function applyFreeze(target: StepContext): undefined {
+  // Locks never move (T2). The steps before a freeze change no data, and need not wait.
+  if (target.state.locks.has(target.slot)) return;
   const found = editIfInMigration(target, SlotOwnership.exporting);
   if (found === undefined) return;
   const { slot, migration } = found;

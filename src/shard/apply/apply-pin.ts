@@ -27,6 +27,8 @@ import { decodeSessionRecord, encodeSessionRecord } from './value-codec.js';
 import type { WorkingState } from './working-state.js';
 
 export function applyPinStep(state: WorkingState, step: PinStep): void {
+  // The step may change both slots, so neither may be locked (T2).
+  if (listStepSlots(step).some((slot) => state.locks.has(slot))) return;
   switch (step.kind) {
     case 'pin':
       beginPin(state, step);
@@ -46,6 +48,11 @@ export function applyPinStep(state: WorkingState, step: PinStep): void {
     case 'carry':
       transferRecords(state, step);
   }
+}
+
+function listStepSlots(step: PinStep): readonly Slot[] {
+  if (step.kind === 'pinned') return [step.pin];
+  return [step.pin, step.kind === 'pin' ? slotOf(step.key) : step.hashSlot];
 }
 
 /**

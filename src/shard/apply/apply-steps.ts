@@ -11,7 +11,7 @@ export type ApplySteps<T> = Generator<ApplyStep, T, void>;
 export type ApplyStep = Uint8Array | ElementMutation | Receipt | RecordStep;
 
 /** Asks for a record that the command does not name, such as the members of a lease. */
-interface RecordStep {
+export interface RecordStep {
   readonly kind: 'record';
   readonly id: RecordId;
 }

@@ -11,9 +11,10 @@ import { applyPinStep, hasUncheckedPin } from './apply-pin.js';
 import type { ApplySteps } from './apply-steps.js';
 import { applyMigrationStep } from './apply-migration.js';
 import type { Command, DecodedWrite, DueRecord } from './command-codec.js';
-import type { Mutation, ElementMutation, OptimisticCommit } from './optimistic-commit.js';
+import { applyElementMutation, applyKeyMutation } from './apply-mutation.js';
+import { isElementMutation, type OptimisticCommit } from './optimistic-commit.js';
 import type { CommandResult, CommitResult, WriteOperation, WriteResult } from './command.js';
-import { collectionIdBytes, encodeElement } from '../values/element-codec.js';
+import { collectionIdBytes } from '../values/element-codec.js';
 import { buildSessionExpiry } from './expiry-index.js';
 import { isSettled, storeReceipt } from './receipts.js';
 import {
@@ -24,33 +25,21 @@ import {
   reconstructResult,
 } from './sessions.js';
 import { isServing } from '../migration/slot-state.js';
-import {
-  getCollectionId,
-  decodeSessionRecord,
-  encodeSessionRecord,
-  type StoredValue,
-} from './value-codec.js';
+import { getCollectionId, decodeSessionRecord, encodeSessionRecord } from './value-codec.js';
 import { omitIfOverBudget, SlotWriteApplier, type ReserveBytes } from './slot-write-applier.js';
-import {
-  isTransient,
-  listCollectionIds,
-  StoredValues,
-  type CollectionIds,
-  type WriteCause,
-} from './stored-values.js';
+import { isTransient, listCollectionIds, StoredValues } from './stored-values.js';
+import { applyRoundCommand } from './transactions/round-applier.js';
 import type { WorkingState } from './working-state.js';
 import {
   listWriteKeys,
   readsLeaseMembers,
   refused,
+  refuseInSlot,
   resolveSlot,
   resolveWriteSlot,
   resolveKeysSlot,
   findHashSlot,
 } from './write-slot.js';
-
-/** Ordinals are stored in 16 bits. */
-const ordinalMax = 65_535;
 
 export class CommandApplier {
   private readonly state: WorkingState;
@@ -123,6 +112,11 @@ export class CommandApplier {
         for (const commit of command.commits) runs.push(yield* this.applyCommit(commit));
         return { logTimeMs, results: [], commitResults: runs };
       }
+      case 'prepare':
+      case 'commit':
+      case 'finish':
+      case 'forget':
+        return { logTimeMs, results: [], votes: yield* applyRoundCommand(this.state, command) };
     }
   }
 
@@ -130,9 +124,9 @@ export class CommandApplier {
 
   private applyOperation(operation: WriteOperation): WriteResult {
     const { slot, rejection } = resolveSlot(this.state.findSlot(operation.key), this.state);
-    return (
-      rejection ?? new SlotWriteApplier(this.state, this.values, slot).applyOperation(operation)
-    );
+    if (rejection !== undefined) return rejection;
+    if (this.state.locks.has(slot)) return refuseInSlot(slot, 'moving');
+    return new SlotWriteApplier(this.state, this.values, slot).applyOperation(operation);
   }
 
   private *applyWrite(write: DecodedWrite, reserveBytes: ReserveBytes): ApplySteps<WriteResult> {
@@ -143,6 +137,8 @@ export class CommandApplier {
     const isAcrossPin =
       routingRejection?.refusal === 'tooManySlots' && findHashSlot(write) === slot;
     if (routingRejection !== undefined && !isAcrossPin) return routingRejection;
+    // A prepared round has locked the slot, and has named its next revisions (rule T2).
+    if (this.state.locks.has(slot)) return refuseInSlot(slot, 'moving');
     // The end of a lease would hide from the pin's check that it has a key in the pin (rule D159).
     if (readsLeaseMembers(operation) && hasUncheckedPin(this.state, slot)) return refused('moving');
     // A write without keys has no slot and was rejected above, so `noKey` is never used.
@@ -196,6 +192,7 @@ export class CommandApplier {
       // leader executed the job, so treat it as a conflict.
       return refusal === 'wrongShard' || refusal === 'moving' ? refusal : 'changed';
     }
+    if (this.state.locks.has(slot)) return 'moving';
     for (const { key, revision } of readSet) {
       yield key;
       if ((this.values.read(slot, key)?.revision ?? 0) !== revision) return 'changed';
@@ -212,64 +209,20 @@ export class CommandApplier {
     }
     const liveCollections = listCollectionIds(writeSet);
     for (const [n, mutation] of writeSet.entries()) {
-      if (mutation.kind === 'put' || mutation.kind === 'take') {
+      if (isElementMutation(mutation)) {
         yield mutation;
-        this.applyElementMutation(slot, mutation, revision);
+        applyElementMutation(this.state, slot, mutation, revision);
         continue;
       }
       yield mutation.key;
-      this.applyKeyMutation(slot, mutation, {
+      applyKeyMutation(this.values, slot, mutation, {
         revision,
-        ordinal: Math.min(n, ordinalMax),
+        ordinal: n,
         liveCollections,
         cause: isTransient(writeSet, n) ? 'transient' : 'job',
       });
     }
     return 'applied';
-  }
-
-  private applyElementMutation(slot: Slot, mutation: ElementMutation, change: number): void {
-    const { kind, key } = mutation;
-    if (kind === 'take') this.state.remove(slot, KeyKind.element, key);
-    else this.state.put(slot, KeyKind.element, key, encodeElement({ change, ...mutation }));
-  }
-
-  /**
-   * Applies a mutation to a key. Even a change of only the expiry gets a new revision, because a
-   * migration orders a record's versions by revision (D20).
-   */
-  private applyKeyMutation(
-    slot: Slot,
-    mutation: Exclude<Mutation, ElementMutation>,
-    {
-      liveCollections,
-      cause,
-      ...change
-    }: Pick<StoredValue, 'revision' | 'ordinal'> & {
-      readonly liveCollections: CollectionIds;
-      readonly cause: WriteCause;
-    },
-  ): void {
-    const { key } = mutation;
-    if (mutation.kind === 'remove') {
-      this.values.removeValue(slot, key, cause, liveCollections);
-      return;
-    }
-    const { expiresAtMs } = mutation;
-    if (mutation.kind === 'store') {
-      const { type, isExpanded, value: bytes } = mutation;
-      this.values.storeValue(
-        slot,
-        key,
-        { type, isExpanded, bytes, expiresAtMs, ...change },
-        cause,
-        liveCollections,
-      );
-      return;
-    }
-    const old = this.values.read(slot, key);
-    if (old !== undefined)
-      this.values.storeValue(slot, key, { ...old, ...change, expiresAtMs }, cause);
   }
 
   /**
@@ -278,14 +231,14 @@ export class CommandApplier {
   private removeIfExpired(due: DueRecord): void {
     const slot = due.slot as Slot;
     if (!isServing(this.state.slot(slot)) || due.dueMs > this.state.logTimeMs) return;
-    if (due.kind === 'element') {
-      this.removeGarbage(slot, KeyKind.element, due.key);
-      return;
-    }
     const isKey = due.kind === 'key';
-    if (isKey && this.isInPinTransfer(slot, due.key)) {
+    if (this.state.locks.has(slot) || (isKey && this.isInPinTransfer(slot, due.key))) {
       // The sweep assumes that its records were removed, so it must be told to come back.
       this.state.dueTimes.lowerTo(slot, due.dueMs);
+      return;
+    }
+    if (due.kind === 'element') {
+      this.removeGarbage(slot, KeyKind.element, due.key);
       return;
     }
     this.state.unscheduleExpiry(slot, due);

@@ -14,6 +14,7 @@
  *   pin (7)       a pin step, see pin-step.ts
  *   runs (8)      optimistic commits, see optimistic-commit.ts
  *   journal (9)   (empty)
+ *   prepare (10), commit (11), finish (12), forget (13)  see transactions/part-codec.ts
  *   advance (14)  slots as in `found`, which may include pins
  *   flush (15)    scope u8 (0: all keys; 1 to 15: only slots that hold just that database), hash slots
  *                 as in `found`
@@ -40,15 +41,16 @@ import type {
   Condition,
   LeaseId,
   Operation,
-  Session,
   Transaction,
   Write,
   WriteOperation,
 } from './command.js';
 import { decodeCommits, type OptimisticCommit } from './optimistic-commit.js';
+import { decodeSession, encodeSession } from './sessions.js';
+import { decodeRoundCommand, type RoundCommand } from './transactions/part-codec.js';
 
 const formatVersion = 1;
-const commandKind = {
+export const commandKind = {
   writes: 1,
   expire: 2,
   time: 3,
@@ -58,6 +60,10 @@ const commandKind = {
   pin: 7,
   runs: 8,
   journal: 9,
+  prepare: 10,
+  commit: 11,
+  finish: 12,
+  forget: 13,
   advance: 14,
   flush: 15,
 } as const;
@@ -75,7 +81,6 @@ const operationKind = {
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
 const noBytes = Buffer.alloc(0);
-const clientIdBytes = 16;
 /** The log time follows the version and kind bytes. In a `writes` command, the count comes next. */
 const logTimeOffset = 2;
 const countOffset = logTimeOffset + 8;
@@ -132,6 +137,8 @@ export type Command =
     }
   /** Enables batched storage of slot states (slot-journal.ts). Requires cluster feature level 4. */
   | { readonly kind: 'journal'; readonly logTimeMs: number }
+  /** A step of two-phase commit (transactions/part.ts). Requires cluster level 5. */
+  | (RoundCommand & { readonly logTimeMs: number })
   /** Raises the change numbers of these slots (apply-advance.ts). Requires cluster level 5. */
   | { readonly kind: 'advance'; readonly logTimeMs: number; readonly slots: readonly SlotSpan[] }
   /** Deletes all keys of these hash slots (apply-flush.ts). Requires cluster feature level 5. */
@@ -147,7 +154,7 @@ export class UnknownCommand extends Error {
   override readonly name = 'UnknownCommand';
 }
 
-function beginCommand(kind: number, logTimeMs: number): ByteWriter {
+export function beginCommand(kind: number, logTimeMs: number): ByteWriter {
   const writer = new ByteWriter();
   writer.u8(formatVersion);
   writer.u8(kind);
@@ -343,6 +350,14 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { kind: 'pin', logTimeMs, step: decodePinStep(reader) };
     case commandKind.runs:
       return { kind: 'runs', logTimeMs, commits: decodeCommits(reader) };
+    case commandKind.prepare:
+      return { ...decodeRoundCommand(reader, 'prepare'), logTimeMs };
+    case commandKind.commit:
+      return { ...decodeRoundCommand(reader, 'commit'), logTimeMs };
+    case commandKind.finish:
+      return { ...decodeRoundCommand(reader, 'finish'), logTimeMs };
+    case commandKind.forget:
+      return { ...decodeRoundCommand(reader, 'forget'), logTimeMs };
     case commandKind.flush: {
       const scope = reader.u8();
       if (scope >= databaseCount)
@@ -354,16 +369,6 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
   }
 }
 
-function encodeSession(writer: ByteWriter, session: Session): void {
-  // Throwing here fails one request, whereas a malformed log entry would stop every replica.
-  if (session.clientId.length !== clientIdBytes)
-    throw new RangeError(`client id of ${session.clientId.length} bytes`);
-  writer.raw(session.clientId);
-  writer.u64(session.sequence);
-  writer.u64(session.firstUnacknowledged);
-  writer.u64(session.notAfterMs);
-}
-
 function decodeWrite(reader: ByteReader): DecodedWrite {
   const session = reader.bool() ? decodeSession(reader) : undefined;
   const from = reader.position;
@@ -373,15 +378,6 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
     session,
     operation,
     operationBytes: session === undefined ? noBytes : reader.bytesSince(from),
-  };
-}
-
-function decodeSession(reader: ByteReader): Session {
-  return {
-    clientId: reader.raw(clientIdBytes),
-    sequence: reader.u64(),
-    firstUnacknowledged: reader.u64(),
-    notAfterMs: reader.u64(),
   };
 }
 

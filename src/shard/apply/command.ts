@@ -197,6 +197,8 @@ export interface CommandResult {
    * migration fails.
    */
   readonly mismatchedSlots?: readonly Slot[];
+  /** The vote on each prepare in the command, or on its commit. */
+  readonly votes?: readonly ('valid' | 'changed')[];
   /** The hash slots in which a flush has left no key. */
   readonly emptiedSlots?: readonly SlotSpan[];
   /** The slots whose change numbers an `advance` command has raised. */

@@ -18,6 +18,9 @@ interface ApplySources {
   readonly prefetch: PrefetchPlanner;
 }
 
+/** The commands that yield each record before they read it. */
+const stepwiseKinds = new Set<Command['kind']>(['writes', 'runs', 'prepare', 'commit', 'finish']);
+
 /** Returns false if some records of a command are known only once others have been read. */
 export function canPrefetch(command: Command): boolean {
   return (
@@ -93,13 +96,15 @@ async function applyPart(
     overlay.evictClean();
     await overlay.load(prefetch.listRecords([command]));
   };
-  if (part.kind !== 'writes' && part.kind !== 'runs') await load(part);
+  if (!stepwiseKinds.has(part.kind)) await load(part);
   const steps = applier.apply(part, reserveResult);
   let step = steps.next();
   while (step.done !== true) {
     const { value } = step;
-    if (!(value instanceof Uint8Array) && value.kind === 'record') await overlay.load([value.id]);
-    else await load(buildSingleKeyPrefetchCommand(part, value));
+    if (!(value instanceof Uint8Array) && value.kind === 'record') {
+      overlay.evictClean();
+      await overlay.load([value.id]);
+    } else await load(buildSingleKeyPrefetchCommand(part, value));
     step = steps.next();
   }
   return step.value;

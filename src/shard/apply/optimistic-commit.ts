@@ -17,14 +17,14 @@
  *                receipt (6) session id, sequence u64, result
  */
 import { ByteWriter, type ByteReader } from '../../bytes.js';
-import { encodeType, decodeType, type CollectionType } from '../values/collection-type.js';
+import { decodeStoredType, encodeType, type StoredType } from '../values/collection-type.js';
 
 export type Mutation =
   | {
       readonly kind: 'store';
       readonly key: Uint8Array;
-      /** The collection type, or undefined for a string. */
-      readonly type: CollectionType | undefined;
+      /** The type, or undefined for a string. Only the parts of a round store leases. */
+      readonly type: StoredType | undefined;
       readonly isExpanded?: boolean | undefined;
       readonly value: Uint8Array;
       /** The expiry in log time (Unix ms), or 0 if the key never expires. */
@@ -39,10 +39,14 @@ export type ElementMutation =
   | {
       readonly kind: 'put';
       readonly key: Uint8Array;
-      readonly type: CollectionType;
+      readonly type: StoredType;
       readonly content: Uint8Array;
     }
   | { readonly kind: 'take'; readonly key: Uint8Array };
+
+export function isElementMutation(mutation: Mutation): mutation is ElementMutation {
+  return mutation.kind === 'put' || mutation.kind === 'take';
+}
 
 /** Records the result of a job in its session, so that the job takes effect at most once. */
 export interface Receipt {
@@ -78,16 +82,18 @@ export function encodeCommit({ readSet, writeSet, receipts = [] }: OptimisticCom
   }
   writer.u32(writeSet.length + receipts.length);
   for (const mutation of writeSet) encodeMutation(writer, mutation);
-  for (const { sessionId, sequence, result } of receipts) {
-    writer.u8(mutationCodes.receipt);
-    writer.lengthPrefixed(sessionId);
-    writer.u64(sequence);
-    writer.lengthPrefixed(result);
-  }
+  for (const receipt of receipts) encodeReceipt(writer, receipt);
   return writer.finish();
 }
 
-function encodeMutation(writer: ByteWriter, mutation: Mutation): void {
+export function encodeReceipt(writer: ByteWriter, { sessionId, sequence, result }: Receipt): void {
+  writer.u8(mutationCodes.receipt);
+  writer.lengthPrefixed(sessionId);
+  writer.u64(sequence);
+  writer.lengthPrefixed(result);
+}
+
+export function encodeMutation(writer: ByteWriter, mutation: Mutation): void {
   writer.u8(mutationCodes[mutation.kind]);
   writer.lengthPrefixed(mutation.key);
   switch (mutation.kind) {
@@ -123,14 +129,14 @@ export function decodeCommits(reader: ByteReader): readonly OptimisticCommit[] {
   });
 }
 
-function decodeMutation(reader: ByteReader): Mutation | Receipt {
+export function decodeMutation(reader: ByteReader): Mutation | Receipt {
   const kind = reader.u8();
   const key = reader.lengthPrefixed();
   switch (kind) {
     case mutationCodes.store: {
       const code = reader.u8();
       const isExpanded = code >= expandedFlag;
-      const type = decodeType(isExpanded ? code - expandedFlag : code);
+      const type = decodeStoredType(isExpanded ? code - expandedFlag : code);
       return {
         kind: 'store',
         key,
@@ -145,7 +151,7 @@ function decodeMutation(reader: ByteReader): Mutation | Receipt {
     case mutationCodes.remove:
       return { kind: 'remove', key };
     case mutationCodes.put: {
-      const type = decodeType(reader.u8());
+      const type = decodeStoredType(reader.u8());
       if (type === undefined) throw new RangeError('an element of a string');
       return { kind: 'put', key, type, content: reader.lengthPrefixed() };
     }

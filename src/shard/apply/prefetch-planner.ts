@@ -14,6 +14,9 @@ import type { Command } from './command-codec.js';
 import type { Write } from './command.js';
 import type { RecordId } from './overlay.js';
 import type { OptimisticCommit } from './optimistic-commit.js';
+import type { Locks } from './transactions/lock-table.js';
+import { formatRoundId, type Part } from './transactions/part.js';
+import { listReadRecords, listWrittenRecords } from './transactions/part-applier.js';
 import { getTombstoneId } from './working-state.js';
 
 const keyKindByDueKind = {
@@ -35,9 +38,21 @@ export class PrefetchPlanner {
   private readonly newPins: NewPin[] = [];
   private recordIds: RecordId[] = [];
 
-  constructor(states: SlotStates, batch: readonly Command[]) {
+  /** The locks before the batch. */
+  private readonly locks: Locks;
+  /** The parts that the batch may prepare, by round. Their finish may follow in the same batch. */
+  private readonly newParts: Map<string, readonly Part[]> | undefined;
+
+  constructor(states: SlotStates, locks: Locks, batch: readonly Command[]) {
     this.states = states;
+    this.locks = locks;
     for (const command of batch) {
+      if (command.kind === 'prepare')
+        for (const { round, parts } of command.prepares) {
+          const id = formatRoundId(round);
+          this.newParts ??= new Map();
+          this.newParts.set(id, [...(this.newParts.get(id) ?? []), ...parts]);
+        }
       if (command.kind !== 'pin' && command.kind !== 'step') continue;
       this.newInstancesBySlot ??= new Map();
       for (const [slot, instance] of listNewInstances(command))
@@ -58,6 +73,17 @@ export class PrefetchPlanner {
       for (const write of command.writes) this.addWrite(write);
     } else if (command.kind === 'runs') {
       for (const commit of command.commits) this.addCommit(commit);
+    } else if (command.kind === 'prepare') {
+      for (const { parts } of command.prepares) this.addParts(parts, listReadRecords);
+    } else if (command.kind === 'commit') {
+      this.addParts(command.commit.parts, listReadRecords);
+      this.addParts(command.commit.parts, listWrittenRecords);
+    } else if (command.kind === 'finish') {
+      for (const { round, decision } of command.finishes) {
+        if (decision === 'aborted') continue;
+        this.addParts(this.locks.find(round)?.parts ?? [], listWrittenRecords);
+        this.addParts(this.newParts?.get(formatRoundId(round)) ?? [], listWrittenRecords);
+      }
     } else if (command.kind === 'pin' && command.step.kind === 'carry') {
       const { pin, hashSlot, instance, records } = command.step;
       for (const { kind, key } of records) {
@@ -107,6 +133,11 @@ export class PrefetchPlanner {
       ? [findSlotOfKey(this.states, first)]
       : this.listCandidateSlots(first))
       for (const { key } of elements) this.addRecordId(slot, KeyKind.element, key);
+  }
+
+  private addParts(parts: readonly Part[], listRecords: typeof listReadRecords): void {
+    for (const part of parts)
+      for (const { kind, key } of listRecords(part)) this.addRecordId(part.slot, kind, key);
   }
 
   private addRecordId(slot: Slot, kind: RecordKind, key: Uint8Array): void {

@@ -5,6 +5,7 @@
  * retry whose result has been dropped is rejected.
  */
 import { crc32 } from 'node:zlib';
+import type { ByteReader, ByteWriter } from '../../bytes.js';
 import type {
   Operation,
   RejectionReason,
@@ -22,6 +23,27 @@ const sessionEntriesMax = 1024;
 export const resultBytesMax = 4096;
 /** The maximum number of acknowledged entries that one write drops. */
 const droppedEntriesPerWriteMax = 256;
+
+const clientIdBytes = 16;
+
+export function encodeSession(writer: ByteWriter, session: Session): void {
+  // Throwing here fails one request, whereas a malformed log entry would stop every replica.
+  if (session.clientId.length !== clientIdBytes)
+    throw new RangeError(`client id of ${session.clientId.length} bytes`);
+  writer.raw(session.clientId);
+  writer.u64(session.sequence);
+  writer.u64(session.firstUnacknowledged);
+  writer.u64(session.notAfterMs);
+}
+
+export function decodeSession(reader: ByteReader): Session {
+  return {
+    clientId: reader.raw(clientIdBytes),
+    sequence: reader.u64(),
+    firstUnacknowledged: reader.u64(),
+    notAfterMs: reader.u64(),
+  };
+}
 
 /** The CRC-32 and length of an encoded operation, which tell a retry from a different write. */
 export interface Fingerprint {

@@ -24,7 +24,7 @@ import type {
   ResultBudget,
   StateMachine,
 } from '../../group/state-machine.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Cancel, Clock } from '../../observe/clock.js';
 import { timeSlice, timeSliceMs } from '../../observe/time-slice.js';
 import { isPin, type HashSlotSegment } from '../../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
@@ -61,6 +61,13 @@ import {
   type ShardSummary,
 } from './working-state.js';
 import { RecentRemovals } from './recent-removals.js';
+import { decodeSummary, emptySummary, encodeSummary } from './summary-codec.js';
+import type { Locks } from './transactions/lock-table.js';
+import {
+  RoundRecords,
+  type DecisionRecord,
+  type RoundEvent,
+} from './transactions/round-records.js';
 import { SlotJournal } from './slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
 import { EventHistory } from '../watch/event-history.js';
@@ -83,17 +90,6 @@ const resolveImmediately = (): Promise<void> => Promise.resolve();
 const unlimitedBudget: ResultBudget = () => true;
 
 const noPins: readonly Slot[] = [];
-const emptySummary: ShardSummary = {
-  logTimeMs: 0,
-  keys: 0,
-  hasLevel4Records: false,
-  hasJournal: false,
-};
-/**
- * The format versions of the shard summary. Version 2 means that the shard has records of cluster
- * feature level 4, such as collections. Version 3 means that it also has a slot journal.
- */
-const summaryVersions = [1, 2, 3] as const;
 const bootstrapVersion = 1;
 const bootstrapKeyName = 'founding';
 
@@ -116,6 +112,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
   readonly history: EventHistory;
   readonly dueTimes = new NextExpiryTimes();
   readonly prefixBitmaps = new PrefixBitmaps();
+  /** The slots that prepared rounds have locked, as readers see them. */
+  readonly locks: Locks;
+  /** The committed rounds that some participant may not have finished, by `formatRoundId`. */
+  readonly decisions: ReadonlyMap<string, DecisionRecord>;
   /** Increases whenever the ownership or the pins of a slot may have changed. */
   layoutVersion = 0;
   /** The revisions of recently removed keys, which WATCH needs to detect changes. */
@@ -146,6 +146,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   protected readonly oldBytesMax: number = 8 * 1024 * 1024;
   private readonly clock: MachineClock;
   private readonly summaryKey: Uint8Array;
+  private readonly rounds: RoundRecords;
+  private readonly roundListeners = new Set<(event: RoundEvent) => void>();
   private journal: SlotJournal;
   private summary: ShardSummary = emptySummary;
   /** The slots assigned at bootstrap. An entry in `slots` overrides this initial state. */
@@ -176,6 +178,21 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.range = stateMachineRange(prefix);
     this.journal = new SlotJournal(prefix);
     this.summaryKey = stateMachineKey(prefix, 'summary');
+    this.rounds = new RoundRecords(prefix);
+    this.locks = this.rounds.locks;
+    this.decisions = this.rounds.decisions;
+  }
+
+  /** Adds a listener, which every replica calls once readers see the event's whole batch. */
+  onRoundEvent(listener: (event: RoundEvent) => void): Cancel {
+    this.roundListeners.add(listener);
+    return () => {
+      this.roundListeners.delete(listener);
+    };
+  }
+
+  private reportRoundEvent(event: RoundEvent): void {
+    for (const listener of this.roundListeners) listener(event);
   }
 
   get logTimeMs(): number {
@@ -279,6 +296,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.journal = new SlotJournal(this.prefix);
     const { index } = await readAppliedMarker(this.engine, this.prefix);
     const pause = timeSlice(this.clock);
+    await this.rounds.load(this.engine, pause);
     const states = await this.journal.load(this.engine, pause);
     this.removals = new RecentRemovals(states);
     for (const [slot, state] of states) {
@@ -300,6 +318,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     for (const [slot, state] of states) this.onOwnership(slot, state);
     // Without a summary, no command has been applied yet, so no event is missing.
     this.history.reset(summary === undefined ? 0 : index, index);
+    this.reportRoundEvent({ kind: 'loaded' });
   }
 
   async apply(
@@ -313,7 +332,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const commands = decoded.map(({ command }) => command);
     const { engine, prefix, summary, initialSlots } = this;
     const overlay = new Overlay({ engine, prefix, nextTick, keptBytesMax: this.oldBytesMax });
-    const needed = new PrefetchPlanner(this.live, commands);
+    const needed = new PrefetchPlanner(this.live, this.locks, commands);
     let isLoaded = await prefetchRecords(overlay, needed.listRecords(commands), nextTick);
     const state = new WorkingState({
       prefix,
@@ -325,12 +344,14 @@ export class ShardMachine implements StateMachine<CommandResult> {
       getPinsBefore: (home) => this.listPins(home),
       removals: this.removals,
       events: this.history.beginBatch(),
+      rounds: this.rounds,
     });
     const run = new CommandApplier(state);
     const results: CommandResult[] = [];
     const budgets = entries.map(getResultBudget);
     for (const [n, { entry, command }] of decoded.entries()) {
       const room = budgets[n] ?? unlimitedBudget;
+      state.entryTerm = entry.term;
       // Loading on demand may evict records, so all later commands must do the same.
       isLoaded &&= canPrefetch(command);
       if (isLoaded) {
@@ -390,11 +411,12 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { logTimeMs, keys, hasLevel4Records, hasJournal, initialSlots, changed, dueTimes } =
       this.unwrittenState;
     const dropped = this.isFlushing ? 'any' : this.unwrittenState.droppedStreams;
-    const { events, leaseChanges } = this.unwrittenState;
+    const { events, leaseChanges, hasLevel5Records } = this.unwrittenState;
+    const roundEvents = this.rounds.publish();
     this.prefixBitmaps.onInserted(this.unwrittenState.insertedKeys);
     this.unwrittenState = undefined;
     this.isFlushing = false;
-    this.summary = { logTimeMs, keys, hasLevel4Records, hasJournal };
+    this.summary = { logTimeMs, keys, hasLevel4Records, hasJournal, hasLevel5Records };
     this.onLogTime(logTimeMs);
     if (this.initialSlots !== initialSlots) this.layoutVersion++;
     this.initialSlots = initialSlots;
@@ -418,6 +440,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     if (dropped.length > 0) this.onStreamsDropped(dropped);
     this.dueTimes.mergeFrom(dueTimes);
     this.history.publish(events, appliedIndex);
+    for (const event of roundEvents) this.reportRoundEvent(event);
   }
 
   private storeState(slot: Slot, state: SlotState): void {
@@ -471,33 +494,6 @@ async function prefetchRecords(
     await nextTick();
   }
   return true;
-}
-
-/** Encodes the shard summary as version u8, log time u64, key count u64. */
-function encodeSummary({
-  logTimeMs,
-  keys,
-  hasLevel4Records,
-  hasJournal,
-}: ShardSummary): Uint8Array {
-  const writer = new ByteWriter();
-  writer.u8(summaryVersions[hasJournal ? 2 : hasLevel4Records ? 1 : 0]);
-  writer.u64(logTimeMs);
-  writer.u64(keys);
-  return writer.finish();
-}
-
-function decodeSummary(stored: Uint8Array): ShardSummary {
-  const reader = new ByteReader(stored);
-  const version = reader.u8();
-  if (!summaryVersions.some((each) => each === version))
-    throw new RangeError(`shard summary of version ${version}`);
-  return {
-    hasLevel4Records: version > 1,
-    hasJournal: version > 2,
-    logTimeMs: reader.u64(),
-    keys: reader.u64(),
-  };
 }
 
 /** Encodes the initial slots as version u8, followed by the slot ranges. */

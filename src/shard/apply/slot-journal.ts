@@ -10,13 +10,8 @@
  *
  *   journal record = version u8, then for each state: slot u16, state as in slot-state.ts
  */
-import {
-  prefixUpperBound,
-  stateMachineKey,
-  type Engine,
-  type EngineBatch,
-} from '../../../storage/index.js';
-import { asBuffer, ByteReader, ByteWriter, KiB, MiB } from '../../bytes.js';
+import { stateMachineKey, type Engine, type EngineBatch } from '../../../storage/index.js';
+import { ByteReader, ByteWriter, MiB } from '../../bytes.js';
 import { toSlotOrPin, type Slot } from '../../slots/slot.js';
 import type { SlotStates } from '../migration/slot-lookup.js';
 import {
@@ -26,6 +21,7 @@ import {
   writeSlotState,
   type SlotState,
 } from '../migration/slot-state.js';
+import { readMachineRecords } from './machine-records.js';
 import { SlotTable } from '../../slots/slot-table.js';
 
 const formatVersion = 1;
@@ -82,20 +78,24 @@ export class SlotJournal {
   /** Reads all stored slot states. Must be called on a newly constructed journal. */
   async load(engine: Engine, nextTick: () => Promise<void>): Promise<ReadonlyMap<Slot, SlotState>> {
     const states = new Map<Slot, SlotState>();
-    await readNumberedRecords(
+    await readMachineRecords(
       engine,
       stateMachineKey(this.prefix, slotKeyPrefix),
       nextTick,
       (slot, stored) => {
-        states.set(toSlotOrPin(slot), decodeSlotState(stored));
+        states.set(toSlotOrPin(Number(slot)), decodeSlotState(stored));
       },
     );
-    await readNumberedRecords(
+    await readMachineRecords(
       engine,
       stateMachineKey(this.prefix, journalKeyPrefix),
       nextTick,
       (number, stored) => {
-        this.append({ number, slots: readStates(stored, states), bytes: stored.length });
+        this.append({
+          number: Number(number),
+          slots: readStates(stored, states),
+          bytes: stored.length,
+        });
       },
     );
     return states;
@@ -183,23 +183,4 @@ function readStates(stored: Uint8Array, states: Map<Slot, SlotState>): readonly 
     states.set(slot, readSlotState(reader));
   }
   return slots;
-}
-
-/** Calls `onRecord` for each record whose key is `start` followed by a decimal number. */
-async function readNumberedRecords(
-  engine: Engine,
-  start: Uint8Array,
-  nextTick: () => Promise<void>,
-  onRecord: (number: number, stored: Uint8Array) => void,
-): Promise<void> {
-  const pages = engine.iterate({ start, end: prefixUpperBound(start), pageBytesMax: 256 * KiB });
-  try {
-    for (let page = await pages.next(), n = 0; page.length > 0; page = await pages.next(), n++) {
-      if (n > 0) await nextTick();
-      for (const { key, value } of page)
-        onRecord(Number(asBuffer(key).toString('latin1', start.length)), value);
-    }
-  } finally {
-    await pages.close();
-  }
 }

@@ -30,7 +30,7 @@ import type { WorkingState } from './working-state.js';
 export type WriteCause = Exclude<ChangeCause, 'expired'> | 'transient';
 
 export class StoredValues {
-  private readonly state: WorkingState;
+  protected readonly state: WorkingState;
 
   constructor(state: WorkingState) {
     this.state = state;
@@ -47,7 +47,11 @@ export class StoredValues {
   /** Returns the value of a key, or undefined if the key is absent or expired. */
   read(slot: Slot, key: Uint8Array): StoredValue | undefined {
     const value = this.readIncludingExpired(slot, key);
-    return value === undefined || isExpired(value, this.state.logTimeMs) ? undefined : value;
+    return value === undefined || this.hasExpired(value) ? undefined : value;
+  }
+
+  protected hasExpired(value: StoredValue): boolean {
+    return isExpired(value, this.state.logTimeMs);
   }
 
   readIncludingExpired(slot: Slot, key: Uint8Array): StoredValue | undefined {
@@ -118,24 +122,19 @@ export class StoredValues {
     const { events, logTimeMs } = this.state;
     if (events === undefined) return;
     const old = this.state.get(slot, KeyKind.value, key);
-    const hasExpired = old !== undefined && isExpired({ expiresAtMs: readExpiry(old) }, logTimeMs);
+    const isDue = old !== undefined && isExpired({ expiresAtMs: readExpiry(old) }, logTimeMs);
+    const hasExpired = isDue && this.hasExpired(decodeValue(old));
     if (hasExpired) this.recordRemoval(slot, key, 'expired');
     events.addPut(slot, key, value, cause, old === undefined || hasExpired);
   }
 
   /** Records the removal of the stored value, if there is one. */
   private recordRemoval(slot: Slot, key: Uint8Array, cause: ChangeCause): void {
-    const { events, logTimeMs } = this.state;
+    const { events } = this.state;
     const old = events && this.readIncludingExpired(slot, key);
     if (old === undefined) return;
     const revision = this.getChangeNumber(slot);
-    events?.addRemoval(
-      slot,
-      key,
-      old.type,
-      isExpired(old, logTimeMs) ? 'expired' : cause,
-      revision,
-    );
+    events?.addRemoval(slot, key, old.type, this.hasExpired(old) ? 'expired' : cause, revision);
   }
 
   /** Removes the old value's expiry entry and releases its elements, even if it has expired. */

@@ -27,6 +27,8 @@ import type { Lease } from './leases/lease-codec.js';
 import type { CachedRecord, Overlay, RecordId } from './overlay.js';
 import type { InsertedKey } from './prefix-bitmaps.js';
 import type { RecentRemovals } from './recent-removals.js';
+import type { Locks } from './transactions/lock-table.js';
+import type { RoundRecords } from './transactions/round-records.js';
 import { decodeValue } from './value-codec.js';
 import type { EventBatch } from '../watch/event-batch.js';
 import { findSlotOfKey } from '../migration/slot-lookup.js';
@@ -53,6 +55,8 @@ export interface ShardSummary {
   readonly hasLevel4Records: boolean;
   /** Whether the slot journal is enabled (see slot-journal.ts). */
   readonly hasJournal: boolean;
+  /** Whether the shard has taken part in a round. Older binaries would ignore its locks. */
+  readonly hasLevel5Records: boolean;
 }
 
 export interface WorkingStateOptions {
@@ -70,6 +74,7 @@ export interface WorkingStateOptions {
   readonly getPinsBefore: (home: Slot) => readonly Slot[];
   readonly removals: Pick<RecentRemovals, 'add'>;
   readonly events: EventBatch | undefined;
+  readonly rounds: RoundRecords;
 }
 
 /**
@@ -97,6 +102,12 @@ export class WorkingState {
   keys: number;
   hasLevel4Records: boolean;
   hasJournal: boolean;
+  hasLevel5Records: boolean;
+  /** The Raft term of the entry that is being applied. */
+  entryTerm = 0;
+  readonly rounds: RoundRecords;
+  /** The locked slots, including the changes of this batch. No command may change one (T2). */
+  readonly locks: Locks;
   /** The slots assigned at bootstrap, or undefined if the shard is not bootstrapped yet. */
   initialSlots: readonly SlotSpan[] | undefined;
   /** Copies of the slot states that this batch modified, private until the batch is written. */
@@ -116,7 +127,7 @@ export class WorkingState {
   /** The index ranges that this batch made obsolete. */
   private readonly obsoleteRanges: KeyRange[] = [];
   private readonly overlay: Overlay;
-  private readonly batch: EngineBatch;
+  readonly batch: EngineBatch;
   /** Caches the most recently edited slot, because one write reads its state a dozen times. */
   private lastEdited: { readonly slot: Slot; readonly state: MutableSlotState } | undefined;
   private readonly recentLookups: Partial<Record<RecordKind, RecentLookup>> = {};
@@ -135,6 +146,9 @@ export class WorkingState {
     this.keys = summary.keys;
     this.hasLevel4Records = summary.hasLevel4Records;
     this.hasJournal = summary.hasJournal;
+    this.hasLevel5Records = summary.hasLevel5Records;
+    this.rounds = options.rounds;
+    this.locks = options.rounds.workingLocks;
     this.initialSlots = initialSlots;
     this.getStateBefore = getStateBefore;
     this.getPinsBefore = options.getPinsBefore;
@@ -361,7 +375,7 @@ export class WorkingState {
   /**
    * Adds the record to the change index if the slot is being exported, so the target receives it.
    */
-  private recordInChangeIndex(slot: Slot, kind: RecordKind, key: Uint8Array): void {
+  recordInChangeIndex(slot: Slot, kind: RecordKind, key: Uint8Array): void {
     const { ownership, migration, change } = this.slot(slot);
     if (ownership !== SlotOwnership.exporting || migration === undefined) return;
     const entry = { migration: migration.id, change, kind, key };

@@ -49,7 +49,12 @@ export function resolveKeysSlot(keys: readonly Uint8Array[], finder: SlotFinder)
 export function resolveSlot(slot: Slot, finder: SlotFinder): SlotResolution {
   const refusal = findRoutingRejection(finder.slotState(slot));
   if (refusal === undefined) return { slot, rejection: undefined };
-  return { slot, rejection: isPin(slot) ? { ...refused(refusal), pin: slot } : refused(refusal) };
+  return { slot, rejection: refuseInSlot(slot, refusal) };
+}
+
+/** Builds a rejection that names the slot if it is a pin, which the caller may not know. */
+export function refuseInSlot(slot: Slot, refusal: RejectionReason): RejectedWrite {
+  return isPin(slot) ? { ...refused(refusal), pin: slot } : refused(refusal);
 }
 
 /**

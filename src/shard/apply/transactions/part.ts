@@ -5,7 +5,7 @@
 import type { GroupId } from '../../../../raft/index.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { Session } from '../command.js';
-import type { OptimisticCommit } from '../optimistic-commit.js';
+import { isElementMutation, type Mutation, type OptimisticCommit } from '../optimistic-commit.js';
 import type { Fingerprint } from '../sessions.js';
 
 /** Names a round. `shard` is its coordinator, and `counter` is unique within that leader's term. */
@@ -38,8 +38,17 @@ export interface SessionResult {
   readonly result: Uint8Array;
 }
 
-/** Writes that share one change number. There must be at least one. */
-export interface PartChange extends Pick<OptimisticCommit, 'writeSet' | 'receipts'> {
+/** A mutation, with what a gRPC transaction adds to it. */
+export type PartMutation = Mutation & {
+  /** The operation that keyspace notifications name. A Redis job has none: it sends its own. */
+  readonly cause?: 'set' | 'del' | 'incrby' | undefined;
+  /** Orders the values of one change. The default is the mutation's index in its write set. */
+  readonly ordinal?: number | undefined;
+};
+
+/** Writes that share one change number. There must be a mutation, a receipt or a session result. */
+export interface PartChange extends Pick<OptimisticCommit, 'receipts'> {
+  readonly writeSet: readonly PartMutation[];
   /** Only the coordinator's own parts have one. */
   readonly sessionResult?: SessionResult | undefined;
 }
@@ -48,6 +57,14 @@ export interface PartChange extends Pick<OptimisticCommit, 'writeSet' | 'receipt
 export interface Part extends SlotRead {
   /** The first of these gets the change number `change + 1`. Empty if the slot was only read. */
   readonly changes: readonly PartChange[];
+}
+
+/** Lists the user keys that parts store or remove. A key may appear more than once. */
+export function listWrittenKeys(parts: readonly Part[]): readonly Uint8Array[] {
+  return parts
+    .flatMap(({ changes }) => changes.flatMap(({ writeSet }) => writeSet))
+    .filter((mutation) => !isElementMutation(mutation))
+    .map(({ key }) => key);
 }
 
 /** A participant validates its parts, stores them and locks their slots, or refuses them all. */

@@ -1,0 +1,54 @@
+/** Applies one mutation of a write set, for an optimistic commit or for a part of a round. */
+import { KeyKind } from '../../../storage/index.js';
+import type { Slot } from '../../slots/slot.js';
+import { encodeElement } from '../values/element-codec.js';
+import type { ElementMutation, Mutation } from './optimistic-commit.js';
+import type { CollectionIds, StoredValues, WriteCause } from './stored-values.js';
+import type { StoredValue } from './value-codec.js';
+import type { WorkingState } from './working-state.js';
+
+/** Ordinals are stored in 16 bits. */
+const ordinalMax = 65_535;
+
+export function applyElementMutation(
+  state: WorkingState,
+  slot: Slot,
+  mutation: ElementMutation,
+  change: number,
+): void {
+  const { kind, key } = mutation;
+  if (kind === 'take') state.remove(slot, KeyKind.element, key);
+  else state.put(slot, KeyKind.element, key, encodeElement({ change, ...mutation }));
+}
+
+interface MutationContext extends Pick<StoredValue, 'revision' | 'ordinal'> {
+  readonly liveCollections: CollectionIds;
+  readonly cause: WriteCause;
+}
+
+/**
+ * Applies a mutation to a key. Even a change of only the expiry gets a new revision, because a
+ * migration orders a record's versions by revision (D20).
+ */
+export function applyKeyMutation(
+  values: StoredValues,
+  slot: Slot,
+  mutation: Exclude<Mutation, ElementMutation>,
+  { liveCollections, cause, revision, ordinal }: MutationContext,
+): void {
+  const { key } = mutation;
+  if (mutation.kind === 'remove') {
+    values.removeValue(slot, key, cause, liveCollections);
+    return;
+  }
+  const { expiresAtMs } = mutation;
+  const change = { revision, ordinal: Math.min(ordinal, ordinalMax) };
+  if (mutation.kind === 'store') {
+    const { type, isExpanded, value: bytes } = mutation;
+    const value = { type, isExpanded, bytes, expiresAtMs, ...change };
+    values.storeValue(slot, key, value, cause, liveCollections);
+    return;
+  }
+  const old = values.read(slot, key);
+  if (old !== undefined) values.storeValue(slot, key, { ...old, ...change, expiresAtMs }, cause);
+}

@@ -1,0 +1,186 @@
+/** Validates and applies one part: what a round has read from a slot, and what it writes there. */
+import { KeyKind } from '../../../../storage/index.js';
+import type { Slot } from '../../../slots/slot.js';
+import type { RecordKind } from '../../migration/change-index.js';
+import { isServing } from '../../migration/slot-state.js';
+import { toMapKey } from '../../values/packed.js';
+import { applyElementMutation, applyKeyMutation } from '../apply-mutation.js';
+import type { ApplySteps, RecordStep } from '../apply-steps.js';
+import { buildSessionExpiry } from '../expiry-index.js';
+import { decodeLease } from '../leases/lease-codec.js';
+import { isElementMutation, type Mutation } from '../optimistic-commit.js';
+import { isSettled, storeReceipt } from '../receipts.js';
+import { decodeResult } from '../result-codec.js';
+import { classifyWrite, rememberResult } from '../sessions.js';
+import { isExpired, isTransient, listCollectionIds, StoredValues } from '../stored-values.js';
+import {
+  decodeSessionRecord,
+  encodeSessionRecord,
+  type SessionRecord,
+  type StoredValue,
+} from '../value-codec.js';
+import type { WorkingState } from '../working-state.js';
+import { listWrittenKeys, type Part, type PartChange, type SessionResult } from './part.js';
+
+interface RecordName {
+  readonly kind: RecordKind;
+  readonly key: Uint8Array;
+}
+
+/** Lists the records that `isPartValid` reads. */
+export function listReadRecords({ readSet, changes }: Part): readonly RecordName[] {
+  return [
+    ...readSet.map(({ key }) => ({ kind: KeyKind.value, key })),
+    ...changes.flatMap(listSessionRecords),
+  ];
+}
+
+/** Lists the records that `applyPart` replaces. */
+export function listWrittenRecords({ changes }: Part): readonly RecordName[] {
+  return changes.flatMap((change) => [
+    ...change.writeSet.map(nameRecord),
+    ...listSessionRecords(change),
+  ]);
+}
+
+function listSessionRecords({ receipts = [], sessionResult }: PartChange): readonly RecordName[] {
+  const ids = receipts.map(({ sessionId }) => sessionId);
+  if (sessionResult !== undefined) ids.push(sessionResult.session.clientId);
+  return ids.map((key) => ({ kind: KeyKind.session, key }));
+}
+
+function nameRecord(mutation: Mutation): RecordName {
+  return { kind: isElementMutation(mutation) ? KeyKind.element : KeyKind.value, key: mutation.key };
+}
+
+function load(state: WorkingState, slot: Slot, { kind, key }: RecordName): RecordStep {
+  return { kind: 'record', id: { slot, instance: state.slot(slot).instance, kind, key } };
+}
+
+/** Returns whether the slot is served here, is unlocked, and is as the round has read it (T1). */
+export function* isPartValid(state: WorkingState, part: Part): ApplySteps<boolean> {
+  const { slot, readSet } = part;
+  if (!isServing(state.slot(slot))) return false;
+  if (state.locks.has(slot)) return false;
+  if (state.slot(slot).change !== part.change) return false;
+  // A key that belongs to a pin is not served by its hash slot, even while its record is there.
+  const keys = [...readSet.map(({ key }) => key), ...listWrittenKeys([part])];
+  if (keys.some((key) => state.findSlot(key) !== slot)) return false;
+  const values = new StoredValues(state);
+  for (const { key, revision } of readSet) {
+    yield load(state, slot, { kind: KeyKind.value, key });
+    if ((values.read(slot, key)?.revision ?? 0) !== revision) return false;
+  }
+  return yield* areRequestsNew(state, part);
+}
+
+/** Returns whether each request with a session is here once, and has not taken effect before (T7). */
+function* areRequestsNew(state: WorkingState, { slot, changes }: Part): ApplySteps<boolean> {
+  const requests: string[] = [];
+  for (const { receipts = [], sessionResult } of changes) {
+    for (const receipt of receipts) {
+      yield load(state, slot, { kind: KeyKind.session, key: receipt.sessionId });
+      if (isSettled(state, slot, receipt)) return false;
+      requests.push(`${receipt.sequence} ${toMapKey(receipt.sessionId)}`);
+    }
+    if (sessionResult === undefined) continue;
+    const { session, fingerprint } = sessionResult;
+    const record = yield* readSession(state, slot, session.clientId);
+    if (classifyWrite(record, session, fingerprint, state.logTimeMs).kind !== 'new') return false;
+    requests.push(`${session.sequence} ${toMapKey(session.clientId)}`);
+  }
+  return new Set(requests).size === requests.length;
+}
+
+function* readSession(
+  state: WorkingState,
+  slot: Slot,
+  clientId: Uint8Array,
+): ApplySteps<SessionRecord | undefined> {
+  yield load(state, slot, { kind: KeyKind.session, key: clientId });
+  const stored = state.get(slot, KeyKind.session, clientId);
+  return stored === undefined ? undefined : decodeSessionRecord(stored);
+}
+
+/**
+ * The values of a slot as a part's round has seen them: nothing expires after the validation (T4).
+ * For example, a PERSIST takes effect even if its key becomes due before the finish, and watchers see
+ * no expiry.
+ */
+class ValidatedValues extends StoredValues {
+  private readonly change: number;
+  private readonly validatedAtMs: number;
+
+  constructor(state: WorkingState, { change }: Part, validatedAtMs: number) {
+    super(state);
+    this.change = change;
+    this.validatedAtMs = validatedAtMs;
+  }
+
+  protected override hasExpired(value: StoredValue): boolean {
+    const isFromThisPart = value.revision > this.change;
+    return !isFromThisPart && isExpired(value, this.validatedAtMs);
+  }
+}
+
+/** Applies a part that was valid at the log time `validatedAtMs`. */
+export function* applyPart(
+  state: WorkingState,
+  part: Part,
+  validatedAtMs: number,
+): ApplySteps<void> {
+  const { slot } = part;
+  const values = new ValidatedValues(state, part, validatedAtMs);
+  for (const { writeSet, receipts = [], sessionResult } of part.changes) {
+    const revision = state.nextChange(slot);
+    for (const receipt of receipts) {
+      yield load(state, slot, { kind: KeyKind.session, key: receipt.sessionId });
+      storeReceipt(state, slot, receipt, revision);
+    }
+    if (sessionResult !== undefined) yield* storeSessionResult(state, slot, sessionResult);
+    yield* applyWriteSet(state, values, slot, writeSet);
+  }
+}
+
+function* storeSessionResult(
+  state: WorkingState,
+  slot: Slot,
+  { session, fingerprint, result }: SessionResult,
+): ApplySteps<void> {
+  const { clientId } = session;
+  const old = yield* readSession(state, slot, clientId);
+  const { change } = state.slot(slot);
+  const record = rememberResult(old, session, fingerprint, {
+    result: decodeResult(result),
+    change,
+  });
+  state.put(slot, KeyKind.session, clientId, encodeSessionRecord(record));
+  if (old === undefined)
+    state.scheduleExpiry(slot, buildSessionExpiry(clientId, record.lastNotAfterMs));
+}
+
+function* applyWriteSet(
+  state: WorkingState,
+  values: StoredValues,
+  slot: Slot,
+  writeSet: PartChange['writeSet'],
+): ApplySteps<void> {
+  const revision = state.slot(slot).change;
+  const liveCollections = listCollectionIds(writeSet);
+  for (const [n, mutation] of writeSet.entries()) {
+    const record = nameRecord(mutation);
+    yield load(state, slot, record);
+    // A migration waits for a record of every change number, even if a change only removes absent keys.
+    if (n === 0) state.recordInChangeIndex(slot, record.kind, record.key);
+    if (isElementMutation(mutation)) {
+      applyElementMutation(state, slot, mutation, revision);
+      continue;
+    }
+    const { key, ordinal = n, cause = isTransient(writeSet, n) ? 'transient' : 'job' } = mutation;
+    const heldLease = values.holdsLease(slot, key);
+    applyKeyMutation(values, slot, mutation, { revision, ordinal, liveCollections, cause });
+    const value = values.holdsLease(slot, key) ? values.read(slot, key) : undefined;
+    if (heldLease || value !== undefined)
+      state.leaseChanges.push({ slot, key, lease: value && decodeLease(value) });
+  }
+}

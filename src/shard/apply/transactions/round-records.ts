@@ -1,0 +1,168 @@
+/**
+ * Stores a shard's prepared rounds and decision records, and keeps them in memory. They belong to no
+ * slot, so snapshots and state hashes include them, and migrations do not.
+ *
+ *   prepared/ID = version u8, log time u64, round, parts
+ *   decided/ID  = version u8, log time u64, round, participants
+ *
+ * `apply` sees its own changes at once. Readers see them when the batch is in the engine (D23), so a
+ * lock lasts until the data of its finish can be read.
+ */
+import type { GroupId } from '../../../../raft/index.js';
+import { stateMachineKey, type Engine, type EngineBatch } from '../../../../storage/index.js';
+import { ByteReader, ByteWriter } from '../../../bytes.js';
+import type { Pause } from '../../../observe/time-slice.js';
+import { readMachineRecords } from '../machine-records.js';
+import { LockTable, type PreparedRound } from './lock-table.js';
+import {
+  decodePrepare,
+  readRoundId,
+  readShards,
+  writeRoundId,
+  writeShards,
+  type DecodedPrepare,
+} from './part-codec.js';
+import { formatRoundId, type Commit, type Decision, type RoundId } from './part.js';
+
+/** Says that a round has committed. It stays until all participants have finished (T6). */
+export interface DecisionRecord {
+  readonly round: RoundId;
+  readonly participants: readonly GroupId[];
+  /** The log time of the commit. */
+  readonly decidedAtMs: number;
+}
+
+export type RoundEvent =
+  | { readonly kind: 'prepared'; readonly prepared: PreparedRound }
+  | { readonly kind: 'finished'; readonly prepared: PreparedRound; readonly decision: Decision }
+  /** A round without other participants has no decision record. */
+  | {
+      readonly kind: 'committed';
+      readonly commit: Commit;
+      readonly decided: DecisionRecord | undefined;
+    }
+  | { readonly kind: 'forgotten'; readonly round: RoundId }
+  /** The replica has started or installed a snapshot, so any lock or decision may have changed. */
+  | { readonly kind: 'loaded' };
+
+const formatVersion = 1;
+const [preparedPrefix, decidedPrefix] = ['prepared/', 'decided/'];
+
+export class RoundRecords {
+  /** The locks as `apply` sees them. */
+  readonly workingLocks = new LockTable();
+  /** The locks as readers see them. */
+  readonly locks = new LockTable();
+  readonly decisions = new Map<string, DecisionRecord>();
+  /** What the current batch has done. */
+  private unpublished: RoundEvent[] = [];
+  private readonly prefix: Uint8Array;
+
+  constructor(prefix: Uint8Array) {
+    this.prefix = prefix;
+  }
+
+  async load(engine: Engine, pause: Pause): Promise<void> {
+    const readAll = async <T>(name: string, decode: (stored: Uint8Array) => T): Promise<T[]> => {
+      const records: T[] = [];
+      await readMachineRecords(engine, stateMachineKey(this.prefix, name), pause, (_, stored) =>
+        records.push(decode(Buffer.from(stored))),
+      );
+      return records;
+    };
+    const prepared = await readAll(preparedPrefix, decodePrepared);
+    const decided = await readAll(decidedPrefix, decodeDecided);
+    prepared.sort((a, b) => a.preparedAtMs - b.preparedAtMs);
+    decided.sort((a, b) => a.decidedAtMs - b.decidedAtMs);
+    for (const table of [this.workingLocks, this.locks]) {
+      table.clear();
+      for (const each of prepared) table.lock(each);
+    }
+    this.decisions.clear();
+    for (const each of decided) this.decisions.set(formatRoundId(each.round), each);
+    this.unpublished = [];
+  }
+
+  prepare(batch: EngineBatch, { round, encoded }: DecodedPrepare, logTimeMs: number): void {
+    const writer = beginRecord(logTimeMs);
+    writer.raw(encoded);
+    const stored = writer.finish();
+    batch.put(this.encodeKey(preparedPrefix, round), stored);
+    // Decode the copy, so that the lock does not retain the whole log entry.
+    const prepared = decodePrepared(stored);
+    this.workingLocks.lock(prepared);
+    this.unpublished.push({ kind: 'prepared', prepared });
+  }
+
+  finish(batch: EngineBatch, prepared: PreparedRound, decision: Decision): void {
+    batch.delete(this.encodeKey(preparedPrefix, prepared.round));
+    this.workingLocks.unlock(prepared);
+    this.unpublished.push({ kind: 'finished', prepared, decision });
+  }
+
+  commit(batch: EngineBatch, commit: Commit, decidedAtMs: number): void {
+    const { round, participants } = commit;
+    const decided = participants.length === 0 ? undefined : { round, participants, decidedAtMs };
+    if (decided !== undefined)
+      batch.put(this.encodeKey(decidedPrefix, round), encodeDecided(decided));
+    this.unpublished.push({ kind: 'committed', commit, decided });
+  }
+
+  forget(batch: EngineBatch, round: RoundId): void {
+    batch.delete(this.encodeKey(decidedPrefix, round));
+    this.unpublished.push({ kind: 'forgotten', round });
+  }
+
+  /** Shows readers the changes of the batch that has just been written, and returns them. */
+  publish(): readonly RoundEvent[] {
+    const events = this.unpublished;
+    if (events.length > 0) this.unpublished = [];
+    for (const event of events) {
+      if (event.kind === 'prepared') this.locks.lock(event.prepared);
+      else if (event.kind === 'finished') this.locks.unlock(event.prepared);
+      else if (event.kind === 'forgotten') this.decisions.delete(formatRoundId(event.round));
+      else if (event.kind === 'committed' && event.decided !== undefined)
+        this.decisions.set(formatRoundId(event.decided.round), event.decided);
+    }
+    return events;
+  }
+
+  private encodeKey(name: string, round: RoundId): Uint8Array {
+    return stateMachineKey(this.prefix, name + formatRoundId(round));
+  }
+}
+
+function beginRecord(logTimeMs: number): ByteWriter {
+  const writer = new ByteWriter();
+  writer.u8(formatVersion);
+  writer.u64(logTimeMs);
+  return writer;
+}
+
+/** Checks a record's version, and returns its log time. */
+function readHeader(reader: ByteReader): number {
+  const found = reader.u8();
+  if (found !== formatVersion)
+    throw new RangeError(`round record of version ${found}, this program knows ${formatVersion}`);
+  return reader.u64();
+}
+
+function decodePrepared(stored: Uint8Array): PreparedRound {
+  const reader = new ByteReader(stored);
+  const preparedAtMs = readHeader(reader);
+  const { round, parts } = decodePrepare(reader.raw(reader.remaining));
+  return { round, parts, preparedAtMs, bytes: stored.length };
+}
+
+function encodeDecided({ round, participants, decidedAtMs }: DecisionRecord): Uint8Array {
+  const writer = beginRecord(decidedAtMs);
+  writeRoundId(writer, round);
+  writeShards(writer, participants);
+  return writer.finish();
+}
+
+function decodeDecided(stored: Uint8Array): DecisionRecord {
+  const reader = new ByteReader(stored);
+  const decidedAtMs = readHeader(reader);
+  return { round: readRoundId(reader), participants: readShards(reader), decidedAtMs };
+}
