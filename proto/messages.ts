@@ -470,6 +470,7 @@ export interface ShardFiguresRequest {
   shardId: number;
   withSlots?: boolean;
   withDatabases?: boolean;
+  withUsage?: boolean;
 }
 
 /** The statistics of a shard, its slots and its outgoing migrations. */
@@ -480,6 +481,12 @@ export interface ShardFiguresReply {
   slots: SlotFigures[];
   exports: ExportFigures[];
   databases?: DatabaseFigures[];
+  usage?: ShardUsage | null;
+}
+
+export interface ShardUsage {
+  slots: number;
+  decisionRecords: number;
 }
 
 export interface DatabaseFigures {

@@ -9,6 +9,7 @@ import { eventMutants } from './event-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
 import { leaseMutants } from './lease-mutants.js';
+import { lockGateMutants } from './lock-gate-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
 import type { Mutant } from './mutant.js';
 import { notificationMutants } from './notification-mutants.js';
@@ -48,6 +49,7 @@ export const allMutants: readonly Mutant[] = [
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...rangeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...lockGateMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,

@@ -6,7 +6,7 @@
  */
 import type { GroupId, NodeId } from '../../raft/index.js';
 import { KvError, messageOf } from '../errors.js';
-import type { MetaCommand } from '../meta/commands/schema.js';
+import type { CommandOf, MetaCommand } from '../meta/commands/schema.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ClusterView } from './cluster-view.js';
@@ -55,6 +55,7 @@ export class Controller {
   private readonly options: ControllerOptions;
   private readonly connections = new Map<NodeId, ConnectionState>();
   private readonly loggedWarnings = new Set<string>();
+  private readonly shardsInRemoval = new Set<number>();
   private readonly migrationStallDetector = new MigrationStallDetector();
   /**
    * The monotonic time since which this node has led without a stall. It is undefined while another
@@ -166,7 +167,8 @@ export class Controller {
       );
       if (command === undefined) break;
       tried.add(JSON.stringify(command));
-      if (!(await this.runCommand(command))) break;
+      if (command.kind === 'removeShard') void this.removeShard(command);
+      else if (!(await this.runCommand(command))) break;
     }
     const tookMs = clock.monotonicMs() - startedMs;
     if (tookMs > roundIntervalMs && this.leadingSinceMs !== undefined) this.handleStall(tookMs);
@@ -220,6 +222,17 @@ export class Controller {
     });
   }
 
+  /**
+   * A removal asks the shard's leader first (T6). It runs beside the rounds, so that a shard without
+   * a leader does not hold up repairs.
+   */
+  private async removeShard(command: CommandOf<'removeShard'>): Promise<void> {
+    if (this.shardsInRemoval.has(command.shard)) return;
+    this.shardsInRemoval.add(command.shard);
+    await this.runCommand(command);
+    this.shardsInRemoval.delete(command.shard);
+  }
+
   /** Proposes a command and logs the outcome. Returns false if the round must stop. */
   private async runCommand(command: MetaCommand): Promise<boolean> {
     const { metadata, log } = this.options;
@@ -232,6 +245,7 @@ export class Controller {
       // A rejection only means that the topology has changed meanwhile, so continue with the other
       // commands.
       if (error instanceof KvError && error.code === 'KV_INVALID') return true;
+      if (command.kind === 'removeShard') return true;
       // Any other error may mean that this node has lost leadership.
       this.resetObservations();
       return false;

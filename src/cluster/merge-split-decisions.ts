@@ -52,8 +52,8 @@ function decideMergeOrSplit(
 
 function finishMerge(plan: CommandPlan, { id, shard }: OperationRecord): void {
   if (shard === undefined) return;
-  // An earlier leader may have removed the shard without ending the operation.
-  plan.tryCommand({ kind: 'removeShard', shard });
+  // The removal may have to wait for transactions (T6), so a later decision ends the operation.
+  if (plan.tryCommand({ kind: 'removeShard', shard })) return;
   if (findShard(plan.topology, shard) === undefined)
     plan.updateOperation(id, 'done', `all slots have moved, and shard ${shard} is removed`);
   else plan.updateOperation(id, 'failed', `shard ${shard} is in use again: merge it once more`);

@@ -26,6 +26,7 @@ import {
 import type { LocalReplica, MetadataReplica } from './local-shards.js';
 import { prepareProposal, type LeaderState, type Proposal } from './proposal.js';
 import { findPreviousResult } from './repeated-commands.js';
+import { checkShardRemoval, type ReadShardUsage } from './shard-removal.js';
 
 type SuccessResult = Extract<MetaResult, { kind: 'done' }>;
 type AppliedCommand = Extract<ProposeOutcome<MetaResult>, { kind: 'applied' }>;
@@ -52,6 +53,8 @@ export interface MetadataServiceOptions {
 const attemptsMax = 10;
 
 export class MetadataService implements MetadataReplica {
+  /** Set by the node once it can reach the leaders of shards. */
+  readShardUsage: ReadShardUsage = () => Promise.resolve(undefined);
   private readonly options: MetadataServiceOptions;
   private group: Group<MetaResult> | undefined;
   private machine: MetaMachine | undefined;
@@ -127,7 +130,11 @@ export class MetadataService implements MetadataReplica {
    */
   async run(command: MetaCommand, ifVersion = 0): Promise<SuccessResult> {
     for (let attempt = 1; ; attempt++) {
-      const { result } = await this.propose(command, ifVersion);
+      const checkedVersion =
+        command.kind === 'removeShard'
+          ? await checkShardRemoval(command, this.topology, this.readShardUsage)
+          : 0;
+      const { result } = await this.propose(command, ifVersion || checkedVersion);
       if (result.kind === 'done') return result;
       // A rejected command may be a retry of one that already succeeded, so look for the earlier
       // result. Skip this if the caller expects a future map version, which comes from another
@@ -137,7 +144,7 @@ export class MetadataService implements MetadataReplica {
           ? undefined
           : findPreviousResult(this.topology, command, this.machine?.rights);
       if (before !== undefined) return before;
-      // Retry if the version condition was added by `prepareProposal` and not by the caller.
+      // Retry if the version condition was added by a check and not by the caller.
       const lostVersionRace = result.reason === 'versionMoved' && ifVersion === 0;
       if (!lostVersionRace || attempt === attemptsMax) throw invalid(result.message);
     }

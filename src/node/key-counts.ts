@@ -3,7 +3,6 @@ import type { ShardFiguresReply } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
 import { leaderWaitMs } from '../resp/execution/store.js';
 import type { LeaderCalls } from '../router/leader-calls.js';
-import { countDatabaseKeys } from '../shard/database-keys.js';
 import { databaseCount, getDatabasePrefix } from '../slots/databases.js';
 import type { NodeComponents } from './components.js';
 
@@ -31,10 +30,9 @@ export class KeyCounts {
    * the counts of all masters.
    */
   async countInLedShards(): Promise<readonly number[]> {
-    const { shards, clock } = this.components;
-    const led = shards.all().filter(({ group }) => group.isLeader);
-    const counts = led.map(async ({ machine, shard }): Promise<ShardKeys> => {
-      const databases = await countDatabaseKeys(machine, clock);
+    const led = this.components.shards.all().filter(({ group }) => group.isLeader);
+    const counts = led.map(async ({ shard }): Promise<ShardKeys> => {
+      const databases = await shard.countDatabaseKeys();
       return { keys: shard.keys, databases };
     });
     return sumByDatabase(await Promise.all(counts));

@@ -96,6 +96,8 @@ export class QuorateNode {
       clock,
       findAddress: findClientAddress,
     });
+    metadata.readShardUsage = async (shardId) =>
+      (await this.leaderCalls.getShardStats({ shardId, withUsage: true }, false)).usage;
     this.migrationDrivers = this.createMigrationDrivers();
     this.pinDrivers = this.createPinDrivers();
     this.backupService = new BackupService({

@@ -27,7 +27,6 @@ import type { Group } from '../group/group.js';
 import { readError } from '../shard/shard-errors.js';
 import { buildShardStats } from '../router/shard-stats.js';
 import { applyStepsAtTarget } from '../router/migration-steps.js';
-import { countDatabaseKeys } from '../shard/database-keys.js';
 import { databaseCount } from '../slots/databases.js';
 import { pinSlotMax, slotCount } from '../slots/slot.js';
 import { mergeSpans } from '../slots/slot-spans.js';
@@ -81,15 +80,13 @@ export class ReplicaAdmin {
 
   private async getShardStats(
     id: GroupId,
-    { withSlots = false, withDatabases = false }: ShardFiguresRequest,
+    { withSlots = false, withDatabases = false, withUsage = false }: ShardFiguresRequest,
   ): Promise<ShardFiguresReply> {
     const local = this.components.shards.get(id);
     if (local === undefined) throw invalid('only shards have slots: name one, from 1 up');
-    const databases = withDatabases
-      ? await countDatabaseKeys(local.machine, this.components.clock)
-      : [];
+    const databases = withDatabases ? await local.shard.countDatabaseKeys() : [];
     const stats = buildShardStats(local.shard.slotStats(), this.listMigrationStats(id), withSlots);
-    return { ...stats, databases };
+    return { ...stats, databases, usage: withUsage ? await local.shard.readUsage() : null };
   }
 
   private async flush({

@@ -122,6 +122,8 @@ export interface RoutedRequest extends RequestContext {
   readonly destination: Destination;
   /** True if the keys lie in several slots, which a migration may split between shards. */
   readonly spansSlots?: boolean;
+  /** True once a follower has found the slot of a read locked. */
+  readonly needsLeader?: boolean;
 }
 
 export interface WriteRequest extends RoutedRequest {

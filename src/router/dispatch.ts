@@ -11,6 +11,7 @@ import type { Write } from '../shard/apply/command.js';
 import { growsData, listWriteKeys } from '../shard/apply/write-slot.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
 import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
+import { lockedAtFollowerError } from '../shard/shard-errors.js';
 import type { ReadResult, ScanPage, AppliedWrites } from '../shard/shard.js';
 import { RoundInterrupted } from '../shard/transactions/job.js';
 import { isPin } from '../slots/pins.js';
@@ -239,8 +240,8 @@ export class Dispatch {
     respond,
     request,
   ) => {
-    const { keys, level, call, wantLogTime = false } = request;
-    if (route.kind === 'remote' || (wantLogTime && !route.shard.isLeader))
+    const { keys, level, call, wantLogTime = false, needsLeader = wantLogTime } = request;
+    if (route.kind === 'remote' || (needsLeader && !route.shard.isLeader))
       this.forwardRead(route, respond, request);
     else if (!wantLogTime) route.shard.read(keys, level, call, respond);
     else readWithLogTime(route.shard, request, respond);
@@ -273,9 +274,10 @@ export class Dispatch {
     const doneWithHint: Done<ScanPage> = (error, result) => {
       done(error && this.addOwnerHint(error, destination), result);
     };
-    this.executeWithRetry({ ...request, destination }, doneWithHint, (route, respond) => {
-      if (route.kind === 'remote')
-        this.forwardByRoute(route, { ...request, destination }, buildForwarded, respond);
+    const first: RoutedRequest = { ...request, destination };
+    this.executeWithRetry(first, doneWithHint, (route, respond, routed) => {
+      if (route.kind === 'remote' || (routed.needsLeader === true && !route.shard.isLeader))
+        this.forwardByRoute(route, routed, buildForwarded, respond);
       else route.shard.scan(request.page, request.call, respond);
     });
   }
@@ -387,6 +389,11 @@ export class Dispatch {
   ): void {
     const { request, done, untilMs } = attempts;
     const { clock } = this.options;
+    if (error === lockedAtFollowerError && request.needsLeader !== true) {
+      const atLeader = { ...attempts, request: { ...request, needsLeader: true } };
+      this.attempt(atLeader, request.destination.slot());
+      return;
+    }
     if (!shouldRetry(error, request) || clock.monotonicMs() + retryDelayMs >= untilMs) {
       done(isVisibleToCaller(error, request) ? error : noLeaderError(error), undefined);
       return;

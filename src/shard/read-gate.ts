@@ -13,10 +13,11 @@ import { slotOf, type Slot } from '../slots/slot.js';
 import { toKeyValue } from './apply/slot-write-applier.js';
 import { isExpired } from './apply/stored-values.js';
 import type { CommandResult, KeyValue } from './apply/command.js';
-import { readError, sessionTokenAheadError } from './shard-errors.js';
+import { lockedAtFollowerError, readError, sessionTokenAheadError } from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { hasReached, type SlotPosition } from './slot-position.js';
 import { isServing } from './migration/slot-state.js';
+import { LockWaits } from './transactions/lock-waits.js';
 import { decodeValue } from './apply/value-codec.js';
 
 export type ReadLevel =
@@ -46,6 +47,7 @@ export interface ReadGateOptions {
 }
 
 export class ReadGate {
+  readonly lockWaits: LockWaits;
   private readonly group: Group<CommandResult>;
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
@@ -54,6 +56,7 @@ export class ReadGate {
     this.group = group;
     this.machine = machine;
     this.clock = clock;
+    this.lockWaits = new LockWaits(machine, clock);
   }
 
   /** Calls `done` when the local state is fresh enough for `level`. */
@@ -69,9 +72,24 @@ export class ReadGate {
     // reads.
     this.group.readIndex({ lease: level.kind === 'lease' }, (outcome) => {
       if (outcome.kind !== 'ready') done(readError(outcome.reason), undefined);
-      else if (this.isBehindSessionToken(level)) done(sessionTokenAheadError(), undefined);
+      else if (this.hasLostSessionWrites(level)) done(sessionTokenAheadError(), undefined);
       else done(undefined, outcome);
     });
+  }
+
+  /** Returns true if a prepared transaction has locked the slot, so that it must not be read (T2). */
+  isLocked(slot: Slot): boolean {
+    const { locks } = this.machine;
+    return locks.size > 0 && locks.has(slot);
+  }
+
+  /**
+   * Waits for a locked slot, and resolves with an error if it cannot be read here. A follower does
+   * not wait: it applies entries in large batches, and might never see a busy slot unlocked.
+   */
+  waitForUnlock(slot: Slot): Promise<KvError | undefined> {
+    if (!this.group.isLeader) return Promise.resolve(lockedAtFollowerError);
+    return this.lockWaits.waitForSlot(slot);
   }
 
   /**
@@ -111,6 +129,17 @@ export class ReadGate {
   private isBehindSessionToken(level: ReadLevel): boolean {
     if (level.kind !== 'atLeast') return false;
     return [...level.positions.keys()].some((slot) => this.isSlotBehindToken(slot, level));
+  }
+
+  /**
+   * Returns true if the token is ahead even after a ReadIndex round. A locked slot may be behind,
+   * because a transaction is acknowledged before it is finished. Reads of that slot wait for it.
+   */
+  private hasLostSessionWrites(level: ReadLevel): boolean {
+    if (level.kind !== 'atLeast') return false;
+    return [...level.positions.keys()].some(
+      (slot) => this.isSlotBehindToken(slot, level) && !this.isLocked(slot),
+    );
   }
 
   /**

@@ -47,6 +47,21 @@ export function keyMovedError(): KvError {
   });
 }
 
+/** Builds the error for a slot that a transaction has locked for longer than usual. */
+export function slotLockedError(coordinator: number): KvError {
+  return new KvError(
+    `the slot of this key is locked by a transaction that shard ${coordinator} coordinates: try again, ` +
+      'and check that this shard has a leader (quorate cluster check)',
+    { code: 'KV_MOVING', outcome: 'notApplied', retryAfterMs: movingRetryMs },
+  );
+}
+
+/** A follower's answer to a read of a locked slot. `Dispatch` then passes the read to the leader. */
+export const lockedAtFollowerError = new KvError(
+  'a transaction has locked the slot of this key, so only the leader of the shard can read it',
+  { code: 'KV_NOT_LEADER', outcome: 'notApplied' },
+);
+
 export function notBootstrappedError(): KvError {
   return new KvError('the shard is still being created: try again', {
     code: 'KV_UNAVAILABLE',

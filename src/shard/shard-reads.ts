@@ -2,8 +2,8 @@
  * Batched point reads: all reads that become ready in one event-loop tick share one engine lookup.
  * Large results are fetched over several ticks, because a batch may request 10,000 values of 1 MiB.
  *
- * Invariant: slot ownership and the read lease are checked again after the lookup. For example, if a
- * slot migrates away during a get, the client receives a routing error, not "key not found".
+ * Invariant: slot ownership, locks and the read lease are checked again after the lookup. For example,
+ * if a slot migrates away during a get, the client receives a routing error, not "key not found".
  */
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
@@ -19,6 +19,7 @@ import {
 import {
   diskBacklogError,
   keyMovedError,
+  lockedAtFollowerError,
   replyFullError,
   notBootstrappedError,
   notServedError,
@@ -86,6 +87,8 @@ interface KeyLookup {
   visible: VisibleValue | undefined;
   /** The bytes reserved in the reply budget. They are released if the value is not returned. */
   bytes: number;
+  /** Set while the key waits for a transaction's lock. It becomes an error if the wait fails. */
+  lock: 'waiting' | KvError | undefined;
 }
 
 /** The dependencies of a shard's reads and scans. */
@@ -136,16 +139,18 @@ export class ShardReads {
     // time, so collect them until the end of the tick.
     if (level.kind === 'linearizable' || level.kind === 'lease') this.whenReadable(read);
     else if (this.pendingLocalReads.push(read) === 1)
-      this.dependencies.atEndOfTick(() => void this.admitLocalReads());
+      this.dependencies.atEndOfTick(() => {
+        this.admitLocalReads();
+      });
   }
 
   /**
    * Checks freshness and resolves the slots in one synchronous step. A slot imported between the
    * two could lack writes that the session has seen (rule D24).
    */
-  private async admitLocalReads(): Promise<void> {
+  private admitLocalReads(): void {
     for (const read of this.pendingLocalReads.splice(0)) this.whenReadable(read);
-    await this.answerReadyReads();
+    this.answerReadyReads();
   }
 
   private whenReadable({ keys, level, budget, done }: PendingRead): void {
@@ -155,19 +160,27 @@ export class ShardReads {
         return;
       }
       this.readyReads.push({ keys, budget, done, lease });
-      if (this.readyReads.length === 1) queueMicrotask(() => void this.answerReadyReads());
+      if (this.readyReads.length === 1)
+        queueMicrotask(() => {
+          this.answerReadyReads();
+        });
     });
   }
 
-  private async answerReadyReads(): Promise<void> {
+  private answerReadyReads(): void {
     if (this.readyReads.length === 0) return;
     this.dependencies.load.rotateWindow();
-    const { loadCount } = this.machine;
-    let reads: readonly ActiveRead[] = this.readyReads.map((read) => this.startRead(read));
+    const reads = this.readyReads.map((read) => this.startRead(read));
     this.readyReads = [];
+    void this.fetchAndAnswer(reads, this.machine.loadCount);
+  }
+
+  private async fetchAndAnswer(started: readonly ActiveRead[], loadCount: number): Promise<void> {
+    let reads = started;
+    let hasMetLocks = false;
     try {
       while (reads.length > 0) {
-        await this.fetchValues(listPendingLookups(reads));
+        if (await this.fetchValues(listPendingLookups(reads))) hasMetLocks = true;
         // A slot may have migrated during the lookup, so ownership and the read lease are checked again
         // (rules D23, R30). A snapshot install may also have left only part of the state.
         const replaced = this.gate.wasStateReplacedSince(loadCount);
@@ -177,6 +190,8 @@ export class ShardReads {
           if (read.lookups.some(needsFetch)) left.push(read);
           else if (replaced) failRead(read, readError('restoring'));
           else if (!this.machine.isInitialized) failRead(read, notBootstrappedError());
+          else if (hasMetLocks && read.lookups.some(isWaitingForLock))
+            void this.resumeAfterLocks(read, loadCount);
           else this.answerRead(read, logTimeMs);
         }
         reads = left;
@@ -185,6 +200,21 @@ export class ShardReads {
     } catch (error) {
       this.dependencies.onFatal(error instanceof Error ? error : new Error(String(error)));
     }
+  }
+
+  /**
+   * Fetches the keys whose slots were locked. The other keys keep their values, so a batch ends even
+   * if its slots are never all unlocked at once.
+   */
+  private async resumeAfterLocks(read: ActiveRead, loadCount: number): Promise<void> {
+    await Promise.all(
+      read.lookups.filter(isWaitingForLock).map(async (lookup) => {
+        lookup.lock = await this.gate.waitForUnlock(lookup.slot);
+      }),
+    );
+    if (read.lookups.some(({ lock }) => lock === lockedAtFollowerError))
+      failRead(read, lockedAtFollowerError);
+    else await this.fetchAndAnswer([read], loadCount);
   }
 
   private startRead({ keys, budget, done, lease }: ReadyRead): ActiveRead {
@@ -207,26 +237,40 @@ export class ShardReads {
       budget,
       visible: undefined,
       bytes: 0,
+      lock: undefined,
     };
   }
 
-  /** Fetches as many values as `bytesPerTick` allows, and at least one. */
-  private async fetchValues(lookups: readonly KeyLookup[]): Promise<void> {
+  /**
+   * Fetches as many values as `bytesPerTick` allows, and at least one. Sets aside the keys of locked
+   * slots, and returns false if there certainly were none.
+   */
+  private async fetchValues(due: readonly KeyLookup[]): Promise<boolean> {
     const { machine } = this;
+    const hadLocks = machine.locks.size > 0;
+    const lookups = hadLocks ? due.filter((lookup) => !this.setAsideIfLocked(lookup)) : due;
     const keys = lookups.map(({ slot, key, state }) => machine.valueKey(slot, key, state));
     this.keysAwaitingEngine += keys.length;
     const stored = await machine.engine.getManyWithinBytes(keys, bytesPerTick);
     this.keysAwaitingEngine -= keys.length;
+    // If a slot was locked meanwhile, log time may have passed an expiry that the transaction removes.
+    const hasLocks = machine.locks.size > 0;
     let n = 0;
     for (const lookup of lookups) {
       const value = stored[n++];
-      if (value === null) continue;
+      if (value === null || (hasLocks && this.setAsideIfLocked(lookup))) continue;
       // Check expiry now. With a later tick's log time, a key that was overwritten meanwhile could
       // look expired.
       lookup.visible = decodeVisibleValue(lookup.key, value, machine.logTimeMs);
       lookup.bytes = value?.length ?? 0;
       if (lookup.budget !== undefined) lookup.budget.bytes += lookup.bytes;
     }
+    return hadLocks || hasLocks;
+  }
+
+  private setAsideIfLocked(lookup: KeyLookup): boolean {
+    if (this.gate.isLocked(lookup.slot)) lookup.lock = 'waiting';
+    return isWaitingForLock(lookup);
   }
 
   private answerRead(read: ActiveRead, logTimeMs: number): void {
@@ -238,6 +282,7 @@ export class ShardReads {
       const isOmitted = lookup.visible === undefined && budget !== undefined;
       const error =
         checkOwnershipAfterRead(this.machine, lookup) ??
+        (lookup.lock === 'waiting' ? undefined : lookup.lock) ??
         (isOmitted ? replyFullError(budget.bytes, budget.bytesMax) : undefined) ??
         (lookup.visible?.kv?.type ? wrongTypeError(lookup.visible.kv.type) : undefined);
       if (error === undefined) continue;
@@ -298,8 +343,13 @@ function releaseBudget(lookup: KeyLookup): void {
 }
 
 /** Returns true if the key has not been fetched yet and the reply still has capacity. */
-function needsFetch({ visible, budget }: KeyLookup): boolean {
-  return visible === undefined && (budget === undefined || budget.bytes < budget.bytesMax);
+function needsFetch({ visible, budget, lock }: KeyLookup): boolean {
+  if (visible !== undefined || lock !== undefined) return false;
+  return budget === undefined || budget.bytes < budget.bytesMax;
+}
+
+function isWaitingForLock({ lock }: KeyLookup): boolean {
+  return lock === 'waiting';
 }
 
 function listPendingLookups(reads: readonly ActiveRead[]): readonly KeyLookup[] {

@@ -126,7 +126,7 @@ export class ShardScans {
         done(error, undefined);
         return;
       }
-      this.readPage(request, position, lease).then(
+      this.readValidPage(request, position, lease).then(
         (page) => {
           if (page instanceof KvError) done(page, undefined);
           else done(undefined, page);
@@ -143,14 +143,26 @@ export class ShardScans {
     });
   }
 
-  private async readPage(
+  private async readValidPage(
     request: ScanPageRequest,
     start: ScanPosition,
     lease: ReadLease,
   ): Promise<ScanPage | KvError> {
+    const { loadCount } = this.machine;
+    const page = await this.readPage(request, start);
+    if (page instanceof KvError) return page;
+    if (this.gate.wasStateReplacedSince(loadCount)) return readError('restoring');
+    if (lease?.isLeaseValid() === false) return readError('leaseLost');
+    return { ...page, logTimeMs: this.dependencies.nowMs() };
+  }
+
+  private async readPage(
+    request: ScanPageRequest,
+    start: ScanPosition,
+  ): Promise<Omit<ScanPage, 'logTimeMs'> | KvError> {
     const kvs: KeyValue[] = [];
     const positions: SlotPosition[] = [];
-    const [{ loadCount }, { lengthMax }] = [this.machine, request];
+    const { bytesMax, lengthMax } = request;
     const untilMs = this.clock.monotonicMs() + pageMsMax;
     let { slot: home, from } = start;
     let [bytes, leftOut] = [0, 0];
@@ -159,6 +171,11 @@ export class ShardScans {
     let prefetchedSlot = -1;
     const filter = this.openFilter(request);
     for (let slotsVisited = 0; end === undefined; slotsVisited++) {
+      // A slot's snapshot and log time are taken at once, so a later lock does not matter (T2).
+      while (this.machine.locks.size > 0 && this.isSegmentLocked(home, from, request.prefix)) {
+        const error = await this.gate.waitForUnlock(this.machine.findSegment(home, from).slot);
+        if (error !== undefined) return error;
+      }
       const segment = this.machine.findSegment(home, from);
       const { slot } = segment;
       const state = this.machine.slotState(slot);
@@ -170,7 +187,7 @@ export class ShardScans {
         end = { slot: home, from };
         break;
       }
-      const room = { bytesMax: request.bytesMax - bytes, lengthMax: lengthMax - kvs.length };
+      const room = { bytesMax: bytesMax - bytes, lengthMax: lengthMax - kvs.length };
       const { lastPin } = this.machine.slotState(home);
       // Skip an empty slot by its key count, because an engine read costs about 30 us.
       const isRead = state.keys > 0 && filter.mayMatch(slot);
@@ -200,17 +217,20 @@ export class ShardScans {
       if (home >= lastSlot) break;
       home = (home + 1) as Slot;
       from = request.prefix;
-      const isFull = bytes >= request.bytesMax || kvs.length >= lengthMax;
-      const isLate = isRead && this.clock.monotonicMs() >= untilMs;
+      const isFull = bytes >= bytesMax || kvs.length >= lengthMax;
+      const isLate = (isRead || this.machine.locks.size > 0) && this.clock.monotonicMs() >= untilMs;
       if (isFull || isLate || slotsVisited >= slotsPerPageMax) end = { slot: home, from };
       else if (isRead && found.last === undefined && home > prefetchedSlot)
         prefetchedSlot = await this.prefetchSlots(home, request.prefix, filter);
     }
-    if (this.gate.wasStateReplacedSince(loadCount)) return readError('restoring');
-    if (lease?.isLeaseValid() === false) return readError('leaseLost');
     const cursor = end ? encodeCursor(normalizeScanPosition(end, request)) : new Uint8Array();
-    const logTimeMs = this.dependencies.nowMs();
-    return { kvs, cursor, done: end === undefined, positions, leftOut, logTimeMs };
+    return { kvs, cursor, done: end === undefined, positions, leftOut };
+  }
+
+  /** Even an empty slot counts, because its transaction may insert keys. */
+  private isSegmentLocked(home: Slot, from: Uint8Array, prefix: Uint8Array): boolean {
+    const { slot } = this.machine.findSegment(home, from);
+    return this.gate.isLocked(slot) && (findPrefixSlot(prefix) ?? home) === home;
   }
 
   /** Returns the slots worth reading: those of the prefix's tag, or else those in its bitmap. */

@@ -3,6 +3,7 @@
  * writes, reads, scans, jobs and transactions to their own classes.
  */
 import type { GroupId, LogIndex, NodeId } from '../../raft/index.js';
+import type { ShardUsage } from '../../proto/messages.js';
 import { toKvError } from '../wire/status.js';
 import { checkClusterLevel } from '../config/level.js';
 import type { KvError } from '../errors.js';
@@ -11,10 +12,12 @@ import type { Leadership } from '../group/state-machine.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
+import { isPin } from '../slots/pins.js';
 import type { Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
 import { encodeTimeCommand } from './apply/command-codec.js';
 import type { CommandResult, Write } from './apply/command.js';
+import { countDatabaseKeys, type DatabaseKeyCount } from './database-keys.js';
 import { ExpirySweep } from './expiry-sweep.js';
 import { LeaseTimers } from './leases/lease-timers.js';
 import { LogTime } from './log-time.js';
@@ -81,6 +84,7 @@ export class Shard {
   private readonly logTime: LogTime;
   private readonly slotLoad: SlotLoad;
   private readonly writeBatcher: WriteBatcher;
+  private readonly gate: ReadGate;
   private readonly reads: ShardReads;
   private readonly scans: ShardScans;
   private readonly expirySweep: ExpirySweep;
@@ -116,7 +120,7 @@ export class Shard {
     const now = (): ShardTime => this.logTime.read(machine.logTimeMs);
     const isLeading = (): boolean => this.leading;
     const common = { group, machine, clock, log, onFatal, level, random, nowMs, now, isLeading };
-    const gate = new ReadGate(common);
+    const gate = (this.gate = new ReadGate(common));
     const slotLoad = (this.slotLoad = new SlotLoad(clock));
     const writeBatcher = (this.writeBatcher = new WriteBatcher(group, clock, nowMs));
     const atEndOfTick = clock.atEndOfTick.bind(clock);
@@ -366,6 +370,20 @@ export class Shard {
 
   scan(request: ScanPageRequest, _call: ShardCall, done: ScanCallback): void {
     this.scans.scan(request, done);
+  }
+
+  /** Waits for the present locks first, so that the counts include acknowledged transactions. */
+  async countDatabaseKeys(): Promise<DatabaseKeyCount[]> {
+    await this.gate.lockWaits.waitForAll();
+    return countDatabaseKeys(this.machine, this.clock);
+  }
+
+  /** Reads linearizably what keeps the shard from being removed (T6). Rejects with KvError. */
+  async readUsage(): Promise<ShardUsage> {
+    await this.readOnlyExecutor.whenReadable();
+    const { machine } = this;
+    const pins = [...machine.servedSlots()].filter(([slot]) => isPin(slot));
+    return { slots: machine.ownedSlots + pins.length, decisionRecords: machine.decisions.size };
   }
 
   /** Opens a snapshot for a backup; see `BackupSnapshot.open`. */

@@ -49,7 +49,8 @@ function addCreateCommand(backup: Command): void {
       'after',
       `
 Writes pause for a few milliseconds while all shards open a snapshot. Run this command close to the nodes: network
-latency adds to the pause. With --per-shard, a backup may contain a write but lack an earlier one to another shard.`,
+latency adds to the pause. With --per-shard, a backup may contain a write but lack an earlier one to another shard,
+and may hold only a part of a transaction.`,
     )
     .action(async (location: string, flags: CreateFlags) =>
       (await import('./create-command.js')).runCreate(location, flags),

@@ -34,8 +34,8 @@ export async function runAdvance(
     if (left.length === 0) break;
     if (Date.now() >= untilMs)
       throw new Unhealthy(
-        `slots ${formatSpans(toSpans(left))} are moving and were not advanced: wait for their migration or ` +
-          'cancel it (quorate migration list), then repeat this command',
+        `slots ${formatSpans(toSpans(left))} are moving or locked, and were not advanced: wait for their migration or ` +
+          'cancel it (quorate migration list), or for their locks (quorate cluster check), then repeat this command',
       );
     await sleep(pollIntervalMs);
   }

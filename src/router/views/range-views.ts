@@ -169,7 +169,9 @@ export class RangeViews {
     hints.isRetry = true;
     for (const shard of positions.flatMap(({ successors }) => successors))
       hints.successors.add(shard);
-    if (failure !== undefined) return unavailableError(toKvError(failure.reason).message);
+    const error = failure && toKvError(failure.reason);
+    if (error !== undefined)
+      return error.code === 'KV_MOVING' ? error : unavailableError(error.message);
     return unavailableError(all.length === 0 ? noClusterMessage : slotsMovingText);
   }
 

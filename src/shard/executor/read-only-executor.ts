@@ -28,6 +28,14 @@ export interface ReadOnlyExecutorOptions {
   readonly commitLogTime: () => Promise<void>;
 }
 
+/** A job's values, with their slot's state before the read and the log time after it. */
+interface UnlockedSnapshot {
+  readonly values: KeySnapshot;
+  readonly slot: Slot;
+  readonly state: SlotState;
+  readonly logTimeMs: number;
+}
+
 export class ReadOnlyExecutor {
   private readonly options: ReadOnlyExecutorOptions;
 
@@ -46,15 +54,10 @@ export class ReadOnlyExecutor {
       await yieldIfManyKeys(machine, keys);
       const lease = await this.whenReadable();
       let leaderTime: ShardTime | undefined;
-      const slot = machine.findSlot(keys[0] ?? noKey);
-      const state = machine.live.slotState(slot);
-      const values = await this.readSnapshot(job, lease, () => {
+      const { values, slot, state, logTimeMs } = await this.readUnlocked(job, lease, () => {
         leaderTime = now();
         return leaderTime ?? getAppliedTime(machine);
       });
-      // Hide an expired key only if log time had passed its expiry when it was read. Otherwise a
-      // write in flight, or a leader with a slower clock, could show it again (rule D22).
-      const { logTimeMs } = machine;
       try {
         await yieldIfManyKeys(machine, keys);
         if (values.expiredAtMs <= logTimeMs) {
@@ -87,6 +90,33 @@ export class ReadOnlyExecutor {
         else reject(error);
       });
     });
+  }
+
+  /**
+   * Reads a snapshot while the job's slot is unlocked (T2). It takes no new read index after a wait,
+   * because the next round would lock a busy slot meanwhile.
+   */
+  private async readUnlocked(
+    job: Job<unknown>,
+    lease: ReadLease,
+    now: () => ShardTime,
+  ): Promise<UnlockedSnapshot> {
+    const { machine, gate } = this.options;
+    for (;;) {
+      const slot = machine.findSlot(job.keys[0] ?? noKey);
+      if (gate.isLocked(slot)) {
+        const error = await gate.waitForUnlock(slot);
+        if (error !== undefined) throw error;
+        continue;
+      }
+      const state = machine.live.slotState(slot);
+      const values = await this.readSnapshot(job, lease, now);
+      // Hide an expired key only if log time had passed its expiry when it was read. Otherwise a
+      // write in flight, or a leader with a slower clock, could show it again (rule D22).
+      const { logTimeMs } = machine;
+      if (!gate.isLocked(slot)) return { values, slot, state, logTimeMs };
+      values.close();
+    }
   }
 
   private async readSnapshot(

@@ -3,7 +3,7 @@
  * index. Keys are stored slot by slot, so the view merges the slots with a heap.
  *
  * Invariant: a view's position, slot states and engine snapshot are taken together between two apply
- * batches, after a read index (D156). For example, it holds every write that was acknowledged before
+ * batches, after a read index and the locks found there (D156). For example, it holds every write that was acknowledged before
  * it was opened, and no part of a later entry.
  */
 import { EngineClosed, type EngineSnapshot } from '../../../storage/index.js';
@@ -102,6 +102,8 @@ export class ShardViews {
       });
     });
     const { loadCount } = machine;
+    // A transaction that locks a slot after the read index was not acknowledged before this call.
+    if (machine.locks.size > 0) await this.waitForLocks(query.range);
     return group.runBetweenBatches(async () => {
       // Listing all slots takes a millisecond, and the opens of many calls run back to back.
       if (query.limit !== 0 && findIntervalSlot(query.range) === undefined) await this.pause();
@@ -112,6 +114,14 @@ export class ShardViews {
         throw error instanceof EngineClosed ? readError('closed') : error;
       }
     });
+  }
+
+  private waitForLocks(range: KeyInterval): Promise<void> {
+    const { machine, gate } = this.options;
+    const only = findIntervalSlot(range);
+    return gate.lockWaits.waitForAll(
+      (slot) => only === undefined || slot === only || machine.listPins(only).includes(slot),
+    );
   }
 
   private capture(query: ViewQuery): ShardView {
@@ -134,7 +144,8 @@ export class ShardViews {
         const { keys, instance, ownership, migration, change, pins } = machine.live.slotState(slot);
         // The target of a migration continues at the time of the freeze, not at this shard's time.
         const frozenAtMs = ownership === SlotOwnership.frozen ? migration?.logTimeMs : undefined;
-        const logTimeMs = frozenAtMs ?? machine.logTimeMs;
+        // A prepared transaction may remove an expiry that log time has passed since (D173).
+        const logTimeMs = frozenAtMs ?? machine.locks.get(slot)?.preparedAtMs ?? machine.logTimeMs;
         // Keys move into a pin without a new change number.
         if (keys > 0)
           slots.push({ slot, instance, logTimeMs, change: pins.length > 0 ? -1 : change });

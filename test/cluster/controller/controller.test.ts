@@ -113,6 +113,28 @@ describe('the cluster controller (the repair loop on the metadata leader)', () =
       expect(stage.lines).to.deep.equal([]);
     }));
 
+  it('T6: ends a merge only once its shard is removed, and detects failures meanwhile', () =>
+    onStage(async (stage) => {
+      stage.topology = after(
+        stage.topology,
+        { kind: 'createShard', replication: 1 },
+        { kind: 'mergeShard', shard: 2, into: [1], nowMs: 1 },
+      );
+      stage.obstacle = async () => {
+        if (stage.ran.at(-1)?.kind !== 'removeShard') return;
+        await new Promise<void>((resolve) => stage.clock.after(5000, resolve));
+        throw new KvError('no leader', { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
+      };
+      stage.away.add(2);
+      await stage.pass(40);
+      expect(stage.stateOf(2)).to.equal('down');
+      expect(stage.topology.operations[0]?.state).to.equal('running');
+      stage.obstacle = undefined;
+      await stage.pass(8);
+      expect(stage.topology.removedShards).to.deep.equal([2]);
+      expect(stage.topology.operations[0]?.state).to.equal('done');
+    }));
+
   it('replaces the replicas of a lost node, and logs each step once', () =>
     onStage(async (stage) => {
       stage.away.add(2);
