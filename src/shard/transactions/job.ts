@@ -25,6 +25,8 @@ export interface RoundJob {
 export interface SlotSnapshot extends ReservedSlot {
   /** The time of the slot's own shard, which decides what has expired. It is fixed for the round. */
   readonly time: ShardTime;
+  /** False if a follower was read, whose `time` trails. A job that uses it needs a round (D72). */
+  readonly isTimeCurrent: boolean;
   readonly isDiskFull: boolean;
   /** The queries of one event-loop tick share a call. Rejects like `RoundReader.load`. */
   query<Q extends SlotQuery>(query: Q): Promise<Extract<SlotAnswer, { kind: Q['kind'] }>>;
@@ -49,6 +51,8 @@ export interface RoundReader {
    * coordinator then discards the execution, even if a job has caught the error.
    */
   load(keys: readonly Uint8Array[], job: RoundJob): Promise<void>;
+  /** Like `load`, but returns the records without their values. `find` does not return them. */
+  loadHeads(keys: readonly Uint8Array[], job: RoundJob): Promise<readonly LoadedKey[]>;
 }
 
 /** Ends the execution of a round that has lost a slot, or cannot get one. */

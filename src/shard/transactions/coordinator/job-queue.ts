@@ -1,0 +1,142 @@
+/**
+ * The jobs that wait at a coordinator, in order of arrival. A job stays in the queue until it is
+ * answered, so it keeps its place and its priority when its round fails.
+ */
+import { KvError } from '../../../errors.js';
+import type { Clock } from '../../../observe/clock.js';
+import type { RoundExecutor, RoundJob } from '../job.js';
+import { Obstacles, type Obstacle, type ObstaclesOptions } from './obstacles.js';
+import type { Blockage } from './round-calls.js';
+import { callEndedError } from './round-errors.js';
+import { listDeclaredKeys } from './round.js';
+import { jobKeysMax } from './slot-reader.js';
+
+export interface QueuedJob {
+  readonly job: RoundJob;
+  readonly executor: RoundExecutor<RoundJob>;
+  /** The wall-clock time of the job's arrival, which is its priority. */
+  readonly arrivedAtMs: number;
+  /** Limits the jobs of a round that begins with this one. It shrinks when a round is too large. */
+  roundLengthMax: number;
+  /** True once a silent shard has restarted the job. That happens only once, as it may be slow. */
+  isPatient: boolean;
+  obstacle: Obstacle | undefined;
+  /** The monotonic time at which the job first met an obstacle. */
+  blockedAtMs: number | undefined;
+}
+
+export interface JobQueueOptions extends ObstaclesOptions {
+  /** Returns the error for a job whose first key this shard does not serve. */
+  readonly checkOwnership: (job: RoundJob) => KvError | undefined;
+  /** Called when a waiting job may have become ready, or may have waited too long. */
+  readonly onChange: () => void;
+}
+
+const roundLengthMax = 256;
+/** A job fails after waiting this long for obstacles. The node that received it then retries it. */
+const blockedMsMax = 1000;
+
+export class JobQueue {
+  private readonly entries = new Set<QueuedJob>();
+  private readonly clock: Clock;
+  private readonly checkOwnership: JobQueueOptions['checkOwnership'];
+  private readonly obstacles: Obstacles;
+
+  constructor(options: JobQueueOptions) {
+    this.clock = options.clock;
+    this.checkOwnership = options.checkOwnership;
+    this.obstacles = new Obstacles(options, options.onChange);
+  }
+
+  get length(): number {
+    return this.entries.size;
+  }
+
+  add(job: RoundJob, executor: RoundExecutor<RoundJob>): void {
+    this.entries.add({
+      job,
+      executor,
+      arrivedAtMs: Math.floor(this.clock.wallMs() - (job.waitedMs ?? 0)),
+      roundLengthMax,
+      isPatient: false,
+      obstacle: undefined,
+      blockedAtMs: undefined,
+    });
+  }
+
+  remove(entry: QueuedJob): void {
+    this.entries.delete(entry);
+  }
+
+  reject(entry: QueuedJob, error: Error): void {
+    if (this.entries.delete(entry)) entry.job.reject(error);
+  }
+
+  /** Rejects all jobs except those of the running round, and stops probing. */
+  rejectWaiting(error: Error, running: readonly QueuedJob[]): void {
+    this.obstacles.clear();
+    const kept = new Set(running);
+    for (const entry of this.entries) if (!kept.has(entry)) this.reject(entry, error);
+  }
+
+  /** Returns the jobs of the next round: the oldest that is ready, and others with its executor. */
+  selectJobs(): readonly QueuedJob[] {
+    const selected: QueuedJob[] = [];
+    let keys = 0;
+    for (const entry of this.entries) {
+      const [first = entry] = selected;
+      if (entry.executor !== first.executor || !this.admit(entry)) continue;
+      keys += entry.job.keys.length;
+      if (entry !== first && keys > jobKeysMax) break;
+      if (selected.push(entry) === first.roundLengthMax) break;
+    }
+    return selected;
+  }
+
+  /** Holds back the jobs of a round that need the blocked keys. */
+  block(
+    entries: readonly QueuedJob[],
+    blockage: Blockage,
+    listUndeclaredKeys: (job: RoundJob) => readonly Uint8Array[],
+  ): void {
+    this.obstacles.add(blockage);
+    for (const entry of entries) {
+      const { job } = entry;
+      entry.obstacle = this.obstacles.find([...listDeclaredKeys(job), ...listUndeclaredKeys(job)]);
+      if (entry.obstacle !== undefined && blockage.isSilent === true) entry.isPatient = true;
+    }
+  }
+
+  /**
+   * Handles the error of a whole round. Unless a shard is overloaded or has no leader, one job or
+   * the size of the round is at fault, so the jobs run again in halves until a job fails alone.
+   */
+  splitOrReject(entries: readonly QueuedJob[], error: Error): void {
+    const code = error instanceof KvError ? error.code : undefined;
+    const canSplit = entries.length > 1 && code !== 'KV_OVERLOADED' && code !== 'KV_UNAVAILABLE';
+    for (const entry of entries) {
+      if (canSplit) entry.roundLengthMax = Math.ceil(entries.length / 2);
+      else this.reject(entry, error);
+    }
+  }
+
+  /** Returns whether a job can run now, and rejects it if it never will. */
+  private admit(entry: QueuedJob): boolean {
+    const { job } = entry;
+    if (entry.obstacle === undefined || !this.obstacles.has(entry.obstacle))
+      entry.obstacle = this.obstacles.find(listDeclaredKeys(job));
+    const error =
+      job.call.ended === true ? callEndedError() : (this.checkOwnership(job) ?? this.wait(entry));
+    if (error !== undefined) this.reject(entry, error);
+    return error === undefined && entry.obstacle === undefined;
+  }
+
+  /** Notes that a job waits for its obstacle, if any. Returns the error once it has waited too long. */
+  private wait(entry: QueuedJob): KvError | undefined {
+    const { obstacle } = entry;
+    if (obstacle === undefined) return undefined;
+    obstacle.neededAtMs = this.clock.monotonicMs();
+    entry.blockedAtMs ??= obstacle.neededAtMs;
+    return obstacle.neededAtMs - entry.blockedAtMs >= blockedMsMax ? obstacle.error : undefined;
+  }
+}

@@ -1,0 +1,115 @@
+/**
+ * Remembers the slots and shards that rounds could not reach, and probes them until they answer.
+ * The jobs that need one stay in the queue meanwhile, so that a dead shard stops no other job.
+ */
+import type { KvError } from '../../../errors.js';
+import type { Cancel, Clock } from '../../../observe/clock.js';
+import type { TransactionLink } from '../calls.js';
+import { toSetback, type Blockage } from './round-calls.js';
+
+export interface Obstacle {
+  /** Such as `slot 4711` or `shard 3`. */
+  readonly name: string;
+  readonly scope: Blockage['scope'];
+  /** A key with which to probe it. */
+  readonly key: Uint8Array;
+  readonly error: KvError;
+  /** The monotonic time at which a job last needed it. */
+  neededAtMs: number;
+  isProbing: boolean;
+}
+
+export interface ObstaclesOptions {
+  readonly clock: Clock;
+  readonly link: Pick<TransactionLink, 'locate' | 'leaderOf'>;
+}
+
+const probeIntervalMs = 20;
+/** An obstacle outlasts its jobs by this time, because their callers usually send them again. */
+const unneededMsMax = 200;
+
+export class Obstacles {
+  private readonly options: ObstaclesOptions;
+  private readonly onChange: () => void;
+  private readonly byName = new Map<string, Obstacle>();
+  private stopTicks: Cancel | undefined;
+
+  /** `onChange` is called when an obstacle is gone, and regularly while there are any. */
+  constructor(options: ObstaclesOptions, onChange: () => void) {
+    this.options = options;
+    this.onChange = onChange;
+  }
+
+  add({ scope, keys, error }: Blockage): void {
+    const { clock } = this.options;
+    for (const key of keys) {
+      const name = this.getNames(key)?.[scope];
+      if (name === undefined || this.byName.has(name)) continue;
+      const neededAtMs = clock.monotonicMs();
+      this.byName.set(name, { name, scope, key, error, neededAtMs, isProbing: false });
+    }
+    this.stopTicks ??= clock.every(probeIntervalMs, () => {
+      this.tick();
+    });
+  }
+
+  /** Returns an obstacle in the way of one of the keys. */
+  find(keys: readonly Uint8Array[]): Obstacle | undefined {
+    if (this.byName.size === 0) return undefined;
+    for (const key of keys) {
+      const { shard = '', slot = '' } = this.getNames(key) ?? {};
+      const obstacle = this.byName.get(shard) ?? this.byName.get(slot);
+      if (obstacle !== undefined) return obstacle;
+    }
+    return undefined;
+  }
+
+  has(obstacle: Obstacle): boolean {
+    return this.byName.get(obstacle.name) === obstacle;
+  }
+
+  clear(): void {
+    this.byName.clear();
+    this.stopTicks?.();
+    this.stopTicks = undefined;
+  }
+
+  private getNames(key: Uint8Array): Record<Blockage['scope'], string> | undefined {
+    const place = this.options.link.locate(key);
+    return place && { slot: `slot ${place.slot}`, shard: `shard ${place.shard}` };
+  }
+
+  private tick(): void {
+    const nowMs = this.options.clock.monotonicMs();
+    for (const obstacle of this.byName.values()) {
+      if (nowMs - obstacle.neededAtMs > unneededMsMax) this.byName.delete(obstacle.name);
+      else if (!obstacle.isProbing) void this.probe(obstacle);
+    }
+    if (this.byName.size === 0) this.clear();
+    this.onChange();
+  }
+
+  private async probe(obstacle: Obstacle): Promise<void> {
+    obstacle.isProbing = true;
+    const isGone = (await this.findBlockedScope(obstacle)) !== obstacle.scope;
+    obstacle.isProbing = false;
+    if (!isGone || !this.has(obstacle)) return;
+    this.byName.delete(obstacle.name);
+    this.onChange();
+  }
+
+  /** Reads the obstacle's key without reserving it, and returns what is out of reach, if anything. */
+  private async findBlockedScope(obstacle: Obstacle): Promise<Blockage['scope'] | undefined> {
+    const { link } = this.options;
+    const { key, name, scope } = obstacle;
+    const shard = link.locate(key)?.shard;
+    if (shard === undefined || this.getNames(key)?.[scope] !== name) return undefined;
+    try {
+      const request = { claim: undefined, keys: [key], withoutValues: true };
+      return (await link.leaderOf(shard).reserve(request)).kind === 'busy' ? 'slot' : undefined;
+    } catch (error) {
+      const setback = toSetback(shard, [key], error);
+      return setback.kind === 'blocked' ? setback.scope : undefined;
+    }
+  }
+}

@@ -1,0 +1,60 @@
+/**
+ * Tries a read-only job once on the node that received it, without reservations or locks (T8). It
+ * reads each slot from the nearest replica, and then checks that none of them has changed.
+ *
+ * If that fails, the job is rejected with `RoundInterrupted`, and must be sent to its coordinator.
+ */
+import type { Clock } from '../../../observe/clock.js';
+import { TimeScale, type ShardTime } from '../../time-scale.js';
+import type { TransactionLink } from '../calls.js';
+import { RoundInterrupted, type RoundExecutor, type RoundJob, type RoundRunner } from '../job.js';
+import { RoundCalls } from './round-calls.js';
+import { listDeclaredKeys } from './round.js';
+import { jobKeysMax, SlotReader } from './slot-reader.js';
+
+export interface ReadOnlyRunnerOptions {
+  readonly link: Pick<TransactionLink, 'locate' | 'nearestOf'>;
+  readonly clock: Clock;
+}
+
+export class ReadOnlyRunner implements RoundRunner {
+  private readonly options: ReadOnlyRunnerOptions;
+
+  constructor(options: ReadOnlyRunnerOptions) {
+    this.options = options;
+  }
+
+  submit<J extends RoundJob>(job: J, executor: RoundExecutor<J>): void {
+    // An error that was not validated may stem from inconsistent reads, so the coordinator decides.
+    this.run(job, executor).catch((cause: unknown) => {
+      job.reject(new RoundInterrupted('the job needs a round', { cause }));
+    });
+  }
+
+  private async run<J extends RoundJob>(job: J, executor: RoundExecutor<J>): Promise<void> {
+    if (job.keys.length > jobKeysMax) throw new RangeError('the job has too many keys');
+    const { link, clock } = this.options;
+    const calls = new RoundCalls(() => undefined);
+    const reader = new SlotReader({
+      clock,
+      calls,
+      claim: undefined,
+      locate: (key) => link.locate(key),
+      reach: (shard) => link.nearestOf(shard),
+      now: () => readWallTime(clock),
+    });
+    await reader.loadDeclared(listDeclaredKeys(job));
+    const { parts, finished } = await executor.execute([job], reader);
+    calls.throwIfInterrupted();
+    const deliver = finished.get(job);
+    if (deliver === undefined || parts.some(({ changes }) => changes.length > 0))
+      throw new Error('the job has written, or has not finished');
+    await reader.check(reader.groupByShard(parts));
+    deliver(undefined);
+  }
+}
+
+function readWallTime(clock: Clock): ShardTime {
+  const wallMs = clock.wallMs();
+  return { wallMs, logMs: wallMs, scale: TimeScale.identity };
+}

@@ -1,0 +1,133 @@
+/**
+ * Tracks the calls of one round, and interrupts the round at the first one that fails.
+ *
+ * Invariant: an interrupted round never commits. Its calls in flight reject at once, and it makes no
+ * further call except to release what it holds.
+ */
+import type { GroupId } from '../../../../raft/index.js';
+import type { KvError } from '../../../errors.js';
+import { toKvError } from '../../../wire/status.js';
+import { RoundInterrupted } from '../job.js';
+import { participantUnavailableError, toJobError } from './round-errors.js';
+
+/** The reason why a round did not commit. */
+export type Setback =
+  /** A read is no longer valid, or a job has left. The jobs run again at once. */
+  | { readonly kind: 'conflict' }
+  /** An older round has taken a reservation. The jobs run again at once. */
+  | { readonly kind: 'wounded' }
+  | Blockage
+  /** Waiting does not help, but a smaller round may. */
+  | { readonly kind: 'failed'; readonly error: Error };
+
+/** Some keys cannot be reached now. The jobs that need them wait, and the others run again. */
+export interface Blockage {
+  readonly kind: 'blocked';
+  /** Whether only the slots of the keys are affected, or their whole shard. */
+  readonly scope: 'slot' | 'shard';
+  readonly keys: readonly Uint8Array[];
+  /** The error for jobs that have waited too long. */
+  readonly error: KvError;
+  /** True if the shard has not answered yet. It may merely be slow. */
+  readonly isSilent?: boolean;
+}
+
+export interface ShardRequest<T> {
+  readonly shard: GroupId;
+  /** The keys that are out of reach if the call fails. The default is any key of that shard. */
+  readonly keys?: readonly Uint8Array[];
+  /** The number of calls of `tick` after which the shard counts as silent. */
+  readonly ticksMax?: number;
+  readonly send: () => Promise<T>;
+}
+
+interface PendingCall {
+  readonly shard: GroupId;
+  readonly keys: readonly Uint8Array[];
+  readonly reject: (error: Error) => void;
+  ticksLeft: number;
+}
+
+export const roundTickMs = 100;
+/** A call that logs an entry or reads the disk may take a second. */
+const ticksMaxDefault = 10;
+
+export class RoundCalls {
+  private reason: Setback | undefined;
+  /** Holds the keys of the first call to each shard. */
+  private readonly keysByShard = new Map<GroupId, readonly Uint8Array[]>();
+  private readonly pending = new Set<PendingCall>();
+  private readonly release: (shard: GroupId) => void;
+
+  /** After an interruption, `release` is called for every shard that may hold something. */
+  constructor(release: (shard: GroupId) => void) {
+    this.release = release;
+  }
+
+  /** The first setback, or undefined if the round has not been interrupted. */
+  get setback(): Setback | undefined {
+    return this.reason;
+  }
+
+  /** The shards that the round has called. */
+  get shards(): readonly GroupId[] {
+    return [...this.keysByShard.keys()];
+  }
+
+  /** Makes a call. Rejects with `RoundInterrupted` if it or any other call fails. */
+  ask<T>({ shard, send, ticksMax = ticksMaxDefault, ...request }: ShardRequest<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      this.throwIfInterrupted();
+      const keys = request.keys ?? this.keysByShard.get(shard) ?? [];
+      if (!this.keysByShard.has(shard)) this.keysByShard.set(shard, keys);
+      const call = { shard, keys, reject, ticksLeft: ticksMax };
+      this.pending.add(call);
+      send().then(
+        (reply) => {
+          // The first release may have overtaken this call.
+          if (!this.pending.delete(call)) this.release(shard);
+          resolve(reply);
+        },
+        (error: unknown) => {
+          this.interrupt(toSetback(shard, keys, error));
+        },
+      );
+    });
+  }
+
+  /** Interrupts the round if a shard has been silent for too long. Call it every `roundTickMs`. */
+  tick(): void {
+    for (const call of this.pending) {
+      if (call.ticksLeft-- > 0) continue;
+      const error = participantUnavailableError(call.shard);
+      this.interrupt({ kind: 'blocked', scope: 'shard', keys: call.keys, error, isSilent: true });
+    }
+  }
+
+  /** Interrupts the round, and returns the setback that did so first. */
+  interrupt(setback: Setback): Setback {
+    if (this.reason !== undefined) return this.reason;
+    this.reason = setback;
+    for (const { reject } of this.pending) reject(new RoundInterrupted(setback.kind));
+    this.pending.clear();
+    for (const shard of this.keysByShard.keys()) this.release(shard);
+    return setback;
+  }
+
+  /** Interrupts the round, and throws `RoundInterrupted`. */
+  fail(setback: Setback): never {
+    throw new RoundInterrupted(this.interrupt(setback).kind);
+  }
+
+  throwIfInterrupted(): void {
+    if (this.reason !== undefined) this.fail(this.reason);
+  }
+}
+
+/** Classifies the error of a call to a shard. */
+export function toSetback(shard: GroupId, keys: readonly Uint8Array[], thrown: unknown): Setback {
+  const error = toJobError(shard, toKvError(thrown));
+  if (error.code === 'KV_MOVING') return { kind: 'blocked', scope: 'slot', keys, error };
+  if (error.code === 'KV_UNAVAILABLE') return { kind: 'blocked', scope: 'shard', keys, error };
+  return { kind: 'failed', error };
+}

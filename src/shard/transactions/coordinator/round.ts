@@ -1,0 +1,202 @@
+/**
+ * One attempt to commit a batch of jobs with two-phase commit:
+ *
+ * 1. Reserve the slots of the declared keys, and read the keys. Nothing is logged.
+ * 2. Execute the jobs. The result is one part for each slot.
+ * 3. Prepare: every other shard validates its parts, logs them and locks their slots.
+ * 4. Commit: this shard validates and applies its own parts, and stores a decision record.
+ *
+ * decisions.ts then finishes the round at the participants, and forgets it. A round that writes
+ * nothing replaces steps 3 and 4 with a check of its reads (T8).
+ *
+ * Invariant: `commit` is proposed only after every participant has prepared. From then on, only the
+ * log decides (T3).
+ */
+import type { GroupId } from '../../../../raft/index.js';
+import type { KvError } from '../../../errors.js';
+import type { ProposeOutcome } from '../../../group/group.js';
+import type { Clock } from '../../../observe/clock.js';
+import { noKey } from '../../../slots/slot.js';
+import type { ShardMachine } from '../../apply/shard-machine.js';
+import type { Commit, Decision, Part, RoundId, Vote } from '../../apply/transactions/part.js';
+import { checkWriteSetSize } from '../../executor/write-set.js';
+import { writeError } from '../../shard-errors.js';
+import type { ShardTime } from '../../time-scale.js';
+import type { Claim, TransactionLink } from '../calls.js';
+import type { Execution, RoundExecutor, RoundJob, RoundPosition } from '../job.js';
+import { RoundCalls, roundTickMs, type Setback } from './round-calls.js';
+import { SlotReader } from './slot-reader.js';
+
+export interface RoundOptions {
+  readonly machine: Pick<ShardMachine, 'logTimeMs'>;
+  readonly clock: Clock;
+  readonly link: Pick<TransactionLink, 'locate' | 'leaderOf'>;
+  readonly now: () => ShardTime;
+  /** Proposes the commit, unless the round has lost a reservation here. It ends them all. */
+  readonly commit: (commit: Commit) => Promise<ProposeOutcome<Vote>>;
+}
+
+export interface Batch {
+  readonly claim: Claim;
+  readonly jobs: readonly RoundJob[];
+  readonly executor: RoundExecutor<RoundJob>;
+  /** True if the round waits for a silent shard until the call fails by itself. */
+  readonly isPatient: boolean;
+}
+
+type FinishedJobs = Execution<RoundJob>['finished'];
+
+export type RoundOutcome =
+  | {
+      readonly kind: 'validated';
+      readonly finished: FinishedJobs;
+      readonly position: RoundPosition | undefined;
+    }
+  /** Leadership was lost after `commit` was proposed. The next leader knows the decision. */
+  | { readonly kind: 'unknown'; readonly finished: FinishedJobs; readonly error: KvError }
+  | Setback;
+
+/** A reservation ends after 1 s without renewal. */
+const ticksPerRenewal = 3;
+
+export class Round {
+  readonly id: RoundId;
+  readonly reader: SlotReader;
+  private readonly options: RoundOptions;
+  private readonly batch: Batch;
+  private readonly calls: RoundCalls;
+  private proposal: Promise<ProposeOutcome<Vote>> | undefined;
+  private ticks = 0;
+
+  constructor(options: RoundOptions, batch: Batch) {
+    const { clock, link, now } = options;
+    this.id = batch.claim.round;
+    this.options = options;
+    this.batch = batch;
+    this.calls = new RoundCalls((shard) => {
+      this.release(shard, 'aborted');
+    });
+    this.reader = new SlotReader({
+      clock,
+      now,
+      calls: this.calls,
+      claim: batch.claim,
+      locate: (key) => link.locate(key),
+      reach: (shard) => link.leaderOf(shard),
+    });
+  }
+
+  /** Runs the round. It never rejects, and leaves it to the caller to answer the jobs. */
+  async run(): Promise<RoundOutcome> {
+    const { jobs, executor } = this.batch;
+    const stopTicks = this.options.clock.every(roundTickMs, () => {
+      this.tick();
+    });
+    try {
+      await this.reader.loadDeclared(jobs.flatMap(listDeclaredKeys));
+      const { parts, finished } = await executor.execute(jobs, this.reader);
+      this.calls.throwIfInterrupted();
+      if (finished.size === 0) throw new Error('the executor has finished no job');
+      if (parts.every(({ changes }) => changes.length === 0)) return await this.check(parts, finished);
+      return await this.commit(await this.prepare(parts), finished);
+    } catch (thrown) {
+      const error = thrown instanceof Error ? thrown : new Error(String(thrown));
+      return this.calls.interrupt({ kind: 'failed', error });
+    } finally {
+      stopTicks();
+    }
+  }
+
+  /** Aborts the round unless its commit is proposed, and resolves when that proposal has ended. */
+  async abort(setback: Setback): Promise<void> {
+    if (this.proposal === undefined) this.calls.interrupt(setback);
+    else await this.proposal;
+  }
+
+  private async check(parts: readonly Part[], finished: FinishedJobs): Promise<RoundOutcome> {
+    const partsByShard = this.reader.groupByShard(parts);
+    await this.reader.check(partsByShard, this.id);
+    this.releaseExcept([...partsByShard.keys()]);
+    return { kind: 'validated', finished, position: undefined };
+  }
+
+  /** Prepares the parts of other shards, and returns the commit of this shard's parts. */
+  private async prepare(allParts: readonly Part[]): Promise<Commit> {
+    const { calls, id: round } = this;
+    const { link } = this.options;
+    const mutations = allParts.flatMap(({ changes }) => changes.flatMap((each) => each.writeSet));
+    checkWriteSetSize(mutations, 0);
+    const partsByShard = this.reader.groupByShard(allParts);
+    const ownParts = partsByShard.get(round.shard) ?? [this.buildAnchorPart()];
+    partsByShard.delete(round.shard);
+    const prepares = [...partsByShard].map(async ([shard, parts]) => {
+      const send = (): Promise<Vote> => link.leaderOf(shard).prepare({ round, parts });
+      if ((await calls.ask({ shard, send })) !== 'valid') calls.fail({ kind: 'conflict' });
+    });
+    await Promise.all(prepares);
+    return { round, parts: ownParts, participants: [...partsByShard.keys()] };
+  }
+
+  /**
+   * Builds a part that only requires this shard to serve the first key's slot. Without one, a shard
+   * could store a decision record after it was found empty and ready for removal (T6).
+   */
+  private buildAnchorPart(): Part {
+    const loaded = this.reader.find(this.batch.jobs[0]?.keys[0] ?? noKey);
+    if (loaded === undefined) throw new Error('the round has not read its first key');
+    return { slot: loaded.slot.slot, change: loaded.slot.change, readSet: [], changes: [] };
+  }
+
+  private async commit(commit: Commit, finished: FinishedJobs): Promise<RoundOutcome> {
+    const writers = [...finished.keys()].filter(({ isReadOnly }) => !isReadOnly);
+    this.calls.throwIfInterrupted();
+    // Never propose a job whose caller was already told that nothing was applied (D04).
+    if (writers.some(({ call }) => call.ended === true)) this.calls.fail({ kind: 'conflict' });
+    for (const { call } of writers) call.mayHaveApplied = true;
+    this.proposal = this.options.commit(commit);
+    const outcome = await this.proposal;
+    // The entry may still be committed, so the participants must keep their locks (T3).
+    if (outcome.kind === 'unknown') return { kind: 'unknown', finished, error: writeError(outcome) };
+    if (outcome.kind === 'applied' && outcome.result === 'valid') {
+      this.releaseExcept([this.id.shard, ...commit.participants]);
+      const position = { index: outcome.index, logTimeMs: this.options.machine.logTimeMs };
+      return { kind: 'validated', finished, position };
+    }
+    for (const { call } of writers) call.mayHaveApplied = false;
+    if (outcome.kind === 'applied') return this.calls.interrupt({ kind: 'conflict' });
+    return this.calls.interrupt({ kind: 'failed', error: writeError(outcome) });
+  }
+
+  /** Ends the reservations of a validated round at the shards that get no other word of its end. */
+  private releaseExcept(informed: readonly GroupId[]): void {
+    for (const shard of this.calls.shards)
+      if (!informed.includes(shard)) this.release(shard, 'committed');
+  }
+
+  /**
+   * Sends one `finish`. If it is lost, the reservations expire, and a participant that holds a lock
+   * asks for the decision (T4).
+   */
+  private release(shard: GroupId, decision: Decision): void {
+    const finished = this.options.link.leaderOf(shard).finish({ round: this.id, decision });
+    finished.catch(() => undefined);
+  }
+
+  /** Watches for silent shards, and renews the reservations of a long round. */
+  private tick(): void {
+    const { claim, isPatient } = this.batch;
+    if (!isPatient) this.calls.tick();
+    const isReserving = this.proposal === undefined && this.calls.setback === undefined;
+    if (++this.ticks % ticksPerRenewal !== 0 || !isReserving) return;
+    for (const shard of this.calls.shards) {
+      // If a renewal is lost, the shard refuses the prepare.
+      const renewal = this.options.link.leaderOf(shard).reserve({ claim, keys: [] });
+      renewal.catch(() => undefined);
+    }
+  }
+}
+
+/** Returns the keys that a round loads for a job. The first one decides the coordinator. */
+export function listDeclaredKeys({ keys }: RoundJob): readonly Uint8Array[] {
+  return keys.length > 0 ? keys : [noKey];
+}

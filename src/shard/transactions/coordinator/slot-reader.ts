@@ -1,0 +1,261 @@
+/**
+ * Reserves and reads the slots of one round, on whichever shards they are.
+ *
+ * Invariant: a round sees each slot in one state. If a later read finds another change number, the
+ * round is interrupted. Different slots may still be inconsistent until the round is validated.
+ */
+import type { GroupId } from '../../../../raft/index.js';
+import { MiB } from '../../../bytes.js';
+import type { Clock } from '../../../observe/clock.js';
+import type { Slot } from '../../../slots/slot.js';
+import type { Part, RoundId } from '../../apply/transactions/part.js';
+import { notBootstrappedError } from '../../shard-errors.js';
+import { TimeScale, type ShardTime } from '../../time-scale.js';
+import { toMapKey } from '../../values/packed.js';
+import type {
+  Claim,
+  ReadRequest,
+  ReservedSlot,
+  ReserveReply,
+  SlotAnswer,
+  SlotQuery,
+  TransactionLink,
+} from '../calls.js';
+import type { LoadedKey, RoundJob, RoundReader, SlotSnapshot } from '../job.js';
+import type { RoundCalls } from './round-calls.js';
+import { jobTooLargeError, slotBusyError } from './round-errors.js';
+
+/** Limits the keys of a job, and the declared keys of a round. */
+export const jobKeysMax = 10_000;
+const readBytesMax = 40 * MiB;
+/** A round takes no further job once its execution has lasted this long, or has read this much. */
+const [executionMsMax, executionBytesMax] = [20, 8 * MiB];
+/** A shard waits up to 200 ms for a slot. It gets another 100 ms to say so. */
+const reserveTicksMax = 3;
+
+export interface SlotReaderOptions {
+  readonly clock: Clock;
+  readonly calls: RoundCalls;
+  readonly locate: TransactionLink['locate'];
+  readonly reach: TransactionLink['nearestOf'];
+  /** Undefined if nothing is to be reserved (T8). */
+  readonly claim: Claim | undefined;
+  readonly now: () => ShardTime;
+}
+
+/** What the first reply of a shard says about all its slots. */
+type ShardState = Pick<SlotSnapshot, 'time' | 'isTimeCurrent' | 'isDiskFull'>;
+
+interface PendingQuery {
+  readonly request: ReadRequest['queries'][number];
+  readonly resolve: (answer: SlotAnswer) => void;
+  readonly reject: (error: unknown) => void;
+}
+
+export class SlotReader implements RoundReader {
+  time: ShardTime;
+  private readonly options: SlotReaderOptions;
+  private readonly slots = new Map<Slot, { shard: GroupId; snapshot: SlotSnapshot }>();
+  private readonly shardStates = new Map<GroupId, ShardState>();
+  private readonly keys = new Map<string, LoadedKey>();
+  private readonly undeclaredKeys = new Map<RoundJob, Uint8Array[]>();
+  private readonly queries = new Map<GroupId, PendingQuery[]>();
+  private bytes = 0;
+  private executionStart = { ms: 0, bytes: 0 };
+
+  constructor(options: SlotReaderOptions) {
+    this.options = options;
+    this.time = options.now();
+  }
+
+  get isFull(): boolean {
+    const { ms, bytes } = this.executionStart;
+    const elapsedMs = this.options.clock.monotonicMs() - ms;
+    return elapsedMs >= executionMsMax || this.bytes - bytes >= executionBytesMax;
+  }
+
+  find(key: Uint8Array): LoadedKey | undefined {
+    return this.keys.get(toMapKey(key));
+  }
+
+  /** Returns the keys that a job has asked for so far, apart from those that it declares. */
+  listUndeclaredKeys(job: RoundJob): readonly Uint8Array[] {
+    return this.undeclaredKeys.get(job) ?? [];
+  }
+
+  /** Loads the declared keys. The execution begins when this resolves. */
+  async loadDeclared(keys: readonly Uint8Array[]): Promise<void> {
+    await this.loadValues(this.listMissing(keys));
+    this.time = this.options.now();
+    this.executionStart = { ms: this.options.clock.monotonicMs(), bytes: this.bytes };
+  }
+
+  async load(keys: readonly Uint8Array[], job: RoundJob): Promise<void> {
+    const missing = this.listMissing(keys);
+    this.countKeys(missing, job);
+    await this.loadValues(missing);
+  }
+
+  async loadHeads(keys: readonly Uint8Array[], job: RoundJob): Promise<readonly LoadedKey[]> {
+    this.countKeys(keys, job);
+    return this.reserve(keys, true);
+  }
+
+  /** Sorts parts by the shard from which their slots were read. */
+  groupByShard(parts: readonly Part[]): Map<GroupId, Part[]> {
+    const groups = new Map<GroupId, Part[]>();
+    for (const part of parts) addToGroup(groups, this.getSlot(part.slot).shard, part);
+    return groups;
+  }
+
+  /**
+   * Validates a round that writes nothing, after its last read (T8). All values were then current at
+   * the time of that read. The calls also end the reservations of `round`.
+   */
+  async check(parts: ReadonlyMap<GroupId, readonly Part[]>, round?: RoundId): Promise<void> {
+    const { calls, reach } = this.options;
+    const checks = [...parts].map(async ([shard, reads]) => {
+      const vote = await calls.ask({ shard, send: () => reach(shard).check({ round, reads }) });
+      if (vote !== 'valid') calls.fail({ kind: 'conflict' });
+    });
+    await Promise.all(checks);
+  }
+
+  private listMissing(keys: readonly Uint8Array[]): readonly Uint8Array[] {
+    const missing = new Map<string, Uint8Array>();
+    for (const key of keys) {
+      const name = toMapKey(key);
+      if (!this.keys.has(name)) missing.set(name, key);
+    }
+    return [...missing.values()];
+  }
+
+  private async loadValues(keys: readonly Uint8Array[]): Promise<void> {
+    const loaded = await this.reserve(keys, false);
+    for (const [at, key] of keys.entries()) this.keys.set(toMapKey(key), getAt(loaded, at));
+  }
+
+  /** Reserves the slots of the keys, on all their shards in parallel. */
+  private async reserve(keys: readonly Uint8Array[], withoutValues: boolean): Promise<LoadedKey[]> {
+    const { calls, locate, reach, claim } = this.options;
+    const indexesByShard = new Map<GroupId, number[]>();
+    for (const [at, key] of keys.entries()) {
+      const place = locate(key) ?? calls.fail({ kind: 'failed', error: notBootstrappedError() });
+      addToGroup(indexesByShard, place.shard, at);
+    }
+    const loaded = new Array<LoadedKey>(keys.length);
+    const reservations = [...indexesByShard].map(async ([shard, indexes]) => {
+      const request = { claim, keys: indexes.map((at) => getAt(keys, at)), withoutValues };
+      const send = (): Promise<ReserveReply> => reach(shard).reserve(request);
+      const reply = await calls.ask({ shard, keys: request.keys, ticksMax: reserveTicksMax, send });
+      for (const [n, each] of this.acceptReply(shard, request.keys, reply).entries())
+        loaded[getAt(indexes, n)] = each;
+    });
+    await Promise.all(reservations);
+    return loaded;
+  }
+
+  private acceptReply(
+    shard: GroupId,
+    keys: readonly Uint8Array[],
+    reply: ReserveReply,
+  ): readonly LoadedKey[] {
+    const { calls } = this.options;
+    if (reply.kind === 'wounded') return calls.fail({ kind: 'wounded' });
+    if (reply.kind === 'busy') {
+      const busyKeys = reply.keyIndexes.map((at) => getAt(keys, at));
+      const error = slotBusyError(shard, reply.lockedBy);
+      return calls.fail({ kind: 'blocked', scope: 'slot', keys: busyKeys, error });
+    }
+    const state = this.shardStates.get(shard) ?? toShardState(reply);
+    this.shardStates.set(shard, state);
+    for (const slot of reply.slots) this.addSlot(shard, { ...slot, ...state });
+    return reply.keys.map(({ slot, record }) => {
+      this.countBytes(record?.length ?? 0);
+      return { slot: this.getSlot(slot).snapshot, record };
+    });
+  }
+
+  private addSlot(shard: GroupId, state: ReservedSlot & ShardState): void {
+    const { slot, change } = state;
+    const known = this.slots.get(slot);
+    if (known === undefined) {
+      const query = ((query: SlotQuery) =>
+        this.query(shard, { slot, change, query })) as SlotSnapshot['query'];
+      this.slots.set(slot, { shard, snapshot: { ...state, query } });
+    } else if (known.shard !== shard || known.snapshot.change !== change)
+      this.options.calls.fail({ kind: 'conflict' });
+  }
+
+  private getSlot(slot: Slot): { readonly shard: GroupId; readonly snapshot: SlotSnapshot } {
+    const known = this.slots.get(slot);
+    if (known === undefined) throw new Error(`the round has not read slot ${slot}`);
+    return known;
+  }
+
+  private query(shard: GroupId, request: PendingQuery['request']): Promise<SlotAnswer> {
+    return new Promise((resolve, reject) => {
+      if (addToGroup(this.queries, shard, { request, resolve, reject }) > 1) return;
+      this.options.clock.atEndOfTick(() => {
+        const pending = this.queries.get(shard) ?? [];
+        this.queries.delete(shard);
+        this.sendQueries(shard, pending).catch((error: unknown) => {
+          for (const each of pending) each.reject(error);
+        });
+      });
+    });
+  }
+
+  private async sendQueries(shard: GroupId, pending: readonly PendingQuery[]): Promise<void> {
+    const { calls, reach, claim } = this.options;
+    const queries = pending.map(({ request }) => request);
+    const reply = await calls.ask({ shard, send: () => reach(shard).read({ claim, queries }) });
+    if (reply.kind === 'changed') return calls.fail({ kind: 'conflict' });
+    for (const answer of reply.answers) this.countBytes(measureAnswer(answer));
+    for (const [at, { resolve }] of pending.entries()) resolve(getAt(reply.answers, at));
+  }
+
+  private countKeys(keys: readonly Uint8Array[], job: RoundJob): void {
+    let count = 0;
+    for (const key of keys) count = job.keys.length + addToGroup(this.undeclaredKeys, job, key);
+    if (count <= jobKeysMax) return;
+    this.options.calls.fail({ kind: 'failed', error: jobTooLargeError('keys', count, jobKeysMax) });
+  }
+
+  private countBytes(bytes: number): void {
+    this.bytes += bytes;
+    if (this.bytes <= readBytesMax) return;
+    const error = jobTooLargeError('bytes', this.bytes, readBytesMax);
+    this.options.calls.fail({ kind: 'failed', error });
+  }
+}
+
+function toShardState(reply: Extract<ReserveReply, { kind: 'granted' }>): ShardState {
+  const { wallMs, logMs, isLeader } = reply.time;
+  const time = { wallMs, logMs, scale: new TimeScale(wallMs, logMs) };
+  return { time, isTimeCurrent: isLeader, isDiskFull: reply.isDiskFull };
+}
+
+function measureAnswer(answer: SlotAnswer): number {
+  switch (answer.kind) {
+    case 'record':
+      return answer.record?.length ?? 0;
+    case 'page':
+      return answer.pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+    case 'history':
+      return 0;
+  }
+}
+
+/** Adds an item to its group, and returns the size of the group. */
+function addToGroup<K, T>(groups: Map<K, T[]>, key: K, item: T): number {
+  const group = groups.get(key) ?? [];
+  groups.set(key, group);
+  return group.push(item);
+}
+
+function getAt<T>(items: readonly T[], at: number): T {
+  const item = items[at];
+  if (item === undefined) throw new RangeError(`a shard's reply lacks item ${at}`);
+  return item;
+}
