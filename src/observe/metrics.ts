@@ -427,6 +427,8 @@ export class Metrics {
           add({ shard: String(each.shard) }, each.leases);
       },
     });
+    for (const [name, help] of transactionCountHelp)
+      this.addCounter(`transaction_${name}_total`, help, () => transactionCounts[name]);
   }
 
   private registerPeerMetrics(): void {

@@ -10,6 +10,7 @@ import { checkClusterLevel, transactionLevel } from '../../../config/level.js';
 import type { KvError } from '../../../errors.js';
 import type { Group, ReadOutcome } from '../../../group/group.js';
 import type { Log } from '../../../observe/log.js';
+import { transactionCounts } from '../../../observe/transaction-counts.js';
 import { noKey } from '../../../slots/slot.js';
 import { toKvError } from '../../../wire/status.js';
 import type { CommandResult } from '../../apply/command.js';
@@ -44,8 +45,6 @@ const waitingJobsMax = 10_000;
 const decisionRecordsMax = 10_000;
 
 export class Coordinator implements RoundRunner {
-  /** `attempts` counts a job once for each round that it joins, and `jobs` once it has its result. */
-  readonly counters = { rounds: 0, jobs: 0, attempts: 0, conflicts: 0, wounds: 0 };
   private readonly options: CoordinatorOptions;
   private readonly queue: JobQueue;
   private readonly decisions: Decisions;
@@ -53,6 +52,7 @@ export class Coordinator implements RoundRunner {
   private running: { readonly round: Round; readonly entries: readonly QueuedJob[] } | undefined;
   private isLeading = false;
   private isScheduled = false;
+  private rounds = 0;
 
   constructor(options: CoordinatorOptions) {
     const { machine, clock } = options;
@@ -152,14 +152,15 @@ export class Coordinator implements RoundRunner {
     if (first === undefined) return;
     const round = new Round(this.options, {
       claim: {
-        round: { shard, generation, term, counter: ++this.counters.rounds },
+        round: { shard, generation, term, counter: ++this.rounds },
         arrivedAtMs: Math.min(...entries.map(({ arrivedAtMs }) => arrivedAtMs)),
       },
       jobs: entries.map(({ job }) => job),
       executor: first.executor,
       isPatient: entries.some(({ isPatient }) => isPatient),
     });
-    this.counters.attempts += entries.length;
+    transactionCounts.rounds++;
+    transactionCounts.attempts += entries.length;
     this.running = { round, entries };
     const outcome = await round.run();
     this.running = undefined;
@@ -170,11 +171,11 @@ export class Coordinator implements RoundRunner {
 
   /** Answers the jobs that a round has ended. The others stay in the queue. */
   private settle(round: Round, entries: readonly QueuedJob[], outcome: RoundOutcome): void {
-    const { queue, counters } = this;
+    const { queue } = this;
     switch (outcome.kind) {
       case 'validated':
         for (const entry of entries) if (outcome.finished.has(entry.job)) queue.remove(entry);
-        counters.jobs += outcome.finished.size;
+        transactionCounts.jobs += outcome.finished.size;
         for (const [job, deliver] of outcome.finished) {
           try {
             deliver(outcome.position);
@@ -189,10 +190,10 @@ export class Coordinator implements RoundRunner {
             queue.reject(entry, outcome.error);
         break;
       case 'conflict':
-        counters.conflicts++;
+        transactionCounts.conflicts++;
         break;
       case 'wounded':
-        counters.wounds++;
+        transactionCounts.wounds++;
         break;
       case 'blocked':
         queue.block(entries, outcome, (job) => round.reader.listUndeclaredKeys(job));
