@@ -5,6 +5,7 @@
  */
 import { Counter, Gauge, Registry, collectDefaultMetrics } from 'prom-client';
 import { keyspaceCounts, trackingCounts } from './keyspace-counts.js';
+import { transactionCountHelp, transactionCounts } from './transaction-counts.js';
 import type { LoopDelay } from './loop-delay.js';
 import type { Meters } from './meters.js';
 
