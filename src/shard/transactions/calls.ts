@@ -23,6 +23,8 @@ export interface ReserveRequest {
   readonly claim: Claim | undefined;
   /** The keys whose slots to reserve, and whose values to read. Every call renews the claim's reservations. */
   readonly keys: readonly Uint8Array[];
+  /** If true, each record is cut after its header and the first byte of its value. */
+  readonly withoutValues?: boolean;
 }
 
 /** A slot as it was when a round reserved it. */
@@ -49,6 +51,8 @@ export type ReserveReply =
         readonly wallMs: number;
         readonly logMs: number;
         readonly appliedMs: number;
+        /** False on a follower, whose time is that of its last applied entry. */
+        readonly isLeader: boolean;
       };
       readonly slots: readonly ReservedSlot[];
       /** One for each key of the request. */

@@ -6,6 +6,7 @@ import type { CommandResult } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import type { ShardTime } from '../time-scale.js';
 import type { TransactionLink } from './calls.js';
+import type { RoundRunner } from './job.js';
 
 export interface ShardTransactionsOptions {
   readonly group: Group<CommandResult>;
@@ -30,7 +31,7 @@ export class ShardTransactions {
     this.options = options;
   }
 
-  readonly submit = rejectCall;
+  readonly submit: RoundRunner['submit'] = rejectCall;
   readonly reserve = rejectCall;
   readonly read = rejectCall;
   readonly prepare = rejectCall;
