@@ -109,7 +109,9 @@ export class MemoryLink implements TransactionLink {
         (firstReply ?? execute()).then(resolve, reject);
       };
       const drop = (): void => {
-        reject(new KvError('the call was lost', { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' }));
+        reject(
+          new KvError('the call was lost', { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' }),
+        );
       };
       const call = { name, shard, request, execute, deliver, drop };
       const trap = this.traps.find((each) => each.isActive && each.matches(call));

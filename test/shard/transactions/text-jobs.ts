@@ -131,7 +131,9 @@ function buildPart(
   const writeSet = own.flatMap(([key]): Mutation[] => {
     const value = written.get(key);
     if (value === undefined) return [];
-    return [{ kind: 'store', key: bytes(key), type: undefined, value: bytes(value), expiresAtMs: 0 }];
+    return [
+      { kind: 'store', key: bytes(key), type: undefined, value: bytes(value), expiresAtMs: 0 },
+    ];
   });
   const { slot, change } = snapshot;
   return { slot, change, readSet, changes: writeSet.length === 0 ? [] : [{ writeSet }] };

@@ -48,7 +48,9 @@ class PausableMachine extends ShardMachine {
     return resume;
   }
 
-  override async apply(...args: Parameters<ShardMachine['apply']>): ReturnType<ShardMachine['apply']> {
+  override async apply(
+    ...args: Parameters<ShardMachine['apply']>
+  ): ReturnType<ShardMachine['apply']> {
     await this.resumed;
     return super.apply(...args);
   }
@@ -80,7 +82,9 @@ export class World {
   static async start(): Promise<World> {
     const world = new World();
     for (const node of nodeIds) await world.startNode(node);
-    await world.until('all shards exist', () => world.replicas.every((r) => r.machine.isInitialized));
+    await world.until('all shards exist', () =>
+      world.replicas.every((r) => r.machine.isInitialized),
+    );
     for (const id of shardIds) await world.elect(id, id);
     return world;
   }
@@ -230,7 +234,12 @@ export class World {
     await host.start();
   }
 
-  private async addReplica(host: Host, engine: MemoryEngine, node: NodeId, id: GroupId): Promise<void> {
+  private async addReplica(
+    host: Host,
+    engine: MemoryEngine,
+    node: NodeId,
+    id: GroupId,
+  ): Promise<void> {
     const { clock, link, onFatal } = this;
     let machine: PausableMachine | undefined;
     const group = await host.addGroup<CommandResult>({

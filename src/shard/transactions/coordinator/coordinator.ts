@@ -83,8 +83,7 @@ export class Coordinator implements RoundRunner {
       job.reject(refusal);
       return;
     }
-    // The queue gives an executor only the jobs that were submitted with it.
-    this.queue.add(job, executor as unknown as RoundExecutor<RoundJob>);
+    this.queue.add(job, executor);
     this.scheduleRound();
   }
 
@@ -105,7 +104,11 @@ export class Coordinator implements RoundRunner {
     if (!isCommitted && (isRunning || round.generation > group.generation)) return 'pending';
     const decision = isCommitted ? 'committed' : 'aborted';
     if (round.generation < group.generation)
-      log('warn', { round: name, decision }, 'resolved a transaction from before a forced recovery');
+      log(
+        'warn',
+        { round: name, decision },
+        'resolved a transaction from before a forced recovery',
+      );
     return decision;
   }
 

@@ -89,7 +89,9 @@ export class Decisions {
   /** Deletes the records of all finished rounds with one entry. If it is lost, the next tick does. */
   private forget(): void {
     const { group, now } = this.options;
-    const finished = [...this.deliveries.values()].filter(({ unfinished }) => unfinished.size === 0);
+    const finished = [...this.deliveries.values()].filter(
+      ({ unfinished }) => unfinished.size === 0,
+    );
     if (finished.length === 0 || this.isForgetting) return;
     this.isForgetting = true;
     const rounds = finished.map(({ round }) => round);

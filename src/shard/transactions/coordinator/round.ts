@@ -97,7 +97,8 @@ export class Round {
       const { parts, finished } = await executor.execute(jobs, this.reader);
       this.calls.throwIfInterrupted();
       if (finished.size === 0) throw new Error('the executor has finished no job');
-      if (parts.every(({ changes }) => changes.length === 0)) return await this.check(parts, finished);
+      if (parts.every(({ changes }) => changes.length === 0))
+        return await this.check(parts, finished);
       return await this.commit(await this.prepare(parts), finished);
     } catch (thrown) {
       const error = thrown instanceof Error ? thrown : new Error(String(thrown));
@@ -156,7 +157,8 @@ export class Round {
     this.proposal = this.options.commit(commit);
     const outcome = await this.proposal;
     // The entry may still be committed, so the participants must keep their locks (T3).
-    if (outcome.kind === 'unknown') return { kind: 'unknown', finished, error: writeError(outcome) };
+    if (outcome.kind === 'unknown')
+      return { kind: 'unknown', finished, error: writeError(outcome) };
     if (outcome.kind === 'applied' && outcome.result === 'valid') {
       this.releaseExcept([this.id.shard, ...commit.participants]);
       const position = { index: outcome.index, logTimeMs: this.options.machine.logTimeMs };
