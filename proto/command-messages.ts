@@ -24,6 +24,12 @@ export interface CommandRequest {
   startKey?: Uint8Array;
   database?: number;
   session?: Optional<CommandSession>;
+  plainPort?: Optional<PlainPort>;
+}
+
+export interface PlainPort {
+  allowsAnyKeys?: boolean;
+  defaultDatabase?: number;
 }
 
 export interface CommandSession {

@@ -35,6 +35,7 @@ import { WatchStarts } from '../watch/watch-starts.js';
 import { rpc } from '../wire/rpc.js';
 import type { JobHost } from '../resp/command.js';
 import { ReplicaWaits } from '../resp/execution/replica-waits.js';
+import { JobRouter } from '../resp/execution/job-router.js';
 import { createCommandMethod } from '../resp/execution/command-service.js';
 import { PubSubBroker } from '../resp/pubsub/broker.js';
 import { PubSubRelay } from '../resp/pubsub/relay.js';
@@ -57,6 +58,7 @@ export class ClientServices {
   readonly streamMethods: StreamMethods;
   /** Routes each request to the local or remote shard that owns its key. */
   readonly dispatch: Dispatch;
+  readonly jobs: JobRouter;
   /** The pub/sub broker, which relays messages between the Redis clients of all nodes. */
   readonly messages: PubSubBroker;
   readonly notifications: KeyspaceNotifications;
@@ -104,6 +106,10 @@ export class ClientServices {
     this.notifications = new KeyspaceNotifications(components, messages, options.metadataCalls);
     this.limits = limits;
     this.dispatch = dispatch;
+    this.jobs = new JobRouter(dispatch, {
+      random: Math.random,
+      atEndOfTick: (run) => clock.atEndOfTick(run),
+    });
     this.deadlines = deadlines;
     this.unaryMethods = new Map([
       ...kv.unaryMethods,
@@ -116,6 +122,7 @@ export class ClientServices {
         rpc.command.path,
         createCommandMethod({
           dispatch,
+          jobs: this.jobs,
           limits,
           broker: messages,
           notifier: this.notifications.notifier,

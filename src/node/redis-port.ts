@@ -16,6 +16,7 @@ import { ClientRegistry } from '../resp/connection/client-registry.js';
 import { ConfigParameters } from '../resp/commands/server/config-parameters.js';
 import { RespListener, type RespListenerOptions } from '../resp/connection/resp-listener.js';
 import { ScanCursors } from '../resp/commands/generic/scan-cursors.js';
+import { allowsAnyKeys } from '../resp/execution/plain-port.js';
 import { Store } from '../resp/execution/store.js';
 import type { Sentinel } from '../resp/sentinel/sentinel.js';
 import { Tracker } from '../resp/tracking/tracker.js';
@@ -83,9 +84,8 @@ export class RedisPorts {
   constructor(options: RedisPortsOptions) {
     this.options = options;
     const { components, services } = options;
-    const { dispatch, limits, deadlines } = services;
     const { config, clock } = components;
-    const { meters, host } = components.infrastructure;
+    const { meters } = components.infrastructure;
     const parameters = new ConfigParameters();
     this.slowLog = new SlowLog(parameters);
     this.info = new RedisReport(clock, meters.commandCounts, components.infrastructure.node);
@@ -100,13 +100,7 @@ export class RedisPorts {
     });
     services.buildRedisInfo = () => this.commandContext.info();
     this.commandContext = {
-      store: new Store({
-        dispatch,
-        limits,
-        clock,
-        deadlines,
-        atEndOfTick: host.beforePass.bind(host),
-      }),
+      store: this.createStore(() => false),
       broker: services.messages,
       notifier: services.notifications.notifier,
       tracker: this.tracker,
@@ -139,6 +133,7 @@ export class RedisPorts {
     const { redisPlainAddress, redisPlainDatabase } = this.options.components.config;
     if (redisPlainAddress !== undefined)
       this.plainListener = await this.listen(redisPlainAddress, {
+        store: this.createStore(() => allowsAnyKeys(this.commandContext)),
         defaultDatabase: redisPlainDatabase,
         sentinel: this.sentinel,
       });
@@ -257,6 +252,13 @@ export class RedisPorts {
 
   private listLedShards(): readonly LocalShard[] {
     return this.options.components.shards.all().filter(({ group }) => group.isLeader);
+  }
+
+  private createStore(servesPlainClients: () => boolean): Store {
+    const { dispatch, jobs, limits, deadlines } = this.options.services;
+    const { clock, infrastructure } = this.options.components;
+    const atEndOfTick = infrastructure.host.beforePass.bind(infrastructure.host);
+    return new Store({ dispatch, jobs, limits, clock, deadlines, atEndOfTick, servesPlainClients });
   }
 
   private listen(

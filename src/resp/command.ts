@@ -293,6 +293,13 @@ export type SlotHandler = (
 /** What the node that executes a job provides to it. */
 export type JobHost = Pick<CommandContext, 'broker' | 'notifier' | 'info'>;
 
+/** Describes the plain port to the node that executes a job of one of its clients. */
+export interface PlainPort {
+  /** True if the job may use keys of several slots. */
+  readonly allowsAnyKeys: boolean;
+  readonly defaultDatabase: number;
+}
+
 /** What a handler needs to reach beyond its declared keys. */
 export interface JobContext {
   /** The user's permissions. If they are unknown, the job reaches only its declared keys (D111). */
@@ -300,6 +307,8 @@ export interface JobContext {
   readonly limits: ApiLimits;
   readonly info: CommandContext['info'];
   readonly outbox: Outbox;
+  /** Undefined for a client of the cluster port. */
+  readonly plainPort?: PlainPort | undefined;
   /** True for the commands that a script calls. */
   readonly isInScript?: boolean;
 }
@@ -320,8 +329,10 @@ export interface SlotCommand extends CommandDefinition {
   readonly execute: SlotHandler;
   /** True if the command can grow the stored data, and so is rejected while a disk is nearly full. */
   readonly needsDiskSpace: boolean;
-  /** True if the handler may load other keys of its slot, and so must check permissions itself. */
+  /** True if the handler may load other keys, and so must check permissions itself. */
   readonly loadsKeys: boolean;
+  /** Predicts that the handler will load a key of another slot, which saves an attempt in one slot. */
+  readonly leavesSlot: ((argv: Argv, database: number) => boolean) | undefined;
   /** True if the command only returns the string at its key, so that a plain read can answer it (the fast path of GET). */
   readonly isPointRead: boolean;
   /**

@@ -13,14 +13,6 @@ export function unreadableReplyError(cause: unknown): KvError {
   return new KvError(text, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause });
 }
 
-export function diskFullError(): KvError {
-  return new KvError(
-    'the disks of most replicas of the shard are nearly full: writes are refused, reads and deletes still work; ' +
-      'free space in the data directories of their nodes, or lower --disk-reserve-mib',
-    { code: 'KV_DISK_FULL', outcome: 'notApplied', retryAfterMs: 1000 },
-  );
-}
-
 /**
  * Builds KV_UNAVAILABLE for a shard without a leader, keeping the routing hints of the original
  * error.

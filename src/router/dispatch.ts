@@ -9,6 +9,7 @@ import { checkClusterLevel, leaseLevel, transactionLevel } from '../config/level
 import { KvError, type ErrorCode } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
 import { growsData, listWriteKeys } from '../shard/apply/write-slot.js';
+import { diskFullError } from '../shard/shard-errors.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
 import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
 import { lockedAtFollowerError } from '../shard/shard-errors.js';
@@ -17,7 +18,6 @@ import { RoundInterrupted } from '../shard/transactions/job.js';
 import { isPin } from '../slots/pins.js';
 import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';
 import {
-  diskFullError,
   isRejectedWrite,
   noLeaderError,
   notLeaderError,

@@ -20,7 +20,7 @@ import { checkPackedChunk } from '../shard/apply/packed-import.js';
 import type { Shard } from '../shard/shard.js';
 import { decodeSlotState, encodeSlotState, type SlotState } from '../shard/migration/slot-state.js';
 import { checkRecord } from '../shard/apply/record-change.js';
-import { diskFullError } from './dispatch-errors.js';
+import { diskFullError } from '../shard/shard-errors.js';
 import type { LeaderCalls } from './leader-calls.js';
 
 /**

@@ -150,6 +150,14 @@ export function readError(
   return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs });
 }
 
+export function diskFullError(): KvError {
+  return new KvError(
+    'the disks of most replicas of the shard are nearly full: writes are refused, reads and deletes still work; ' +
+      'free space in the data directories of their nodes, or lower --disk-reserve-mib',
+    { code: 'KV_DISK_FULL', outcome: 'notApplied', retryAfterMs: 1000 },
+  );
+}
+
 export function crossSlotError(): KvError {
   return new KvError(
     'the keys lie in more than one slot: give them the same {tag}, and pin all of them or none',

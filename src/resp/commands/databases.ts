@@ -1,4 +1,4 @@
-/** SELECT, and the commands that would span two databases. */
+/** SELECT and SWAPDB. */
 import { databaseCount } from '../../slots/databases.js';
 import { CommandError, type Command, type CommandContext, type NodeHandler } from '../command.js';
 import { findDatabaseLevelError } from '../execution/database-level.js';
@@ -38,15 +38,6 @@ const select: NodeHandler = (args, context) => {
   return ok;
 };
 
-const move: NodeHandler = ([, target], { cluster, client, defaultDatabase = 0 }) => {
-  if (cluster !== undefined) return error('ERR MOVE is not allowed in cluster mode');
-  return (parseDatabaseArg(target) || defaultDatabase) === client.database
-    ? error('ERR source and destination objects are the same')
-    : error(
-        'ERR MOVE is not supported, because databases are in different slots: use DUMP and RESTORE',
-      );
-};
-
 const swapdb: NodeHandler = (_, { cluster }) =>
   error(`ERR SWAPDB is not ${cluster === undefined ? 'supported' : 'allowed in cluster mode'}`);
 
@@ -57,6 +48,5 @@ export const databaseCommands: readonly Command[] = [
     ...options,
     changesDatabase: true,
   }),
-  createCommandBuilder('generic').node('move', 3, move, options),
   createCommandBuilder('server').node('swapdb', 3, swapdb, options),
 ];

@@ -36,6 +36,7 @@ async function setFields(
   if (fields.length % 2 === 1)
     throw new CommandError(`ERR wrong number of arguments for '${name}' command`);
   const hash = keyspace.getOrCreate(key, 'hash');
+  hash.expect(fields, 0, 2);
   let added = 0;
   for (let index = 0; index < fields.length; index += 2)
     if (await hash.set(fields[index] ?? emptyBuffer, fields[index + 1] ?? emptyBuffer)) added++;
@@ -59,6 +60,7 @@ async function hdel(
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const hash = findHashOrEmpty(keyspace, key);
+  hash.expect(fields);
   let removed = 0;
   for (const field of fields) if (await hash.delete(field)) removed++;
   if (removed > 0) keyspace.notify('hdel', key);
@@ -102,6 +104,7 @@ async function hmget(
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const hash = findHashOrEmpty(keyspace, key);
+  hash.expect(fields);
   const values: Reply[] = [];
   for (const field of fields) values.push(bulkOrNil(await hash.get(field)));
   return array(values);

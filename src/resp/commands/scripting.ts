@@ -1,10 +1,12 @@
 /**
  * The scripting commands EVAL, EVALSHA, SCRIPT and FUNCTION. A script executes as a slot command, and
- * can use all keys of that slot. Each node caches the scripts that it has seen, so that clients can
+ * can use keys that it has not declared. Each node caches the scripts that it has seen, so that clients can
  * refer to them by their SHA-1 hash.
  */
 import { LRUCache } from 'lru-cache';
 import { MiB } from '../../bytes.js';
+import { KvError } from '../../errors.js';
+import { isCrossSlotError } from '../../shard/shard-errors.js';
 import {
   findOptionalKeysAfterCount,
   parseIntegerArg,
@@ -37,6 +39,12 @@ const scriptCache = new LRUCache<string, Script>({
 
 /** Recognises the source that EVALSHA was rewritten to, so that it is not hashed on every call. */
 const scriptsBySource = new WeakMap<Buffer, Script>();
+
+/**
+ * The hashes of the scripts that have left their slot in database 0. They start in a round at once,
+ * because each failed attempt in one slot makes the other jobs of its batch run again.
+ */
+const leavingScripts = new LRUCache<string, true>({ max: 4096 });
 
 const knownShebangFlags = [
   'no-writes',
@@ -84,6 +92,15 @@ async function compileAndCache(arg = emptyBuffer): Promise<Script> {
 }
 
 const normalizeHash = (hash = emptyBuffer): string => hash.toString('latin1').toLowerCase();
+
+function hashSource(source = emptyBuffer): string {
+  return scriptsBySource.get(source)?.hash ?? sha1hex(source.toString('latin1'));
+}
+
+const createLeavingTest =
+  (findHash: (arg?: Buffer) => string) =>
+  (argv: readonly Buffer[], database: number): boolean =>
+    database === 0 && leavingScripts.size > 0 && leavingScripts.has(findHash(argv[1]));
 
 function getCachedScript(arg?: Buffer): Script {
   const script = scriptCache.get(normalizeHash(arg));
@@ -155,6 +172,7 @@ const scriptCommand: SlotHandler = async ([subcommand, ...args]) => {
     if (args.length > 1 || !['', 'SYNC', 'ASYNC'].includes(toUpperCase(args[0])))
       throw new CommandError('ERR SCRIPT FLUSH only support SYNC|ASYNC option');
     scriptCache.clear();
+    leavingScripts.clear();
     return ok;
   }
   if (name === 'KILL' || name === 'HELP') {
@@ -191,7 +209,7 @@ export function createScriptingCommands(
       if (isReadOnly && found.declaresWrites)
         throw new CommandError('ERR Can not execute a script with write flag using *_ro command.');
       // A spread would give this object a new V8 hidden class each time, which slows every call.
-      return runScript({
+      const execution = {
         code: found.code,
         hash: found.hash,
         keys,
@@ -200,15 +218,27 @@ export function createScriptingCommands(
         job: job && { ...job, isInScript: true },
         findCommand,
         isReadOnly: isReadOnly || found.isReadOnly,
-      });
+      };
+      try {
+        return await runScript(execution);
+      } catch (cause) {
+        if (cause instanceof KvError && isCrossSlotError(cause) && keyspace.database === 0)
+          leavingScripts.set(found.hash, true);
+        throw cause;
+      }
     };
   const options = {
     keys: noKeys,
     findKeys: findOptionalKeysAfterCount(2),
     loadsKeys: true,
+    leavesSlot: createLeavingTest(normalizeHash),
     forbiddenInScripts: true,
   };
-  const evalOptions = { ...options, rewriteForLeader: cacheForwardedScript };
+  const evalOptions = {
+    ...options,
+    leavesSlot: createLeavingTest(hashSource),
+    rewriteForLeader: cacheForwardedScript,
+  };
   return [
     define.write('eval', -3, createEvalHandler(compileAndCache, false), evalOptions),
     define.read('eval_ro', -3, createEvalHandler(compileAndCache, true), evalOptions),

@@ -19,12 +19,14 @@ import { findDatabaseLevelError } from './database-level.js';
 import { ForwardedBlockingCommands } from './forwarded-waits.js';
 import type { Message } from '../pubsub/broker.js';
 import { encodeReply } from '../protocol/reply.js';
+import type { JobRouter } from './job-router.js';
 import { attachSession, decodeTicket } from './job-sessions.js';
 import { decodeSlotJob, waitIdBytes, buildJobRequest } from './slot-job.js';
 
 export interface CommandMethodOptions extends JobHost {
   /** The request router, which executes a request on the local replica or forwards it. */
   readonly dispatch: Dispatch;
+  readonly jobs: JobRouter;
   readonly limits: ApiLimits;
   /** Reports a call of a forwarded script that its user may not make. */
   readonly onDenied: AccessControlOptions['onDenied'];
@@ -34,6 +36,7 @@ export interface CommandMethodOptions extends JobHost {
 
 export function createCommandMethod({
   dispatch,
+  jobs,
   limits,
   broker,
   notifier,
@@ -54,8 +57,9 @@ export function createCommandMethod({
       }
       const abortController = waitId?.length === waitIdBytes ? new AbortController() : undefined;
       const slotJob = decodeSlotJob(request, abortController?.signal);
-      const { database = 0 } = slotJob;
-      if (database >= databaseCount) throw invalid(`the database must be below ${databaseCount}`);
+      const { database = 0, plainPort } = slotJob;
+      if (Math.max(database, plainPort?.defaultDatabase ?? 0) >= databaseCount)
+        throw invalid(`the database must be below ${databaseCount}`);
       // The forwarding node has checked the level, and may have learned of an upgrade first.
       const levelError = call.forwarded
         ? undefined
@@ -84,7 +88,7 @@ export function createCommandMethod({
       const destination = dispatch.findDestination(key);
       const routed = { call, redirect: false, mapVersion, wantPositions: false, destination };
       const unregisterWait = waitId && abortController && waits.add(waitId, abortController, call);
-      dispatch.execute(Object.assign(routed, jobRequest), (error, replies) => {
+      jobs.execute(Object.assign(routed, jobRequest), (error, replies) => {
         unregisterWait?.();
         const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
         if (replies === undefined)

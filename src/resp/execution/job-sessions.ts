@@ -2,7 +2,7 @@
  * Finds out whether a forwarded job took effect when its leader was lost (rule D140).
  *
  * Applications that were written for one Redis server cannot handle UNKNOWN: a worker whose BRPOP
- * gets it has lost the element. So in a numbered database, the leader stores the replies of a
+ * gets it has lost the element. So on the plain port, the leader stores the replies of a
  * forwarded job with its writes, in a receipt. If they do not arrive, this node sends an inquiry to
  * the next leader. The inquiry returns the receipt, or else stores an empty one, which stops the job
  * from taking effect later. The job can then safely run again.
@@ -40,12 +40,16 @@ type JobStore = Pick<Store, 'executeJob' | 'monotonicMs'>;
 const idleSessions: SessionTicket[] = [];
 
 /** Returns the ticket of a forwarded job, if it has one. Throws KvError if that is malformed. */
-export function decodeTicket({ session, database = 0 }: CommandRequest): SessionTicket | undefined {
+export function decodeTicket(request: CommandRequest): SessionTicket | undefined {
+  const { session, database = 0, plainPort } = request;
   if (!session) return undefined;
   const { id, sequence = 0, isInquiry = false } = session;
-  // The numbered databases imply the cluster level that receipts need.
-  if (id?.length !== sessionIdBytes || !Number.isSafeInteger(sequence) || database === 0)
-    throw invalid(`a session needs an id of ${sessionIdBytes} bytes, and a database other than 0`);
+  // Each of these implies the cluster level that receipts need.
+  const hasLevel = database > 0 || plainPort?.allowsAnyKeys === true;
+  if (id?.length !== sessionIdBytes || !Number.isSafeInteger(sequence) || !hasLevel)
+    throw invalid(
+      `a session needs an id of ${sessionIdBytes} bytes, and the plain port at level 5`,
+    );
   return { id: Buffer.from(id), sequence, isInquiry };
 }
 
@@ -57,8 +61,9 @@ export function attachSession(
 ): RedisJobRequest {
   const session = toJobSession(ticket, version);
   if (!ticket.isInquiry) return { ...request, job: { ...request.job, session } };
-  const job = { keys: request.job.keys, execute: () => Promise.resolve([]), session };
-  return { ...request, job, growsData: false };
+  // The receipt lies in the slot of the first key, so no other shard is needed.
+  const job = { keys: request.job.keys.slice(0, 1), execute: () => Promise.resolve([]), session };
+  return { ...request, job, reach: 'oneSlot', growsData: false };
 }
 
 /** Describes a ticket's session to the executor. A receipt without bytes stands for large replies. */

@@ -1,6 +1,6 @@
 /**
- * Turns Redis commands on one slot into a job, which the slot's leader executes atomically with
- * optimistic concurrency control.
+ * Turns Redis commands into a job, which the leader of its first key executes atomically. The keys
+ * must share a slot, except on the plain port from cluster level 5 (see job-router.ts).
  *
  * A job holds a single command, a batch of pipelined commands, or a transaction. The job calls the
  * commands' handlers if this node is the leader. Otherwise the job is encoded and forwarded to the
@@ -27,6 +27,7 @@ import {
   type CommandContext,
   type JobContext,
   type JobHost,
+  type PlainPort,
   type SlotHandler,
 } from '../command.js';
 import { findCommand } from '../command-table.js';
@@ -41,6 +42,8 @@ import {
 } from '../protocol/reply.js';
 import { Outbox } from '../pubsub/outbox.js';
 import { beginChangeReport, decodeChangeReport } from '../tracking/change-report.js';
+import type { JobReach } from './job-router.js';
+import { allowsAnyKeys } from './plain-port.js';
 import { countKeyLookups } from './key-lookups.js';
 import { attachSession, executeExactlyOnce, type SessionTicket } from './job-sessions.js';
 import type { RedisJobRequest } from './store.js';
@@ -84,8 +87,10 @@ export interface SlotJob {
   readonly version: RespVersion;
   /** The wait parameters, if the job consists of one blocking command. */
   readonly wait?: WaitOptions | undefined;
+  /** `executeSlotJob` sets this for a client of the plain port. */
+  readonly plainPort?: PlainPort | undefined;
   /** Sent with the job if it is forwarded. */
-  readonly session?: SessionTicket;
+  readonly session?: SessionTicket | undefined;
 }
 
 export interface WaitOptions {
@@ -101,7 +106,7 @@ export const waitIdBytes = 16;
 const noBytes = new Uint8Array();
 
 /**
- * Executes a client's commands atomically on the leader of their slot, and returns their replies.
+ * Executes a client's commands atomically on the leader of their first key, and returns their replies.
  * Throws or rejects with KvError.
  */
 export function executeSlotJob(
@@ -138,24 +143,25 @@ function sendJob(slotJob: SlotJob, context: CommandContext): Promise<readonly Re
   const { store, client } = context;
   const getPermissions = (): UserPermissions => client.login.getPermissions() ?? allPermissions;
   const origin = { host: context, getPermissions };
-  if ((slotJob.database ?? 0) > 0)
-    return executeExactlyOnce(store, (session) => {
-      if (!session.isInquiry) return buildJobRequest({ ...slotJob, session }, store.limits, origin);
-      const inquiry = buildJobRequest(
-        { ...slotJob, wait: undefined, session },
-        store.limits,
-        origin,
-      );
-      return attachSession(inquiry, session, slotJob.version);
-    });
-  const request = buildJobRequest(slotJob, store.limits, origin);
-  const replies = store.executeJob(request);
-  if (request.job.keys.length > 0) return replies;
+  const plainPort = describePlainPort(context);
+  const build = (session?: SessionTicket): RedisJobRequest => {
+    const wait = session?.isInquiry === true ? undefined : slotJob.wait;
+    const job = Object.assign({}, slotJob, { wait, plainPort, session });
+    const request = buildJobRequest(job, store.limits, origin);
+    return session?.isInquiry === true ? attachSession(request, session, job.version) : request;
+  };
+  const hasReceipt = plainPort?.allowsAnyKeys === true || (slotJob.database ?? 0) > 0;
+  const replies = hasReceipt ? executeExactlyOnce(store, build) : store.executeJob(build());
   // A script without keys starts on this node, and starts again in the slot of its first key.
   return replies.catch((cause: unknown) => {
     if (!(cause instanceof SlotNeededError)) throw cause;
     return sendJob({ ...slotJob, startKey: cause.key }, context);
   });
+}
+
+function describePlainPort(context: CommandContext): PlainPort | undefined {
+  if (context.cluster !== undefined) return undefined;
+  return { allowsAnyKeys: allowsAnyKeys(context), defaultDatabase: context.defaultDatabase ?? 0 };
 }
 
 /** The node that builds a job, and the user for whom it does so. */
@@ -196,6 +202,7 @@ export function buildJobRequest(
         job = origin && {
           permissions,
           limits,
+          plainPort: slotJob.plainPort,
           info: origin.host.info,
           outbox: new Outbox(origin.host.broker, origin.host.notifier),
         };
@@ -216,6 +223,7 @@ export function buildJobRequest(
       isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
       blocking,
     },
+    reach: findReach(slotJob, steps),
     // Only the leader keeps blocked jobs, even those that only read.
     isRead:
       blocking === undefined && steps.every(({ command }) => command.flags.includes('readonly')),
@@ -227,6 +235,13 @@ export function buildJobRequest(
         terms,
       ),
   };
+}
+
+function findReach({ plainPort, database = 0 }: SlotJob, steps: readonly JobCommand[]): JobReach {
+  if (plainPort?.allowsAnyKeys !== true) return 'oneSlot';
+  const leavesSlot = ({ command, argv }: JobCommand): boolean =>
+    command.kind === 'slot' && command.leavesSlot?.(argv, database) === true;
+  return steps.some(leavesSlot) ? 'leaves' : 'mayLeave';
 }
 
 /** Runs a job's commands once, in their database. Rejects with KvError if they exceed a limit. */
@@ -287,15 +302,15 @@ function buildHistoryPositionReply(
  * Returns whether a watched key that is missing now has existed at some time since the given
  * position in the slot's change history.
  */
-function wasCreatedAndDeleted(
+async function wasCreatedAndDeleted(
   { command, argv }: JobCommand,
   keyspace: TransactionKeyspace,
-  position = '',
-): boolean {
-  if (position === '') return false;
-  return extractKeys(command, argv).some(
-    (key) => keyspace.getRevision(key) === 0 && keyspace.hadValueSince(position, key),
+  position: string,
+): Promise<boolean> {
+  const answers = extractKeys(command, argv).map(
+    async (key) => keyspace.getRevision(key) === 0 && keyspace.hadValueSince(position, key),
   );
+  return (await Promise.all(answers)).includes(true);
 }
 
 function checkSize(what: string, size: number, limit: number): void {
@@ -357,7 +372,8 @@ async function executeJobCommands(
     const reply = await executeHandler(step, run);
     const expectedReply = expected[index];
     if (expectedReply !== undefined && !encodeReply(reply, version).equals(expectedReply)) break;
-    if (wasCreatedAndDeleted(step, run.keyspace, watchedAt[index])) break;
+    const position = watchedAt[index] ?? '';
+    if (position !== '' && (await wasCreatedAndDeleted(step, run.keyspace, position))) break;
     replies.push(reply);
     // The total size is limited, because a transaction could repeat one large value ten thousand
     // times in its replies.
@@ -389,6 +405,7 @@ async function executeHandler(
   { keyspace, job }: JobRun,
 ): Promise<Reply> {
   try {
+    keyspace.useTimeOf?.(extractKeys(command, argv)[0]);
     if (command.flags.includes('write')) keyspace.rejectLeases(() => extractKeys(command, argv));
     return await execute(argv.slice(1), keyspace, job);
   } catch (cause) {
@@ -412,6 +429,7 @@ function buildForwardedRequest(
     database = 0,
     startKey,
     session,
+    plainPort,
   }: SlotJob,
   grant: KeyGrant | undefined,
   { mapVersion, onMapVersion }: ForwardingContext,
@@ -437,6 +455,7 @@ function buildForwardedRequest(
         grant: grant && { user: grant.user, read: [...grant.read], write: [...grant.write] },
         startKey: startKey ?? noBytes,
         session,
+        plainPort,
         ...(wait === undefined ? {} : { waitMs: wait.ms, waitedMs: wait.waitedMs, waitId }),
       }),
     decodeReply: (bytes) => {
@@ -453,9 +472,15 @@ function buildForwardedRequest(
  */
 export function decodeSlotJob(request: CommandRequest, signal?: AbortSignal): SlotJob {
   const { commands = [], protocol, expected = [], waitMs = 0, waitedMs = 0 } = request;
-  const { watchedAt = [], wantPosition = false, database = 0 } = request;
+  const { watchedAt = [], wantPosition = false, database = 0, plainPort } = request;
   return {
     database,
+    plainPort: plainPort
+      ? {
+          allowsAnyKeys: plainPort.allowsAnyKeys === true,
+          defaultDatabase: plainPort.defaultDatabase ?? 0,
+        }
+      : undefined,
     startKey: request.startKey?.length ? request.startKey : undefined,
     expected,
     watchedAt,

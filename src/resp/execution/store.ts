@@ -8,7 +8,7 @@ import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import { checkKey } from '../../router/convert.js';
 import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
-import type { RequestContext, Dispatch, RoutedRequest, JobRequest } from '../../router/dispatch.js';
+import type { RequestContext, Dispatch, RoutedRequest } from '../../router/dispatch.js';
 import type { WriteOutcome } from '../../router/outcomes.js';
 import type { CallContext } from '../../router/unary.js';
 import type { KeyValue, WriteOperation } from '../../shard/apply/command.js';
@@ -17,11 +17,15 @@ import { TransactionKeyspace } from '../../shard/values/keyspace.js';
 import { findDatabase } from '../../slots/databases.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
+import type { JobRouter, RoutedJob } from './job-router.js';
 import { RequestBatcher } from './request-batcher.js';
 
 export interface StoreOptions {
   /** The request router, which executes a request on the local replica or forwards it. */
   readonly dispatch: Dispatch;
+  readonly jobs: JobRouter;
+  /** Returns true if the clients of database 0 expect one Redis server, and so do not retry. */
+  readonly servesPlainClients?: () => boolean;
   readonly limits: ApiLimits;
   readonly clock: Clock;
   /** The shared timer that expires requests at their deadlines. */
@@ -42,8 +46,8 @@ export interface KeyPageRequest {
 }
 
 export type RedisJobRequest = Pick<
-  JobRequest<readonly Reply[]>,
-  'job' | 'isRead' | 'growsData' | 'buildForwarded'
+  RoutedJob,
+  'job' | 'reach' | 'isRead' | 'growsData' | 'buildForwarded'
 >;
 
 /**
@@ -52,10 +56,10 @@ export type RedisJobRequest = Pick<
  */
 export const leaderWaitMs = 1500;
 /**
- * The same time in a numbered database. Its clients do not retry CLUSTERDOWN or TRYAGAIN as cluster
+ * The same time on the plain port. Its clients do not retry CLUSTERDOWN or TRYAGAIN as cluster
  * clients do, and an RQ worker even quits, so a slow reply serves them better.
  */
-const databaseLeaderWaitMs = 10_000;
+const plainLeaderWaitMs = 10_000;
 /** The most bytes of keys in one scan page. */
 const pageBytesMax = MiB;
 
@@ -161,7 +165,7 @@ export class Store {
     const destination = dispatch.findDestination(keys[0] ?? noKey);
     // A spread followed by more properties would give each object its own V8 hidden class, which
     // slows down all code that reads it.
-    return Object.assign(buildRoutingOptions(call, dispatch, chooseWaitMs(keys[0] ?? noKey)), {
+    return Object.assign(buildRoutingOptions(call, dispatch, this.chooseWaitMs(keys[0] ?? noKey)), {
       destination,
       spansSlots: keys.length > 1,
     });
@@ -193,12 +197,12 @@ export class Store {
   }
 
   /**
-   * Executes a job atomically on the leader of its keys' slot, and returns the replies. A job
+   * Executes a job atomically on the leader of its first key, and returns the replies. A job
    * without keys, such as some scripts, executes on this node. Rejects with KvError if the job was
    * not applied or its outcome is unknown.
    */
   executeJob(request: RedisJobRequest): Promise<readonly Reply[]> {
-    const { dispatch, limits, clock } = this.options;
+    const { dispatch, jobs, limits, clock } = this.options;
     const { keys, execute, onCommitted, blocking } = request.job;
     const [first] = keys;
     if (first === undefined)
@@ -216,13 +220,19 @@ export class Store {
       const routingOptions = buildRoutingOptions(
         call,
         dispatch,
-        chooseWaitMs(first, blocking?.timeoutMs),
+        this.chooseWaitMs(first, blocking?.timeoutMs),
       );
-      dispatch.execute(Object.assign(routingOptions, request, { destination }), (error, result) => {
+      jobs.execute(Object.assign(routingOptions, request, { destination }), (error, result) => {
         if (result === undefined) fail(error ?? missingResultError());
         else done(result);
       });
     }, blocking?.timeoutMs);
+  }
+
+  /** Returns how long a request for this key waits for a leader. */
+  private chooseWaitMs(key: Uint8Array, blockingMs?: number): number {
+    const isPlain = this.options.servesPlainClients?.() === true || findDatabase(key) !== 0;
+    return isPlain ? plainLeaderWaitMs + (blockingMs ?? 0) : (blockingMs ?? leaderWaitMs);
   }
 
   private callWithDeadline<T>(
@@ -269,12 +279,6 @@ function buildRoutingOptions(
 ): RequestContext {
   const mapVersion = dispatch.mapVersion();
   return { call, redirect: false, mapVersion, wantPositions: false, retryTimeoutMs: waitMs };
-}
-
-/** Returns how long a request for this key waits for a leader. */
-function chooseWaitMs(key: Uint8Array, blockingMs?: number): number {
-  if (findDatabase(key) === 0) return blockingMs ?? leaderWaitMs;
-  return databaseLeaderWaitMs + (blockingMs ?? 0);
 }
 
 class PendingCall implements CallContext, DeadlineWaiter {

@@ -75,11 +75,12 @@ export function callCommand(argv: Argv, scope: CallScope): Awaitable<Reply> {
     }
   const args = argv.slice(1);
   const run = (): Awaitable<Reply> => {
+    keyspace.useTimeOf?.(keys[0]);
     countKeyLookups(command, argv, keyspace);
     if (command.flags.includes('write')) keyspace.rejectLeases(() => keys);
     return execute(args, keyspace, job);
   };
-  return loadKeys(keys, keyspace)?.then(run) ?? run();
+  return loadKeys(keys, keyspace, job)?.then(run) ?? run();
 }
 
 /** Answers `redis.acl_check_cmd`. Throws CommandError for an unknown command. */

@@ -19,18 +19,36 @@ import type { Job, JobSession } from './job.js';
 /** The size limit of all results in the receipts of one commit, and therefore of each. */
 export const receiptBytesMax = 256 * KiB;
 
+/** Reads the record of a job's session, which lies in the slot of the job's first key. */
+export type SessionReader = (
+  job: Job<unknown>,
+  sessionId: Uint8Array,
+) => Promise<Uint8Array | undefined>;
+
+export function createSessionReader(machine: ShardMachine): SessionReader {
+  return async ({ keys }, sessionId) => {
+    const slot = machine.findSlot(keys[0] ?? noKey);
+    const { instance } = machine.slotState(slot);
+    const [stored] = await machine.engine.getMany([
+      slotKey(machine.prefix, { slot, instance }, KeyKind.session, sessionId),
+    ]);
+    return stored;
+  };
+}
+
 export class JobReceipts {
-  private readonly machine: ShardMachine;
-  /** The jobs whose commit was rejected, perhaps because they have a receipt. */
+  private readonly readSession: SessionReader;
+  /** The jobs that may have a receipt, for example because their commit was rejected. */
   private readonly conflicted = new WeakSet<Job<unknown>>();
   /** The jobs that were answered from their receipt, and need no new one. */
   private readonly settled = new WeakSet<Job<unknown>>();
 
-  constructor(machine: ShardMachine) {
-    this.machine = machine;
+  constructor(readSession: SessionReader) {
+    this.readSession = readSession;
   }
 
-  onConflict(job: Job<unknown>): void {
+  /** Makes the job's next runs look for its receipt. */
+  lookUpFirst(job: Job<unknown>): void {
     if (job.session !== undefined) this.conflicted.add(job);
   }
 
@@ -51,12 +69,7 @@ export class JobReceipts {
     keyspace: TransactionKeyspace,
   ): Promise<unknown> {
     this.settled.delete(job);
-    const { engine, prefix } = this.machine;
-    const slot = this.machine.findSlot(job.keys[0] ?? noKey);
-    const { instance } = this.machine.slotState(slot);
-    const [stored] = await engine.getMany([
-      slotKey(prefix, { slot, instance }, KeyKind.session, session.id),
-    ]);
+    const stored = await this.readSession(job, session.id);
     const receipt = findReceipt(stored, session.sequence);
     if (receipt === undefined) return job.execute(keyspace);
     if (receipt === 'superseded')

@@ -6,7 +6,7 @@ import type { BlockingOptions } from './blocked-jobs.js';
 
 /** One or more Redis commands that execute atomically. */
 export interface Job<T> {
-  /** The keys that the job declares. They must lie in one slot. */
+  /** The keys that the job declares. They must lie in one slot, unless it runs in a round. */
   readonly keys: readonly Uint8Array[];
   /** True if the job may also load other keys of that slot, or scan it. */
   readonly loadsKeys?: boolean;

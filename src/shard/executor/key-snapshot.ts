@@ -22,12 +22,16 @@ import type { ShardTime, TimeScale } from '../time-scale.js';
 import { decodeCollection, openCollection } from '../values/collections.js';
 import { TransactionKeyspace, type KeyEntry, type SlotHistory } from '../values/keyspace.js';
 import { toMapKey } from '../values/packed.js';
-import { ElementReader, type ElementSource } from '../values/stored-elements.js';
+import {
+  ElementReader,
+  type ElementOpener,
+  type ElementSource,
+} from '../values/stored-elements.js';
 
 /** Limits the total size of the values read, to bound memory use and event-loop delay. */
 const snapshotBytesMax = 40 * MiB;
 
-interface SnapshotEntry {
+export interface SnapshotEntry {
   readonly key: Uint8Array;
   /** Undefined if the key is missing or has expired. */
   readonly stored: StoredValue | undefined;
@@ -192,14 +196,19 @@ export class KeySnapshot {
     const effects = buildWriteSet(keyspace, level).map((mutation) =>
       withLogExpiry(mutation, this.now.scale),
     );
-    const expiring = new Set(effects.flatMap(({ kind, key }) => (kind === 'expiry' ? [key] : [])));
-    const kept = values.filter(({ key }) => expiring.has(key));
-    checkWriteSetSize(
-      effects,
-      kept.reduce((sum, { stored }) => sum + (stored?.bytes.length ?? 0), 0),
-    );
+    checkWriteSetSize(effects, countKeptBytes(effects, values));
     return { readSet: read, writeSet: effects };
   }
+}
+
+/** Returns the size of the values that a write set rewrites only to change their expiry. */
+export function countKeptBytes(
+  effects: readonly Mutation[],
+  values: readonly SnapshotEntry[],
+): number {
+  const expiring = new Set(effects.flatMap(({ kind, key }) => (kind === 'expiry' ? [key] : [])));
+  const kept = values.filter(({ key }) => expiring.has(key));
+  return kept.reduce((sum, { stored }) => sum + (stored?.bytes.length ?? 0), 0);
 }
 
 /** Reads values until they exceed `snapshotBytesMax`, and returns null for the remaining keys. */
@@ -217,15 +226,15 @@ function readWithinLimit(
 }
 
 /** Converts a mutation's expiry from wall-clock time to the shard's log time. */
-function withLogExpiry(mutation: Mutation, scale: TimeScale): Mutation {
+export function withLogExpiry(mutation: Mutation, scale: TimeScale): Mutation {
   if (mutation.kind !== 'store' && mutation.kind !== 'expiry') return mutation;
   const expiresAtMs = scale.toLogExpiry(mutation.expiresAtMs);
   return expiresAtMs === mutation.expiresAtMs ? mutation : { ...mutation, expiresAtMs };
 }
 
-function toKeyEntry(
+export function toKeyEntry(
   stored: StoredValue,
-  reader: ElementReader | undefined,
+  reader: ElementOpener | undefined,
   scale: TimeScale,
 ): KeyEntry {
   const { type, isExpanded, bytes, revision } = stored;

@@ -23,7 +23,7 @@ import type { TransactionKeyspace } from '../values/keyspace.js';
 import { OutsideSlotError } from '../values/key-source.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
 import type { CommitPosition, Job, JobCall } from './job.js';
-import { JobReceipts } from './job-receipts.js';
+import { createSessionReader, JobReceipts } from './job-receipts.js';
 
 export type { Job, JobCall } from './job.js';
 
@@ -101,7 +101,7 @@ export interface OptimisticExecutorOptions {
 const jobsPerBatchMax = 256;
 const keysPerBatchMax = 10_000;
 /** A batch ends once its jobs have changed this many collection elements. A job is never split. */
-const elementChangesPerBatchMax = 10_000;
+export const elementChangesPerBatchMax = 10_000;
 /**
  * After this many failed attempts, the slot is locked against other writes until the batch
  * finishes.
@@ -128,7 +128,7 @@ export class OptimisticExecutor {
     options.machine.onStreamsDropped = (keys) => {
       this.blockedJobs.expireStreamWaits(keys);
     };
-    this.receipts = new JobReceipts(options.machine);
+    this.receipts = new JobReceipts(createSessionReader(options.machine));
   }
 
   /**
@@ -306,7 +306,7 @@ export class OptimisticExecutor {
     }
     for (const job of results.keys()) {
       job.call.mayHaveApplied = false;
-      this.receipts.onConflict(job);
+      this.receipts.lookUpFirst(job);
     }
     // Retry all jobs. If the slot is no longer served here, `admitJob` rejects each of them.
     return [...results.keys()];
@@ -555,7 +555,7 @@ function notLeaderError(): KvError {
   return writeError({ kind: 'notApplied', reason: 'notLeader' });
 }
 
-function asError(thrown: unknown): Error {
+export function asError(thrown: unknown): Error {
   return thrown instanceof Error ? thrown : new Error(String(thrown));
 }
 

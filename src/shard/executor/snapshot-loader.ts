@@ -31,8 +31,8 @@ import type { ElementReader } from '../values/stored-elements.js';
 
 /** The limits of one job, which bound its memory, its read set and the time it holds its slot. */
 export const loadedKeysMax = 10_000;
-const loadedBytesMax = 40 * MiB;
-const scannedKeysMax = 1_000_000;
+export const loadedBytesMax = 40 * MiB;
+export const scannedKeysMax = 1_000_000;
 /** A value of this size costs about as much time to read as one more key. */
 const bytesPerEntry = 4096;
 
@@ -144,7 +144,7 @@ export class SnapshotLoader implements KeySource, ReadBudget {
   }
 }
 
-function readTooMuchError(what: string, limit: number): KvError {
+export function readTooMuchError(what: string, limit: number): KvError {
   return new KvError(
     `a command or script may read ${limit} ${what}, and has changed nothing: do less at once`,
     { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit },

@@ -7,7 +7,7 @@ import { checkClusterLevel } from '../../config/level.js';
 import type { Mutation, ElementMutation } from '../apply/optimistic-commit.js';
 import { encodeMetadata } from '../values/collections.js';
 import { collectionIdBytes } from '../values/element-codec.js';
-import type { TransactionKeyspace } from '../values/keyspace.js';
+import type { KeyChange, TransactionKeyspace } from '../values/keyspace.js';
 import {
   changedElementsMax,
   writeSetTooLargeError,
@@ -30,8 +30,12 @@ const streamLevel = 5;
 const noBytes = new Uint8Array();
 
 /** Throws KvError if a value needs a higher cluster level. */
-export function buildWriteSet(keyspace: TransactionKeyspace, level: number): readonly Mutation[] {
-  return [...keyspace.changes()].flatMap((change): readonly Mutation[] => {
+export function buildWriteSet(
+  keyspace: TransactionKeyspace,
+  level: number,
+  changes: readonly KeyChange[] = [...keyspace.changes()],
+): readonly Mutation[] {
+  return changes.flatMap((change): readonly Mutation[] => {
     if (change.kind === 'remove') return buildRemoval(change.key, change.isTransient);
     if (change.kind === 'expiry') return [change];
     const { value, expiresAtMs } = change.entry;

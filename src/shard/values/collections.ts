@@ -15,7 +15,7 @@ import { HashValue } from './hash-value.js';
 import { ListValue } from './list-value.js';
 import { SetValue } from './set-value.js';
 import { SortedSetValue } from './sorted-set-value.js';
-import { StoredElements, type ElementReader } from './stored-elements.js';
+import type { ElementOpener } from './stored-elements.js';
 import { StreamValue } from './stream/stream-value.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
 
@@ -44,13 +44,13 @@ export function decodeCollection<T extends CollectionType>(type: T, bytes: Uint8
 export function openCollection(
   type: CollectionType,
   bytes: Uint8Array,
-  reader: ElementReader,
+  reader: ElementOpener,
 ): Collection {
   const metadata = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   const [size, byteLength, first] = [0, 8, 16].map((at) =>
     Number(metadata.readBigUInt64BE(collectionIdBytes + at)),
   );
-  const elements = new StoredElements(reader, metadata.subarray(0, collectionIdBytes));
+  const elements = reader.openElements(metadata.subarray(0, collectionIdBytes));
   return classByType[type].open({
     elements,
     size: size ?? 0,
@@ -106,6 +106,13 @@ export async function loadIntoMemory(value: Collection): Promise<Collection> {
 export function readElementCount(metadata: Uint8Array): number {
   const { buffer, byteOffset, byteLength } = metadata;
   return Number(new DataView(buffer, byteOffset, byteLength).getBigUint64(collectionIdBytes));
+}
+
+/** Computes the average size of an element from the metadata of an expanded collection. */
+export function readAverageElementBytes(metadata: Uint8Array): number {
+  const { buffer, byteOffset, byteLength } = metadata;
+  const bytes = new DataView(buffer, byteOffset, byteLength).getBigUint64(collectionIdBytes + 8);
+  return Number(bytes) / Math.max(1, readElementCount(metadata));
 }
 
 /**

@@ -7,6 +7,7 @@ import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { databaseCount, getDatabasePrefix, toStoredKey } from '../../slots/databases.js';
 import { noKey } from '../../slots/slot.js';
+import type { Awaitable } from './awaitable.js';
 import { newCollection } from './collections.js';
 import {
   OutsideSlotError,
@@ -47,7 +48,7 @@ export type KeyChange =
   /** `isTransient` is true if the job both created and removed the value. */
   | { readonly kind: 'remove'; readonly key: Uint8Array; readonly isTransient: boolean };
 
-interface KeyState {
+export interface KeyState {
   readonly key: Uint8Array;
   /** The entry as it was loaded, or undefined if the key was absent. */
   readonly before: KeyEntry | undefined;
@@ -144,6 +145,11 @@ export class TransactionKeyspace {
   database = 0;
   /** Whether a job has listed keys. No read set can validate that, so the slot must be locked. */
   hasScanned = false;
+  /**
+   * Set only if the keys may lie in several slots (see round-keyspace.ts). It must then be called
+   * before each command with the command's first key, and makes `nowMs` the time of that key's shard.
+   */
+  useTimeOf?(key: Uint8Array | undefined): void;
   /** Receives the current job's events with their stored keys. Undefined while notifications are off. */
   onEvent: ((event: KeyspaceEvent, storedKey: Uint8Array) => void) | undefined;
   /** The key that was created since the last event. */
@@ -153,7 +159,7 @@ export class TransactionKeyspace {
   private hasLeases = false;
   private jobNumber = 0;
   private touchedByJob: FirstAccess[] = [];
-  private readonly wallClockMs: number;
+  protected wallClockMs: number;
   readonly random: () => number;
   private readonly readBudget: ReadBudget | undefined;
   private readonly history: SlotHistory | undefined;
@@ -173,7 +179,7 @@ export class TransactionKeyspace {
     for (const each of found) this.addKey(each);
   }
 
-  private addKey([key, entry, expiredRevision = 0]: FoundKey): void {
+  protected addKey([key, entry, expiredRevision = 0]: FoundKey): void {
     const changesBefore = entry === undefined ? 0 : getChangeCount(entry.value);
     this.hasLeases ||= entry?.isLease === true;
     this.keyStates.set(toMapKey(key), {
@@ -392,9 +398,14 @@ export class TransactionKeyspace {
   }
 
   /** Returns whether an absent key may have had a value since `position`. */
-  hadValueSince(position: string, key: Uint8Array): boolean {
+  hadValueSince(position: string, key: Uint8Array): Awaitable<boolean> {
     const state = this.touchKey(key);
     return this.history?.hadValueSince(position, state.key, state.expiredRevision) ?? true;
+  }
+
+  /** Returns whether two stored keys share a slot, so that a collection can keep its elements. */
+  sharesSlot(_one: Uint8Array, _other: Uint8Array): boolean {
+    return true;
   }
 
   /** Returns the key's expiry time in Unix ms, or 0 if the key is absent or never expires. */
@@ -457,7 +468,7 @@ export class TransactionKeyspace {
     return latest.state;
   }
 
-  private touchKey(key: Uint8Array): KeyState {
+  protected touchKey(key: Uint8Array): KeyState {
     const entry = this.findState(key);
     if (entry === undefined)
       throw new RangeError('a key was asked for that the command did not name');

@@ -82,8 +82,20 @@ export abstract class NamedElements {
 
   /** Waits for a slow disk, or yields to the event loop after many reads. Await this before each `find`. */
   protected prepareFind(name: Buffer): Promise<void> | undefined {
-    if (this.stored === undefined || this.lastRead?.key === toMapKey(name)) return undefined;
+    if (this.stored === undefined) return undefined;
+    const key = toMapKey(name);
+    if (this.lastRead?.key === key) return undefined;
+    // Another node need not be asked for an element that is in memory.
+    if (this.stored.expect !== undefined && this.inMemoryElements.has(key)) return undefined;
     return this.stored.prepareGet(() => nameToElementId(name));
+  }
+
+  /**
+   * Announces that these elements are looked up next, so that another node can send them together.
+   * The names are `words[first]`, `words[first + step]` and so on.
+   */
+  expect(words: readonly Buffer[], first = 0, step = 1): void {
+    this.stored?.expect?.(iterateIds(words, first, step));
   }
 
   /** Removes an element and returns whether it existed. */
@@ -204,6 +216,11 @@ async function* iteratePages(
     yield page;
     page = await stored.page({ from: successorId(last.id), to, lengthMax });
   }
+}
+
+function* iterateIds(words: readonly Buffer[], first: number, step: number): Generator<ElementId> {
+  for (const [index, word] of words.entries())
+    if (index % step === first) yield nameToElementId(word);
 }
 
 const hashName = (name: Uint8Array): number => mixHash(crc32(name));

@@ -83,6 +83,11 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     return first && last && { first, last };
   }
 
+  /** Reads what `findScoreBounds` needs, if the elements are on another node. No change may follow. */
+  async loadScoreBounds(): Promise<void> {
+    await this.scoreIndex?.loadBounds();
+  }
+
   async score(member: Buffer): Promise<number | undefined> {
     await this.prepareFind(member);
     return this.findScore(member);
@@ -99,8 +104,8 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
   }
 
   /** Returns the member's zero-based rank, or undefined if it is not in the set. */
-  rank(member: Buffer): Awaitable<number | undefined> {
-    const score = this.findScore(member);
+  async rank(member: Buffer): Promise<number | undefined> {
+    const score = await this.score(member);
     return score === undefined ? undefined : this.count({ to: boundBefore({ member, score }) });
   }
 

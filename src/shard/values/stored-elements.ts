@@ -46,16 +46,16 @@ export interface ElementSource {
 }
 
 /** Accounts for a job's element reads: enforces the byte limit and yields to the event loop. */
-export class ElementReader {
-  readonly source: ElementSource;
+export class ElementBudget {
   /** Shared by all collections of the keyspace, because their changes go into one commit. */
   readonly cleanup: CleanupBudget = { records: cleanupRecordsMax };
   private currentJobBytes = 0;
   private entriesSinceYield = 0;
   private earlierJobsBytes = 0;
+  private readonly atEndOfTick: ElementSource['atEndOfTick'];
 
-  constructor(source: ElementSource) {
-    this.source = source;
+  constructor(atEndOfTick: ElementSource['atEndOfTick']) {
+    this.atEndOfTick = atEndOfTick;
   }
 
   /** Starts the accounting for the next job. */
@@ -92,8 +92,27 @@ export class ElementReader {
     if (this.entriesSinceYield < entriesPerTick) return undefined;
     this.entriesSinceYield = 0;
     return new Promise<void>((resolve) => {
-      this.source.atEndOfTick(resolve);
+      this.atEndOfTick(resolve);
     });
+  }
+}
+
+/** Opens the expanded collections of one slot. */
+export interface ElementOpener {
+  openElements(collectionId: Buffer): StoredElements;
+}
+
+/** Reads elements from a snapshot of this node's engine. */
+export class ElementReader extends ElementBudget implements ElementOpener {
+  readonly source: ElementSource;
+
+  constructor(source: ElementSource) {
+    super(source.atEndOfTick);
+    this.source = source;
+  }
+
+  openElements(collectionId: Buffer): StoredElements {
+    return new EngineElements(this, collectionId);
   }
 }
 
@@ -123,7 +142,34 @@ interface ElementPage extends SnapshotPageOptions {
   readonly keyPrefix: Uint8Array;
 }
 
-export class StoredElements {
+/**
+ * The stored elements of one collection. They may be on another node, so each synchronous read must
+ * follow its `prepare` call.
+ */
+export interface StoredElements {
+  readonly collectionId: Buffer;
+  readonly cleanup: CleanupBudget;
+  /** Announces the next calls of `get`. Only a source that gains by reading them together has this. */
+  expect?(ids: Iterator<ElementId>): void;
+  /** Waits until an element can be read without delay, or yields to the event loop if that is due. */
+  prepareGet(getId: () => ElementId): Promise<void> | undefined;
+  get(id: ElementId): Buffer | undefined;
+  /** Reads the first page of a range in id order, or with `reverse` the last. Empty if none remain. */
+  page(range: ElementRange): Promise<readonly StoredElement[]>;
+  /** Works like `page`, but the caller reports the elements that it keeps with `chargeRetained`. */
+  skimPage(range: ElementRange): Promise<readonly StoredElement[]>;
+  /** Works like `prepareGet` for a page of the score index. */
+  prepareScorePage(range: ElementRange): Promise<void> | undefined;
+  /**
+   * Reads a page of the score index, whose ids are an 8-byte sortable score followed by the member.
+   * Many entries are only skipped, so the caller reports those it keeps with `chargeRetained`.
+   */
+  readScorePage(range: ElementRange): readonly StoredElement[];
+  /** Charges bytes and records that stay in memory. Throws KvError if the budget is exceeded. */
+  chargeRetained(bytes: number, records?: number): void;
+}
+
+class EngineElements implements StoredElements {
   readonly collectionId: Buffer;
   private readonly reader: ElementReader;
 
@@ -136,7 +182,6 @@ export class StoredElements {
     return this.reader.cleanup;
   }
 
-  /** Waits for a slow disk to load an element, or else yields to the event loop if that is due. */
   prepareGet(getId: () => ElementId): Promise<void> | undefined {
     return this.preparePage(() => {
       const start = this.toElementKey(getId());
@@ -144,44 +189,32 @@ export class StoredElements {
     });
   }
 
-  /** Reads one element. Await `prepareGet` first, to keep the event loop responsive. */
   get(id: ElementId): Buffer | undefined {
     const stored = this.reader.source.view.get(this.toElementKey(id));
     this.reader.chargeRead(1, stored?.byteLength ?? 0);
     return stored && toBuffer(decodeElementContent(stored));
   }
 
-  /**
-   * Reads the first page of a range in id order, or with `reverse` the last. Empty if none remain.
-   */
   async page(range: ElementRange): Promise<readonly StoredElement[]> {
     const page = this.locatePage(KeyKind.element, range);
     await this.preparePage(() => page);
     return this.read(page, true);
   }
 
-  /** Works like `page`, but the caller reports the elements that it keeps with `chargeRetained`. */
   async skimPage(range: ElementRange): Promise<readonly StoredElement[]> {
     const page = this.locatePage(KeyKind.element, range);
     await this.preparePage(() => page);
     return this.read(page, false);
   }
 
-  /**
-   * Reads a page of the score index, whose ids are an 8-byte sortable score followed by the member.
-   * Many entries are only skipped, so the caller reports those it keeps with `chargeRetained`. Await
-   * `prepareScorePage` first, to keep the event loop responsive.
-   */
   readScorePage(range: ElementRange): readonly StoredElement[] {
     return this.read(this.locatePage(KeyKind.score, range), false);
   }
 
-  /** Waits for a slow disk to load a page of the score index, or else yields if that is due. */
   prepareScorePage(range: ElementRange): Promise<void> | undefined {
     return this.preparePage(() => this.locatePage(KeyKind.score, range));
   }
 
-  /** Charges bytes and records that stay in memory. Throws KvError if the budget is exceeded. */
   chargeRetained(bytes: number, records = 0): void {
     this.reader.chargeRead(records, bytes);
   }
@@ -229,7 +262,7 @@ export class StoredElements {
 const noBytes = Buffer.alloc(0);
 const zeroByte = Buffer.of(0);
 
-function toBuffer(bytes: Uint8Array): Buffer {
+export function toBuffer(bytes: Uint8Array): Buffer {
   if (Buffer.isBuffer(bytes)) return bytes;
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }

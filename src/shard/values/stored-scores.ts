@@ -59,6 +59,7 @@ export class StoredScores {
    */
   private readonly unchangedRange: { from: ElementId; to: ElementId };
   private readonly scoreBounds: ScoreBounds | undefined;
+  private loadedBounds: Record<keyof ScoreBounds, ElementId | undefined> | undefined;
 
   constructor(
     elements: StoredElements,
@@ -75,11 +76,32 @@ export class StoredScores {
 
   /** Returns the first or last unchanged id of the index as a score bound, or undefined if none. */
   findBound(side: keyof ScoreBounds): ElementId | undefined {
+    if (this.loadedBounds !== undefined) return this.loadedBounds[side];
+    const search = this.searchBound(side);
+    for (let step = search.next(); ; step = search.next())
+      if (step.done === true) return step.value;
+  }
+
+  /** Finds both bounds in advance, so that `findBound` reads nothing. */
+  async loadBounds(): Promise<void> {
+    const load = async (side: keyof ScoreBounds): Promise<ElementId | undefined> => {
+      const search = this.searchBound(side);
+      for (let step = search.next(); ; step = search.next()) {
+        if (step.done === true) return step.value;
+        await this.elements.prepareScorePage(step.value);
+      }
+    };
+    this.loadedBounds = { first: await load('first'), last: await load('last') };
+  }
+
+  /** Searches for a bound, and yields the range of each page before it reads that page. */
+  private *searchBound(side: keyof ScoreBounds): Generator<ElementRange, ElementId | undefined> {
     const bound = this.scoreBounds?.[side];
     const isUntruncated = bound !== undefined && bound.length < boundBytesMax;
     if (isUntruncated && !this.changedMembers.has(decodeScoreId(bound).member)) return bound;
     const scan = { from: lowestBound, to: highestBound, isReversed: side === 'last', length: 1 };
-    for (const { readPage } of this.iterateUnchanged(scan)) {
+    for (const { range, readPage } of this.iterateUnchanged(scan)) {
+      yield range;
       const [next] = readPage();
       if (next !== undefined) return encodeScoreBound(next);
     }

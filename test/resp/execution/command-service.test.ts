@@ -30,6 +30,7 @@ describe('D111: the permissions of a script that arrives through the Command RPC
   ): Promise<string> {
     const method = createCommandMethod({
       dispatch: server.dispatch,
+      jobs: server.jobs,
       limits: defaultLimits,
       broker: new PubSubBroker(() => undefined),
       info: () => ({}),

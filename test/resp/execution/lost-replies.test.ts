@@ -42,6 +42,7 @@ describe('a Redis command in a numbered database whose leader is lost', () => {
     leader = await ShardRedis.open();
     const serve = createCommandMethod({
       dispatch: leader.dispatch,
+      jobs: leader.jobs,
       limits: defaultLimits,
       broker: new PubSubBroker(() => published++),
       info: () => ({}),

@@ -17,7 +17,7 @@ import { RedisClient } from '../../support/redis-client.js';
 /** The permission that each command requires. Add every new command here. */
 const expected: Readonly<Record<CommandPermission, string>> = {
   open: 'auth hello quit reset',
-  user: `acl asking client cluster command discard echo exec info latency move multi ping readonly readwrite role script select sentinel slowlog
+  user: `acl asking client cluster command discard echo exec info latency multi ping readonly readwrite role script select sentinel slowlog
     swapdb time wait unwatch unsubscribe punsubscribe sunsubscribe`,
   operate: 'config function',
   readAll: '',
@@ -36,7 +36,7 @@ const expected: Readonly<Record<CommandPermission, string>> = {
     zscan zscore zunion xinfo xlen xpending xrange xread xrevrange`,
   write: `del hdel hmset hset lpush mset psetex rpush sadd set setex srem unlink zadd
     xack xadd xdel xgroup xrestore xsetid xtrim`,
-  readWrite: `append bitfield blmpop blpop brpop bzmpop bzpopmax bzpopmin decr decrby eval evalsha
+  readWrite: `move append bitfield blmpop blpop brpop bzmpop bzpopmax bzpopmin decr decrby eval evalsha
     expire expireat geoadd getdel getex getset hincrby hincrbyfloat hsetnx incr incrby
     incrbyfloat linsert lmpop lpop lpushx lrem lset ltrim msetnx persist pexpire pexpireat pfadd renamenx restore
     rpop rpushx setbit setnx setrange spop zincrby zmpop zpopmax zpopmin zrem zremrangebylex

@@ -177,6 +177,7 @@ describe('pub/sub messages to other nodes', () => {
     const answer = createCommandMethod({
       clusterLevel: () => 5,
       dispatch: {} as never,
+      jobs: {} as never,
       limits: defaultLimits,
       broker: there,
       info: () => ({}),

@@ -47,7 +47,8 @@ describe('what scripts and transactions can reach', () => {
     expect(await redis.eval_ro('return redis.call("llen", "{q}list")', 0)).to.equal(2);
   });
 
-  it('names the remedy if a script leaves its slot or asks for a pinned key', async () => {
+  it('names the remedy below level 5 if a script leaves its slot or asks for a pinned key', async () => {
+    server.served.level = 4;
     const redis = connect();
     const pin = { slot: toSlotOrPin(slotCount), key: bytes('{q}hot'), isPrefix: false };
     await redis.set('{q}hot', 'v');

@@ -7,6 +7,7 @@ import {
 } from '../../../src/resp/connection/resp-listener.js';
 import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
+import { JobRouter } from '../../../src/resp/execution/job-router.js';
 import { Store } from '../../../src/resp/execution/store.js';
 import { Deadlines } from '../../../src/router/deadlines.js';
 import { Dispatch, type DispatchOptions } from '../../../src/router/dispatch.js';
@@ -31,9 +32,16 @@ export class ShardRedis {
   readonly served: ServedShard;
   readonly listener: RespListener;
   readonly dispatch: Dispatch;
+  readonly jobs: JobRouter;
   private readonly clients: RedisClient[] = [];
 
-  private constructor(served: ServedShard, listener: RespListener, dispatch: Dispatch) {
+  private constructor(
+    served: ServedShard,
+    listener: RespListener,
+    dispatch: Dispatch,
+    jobs: JobRouter,
+  ) {
+    this.jobs = jobs;
     this.dispatch = dispatch;
     this.served = served;
     this.listener = listener;
@@ -64,16 +72,19 @@ export class ShardRedis {
       isDiskFull: () => false,
       ...routing,
     });
+    const atEndOfTick = clock.atEndOfTick.bind(clock);
+    const jobs = new JobRouter(dispatch, { random: Math.random, atEndOfTick });
     const deadlines = new Deadlines(clock);
     const listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },
       context: {
         store: new Store({
           dispatch,
+          jobs,
           limits: defaultLimits,
           clock,
           deadlines,
-          atEndOfTick: clock.atEndOfTick.bind(clock),
+          atEndOfTick,
         }),
         scanCursors: new ScanCursors(),
         broker: new PubSubBroker(() => undefined),
@@ -88,7 +99,7 @@ export class ShardRedis {
       },
       limits,
     });
-    return new ShardRedis(served, listener, dispatch);
+    return new ShardRedis(served, listener, dispatch, jobs);
   }
 
   client(): RedisClient {

@@ -11,7 +11,7 @@ import {
   encodeScoreKey,
 } from '../../../src/shard/values/element-codec.js';
 import { toMapKey } from '../../../src/shard/values/packed.js';
-import { ElementReader, StoredElements } from '../../../src/shard/values/stored-elements.js';
+import { ElementReader } from '../../../src/shard/values/stored-elements.js';
 import type {
   CollectionType,
   CollectionValue,
@@ -74,7 +74,7 @@ export class StoredCollection<T extends CollectionValue> {
       atEndOfTick: setImmediate,
     });
     this.head = {
-      elements: new StoredElements(reader, birth),
+      elements: reader.openElements(birth),
       size,
       byteLength,
       first,

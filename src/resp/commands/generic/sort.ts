@@ -1,7 +1,8 @@
 /**
  * SORT and SORT_RO, which sort the elements of a list, set or sorted set. BY and GET patterns can
- * refer to other keys of the same slot.
+ * refer to other keys.
  */
+import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongTypeError, type TransactionKeyspace } from '../../../shard/values/keyspace.js';
 import { getValueType, type Value } from '../../../shard/values/value.js';
@@ -26,6 +27,8 @@ import { storeResult } from '../support/key-changes.js';
 const define = createCommandBuilder('generic');
 
 const notSortableError = "ERR One or more scores can't be converted into double";
+
+const keysPerLoad = 1000;
 
 /** The number of arguments that each option occupies, including the option's name. */
 const optionArities: Readonly<Record<string, number>> = {
@@ -111,9 +114,7 @@ async function loadSortedElements(
   const elements = await listElements(value);
   if (!order.skipsSorting) {
     if (order.by === undefined) return sortElements(elements, elements, order);
-    const weights: (Buffer | undefined)[] = [];
-    for (const element of elements) weights.push(await lookUp(order.by, element, keyspace, job));
-    return sortElements(elements, weights, order);
+    return sortElements(elements, await lookUp(order.by, elements, keyspace, job), order);
   }
   // A set has no defined order. As in Redis, its members are sorted as text for STORE and scripts.
   if (getValueType(value) === 'set' && (order.store !== undefined || job?.isInScript === true))
@@ -130,34 +131,50 @@ async function listElements(value: Value): Promise<readonly Buffer[]> {
 }
 
 /**
- * Returns the string that a pattern such as `weight_*`, or the hash field that `user_*->age`, names
- * for an element. A missing key or one of another type yields undefined.
+ * Returns, for each element, the string that a pattern such as `weight_*`, or the hash field that
+ * `user_*->age`, names. A missing key or one of another type yields undefined. The keys are loaded
+ * together, because they may be on other nodes.
  */
 async function lookUp(
   pattern: Buffer,
-  element: Buffer,
+  elements: readonly Buffer[],
   keyspace: TransactionKeyspace,
   job: JobContext | undefined,
-): Promise<Buffer | undefined> {
-  if (pattern.length === 1 && pattern.includes('#')) return element;
+): Promise<readonly (Buffer | undefined)[]> {
+  if (pattern.length === 1 && pattern.includes('#')) return elements;
   const star = pattern.indexOf('*');
-  if (star < 0) return undefined;
+  if (star < 0 || elements.length === 0) return elements.map(() => undefined);
   if (job?.permissions === undefined) throw permissionsUnknownError('SORT on other keys');
+  const { permissions, limits } = job;
   const arrow = pattern.indexOf('->', star + 1);
   const field = arrow < 0 ? emptyBuffer : pattern.subarray(arrow + 2);
   const suffix = pattern.subarray(star + 1, field.length > 0 ? arrow : undefined);
-  const key = Buffer.concat([pattern.subarray(0, star), element, suffix]);
-  const storedKey = keyspace.toStoredKey(key);
-  try {
-    job.permissions.requireKey('read', storedKey);
-  } catch (cause) {
-    rethrowForClient(cause);
+  const toKey = (element: Buffer): Buffer | undefined => {
+    const key = Buffer.concat([pattern.subarray(0, star), element, suffix]);
+    const storedKey = keyspace.toStoredKey(key);
+    try {
+      permissions.requireKey('read', storedKey);
+    } catch (cause) {
+      rethrowForClient(cause);
+    }
+    return storedKey.length === 0 || storedKey.length > limits.keyBytesMax ? undefined : key;
+  };
+  const readKey = (key: Buffer | undefined): Awaitable<Buffer | undefined> => {
+    const value = key && keyspace.get(key);
+    if (Buffer.isBuffer(value)) return field.length === 0 ? value : undefined;
+    return value?.type === 'hash' && field.length > 0 ? value.get(field) : undefined;
+  };
+  const values: (Buffer | undefined)[] = [];
+  for (let at = 0; at < elements.length; at += keysPerLoad) {
+    const keys = elements.slice(at, at + keysPerLoad).map(toKey);
+    await loadKeys(
+      keys.filter((key) => key !== undefined),
+      keyspace,
+      job,
+    );
+    for (const key of keys) values.push(await readKey(key));
   }
-  if (storedKey.length === 0 || storedKey.length > job.limits.keyBytesMax) return undefined;
-  await loadKeys([key], keyspace);
-  const value = keyspace.get(key);
-  if (Buffer.isBuffer(value)) return field.length === 0 ? value : undefined;
-  return value?.type === 'hash' && field.length > 0 ? value.get(field) : undefined;
+  return values;
 }
 
 /**
@@ -205,10 +222,10 @@ const sort: SlotHandler = async ([key = emptyBuffer, ...args], keyspace, job) =>
   const selected = all.slice(offset, count < 0 ? undefined : offset + count);
   if (selected.length * Math.max(1, gets.length) > resultElementsMax)
     throw new CommandError(`ERR SORT has more than ${resultElementsMax} elements: use LIMIT`);
-  const values: (Buffer | undefined)[] = gets.length === 0 ? selected : [];
-  if (gets.length > 0)
-    for (const element of selected)
-      for (const pattern of gets) values.push(await lookUp(pattern, element, keyspace, job));
+  const columns: (readonly (Buffer | undefined)[])[] = [];
+  for (const pattern of gets) columns.push(await lookUp(pattern, selected, keyspace, job));
+  const values =
+    gets.length === 0 ? selected : selected.flatMap((_, at) => columns.map((column) => column[at]));
   if (store === undefined) return array(values.map((value) => (value ? bulk(value) : nil)));
   const list = newCollection('list');
   await list.splice(

@@ -70,6 +70,7 @@ async function findMemberPoints(
   keyspace: TransactionKeyspace,
 ): Promise<readonly (GeoPoint | undefined)[]> {
   const set = keyspace.find(key, 'zset');
+  set?.expect(members);
   const points: (GeoPoint | undefined)[] = [];
   for (const member of members) {
     const score = await set?.score(member);

@@ -33,7 +33,9 @@ async function filterMembers(
   countMax = Infinity,
 ): Promise<SetValue> {
   const result = newCollection('set');
-  for (const member of (await first?.members()) ?? []) {
+  const members = (await first?.members()) ?? [];
+  for (const other of others) other.expect(members);
+  for (const member of members) {
     if (result.size >= countMax) break;
     let isKept = true;
     for (const other of others) isKept &&= (await other.has(member)) === mustContain;

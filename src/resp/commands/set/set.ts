@@ -17,6 +17,7 @@ async function sadd(
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const set = keyspace.getOrCreate(key, 'set');
+  set.expect(members);
   let added = 0;
   for (const member of members) if (await set.add(member)) added++;
   if (added > 0) keyspace.notify('sadd', key);
@@ -28,6 +29,7 @@ async function srem(
   keyspace: TransactionKeyspace,
 ): Promise<Reply> {
   const set = findSetOrEmpty(keyspace, key);
+  set.expect(members);
   let removed = 0;
   for (const member of members) if (await set.delete(member)) removed++;
   if (removed > 0) keyspace.notify('srem', key);
@@ -40,6 +42,7 @@ async function checkMemberships(
   keyspace: TransactionKeyspace,
 ): Promise<readonly Reply[]> {
   const set = findSetOrEmpty(keyspace, key);
+  set.expect(members);
   const replies: Reply[] = [];
   for (const member of members) replies.push(integer((await set.has(member)) ? 1 : 0));
   return replies;
@@ -101,6 +104,7 @@ async function spop(
   const count = parseCountArg(arg, 0, 'ERR value is out of range, must be positive');
   const set = findSetOrEmpty(keyspace, key);
   const members = await sampleDistinct(toSampleSource(set), count, keyspace.random);
+  set.expect(members);
   for (const member of members) await set.delete(member);
   if (members.length > 0) keyspace.notify('spop', key);
   return setReply(members);

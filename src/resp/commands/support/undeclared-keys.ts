@@ -1,19 +1,30 @@
-/** Gives scripts and SORT access to the keys of their slot that the request did not name. */
+/** Gives scripts and SORT access to keys that the request did not name. */
 import { KvError } from '../../../errors.js';
+import { crossSlotError } from '../../../shard/shard-errors.js';
 import { OutsideSlotError } from '../../../shard/values/key-source.js';
 import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
-import { CommandError } from '../../command.js';
+import { CommandError, type JobContext } from '../../command.js';
 
-/** Calls `keyspace.load`, and reports a key of another slot as a CommandError. */
+/**
+ * Calls `keyspace.load`. If the job runs in one slot, a key of another slot is a CommandError, or
+ * else stops the job so that it starts again in a round.
+ */
 export function loadKeys(
   keys: readonly Uint8Array[],
   keyspace: TransactionKeyspace,
+  job: JobContext | undefined,
 ): Promise<void> | undefined {
+  const rethrow = job?.plainPort?.allowsAnyKeys === true ? rethrowForRound : rethrowForClient;
   try {
-    return keyspace.load(keys)?.catch(rethrowForClient);
+    return keyspace.load(keys)?.catch(rethrow);
   } catch (cause) {
-    return rethrowForClient(cause);
+    return rethrow(cause);
   }
+}
+
+function rethrowForRound(cause: unknown): never {
+  if (cause instanceof OutsideSlotError) throw crossSlotError();
+  return rethrowForClient(cause);
 }
 
 /** Rethrows an error, as a CommandError if it is the client's mistake and leaves the job intact. */

@@ -70,6 +70,17 @@ async function listWeightedMembers({
   return members.map(({ member, score }) => ({ member, score: nanToZero(score * weight) }));
 }
 
+/** Lists the members of one input, and announces their lookups to the others. */
+async function listCandidates(
+  input: WeightedInput | undefined,
+  others: readonly WeightedInput[],
+): Promise<readonly ScoredMember[]> {
+  const candidates = input === undefined ? [] : await listWeightedMembers(input);
+  const names = candidates.map(({ member }) => member);
+  for (const { value } of others) value.expect(names);
+  return candidates;
+}
+
 async function findWeightedScore(
   { value, weight }: WeightedInput,
   member: Buffer,
@@ -103,9 +114,7 @@ const computeUnion: CombineInputs = async (sources, { aggregate }) => {
 const computeIntersection: CombineInputs = async (sources, { aggregate, countMax }) => {
   const [smallest, ...others] = sortBySize(sources);
   const common: ScoredMember[] = [];
-  for (const { member, score } of smallest === undefined
-    ? []
-    : await listWeightedMembers(smallest)) {
+  for (const { member, score } of await listCandidates(smallest, others)) {
     let total: number | undefined = score;
     for (const other of others) {
       const found = await findWeightedScore(other, member);
@@ -120,7 +129,7 @@ const computeIntersection: CombineInputs = async (sources, { aggregate, countMax
 
 const computeDifference: CombineInputs = async ([first, ...others]) => {
   const remaining: ScoredMember[] = [];
-  for (const scored of first === undefined ? [] : await listWeightedMembers(first)) {
+  for (const scored of await listCandidates(first, others)) {
     let isKept = true;
     for (const other of others)
       isKept &&= (await findWeightedScore(other, scored.member)) === undefined;

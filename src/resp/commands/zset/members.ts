@@ -75,6 +75,7 @@ export const zadd: SlotHandler = async ([key = emptyBuffer, ...args], keyspace) 
   checkZaddFlags(flags, pairs.length / 2);
   const scores = pairs.filter((_, index) => index % 2 === 0).map((arg) => parseFloatArg(arg));
   const set = flags.has('XX') ? keyspace.find(key, 'zset') : keyspace.getOrCreate(key, 'zset');
+  set?.expect(pairs, 1, 2);
   let [added, updated, last]: [number, number, number | undefined] = [0, 0, undefined];
   for (const [index, givenScore] of scores.entries()) {
     const member = pairs[2 * index + 1] ?? emptyBuffer;
@@ -95,6 +96,7 @@ const zincrby: SlotHandler = ([key = emptyBuffer, ...pair], keyspace) =>
 
 const zrem: SlotHandler = async ([key = emptyBuffer, ...members], keyspace) => {
   const set = keyspace.find(key, 'zset');
+  set?.expect(members);
   let removed = 0;
   for (const member of members) if ((await set?.delete(member)) === true) removed++;
   if (removed > 0) keyspace.notify('zrem', key);
@@ -107,6 +109,7 @@ const zscore: SlotHandler = async ([key = emptyBuffer, member = emptyBuffer], ke
 };
 
 const zmscore: SlotHandler = async ([key = emptyBuffer, ...members], keyspace) => {
+  keyspace.find(key, 'zset')?.expect(members);
   const replies: Reply[] = [];
   for (const member of members) replies.push(await zscore([key, member], keyspace));
   return array(replies);

@@ -1,0 +1,209 @@
+/** RENAME, COPY and MOVE, which take a value to another key or database. */
+import { checkKey } from '../../../router/convert.js';
+import {
+  changedElementsMax,
+  writeSetTooLargeError,
+} from '../../../shard/values/collection-value.js';
+import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
+import type { KeyspaceEvent } from '../../../shard/values/keyspace-events.js';
+import type { TransactionKeyspace } from '../../../shard/values/keyspace.js';
+import type { Collection, Value } from '../../../shard/values/value.js';
+import { toStoredKey } from '../../../slots/databases.js';
+import {
+  CommandError,
+  firstTwoKeys,
+  type Argv,
+  type JobContext,
+  type SlotCommand,
+  type SlotHandler,
+} from '../../command.js';
+import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
+import { integer, ok } from '../../protocol/reply.js';
+import { parseDatabaseArg } from '../databases.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { loadKeys, permissionsUnknownError, rethrowForClient } from '../support/undeclared-keys.js';
+
+const define = createCommandBuilder('generic');
+
+const sameObjectError = 'ERR source and destination objects are the same';
+
+/** The key to which a command takes a value. */
+interface Target {
+  readonly database: number;
+  readonly key: Buffer;
+}
+
+/** Runs `use` while the keyspace names the keys of another database. */
+function inDatabase<T>(keyspace: TransactionKeyspace, database: number, use: () => T): T {
+  const own = keyspace.database;
+  keyspace.database = database;
+  try {
+    return use();
+  } finally {
+    keyspace.database = own;
+  }
+}
+
+function exists(keyspace: TransactionKeyspace, { database, key }: Target): boolean {
+  return inDatabase(keyspace, database, () => keyspace.get(key) !== undefined);
+}
+
+function store(
+  keyspace: TransactionKeyspace,
+  { database, key }: Target,
+  { value, expiresAtMs }: { readonly value: Value; readonly expiresAtMs: number },
+): void {
+  inDatabase(keyspace, database, () => {
+    // As in Redis, the destination counts as a new key even if it existed.
+    keyspace.delete(key);
+    keyspace.set(key, value, expiresAtMs);
+  });
+}
+
+function notify(keyspace: TransactionKeyspace, event: KeyspaceEvent, target: Target): void {
+  inDatabase(keyspace, target.database, () => {
+    keyspace.notify(event, target.key);
+  });
+}
+
+/**
+ * Returns a copy whose elements are all in memory, so that it is stored under a new collection id.
+ * Rejects with KvError if one job cannot write that many.
+ */
+function loadElements(value: Collection): Promise<Collection> {
+  const length = value.type === 'stream' ? value.head.length : value.size;
+  if (length > changedElementsMax && value.stored !== undefined)
+    throw writeSetTooLargeError('elements', length, changedElementsMax);
+  return loadIntoMemory(value);
+}
+
+/**
+ * Moves a value to the target and reports both events. The elements of a large collection belong to
+ * its slot, so they are copied if the target is in another (rule D176).
+ */
+async function moveValue(
+  keyspace: TransactionKeyspace,
+  [from, found]: readonly [key: Buffer, value: Value],
+  target: Target,
+  [fromEvent, toEvent]: readonly [KeyspaceEvent, KeyspaceEvent],
+): Promise<void> {
+  const keepsElements =
+    Buffer.isBuffer(found) ||
+    found.stored === undefined ||
+    keyspace.sharesSlot(keyspace.toStoredKey(from), toStoredKey(target.database, target.key));
+  const value = keepsElements ? found : await loadElements(found);
+  store(keyspace, target, { value, expiresAtMs: keyspace.getExpiry(from) });
+  keyspace.delete(from);
+  keyspace.notify(fromEvent, from);
+  notify(keyspace, toEvent, target);
+}
+
+/** Returns false, and changes nothing, if `onlyIfAbsent` is set and the destination exists. */
+async function renameKey(
+  [from = emptyBuffer, to = emptyBuffer]: readonly Buffer[],
+  keyspace: TransactionKeyspace,
+  onlyIfAbsent: boolean,
+): Promise<boolean> {
+  const value = keyspace.get(from);
+  if (value === undefined) throw new CommandError('ERR no such key');
+  const target = { database: keyspace.database, key: to };
+  if (onlyIfAbsent && exists(keyspace, target)) return false;
+  if (!from.equals(to))
+    await moveValue(keyspace, [from, value], target, ['rename_from', 'rename_to']);
+  return true;
+}
+
+function resolveDatabase(arg: Buffer | undefined, job: JobContext | undefined): number {
+  return parseDatabaseArg(arg) || (job?.plainPort?.defaultDatabase ?? 0);
+}
+
+/** Loads a key of another database, which no permission check has covered so far. */
+async function loadTarget(
+  keyspace: TransactionKeyspace,
+  { database, key }: Target,
+  job: JobContext | undefined,
+): Promise<void> {
+  if (job?.plainPort === undefined)
+    throw new CommandError('ERR Copying to another database is not allowed in cluster mode');
+  if (!job.plainPort.allowsAnyKeys)
+    throw new CommandError(
+      'ERR another database needs cluster level 5: run quorate cluster upgrade',
+    );
+  if (job.permissions === undefined) throw permissionsUnknownError('another database');
+  const storedKey = toStoredKey(database, key);
+  try {
+    job.permissions.requireKey('write', storedKey);
+    checkKey(storedKey, job.limits);
+  } catch (cause) {
+    rethrowForClient(cause);
+  }
+  // The keyspace may go on loading after a wait, so it stays in database 0 until then.
+  const own = keyspace.database;
+  keyspace.database = 0;
+  try {
+    await loadKeys([storedKey], keyspace, job);
+  } finally {
+    keyspace.database = own;
+  }
+}
+
+const copy: SlotHandler = async (
+  [from = emptyBuffer, key = emptyBuffer, ...options],
+  keyspace,
+  job,
+) => {
+  let [shouldReplace, database] = [false, keyspace.database];
+  for (let index = 0; index < options.length; index++) {
+    const name = toUpperCase(options[index]);
+    if (name === 'REPLACE') shouldReplace = true;
+    else if (name !== 'DB' || index + 1 === options.length) throw new CommandError(syntaxError);
+    else database = resolveDatabase(options[++index], job);
+  }
+  const target = { database, key };
+  if (database !== keyspace.database) await loadTarget(keyspace, target, job);
+  else if (from.equals(key)) throw new CommandError(sameObjectError);
+  const found = keyspace.get(from);
+  if (found === undefined || (!shouldReplace && exists(keyspace, target))) return integer(0);
+  // Collections are modified in place, so two keys must never share one.
+  const value = Buffer.isBuffer(found)
+    ? found
+    : decodeCollection(found.type, (await loadElements(found)).encode());
+  store(keyspace, target, { value, expiresAtMs: keyspace.getExpiry(from) });
+  notify(keyspace, 'copy_to', target);
+  return integer(1);
+};
+
+const move: SlotHandler = async ([key = emptyBuffer, databaseArg], keyspace, job) => {
+  if (job?.plainPort === undefined)
+    throw new CommandError('ERR MOVE is not allowed in cluster mode');
+  const target = { database: resolveDatabase(databaseArg, job), key };
+  if (target.database === keyspace.database) throw new CommandError(sameObjectError);
+  await loadTarget(keyspace, target, job);
+  const value = keyspace.get(key);
+  if (value === undefined || exists(keyspace, target)) return integer(0);
+  await moveValue(keyspace, [key, value], target, ['move_from', 'move_to']);
+  return integer(1);
+};
+
+const rename: SlotHandler = async (args, keyspace) => {
+  await renameKey(args, keyspace, false);
+  return ok;
+};
+
+const renamenx: SlotHandler = async (args, keyspace) =>
+  integer((await renameKey(args, keyspace, true)) ? 1 : 0);
+
+const namesDatabase = (argv: Argv): boolean =>
+  argv.slice(3).some((arg) => toUpperCase(arg) === 'DB');
+
+export const transferCommands: readonly SlotCommand[] = [
+  define.write('rename', 3, rename, { keys: firstTwoKeys, permission: 'move' }),
+  define.write('renamenx', 3, renamenx, { keys: firstTwoKeys }),
+  define.write('copy', -3, copy, {
+    keys: firstTwoKeys,
+    permission: 'copy',
+    loadsKeys: true,
+    leavesSlot: namesDatabase,
+  }),
+  define.write('move', 3, move, { loadsKeys: true, leavesSlot: () => true }),
+];

@@ -1,0 +1,66 @@
+/**
+ * Chooses how a Redis job runs. A job in one slot goes to that slot's executor. If its client may use
+ * any keys, a job that spans slots runs in a round instead, as does one that turns out to leave its
+ * slot (rule D177). For example, a script that names a key of another slot is stopped without any
+ * effect, and starts again as a transaction.
+ */
+import type { Dispatch, Done, JobRequest } from '../../router/dispatch.js';
+import {
+  RedisRoundExecutor,
+  type RedisRoundExecutorOptions,
+  type RedisRoundJob,
+} from '../../shard/executor/rounds/redis-round-executor.js';
+import { isCrossSlotError } from '../../shard/shard-errors.js';
+import type { RoundRunner } from '../../shard/transactions/job.js';
+import { noKey } from '../../slots/slot.js';
+import type { Reply } from '../protocol/reply.js';
+
+type Replies = readonly Reply[];
+
+/** Whether a job must stay in one slot, may leave it, or is expected to leave it. */
+export type JobReach = 'oneSlot' | 'mayLeave' | 'leaves';
+
+export interface RoutedJob extends JobRequest<Replies> {
+  readonly reach: JobReach;
+}
+
+export class JobRouter {
+  private readonly dispatch: Dispatch;
+  /** All jobs of this node have the same executor, so that they can share rounds. */
+  private readonly executor: RedisRoundExecutor;
+
+  constructor(dispatch: Dispatch, options: RedisRoundExecutorOptions) {
+    this.dispatch = dispatch;
+    this.executor = new RedisRoundExecutor(options);
+  }
+
+  execute(request: RoutedJob, done: Done<Replies>): void {
+    const { reach, job } = request;
+    if (reach === 'oneSlot') this.dispatch.execute(request, done);
+    else if (reach === 'leaves' || this.spansSlots(job.keys)) this.coordinate(request, done);
+    else
+      this.dispatch.execute(request, (error, replies) => {
+        if (error !== undefined && isCrossSlotError(error)) this.coordinate(request, done);
+        else done(error, replies);
+      });
+  }
+
+  private spansSlots(keys: readonly Uint8Array[]): boolean {
+    if (keys.length < 2) return false;
+    const slot = this.dispatch.findSlot(keys[0] ?? noKey);
+    return keys.some((key) => this.dispatch.findSlot(key) !== slot);
+  }
+
+  private coordinate(request: RoutedJob, done: Done<Replies>): void {
+    const run = (runner: RoundRunner): Promise<Replies> => this.runInRound(request, runner);
+    this.dispatch.coordinate(Object.assign({ run }, request), done);
+  }
+
+  private runInRound(request: RoutedJob, runner: RoundRunner): Promise<Replies> {
+    const { job, call, isRead: isReadOnly, growsData } = request;
+    return new Promise<unknown>((resolve, reject) => {
+      const roundJob = { keys: job.keys, job, call, isReadOnly, growsData, resolve, reject };
+      runner.submit<RedisRoundJob>(roundJob, this.executor);
+    }) as Promise<Replies>;
+  }
+}

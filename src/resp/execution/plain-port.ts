@@ -1,0 +1,10 @@
+/** Decides how much of one Redis server a connection gets, from its port and the cluster level. */
+import { transactionLevel } from '../../config/level.js';
+import type { CommandContext } from '../command.js';
+
+type Port = Pick<CommandContext, 'cluster' | 'clusterLevel'>;
+
+/** Returns whether a job of this port may use keys of several slots. */
+export function allowsAnyKeys({ cluster, clusterLevel }: Port): boolean {
+  return cluster === undefined && (clusterLevel?.() ?? 0) >= transactionLevel;
+}

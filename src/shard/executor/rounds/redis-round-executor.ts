@@ -1,0 +1,163 @@
+/**
+ * Executes Redis jobs in a round, where their keys may lie in any slots. As in a batch of
+ * `OptimisticExecutor`, the jobs run in order on one keyspace, and each slot takes one change.
+ *
+ * A job that fails may have changed the keyspace. The jobs before it then run again on a fresh one,
+ * and the round ends with its error, which is valid only if the round is.
+ */
+import { KeyKind } from '../../../../storage/index.js';
+import { noKey } from '../../../slots/slot.js';
+import { diskFullError } from '../../shard-errors.js';
+import {
+  RoundInterrupted,
+  type Execution,
+  type RoundExecutor,
+  type RoundJob,
+  type RoundPosition,
+  type RoundReader,
+} from '../../transactions/job.js';
+import { JobReceipts } from '../job-receipts.js';
+import type { Job } from '../job.js';
+import { asError, elementChangesPerBatchMax } from '../optimistic-executor.js';
+import { RoundKeyspace } from './round-keyspace.js';
+import { buildParts, type PlacedReceipt } from './round-parts.js';
+import { RoundSource, type RoundEntry } from './round-source.js';
+
+export interface RedisRoundJob extends RoundJob {
+  readonly job: Job<unknown>;
+  /** True if the job fails when it changes a key on a shard whose disks are nearly full. */
+  readonly growsData: boolean;
+  readonly resolve: (result: unknown) => void;
+}
+
+export interface RedisRoundExecutorOptions {
+  readonly random: () => number;
+  /** Schedules `run` after other pending work, to yield to the event loop. */
+  readonly atEndOfTick: (run: () => void) => void;
+}
+
+interface Failure {
+  readonly job: RedisRoundJob;
+  readonly error: Error;
+}
+
+type Delivery = (position: RoundPosition | undefined) => void;
+
+export class RedisRoundExecutor implements RoundExecutor<RedisRoundJob> {
+  private readonly options: RedisRoundExecutorOptions;
+
+  constructor(options: RedisRoundExecutorOptions) {
+    this.options = options;
+  }
+
+  async execute(
+    jobs: readonly RedisRoundJob[],
+    reader: RoundReader,
+  ): Promise<Execution<RedisRoundJob>> {
+    const { random, atEndOfTick } = this.options;
+    const entries = new Map<string, RoundEntry>();
+    const receipts = await readReceipts(jobs, reader);
+    let count = jobs.length;
+    let failure: Failure | undefined;
+    for (;;) {
+      const keyspace = new RoundKeyspace(new RoundSource({ reader, entries, atEndOfTick }), random);
+      const batch = new Batch(keyspace, receipts);
+      // A failure may depend on all jobs before it, so those must not stop early.
+      const failed = await batch.run(jobs.slice(0, count), failure === undefined);
+      if (failed !== undefined) {
+        [count, failure] = [batch.results.size, failed];
+        continue;
+      }
+      try {
+        const parts = await buildParts(keyspace, [...entries.values()], batch.buildReceipts());
+        return { parts, finished: batch.listDeliveries(failure) };
+      } catch (cause) {
+        const [job, second] = batch.results.keys();
+        if (cause instanceof RoundInterrupted || job === undefined) throw cause;
+        // The writes may be too large together, but small enough for half of the jobs.
+        count = Math.floor(batch.results.size / 2);
+        failure = second === undefined ? { job, error: asError(cause) } : undefined;
+      }
+    }
+  }
+}
+
+/** One execution of a round's jobs. */
+class Batch {
+  readonly results = new Map<RedisRoundJob, unknown>();
+  private readonly keyspace: RoundKeyspace;
+  private readonly receipts: JobReceipts;
+
+  constructor(keyspace: RoundKeyspace, receipts: JobReceipts) {
+    this.keyspace = keyspace;
+    this.receipts = receipts;
+  }
+
+  /** Executes jobs until one fails or, if `mayStopEarly` is set, until the round is full. */
+  async run(jobs: readonly RedisRoundJob[], mayStopEarly: boolean): Promise<Failure | undefined> {
+    const { keyspace, results } = this;
+    let changes = 0;
+    for (const job of jobs) {
+      try {
+        keyspace.beginRoundJob(job);
+        const result = await this.receipts.execute(job.job, keyspace);
+        const { changedKeys, elementChanges } = keyspace.summarizeJob();
+        if (job.growsData && changedKeys.some((key) => keyspace.findSlot(key).isDiskFull))
+          throw diskFullError();
+        changes += elementChanges;
+        results.set(job, result);
+      } catch (cause) {
+        if (cause instanceof RoundInterrupted) throw cause;
+        return { job, error: asError(cause) };
+      }
+      if (mayStopEarly && (changes >= elementChangesPerBatchMax || keyspace.isFull)) break;
+    }
+    return undefined;
+  }
+
+  /** Builds the receipts of the jobs, except of those that go on waiting. Throws like `JobReceipts`. */
+  buildReceipts(): readonly PlacedReceipt[] {
+    const done = [...this.results].flatMap(([{ job }, result]) =>
+      job.blocking?.isEmpty(result) === true ? [] : [[job, result] as const],
+    );
+    const keyBySession = new Map(done.map(([{ session, keys }]) => [session?.id, keys[0]]));
+    return this.receipts
+      .build(new Map(done))
+      .map((receipt) => [keyBySession.get(receipt.sessionId) ?? noKey, receipt]);
+  }
+
+  listDeliveries(failure: Failure | undefined): ReadonlyMap<RedisRoundJob, Delivery> {
+    const deliveries = new Map<RedisRoundJob, Delivery>();
+    for (const [roundJob, result] of this.results) {
+      const { job, keys, resolve } = roundJob;
+      const { slot } = this.keyspace.findSlot(keys[0] ?? noKey);
+      deliveries.set(roundJob, (position) => {
+        if (!this.receipts.isSettled(job))
+          job.onCommitted?.(position && { slot, index: position.index });
+        resolve(result);
+      });
+    }
+    if (failure !== undefined)
+      deliveries.set(failure.job, () => {
+        failure.job.reject(failure.error);
+      });
+    return deliveries;
+  }
+}
+
+/** Reads the session records of all jobs in one call, so that a job with a receipt does not run. */
+async function readReceipts(
+  jobs: readonly RedisRoundJob[],
+  reader: RoundReader,
+): Promise<JobReceipts> {
+  const records = new Map<Job<unknown>, Uint8Array | undefined>();
+  const receipts = new JobReceipts((job) => Promise.resolve(records.get(job)));
+  const read = async ({ job, keys }: RedisRoundJob): Promise<void> => {
+    if (job.session === undefined) return;
+    const query = { kind: 'record', recordKind: KeyKind.session, key: job.session.id } as const;
+    records.set(job, (await reader.find(keys[0] ?? noKey)?.slot.query(query))?.record);
+    receipts.lookUpFirst(job);
+  };
+  await Promise.all(jobs.map(read));
+  return receipts;
+}

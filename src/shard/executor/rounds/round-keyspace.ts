@@ -1,0 +1,61 @@
+/** A keyspace whose keys lie in any slots. The handlers of Redis commands see no difference. */
+import type { Awaitable } from '../../values/awaitable.js';
+import { TransactionKeyspace } from '../../values/keyspace.js';
+import type { RoundJob, SlotSnapshot } from '../../transactions/job.js';
+import type { RoundSource } from './round-source.js';
+
+const positionSeparator = ',';
+
+export class RoundKeyspace extends TransactionKeyspace {
+  private readonly round: RoundSource;
+
+  constructor(source: RoundSource, random: () => number) {
+    super({ nowMs: source.reader.time.wallMs, found: [], source, random, readBudget: source });
+    this.round = source;
+  }
+
+  /** Starts the next job, and makes its declared keys accessible. */
+  beginRoundJob(job: RoundJob): void {
+    this.beginJob();
+    this.round.job = job;
+    for (const key of job.keys) if (!this.hasAll([key])) this.addKey(this.round.decode(key));
+  }
+
+  override load(keys: readonly Uint8Array[]): Promise<void> | undefined {
+    const fetching = this.round.fetch(keys.map((key) => this.toStoredKey(key)));
+    return fetching?.then(() => super.load(keys)) ?? super.load(keys);
+  }
+
+  /** Returns the slot of a stored key that is declared or loaded. */
+  findSlot(key: Uint8Array): SlotSnapshot {
+    return this.round.getEntry(key).slot;
+  }
+
+  /** A command without keys, such as TIME, gets the coordinator's time. */
+  override useTimeOf(key: Uint8Array | undefined): void {
+    const { time } = key === undefined ? this.round.reader : this.findSlot(this.toStoredKey(key));
+    this.wallClockMs = time.wallMs;
+  }
+
+  override sharesSlot(one: Uint8Array, other: Uint8Array): boolean {
+    return this.findSlot(one).slot === this.findSlot(other).slot;
+  }
+
+  /** Lists the positions of all slots of the current job, because a pin may have split its keys. */
+  override get position(): string {
+    const positions = this.round.job?.keys.map((key) => this.findSlot(key).historyPosition);
+    return [...new Set(positions)].join(positionSeparator);
+  }
+
+  override hadValueSince(positions: string, name: Uint8Array): Awaitable<boolean> {
+    const { key, expiredRevision: storedRevision } = this.touchKey(name);
+    const slot = this.findSlot(key);
+    const position = positions
+      .split(positionSeparator)
+      .find((each) => each.startsWith(`${slot.slot}:`));
+    if (position === undefined) return true;
+    if (position === slot.historyPosition) return false;
+    const answer = slot.query({ kind: 'history', key, position, storedRevision });
+    return answer.then(({ hadValue }) => hadValue);
+  }
+}

@@ -1,0 +1,137 @@
+/**
+ * Gives a keyspace the keys of a round, which may lie in any slots, and remembers what it has read.
+ *
+ * Invariant: a key is judged by the time of its own shard (rule D176). For example, a key that has
+ * expired on the coordinator's clock is still visible if its shard's clock is behind.
+ */
+import { KeyKind, prefixUpperBound } from '../../../../storage/index.js';
+import { keySuccessor } from '../../../slots/pins.js';
+import { isExpired } from '../../apply/stored-values.js';
+import { decodeValue, type StoredValue } from '../../apply/value-codec.js';
+import type { RoundJob, RoundReader, SlotSnapshot } from '../../transactions/job.js';
+import type { Awaitable } from '../../values/awaitable.js';
+import { readAverageElementBytes } from '../../values/collections.js';
+import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../../values/key-source.js';
+import type { ReadBudget } from '../../values/keyspace.js';
+import { toMapKey } from '../../values/packed.js';
+import { ElementBudget } from '../../values/stored-elements.js';
+import { toKeyEntry, type SnapshotEntry } from '../key-snapshot.js';
+import { loadedKeysMax, readTooMuchError, scannedKeysMax } from '../snapshot-loader.js';
+import { RoundElements } from './round-elements.js';
+
+export interface RoundEntry extends SnapshotEntry {
+  readonly slot: SlotSnapshot;
+}
+
+export interface RoundSourceOptions {
+  readonly reader: RoundReader;
+  /** The keys that the round has read, by `toMapKey`. All executions of one batch add to this map. */
+  readonly entries: Map<string, RoundEntry>;
+  readonly atEndOfTick: (run: () => void) => void;
+}
+
+export class RoundSource implements KeySource, ReadBudget {
+  /** The job that is running, which the round leaves out if one of its slots is unavailable. */
+  job: RoundJob | undefined;
+  readonly reader: RoundReader;
+  private readonly entries: RoundSourceOptions['entries'];
+  private readonly budget: ElementBudget;
+  private used = { keys: 0, scannedKeys: 0 };
+
+  constructor({ reader, entries, atEndOfTick }: RoundSourceOptions) {
+    this.reader = reader;
+    this.entries = entries;
+    this.budget = new ElementBudget(atEndOfTick);
+  }
+
+  beginJob(): void {
+    this.budget.beginJob();
+    this.used = { keys: 0, scannedKeys: 0 };
+  }
+
+  get isExhausted(): boolean {
+    return this.budget.isExhausted || this.reader.isFull;
+  }
+
+  isInSlot(): boolean {
+    return true;
+  }
+
+  /** Returns a key that the round has fetched, and adds it to the read set. */
+  getEntry(key: Uint8Array): RoundEntry {
+    const name = toMapKey(key);
+    const known = this.entries.get(name);
+    if (known !== undefined) return known;
+    const found = this.reader.find(key);
+    if (found === undefined) throw new RangeError('a key was asked for that is not loaded');
+    const { slot, record } = found;
+    const stored = record && decodeValue(record);
+    const entry =
+      stored !== undefined && isExpired(stored, slot.time.logMs)
+        ? { key, slot, stored: undefined, expired: stored }
+        : { key, slot, stored };
+    this.entries.set(name, entry);
+    return entry;
+  }
+
+  /** Decodes a key that the round has fetched. Each call returns a collection object of its own. */
+  decode(name: Uint8Array): FoundKey {
+    const { key, slot, stored, expired } = this.getEntry(name);
+    const { budget } = this;
+    const decodeStored = (value: StoredValue): FoundKey[1] => {
+      const openElements = (collectionId: Buffer): RoundElements => {
+        const elementBytes = readAverageElementBytes(value.bytes);
+        return new RoundElements(collectionId, { slot, budget, elementBytes });
+      };
+      return toKeyEntry(value, { openElements }, slot.time.scale);
+    };
+    return [key, stored && decodeStored(stored), expired?.revision];
+  }
+
+  /** Reserves and reads those keys that the round lacks, with one call for each shard. */
+  fetch(keys: readonly Uint8Array[]): Promise<void> | undefined {
+    const missing = keys.filter((key) => this.reader.find(key) === undefined);
+    if (missing.length === 0 || this.job === undefined) return undefined;
+    if (this.used.keys + missing.length > loadedKeysMax)
+      throw readTooMuchError('undeclared keys', loadedKeysMax);
+    return this.reader.load(missing, this.job);
+  }
+
+  load(key: Uint8Array): Awaitable<FoundKey> {
+    const waiting = this.fetch([key]) ?? this.budget.yieldIfDue();
+    if (++this.used.keys > loadedKeysMax) throw readTooMuchError('undeclared keys', loadedKeysMax);
+    this.budget.countSkipped(1);
+    return waiting?.then(() => this.decode(key)) ?? this.decode(key);
+  }
+
+  /** Lists keys of a numbered database, whose prefix determines the slot. */
+  async scan({ prefix, after, lengthMax }: KeyPageRange): Promise<KeyPage> {
+    await this.fetch([prefix]);
+    const { slot } = this.getEntry(prefix);
+    const next = after && keySuccessor(after);
+    const start = next !== undefined && Buffer.compare(next, prefix) > 0 ? next : prefix;
+    const end = prefixUpperBound(prefix);
+    if (Buffer.compare(start, end) >= 0) return { keys: [], last: undefined };
+    const range = { kind: KeyKind.value, start, end, reverse: false, lengthMax };
+    const { pairs } = await slot.query({ kind: 'page', range });
+    this.used.scannedKeys += pairs.length;
+    if (this.used.scannedKeys > scannedKeysMax)
+      throw readTooMuchError('keys in scans', scannedKeysMax);
+    const found = pairs.map(({ key, value }) => ({ key, stored: decodeValue(value) }));
+    const isGone = ({ stored }: (typeof found)[number]): boolean =>
+      isExpired(stored, slot.time.logMs);
+    // The key that expired last joins the read set, so that the log's time passes them all (D22).
+    const [latest] = found
+      .filter(isGone)
+      .sort((a, b) => b.stored.expiresAtMs - a.stored.expiresAtMs);
+    if (latest !== undefined) await this.load(latest.key);
+    const keys = found
+      .filter((each) => !isGone(each))
+      .map(({ key, stored }) => ({ key, type: stored.type ?? ('string' as const) }));
+    return { keys, last: found.at(-1)?.key };
+  }
+
+  readLease(): never {
+    throw new RangeError('no Redis command reads the keys of a lease');
+  }
+}

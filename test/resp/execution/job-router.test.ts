@@ -1,0 +1,45 @@
+import { expect } from 'chai';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { KvError } from '../../../src/errors.js';
+import { JobRouter } from '../../../src/resp/execution/job-router.js';
+import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
+import type { Dispatch, Done } from '../../../src/router/dispatch.js';
+import { crossSlotError } from '../../../src/shard/shard-errors.js';
+import { slotOf } from '../../../src/slots/slot.js';
+
+/** Lists the ways in which a command is tried, if the attempt in one slot fails with `error`. */
+function listAttempts(line: string, allowsAnyKeys: boolean, error?: KvError): readonly string[] {
+  const attempts: string[] = [];
+  const dispatch = {
+    findSlot: slotOf,
+    coordinate: () => attempts.push('round'),
+    execute: (_: unknown, done: Done<never>) => {
+      attempts.push('slot');
+      done(error, undefined);
+    },
+  };
+  const commands = [line.split(' ').map((word) => Buffer.from(word))];
+  const plainPort = { allowsAnyKeys, defaultDatabase: 0 };
+  const request = buildJobRequest({ commands, version: 2, plainPort }, defaultLimits);
+  const options = { random: Math.random, atEndOfTick: setImmediate };
+  new JobRouter(dispatch as unknown as Dispatch, options).execute(
+    request as never,
+    () => undefined,
+  );
+  return attempts;
+}
+
+describe('the route of a Redis job', () => {
+  it('is a round only if its keys span slots and its client may use any keys', () => {
+    expect(listAttempts('RENAME {t}a {t}b', true)).to.deep.equal(['slot']);
+    expect(listAttempts('RENAME a b', true)).to.deep.equal(['round']);
+    expect(listAttempts('MOVE a 1', true)).to.deep.equal(['round']);
+    expect(listAttempts('RENAME a b', false, crossSlotError())).to.deep.equal(['slot']);
+  });
+
+  it('D177: changes to a round only after an attempt that left its slot without any effect', () => {
+    const lost = new KvError('lost', { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
+    expect(listAttempts('SORT a BY w*', true, crossSlotError())).to.deep.equal(['slot', 'round']);
+    expect(listAttempts('SORT a BY w*', true, lost)).to.deep.equal(['slot']);
+  });
+});
