@@ -35,6 +35,7 @@ import type { CountedMachine } from '../shard/database-keys.js';
 import { ShardMachine } from '../shard/apply/shard-machine.js';
 import { Shard } from '../shard/shard.js';
 import { findNewOwner, isServing, type SlotState } from '../shard/migration/slot-state.js';
+import type { TransactionLink } from '../shard/transactions/calls.js';
 import type { HistoryRing } from '../shard/watch/history-ring.js';
 import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-balancing.js';
@@ -55,6 +56,8 @@ export interface LocalShardsOptions {
   readonly metadata: MetadataReplica;
   /** Holds the recent events of all local shards. */
   readonly historyRing: HistoryRing;
+  /** Carries the transaction calls of all local shards. */
+  readonly link?: TransactionLink;
   /**
    * Called when a local shard learns a slot's owner, which happens before the slot map shows it
    * (D31).
@@ -376,7 +379,19 @@ export class LocalShards {
     const initialSlots = (): ShardRecord['birthSlots'] | undefined =>
       this.topology === undefined ? undefined : findShard(this.topology, id)?.birthSlots;
     const level = (): number => this.topology?.level ?? baseClusterLevel;
-    const shard = new Shard({ group, machine, clock, log, onFatal, initialSlots, level });
+    const isDiskFull = (): boolean => !this.hasDiskCapacity(id);
+    const { link } = this.options;
+    const shard = new Shard({
+      group,
+      machine,
+      clock,
+      log,
+      onFatal,
+      initialSlots,
+      level,
+      isDiskFull,
+      ...(link && { link }),
+    });
     const local = { id, group, shard, machine };
     this.shards.set(id, local);
     for (const listener of this.openListeners) listener(local);

@@ -13,6 +13,7 @@ import { KvService } from '../api/kv-service.js';
 import { LeaseService } from '../api/lease-service.js';
 import { defaultLimits, stepBytesMax, type ApiLimits } from '../config/limits.js';
 import { streamRange } from '../api/range-service.js';
+import { createTransactionMethods } from '../router/transactions/service.js';
 import { RangeViews } from '../router/views/range-views.js';
 import { ScanService } from '../api/scan-service.js';
 import type { TopologyFeed } from '../api/topology-feed.js';
@@ -143,11 +144,16 @@ export class ClientServices {
   }
 
   private createPeerEndpoint(): PeerEndpoint {
-    const { clock, infrastructure, accessControl } = this.options.components;
+    const { components, feed } = this.options;
+    const { clock, infrastructure, accessControl, transactionLink } = components;
+    transactionLink.onMapVersion = (version) => feed.onMapVersion(version);
     const { transport, peerForwarder, meters } = infrastructure;
     const endpoint = new PeerEndpoint({
       environment: { limits: this.limits, clock, deadlines: this.deadlines },
-      unaryMethods: this.unaryMethods,
+      unaryMethods: new Map([
+        ...this.unaryMethods,
+        ...createTransactionMethods(transactionLink.options),
+      ]),
       accessControl,
       onCall: (path) => meters.startRpc(toMethodLabel(path), true),
     });
@@ -209,6 +215,7 @@ export class ClientServices {
    */
   failPendingRequests(): void {
     this.deadlines.close();
+    this.options.components.transactionLink.close();
     this.views.server.closeAll();
   }
 

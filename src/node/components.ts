@@ -31,6 +31,7 @@ import { getGroupGeneration, type Topology } from '../meta/topology/topology.js'
 import type { Clock } from '../observe/clock.js';
 import { DiskSpace } from '../observe/disk-space.js';
 import type { Log } from '../observe/log.js';
+import { NodeTransactionLink } from '../router/transactions/link.js';
 import { HistoryRing } from '../shard/watch/history-ring.js';
 
 const diskFullWarning =
@@ -52,6 +53,8 @@ export interface NodeComponents {
   readonly shards: LocalShards;
   /** This node's copy of the topology, used for routing. */
   readonly view: ClusterView;
+  /** Carries the calls of transactions between shards. */
+  readonly transactionLink: NodeTransactionLink;
   readonly topologyCache: TopologyCacheWriter;
   readonly permissions: PermissionCache;
   readonly accessControl: AccessControl;
@@ -103,7 +106,18 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
     clientAddressesOf(node, { view, config, announced, infrastructure });
   const addressOf = (node: number): string | undefined => addressesOf(node)[0];
   const metadata = createMetadataService(config, infrastructure, addressOf, onTopology);
-  const shards = createLocalShards(options, infrastructure, { disk, metadata, view });
+  const transactionLink: NodeTransactionLink = new NodeTransactionLink({
+    clock,
+    view,
+    forwarder: infrastructure.peerForwarder,
+    findReplica: (shard) => shards.findServingShard(shard)?.shard,
+  });
+  const shards = createLocalShards(options, infrastructure, {
+    disk,
+    metadata,
+    view,
+    transactionLink,
+  });
   disk.getStoredBytes = () => shards.all().reduce((sum, { machine }) => sum + machine.bytes, 0);
   // Reopen the replicas without waiting for a topology, so that they can vote and serve at once.
   await shards.recover(raftLog.recovered);
@@ -121,6 +135,7 @@ export async function openComponents(options: SecuredOptions): Promise<NodeCompo
     metadata,
     shards,
     view,
+    transactionLink,
     topologyCache,
     permissions,
     accessControl: createAccessControl(options, permissions, infrastructure),
@@ -148,7 +163,12 @@ function updateView(view: ClusterView, topology: Topology, own: number, log: Log
 function createLocalShards(
   { config, clock, log, onFatal }: InfrastructureOptions,
   { node: own, host, engine, transport }: NodeInfrastructure,
-  { disk, metadata, view }: Pick<NodeComponents, 'disk' | 'metadata' | 'view'>,
+  {
+    disk,
+    metadata,
+    view,
+    transactionLink,
+  }: Pick<NodeComponents, 'disk' | 'metadata' | 'view' | 'transactionLink'>,
 ): LocalShards {
   return new LocalShards({
     node: own,
@@ -160,6 +180,7 @@ function createLocalShards(
     isConnected: (node) => transport.peers().some((peer) => peer.node === node && peer.connected),
     isDiskFull: (node) => (node === own ? disk.full : transport.isDiskFullAt(node)),
     metadata,
+    link: transactionLink,
     historyRing: new HistoryRing(config.watchHistoryMib * MiB),
     onOwner: (slot, owner) => {
       view.learnOwner(slot, owner);

@@ -7,7 +7,7 @@
  * queued or the leader says so (rule D79). For example, when a connection is lost, every put that
  * is still unanswered has an unknown outcome.
  */
-import { KiB } from '../bytes.js';
+import { KiB, MiB } from '../bytes.js';
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import {
@@ -28,6 +28,17 @@ import {
 } from './forwarder.js';
 import type { UnaryDone } from './unary.js';
 
+/** The calls of transactions, which only a call channel carries; see transactions/messages.ts. */
+export const transactionPaths = {
+  reserve: '/quorate.v1.Transactions/Reserve',
+  read: '/quorate.v1.Transactions/Read',
+  prepare: '/quorate.v1.Transactions/Prepare',
+  finish: '/quorate.v1.Transactions/Finish',
+  status: '/quorate.v1.Transactions/Status',
+  check: '/quorate.v1.Transactions/Check',
+  awaitChange: '/quorate.v1.Transactions/Await',
+} as const;
+
 /** The RPCs that a call channel carries. The index is the method code on the wire. */
 export const peerMethodPaths: readonly string[] = [
   rpc.put.path,
@@ -43,10 +54,17 @@ export const peerMethodPaths: readonly string[] = [
   rpc.revoke.path,
   rpc.readEvents.path,
   rpc.showLease.path,
+  ...Object.values(transactionPaths),
 ];
 
 /** The most request bytes that may wait to be sent to one peer, and so delay its heartbeats. */
 export const unsentBytesMax = 256 * KiB;
+
+/**
+ * The same limit for a call that has no other way, such as a prepare. It delays heartbeats no more
+ * than the log entry that it becomes.
+ */
+export const unsentPeerCallBytesMax = 16 * MiB;
 
 /**
  * A connection takes no requests this long before its certificate expires, which would leave their
@@ -102,6 +120,16 @@ export class PeerForwarder {
       caller.send(method, request, onReply);
     }
   }
+
+  /** Like `forward`, for a call that only the peer port serves. It fails if there is no channel. */
+  callPeer(request: PeerForwardRequest, done: UnaryDone): void {
+    const caller = this.callers.get(request.node);
+    const refuse = (why: string): void => done(unreachableError(request.address, why), undefined);
+    if (caller === undefined) refuse('it is not connected');
+    else if (caller.isPeerStopping) refuse('it is shutting down');
+    else if (caller.unsentBytes > unsentPeerCallBytesMax) refuse('its connection is congested');
+    else caller.send(peerMethodPaths.indexOf(request.path), request, done);
+  }
 }
 
 interface PendingCall {
@@ -123,6 +151,10 @@ class ChannelCaller implements ChannelHandler {
     this.channel = channel;
     this.options = options;
     this.detach = detach;
+  }
+
+  get unsentBytes(): number {
+    return this.channel.unsentBytes;
   }
 
   canSend(bytes: number): boolean {

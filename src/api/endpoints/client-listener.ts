@@ -15,6 +15,7 @@ import { status as statusCodes } from '@grpc/grpc-js';
 import { serviceDefinition } from '../../../proto/definitions.js';
 import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
+import { transactionPaths } from '../../router/peer-forwarder.js';
 import { clusterHeader } from '../../router/cluster-guard.js';
 import { hasRedirectDetail, toKvError } from '../../wire/status.js';
 import { AuthInterceptor, type ClosableConnection } from './auth-interceptor.js';
@@ -311,11 +312,14 @@ export function listen(
  * Maps RPC paths to metric labels. Only known methods get a label, so that clients cannot create
  * arbitrary label values.
  */
-const methodLabelsByPath: ReadonlyMap<string, string> = new Map(
-  [serviceDefinition('KV'), serviceDefinition('Admin'), serviceDefinition('Backup')]
+const methodLabelsByPath: ReadonlyMap<string, string> = new Map([
+  ...[serviceDefinition('KV'), serviceDefinition('Admin'), serviceDefinition('Backup')]
     .flatMap((service) => Object.values(service))
-    .map(({ path }) => [path, path.slice(path.lastIndexOf('/') + 1)]),
-);
+    .map(({ path }) => [path, path.slice(path.lastIndexOf('/') + 1)] as const),
+  ...Object.values(transactionPaths).map(
+    (path) => [path, `Txn${path.slice(path.lastIndexOf('/') + 1)}`] as const,
+  ),
+]);
 
 export function toMethodLabel(path: string): string {
   return methodLabelsByPath.get(path) ?? 'other';

@@ -11,6 +11,10 @@ import type {
   Vote,
 } from '../apply/transactions/part.js';
 
+// The link encodes these, and may reach Raft and storage only through this layer.
+export { groupId, type GroupId } from '../../../raft/index.js';
+export { KeyKind } from '../../../storage/index.js';
+
 /** Decides which of two rounds gets a slot. The earlier arrival wins, and then the lower shard id. */
 export interface Claim {
   readonly round: RoundId;
