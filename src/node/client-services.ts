@@ -31,6 +31,7 @@ import type { Slot } from '../slots/slot.js';
 import { iterateSlots, mergeSpans, type SlotSpan } from '../slots/slot-spans.js';
 import { awaitAllParts } from '../resp/execution/partial-failure.js';
 import { findScanStart } from '../shard/scan-cursor.js';
+import { ReadOnlyRunner } from '../shard/transactions/coordinator/read-only-runner.js';
 import { WatchService } from '../watch/watch-service.js';
 import { WatchStarts } from '../watch/watch-starts.js';
 import { rpc } from '../wire/rpc.js';
@@ -243,6 +244,7 @@ export class ClientServices {
         feed.onMapVersion(version);
       },
       isDiskFull: (shard) => !shards.hasDiskCapacity(groupId(shard)),
+      readOnlyRunner: new ReadOnlyRunner({ link: components.transactionLink, clock }),
     });
   }
 
