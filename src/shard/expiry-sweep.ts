@@ -19,6 +19,7 @@ import { readEarliestExpiries } from './apply/expiry-index.js';
 import { GarbageCollector } from './garbage-collector.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { isInPinTransfer, isServing } from './migration/slot-state.js';
+import type { SlotTurns } from './writes/slot-turns.js';
 
 /** These rejections are normal during a leader change or a shutdown, so they are not logged. */
 const routineRejections: ReadonlySet<string> = new Set([
@@ -51,6 +52,7 @@ const timeSliceMsMax = 50;
 export interface ExpirySweepOptions {
   readonly group: Pick<Group<CommandResult>, 'isLeader' | 'propose'>;
   readonly machine: ShardMachine;
+  readonly turns: SlotTurns;
   readonly clock: Clock;
   readonly log: Log;
   /** Returns the leader's current log time. */
@@ -116,6 +118,8 @@ export class ExpirySweep {
   /** The reason why the last proposal was rejected, kept to avoid logging it repeatedly. */
   private lastRejection = '';
   private readonly garbageCollector: GarbageCollector;
+  /** The slots whose expired records wait until a round has ended. */
+  private readonly waitingSlots = new Set<Slot>();
   private closed = false;
 
   constructor(options: ExpirySweepOptions) {
@@ -166,7 +170,9 @@ export class ExpirySweep {
     const { group, machine, proposeBootstrap, nowMs, onFatal } = this.options;
     if (group.isLeader && !machine.isInitialized) proposeBootstrap();
     const logTimeMs = nowMs();
-    const slots = [...machine.dueTimes.listSlotsDueBy(logTimeMs)];
+    const slots = [...machine.dueTimes.listSlotsDueBy(logTimeMs)].filter(
+      (slot) => !this.waitingSlots.has(slot),
+    );
     if (!group.isLeader || slots.length === 0) {
       this.oldestDueMs = Number.POSITIVE_INFINITY;
       this.scheduleNext();
@@ -200,7 +206,7 @@ export class ExpirySweep {
 
   /** Removes one batch, and resolves with whether the next one should follow at once. */
   private async expireBatch(slots: readonly Slot[], logTimeMs: number): Promise<boolean> {
-    const { machine, clock } = this.options;
+    const { clock, turns, onFatal } = this.options;
     const batch = new ExpiryBatch(this.batchLength);
     const pause = createAdaptiveTimeSlice(clock);
     for (const slot of slots) {
@@ -211,15 +217,45 @@ export class ExpirySweep {
       await pause();
     }
     this.oldestDueMs = batch.due.reduce((ms, { dueMs }) => Math.min(ms, dueMs), Infinity);
-    if (batch.due.length > 0 && !(await this.proposeRemoval(batch.due, logTimeMs))) {
-      // The records may still be in the index, so the next sweep must find them again.
-      for (const { slot, dueMs } of batch.due) machine.dueTimes.lowerTo(slot as Slot, dueMs);
-      return false;
+    const free = new Set<Slot>();
+    for (const slot of new Set(batch.due.map((each) => each.slot as Slot))) {
+      if (turns.findCoordinator(slot) === undefined) free.add(slot);
+      else this.removeInTurn(slot, batch.due).catch(onFatal);
     }
-    keyspaceCounts.expired += batch.due.filter(({ kind }) => kind === 'key').length;
+    const due = batch.due.filter(({ slot }) => free.has(slot as Slot));
+    for (const slot of free) turns.beginWork(slot);
+    const isRemoved = await this.remove(due, logTimeMs);
+    for (const slot of free) turns.endWork(slot);
+    if (!isRemoved) return false;
     const hasBacklog = batch.isFull || batch.hasUnreadRecords;
     if (!hasBacklog) this.oldestDueMs = Number.POSITIVE_INFINITY;
     return hasBacklog;
+  }
+
+  /** Removes the records of a slot that a round has reserved or locked, before the next round. */
+  private async removeInTurn(slot: Slot, records: readonly DueRecord[]): Promise<void> {
+    const { turns, nowMs } = this.options;
+    const due = records.filter((each) => each.slot === slot);
+    this.waitingSlots.add(slot);
+    if ((await turns.beginWorkInTurn(slot)) === undefined) {
+      await this.remove(due, nowMs());
+      turns.endWork(slot);
+    } else this.findAgain(due);
+    this.waitingSlots.delete(slot);
+    this.scheduleNext();
+  }
+
+  /** Resolves with true if the records were removed. */
+  private async remove(due: readonly DueRecord[], logTimeMs: number): Promise<boolean> {
+    const isRemoved = due.length === 0 || (await this.proposeRemoval(due, logTimeMs));
+    if (isRemoved) keyspaceCounts.expired += due.filter(({ kind }) => kind === 'key').length;
+    else this.findAgain(due);
+    return isRemoved;
+  }
+
+  /** The records may still be in the index, so the next sweep must find them again. */
+  private findAgain(due: readonly DueRecord[]): void {
+    for (const { slot, dueMs } of due) this.options.machine.dueTimes.lowerTo(slot as Slot, dueMs);
   }
 
   /** Resolves with true if the log entry that removes the records was applied. */

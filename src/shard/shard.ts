@@ -39,16 +39,19 @@ import type { EventHistory } from './watch/event-history.js';
 import { ShardViews } from './views/shard-view.js';
 import type { ShardTime } from './time-scale.js';
 import type { TransactionLink } from './transactions/calls.js';
+import { Reservations } from './transactions/participant/reservations.js';
 import { noLink, ShardTransactions } from './transactions/shard-transactions.js';
 import { WriteBatcher } from './write-batcher.js';
 import { ShardCommands } from './writes/shard-commands.js';
-import { ShardWrites, type ShardCall, type WriteCallback } from './writes/shard-writes.js';
+import { ShardWrites } from './writes/shard-writes.js';
+import { SlotTurns } from './writes/slot-turns.js';
+import type { ShardCall, WriteCallback } from './writes/write-request.js';
 
 export type { ReadLevel } from './read-gate.js';
 export type { ReadCallback, ReadResult } from './shard-reads.js';
 export type { ReplyBudget } from './reply-budget.js';
 export type { ScanPage, ScanPageRequest } from './shard-scans.js';
-export type { AppliedWrites, ShardCall } from './writes/shard-writes.js';
+export type { AppliedWrites, ShardCall } from './writes/write-request.js';
 export type { Job, JobCall } from './executor/optimistic-executor.js';
 
 export interface ShardOptions {
@@ -78,6 +81,8 @@ export class Shard {
   readonly exports: ShardExports;
   readonly views: ShardViews;
   readonly transactions: ShardTransactions;
+  readonly reservations: Reservations;
+  private readonly turns: SlotTurns;
   private readonly group: Group<CommandResult>;
   private readonly machine: ShardMachine;
   private readonly clock: Clock;
@@ -119,10 +124,17 @@ export class Shard {
     const nowMs = (): number => this.logTime.now(machine.logTimeMs);
     const now = (): ShardTime => this.logTime.read(machine.logTimeMs);
     const isLeading = (): boolean => this.leading;
-    const common = { group, machine, clock, log, onFatal, level, random, nowMs, now, isLeading };
+    const writeBatcher = (this.writeBatcher = new WriteBatcher(group, clock, nowMs));
+    const flushWrites = writeBatcher.proposeAtEndOfTick.bind(writeBatcher);
+    const turns = (this.turns = new SlotTurns({ machine, clock, isLeading, flushWrites }));
+    const reservations = new Reservations({ machine, clock, isLeading, turns });
+    this.reservations = reservations;
+    const commitLogTime = (): Promise<void> =>
+      this.commands.propose(encodeTimeCommand).then(() => undefined);
+    const base = { group, machine, clock, log, onFatal, level, random, turns, reservations };
+    const common = { ...base, nowMs, now, isLeading, commitLogTime };
     const gate = (this.gate = new ReadGate(common));
     const slotLoad = (this.slotLoad = new SlotLoad(clock));
-    const writeBatcher = (this.writeBatcher = new WriteBatcher(group, clock, nowMs));
     const atEndOfTick = clock.atEndOfTick.bind(clock);
     const sources = { ...common, gate, load: slotLoad, atEndOfTick, nowMs: () => this.nowMs };
     this.reads = new ShardReads(sources);
@@ -134,21 +146,20 @@ export class Shard {
     this.expirySweep = new ExpirySweep({ ...common, proposeBootstrap });
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
     const commitBatcher = new CommitBatcher(group, nowMs);
-    const executor = (this.executor = new OptimisticExecutor({
+    this.executor = new OptimisticExecutor({
       ...common,
       commit: (run) => commitBatcher.submit(run),
       drainWrites: () => this.drainWrites(),
-    }));
-    this.writes = new ShardWrites({ ...common, writeBatcher, executor, readGate: gate, slotLoad });
+    });
+    this.writes = new ShardWrites({ ...common, writeBatcher, readGate: gate, slotLoad });
     this.readOnlyExecutor = new ReadOnlyExecutor({
       ...common,
       gate,
       now: () => (this.leading ? now() : undefined),
       wallMs: () => clock.wallMs(),
-      commitLogTime: () => this.commands.propose(encodeTimeCommand).then(() => undefined),
     });
     const { link = noLink, isDiskFull = () => false } = options;
-    this.transactions = new ShardTransactions({ ...common, link, isDiskFull });
+    this.transactions = new ShardTransactions({ ...common, gate, link, isDiskFull });
     this.listenToMachine();
   }
 
@@ -179,9 +190,11 @@ export class Shard {
       this.logTime.stop();
       this.writeBatcher.onLeadershipLost();
       this.executor.onLeadershipLost();
+      this.turns.onLeadershipLost();
     }
     this.expirySweep.setLeading(leading);
     this.leaseTimers.setLeading(leading);
+    this.transactions.setLeading(leading);
   }
 
   get id(): GroupId {
@@ -243,6 +256,8 @@ export class Shard {
     this.expirySweep.close();
     this.history.close();
     this.leaseTimers.setLeading(false);
+    this.turns.onLeadershipLost();
+    this.transactions.setLeading(false);
   }
 
   // ---- Writes

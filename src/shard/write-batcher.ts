@@ -143,7 +143,8 @@ export class WriteBatcher {
     } else this.proposeAtEndOfTick();
   }
 
-  private proposeAtEndOfTick(): void {
+  /** Proposes the queued writes in this tick, without waiting for the commands in flight. */
+  proposeAtEndOfTick(): void {
     if (this.isProposalScheduled) return;
     this.isProposalScheduled = true;
     this.group.atEndOfTick(() => {

@@ -11,6 +11,7 @@ import type { SlotOwner } from '../../cluster/cluster-view.js';
 import type { KvError } from '../../errors.js';
 import * as partCodec from '../../shard/apply/transactions/part-codec.js';
 import type * as part from '../../shard/apply/transactions/part.js';
+import type { SlotPosition } from '../../shard/slot-position.js';
 import type * as call from '../../shard/transactions/calls.js';
 import { groupId, KeyKind, type GroupId } from '../../shard/transactions/calls.js';
 import { toSlotOrPin, type Slot } from '../../slots/slot.js';
@@ -54,11 +55,14 @@ const prepare: Format<part.Prepare> = {
 const recordKind = oneOf(Object.values(KeyKind));
 const vote = oneOf<part.Vote>(['valid', 'changed']);
 const claim = optional(struct<call.Claim>({ round, arrivedAtMs: f64 }));
+const pinStart = optional(
+  struct<SlotPosition>({ slot, epoch: u64, revision: u64, logTimeMs: f64 }),
+);
 
 const reserveReply = union<call.ReserveReply>({
   granted: {
     time: struct({ wallMs: f64, logMs: f64, appliedMs: f64, isLeader: bool }),
-    slots: list(struct({ slot, epoch: u64, change: u64, historyPosition: text })),
+    slots: list(struct({ slot, epoch: u64, change: u64, historyPosition: text, pinStart })),
     keys: list(struct({ slot, record: optional(bytes) })),
     isDiskFull: bool,
   },

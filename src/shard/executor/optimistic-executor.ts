@@ -24,6 +24,7 @@ import { OutsideSlotError } from '../values/key-source.js';
 import { waitCancelledError, BlockedJobs } from './blocked-jobs.js';
 import type { CommitPosition, Job, JobCall } from './job.js';
 import { createSessionReader, JobReceipts } from './job-receipts.js';
+import type { SlotTurns } from '../writes/slot-turns.js';
 
 export type { Job, JobCall } from './job.js';
 
@@ -85,6 +86,7 @@ interface ExecutedBatch extends BatchState {
 export interface OptimisticExecutorOptions {
   readonly clock: Clock;
   readonly machine: ShardMachine;
+  readonly turns: SlotTurns;
   readonly commit: (run: OptimisticCommit) => Promise<CommitOutcome>;
   readonly now: () => ShardTime;
   readonly random: () => number;
@@ -112,11 +114,6 @@ export class OptimisticExecutor {
   private readonly options: OptimisticExecutorOptions;
   /** Queued jobs by slot. A slot has an entry for as long as `drainQueue` runs for it. */
   private readonly queues = new Map<Slot, QueuedJob[]>();
-  /**
-   * Holds the writes that wait for a locked slot. A slot is locked for a batch that relies on a key
-   * staying absent, and for a batch that has lost too many conflicts.
-   */
-  private readonly deferredWrites = new Map<Slot, (() => void)[]>();
   private readonly blockedJobs: BlockedJobs<QueuedJob>;
   private readonly receipts: JobReceipts;
   /** Incremented whenever leadership is lost or the shard's slots change. */
@@ -176,26 +173,6 @@ export class OptimisticExecutor {
     });
   }
 
-  /** True if any slot is locked, so that plain writes must go through `deferIfLocked`. */
-  get hasLockedSlots(): boolean {
-    return this.deferredWrites.size > 0;
-  }
-
-  /** If one of `slots` is locked, defers `run` until it is unlocked and returns true. */
-  deferIfLocked(slots: Iterable<Slot>, run: () => void): boolean {
-    for (const slot of slots) {
-      const blockedJobs = this.deferredWrites.get(slot);
-      if (blockedJobs === undefined) continue;
-      blockedJobs.push(run);
-      return true;
-    }
-    return false;
-  }
-
-  private lockSlot(slot: Slot): void {
-    if (!this.deferredWrites.has(slot)) this.deferredWrites.set(slot, []);
-  }
-
   private findSlot({ keys: [key = noKey] }: QueuedJob): Slot {
     return this.options.machine.findSlot(key);
   }
@@ -204,17 +181,29 @@ export class OptimisticExecutor {
     // Yield once, so that jobs submitted together join the first batch.
     await Promise.resolve();
     const queue = this.queues.get(slot) ?? [];
+    const { turns } = this.options;
     while (queue.length > 0) {
-      let remaining = dequeueBatch(queue);
-      for (let attempts = 1; remaining.length > 0; attempts++) {
-        if (attempts > conflictsBeforeLock) this.lockSlot(slot);
-        remaining = await this.attemptBatch(slot, remaining);
-      }
-      const others = this.deferredWrites.get(slot) ?? [];
-      this.deferredWrites.delete(slot);
-      for (const run of others) run();
+      let error: KvError | undefined;
+      if (turns.findCoordinator(slot) === undefined) turns.beginWork(slot);
+      else error = await turns.beginWorkInTurn(slot, queue[0]?.call.deadlineMs);
+      // The router retries the jobs that have time left.
+      if (error !== undefined) for (const { reject } of queue.splice(0)) reject(error);
+      else await this.runBatch(slot, queue);
     }
     this.queues.delete(slot);
+  }
+
+  /** Retries the queue's next batch until it is done, or finds that a round has locked the slot. */
+  private async runBatch(slot: Slot, queue: QueuedJob[]): Promise<void> {
+    const { machine, turns } = this.options;
+    let remaining = dequeueBatch(queue);
+    for (let attempts = 1; remaining.length > 0 && !machine.locks.has(slot); attempts++) {
+      if (attempts > conflictsBeforeLock) turns.beginExclusive(slot);
+      remaining = await this.attemptBatch(slot, remaining);
+    }
+    queue.unshift(...remaining);
+    turns.endExclusive(slot);
+    turns.endWork(slot);
   }
 
   /** Executes and commits a batch once, and returns the jobs that must be retried. */
@@ -340,16 +329,17 @@ export class OptimisticExecutor {
     slot: Slot,
     jobs: readonly QueuedJob[],
   ): Promise<ExecutedBatch | undefined> {
-    const { machine, now, random } = this.options;
-    const isExclusive =
-      this.deferredWrites.has(slot) || jobs.some((job) => job.isExclusive === true);
+    const { machine, now, random, turns } = this.options;
+    const isExclusive = turns.isExclusive(slot) || jobs.some((job) => job.isExclusive === true);
     const loadsKeys = jobs.some((job) => job.loadsKeys === true);
     if (isExclusive) {
-      this.lockSlot(slot);
+      turns.beginExclusive(slot);
       await this.options.drainWrites();
     }
     const { routingVersion } = this;
     const { loadCount } = machine;
+    // An earlier leader's round may lock the slot only now, and create keys when it finishes (T2).
+    const isLocked = machine.locks.has(slot);
     const declaredKeys = jobs.flatMap((job) => job.keys);
     await yieldIfManyKeys(machine, declaredKeys);
     const blockedJobs = takeJobsWithinLimits(this.blockedJobs.findWakeable(declaredKeys)).filter(
@@ -376,11 +366,12 @@ export class OptimisticExecutor {
     const { keyspace } = batch;
     // A key created after a scan is in no read set, so the batch runs again under the lock (D110).
     const needsLock = keyspace.hasScanned && !isExclusive;
-    if (needsLock) this.lockSlot(slot);
+    if (needsLock) turns.beginExclusive(slot);
     return {
       ...batch,
       isOutdated: () =>
         needsLock ||
+        isLocked ||
         machine.loadCount !== loadCount ||
         (isExclusive &&
           (this.routingVersion !== routingVersion ||

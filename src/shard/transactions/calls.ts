@@ -10,6 +10,7 @@ import type {
   SlotRead,
   Vote,
 } from '../apply/transactions/part.js';
+import type { SlotPosition } from '../slot-position.js';
 
 // The link encodes these, and may reach Raft and storage only through this layer.
 export { groupId, type GroupId } from '../../../raft/index.js';
@@ -38,6 +39,8 @@ export interface ReservedSlot {
   readonly change: number;
   /** The slot's position for WATCH (see slot-history.ts). */
   readonly historyPosition: string;
+  /** For a pin, its hash slot's position when it was created, which session tokens need. */
+  readonly pinStart?: SlotPosition | undefined;
 }
 
 export interface ReservedKey {

@@ -1,44 +1,34 @@
 /** Assembles the two roles that a replica has in transactions: coordinator and participant. */
-import type { Group } from '../../group/group.js';
-import type { Clock } from '../../observe/clock.js';
-import type { Log } from '../../observe/log.js';
-import type { CommandResult } from '../apply/command.js';
-import type { ShardMachine } from '../apply/shard-machine.js';
-import type { ShardTime } from '../time-scale.js';
-import type { TransactionLink } from './calls.js';
+import { KvError } from '../../errors.js';
+import type { TransactionCalls, TransactionLink } from './calls.js';
 import type { RoundRunner } from './job.js';
+import { Participant, type ParticipantOptions } from './participant/participant.js';
 
-export interface ShardTransactionsOptions {
-  readonly group: Group<CommandResult>;
-  readonly machine: ShardMachine;
-  readonly clock: Clock;
-  readonly log: Log;
-  readonly link: TransactionLink;
+export interface ShardTransactionsOptions extends ParticipantOptions {
   readonly level: () => number;
-  /** Returns the leader's current log time, with which each command is stamped. */
-  readonly nowMs: () => number;
-  readonly now: () => ShardTime;
-  /** Returns true once this leader has initialized its log time. */
-  readonly isLeading: () => boolean;
-  /** Returns true if too few replicas of the shard have free disk space. */
-  readonly isDiskFull: () => boolean;
 }
 
-export class ShardTransactions {
-  readonly options: ShardTransactionsOptions;
+export class ShardTransactions implements TransactionCalls {
+  private readonly participant: Participant;
 
   constructor(options: ShardTransactionsOptions) {
-    this.options = options;
+    this.participant = new Participant(options);
+  }
+
+  /** Called once a new leader has set its log time, and when it steps down or closes. */
+  setLeading(leading: boolean): void {
+    this.participant.setLeading(leading);
   }
 
   readonly submit: RoundRunner['submit'] = rejectCall;
-  readonly reserve = rejectCall;
-  readonly read = rejectCall;
-  readonly prepare = rejectCall;
-  readonly finish = rejectCall;
   readonly status = rejectCall;
-  readonly check = rejectCall;
-  readonly awaitChange = rejectCall;
+  readonly reserve: TransactionCalls['reserve'] = (request) => this.participant.reserve(request);
+  readonly read: TransactionCalls['read'] = (request) => this.participant.read(request);
+  readonly prepare: TransactionCalls['prepare'] = (request) => this.participant.prepare(request);
+  readonly finish: TransactionCalls['finish'] = (request) => this.participant.finish(request);
+  readonly check: TransactionCalls['check'] = (request) => this.participant.check(request);
+  readonly awaitChange: TransactionCalls['awaitChange'] = (request) =>
+    this.participant.awaitChange(request);
 }
 
 function rejectCall(): never {
@@ -48,6 +38,11 @@ function rejectCall(): never {
 /** The link of a shard that runs alone, and so takes part in no transaction. */
 export const noLink: TransactionLink = {
   locate: () => undefined,
-  leaderOf: rejectCall,
-  nearestOf: rejectCall,
+  leaderOf: () => {
+    throw new KvError('this shard has no link to other shards', {
+      code: 'KV_UNAVAILABLE',
+      outcome: 'notApplied',
+    });
+  },
+  nearestOf: (shard) => noLink.leaderOf(shard),
 };

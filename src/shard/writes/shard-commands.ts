@@ -19,10 +19,12 @@ import type { MigrationStep } from '../migration/migration-step.js';
 import type { PinStep } from '../migration/pin-step.js';
 import { isServing } from '../migration/slot-state.js';
 import { notBootstrappedError, writeError } from '../shard-errors.js';
+import type { Reservations } from '../transactions/participant/reservations.js';
 
 export interface ShardCommandsOptions {
   readonly group: Group<CommandResult>;
   readonly machine: ShardMachine;
+  readonly reservations: Reservations;
   /** Returns true once this leader has initialized its log time. */
   readonly isLeading: () => boolean;
   /** Returns the log time with which each command is stamped. */

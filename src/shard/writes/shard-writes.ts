@@ -1,49 +1,31 @@
 /** The leader's path for single-slot writes: it checks them, and proposes them in batches. */
 import { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';
+import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
 import { encodeEnableJournalCommand } from '../apply/command-codec.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { resolveWriteSlot } from '../apply/write-slot.js';
-import type { OptimisticExecutor } from '../executor/optimistic-executor.js';
 import type { ReadGate } from '../read-gate.js';
-import type { ReplyBudget } from '../reply-budget.js';
 import { fillSessionDeadlines } from '../session-deadlines.js';
 import { notBootstrappedError, writeError } from '../shard-errors.js';
 import type { SlotLoad } from '../slot-load.js';
-import type { SlotPosition } from '../slot-position.js';
 import type { WriteBatcher } from '../write-batcher.js';
-
-/** A command's results, with the slot positions that it reached. */
-export interface AppliedWrites extends CommandResult {
-  /**
-   * Returns the position of a key's slot. Call this within the callback; later it may include newer
-   * writes.
-   */
-  readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
-}
-
-export type WriteCallback = (error: KvError | undefined, result: AppliedWrites | undefined) => void;
-
-/** The state of the request on whose behalf the shard works. */
-export interface ShardCall {
-  readonly deadlineMs: number;
-  /** True once the request was cancelled or has timed out. */
-  readonly ended?: boolean;
-  /** Set before the command is proposed. From then on, a timeout has an unknown outcome. */
-  mayHaveApplied: boolean;
-  /**
-   * Limits the total size of the values in the reply. Undefined for a reply with a single value.
-   */
-  readonly replyBudget?: ReplyBudget;
-}
+import type { SlotTurns } from './slot-turns.js';
+import {
+  splitWrites,
+  type AppliedWrites,
+  type ShardCall,
+  type WriteCallback,
+  type WriteRequest,
+} from './write-request.js';
 
 export interface ShardWritesOptions {
   readonly group: Group<CommandResult>;
   readonly machine: ShardMachine;
   readonly writeBatcher: WriteBatcher;
-  readonly executor: OptimisticExecutor;
+  readonly turns: SlotTurns;
   readonly readGate: ReadGate;
   readonly slotLoad: SlotLoad;
   /** Returns true once this leader has initialized its log time. */
@@ -63,6 +45,7 @@ export class ShardWrites {
   private readonly machine: ShardMachine;
   private readonly writeBatcher: WriteBatcher;
   private readonly slotLoad: SlotLoad;
+  private readonly turns: SlotTurns;
   private writesWithoutJournal = 0;
 
   constructor(options: ShardWritesOptions) {
@@ -70,6 +53,7 @@ export class ShardWrites {
     this.machine = options.machine;
     this.writeBatcher = options.writeBatcher;
     this.slotLoad = options.slotLoad;
+    this.turns = options.turns;
   }
 
   /** Proposes the writes in one command. Each write gets its own result. */
@@ -83,7 +67,7 @@ export class ShardWrites {
       done(notBootstrappedError(), undefined);
       return;
     }
-    if (this.options.executor.hasLockedSlots && this.deferIfLocked(writes, call, done)) return;
+    if (this.turns.hasBlockedSlots && this.deferIfBlocked({ writes, call, done })) return;
     const hasSessions = writes.some(({ session }) => session !== undefined);
     const stamped = hasSessions ? fillSessionDeadlines(writes, this.options.nowMs()) : writes;
     if (stamped instanceof KvError) {
@@ -103,6 +87,7 @@ export class ShardWrites {
     call.mayHaveApplied = true;
     const { replyBudget: replyBudget = { bytesMax: Infinity, bytes: 0 } } = call;
     this.writeBatcher.add(stamped, replyBudget, (outcome) => {
+      this.turns.onWriteAnswered();
       if (outcome.kind === 'applied') {
         done(undefined, this.toAppliedWrites(outcome));
         return;
@@ -110,6 +95,7 @@ export class ShardWrites {
       if (outcome.kind === 'notApplied') call.mayHaveApplied = false;
       done(writeError(outcome), undefined);
     });
+    this.turns.onWriteProposed();
   }
 
   private toAppliedWrites({ logTimeMs, results }: CommandResult): AppliedWrites {
@@ -121,18 +107,43 @@ export class ShardWrites {
     };
   }
 
-  /** Defers the writes and returns true if the executor has locked one of their slots. */
-  private deferIfLocked(writes: readonly Write[], call: ShardCall, done: WriteCallback): boolean {
-    const slots = writes.map((write) => resolveWriteSlot(write, this.machine.live).slot);
-    return this.options.executor.deferIfLocked(slots, () => {
-      // The caller was already told that nothing was applied.
-      if (call.ended === true) return;
-      try {
-        this.write(writes, call, done);
-      } catch (error) {
-        done(toKvError(error), undefined);
-      }
-    });
+  /** If a write must wait for its slot, defers it, proposes the others, and returns true. */
+  private deferIfBlocked(request: WriteRequest): boolean {
+    const slots = request.writes.map((write) => resolveWriteSlot(write, this.machine.live).slot);
+    if (!slots.some((slot) => this.turns.mustWriteWait(slot))) return false;
+    const indexesBySlot = new Map<Slot | undefined, number[]>();
+    for (const [n, slot] of slots.entries()) {
+      const blocked = this.turns.mustWriteWait(slot) ? slot : undefined;
+      const indexes = indexesBySlot.get(blocked) ?? [];
+      indexes.push(n);
+      indexesBySlot.set(blocked, indexes);
+    }
+    const groups = [...indexesBySlot.values()];
+    const blockedSlots = [...indexesBySlot.keys()];
+    const requests = groups.length === 1 ? [request] : splitWrites(request, groups);
+    for (const [n, each] of requests.entries()) {
+      const slot = blockedSlots[n];
+      if (slot === undefined) this.resume(each, undefined);
+      else
+        this.turns.waitForTurn(slot, each.call.deadlineMs, (error) => {
+          this.resume(each, error);
+        });
+    }
+    return true;
+  }
+
+  private resume({ writes, call, done }: WriteRequest, error: KvError | undefined): void {
+    // The caller was already told that nothing was applied.
+    if (call.ended === true) return;
+    if (error !== undefined) {
+      done(error, undefined);
+      return;
+    }
+    try {
+      this.write(writes, call, done);
+    } catch (thrown) {
+      done(toKvError(thrown), undefined);
+    }
   }
 
   /**
@@ -159,6 +170,7 @@ export class ShardWrites {
     for (const write of writes) {
       const { slot, rejection } = resolveWriteSlot(write, this.machine.live);
       this.slotLoad.count(slot);
+      this.turns.noteWrite(slot);
       if (rejection === undefined || rejection.refusal === 'tooManySlots') isServed = true;
       else results.push(rejection);
     }

@@ -1,0 +1,82 @@
+/**
+ * Asks coordinators for the decisions that have not arrived.
+ *
+ * Invariant (T4): a participant never decides alone. For example, if the coordinator's shard has no
+ * leader for a minute, the slots stay locked for that minute. No timer runs without a lock.
+ */
+import { KvError } from '../../../errors.js';
+import type { Cancel, Clock } from '../../../observe/clock.js';
+import type { Log } from '../../../observe/log.js';
+import type { ShardMachine } from '../../apply/shard-machine.js';
+import type { PreparedRound } from '../../apply/transactions/lock-table.js';
+import { formatRoundId, type Finish } from '../../apply/transactions/part.js';
+import type { TransactionLink } from '../calls.js';
+
+export const statusIntervalMs = 200;
+
+export interface LockResolverOptions {
+  readonly machine: ShardMachine;
+  readonly clock: Clock;
+  readonly log: Log;
+  readonly link: TransactionLink;
+  readonly finish: (finish: Finish) => Promise<void>;
+  readonly onFatal: (error: Error) => void;
+}
+
+export class LockResolver {
+  private readonly options: LockResolverOptions;
+  /** The rounds whose coordinator is being asked. */
+  private readonly asked = new Set<PreparedRound>();
+  private isLeading = false;
+  private cancelTimer: Cancel | undefined;
+
+  constructor(options: LockResolverOptions) {
+    this.options = options;
+    options.machine.onRoundEvent(() => {
+      this.schedule();
+    });
+  }
+
+  setLeading(isLeading: boolean): void {
+    this.isLeading = isLeading;
+    this.cancelTimer?.();
+    this.cancelTimer = undefined;
+    this.schedule();
+  }
+
+  /** Sets a timer for the present locks, unless one is set. */
+  private schedule(): void {
+    const { machine, clock, onFatal } = this.options;
+    if (this.cancelTimer !== undefined || machine.locks.size === 0 || !this.isLeading) return;
+    const rounds = [...machine.locks.rounds()];
+    this.cancelTimer = clock.after(statusIntervalMs, () => {
+      this.cancelTimer = undefined;
+      for (const prepared of rounds)
+        if (machine.locks.find(prepared.round) !== undefined && !this.asked.has(prepared))
+          this.resolve(prepared).catch(onFatal);
+      this.schedule();
+    });
+  }
+
+  private async resolve(prepared: PreparedRound): Promise<void> {
+    const { machine, link, log, finish } = this.options;
+    const { round, parts } = prepared;
+    this.asked.add(prepared);
+    try {
+      const decision = await link.leaderOf(round.shard).status(round);
+      if (decision === 'pending' || machine.locks.find(round) === undefined) return;
+      await finish({ round, decision });
+      // After a forced recovery of either shard, this is the only trace of a partial transaction.
+      log(
+        'warn',
+        { round: formatRoundId(round), decision, slots: parts.map(({ slot }) => slot).join() },
+        'resolved a transaction whose coordinator had not sent its decision',
+      );
+    } catch (error) {
+      // One of the two shards has no leader. The lock stays, so the next timer asks again.
+      if (!(error instanceof KvError)) throw error;
+    } finally {
+      this.asked.delete(prepared);
+    }
+  }
+}

@@ -1,0 +1,275 @@
+/**
+ * The participant of two-phase commit: it answers the calls of coordinators, its own shard's too.
+ *
+ * A round first calls `reserve` and `read`, which log nothing. If it has written, `prepare` then
+ * turns its reservation into locks, and `finish` ends them. Otherwise `check` validates its reads.
+ * Any call may be late or repeated. For example, a `prepare` that arrives after its `finish` finds no
+ * reservation, and is refused without a log entry.
+ */
+import { KeyKind } from '../../../../storage/index.js';
+import { MiB } from '../../../bytes.js';
+import { KvError } from '../../../errors.js';
+import type { Group, ProposeOutcome } from '../../../group/group.js';
+import type { Clock } from '../../../observe/clock.js';
+import type { Log } from '../../../observe/log.js';
+import type { Slot } from '../../../slots/slot.js';
+import type { CommandResult } from '../../apply/command.js';
+import type { ShardMachine } from '../../apply/shard-machine.js';
+import { encodePrepare } from '../../apply/transactions/part-codec.js';
+import {
+  formatRoundId,
+  type Commit,
+  type Finish,
+  type Prepare,
+  type Vote,
+} from '../../apply/transactions/part.js';
+import type { ReadGate } from '../../read-gate.js';
+import { notBootstrappedError, readError, writeError } from '../../shard-errors.js';
+import type { ShardTime } from '../../time-scale.js';
+import type {
+  AwaitRequest,
+  CheckRequest,
+  ReadReply,
+  ReadRequest,
+  ReserveReply,
+  ReserveRequest,
+  TransactionCalls,
+  TransactionLink,
+} from '../calls.js';
+import { KeyWaits } from './key-waits.js';
+import { LockResolver } from './lock-resolver.js';
+import type { Reservations } from './reservations.js';
+import { RoundLog } from './round-log.js';
+import { findVisibleRevision, SlotReader, type SlotKey } from './slot-reader.js';
+
+/** Limits the parts that a shard stores for prepared rounds, including those being proposed. */
+export const preparedBytesMax = 64 * MiB;
+
+export interface ParticipantOptions {
+  readonly group: Group<CommandResult>;
+  readonly machine: ShardMachine;
+  readonly clock: Clock;
+  readonly log: Log;
+  readonly onFatal: (error: Error) => void;
+  readonly link: TransactionLink;
+  readonly gate: ReadGate;
+  readonly reservations: Reservations;
+  /** Returns the leader's current log time, with which each command is stamped. */
+  readonly nowMs: () => number;
+  readonly now: () => ShardTime;
+  /** Logs the current time, and resolves when that entry is applied here. */
+  readonly commitLogTime: () => Promise<void>;
+  /** Returns true once this leader has initialized its log time. */
+  readonly isLeading: () => boolean;
+  /** Returns true if too few replicas of the shard have free disk space. */
+  readonly isDiskFull: () => boolean;
+}
+
+export class Participant implements Omit<TransactionCalls, 'status'> {
+  private readonly options: ParticipantOptions;
+  private readonly reader: SlotReader;
+  private readonly roundLog: RoundLog;
+  private readonly resolver: LockResolver;
+  private readonly keyWaits: KeyWaits;
+  /** The prepares that are not applied yet, by round. */
+  private readonly preparing = new Map<string, Promise<ProposeOutcome<Vote>>>();
+  private preparingBytes = 0;
+  /** The latest term in which this leader was known to have applied the entries of earlier ones. */
+  private caughtUpTerm = 0;
+
+  constructor(options: ParticipantOptions) {
+    this.options = options;
+    this.reader = new SlotReader(options);
+    this.roundLog = new RoundLog(options);
+    this.resolver = new LockResolver({ ...options, finish: (finish) => this.finish(finish) });
+    this.keyWaits = new KeyWaits({ ...options, reader: this.reader });
+  }
+
+  setLeading(leading: boolean): void {
+    this.resolver.setLeading(leading);
+    if (leading) return;
+    this.keyWaits.onLeadershipLost();
+    this.options.reservations.onLeadershipLost();
+  }
+
+  async reserve({ claim, keys, withoutValues = false }: ReserveRequest): Promise<ReserveReply> {
+    const { group, machine, reservations, isLeading, isDiskFull } = this.options;
+    if (claim !== undefined) this.requireLeading();
+    if (!isLeading() || this.caughtUpTerm !== group.term) await this.catchUp();
+    if (claim !== undefined) this.requireLeading();
+    const located = keys.map((key) => this.reader.locate(key));
+    const slots = [...new Set(located.map(({ slot }) => slot))];
+    // A follower applies entries in large batches, and might never see a busy slot unlocked.
+    if (slots.some((slot) => machine.locks.has(slot))) this.requireLeading();
+    const grant = await reservations.reserve(claim, slots);
+    if (grant.kind === 'busy') return this.toBusyReply(located, grant.slots);
+    if (grant.kind === 'wounded') return { kind: 'wounded' };
+    const described = slots.map((slot) => this.reader.describe(slot));
+    const records = await this.reader.readValues(located, withoutValues);
+    const changed = new Set(
+      described.filter((each) => !this.reader.isCurrent(each)).map(({ slot }) => slot),
+    );
+    // The slot of a key may have moved or been pinned during the wait or the read (D23).
+    for (const { slot, key } of located)
+      if (this.reader.locate(key).slot !== slot) changed.add(slot);
+    if (changed.size > 0) return this.toBusyReply(located, changed);
+    const isLeader = isLeading();
+    const { logTimeMs } = machine;
+    const { wallMs, logMs } = isLeader
+      ? this.options.now()
+      : { wallMs: logTimeMs, logMs: logTimeMs };
+    await this.logExpiries(records);
+    return {
+      kind: 'granted',
+      time: { wallMs, logMs, appliedMs: Math.min(machine.logTimeMs, logMs), isLeader },
+      slots: described,
+      keys: located.map(({ slot }, n) => ({ slot, record: records[n] })),
+      isDiskFull: isDiskFull(),
+    };
+  }
+
+  async read({ claim, queries }: ReadRequest): Promise<ReadReply> {
+    if (claim !== undefined && !this.options.reservations.renew(claim.round))
+      return { kind: 'changed' };
+    const answers = await this.reader.answer(queries);
+    if (answers === undefined) return { kind: 'changed' };
+    const values = queries.map(({ query }, n) => {
+      const answer = answers[n];
+      const isValue = query.kind === 'record' && query.recordKind === KeyKind.value;
+      return isValue && answer?.kind === 'record' ? answer.record : undefined;
+    });
+    await this.logExpiries(values);
+    return { kind: 'answered', answers };
+  }
+
+  async check({ round, reads }: CheckRequest): Promise<Vote> {
+    try {
+      await this.waitForReadIndex();
+      return (await this.reader.areValid(reads)) ? 'valid' : 'changed';
+    } finally {
+      if (round !== undefined) this.options.reservations.release(round);
+    }
+  }
+
+  async prepare(request: Prepare): Promise<Vote> {
+    const { round } = request;
+    if (this.options.machine.locks.find(round) !== undefined) return 'valid';
+    this.requireLeading();
+    const outcome = await (this.preparing.get(formatRoundId(round)) ?? this.startPrepare(request));
+    if (outcome === undefined) return 'changed';
+    if (outcome.kind !== 'applied') throw writeError(outcome);
+    return outcome.result;
+  }
+
+  /** Returns undefined if the round has lost a slot, for example to a backup that drains (T9). */
+  private startPrepare(request: Prepare): Promise<ProposeOutcome<Vote>> | undefined {
+    const { machine, reservations } = this.options;
+    const encoded = encodePrepare(request);
+    if (machine.locks.bytes + this.preparingBytes + encoded.length > preparedBytesMax)
+      throw tooManyPreparedError();
+    const release = reservations.holdForProposal(request.round, listSlots(request));
+    if (release === undefined) return undefined;
+    const id = formatRoundId(request.round);
+    const outcome = this.roundLog.prepare(encoded).finally(() => {
+      this.preparing.delete(id);
+      this.preparingBytes -= encoded.length;
+      release();
+    });
+    this.preparing.set(id, outcome);
+    this.preparingBytes += encoded.length;
+    return outcome;
+  }
+
+  /**
+   * Proposes the commit of a round that this shard coordinates, and ends its reservation. The vote is
+   * `changed`, without a log entry, if the round has lost one of its slots.
+   */
+  async commit(commit: Commit): Promise<ProposeOutcome<Vote>> {
+    const { group, reservations } = this.options;
+    const release = reservations.holdForProposal(commit.round, listSlots(commit));
+    if (release !== undefined) return this.roundLog.commit(commit).finally(release);
+    return { kind: 'applied', index: group.appliedIndex, term: group.term, result: 'changed' };
+  }
+
+  async finish(request: Finish): Promise<void> {
+    const { machine, reservations } = this.options;
+    const { round, decision } = request;
+    this.requireLeading();
+    reservations.release(round);
+    await this.preparing.get(formatRoundId(round));
+    const isLocked = (): boolean => machine.locks.find(round) !== undefined;
+    // The coordinator forgets its decision after this call, and a new or deposed leader may not have
+    // applied the prepare yet (T6). An aborted round needs no such care: `status` ends its locks.
+    if (!isLocked() && decision === 'committed') await this.waitForReadIndex();
+    if (!isLocked()) return;
+    const outcome = await this.roundLog.finish(request);
+    if (outcome.kind !== 'applied') throw writeError(outcome);
+  }
+
+  async awaitChange(request: AwaitRequest): Promise<'changed' | 'timedOut'> {
+    this.requireLeading();
+    if (this.caughtUpTerm !== this.options.group.term) await this.catchUp();
+    return this.keyWaits.awaitChange(request);
+  }
+
+  /**
+   * Logs the time if a record has expired since the last entry. Otherwise the caller would take it
+   * as absent, while a later reader could still see it (D22).
+   */
+  private async logExpiries(records: readonly (Uint8Array | undefined)[]): Promise<void> {
+    const { machine, clock, isLeading, nowMs, commitLogTime } = this.options;
+    const timeMs = isLeading() ? nowMs() : clock.wallMs();
+    const isDue = (record: Uint8Array | undefined): boolean =>
+      findVisibleRevision(record, timeMs) < findVisibleRevision(record, machine.logTimeMs);
+    if (!records.some(isDue)) return;
+    this.requireLeading();
+    await commitLogTime();
+  }
+
+  private toBusyReply(keys: readonly SlotKey[], busy: ReadonlySet<Slot>): ReserveReply {
+    const { locks } = this.options.machine;
+    const keyIndexes = keys.flatMap(({ slot }, n) => (busy.has(slot) ? [n] : []));
+    const lock = Array.from(busy, (slot) => locks.get(slot)).find((each) => each !== undefined);
+    return { kind: 'busy', keyIndexes, lockedBy: lock?.round.shard };
+  }
+
+  /** Waits for the entries that this replica lacks. A leader needs that only once in its term. */
+  private async catchUp(): Promise<void> {
+    const { group, isLeading } = this.options;
+    const term = isLeading() ? group.term : 0;
+    await this.waitForReadIndex();
+    this.caughtUpTerm = term;
+  }
+
+  private async waitForReadIndex(): Promise<void> {
+    await new Promise<void>((resolve, reject) => {
+      this.options.group.readIndex({ lease: false }, (outcome) => {
+        if (outcome.kind === 'ready') resolve();
+        else reject(readError(outcome.reason));
+      });
+    });
+    if (!this.options.machine.isInitialized) throw notBootstrappedError();
+  }
+
+  private requireLeading(): void {
+    const { group, isLeading } = this.options;
+    if (isLeading()) return;
+    const { leaderNode } = group;
+    throw new KvError('this node does not lead the shard: ask its leader', {
+      code: 'KV_NOT_LEADER',
+      outcome: 'notApplied',
+      ...(leaderNode !== undefined && { leaderNode }),
+    });
+  }
+}
+
+function listSlots({ parts }: Prepare | Commit): readonly Slot[] {
+  return parts.map(({ slot }) => slot);
+}
+
+function tooManyPreparedError(): KvError {
+  return new KvError(
+    `a shard holds at most ${preparedBytesMax} bytes of unfinished transactions: nothing was applied, try again later`,
+    { code: 'KV_OVERLOADED', outcome: 'notApplied', limit: preparedBytesMax, retryAfterMs: 50 },
+  );
+}

@@ -1,0 +1,201 @@
+/**
+ * Reads slots for rounds and for read-only jobs, on any replica. Nothing is kept between calls.
+ *
+ * Invariant (T2, T8): every record comes from an unlocked slot with the change number that the
+ * caller is told or has named. For example, if a put is applied between two queries of a script, the
+ * second one is answered with `changed`.
+ */
+import { decodeSlotKey, kindRange, slotKey } from '../../../../storage/index.js';
+import { MiB } from '../../../bytes.js';
+import { KvError } from '../../../errors.js';
+import type { Clock } from '../../../observe/clock.js';
+import { timeSlice } from '../../../observe/time-slice.js';
+import type { Slot } from '../../../slots/slot.js';
+import { keysPerTick } from '../../apply/overlay.js';
+import type { ShardMachine } from '../../apply/shard-machine.js';
+import { isExpired } from '../../apply/stored-values.js';
+import type { SlotRead } from '../../apply/transactions/part.js';
+import { readExpiry, readRevision, valueHeaderBytes } from '../../apply/value-codec.js';
+import { createSlotHistory } from '../../executor/slot-history.js';
+import { isServing } from '../../migration/slot-state.js';
+import type { ReadGate } from '../../read-gate.js';
+import { notServedError, readError } from '../../shard-errors.js';
+import type { ReadRequest, RecordRange, ReservedSlot, SlotAnswer } from '../calls.js';
+
+/** Limits the records of one reply. It is the limit of one job. */
+const replyBytesMax = 40 * MiB;
+/** The head of a value record has its revision, expiry, type and form. */
+const headBytes = valueHeaderBytes + 1;
+
+type SlotVersion = Pick<SlotRead, 'slot' | 'change'>;
+type StoredRecord = Uint8Array | undefined;
+
+export interface SlotKey {
+  readonly slot: Slot;
+  readonly key: Uint8Array;
+}
+
+export interface SlotReaderOptions {
+  readonly machine: ShardMachine;
+  readonly clock: Clock;
+  readonly gate: ReadGate;
+}
+
+export class SlotReader {
+  private readonly machine: ShardMachine;
+  private readonly clock: Clock;
+  private readonly gate: ReadGate;
+
+  constructor({ machine, clock, gate }: SlotReaderOptions) {
+    this.machine = machine;
+    this.clock = clock;
+    this.gate = gate;
+  }
+
+  /** Returns a key with its slot. Throws KvError if this shard does not serve it. */
+  locate(key: Uint8Array): SlotKey {
+    const slot = this.machine.findSlot(key);
+    const state = this.machine.live.slotState(slot);
+    if (!isServing(state)) throw notServedError(state, slot);
+    return { slot, key };
+  }
+
+  describe(slot: Slot): ReservedSlot {
+    const state = this.machine.slotState(slot);
+    const historyPosition = createSlotHistory(this.machine, slot, state).position();
+    const [, pinStart] = this.gate.getPositions(slot, 0);
+    const { epoch, change } = state;
+    return { slot, epoch, change, historyPosition, ...(pinStart && { pinStart }) };
+  }
+
+  /** Returns true if the slot is served, unlocked and unchanged, also by a batch being written. */
+  isCurrent({ slot, change }: SlotVersion): boolean {
+    const { machine } = this;
+    return (
+      isServing(machine.live.slotState(slot)) &&
+      !machine.locks.has(slot) &&
+      !machine.isFlushing &&
+      machine.getNewestChangeNumber(slot) === change
+    );
+  }
+
+  /** Reads value records, or only their heads. Rejects with KvError if they are too large. */
+  async readValues(keys: readonly SlotKey[], isHeadOnly: boolean): Promise<StoredRecord[]> {
+    const { machine } = this;
+    const { loadCount } = machine;
+    const pause = timeSlice(this.clock);
+    const records: StoredRecord[] = [];
+    let bytes = 0;
+    while (records.length < keys.length) {
+      if (records.length > 0) await pause();
+      const engineKeys = keys
+        .slice(records.length, records.length + keysPerTick)
+        .map(({ slot, key }) => machine.valueKey(slot, key, machine.live.slotState(slot)));
+      for (const found of await machine.engine.getManyWithinBytes(engineKeys, replyBytesMax)) {
+        if (found === null) break;
+        const record = isHeadOnly && found ? Buffer.from(found.subarray(0, headBytes)) : found;
+        bytes += record?.length ?? 0;
+        records.push(record);
+      }
+      if (bytes > replyBytesMax) throw replyTooLargeError();
+    }
+    this.requireSameState(loadCount);
+    return records;
+  }
+
+  /** Answers the queries, or returns undefined if one of their slots has changed. */
+  async answer(queries: ReadRequest['queries']): Promise<readonly SlotAnswer[] | undefined> {
+    const { loadCount } = this.machine;
+    const pause = timeSlice(this.clock);
+    const answers: SlotAnswer[] = [];
+    let bytes = 0;
+    for (const each of queries) {
+      const answer = await this.answerOne(each);
+      if (!this.isCurrent(each)) return undefined;
+      answers.push(answer);
+      bytes += measureAnswer(answer);
+      if (bytes > replyBytesMax) throw replyTooLargeError();
+      await pause();
+    }
+    this.requireSameState(loadCount);
+    return answers;
+  }
+
+  /** Returns true if the reads still pass the test that `apply` gives to parts (T1). */
+  async areValid(reads: readonly SlotRead[]): Promise<boolean> {
+    const { machine } = this;
+    const keys = reads.flatMap(({ slot, readSet }) => readSet.map((read) => ({ slot, ...read })));
+    const heads = await this.readValues(keys, true);
+    return (
+      reads.every((read) => this.isCurrent(read)) &&
+      keys.every(({ slot, key }) => machine.findSlot(key) === slot) &&
+      keys.every(({ revision }, n) => findVisibleRevision(heads[n], machine.logTimeMs) === revision)
+    );
+  }
+
+  private async answerOne({ slot, query }: ReadRequest['queries'][number]): Promise<SlotAnswer> {
+    const { machine } = this;
+    const state = machine.live.slotState(slot);
+    switch (query.kind) {
+      case 'record': {
+        const slotInstance = { slot, instance: state.instance };
+        const key = slotKey(machine.prefix, slotInstance, query.recordKind, query.key);
+        const [record] = await machine.engine.getMany([key]);
+        return { kind: 'record', record };
+      }
+      case 'page':
+        return this.readPage(slot, query.range);
+      case 'history': {
+        const { hadValueSince } = createSlotHistory(machine, slot, state);
+        const hadValue = hadValueSince(query.position, query.key, query.storedRevision);
+        return { kind: 'history', hadValue };
+      }
+    }
+  }
+
+  private async readPage(slot: Slot, range: RecordRange): Promise<SlotAnswer> {
+    const { engine, prefix, live } = this.machine;
+    const { kind, reverse, lengthMax } = range;
+    const slotInstance = { slot, instance: live.slotState(slot).instance };
+    const start = slotKey(prefix, slotInstance, kind, range.start);
+    const end =
+      range.end === undefined
+        ? kindRange(prefix, slotInstance, kind).end
+        : slotKey(prefix, slotInstance, kind, range.end);
+    if (Buffer.compare(start, end) >= 0) return { kind: 'page', pairs: [] };
+    const page = { start, end, reverse, lengthMax };
+    await engine.prefetchPage?.(() => page);
+    const view = engine.openSnapshot({ start, end });
+    try {
+      const pairs = view
+        .page(page)
+        .map(({ key, value }) => ({ key: decodeSlotKey(key).userKey, value }));
+      return { kind: 'page', pairs };
+    } finally {
+      view.close();
+    }
+  }
+
+  private requireSameState(loadCount: number): void {
+    if (this.gate.wasStateReplacedSince(loadCount)) throw readError('restoring');
+  }
+}
+
+/** Returns a value record's revision, or 0 if it is missing or has expired by `logTimeMs`. */
+export function findVisibleRevision(record: StoredRecord, logTimeMs: number): number {
+  if (record === undefined) return 0;
+  return isExpired({ expiresAtMs: readExpiry(record) }, logTimeMs) ? 0 : readRevision(record);
+}
+
+function measureAnswer(answer: SlotAnswer): number {
+  if (answer.kind === 'record') return answer.record?.length ?? 0;
+  if (answer.kind === 'history') return 0;
+  return answer.pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+}
+
+function replyTooLargeError(): KvError {
+  return new KvError(
+    `a transaction may read ${replyBytesMax} bytes, and has changed nothing: name fewer keys at once`,
+    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: replyBytesMax },
+  );
+}

@@ -1,0 +1,93 @@
+/** A client's batch of writes, which is split if only some of its slots are blocked. */
+import type { KvError } from '../../errors.js';
+import type { CommandResult, Write, WriteResult } from '../apply/command.js';
+import { listWriteKeys, refused } from '../apply/write-slot.js';
+import type { ReplyBudget } from '../reply-budget.js';
+import type { SlotPosition } from '../slot-position.js';
+import { toMapKey } from '../values/packed.js';
+
+/** A command's results, with the slot positions that it reached. */
+export interface AppliedWrites extends CommandResult {
+  /**
+   * Returns the position of a key's slot. Call this within the callback; later it may include newer
+   * writes.
+   */
+  readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
+}
+
+export type WriteCallback = (error: KvError | undefined, result: AppliedWrites | undefined) => void;
+
+/** The state of the request on whose behalf the shard works. */
+export interface ShardCall {
+  readonly deadlineMs: number;
+  /** True once the request was cancelled or has timed out. */
+  readonly ended?: boolean;
+  /** Set before the command is proposed. From then on, a timeout has an unknown outcome. */
+  mayHaveApplied: boolean;
+  /**
+   * Limits the total size of the values in the reply. Undefined for a reply with a single value.
+   */
+  readonly replyBudget?: ReplyBudget;
+}
+
+export interface WriteRequest {
+  readonly writes: readonly Write[];
+  readonly call: ShardCall;
+  readonly done: WriteCallback;
+}
+
+/**
+ * Returns one request for each group of indexes into `writes`, and answers the batch once all are
+ * answered. If a group fails without effect while another is applied, its writes are refused as
+ * `moving`, which clients retry one by one.
+ */
+export function splitWrites(
+  { writes, call, done }: WriteRequest,
+  groups: readonly (readonly number[])[],
+): readonly WriteRequest[] {
+  const results: WriteResult[] = writes.map(() => refused('moving'));
+  const positions = new Map<string, readonly SlotPosition[]>();
+  const errors: KvError[] = [];
+  let logTimeMs = 0;
+  let unanswered = groups.length;
+  const answer = (): void => {
+    const unknown = errors.find(({ outcome }) => outcome === 'unknown');
+    const error = unknown ?? (errors.length === groups.length ? errors[0] : undefined);
+    const getPositions = (key: Uint8Array): readonly SlotPosition[] =>
+      positions.get(toMapKey(key)) ?? [];
+    if (error?.outcome === 'notApplied') call.mayHaveApplied = false;
+    done(error, error === undefined ? { logTimeMs, results, getPositions } : undefined);
+  };
+  return groups.map((indexes) => {
+    const own = indexes.flatMap((n) => writes[n] ?? []);
+    const onAnswer: WriteCallback = (error, applied) => {
+      if (error !== undefined) errors.push(error);
+      if (applied !== undefined) {
+        logTimeMs = Math.max(logTimeMs, applied.logTimeMs);
+        for (const [at, result] of applied.results.entries()) results[indexes[at] ?? 0] = result;
+        // The slot may have left this shard by the time that the last group is answered.
+        for (const key of own.flatMap(({ operation }) => listWriteKeys(operation)))
+          positions.set(toMapKey(key), applied.getPositions(key));
+      }
+      if (--unanswered === 0) answer();
+    };
+    return { writes: own, call: createGroupCall(call), done: onAnswer };
+  });
+}
+
+/** One group's failure says nothing about the others, so it never resets `mayHaveApplied`. */
+function createGroupCall(call: ShardCall): ShardCall {
+  return {
+    deadlineMs: call.deadlineMs,
+    ...(call.replyBudget && { replyBudget: call.replyBudget }),
+    get ended(): boolean {
+      return call.ended === true;
+    },
+    get mayHaveApplied(): boolean {
+      return call.mayHaveApplied;
+    },
+    set mayHaveApplied(value: boolean) {
+      call.mayHaveApplied ||= value;
+    },
+  };
+}
