@@ -1,0 +1,250 @@
+import { expect } from 'chai';
+import { groupId } from '../../../raft/index.js';
+import { KeyKind } from '../../../storage/index.js';
+import { KiB } from '../../../src/bytes.js';
+import { KvError } from '../../../src/errors.js';
+import { transactionCounts } from '../../../src/observe/transaction-counts.js';
+import type { ReserveRequest } from '../../../src/shard/transactions/calls.js';
+import { slotOf } from '../../../src/slots/slot.js';
+import { SimRandom } from '../../sim/random.js';
+import { cases } from '../../support/cases.js';
+import { bytes, put, write } from '../support/command-texts.js';
+import { textExecutor, TextJob } from './text-jobs.js';
+import { entryBytesMax, keyOn, World } from './world.js';
+
+const [a, b, c] = [keyOn(1), keyOn(2), keyOn(3)];
+const [a2, b2] = [keyOn(1, 'second'), keyOn(2, 'second')];
+
+function expectError({ error, call }: TextJob, code: string, text: string): void {
+  expect([error.code, error.outcome, call.mayHaveApplied]).to.deep.equal([code, 'notApplied', false]);
+  expect(error.message).to.include(text);
+}
+
+describe('the progress of transactions', () => {
+  let world: World;
+  beforeEach(async () => {
+    world = await World.start();
+  });
+  afterEach(() => world.close());
+
+  /** Leaves `b` locked by a committed round of shard 3, and returns the function that unlocks it. */
+  async function lockB(): Promise<() => void> {
+    const traps = [world.link.hold('finish', 2), world.link.hold('status')];
+    await world.run(TextJob.setAll([c, b], 'L'));
+    traps[0]?.stop();
+    return () => {
+      for (const trap of traps) trap.release();
+    };
+  }
+
+  it('lets the older of two crossing rounds win, and repeats the other with its priority', async () => {
+    const before = { ...transactionCounts };
+    const reserves = world.link.hold('reserve');
+    const older = TextJob.appendAll([a, b], 'o');
+    older.waitedMs = 5;
+    world.submit(older);
+    // This round gets its own slot first, and asks for the other one only when it has lost that.
+    const younger = world.submit(
+      new TextJob([b], async (store) => {
+        if (younger.executions === 1) await world.resolve(world.outcome(older));
+        await store.set(b2, 'y');
+        await store.set(a, `${await store.get(a)}y`);
+      }),
+    );
+    const arrivedAtMs = world.clock.wallMs();
+    await world.settle();
+    reserves.calls.at(-1)?.deliver();
+    await world.settle();
+    const later = world.link.hold('reserve', 1);
+    world.clock.stall(5);
+    reserves.release();
+    await world.until('the younger round is repeated', () => later.calls.length > 0);
+    expect((later.first.request as ReserveRequest).claim?.arrivedAtMs).to.equal(arrivedAtMs);
+    later.release();
+    await world.outcome(younger);
+    expect(await world.finalValues([a, b, b2])).to.deep.equal(['oy', 'o', 'y']);
+    const { jobs, attempts, wounds } = transactionCounts;
+    const counted = [jobs - before.jobs, attempts - before.attempts, wounds - before.wounds];
+    expect(counted).to.deep.equal([2, 3, 1]);
+  });
+
+  it('restarts without the jobs whose slot stays locked, and lets them rejoin', async () => {
+    const unlock = await lockB();
+    const blocked = world.submit(TextJob.appendAll([a, b], 'x'));
+    const undeclared = world.submit(new TextJob([a2], (store) => store.get(b)));
+    const free = world.submit(TextJob.appendAll([a, b2], 'y'));
+    await world.pass(250);
+    expect([blocked.outcome, undeclared.outcome, free.result]).to.deep.equal([undefined, undefined, 'OK']);
+    unlock();
+    expect((await world.outcome(undeclared)).result).to.equal('Lx');
+    expect(await world.finalValues([a, b])).to.deep.equal(['yx', 'Lx']);
+  });
+
+  it('fails a job whose slot stays locked with KV_MOVING, naming the coordinator', async () => {
+    await lockB();
+    const job = await world.outcome(world.submit(TextJob.setAll([a, b], '1')));
+    expectError(job, 'KV_MOVING', 'that shard 3 coordinates');
+  });
+
+  it('serves other jobs at full speed while a shard is silent', async () => {
+    world.link.hold('any', 3);
+    const blocked = world.submit(TextJob.setAll([a, c], '1'));
+    const free = world.submit(TextJob.setAll([a, b], '2'));
+    await world.pass(410);
+    expect([blocked.outcome, free.result]).to.deep.equal([undefined, 'OK']);
+    world.submit(TextJob.setAll([a, keyOn(3, 'second')], '3'));
+    const next = world.submit(TextJob.setAll([a, b], '4'));
+    await world.settle();
+    expect(next.result).to.equal('OK');
+    expectError(await world.outcome(blocked), 'KV_UNAVAILABLE', 'shard 3');
+    await world.pass(1000);
+    const calls = world.link.history.length;
+    await world.pass(300);
+    expect(world.link.history, 'no probe without a job').to.have.length(calls);
+  });
+
+  it('completes a job whose shard is merely slow', async () => {
+    world.link.transmit = (call) => {
+      const isSlow = call.name === 'reserve' && (call.request as ReserveRequest).claim !== undefined;
+      world.clock.after(isSlow && call.shard === 2 ? 600 : 0, () => {
+        call.deliver();
+      });
+    };
+    expect(await world.run(TextJob.setAll([a, b], '1'))).to.equal('OK');
+  });
+
+  it('renews the reservations of a job that runs for seconds', async () => {
+    const job = new TextJob([a, b], async (store) => {
+      await new Promise<void>((resolve) => world.clock.after(1500, resolve));
+      await store.set(b, '1');
+    });
+    await world.run(job);
+    expect(job.executions).to.equal(1);
+  });
+
+  it('ends a round after 20 ms of execution, and leaves the other jobs to the next', async () => {
+    const { rounds } = transactionCounts;
+    const slow = new TextJob([a, b], async () => {
+      world.clock.stall(20);
+    });
+    world.submit(slow);
+    expect(await world.run(TextJob.setAll([a, b], '1'))).to.equal('OK');
+    expect([slow.executions, transactionCounts.rounds - rounds]).to.deep.equal([1, 2]);
+  });
+
+  it('sends the queries of one tick in one call', async () => {
+    world.write(2, write(put(b, 'value')));
+    await world.settle();
+    const job = new TextJob([a, b], async ({ reader }) => {
+      const answers = [b, `{${b}}absent`].map(async (key) => {
+        const query = { kind: 'record', recordKind: KeyKind.value, key: bytes(key) } as const;
+        return (await reader.find(bytes(b))?.slot.query(query))?.record !== undefined;
+      });
+      return Promise.all(answers);
+    });
+    expect(await world.run(job)).to.deep.equal([true, false]);
+    expect(world.link.history.filter((call) => call === 'read 2')).to.have.length(1);
+  });
+
+  for (const [place, big] of Object.entries({ commit: a2, prepare: b2 }))
+    it(`splits a round whose ${place} is too large, and fails only a job that is too large alone`, async () => {
+      const sizes = [0.6, 0.6, 1.1, 0.6].map((share) => Math.floor(share * entryBytesMax));
+      const jobs = sizes.map((size, n) =>
+        world.submit(new TextJob([a], (store) => store.set(`{${big}}${n}`, 'v'.repeat(size)))),
+      );
+      await world.until('all are answered', () => jobs.every(({ outcome }) => outcome));
+      for (const job of jobs.slice(2, 3)) expectError(job, 'KV_TOO_LARGE', 'limit');
+      const values = await world.finalValues(sizes.map((_, n) => `{${big}}${n}`));
+      expect(values.map((value) => value?.length)).to.deep.equal([sizes[0], sizes[1], undefined, sizes[3]]);
+    });
+
+  it('gives an error of the executor only to the job that causes it', async () => {
+    const error = new KvError('no', { code: 'KV_INVALID', outcome: 'notApplied' });
+    world.submit(TextJob.appendAll([a, b], 'x'));
+    const failing = world.submit(new TextJob([a], () => Promise.reject(error)));
+    await world.run(TextJob.appendAll([a, b], 'y'));
+    expect(failing.error).to.equal(error);
+    expect(await world.finalValues([a, b])).to.deep.equal(['xy', 'xy']);
+  });
+
+  it('limits the keys of a job, its reads and its writes', async () => {
+    const keys = Array.from({ length: 10_000 }, (_, n) => `{${b}}${n}`);
+    expectError(world.submit(TextJob.getAll([a, ...keys])), 'KV_TOO_LARGE', '10000 keys');
+    const loading: TextJob = new TextJob([a], ({ reader }) => reader.load(keys.map(bytes), loading));
+    expectError(await world.outcome(world.submit(loading)), 'KV_TOO_LARGE', '10000 keys');
+    const value = 'v'.repeat(900 * KiB);
+    const writing = world.submit(TextJob.setAll([a, a2, b, b2, c], value));
+    expectError(await world.outcome(writing), 'KV_TOO_LARGE', '4194304');
+    world.write(2, write(put(b, value)));
+    await world.settle();
+    const reading = new TextJob([a, b], async ({ reader }) => {
+      const query = { kind: 'record', recordKind: KeyKind.value, key: bytes(b) } as const;
+      for (;;) await reader.find(bytes(b))?.slot.query(query);
+    });
+    expectError(await world.outcome(world.submit(reading)), 'KV_TOO_LARGE', '41943040 bytes');
+  });
+
+  it('limits the waiting jobs', () => {
+    const jobs = Array.from({ length: 10_001 }, () => world.submit(TextJob.getAll([a, b])));
+    for (const job of jobs.slice(-1)) expectError(job, 'KV_OVERLOADED', '10000 waiting');
+    expect(jobs.filter(({ outcome }) => outcome !== undefined)).to.have.length(1);
+    for (const { call } of jobs) call.ended = true;
+  });
+
+  it('refuses a job below level 5, and on a follower', () => {
+    const onFollower = TextJob.setAll([a, b], '1');
+    world.replica(1, 2).shard.transactions.submit(onFollower, textExecutor);
+    expectError(onFollower, 'KV_UNAVAILABLE', 'leader');
+    world.level = 4;
+    expectError(world.submit(TextJob.setAll([a, b], '1')), 'KV_UNIMPLEMENTED', 'cluster upgrade');
+  });
+
+  it('sends a job back whose first key is on another shard', async () => {
+    world.owners.set(slotOf(bytes(b)), groupId(1));
+    const job = await world.outcome(world.submit(TextJob.setAll([b, a], '1')));
+    expectError(job, 'KV_WRONG_SHARD', 'does not own');
+  });
+
+  it('waits for the new owner of another key, and passes on no hint about it', async () => {
+    world.owners.set(slotOf(bytes(b)), groupId(3));
+    const failed = await world.outcome(world.submit(TextJob.setAll([a, b], '1')));
+    expectError(failed, 'KV_MOVING', 'moving');
+    expect(failed.error.fields).not.to.have.property('shardId');
+    const job = world.submit(TextJob.setAll([a, b], '2'));
+    await world.pass(100);
+    world.owners.clear();
+    expect((await world.outcome(job)).result).to.equal('OK');
+  });
+
+  for (let seed = 1; seed <= cases(10); seed++)
+    it(`applies each job everywhere or nowhere under lost, late and repeated calls (seed ${seed})`, async () => {
+      const random = new SimRandom(seed);
+      const keys = [a, a2, b, b2, c];
+      const later = (run: () => unknown): unknown => world.clock.after(random.integer(0, 300), run);
+      world.link.transmit = (call) => {
+        if (random.chance(0.05)) later(() => call.execute());
+        if (random.chance(0.03)) call.drop();
+        else if (random.chance(0.05)) later(() => call.deliver());
+        else call.deliver();
+      };
+      const jobs = new Map<TextJob, readonly string[]>();
+      for (let n = 0; n < 60; n++) {
+        const own = [...new Set([1, 2, 3].map(() => random.pick(keys) ?? a))];
+        jobs.set(world.submit(TextJob.appendAll(own, `<${n}>`)), own);
+        if (random.chance(0.1)) await world.elect(random.integer(1, 3), random.integer(1, 3));
+        else if (random.chance(0.5)) await world.pass(10);
+      }
+      await world.until('all are answered', () => [...jobs.keys()].every(({ outcome }) => outcome));
+      await world.pass(300);
+      const values = await world.finalValues(keys);
+      let applied = 0;
+      for (const [n, [job, own]] of [...jobs].entries()) {
+        const counts = own.map((key) => (values[keys.indexOf(key)] ?? '').split(`<${n}>`).length - 1);
+        const outcome = job.outcome !== undefined && 'result' in job.outcome ? 'applied' : job.error.outcome;
+        const expected = { applied: 1, notApplied: 0, unknown: Math.min(1, counts[0] ?? 0) }[outcome];
+        expect(counts, `job ${n}, ${outcome}`).to.deep.equal(own.map(() => expected));
+        applied += expected;
+      }
+      expect(applied).to.be.above(0);
+    });
+});
