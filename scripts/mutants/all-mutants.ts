@@ -4,6 +4,7 @@ import { bootstrapMutants } from './bootstrap-mutants.js';
 import { clientMutants } from './client-mutants.js';
 import { chunkMutants } from './chunk-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
+import { coordinatorMutants } from './coordinator-mutants.js';
 import { dashboardMutants } from './dashboard-mutants.js';
 import { eventMutants } from './event-mutants.js';
 import { largeShardMutants } from './large-shard-mutants.js';
@@ -35,6 +36,7 @@ export const allMutants: readonly Mutant[] = [
   ...membershipMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...clientMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...chunkMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...coordinatorMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

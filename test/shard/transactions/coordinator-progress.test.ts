@@ -93,6 +93,7 @@ describe('the progress of transactions', () => {
     await world.pass(410);
     expect([blocked.outcome, free.result]).to.deep.equal([undefined, 'OK']);
     world.submit(TextJob.setAll([a, keyOn(3, 'second')], '3'));
+    world.submit(new TextJob([a], (store) => store.get(c)));
     const next = world.submit(TextJob.setAll([a, b], '4'));
     await world.settle();
     expect(next.result).to.equal('OK');

@@ -161,6 +161,7 @@ export class Coordinator implements RoundRunner {
       jobs: entries.map(({ job }) => job),
       executor: first.executor,
       isPatient: entries.some(({ isPatient }) => isPatient),
+      findBlockage: (keys) => this.queue.findBlockage(keys),
     });
     transactionCounts.rounds++;
     transactionCounts.attempts += entries.length;

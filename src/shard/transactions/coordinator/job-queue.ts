@@ -93,6 +93,11 @@ export class JobQueue {
     return selected;
   }
 
+  findBlockage(keys: readonly Uint8Array[]): Blockage | undefined {
+    const found = this.obstacles.find(keys);
+    return found && { kind: 'blocked', scope: found.scope, keys: [found.key], error: found.error };
+  }
+
   /** Holds back the jobs of a round that need the blocked keys. */
   block(
     entries: readonly QueuedJob[],

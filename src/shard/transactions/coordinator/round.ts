@@ -24,7 +24,7 @@ import { writeError } from '../../shard-errors.js';
 import type { ShardTime } from '../../time-scale.js';
 import type { Claim, TransactionLink } from '../calls.js';
 import type { Execution, RoundExecutor, RoundJob, RoundPosition } from '../job.js';
-import { RoundCalls, roundTickMs, type Setback } from './round-calls.js';
+import { RoundCalls, roundTickMs, type Blockage, type Setback } from './round-calls.js';
 import { SlotReader } from './slot-reader.js';
 
 export interface RoundOptions {
@@ -42,6 +42,7 @@ export interface Batch {
   readonly executor: RoundExecutor<RoundJob>;
   /** True if the round waits for a silent shard until the call fails by itself. */
   readonly isPatient: boolean;
+  readonly findBlockage: (keys: readonly Uint8Array[]) => Blockage | undefined;
 }
 
 type FinishedJobs = Execution<RoundJob>['finished'];
@@ -81,6 +82,7 @@ export class Round {
       now,
       calls: this.calls,
       claim: batch.claim,
+      findBlockage: batch.findBlockage,
       locate: (key) => link.locate(key),
       reach: (shard) => link.leaderOf(shard),
     });

@@ -22,7 +22,7 @@ import type {
   TransactionLink,
 } from '../calls.js';
 import type { LoadedKey, RoundJob, RoundReader, SlotSnapshot } from '../job.js';
-import type { RoundCalls } from './round-calls.js';
+import type { Blockage, RoundCalls } from './round-calls.js';
 import { jobTooLargeError, slotBusyError } from './round-errors.js';
 
 /** Limits the keys of a job, and the declared keys of a round. */
@@ -41,6 +41,8 @@ export interface SlotReaderOptions {
   /** Undefined if nothing is to be reserved (T8). */
   readonly claim: Claim | undefined;
   readonly now: () => ShardTime;
+  /** Returns what is known to be in the way of the keys, so that the round need not wait for it. */
+  readonly findBlockage?: (keys: readonly Uint8Array[]) => Blockage | undefined;
 }
 
 /** What the first reply of a shard says about all its slots. */
@@ -92,12 +94,12 @@ export class SlotReader implements RoundReader {
 
   async load(keys: readonly Uint8Array[], job: RoundJob): Promise<void> {
     const missing = this.listMissing(keys);
-    this.countKeys(missing, job);
+    this.admitKeys(missing, job);
     await this.loadValues(missing);
   }
 
   async loadHeads(keys: readonly Uint8Array[], job: RoundJob): Promise<readonly LoadedKey[]> {
-    this.countKeys(keys, job);
+    this.admitKeys(keys, job);
     return this.reserve(keys, true);
   }
 
@@ -215,11 +217,15 @@ export class SlotReader implements RoundReader {
     for (const [at, { resolve }] of pending.entries()) resolve(getAt(reply.answers, at));
   }
 
-  private countKeys(keys: readonly Uint8Array[], job: RoundJob): void {
+  /** Notes a job's undeclared keys, and interrupts the round if they cannot be read. */
+  private admitKeys(keys: readonly Uint8Array[], job: RoundJob): void {
+    const { calls, findBlockage } = this.options;
     let count = 0;
     for (const key of keys) count = job.keys.length + addToGroup(this.undeclaredKeys, job, key);
-    if (count <= jobKeysMax) return;
-    this.options.calls.fail({ kind: 'failed', error: jobTooLargeError('keys', count, jobKeysMax) });
+    if (count > jobKeysMax)
+      calls.fail({ kind: 'failed', error: jobTooLargeError('keys', count, jobKeysMax) });
+    const blockage = findBlockage?.(keys);
+    if (blockage !== undefined) calls.fail(blockage);
   }
 
   private countBytes(bytes: number): void {
