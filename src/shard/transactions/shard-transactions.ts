@@ -1,6 +1,7 @@
 /** Assembles the two roles that a replica has in transactions: coordinator and participant. */
 import { KvError } from '../../errors.js';
 import type { TransactionCalls, TransactionLink } from './calls.js';
+import { Coordinator } from './coordinator/coordinator.js';
 import type { RoundRunner } from './job.js';
 import { Participant, type ParticipantOptions } from './participant/participant.js';
 
@@ -8,20 +9,28 @@ export interface ShardTransactionsOptions extends ParticipantOptions {
   readonly level: () => number;
 }
 
-export class ShardTransactions implements TransactionCalls {
+export class ShardTransactions implements TransactionCalls, RoundRunner {
   private readonly participant: Participant;
+  private readonly coordinator: Coordinator;
 
   constructor(options: ShardTransactionsOptions) {
     this.participant = new Participant(options);
+    this.coordinator = new Coordinator({
+      ...options,
+      commit: (commit) => this.participant.commit(commit),
+    });
   }
 
   /** Called once a new leader has set its log time, and when it steps down or closes. */
   setLeading(leading: boolean): void {
     this.participant.setLeading(leading);
+    this.coordinator.setLeading(leading);
   }
 
-  readonly submit: RoundRunner['submit'] = rejectCall;
-  readonly status = rejectCall;
+  readonly submit: RoundRunner['submit'] = (job, executor) => {
+    this.coordinator.submit(job, executor);
+  };
+  readonly status: TransactionCalls['status'] = (round) => this.coordinator.status(round);
   readonly reserve: TransactionCalls['reserve'] = (request) => this.participant.reserve(request);
   readonly read: TransactionCalls['read'] = (request) => this.participant.read(request);
   readonly prepare: TransactionCalls['prepare'] = (request) => this.participant.prepare(request);
@@ -29,10 +38,6 @@ export class ShardTransactions implements TransactionCalls {
   readonly check: TransactionCalls['check'] = (request) => this.participant.check(request);
   readonly awaitChange: TransactionCalls['awaitChange'] = (request) =>
     this.participant.awaitChange(request);
-}
-
-function rejectCall(): never {
-  throw new Error('this shard has no link to other shards');
 }
 
 /** The link of a shard that runs alone, and so takes part in no transaction. */

@@ -16,7 +16,11 @@ const [a, b, c] = [keyOn(1), keyOn(2), keyOn(3)];
 const [a2, b2] = [keyOn(1, 'second'), keyOn(2, 'second')];
 
 function expectError({ error, call }: TextJob, code: string, text: string): void {
-  expect([error.code, error.outcome, call.mayHaveApplied]).to.deep.equal([code, 'notApplied', false]);
+  expect([error.code, error.outcome, call.mayHaveApplied]).to.deep.equal([
+    code,
+    'notApplied',
+    false,
+  ]);
   expect(error.message).to.include(text);
 }
 
@@ -74,7 +78,11 @@ describe('the progress of transactions', () => {
     const undeclared = world.submit(new TextJob([a2], (store) => store.get(b)));
     const free = world.submit(TextJob.appendAll([a, b2], 'y'));
     await world.pass(250);
-    expect([blocked.outcome, undeclared.outcome, free.result]).to.deep.equal([undefined, undefined, 'OK']);
+    expect([blocked.outcome, undeclared.outcome, free.result]).to.deep.equal([
+      undefined,
+      undefined,
+      'OK',
+    ]);
     unlock();
     expect((await world.outcome(undeclared)).result).to.equal('Lx');
     expect(await world.finalValues([a, b])).to.deep.equal(['yx', 'Lx']);
@@ -106,7 +114,8 @@ describe('the progress of transactions', () => {
 
   it('completes a job whose shard is merely slow', async () => {
     world.link.transmit = (call) => {
-      const isSlow = call.name === 'reserve' && (call.request as ReserveRequest).claim !== undefined;
+      const isSlow =
+        call.name === 'reserve' && (call.request as ReserveRequest).claim !== undefined;
       world.clock.after(isSlow && call.shard === 2 ? 600 : 0, () => {
         call.deliver();
       });
@@ -156,7 +165,12 @@ describe('the progress of transactions', () => {
       await world.until('all are answered', () => jobs.every(({ outcome }) => outcome));
       for (const job of jobs.slice(2, 3)) expectError(job, 'KV_TOO_LARGE', 'limit');
       const values = await world.finalValues(sizes.map((_, n) => `{${big}}${n}`));
-      expect(values.map((value) => value?.length)).to.deep.equal([sizes[0], sizes[1], undefined, sizes[3]]);
+      expect(values.map((value) => value?.length)).to.deep.equal([
+        sizes[0],
+        sizes[1],
+        undefined,
+        sizes[3],
+      ]);
     });
 
   it('gives an error of the executor only to the job that causes it', async () => {
@@ -171,7 +185,9 @@ describe('the progress of transactions', () => {
   it('limits the keys of a job, its reads and its writes', async () => {
     const keys = Array.from({ length: 10_000 }, (_, n) => `{${b}}${n}`);
     expectError(world.submit(TextJob.getAll([a, ...keys])), 'KV_TOO_LARGE', '10000 keys');
-    const loading: TextJob = new TextJob([a], ({ reader }) => reader.load(keys.map(bytes), loading));
+    const loading: TextJob = new TextJob([a], ({ reader }) =>
+      reader.load(keys.map(bytes), loading),
+    );
     expectError(await world.outcome(world.submit(loading)), 'KV_TOO_LARGE', '10000 keys');
     const value = 'v'.repeat(900 * KiB);
     const writing = world.submit(TextJob.setAll([a, a2, b, b2, c], value));
@@ -240,9 +256,14 @@ describe('the progress of transactions', () => {
       const values = await world.finalValues(keys);
       let applied = 0;
       for (const [n, [job, own]] of [...jobs].entries()) {
-        const counts = own.map((key) => (values[keys.indexOf(key)] ?? '').split(`<${n}>`).length - 1);
-        const outcome = job.outcome !== undefined && 'result' in job.outcome ? 'applied' : job.error.outcome;
-        const expected = { applied: 1, notApplied: 0, unknown: Math.min(1, counts[0] ?? 0) }[outcome];
+        const counts = own.map(
+          (key) => (values[keys.indexOf(key)] ?? '').split(`<${n}>`).length - 1,
+        );
+        const outcome =
+          job.outcome !== undefined && 'result' in job.outcome ? 'applied' : job.error.outcome;
+        const expected = { applied: 1, notApplied: 0, unknown: Math.min(1, counts[0] ?? 0) }[
+          outcome
+        ];
         expect(counts, `job ${n}, ${outcome}`).to.deep.equal(own.map(() => expected));
         applied += expected;
       }

@@ -127,7 +127,9 @@ describe('the coordinator of transactions', () => {
     const prepares = world.link.hold('prepare');
     world.submit(TextJob.setAll([a, b], '1'));
     await world.settle();
-    const status = world.replica(1, 2).shard.transactions.status((prepares.first.request as Prepare).round);
+    const status = world
+      .replica(1, 2)
+      .shard.transactions.status((prepares.first.request as Prepare).round);
     expect(await world.resolve(status.catch((error: unknown) => error))).to.be.instanceOf(KvError);
   });
 
@@ -218,12 +220,12 @@ describe('the coordinator of transactions', () => {
     expect(world.link.history).not.to.include('check 1');
   });
 
-  it('T9: aborts the running round for a drain, and starts none until the drain ends', async () => {
+  it('T9: aborts the running round for a drain, and executes none until the drain ends', async () => {
     const prepares = world.link.hold('prepare', 3);
     const job = world.submit(TextJob.appendAll([a, b, c], 'x'));
     await world.settle();
-    const drain = world.leader(1).shard.transactions.drain();
-    await world.resolve(drain.settled);
+    const drain = world.leader(1).shard.reservations.exclude(() => true);
+    await world.resolve(drain.whenFree);
     prepares.release();
     await world.pass(50);
     expect([job.outcome, job.executions]).to.deep.equal([undefined, 1]);
@@ -237,13 +239,14 @@ describe('the coordinator of transactions', () => {
     const resume = world.leader(1).machine.pause();
     const job = world.submit(TextJob.setAll([a, b], '1'));
     await world.settle();
-    const { settled } = world.leader(1).shard.transactions.drain();
+    const drain = world.leader(1).shard.reservations.exclude(() => true);
     let isSettled = false;
-    void settled.then(() => (isSettled = true));
+    void drain.whenFree.then(() => (isSettled = true));
     await world.pass(50);
     expect(isSettled).to.equal(false);
     resume();
-    await world.resolve(settled);
+    await world.resolve(drain.whenFree);
+    drain.end();
     expect((await world.outcome(job)).result).to.equal('OK');
     expect(await world.finalValues([a, b])).to.deep.equal(['1', '1']);
   });

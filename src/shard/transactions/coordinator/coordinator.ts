@@ -34,13 +34,6 @@ export interface CoordinatorOptions extends RoundOptions {
   readonly level: () => number;
 }
 
-/** Keeps a coordinator from starting rounds, until `end` is called. */
-export interface Drain {
-  /** Resolves once no round of this leader can commit any more. It never rejects. */
-  readonly decided: Promise<void>;
-  end(): void;
-}
-
 const waitingJobsMax = 10_000;
 const decisionRecordsMax = 10_000;
 
@@ -48,7 +41,6 @@ export class Coordinator implements RoundRunner {
   private readonly options: CoordinatorOptions;
   private readonly queue: JobQueue;
   private readonly decisions: Decisions;
-  private readonly drains = new Set<Drain>();
   private running: { readonly round: Round; readonly entries: readonly QueuedJob[] } | undefined;
   private isLeading = false;
   private isScheduled = false;
@@ -73,7 +65,7 @@ export class Coordinator implements RoundRunner {
     this.isLeading = isLeading;
     this.decisions.setLeading(isLeading);
     if (isLeading) return;
-    void this.running?.round.abort({ kind: 'conflict' });
+    this.running?.round.abort(notLeadingError());
     this.queue.rejectWaiting(notLeadingError(), this.running?.entries ?? []);
   }
 
@@ -112,19 +104,6 @@ export class Coordinator implements RoundRunner {
     return decision;
   }
 
-  /** Aborts the running round unless its commit is proposed, and starts no other (T9). */
-  drain(): Drain {
-    const drain: Drain = {
-      decided: this.running?.round.abort({ kind: 'conflict' }) ?? Promise.resolve(),
-      end: () => {
-        this.drains.delete(drain);
-        this.scheduleRound();
-      },
-    };
-    this.drains.add(drain);
-    return drain;
-  }
-
   private findRefusal({ keys }: RoundJob): KvError | undefined {
     const { group, machine, level } = this.options;
     if (!this.isLeading) return notLeadingError();
@@ -144,7 +123,9 @@ export class Coordinator implements RoundRunner {
     this.isScheduled = true;
     this.options.clock.atEndOfTick(() => {
       this.isScheduled = false;
-      if (this.running === undefined && this.drains.size === 0) void this.runRound();
+      // Only the leader of a term may name rounds after it, or two rounds could share an id.
+      if (this.isLeading && this.options.group.isLeader) void this.runRound();
+      else this.queue.rejectWaiting(notLeadingError(), []);
     });
   }
 
@@ -169,7 +150,6 @@ export class Coordinator implements RoundRunner {
     const outcome = await round.run();
     this.running = undefined;
     this.settle(round, entries, outcome);
-    if (!this.isLeading) this.queue.rejectWaiting(notLeadingError(), []);
     this.scheduleRound();
   }
 

@@ -32,7 +32,8 @@ export interface RoundOptions {
   readonly clock: Clock;
   readonly link: Pick<TransactionLink, 'locate' | 'leaderOf'>;
   readonly now: () => ShardTime;
-  /** Proposes the commit, unless the round has lost a reservation here. It ends them all. */
+  /** Proposes the commit, unless the round has lost a reservation here. A backup
+   * takes them all, which is how it aborts a round (T9). */
   readonly commit: (commit: Commit) => Promise<ProposeOutcome<Vote>>;
 }
 
@@ -66,7 +67,7 @@ export class Round {
   private readonly options: RoundOptions;
   private readonly batch: Batch;
   private readonly calls: RoundCalls;
-  private proposal: Promise<ProposeOutcome<Vote>> | undefined;
+  private isProposed = false;
   private ticks = 0;
 
   constructor(options: RoundOptions, batch: Batch) {
@@ -110,10 +111,9 @@ export class Round {
     }
   }
 
-  /** Aborts the round unless its commit is proposed, and resolves when that proposal has ended. */
-  async abort(setback: Setback): Promise<void> {
-    if (this.proposal === undefined) this.calls.interrupt(setback);
-    else await this.proposal;
+  /** Aborts the round, unless its commit is proposed. */
+  abort(error: KvError): void {
+    if (!this.isProposed) this.calls.interrupt({ kind: 'failed', error });
   }
 
   private async check(parts: readonly Part[], finished: FinishedJobs): Promise<RoundOutcome> {
@@ -156,8 +156,8 @@ export class Round {
     // Never propose a job whose caller was already told that nothing was applied (D04).
     if (writers.some(({ call }) => call.ended === true)) this.calls.fail({ kind: 'conflict' });
     for (const { call } of writers) call.mayHaveApplied = true;
-    this.proposal = this.options.commit(commit);
-    const outcome = await this.proposal;
+    this.isProposed = true;
+    const outcome = await this.options.commit(commit);
     // The entry may still be committed, so the participants must keep their locks (T3).
     if (outcome.kind === 'unknown')
       return { kind: 'unknown', finished, error: writeError(outcome) };
@@ -190,7 +190,7 @@ export class Round {
   private tick(): void {
     const { claim, isPatient } = this.batch;
     if (!isPatient) this.calls.tick();
-    const isReserving = this.proposal === undefined && this.calls.setback === undefined;
+    const isReserving = !this.isProposed && this.calls.setback === undefined;
     if (++this.ticks % ticksPerRenewal !== 0 || !isReserving) return;
     for (const shard of this.calls.shards) {
       // If a renewal is lost, the shard refuses the prepare.
