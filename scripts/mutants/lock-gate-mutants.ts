@@ -2,6 +2,7 @@
 import { tests, type Mutant } from './mutant.js';
 
 const readTests = tests('shard/transactions/locked-reads');
+const drainTests = tests('shard/transactions/draining');
 
 export const lockGateMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -67,5 +68,45 @@ export const lockGateMutants: readonly Omit<Mutant, 'section'>[] = [
     find: 'usage.decisionRecords > 0',
     replace: 'usage.decisionRecords < 0',
     checks: [tests('cluster/shard-removal')],
+  },
+  {
+    name: 'txn-no-drain-locks',
+    breaks: 'A backup does not wait for locks (T9)',
+    file: 'src/shard/backup-snapshot.ts',
+    find: 'await this.exclusion.whenFree;',
+    replace: '',
+    checks: [drainTests],
+  },
+  {
+    name: 'txn-no-drain-rounds',
+    breaks: 'A backup does not wait for a proposed round (T9)',
+    file: 'src/shard/transactions/participant/reservations.ts',
+    find: 'if (covers(slot)) return claim.round.shard;',
+    replace: 'if (slot < 0) return claim.round.shard;',
+    checks: [drainTests],
+  },
+  {
+    name: 'txn-no-refuse',
+    breaks: 'A held shard defers a prepare, and backups wait in a circle (T9)',
+    file: 'src/shard/backup-snapshot.ts',
+    find: '    if (!this.hasEnded) this.barrier',
+    replace: '    this.exclusion.end();\n    if (!this.hasEnded) this.barrier',
+    checks: [drainTests],
+  },
+  {
+    name: 'backup-with-a-lock',
+    breaks: 'A backup has a part of a transaction (T9)',
+    file: 'src/shard/backup-snapshot.ts',
+    find: 'if (locked !== undefined) throw',
+    replace: 'if (locked?.bytes === -1) throw',
+    checks: [drainTests],
+  },
+  {
+    name: 'freeze-without-priority',
+    breaks: 'A busy slot never migrates (T2)',
+    file: 'src/shard/writes/shard-commands.ts',
+    find: "step.kind !== 'freeze'",
+    replace: "step.kind !== 'thaw'",
+    checks: [drainTests],
   },
 ];

@@ -4,7 +4,8 @@
  *
  * Invariant: if write A was acknowledged before write B began, a backup that contains B also
  * contains A (D50), even if A went to another shard. This relies on no clock: `release` detects a
- * barrier that ended too early.
+ * barrier that ended too early. Each shard drains its transactions before its barrier, so a cut has
+ * all of a transaction or none (T9).
  */
 import type { Term } from '../../raft/index.js';
 import type { EngineScan } from '../../storage/index.js';
@@ -16,9 +17,11 @@ import type { Slot } from '../slots/slot.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { readBackupParts, splitBackupParts, type BackupPart } from './backup-scan.js';
 import { absentSlotState, type SlotState } from './migration/slot-state.js';
+import { slotLockedError } from './shard-errors.js';
+import type { Exclusion, Reservations } from './transactions/participant/reservations.js';
 
 /**
- * The maximum duration of the write barrier. After that, writes resume and the backup must start
+ * The maximum duration of draining and the write barrier together. After that, writes resume and the backup must start
  * again.
  */
 const barrierMsMax = 1000;
@@ -30,6 +33,46 @@ export interface BackupSource {
   readonly group: Group<unknown>;
   readonly machine: ShardMachine;
   readonly clock: Pick<Clock, 'after' | 'monotonicMs'>;
+  readonly reservations: Pick<Reservations, 'exclude'>;
+}
+
+/**
+ * Keeps rounds away from a shard, and then all writes. Prepares stay refused during the barrier: a
+ * deferred one would keep its round open, and with it the locks for which other shards are waiting.
+ */
+class Hold {
+  readonly sinceMs: number;
+  private readonly source: BackupSource;
+  private readonly exclusion: Exclusion;
+  private barrier: WriteBarrier | undefined;
+  private hasEnded = false;
+
+  constructor(source: BackupSource) {
+    this.source = source;
+    this.sinceMs = source.clock.monotonicMs();
+    this.exclusion = source.reservations.exclude(() => true);
+    source.clock.after(barrierMsMax, () => {
+      this.end();
+    });
+  }
+
+  /** True while no command has been appended since the barrier was opened. */
+  get isActive(): boolean {
+    return this.barrier?.isActive === true;
+  }
+
+  /** Resolves with true once the shard is drained and its whole log is applied. */
+  async takeEffect(): Promise<boolean> {
+    await this.exclusion.whenFree;
+    if (!this.hasEnded) this.barrier = this.source.group.openWriteBarrier();
+    return (await this.barrier?.applied) ?? false;
+  }
+
+  end(): void {
+    this.hasEnded = true;
+    this.barrier?.end();
+    this.exclusion.end();
+  }
 }
 
 export class BackupSnapshot {
@@ -42,9 +85,8 @@ export class BackupSnapshot {
   /** The prefix of all engine keys of this replica. */
   private readonly prefix: Uint8Array;
   private readonly group: Group<unknown>;
-  private readonly barrier: WriteBarrier;
+  private readonly hold: Hold;
   private readonly clock: BackupSource['clock'];
-  private readonly barrierStartMs: number;
   /**
    * How long writes were blocked. Equals the maximum unless `release` ended the barrier earlier.
    */
@@ -54,14 +96,12 @@ export class BackupSnapshot {
   /** Requires an active barrier on the leader, with the whole log applied to the engine. */
   private constructor(
     { group, machine, clock }: BackupSource,
-    barrier: WriteBarrier,
-    sinceMs: number,
+    hold: Hold,
     scan: EngineScan,
   ) {
     this.group = group;
-    this.barrier = barrier;
+    this.hold = hold;
     this.clock = clock;
-    this.barrierStartMs = sinceMs;
     this.term = group.term;
     this.prefix = machine.prefix;
     this.logTimeMs = machine.logTimeMs;
@@ -75,26 +115,28 @@ export class BackupSnapshot {
    * Rejects with KvError.
    */
   static async open(source: BackupSource): Promise<BackupSnapshot> {
-    const { group, machine, clock } = source;
+    const { group, machine } = source;
     // A large scan needs a worker thread. Start it now, so that writes do not wait for that.
     await (await machine.engine.openScan(machine.range)).close();
-    const sinceMs = clock.monotonicMs();
     const { term } = group;
-    const barrier = group.openWriteBarrier();
-    if (barrier === undefined) throw barrierUnavailableError(group.id);
-    clock.after(barrierMsMax, () => {
-      barrier.end();
-    });
-    const isUpToDate = (await barrier.applied) && (await confirmLeadership(group));
-    const isUnchanged = (): boolean => barrier.isActive && group.isLeader && group.term === term;
-    if (isUpToDate && isUnchanged()) {
-      const scan = await machine.engine.openScan(machine.range);
-      // If the barrier has ended meanwhile, the scan may include writes that the states lack (D82).
-      if (isUnchanged()) return new BackupSnapshot(source, barrier, sinceMs, scan);
-      await scan.close();
+    const hold = new Hold(source);
+    try {
+      const isUpToDate = (await hold.takeEffect()) && (await confirmLeadership(group));
+      // Draining has timed out, or the log held the prepare of an earlier leader.
+      const [locked] = machine.locks.rounds();
+      if (locked !== undefined) throw slotLockedError(locked.round.shard);
+      const isUnchanged = (): boolean => hold.isActive && group.isLeader && group.term === term;
+      if (isUpToDate && isUnchanged()) {
+        const scan = await machine.engine.openScan(machine.range);
+        // If the barrier has ended meanwhile, the scan may include writes that the states lack (D82).
+        if (isUnchanged()) return new BackupSnapshot(source, hold, scan);
+        await scan.close();
+      }
+      throw barrierUnavailableError(group.id);
+    } catch (error) {
+      hold.end();
+      throw error;
     }
-    barrier.end();
-    throw barrierUnavailableError(group.id);
   }
 
   /**
@@ -102,10 +144,10 @@ export class BackupSnapshot {
    * because the barrier had already ended or leadership had changed.
    */
   async release(): Promise<boolean> {
-    const { group, barrier, term } = this;
-    if (!barrier.isActive) return false;
-    barrier.end();
-    this.heldMs = this.clock.monotonicMs() - this.barrierStartMs;
+    const { group, hold, term } = this;
+    if (!hold.isActive) return false;
+    hold.end();
+    this.heldMs = this.clock.monotonicMs() - hold.sinceMs;
     // Check the role and term too: ReadIndex also succeeds on a deposed leader, through the new
     // one.
     return (await confirmLeadership(group)) && group.isLeader && group.term === term;
@@ -136,7 +178,7 @@ export class BackupSnapshot {
   }
 
   close(): Promise<void> {
-    this.barrier.end();
+    this.hold.end();
     return this.scan.close();
   }
 }

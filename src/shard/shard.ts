@@ -141,7 +141,7 @@ export class Shard {
     this.scans = new ShardScans(sources, clock);
     this.exports = new ShardExports(machine, clock, () => this.leadership * (isLeading() ? 1 : -1));
     this.views = new ShardViews({ ...common, gate });
-    this.commands = new ShardCommands({ ...common, initialSlots });
+    this.commands = new ShardCommands({ ...common, initialSlots, lockWaits: gate.lockWaits });
     const proposeBootstrap = this.commands.proposeBootstrap.bind(this.commands);
     this.expirySweep = new ExpirySweep({ ...common, proposeBootstrap });
     this.leaseTimers = new LeaseTimers({ ...common, shard: this });
@@ -403,7 +403,7 @@ export class Shard {
 
   /** Opens a snapshot for a backup; see `BackupSnapshot.open`. */
   openBackupSnapshot(): Promise<BackupSnapshot> {
-    const { group, machine, clock } = this;
-    return BackupSnapshot.open({ group, machine, clock });
+    const { group, machine, clock, reservations } = this;
+    return BackupSnapshot.open({ group, machine, clock, reservations });
   }
 }

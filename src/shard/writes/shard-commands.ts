@@ -3,7 +3,7 @@ import type { LogIndex } from '../../../raft/index.js';
 import { checkClusterLevel, leaseLevel } from '../../config/level.js';
 import type { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';
-import { slotCount } from '../../slots/slot.js';
+import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import { iterateSlots, mergeSpans, slotsToSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import {
   encodeAdvanceCommand,
@@ -19,12 +19,14 @@ import type { MigrationStep } from '../migration/migration-step.js';
 import type { PinStep } from '../migration/pin-step.js';
 import { isServing } from '../migration/slot-state.js';
 import { notBootstrappedError, writeError } from '../shard-errors.js';
+import type { LockWaits } from '../transactions/lock-waits.js';
 import type { Reservations } from '../transactions/participant/reservations.js';
 
 export interface ShardCommandsOptions {
   readonly group: Group<CommandResult>;
   readonly machine: ShardMachine;
   readonly reservations: Reservations;
+  readonly lockWaits: LockWaits;
   /** Returns true once this leader has initialized its log time. */
   readonly isLeading: () => boolean;
   /** Returns the log time with which each command is stamped. */
@@ -53,17 +55,45 @@ export class ShardCommands {
    * result's `mismatchedSlots` lists the slots that were not handed over. Rejects with KvError.
    */
   proposeMigrationStep(step: MigrationStep): Promise<CommandResult> {
-    return this.propose((logTimeMs) => encodeMigrationStep(step, logTimeMs));
+    const encode = (logTimeMs: number): Uint8Array => encodeMigrationStep(step, logTimeMs);
+    if (step.kind !== 'freeze') return this.propose(encode);
+    return this.proposeWhenUnlocked(new Set(step.slots.map(({ slot }) => slot)), encode);
   }
 
   /**
    * Proposes a step that moves keys to or from a pin (pin-step.ts), like `proposeMigrationStep`.
    */
   proposePinStep(step: PinStep): Promise<CommandResult> {
-    return this.propose((logTimeMs) => encodePinCommand(step, logTimeMs));
+    const slots = new Set([step.pin, this.findHashSlot(step)]);
+    return this.proposeWhenUnlocked(slots, (logTimeMs) => encodePinCommand(step, logTimeMs));
   }
 
-  /** Deletes all keys of these hash slots, except those in a migration (apply-flush.ts). */
+  private findHashSlot(step: PinStep): Slot {
+    if (step.kind === 'pin') return slotOf(step.key);
+    if (step.kind !== 'pinned') return step.hashSlot;
+    const [rule] = this.machine.live.slotState(step.pin).pins;
+    return rule === undefined ? step.pin : slotOf(rule.key);
+  }
+
+  /** Takes the slots from all rounds first, because `apply` ignores a step on a locked slot (T2). */
+  private async proposeWhenUnlocked(
+    slots: ReadonlySet<Slot>,
+    encode: (logTimeMs: number) => Uint8Array,
+  ): Promise<CommandResult> {
+    const { lockWaits, reservations } = this.options;
+    const covers = (slot: Slot): boolean => slots.has(slot);
+    // One lock of an unavailable coordinator must not keep rounds away from all the other slots.
+    if (this.machine.locks.size > 0) await lockWaits.waitForAll(covers);
+    const exclusion = reservations.exclude(covers);
+    try {
+      await exclusion.whenFree;
+      return await this.propose(encode);
+    } finally {
+      exclusion.end();
+    }
+  }
+
+  /** Deletes all keys of these hash slots, except locked and migrating ones (apply-flush.ts). */
   async flush(slots: readonly SlotSpan[], scope = 0): Promise<readonly SlotSpan[]> {
     const encode = (ms: number): Uint8Array => encodeFlushCommand(slots, ms, scope);
     return this.options.level() < 5 ? [] : ((await this.propose(encode)).emptiedSlots ?? []);
