@@ -94,11 +94,7 @@ export class BackupSnapshot {
   private readonly term: Term;
 
   /** Requires an active barrier on the leader, with the whole log applied to the engine. */
-  private constructor(
-    { group, machine, clock }: BackupSource,
-    hold: Hold,
-    scan: EngineScan,
-  ) {
+  private constructor({ group, machine, clock }: BackupSource, hold: Hold, scan: EngineScan) {
     this.group = group;
     this.hold = hold;
     this.clock = clock;

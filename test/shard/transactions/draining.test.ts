@@ -89,7 +89,10 @@ describe('work that takes slots from transactions', () => {
       const stop = keepBusy([a, b, c]);
       let last = 0;
       for (let cut = 0; cut < 8; cut++) {
-        await world.until('a further commit', () => world.leader(1).shard.slotState(slotOf(bytes(a))).change > last);
+        await world.until(
+          'a further commit',
+          () => world.leader(1).shard.slotState(slotOf(bytes(a))).change > last,
+        );
         const openings = [];
         for (const shard of [1, 2, 3]) {
           await world.pass((cut * shard * 10) % 40);

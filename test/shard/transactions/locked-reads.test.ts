@@ -233,6 +233,20 @@ describe('reads of a slot that a transaction has locked', () => {
     expect((await awaitAnswer(served, ahead)).error.code).to.equal('KV_TOKEN_MISMATCH');
   });
 
+  it('logs the finish of a lock from before its election, as after a forced recovery, and no other', async () => {
+    const served = new ServedShard();
+    const finishInherited = await lock(served.replica, store('a', 'new'));
+    served.group.lead();
+    await served.written(write(put('c', 'old')));
+    const finishOwn = await lock(served.replica, store('b', 'new'));
+    await finishOwn();
+    expect(served.logged).to.deep.equal([]);
+    await finishInherited('aborted');
+    expect(served.logged).to.deep.equal([
+      'finished a transaction that an earlier leader had prepared',
+    ]);
+  });
+
   it('passes a get and a scan from a follower to the leader at once', async () => {
     const served = new ServedShard();
     const { replica, shard, clock, group } = served;

@@ -9,7 +9,7 @@ import type { Cancel, Clock } from '../../../observe/clock.js';
 import type { Log } from '../../../observe/log.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import type { PreparedRound } from '../../apply/transactions/lock-table.js';
-import { formatRoundId, type Finish } from '../../apply/transactions/part.js';
+import { formatRoundId, type Decision, type Finish } from '../../apply/transactions/part.js';
 import type { TransactionLink } from '../calls.js';
 
 export const statusIntervalMs = 200;
@@ -19,6 +19,7 @@ export interface LockResolverOptions {
   readonly clock: Clock;
   readonly log: Log;
   readonly link: TransactionLink;
+  readonly nowMs: () => number;
   readonly finish: (finish: Finish) => Promise<void>;
   readonly onFatal: (error: Error) => void;
 }
@@ -28,20 +29,37 @@ export class LockResolver {
   /** The rounds whose coordinator is being asked. */
   private readonly asked = new Set<PreparedRound>();
   private isLeading = false;
+  /** The log time at which this replica became the leader, or 0 on a follower. */
+  private electedAtMs = 0;
   private cancelTimer: Cancel | undefined;
 
   constructor(options: LockResolverOptions) {
     this.options = options;
-    options.machine.onRoundEvent(() => {
+    options.machine.onRoundEvent((event) => {
+      if (event.kind === 'finished') this.logIfInherited(event.prepared, event.decision);
       this.schedule();
     });
   }
 
   setLeading(isLeading: boolean): void {
     this.isLeading = isLeading;
+    this.electedAtMs = isLeading ? this.options.nowMs() : 0;
     this.cancelTimer?.();
     this.cancelTimer = undefined;
     this.schedule();
+  }
+
+  /**
+   * A forced recovery restarts all nodes, so this includes every round that ends across a generation
+   * of either shard. The other shards may have lost their parts of it.
+   */
+  private logIfInherited({ round, parts, preparedAtMs }: PreparedRound, decision: Decision): void {
+    if (preparedAtMs >= this.electedAtMs) return;
+    this.options.log(
+      'warn',
+      { round: formatRoundId(round), decision, slots: parts.map(({ slot }) => slot).join() },
+      'finished a transaction that an earlier leader had prepared',
+    );
   }
 
   /** Sets a timer for the present locks, unless one is set. */
@@ -66,7 +84,6 @@ export class LockResolver {
       const decision = await link.leaderOf(round.shard).status(round);
       if (decision === 'pending' || machine.locks.find(round) === undefined) return;
       await finish({ round, decision });
-      // After a forced recovery of either shard, this is the only trace of a partial transaction.
       log(
         'warn',
         { round: formatRoundId(round), decision, slots: parts.map(({ slot }) => slot).join() },
