@@ -423,6 +423,14 @@ export interface GroupStatusMessage {
   voterReplicas: number[];
   learnerReplicas: number[];
   membershipCommitted: boolean;
+  locks?: ShardLocksMessage | null;
+}
+
+export interface ShardLocksMessage {
+  lockedSlots: number;
+  oldestLockMs: number;
+  oldestLockCoordinator: number;
+  decisions: number;
 }
 
 export interface PeerStatusMessage {

@@ -92,6 +92,14 @@ groups:
           summary: A replica of shard {{ $labels.shard }} is far behind, or its node is down
           description: '`quorate status` shows the log index of each replica.'
 
+      - alert: QuorateSlotsLocked
+        expr: quorate_shard_oldest_lock_seconds > 5
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: A transaction keeps slots of shard {{ $labels.shard }} locked, so their requests fail
+          description: The lock waits for shard {{ $labels.coordinator }}. Bring back a majority of its replicas.
+
       - alert: QuorateExpiryLag
         expr: quorate_shard_expiry_lag_seconds > 60
         for: 5m

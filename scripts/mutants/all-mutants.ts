@@ -16,6 +16,7 @@ import type { Mutant } from './mutant.js';
 import { notificationMutants } from './notification-mutants.js';
 import { raftMutants } from './raft-mutants.js';
 import { rangeMutants } from './range-mutants.js';
+import { roundLogMutants } from './round-log-mutants.js';
 import { scriptMutants } from './script-mutants.js';
 import { redisMutants } from './redis-mutants.js';
 import { serviceMutants } from './service-mutants.js';
@@ -46,6 +47,7 @@ export const allMutants: readonly Mutant[] = [
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...bootstrapMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...leaseMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...roundLogMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...dashboardMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

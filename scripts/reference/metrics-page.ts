@@ -12,6 +12,7 @@ import { escapeText, formatCode, renderPage, renderTable } from './markdown.js';
 export const emptyMetricsSource: MetricsSource = {
   shards: () => [],
   shardTimes: () => [],
+  shardLocks: () => new Map(),
   peers: () => [],
   queues: () => [],
   transport: () => ({}),

@@ -145,7 +145,8 @@ function summarizeGroups(
   problems: readonly Problem[],
 ): GroupSummary[] {
   const problemByGroup = new Map<number, Problem>();
-  for (const each of problems)
+  // The most severe problem comes first, and so is set last.
+  for (const each of problems.toReversed())
     if (each.subject.kind === 'group') problemByGroup.set(each.subject.id, each);
   const slots = sumById(
     topology.slots.map(({ shardId, first, last }) => [shardId, last - first + 1]),
@@ -154,16 +155,30 @@ function summarizeGroups(
   return groups.map((group) => {
     const { id, leader, replication, replicas } = group;
     const problem = problemByGroup.get(id);
+    const locks = leader?.status.locks;
     const statuses = [...replicas.values()];
     const commitIndex = Math.max(0, ...statuses.map((status) => status.commitIndex));
     return {
       id,
-      health: problem === undefined ? 'healthy' : hasQuorum(group) ? 'degraded' : 'critical',
+      health:
+        problem === undefined
+          ? 'healthy'
+          : problem.severity === 'critical'
+            ? 'critical'
+            : 'degraded',
       ...(problem && { problem }),
       leader: leader?.node ?? 0,
       replication,
       slots: slots.get(id) ?? 0,
       keys: (leader?.status ?? statuses[0])?.keys ?? null,
+      ...(locks &&
+        locks.lockedSlots > 0 && {
+          locks: {
+            slots: locks.lockedSlots,
+            oldestMs: locks.oldestLockMs,
+            coordinator: locks.oldestLockCoordinator,
+          },
+        }),
       replicas: [...new Set([...group.nodes, ...replicas.keys()])].map((node) => [
         node,
         answering.has(node) ? findRole(group, node) : 'unreachable',

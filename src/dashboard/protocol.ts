@@ -167,6 +167,12 @@ export interface GroupSummary {
   readonly slots: number;
   /** The key count of the leader, or else of any replica that answers, or else null. */
   readonly keys: number | null;
+  /** Present while transactions have locked slots. The oldest lock waits for the shard `coordinator`. */
+  readonly locks?: {
+    readonly slots: number;
+    readonly oldestMs: number;
+    readonly coordinator: number;
+  };
   /** `lag` is the number of committed entries that the replica has not applied. */
   readonly replicas: readonly (readonly [node: number, role: ReplicaRole, lag: number])[];
 }

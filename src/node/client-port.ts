@@ -184,6 +184,7 @@ export class ClientPort {
         ];
       },
       shardTimes: () => status.shardTimes,
+      shardLocks: () => status.shardLocks,
       watchHistory: () => historyRing,
       watchCounts: () => services.watches.counts,
       gauges: {

@@ -290,7 +290,7 @@ export function createMetricsSource(
   infrastructure: NodeInfrastructure,
   rest: Pick<
     MetricsSource,
-    'loopDelay' | 'gauges' | 'queues' | 'shardTimes' | 'watchHistory' | 'watchCounts'
+    'loopDelay' | 'gauges' | 'queues' | 'shardTimes' | 'shardLocks' | 'watchHistory' | 'watchCounts'
   >,
 ): MetricsSource {
   const { host, transport, raftLog, engine, forwarder, peerForwarder, budget } = infrastructure;

@@ -20,8 +20,10 @@ import type { HostedGroup } from '../group/host.js';
 import { supportedClusterLevel } from '../config/level.js';
 import { metadataGroup, findShard } from '../meta/topology/topology.js';
 import { runAsMicrotask } from '../observe/clock.js';
+import type { LockSample } from '../observe/lock-gauges.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
 import { skewWarningThresholdMs } from '../shard/log-time.js';
+import { sampleLocks } from '../shard/transactions/lock-sample.js';
 import type { NodeComponents } from './components.js';
 import { packageVersion } from '../config/package-version.js';
 import { noClusterMessage } from '../errors.js';
@@ -101,6 +103,12 @@ export class NodeStatus {
    */
   get shardTimes(): readonly ShardTimeSample[] {
     return this.components.shards.all().flatMap(({ shard }) => shard.timeSample ?? []);
+  }
+
+  /** The locks and decision records of each shard that this node leads. */
+  get shardLocks(): ReadonlyMap<number, LockSample> {
+    const led = this.components.shards.all().filter(({ group }) => group.isLeader);
+    return new Map(led.map(({ id, machine, shard }) => [id, sampleLocks(machine, shard.nowMs)]));
   }
 
   /**
@@ -236,7 +244,9 @@ export class NodeStatus {
     const nodeByReplica = new Map(membership.members.map((member) => [member.id, member.node]));
     const toNodeIds = (ids: readonly number[]): number[] =>
       [...nodeByReplica].filter(([id]) => ids.includes(id)).map(([, node]) => node);
-    const shard = this.components.shards.get(group.id)?.shard;
+    const local = this.components.shards.get(group.id);
+    const shard = local?.shard;
+    const locks = local && group.isLeader && sampleLocks(local.machine, local.shard.nowMs);
     const leaderNode = group.leaderNode ?? 0;
     return {
       groupId: group.id,
@@ -258,6 +268,7 @@ export class NodeStatus {
       voterReplicas: [...new Set([...membership.incoming, ...membership.outgoing])],
       learnerReplicas: [...membership.learners],
       membershipCommitted: status.membership.index <= status.commitIndex,
+      ...(locks && locks.lockedSlots + locks.decisions > 0 && { locks }),
     };
   }
 }

@@ -6,6 +6,8 @@
 import { Counter, Gauge, Registry, collectDefaultMetrics } from 'prom-client';
 import { keyspaceCounts, trackingCounts } from './keyspace-counts.js';
 import { transactionCountHelp, transactionCounts } from './transaction-counts.js';
+import { listLockGauges, type LockSample } from './lock-gauges.js';
+import type { AddSample, MetricFamily } from './metric-family.js';
 import type { LoopDelay } from './loop-delay.js';
 import type { Meters } from './meters.js';
 
@@ -52,6 +54,8 @@ export interface QueueSample {
 export interface MetricsSource {
   readonly shards: () => readonly ShardSample[];
   readonly shardTimes: () => readonly ShardTimeSample[];
+  /** Returns a sample for each shard that this node leads. */
+  readonly shardLocks: () => ReadonlyMap<number, LockSample>;
   readonly peers: () => readonly PeerSample[];
   readonly queues: () => readonly QueueSample[];
   /** `transport`, `raftLog` and `engine` return stats under the names that those components use. */
@@ -67,17 +71,6 @@ export interface MetricsSource {
   /** Returns the identity of the node's cluster, or an empty string while it knows none. */
   readonly clusterIdentity: () => string;
   readonly loopDelay: { read(): LoopDelay };
-}
-
-type Labels = Readonly<Record<string, string>>;
-type AddSample = (labels: Labels, value: number) => void;
-
-interface MetricFamily {
-  readonly name: string;
-  readonly help: string;
-  readonly labels?: readonly string[];
-  /** Reports the current samples by calling `add` once for each. */
-  readonly read: (add: AddSample) => void;
 }
 
 /** Help texts of the gauges that describe the node as a whole, by metric name without `quorate_`. */
@@ -213,6 +206,7 @@ export class Metrics {
     for (const meter of meters.all) registry.registerMetric(meter);
     this.registerShardMetrics();
     this.registerLogTimeMetrics();
+    for (const family of listLockGauges(source.shardLocks)) this.addGaugeFamily(family);
     this.registerPeerMetrics();
     this.registerStorageMetrics();
     this.registerQueueMetrics();

@@ -24,6 +24,9 @@ export interface Problem {
 
 const severityOrder: readonly Severity[] = ['critical', 'degraded', 'warning'];
 
+/** A lock normally lasts milliseconds. An election on its coordinator's shard ends within this time. */
+const lockAgeMsMax = 5000;
+
 /** Lists all problems, the most severe first. */
 export function listProblems({ nodes, groups }: ClusterOverview): readonly Problem[] {
   const silent = new Set(nodes.flatMap(({ node, reply }) => (reply ? [] : [node.nodeId])));
@@ -31,6 +34,7 @@ export function listProblems({ nodes, groups }: ClusterOverview): readonly Probl
     ...nodes.flatMap(listIdentityConflicts),
     ...nodes.flatMap(listNodeProblems),
     ...groups.flatMap((group) => listGroupProblems(group, silent)),
+    ...groups.flatMap(listLockProblems),
     ...nodes.flatMap(listNodeWarnings),
   ].sort((a, b) => severityOrder.indexOf(a.severity) - severityOrder.indexOf(b.severity));
 }
@@ -83,6 +87,25 @@ function listGroupProblems(group: GroupOverview, silent: ReadonlySet<number>): P
       subject: { kind: 'group', id },
       text: `${name}: ${problem}`,
       remedy: suggestGroupRemedy(group, silent),
+    },
+  ];
+}
+
+/** Reports a shard's oldest lock if it has lasted so long that requests for its slots fail. */
+export function listLockProblems({ id, name, leader }: GroupOverview): Problem[] {
+  const locks = leader?.status.locks;
+  if (!locks || locks.oldestLockMs <= lockAgeMsMax) return [];
+  const coordinator = `shard ${locks.oldestLockCoordinator}`;
+  const seconds = Math.round(locks.oldestLockMs / 1000);
+  const slots = locks.lockedSlots === 1 ? '1 slot is' : `${locks.lockedSlots} slots are`;
+  return [
+    {
+      severity: 'critical',
+      subject: { kind: 'group', id },
+      text: `${name}: ${slots} locked; the oldest lock has waited ${seconds} s for ${coordinator}`,
+      remedy:
+        `Requests for locked slots fail until ${coordinator} decides its transaction. ` +
+        "Bring back a majority of that shard's replicas, and check the network between the nodes.",
     },
   ];
 }

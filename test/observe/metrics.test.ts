@@ -32,6 +32,11 @@ async function withMetrics(run: (fixture: Fixture) => Promise<void>): Promise<vo
     shards: () => fixture.shards,
     shardTimes: () =>
       fixture.shards.map(({ shard }) => ({ shard, aheadMs: 8000, expiryLagMs: 250, leases: 3 })),
+    shardLocks: () =>
+      new Map([
+        [0, { lockedSlots: 2, oldestLockMs: 1500, oldestLockCoordinator: 4, decisions: 0 }],
+        [4, { lockedSlots: 0, oldestLockMs: 0, oldestLockCoordinator: 0, decisions: 7 }],
+      ]),
     peers: () => [{ node: 2, connected: true, roundTripUs: 1500 }],
     queues: () => [{ queue: 'shard_reads', length: 3, limit: 100 }],
     transport: () => ({ framesOut: 9 }),
@@ -97,6 +102,17 @@ describe('the Prometheus metrics of a node', () => {
       expect(
         valueOf(families, 'quorate_event_loop_delay_seconds', { quantile: '0.999' }),
       ).to.be.at.least(0);
+    }));
+
+  it("report a shard's locks and decision records, and the coordinator of its oldest lock", () =>
+    withMetrics(async ({ scrape }) => {
+      const families = await scrape();
+      expect(valueOf(families, 'quorate_shard_locked_slots', { shard: '0' })).to.equal(2);
+      expect(valueOf(families, 'quorate_shard_decision_records', { shard: '4' })).to.equal(7);
+      const name = 'quorate_shard_oldest_lock_seconds';
+      expect(families.get(name)?.samples).to.deep.equal([
+        { name, labels: { shard: '0', coordinator: '4' }, value: 1.5 },
+      ]);
     }));
 
   it('keep counting Redis commands across scrapes and after CONFIG RESETSTAT', () =>

@@ -23,6 +23,20 @@ describe('the problems of a cluster', () => {
     expect(await findProblems({})).to.deep.equal([]);
   });
 
+  it('include a lock that has lasted more than 5 s, with its coordinator', async () => {
+    const { groups } = createStatus(createTopologyReply(3, 1), 1);
+    const findWithLock = (oldestLockMs: number): Promise<readonly Problem[]> => {
+      const locks = { lockedSlots: 2, oldestLockMs, oldestLockCoordinator: 7, decisions: 0 };
+      return findProblems({
+        1: { groups: groups.map((each) => (each.groupId === 1 ? { ...each, locks } : each)) },
+      });
+    };
+    expect(await findWithLock(5000)).to.deep.equal([]);
+    expect((await findWithLock(9000)).map(({ severity, text }) => [severity, text])).to.deep.equal([
+      ['critical', 'shard 1: 2 slots are locked; the oldest lock has waited 9 s for shard 7'],
+    ]);
+  });
+
   it('name a silent node and its groups as degraded, each with a remedy', async () => {
     const problems = await findProblems({ 3: 'silent' });
     expect(problems.map(({ severity, subject }) => [severity, subject])).to.deep.equal([

@@ -1,3 +1,4 @@
+import { dirname, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 import { expect } from 'chai';
 import { buildCommit, type CommitBuild } from '../../scripts/build-commit.js';
@@ -8,6 +9,8 @@ import { QuorateCommand } from '../processes/support/quorate-command.js';
 import { SeedNodes } from '../processes/support/seed-nodes.js';
 import { DashboardClient } from '../support/dashboard-client.js';
 import { RedisClient } from '../support/redis-client.js';
+import { finish } from '../shard/support/parts.js';
+import { Replica, type MakeMachine } from '../shard/support/replica.js';
 import { Counting } from './counting.js';
 
 const releases = { '0.1.0': '1475a8e', '0.2.0': '0ab2a7a' } as const;
@@ -168,6 +171,19 @@ for (const [version, commit] of Object.entries(releases))
           await nodes.close();
         }
       }));
+
+    it('D16: cannot be rolled back on a shard that has taken part in a transaction, whose locks the release would ignore', async () => {
+      const file = `shard/${version === '0.1.0' ? '' : 'apply/'}shard-machine.js`;
+      const { ShardMachine } = (await import(
+        pathToFileURL(join(dirname(released.server), file)).href
+      )) as {
+        ShardMachine: new (...place: Parameters<MakeMachine>) => { load(): Promise<void> };
+      };
+      const replica = Replica.fresh();
+      await replica.apply([finish(1, 'aborted')]);
+      const loading = new ShardMachine(replica.engine, replica.prefix).load();
+      expect(await loading.catch(String)).to.equal('RangeError: shard summary of version 4');
+    });
 
     it('can be rolled back node by node without data loss', () =>
       whileCounting(async (cluster, counting) => {

@@ -9,6 +9,7 @@ import type { QuorateClient } from '../../client/index.js';
 import { KvError } from '../../errors.js';
 import { fetchClusterOverview } from './cluster-overview.js';
 import type { GroupOverview, NodeStatus, ClusterOverview } from '../../overview/overview.js';
+import { listLockProblems } from '../../overview/problems.js';
 import type { ClientFlags } from '../options.js';
 import { ExitCode, formatBytes, formatCount, printJson } from '../output.js';
 import { paint } from '../terminal.js';
@@ -59,7 +60,11 @@ export async function runClusterCheck(
   const overview = await fetchClusterOverview(client);
   const results = await runCheckWithProgress(new ReplicaCheck(client, overview, withinMs));
   const problems = [...results.flatMap(listProblems), ...listRunningReplacements(overview)];
-  const warnings = [...findRedisPortWarnings(overview), ...findPlainDatabaseWarnings(overview)];
+  const warnings = [
+    ...overview.groups.flatMap(listLockProblems).map(({ text }) => text),
+    ...findRedisPortWarnings(overview),
+    ...findPlainDatabaseWarnings(overview),
+  ];
   if (problems.length > 0) process.exitCode = ExitCode.unhealthy;
   if (flags.output === 'json') {
     const { clusterId, version } = overview.topology;

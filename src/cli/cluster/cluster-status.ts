@@ -185,6 +185,13 @@ export function formatNodeState(state: string): string {
   return state === 'up' ? paint.green(state) : paint.yellow(state);
 }
 
+function formatLocksJson({ leader }: GroupOverview): object | null {
+  const locks = leader?.status.locks;
+  if (!locks) return null;
+  const { lockedSlots, oldestLockMs, oldestLockCoordinator, decisions } = locks;
+  return { lockedSlots, oldestLockMs, oldestLockCoordinator, decisions };
+}
+
 function formatStatusJson(
   { topology, nodes, groups }: ClusterOverview,
   problems: readonly Problem[],
@@ -213,6 +220,7 @@ function formatStatusJson(
       replication: group.replication,
       behind: computeApplyLag(group),
       keys: group.leader?.status.keys ?? null,
+      locks: formatLocksJson(group),
       problem: group.problem,
     })),
     operations: operations.filter(({ state }) => state === 'running'),

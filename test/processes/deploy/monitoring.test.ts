@@ -66,6 +66,7 @@ const cases: Readonly<Record<string, readonly [firing: Series, silent: Series]>>
   }),
   ApplyLag: vary('quorate_shard_apply_lag_entries', '10001x9', '10000x9'),
   ReplicaLag: vary('quorate_shard_log_lag_entries', '100001x9', '100000x9'),
+  SlotsLocked: vary('quorate_shard_oldest_lock_seconds', '6x9', '5x9'),
   ExpiryLag: vary('quorate_shard_expiry_lag_seconds', '61x9', '60x9'),
   ClockSkew: vary('quorate_clock_offset_seconds', '-3x9', '-1x9'),
   LogTimeAhead: vary('quorate_shard_log_time_ahead_seconds', '3x9', '2x9'),

@@ -34,7 +34,14 @@ import {
   transaction,
   write,
 } from '../support/command-texts.js';
-import { birth, create, perform, putElement, storeExpanded, sweptFrom } from '../support/expanded.js';
+import {
+  birth,
+  create,
+  perform,
+  putElement,
+  storeExpanded,
+  sweptFrom,
+} from '../support/expanded.js';
 import { grant, grantWithKeys } from '../support/leases.js';
 import {
   change,
@@ -214,7 +221,10 @@ describe('a locked slot', () => {
   it('T2: names itself in a refusal if it is a pin, and leaves its hash slot writable', async () => {
     await pinAt(replica, pin, 1);
     await lock('{a}hot');
-    expect(await replica.one(write(put('{a}hot', 'v')))).to.deep.equal({ ...moving, pin: pin.slot });
+    expect(await replica.one(write(put('{a}hot', 'v')))).to.deep.equal({
+      ...moving,
+      pin: pin.slot,
+    });
     expect(await replica.one(write(put('a', 'v')))).to.include({ applied: true });
   });
 

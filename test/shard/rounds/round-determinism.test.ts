@@ -149,11 +149,17 @@ describe('the log of rounds', () => {
         machine.onRoundEvent(({ kind }) => (finishedRounds += Number(kind === 'finished')));
         for (const step of steps) {
           await leader.play(step);
-          for (const { slot, change: number } of [...machine.locks.rounds()].flatMap((r) => r.parts))
+          for (const { slot, change: number } of [...machine.locks.rounds()].flatMap(
+            (r) => r.parts,
+          ))
             expect(machine.slotState(slot).change).to.equal(number);
         }
         const batched = Replica.fresh();
-        const slow = Replica.fresh(new ShortSightedEngine(), 1, (...at) => new ForgetfulShard(...at));
+        const slow = Replica.fresh(
+          new ShortSightedEngine(),
+          1,
+          (...at) => new ForgetfulShard(...at),
+        );
         const results = await applyInBatches(batched, log, size);
         expect(plain(await applyInBatches(slow, log, size + 1))).to.deep.equal(plain(results));
         const source = Replica.fresh();

@@ -156,6 +156,15 @@ function ShardFacts({ group }: { readonly group: GroupSummary }): JSX.Element {
       Keys: formatIfKnown(group.keys, formatCount),
       Size: formatIfKnown(figures?.bytes, formatBytes),
       Load: formatIfKnown(figures?.operationsPerSecond, formatRate),
+      'Locked slots': group.leader === 0 ? unknownFigure : formatCount(group.locks?.slots ?? 0),
+    }),
+    ...(group.locks && {
+      'Oldest lock': (
+        <>
+          {formatDuration(group.locks.oldestMs)}, waits for{' '}
+          <GroupLink id={group.locks.coordinator} />
+        </>
+      ),
     }),
   };
   return (

@@ -1,0 +1,17 @@
+/** Describes a shard's locks and decision records for metrics and status. */
+import type { LockSample } from '../../observe/lock-gauges.js';
+import type { ShardMachine } from '../apply/shard-machine.js';
+
+/** `nowMs` is the shard's current log time. */
+export function sampleLocks(
+  { locks, decisions }: Pick<ShardMachine, 'locks' | 'decisions'>,
+  nowMs: number,
+): LockSample {
+  const [oldest] = locks.rounds();
+  return {
+    lockedSlots: locks.size,
+    oldestLockMs: oldest === undefined ? 0 : Math.max(0, Math.round(nowMs - oldest.preparedAtMs)),
+    oldestLockCoordinator: oldest?.round.shard ?? 0,
+    decisions: decisions.size,
+  };
+}
