@@ -7,6 +7,10 @@
  * receive buffer, so copy anything that outlives the request.
  */
 
+import type { GroupStatusMessage, PeerStatusMessage } from './status-messages.js';
+
+export type * from './status-messages.js';
+
 type Optional<T> = T | null | undefined;
 
 /** The consistency levels of a read, numbered as in kv.proto. */
@@ -403,44 +407,6 @@ export interface SlotRangeInfo {
   epoch: number;
 }
 
-export interface GroupStatusMessage {
-  groupId: number;
-  kind: string;
-  replicaId: number;
-  role: string;
-  term: number;
-  leaderNode: number;
-  leaderAddress: string;
-  firstIndex: number;
-  lastIndex: number;
-  commitIndex: number;
-  appliedIndex: number;
-  voters: number[];
-  learners: number[];
-  slots: number;
-  keys: number;
-  restoring: boolean;
-  voterReplicas: number[];
-  learnerReplicas: number[];
-  membershipCommitted: boolean;
-  locks?: ShardLocksMessage | null;
-}
-
-export interface ShardLocksMessage {
-  lockedSlots: number;
-  oldestLockMs: number;
-  oldestLockCoordinator: number;
-  decisions: number;
-}
-
-export interface PeerStatusMessage {
-  nodeId: number;
-  peerAddress: string;
-  clientAddress: string;
-  connected: boolean;
-  roundTripUs: number;
-}
-
 export interface StatusReply {
   clusterId: string;
   nodeId: number;
@@ -489,7 +455,7 @@ export interface ShardFiguresReply {
   slots: SlotFigures[];
   exports: ExportFigures[];
   databases?: DatabaseFigures[];
-  usage?: ShardUsage | null;
+  usage?: Optional<ShardUsage>;
 }
 
 export interface ShardUsage {

@@ -16,6 +16,7 @@ const source = [
   'discover-messages.ts',
   'replication-messages.ts',
   'shard-call-messages.ts',
+  'status-messages.ts',
   'view-messages.ts',
   'watch-messages.ts',
 ]
