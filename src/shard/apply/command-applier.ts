@@ -19,14 +19,13 @@ import { buildSessionExpiry } from './expiry-index.js';
 import { isSettled, storeReceipt } from './receipts.js';
 import {
   computeFingerprint,
-  summarizeLostResult,
+  answerRetry,
   classifyWrite,
   rememberResult,
-  reconstructResult,
 } from './sessions.js';
 import { isServing } from '../migration/slot-state.js';
 import { getCollectionId, decodeSessionRecord, encodeSessionRecord } from './value-codec.js';
-import { omitIfOverBudget, SlotWriteApplier, type ReserveBytes } from './slot-write-applier.js';
+import { evaluateOperation, evaluateWrite, omitIfOverBudget, type ReserveBytes } from './slot-write-applier.js';
 import { isTransient, listCollectionIds, StoredValues } from './stored-values.js';
 import { applyRoundCommand } from './transactions/round-applier.js';
 import type { WorkingState } from './working-state.js';
@@ -39,7 +38,9 @@ import {
   resolveWriteSlot,
   resolveKeysSlot,
   findHashSlot,
+  spansSlots,
 } from './write-slot.js';
+import { SlotStore } from './write-store.js';
 
 export class CommandApplier {
   private readonly state: WorkingState;
@@ -126,7 +127,7 @@ export class CommandApplier {
     const { slot, rejection } = resolveSlot(this.state.findSlot(operation.key), this.state);
     if (rejection !== undefined) return rejection;
     if (this.state.locks.has(slot)) return refuseInSlot(slot, 'moving');
-    return new SlotWriteApplier(this.state, this.values, slot).applyOperation(operation);
+    return evaluateOperation(new SlotStore(this.state, this.values, slot), operation);
   }
 
   private *applyWrite(write: DecodedWrite, reserveBytes: ReserveBytes): ApplySteps<WriteResult> {
@@ -144,11 +145,12 @@ export class CommandApplier {
     // A write without keys has no slot and was rejected above, so `noKey` is never used.
     const [key = noKey] = listWriteKeys(operation);
     yield key;
+    const store = new SlotStore(this.state, this.values, slot);
     if (session === undefined)
       return (
         routingRejection ??
         omitIfOverBudget(
-          yield* new SlotWriteApplier(this.state, this.values, slot).applyWrite(
+          yield* evaluateWrite(store,
             operation,
             reserveBytes,
           ),
@@ -161,16 +163,15 @@ export class CommandApplier {
     const verdict = classifyWrite(record, session, operationFingerprint, this.state.logTimeMs);
     if (verdict.kind === 'refused') return refused(verdict.refusal);
     if (verdict.kind === 'repeated')
-      return (
-        reconstructResult(write.operation, verdict.result) ?? summarizeLostResult(verdict.result)
-      );
+      return answerRetry(operation, verdict.result);
     // Reject only after the session check: this may be the retry of a write that was applied before
     // its keys were split across slots.
     if (routingRejection !== undefined) return routingRejection;
-    const slotWrite = new SlotWriteApplier(this.state, this.values, slot);
-    const result = yield* slotWrite.applyWrite(operation, reserveBytes);
+    const result = yield* evaluateWrite(store, operation, reserveBytes);
+    // A lease has keys in other slots, so the write is tried again as a round, with this session.
+    if (spansSlots(result)) return result;
     yield key;
-    const change = slotWrite.ensureChangeNumber();
+    const change = store.ensureChangeNumber();
     const remembered = rememberResult(record, session, operationFingerprint, { result, change });
     const { clientId } = session;
     this.state.put(slot, KeyKind.session, clientId, encodeSessionRecord(remembered));

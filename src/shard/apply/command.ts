@@ -60,7 +60,7 @@ export type Compare =
   | { readonly kind: 'revision'; readonly key: Uint8Array; readonly revision: number }
   | { readonly kind: 'value'; readonly key: Uint8Array; readonly value: Uint8Array };
 
-/** Runs `then` if all compares hold, otherwise `else`. All keys must be in one slot. */
+/** Runs `then` if all compares hold, otherwise `else`. */
 export interface Transaction {
   readonly kind: 'transaction';
   readonly compare: readonly Compare[];
@@ -145,7 +145,7 @@ export type RejectionReason =
   | 'sessionForgotten' // the sequence is below first_unacknowledged; its result was dropped
   | 'resultForgotten' // a retry whose result was too large to store; see `remembered`
   | 'sessionMismatch' // the sequence number was already used for a different write
-  | 'tooManySlots'; // the transaction spans more than one slot
+  | 'tooManySlots'; // the write needs keys of another slot, so it must run in a round
 
 export type LeaseResult =
   /** `applied` is false, and `revision` is 0, if the key exists. */

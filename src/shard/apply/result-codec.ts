@@ -13,10 +13,11 @@ const resultKindCodes = {
   grant: 7,
   renew: 8,
   revoke: 9,
+  summary: 10,
 } as const;
 /**
  * The rejections that can be stored; the index is the stored code. `resultForgotten` is absent
- * because it only answers retries, which write no record.
+ * because it is stored as a summary, from cluster level 5.
  */
 const rejectionCodes: readonly RejectionReason[] = [
   'wrongShard',
@@ -41,6 +42,14 @@ export function encodeResult(result: WriteResult): Uint8Array {
 
 function writeResult(writer: ByteWriter, result: WriteResult): void {
   if (result.kind === 'leftOut') throw new TypeError('a result without its value cannot be stored');
+  if (result.kind === 'refused' && result.remembered !== undefined) {
+    const { succeeded, hasWritten, revision } = result.remembered;
+    writer.u8(resultKindCodes.summary);
+    writer.bool(succeeded);
+    writer.bool(hasWritten);
+    writer.u64(revision);
+    return;
+  }
   writer.u8(resultKindCodes[result.kind]);
   switch (result.kind) {
     case 'get':
@@ -114,6 +123,11 @@ function readResult(reader: ByteReader): WriteResult {
     const refusal = rejectionCodes[reader.u8()];
     if (refusal === undefined) throw new RangeError('unknown refusal in a session record');
     return { kind: 'refused', refusal };
+  }
+  if (kind === resultKindCodes.summary) {
+    const [succeeded, hasWritten, revision] = [reader.bool(), reader.bool(), reader.u64()];
+    const remembered = { succeeded, hasWritten, revision };
+    return { kind: 'refused', refusal: 'resultForgotten', remembered };
   }
   if (kind === resultKindCodes.grant)
     return { kind: 'grant', applied: reader.bool(), revision: reader.u64() };

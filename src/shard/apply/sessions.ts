@@ -144,6 +144,25 @@ function dropAcknowledged(entries: readonly SessionEntry[], floor: number): Sess
   return entries.filter(({ sequence }) => sequence >= floor || left-- <= 0);
 }
 
+/** Builds the reply to a retry from the stored result of its first attempt. */
+export function answerRetry(operation: Write['operation'], stored: WriteResult): WriteResult {
+  return reconstructResult(operation, stored) ?? summarizeLostResult(stored);
+}
+
+/**
+ * Returns what a session record keeps of a result that spans slots. Of a large transaction that is
+ * only a summary: its results cannot be rebuilt from one revision, and that revision does not tell
+ * whether it wrote.
+ */
+export function trimRoundResult(result: WriteResult, hasWritten: boolean): WriteResult {
+  if (countValueBytes(result) <= resultBytesMax && encodeResult(result).length <= resultBytesMax)
+    return result;
+  if (result.kind !== 'transaction') return withoutValues(result);
+  const { succeeded, revision } = result;
+  const remembered = { succeeded, hasWritten, revision };
+  return { kind: 'refused', refusal: 'resultForgotten', remembered };
+}
+
 /**
  * Rebuilds the original result of a retried write from its stored form. Returns undefined if values
  * may have been dropped, since a dropped value looks the same as an absent one.

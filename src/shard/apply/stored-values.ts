@@ -63,12 +63,6 @@ export class StoredValues {
     return isLeaseRecord(this.state.get(slot, KeyKind.value, key));
   }
 
-  /** Converts a TTL to an expiry in log time. For both, 0 means none. */
-  computeExpiry(ttlMs: number): number {
-    // Clamp the expiry: a number that cannot be decoded again would stop every replica.
-    return ttlMs === 0 ? 0 : Math.min(this.state.logTimeMs + ttlMs, Number.MAX_SAFE_INTEGER);
-  }
-
   /**
    * Stores a value. The elements of the old value are kept if its id is in `liveCollections`, the
    * collections that still exist after the write (as with RENAME).

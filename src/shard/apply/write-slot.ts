@@ -80,6 +80,11 @@ export function refused(refusal: RejectionReason): RejectedWrite {
   return { kind: 'refused', refusal };
 }
 
+/** Returns whether a write was rejected because it needs several slots, and so a round. */
+export function spansSlots(result: WriteResult | undefined): boolean {
+  return result?.kind === 'refused' && result.refusal === 'tooManySlots';
+}
+
 /** Returns the hash slot of a write, or undefined if it has no keys or spans several hash slots. */
 export function findHashSlot({ operation }: Write): Slot | undefined {
   if (operation.kind !== 'transaction') return slotOf(operation.key);
@@ -96,6 +101,13 @@ export function listWriteKeys(operation: WriteOperation | Transaction): readonly
   const operations = [...operation.then, ...operation.else];
   const leases = operations.map(findLease).filter((lease) => lease !== undefined);
   return [...operation.compare, ...operations, ...leases].map((each) => each.key);
+}
+
+/** Lists the keys that a write may change, without those of leases. */
+export function listChangedKeys(operation: Write['operation']): readonly Uint8Array[] {
+  if (operation.kind !== 'transaction') return [operation.key];
+  const writes = [...operation.then, ...operation.else].filter(({ kind }) => kind !== 'get');
+  return writes.map(({ key }) => key);
 }
 
 /** Returns the lease to which a put attaches its key. */

@@ -1,19 +1,17 @@
 /**
- * Applies the operations on the leases of one slot. `apply` never times a lease: the leader does,
+ * Evaluates the operations on leases. `apply` never times a lease: the leader does,
  * and proposes its expiry as a conditional revoke (leases/lease-timers.ts).
  *
  * A lease lists its keys, but a key does not name its lease. A key is attached while it has the
  * revision that the lease lists, so any other write detaches it at no cost. For example, after
  * `put k` with a lease at revision 5 and a plain `put k` at 6, revoking the lease leaves `k`.
  */
-import { KeyKind } from '../../../../storage/index.js';
-import type { Slot } from '../../../slots/slot.js';
 import { toMapKey } from '../../values/packed.js';
 import type { ApplySteps } from '../apply-steps.js';
-import type { LeaseId, LeaseOperation, Operation, WriteResult } from '../command.js';
-import type { StoredValues } from '../stored-values.js';
-import type { WorkingState } from '../working-state.js';
+import type { LeaseId, LeaseOperation, Operation, RejectionReason, WriteResult } from '../command.js';
+import type { StoredValue } from '../value-codec.js';
 import { refused } from '../write-slot.js';
+import type { WriteStore } from '../write-store.js';
 import {
   createLease,
   decodeBucket,
@@ -32,112 +30,107 @@ import {
 
 type OperationOf<K> = Extract<LeaseOperation, { readonly kind: K }>;
 
-export interface LeaseApplierOptions {
-  readonly state: WorkingState;
-  readonly values: StoredValues;
-  readonly slot: Slot;
-  /** Returns the change number of the current write, and allocates it on first use. */
-  readonly ensureChangeNumber: () => number;
+/** A lease with the key of its record. */
+interface FoundLease extends Lease {
+  readonly key: Uint8Array;
 }
 
 export class LeaseApplier {
-  private readonly state: WorkingState;
-  private readonly values: StoredValues;
-  private readonly slot: Slot;
-  private readonly ensureChangeNumber: () => number;
+  private readonly store: WriteStore;
 
-  constructor({ state, values, slot, ensureChangeNumber }: LeaseApplierOptions) {
-    this.state = state;
-    this.values = values;
-    this.slot = slot;
-    this.ensureChangeNumber = ensureChangeNumber;
+  constructor(store: WriteStore) {
+    this.store = store;
   }
 
   grant({ key, ttlMs }: OperationOf<'grant'>): WriteResult {
-    if (this.values.read(this.slot, key) !== undefined)
-      return { kind: 'grant', applied: false, revision: 0 };
-    const revision = this.ensureChangeNumber();
-    this.state.hasLevel4Records = true;
-    this.restartTtl(key, createLease(this.slot, revision, ttlMs));
+    if (this.store.read(key) !== undefined) return { kind: 'grant', applied: false, revision: 0 };
+    const revision = this.store.ensureChangeNumber(key);
+    this.save({ ...createLease(this.store.findSlot(key), revision, ttlMs), key });
     return { kind: 'grant', applied: true, revision };
   }
 
   renew(id: OperationOf<'renew'>): WriteResult {
     const lease = this.find(id);
     if (lease === undefined) return refused('leaseGone');
-    this.restartTtl(id.key, { ...lease, renewal: this.ensureChangeNumber() });
+    this.save({ ...lease, renewal: this.store.ensureChangeNumber(id.key) });
     return { kind: 'renew', ttlMs: lease.ttlMs };
   }
 
-  /** Deletes the lease and its attached keys, all in one change. */
+  /** Deletes the lease and its attached keys, with one change in each of their slots. */
   *revoke(operation: OperationOf<'revoke'>): ApplySteps<WriteResult> {
+    const { store } = this;
     const { key, ifRenewal } = operation;
     const lease = this.find(operation);
     // An expiry loses against a renewal that its leader had not yet applied (rule L1).
     if (lease === undefined || (ifRenewal !== 0 && ifRenewal !== lease.renewal))
       return refused('leaseGone');
-    this.ensureChangeNumber();
-    for (const bucket of listUsedBuckets(lease)) {
-      for (const member of yield* this.readBucket(lease, bucket))
-        if (yield* this.isAttached(member)) this.values.removeValue(this.slot, member.key, 'del');
-      yield* this.writeBucket(lease, bucket, []);
+    const members = yield* this.listMembers(lease);
+    if (members === undefined) return refused('tooManySlots');
+    store.ensureChangeNumber(key);
+    for (const member of members) {
+      if (!(yield* this.isAttached(member))) continue;
+      store.ensureChangeNumber(member.key);
+      store.removeValue(member.key);
     }
+    for (const bucket of listUsedBuckets(lease)) yield* this.writeBucket(lease, bucket, []);
     yield key;
-    // The buckets are gone already, so there is no garbage to collect.
-    this.values.removeValue(this.slot, key, 'del', new Set([toMapKey(lease.collectionId)]));
-    this.state.leaseChanges.push({ slot: this.slot, key, lease: undefined });
+    store.storeLease(key, undefined);
     return { kind: 'revoke' };
   }
 
   /** Checks, without writing, that the lease of each put exists and has room for its keys. */
-  *findRejection(
-    operations: readonly Operation[],
-  ): ApplySteps<'leaseGone' | 'leaseFull' | undefined> {
+  *findRejection(operations: readonly Operation[]): ApplySteps<RejectionReason | undefined> {
     for (const { id, keys } of groupKeysByLease(operations)) {
       yield id.key;
       const lease = this.find(id);
       if (lease === undefined) return 'leaseGone';
-      if (!(yield* this.hasRoom(lease, keys))) return 'leaseFull';
+      if (!mayOverflow(lease, keys)) continue;
+      const members = yield* this.listMembers(lease);
+      if (members === undefined) return 'tooManySlots';
+      if (!(yield* this.hasRoom(members, keys))) return 'leaseFull';
     }
     return undefined;
   }
 
   /** Lists a key that was just written. `findRejection` must have accepted the put. */
-  *attach(id: LeaseId, member: Member): ApplySteps<void> {
+  *attach(id: LeaseId, key: Uint8Array): ApplySteps<void> {
+    const value = this.store.read(key);
     yield id.key;
     let lease = this.find(id);
-    if (lease === undefined) throw new Error('a key is attached to a lease that has ended');
-    const bucket = findBucket(member.key);
+    if (lease === undefined || value === undefined)
+      throw new Error('a key is attached to a lease, but one of them is gone');
+    const bucket = findBucket(key);
     const listed = yield* this.readBucket(lease, bucket);
-    const others = listed.filter(({ key }) => Buffer.compare(key, member.key) !== 0);
+    const others = listed.filter((member) => Buffer.compare(member.key, key) !== 0);
+    const member = { key, revision: value.revision, ordinal: value.ordinal };
     lease = yield* this.writeBucket(lease, bucket, [...others, member]);
     if (!fits(lease.memberCount, lease.memberBytes)) lease = yield* this.dropDetached(lease);
     yield id.key;
-    this.values.storeValue(this.slot, id.key, encodeLease(lease, member.revision), 'set');
-    this.state.leaseChanges.push({ slot: this.slot, key: id.key, lease });
+    this.save(lease);
   }
 
-  private find({ key, revision }: LeaseId): Lease | undefined {
-    const value = this.values.read(this.slot, key);
-    const lease = value?.type === 'lease' ? decodeLease(value) : undefined;
-    return lease?.grant === revision ? lease : undefined;
+  private find({ key, revision }: LeaseId): FoundLease | undefined {
+    const lease = findLeaseIn(this.store.read(key), revision);
+    return lease && { ...lease, key };
   }
 
-  private restartTtl(key: Uint8Array, lease: Lease): void {
-    this.values.storeValue(this.slot, key, encodeLease(lease, lease.renewal), 'set');
-    this.state.leaseChanges.push({ slot: this.slot, key, lease });
+  private save(lease: FoundLease): void {
+    this.store.storeLease(lease.key, encodeLease(lease, this.store.ensureChangeNumber(lease.key)));
   }
 
-  /** Reads the members' values only if the lease would be full with all listed members. */
-  private *hasRoom(lease: Lease, keys: ReadonlySet<string>): ApplySteps<boolean> {
-    let [count, bytes] = [keys.size, [...keys].reduce((sum, key) => sum + key.length, 0)];
-    if (fits(lease.memberCount + count, lease.memberBytes + bytes)) return true;
-    const others: Member[] = [];
+  /** Returns undefined if a member is in a slot that the store does not hold (rule D174). */
+  private *listMembers(lease: FoundLease): ApplySteps<readonly Member[] | undefined> {
+    const members: Member[] = [];
     for (const bucket of listUsedBuckets(lease))
-      for (const member of yield* this.readBucket(lease, bucket))
-        if (!keys.has(toMapKey(member.key))) others.push(member);
-    count += others.length;
-    bytes += sumKeyBytes(others);
+      members.push(...(yield* this.readBucket(lease, bucket)));
+    return members.every(({ key }) => this.store.canReach(key)) ? members : undefined;
+  }
+
+  /** Returns whether `keys` fit once the detached members are dropped. */
+  private *hasRoom(members: readonly Member[], keys: ReadonlySet<string>): ApplySteps<boolean> {
+    const others = members.filter(({ key }) => !keys.has(toMapKey(key)));
+    let count = keys.size + others.length;
+    let bytes = sumLengths(keys) + sumKeyBytes(others);
     for (const member of others) {
       if (fits(count, bytes)) break;
       if (yield* this.isAttached(member)) continue;
@@ -147,7 +140,7 @@ export class LeaseApplier {
     return fits(count, bytes);
   }
 
-  private *dropDetached(full: Lease): ApplySteps<Lease> {
+  private *dropDetached(full: FoundLease): ApplySteps<FoundLease> {
     let lease = full;
     for (const bucket of listUsedBuckets(full)) {
       const listed = yield* this.readBucket(lease, bucket);
@@ -159,30 +152,24 @@ export class LeaseApplier {
   }
 
   private *isAttached(member: Member): ApplySteps<boolean> {
-    // A key can have been pinned only after it was detached (rule D159).
-    if (this.state.findSlot(member.key) !== this.slot) return false;
     yield member.key;
-    return isAttached(member, this.values.read(this.slot, member.key));
+    return isAttached(member, this.store.read(member.key));
   }
 
-  private *readBucket(lease: Lease, bucket: number): ApplySteps<readonly Member[]> {
-    const { state, slot } = this;
-    const key = encodeBucketKey(lease, bucket);
-    yield { kind: 'record', id: { ...state.getSlotInstance(slot), kind: KeyKind.element, key } };
-    return decodeBucket(state.get(slot, KeyKind.element, key));
+  private *readBucket(lease: FoundLease, bucket: number): ApplySteps<readonly Member[]> {
+    return decodeBucket(yield* this.store.readBucket(lease.key, encodeBucketKey(lease, bucket)));
   }
 
   /** Replaces the members of a bucket, and returns the lease with its new totals. */
   private *writeBucket(
-    lease: Lease,
+    lease: FoundLease,
     bucket: number,
     members: readonly Member[],
-  ): ApplySteps<Lease> {
-    const { state, slot } = this;
+  ): ApplySteps<FoundLease> {
     const old = yield* this.readBucket(lease, bucket);
-    const key = encodeBucketKey(lease, bucket);
-    if (members.length === 0) state.remove(slot, KeyKind.element, key);
-    else state.put(slot, KeyKind.element, key, encodeBucket(members, this.ensureChangeNumber()));
+    const change = this.store.ensureChangeNumber(lease.key);
+    const stored = members.length === 0 ? undefined : encodeBucket(members, change);
+    this.store.storeBucket(lease.key, encodeBucketKey(lease, bucket), stored);
     const otherBuckets = lease.bucketMask & ~(1 << bucket);
     return {
       ...lease,
@@ -191,6 +178,17 @@ export class LeaseApplier {
       bucketMask: (otherBuckets | (members.length === 0 ? 0 : 1 << bucket)) >>> 0,
     };
   }
+}
+
+/** Returns the lease in a key's value, unless the lease with that grant has ended. */
+export function findLeaseIn(value: StoredValue | undefined, grant: number): Lease | undefined {
+  const lease = value?.type === 'lease' ? decodeLease(value) : undefined;
+  return lease?.grant === grant ? lease : undefined;
+}
+
+/** Returns whether attaching `keys` needs the values of all members, to find the detached ones. */
+export function mayOverflow(lease: Lease, keys: ReadonlySet<string>): boolean {
+  return !fits(lease.memberCount + keys.size, lease.memberBytes + sumLengths(keys));
 }
 
 interface LeasedKeys {
@@ -218,4 +216,8 @@ function fits(memberCount: number, memberBytes: number): boolean {
 
 function sumKeyBytes(members: readonly Member[]): number {
   return members.reduce((sum, { key }) => sum + key.length, 0);
+}
+
+function sumLengths(mapKeys: ReadonlySet<string>): number {
+  return [...mapKeys].reduce((sum, key) => sum + key.length, 0);
 }

@@ -1,0 +1,132 @@
+/**
+ * The records on which one gRPC write is evaluated. `apply` evaluates it on its slot. A write that
+ * spans slots is evaluated by the same code on records in memory (../txn-executor/), so both give
+ * the same results.
+ */
+import { KeyKind } from '../../../storage/index.js';
+import type { Slot } from '../../slots/slot.js';
+import { toMapKey } from '../values/packed.js';
+import type { ApplySteps } from './apply-steps.js';
+import { decodeLease } from './leases/lease-codec.js';
+import type { StoredValues } from './stored-values.js';
+import type { StoredValue } from './value-codec.js';
+import type { WorkingState } from './working-state.js';
+
+export type StoreCause = 'set' | 'incrby';
+
+/** Each method works on the slot of its key. The caller must have yielded that key. */
+export interface WriteStore {
+  /** Returns false for a key whose slot this store does not hold. */
+  canReach(key: Uint8Array): boolean;
+  findSlot(key: Uint8Array): Slot;
+  /** Returns undefined if the key is absent or expired. */
+  read(key: Uint8Array): StoredValue | undefined;
+  holdsLease(key: Uint8Array): boolean;
+  /** Converts a TTL to an expiry in log time. For both, 0 means none. */
+  computeExpiry(key: Uint8Array, ttlMs: number): number;
+  /** Returns the slot's latest change number, which may be that of an earlier write. */
+  getChangeNumber(key: Uint8Array): number;
+  /** Returns the write's change number, allocated on first use so that a no-op consumes none. */
+  ensureChangeNumber(key: Uint8Array): number;
+  /** Returns the write's change number, or 0 if it has not changed the slot. */
+  getRevision(key: Uint8Array): number;
+  /** Numbers the values that the write stores, because those of one slot share a revision. */
+  takeOrdinal(): number;
+  storeValue(key: Uint8Array, value: StoredValue, cause: StoreCause): void;
+  removeValue(key: Uint8Array): void;
+  /** Stores the record of a lease, or removes it once its buckets are gone. */
+  storeLease(key: Uint8Array, value: StoredValue | undefined): void;
+  readBucket(leaseKey: Uint8Array, bucketKey: Uint8Array): ApplySteps<Uint8Array | undefined>;
+  /** Stores or removes the element record of a bucket that was just read. */
+  storeBucket(leaseKey: Uint8Array, bucketKey: Uint8Array, stored: Uint8Array | undefined): void;
+}
+
+/** One slot during `apply`, for one write. */
+export class SlotStore implements WriteStore {
+  private revision = 0;
+  private nextOrdinal = 0;
+  private readonly state: WorkingState;
+  private readonly values: StoredValues;
+  private readonly slot: Slot;
+
+  constructor(state: WorkingState, values: StoredValues, slot: Slot) {
+    this.state = state;
+    this.values = values;
+    this.slot = slot;
+  }
+
+  canReach(key: Uint8Array): boolean {
+    return this.state.findSlot(key) === this.slot;
+  }
+
+  findSlot(): Slot {
+    return this.slot;
+  }
+
+  read(key: Uint8Array): StoredValue | undefined {
+    return this.values.read(this.slot, key);
+  }
+
+  holdsLease(key: Uint8Array): boolean {
+    return this.values.holdsLease(this.slot, key);
+  }
+
+  computeExpiry(_key: Uint8Array, ttlMs: number): number {
+    return computeExpiry(this.state.logTimeMs, ttlMs);
+  }
+
+  getChangeNumber(): number {
+    return this.values.getChangeNumber(this.slot);
+  }
+
+  ensureChangeNumber(): number {
+    if (this.revision === 0) this.revision = this.values.allocateChangeNumber(this.slot);
+    return this.revision;
+  }
+
+  getRevision(): number {
+    return this.revision;
+  }
+
+  takeOrdinal(): number {
+    return this.nextOrdinal++;
+  }
+
+  storeValue(key: Uint8Array, value: StoredValue, cause: StoreCause): void {
+    this.values.storeValue(this.slot, key, value, cause);
+  }
+
+  removeValue(key: Uint8Array): void {
+    this.values.removeValue(this.slot, key, 'del');
+  }
+
+  storeLease(key: Uint8Array, value: StoredValue | undefined): void {
+    const { state, values, slot } = this;
+    state.hasLevel4Records = true;
+    state.leaseChanges.push({ slot, key, lease: value && decodeLease(value) });
+    if (value !== undefined) {
+      values.storeValue(slot, key, value, 'set');
+      return;
+    }
+    const old = this.read(key);
+    // The buckets are gone already, so there is no garbage to collect.
+    const kept = new Set(old && [toMapKey(decodeLease(old).collectionId)]);
+    values.removeValue(slot, key, 'del', kept);
+  }
+
+  *readBucket(_leaseKey: Uint8Array, key: Uint8Array): ApplySteps<Uint8Array | undefined> {
+    const { state, slot } = this;
+    yield { kind: 'record', id: { ...state.getSlotInstance(slot), kind: KeyKind.element, key } };
+    return state.get(slot, KeyKind.element, key);
+  }
+
+  storeBucket(_leaseKey: Uint8Array, key: Uint8Array, stored: Uint8Array | undefined): void {
+    if (stored === undefined) this.state.remove(this.slot, KeyKind.element, key);
+    else this.state.put(this.slot, KeyKind.element, key, stored);
+  }
+}
+
+export function computeExpiry(logTimeMs: number, ttlMs: number): number {
+  // Clamp the expiry: a number that cannot be decoded again would stop every replica.
+  return ttlMs === 0 ? 0 : Math.min(logTimeMs + ttlMs, Number.MAX_SAFE_INTEGER);
+}

@@ -1,0 +1,167 @@
+/**
+ * Executes gRPC writes that span slots as jobs of a round: a Txn, a put with a lease of another slot,
+ * and the end of such a lease. The code that `apply` runs on one slot evaluates them.
+ *
+ * Invariant (T7): a write with a session takes effect once. Its session record is in the slot of its
+ * first key, as if all its keys were there. So a retry finds the result even after a pin has split or
+ * joined the keys.
+ */
+import { KeyKind } from '../../../storage/index.js';
+import { ByteWriter } from '../../bytes.js';
+import { KvError } from '../../errors.js';
+import { noKey } from '../../slots/slot.js';
+import { encodeOperation } from '../apply/command-codec.js';
+import type { LeaseId, Session, Write, WriteResult } from '../apply/command.js';
+import { encodeResult } from '../apply/result-codec.js';
+import {
+  answerRetry,
+  classifyWrite,
+  computeFingerprint,
+  rememberResult,
+  trimRoundResult,
+} from '../apply/sessions.js';
+import { evaluateWrite, omitIfOverBudget, type ReserveBytes } from '../apply/slot-write-applier.js';
+import { decodeSessionRecord, encodeSessionRecord } from '../apply/value-codec.js';
+import { growsData, listChangedKeys, listWriteKeys, refused } from '../apply/write-slot.js';
+import { tryReserve } from '../reply-budget.js';
+import { fillSessionDeadlines } from '../session-deadlines.js';
+import { diskFullError } from '../shard-errors.js';
+import type { AppliedWrites, ShardCall } from '../shard.js';
+import type { RoundExecutor, RoundJob, RoundPosition, RoundRunner } from '../transactions/job.js';
+import { loadLeases, readLeaseContents, type LeaseContents } from './lease-records.js';
+import { RoundRecords } from './round-records.js';
+import { RoundStore } from './round-store.js';
+
+/** Reports a job's result, once its round is validated. */
+type Deliver = (position: RoundPosition | undefined) => void;
+
+interface TxnJob extends RoundJob {
+  /** Set if the job may write, and has a session. */
+  readonly session: Session | undefined;
+  readonly execute: (records: RoundRecords) => Promise<Deliver>;
+}
+
+const txnExecutor: RoundExecutor<TxnJob> = {
+  async execute(jobs, reader) {
+    const records = new RoundRecords(reader);
+    await Promise.all(jobs.map((job) => loadSession(records, job)));
+    const finished = new Map<TxnJob, Deliver>();
+    for (const job of jobs) {
+      if (finished.size > 0 && reader.isFull) break;
+      finished.set(job, await job.execute(records));
+    }
+    return { parts: records.listParts(), finished };
+  },
+};
+
+async function loadSession(records: RoundRecords, { keys, session }: TxnJob): Promise<void> {
+  if (session !== undefined)
+    await records.loadRecord(keys[0] ?? noKey, KeyKind.session, session.clientId);
+}
+
+/**
+ * Runs a write in a round, and rejects with KvError. `getPositions` returns the positions of all its
+ * slots, whatever the key.
+ */
+export function writeInRound(
+  runner: RoundRunner,
+  { operation, session: given }: Write,
+  call: ShardCall,
+): Promise<AppliedWrites> {
+  const keys = listWriteKeys(operation);
+  const isReadOnly = listChangedKeys(operation).length === 0;
+  // A read can simply be repeated.
+  const session = isReadOnly ? undefined : given;
+  return new Promise((resolve, reject) => {
+    const execute = async (records: RoundRecords): Promise<Deliver> => {
+      await loadLeases(records, operation, job);
+      // Only the last execution may use up the reply's budget.
+      const budget = call.replyBudget && { ...call.replyBudget };
+      const bytesBefore = budget?.bytes ?? 0;
+      const reserveBytes: ReserveBytes = (bytes) => tryReserve(budget, bytes);
+      const store = new RoundStore(records);
+      const result = executeWrite({ records, store, reserveBytes }, { operation, session });
+      if (result instanceof KvError)
+        return () => {
+          reject(result);
+        };
+      const results = [omitIfOverBudget(result, reserveBytes)];
+      return (position) => {
+        if (call.replyBudget && budget) call.replyBudget.bytes += budget.bytes - bytesBefore;
+        resolve({
+          results,
+          logTimeMs: position?.logTimeMs ?? 0,
+          getPositions: () => records.listPositions([...keys, ...store.changedKeys]),
+        });
+      };
+    };
+    const job: TxnJob = { keys, call, isReadOnly, session, execute, reject };
+    runner.submit(job, txnExecutor);
+  });
+}
+
+/** Reads a lease and its keys at one instant. Resolves to undefined if the lease has ended. */
+export function readLeaseInRound(
+  runner: RoundRunner,
+  lease: LeaseId,
+  call: ShardCall,
+): Promise<LeaseContents | undefined> {
+  return new Promise((resolve, reject) => {
+    const execute = async (records: RoundRecords): Promise<Deliver> => {
+      const contents = await readLeaseContents(records, lease, job);
+      return () => {
+        resolve(contents);
+      };
+    };
+    const keys = [lease.key];
+    const job: TxnJob = { keys, call, isReadOnly: true, session: undefined, execute, reject };
+    runner.submit(job, txnExecutor);
+  });
+}
+
+interface WriteContext {
+  readonly records: RoundRecords;
+  readonly store: RoundStore;
+  readonly reserveBytes: ReserveBytes;
+}
+
+/** Answers a retry from its session record, or else evaluates the write and records its result. */
+function executeWrite(context: WriteContext, write: Write): WriteResult | KvError {
+  const { records, store } = context;
+  const { operation } = write;
+  const [key = noKey] = listWriteKeys(operation);
+  const { logMs } = records.getSlot(key).time;
+  const stamped = fillSessionDeadlines([write], logMs);
+  if (stamped instanceof KvError) return stamped;
+  const isOnFullDisk = (each: Uint8Array): boolean => records.getSlot(each).isDiskFull;
+  if (growsData(operation) && listChangedKeys(operation).some(isOnFullDisk)) return diskFullError();
+  const session = stamped[0]?.session;
+  if (session === undefined) return evaluate(context, operation);
+
+  const stored = records.getRecord(key, KeyKind.session, session.clientId);
+  const record = stored && decodeSessionRecord(stored);
+  const writer = new ByteWriter();
+  encodeOperation(writer, operation);
+  const fingerprint = computeFingerprint(writer.finish());
+  const verdict = classifyWrite(record, session, fingerprint, logMs);
+  if (verdict.kind === 'refused') return refused(verdict.refusal);
+  if (verdict.kind === 'repeated') return answerRetry(operation, verdict.result);
+
+  const result = evaluate(context, operation);
+  const trimmed = trimRoundResult(result, store.changedKeys.length > 0);
+  store.storeSessionResult(key, { session, fingerprint, result: encodeResult(trimmed) });
+  // A retry may be among the later jobs of this round.
+  const change = store.getChangeNumber(key);
+  const remembered = rememberResult(record, session, fingerprint, { result: trimmed, change });
+  records.setRecord(key, KeyKind.session, session.clientId, encodeSessionRecord(remembered));
+  return result;
+}
+
+/** Runs all steps at once, because every record is in memory. */
+function evaluate({ store, reserveBytes }: WriteContext, operation: Write['operation']): WriteResult {
+  const steps = evaluateWrite(store, operation, reserveBytes);
+  for (;;) {
+    const step = steps.next();
+    if (step.done === true) return step.value;
+  }
+}
