@@ -25,6 +25,7 @@ import { storageMutants } from './storage-mutants.js';
 import { timeMutants } from './time-mutants.js';
 import { tlsMutants } from './tls-mutants.js';
 import { topologyMutants } from './topology-mutants.js';
+import { txnExecutorMutants } from './txn-executor-mutants.js';
 import { watchServiceMutants } from './watch-service-mutants.js';
 import { wireMutants } from './wire-mutants.js';
 
@@ -46,6 +47,7 @@ export const allMutants: readonly Mutant[] = [
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...bootstrapMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...txnExecutorMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...leaseMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...roundLogMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

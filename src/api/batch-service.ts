@@ -52,7 +52,8 @@ import { toErrorDetail, toKvError } from '../wire/status.js';
 import type { CallContext, RpcEnvironment, UnaryDone, UnaryMethod } from '../router/unary.js';
 import { rpc } from '../wire/rpc.js';
 import { isWrite, unwrapOperation } from '../wire/operations.js';
-import { isOperationOutcome, type WriteResults } from '../router/outcomes.js';
+import { isOperationOutcome, roundNeeded, type WriteResults } from '../router/outcomes.js';
+import { coordinateWrite, isKnownToSpanSlots } from '../router/round-writes.js';
 import { readRequestOptions } from './request-header.js';
 
 const { request: requestCodec, reply: replyCodec } = rpc.batch;
@@ -291,7 +292,9 @@ class BatchExecution {
     if (isWrite(body)) {
       const write = parseWrite(body, this.limits);
       if (readsLeaseMembers(write.operation)) this.dispatch.requireLeases();
-      writes.push({ index, operation: write, key, home, slot });
+      const routed = { index, operation: write, key, home, slot };
+      if (isKnownToSpanSlots(this.dispatch, write)) this.writeInRound(routed);
+      else writes.push(routed);
       return;
     }
     checkKey(key, this.limits);
@@ -335,6 +338,15 @@ class BatchExecution {
     });
   }
 
+  /** Executes a put whose lease is in another slot, or has keys there. */
+  private writeInRound(routed: RoutedOperation<Write>): void {
+    const request = this.buildSubBatchRequest([routed], this.writeBudget);
+    coordinateWrite(this.dispatch, request, routed.operation, (error, result) => {
+      if (error !== undefined) this.failSubBatch([routed], error);
+      else if (result !== undefined) this.collectWriteResults([routed], result);
+    });
+  }
+
   /**
    * Handles a full disk by failing only the writes that need space, and retrying the deletes, which
    * free space (R46).
@@ -363,7 +375,8 @@ class BatchExecution {
     for (const [n, routed] of subBatch.entries()) {
       const { index, key } = routed;
       const result = results[n];
-      if (result === undefined || !isOperationOutcome(result))
+      if (result === roundNeeded) this.writeInRound(routed);
+      else if (result === undefined || !isOperationOutcome(result))
         this.failOperation(index, toKvError(new Error('a write of a batch has no result')));
       else if (result.kind !== 'failed')
         this.setResult(

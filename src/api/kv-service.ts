@@ -7,16 +7,15 @@ import { type RpcMethod } from '../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
 import { KvError, invalid, messageOf } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
-import { readsLeaseMembers } from '../shard/apply/write-slot.js';
+import { listWriteKeys, readsLeaseMembers } from '../shard/apply/write-slot.js';
 import type { SlotPosition } from '../shard/slot-position.js';
-import { slotOf } from '../slots/slot.js';
+import { noKey } from '../slots/slot.js';
 import {
   checkKey,
   toResultMessage,
   parseGrant,
   parseLeaseId,
   parseSession,
-  listTransactionKeys,
   parseTransaction,
   parseWrite,
 } from '../router/convert.js';
@@ -25,7 +24,7 @@ import {
   authorizeOperation,
   authorizeTransaction,
 } from '../router/rpc-permissions.js';
-import type { Dispatch } from '../router/dispatch.js';
+import type { Dispatch, Done } from '../router/dispatch.js';
 import type { ApiLimits } from '../config/limits.js';
 import { toKvError } from '../wire/status.js';
 import { parseReadLevel } from '../router/read-level.js';
@@ -35,9 +34,9 @@ import type { CallContext, UnaryDone, UnaryMethod, UnaryMethods } from '../route
 import type { WriteKind, WriteBody } from '../wire/operations.js';
 import { rpc } from '../wire/rpc.js';
 import { writeKinds } from '../wire/operations.js';
-import type { WriteOutcome } from '../router/outcomes.js';
+import { roundNeeded, type WriteOutcome, type WriteResults } from '../router/outcomes.js';
 import { readRequestOptions } from './request-header.js';
-import { toRejectionError } from '../router/rejections.js';
+import { coordinateWrite, isKnownToSpanSlots } from '../router/round-writes.js';
 
 /**
  * Decodes a request, and reports a failure as the client's error (KV_INVALID) instead of an
@@ -69,7 +68,7 @@ export function catchErrors(method: UnaryMethod): UnaryMethod {
 interface WriteCall {
   readonly header: RequestHeader | null | undefined;
   readonly write: Write;
-  /** The key used for routing. For a transaction, this is any one of its keys. */
+  /** The key used for routing. For a transaction, this is its first key. */
   readonly key: Uint8Array;
   /** Encodes the RPC's reply from the write's outcome. */
   readonly reply: (result: WriteOutcome, header: ReplyHeader) => Uint8Array;
@@ -162,12 +161,7 @@ export class KvService {
     const request = decodeRequest(rpc.txn, bytes);
     const operation = parseTransaction(request, this.limits);
     if (call.access !== undefined) authorizeTransaction(call.access, request);
-    const keys = listTransactionKeys(operation);
-    const [key] = keys;
-    // Check here only that all keys share one hash slot. The shard checks whether some of them are
-    // pinned to a separate slot.
-    if (key === undefined || new Set(keys.map(slotOf)).size !== 1)
-      throw toRejectionError('tooManySlots');
+    const [key = noKey] = listWriteKeys(operation);
     const bytesMax = getReplyBytesMax(request.header, this.limits);
     call.replyBudget = { bytesMax, bytes: 0 };
     this.dispatchWrite(
@@ -226,20 +220,25 @@ export class KvService {
     decodeToken(header, this.dispatch.clusterId);
     const destination = this.dispatch.findDestination(key);
     const { redirect, mapVersion, wantPositions } = readRequestOptions(header, call);
-    this.dispatch.write(
-      { call, redirect, mapVersion, wantPositions, destination, writes: [write] },
-      (error, result) => {
-        const first = result?.results[0];
-        const failed = first?.kind === 'failed' ? first.error : error;
-        if (failed !== undefined) done(this.dispatch.addOwnerHint(failed, destination), undefined);
-        else if (result === undefined || first === undefined)
-          done(toKvError(new Error('a command of one write has no result')), undefined);
-        else {
-          const seen = (): readonly SlotPosition[] => result.getPositions(key);
-          done(undefined, reply(first, this.buildReplyHeader(header, result.logTimeMs, seen)));
-        }
-      },
-    );
+    const request = { call, redirect, mapVersion, wantPositions, destination, writes: [write] };
+    const onWritten: Done<WriteResults> = (error, result) => {
+      const first = result?.results[0];
+      const failed = first?.kind === 'failed' ? first.error : error;
+      if (first === roundNeeded && this.dispatch.hasTransactions) {
+        call.mayHaveApplied = false;
+        coordinateWrite(this.dispatch, request, write, onWritten);
+      } else if (failed !== undefined)
+        done(this.dispatch.addOwnerHint(failed, destination), undefined);
+      else if (result === undefined || first === undefined)
+        done(toKvError(new Error('a command of one write has no result')), undefined);
+      else {
+        const seen = (): readonly SlotPosition[] => result.getPositions(key);
+        done(undefined, reply(first, this.buildReplyHeader(header, result.logTimeMs, seen)));
+      }
+    };
+    if (isKnownToSpanSlots(this.dispatch, write))
+      coordinateWrite(this.dispatch, request, write, onWritten);
+    else this.dispatch.write(request, onWritten);
   }
 
   private buildReplyHeader(

@@ -13,8 +13,7 @@ import { toRejectionError } from '../router/rejections.js';
 import { decodeToken } from '../router/session-token.js';
 import type { CallContext, UnaryDone, UnaryMethods } from '../router/unary.js';
 import type { LeaseId } from '../shard/apply/command.js';
-import type { LeaseContents } from '../shard/values/key-source.js';
-import type { TransactionKeyspace } from '../shard/values/keyspace.js';
+import { readLeaseInRound } from '../shard/txn-executor/txn-executor.js';
 import { rpc } from '../wire/rpc.js';
 import { toErrorDetail, toKvError } from '../wire/status.js';
 import { catchErrors, decodeRequest } from './kv-service.js';
@@ -54,15 +53,12 @@ export class LeaseService {
     decodeToken(request.header, dispatch.clusterId);
     dispatch.requireLeases();
     const destination = dispatch.findDestination(lease.key);
-    const execute = (keyspace: TransactionKeyspace): Promise<LeaseContents | undefined> =>
-      keyspace.readLease(lease.key, lease.revision);
-    dispatch.execute(
+    dispatch.coordinate(
       {
         ...readRequestOptions(request.header, call),
         destination,
-        job: { keys: [lease.key], loadsKeys: true, execute },
+        run: (runner) => readLeaseInRound(runner, lease, call),
         isRead: true,
-        growsData: false,
         buildForwarded: (context) => buildForwardedLeaseRead(lease, context),
       },
       (error, found) => {

@@ -30,7 +30,6 @@ import type {
   Write,
 } from '../shard/apply/command.js';
 import { groupKeysByLease } from '../shard/apply/leases/lease-applier.js';
-import { slotOf } from '../slots/slot.js';
 import type { ApiLimits } from '../config/limits.js';
 import {
   unwrapOperation,
@@ -132,15 +131,7 @@ function parsePut(request: PutRequest, limits: ApiLimits): KeyOperation {
   if (!request.lease) return put;
   const lease = parseLeaseId(request.lease, limits);
   if (ttlMs !== 0) throw invalid('lease and ttl_ms exclude each other: send one of them');
-  if (slotOf(lease.key) !== slotOf(request.key)) throw otherSlotError(lease);
   return { ...put, lease };
-}
-
-function otherSlotError({ key }: LeaseId): KvError {
-  const name = Buffer.from(key).toString();
-  const tag = /^[^{]*\{([^}]+)\}/.exec(name)?.[1] ?? name;
-  const remedy = tag.includes('}') ? 'give both the same {tag}' : `put the tag {${tag}} in the key`;
-  return invalid(`a key must be in the slot of its lease: ${remedy}`);
 }
 
 export function parseLeaseId(message: LeaseId | null | undefined, limits: ApiLimits): LeaseId {
@@ -240,11 +231,6 @@ export function parseTransaction(request: TxnRequest, limits: ApiLimits): Transa
   if (leases > leasesPerTransactionMax)
     throw overLimitError('number of leases', leases, leasesPerTransactionMax);
   return { kind: 'transaction', compare, then: whenTrue, else: whenFalse };
-}
-
-/** Lists every key that a transaction uses, including those of its comparisons. */
-export function listTransactionKeys(transaction: Transaction): Uint8Array[] {
-  return [...transaction.compare, ...transaction.then, ...transaction.else].map((each) => each.key);
 }
 
 /**

@@ -12,8 +12,8 @@ import { growsData, listWriteKeys } from '../shard/apply/write-slot.js';
 import { diskFullError } from '../shard/shard-errors.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
 import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
-import { lockedAtFollowerError } from '../shard/shard-errors.js';
-import type { ReadResult, ScanPage, AppliedWrites } from '../shard/shard.js';
+import type { ReadResult, ScanPage } from '../shard/shard.js';
+import { diskFullError, lockedAtFollowerError } from '../shard/shard-errors.js';
 import { RoundInterrupted } from '../shard/transactions/job.js';
 import { isPin } from '../slots/pins.js';
 import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';
@@ -38,7 +38,7 @@ import type {
 } from './dispatch-types.js';
 import { readWithLogTime } from './log-time-read.js';
 import { toKvError } from '../wire/status.js';
-import { toWriteOutcome, type WriteResults, type WriteOutcome } from './outcomes.js';
+import { toWriteResults, type WriteResults, type WriteOutcome } from './outcomes.js';
 import type { ForwardedRequest } from './forwarded-request.js';
 import {
   buildForwardedWrites,
@@ -46,7 +46,6 @@ import {
   buildForwardedScan,
   type ForwardingContext,
 } from './forwarded-request.js';
-import { toRejectionError, crossPinError } from './rejections.js';
 
 /** The delay between two attempts of a request. */
 const retryDelayMs = 15;
@@ -166,6 +165,11 @@ export class Dispatch {
     if (refusal !== undefined) throw refusal;
   }
 
+  /** True if this node knows that the cluster's level allows transactions over several slots. */
+  get hasTransactions(): boolean {
+    return (this.options.clusterLevel?.() ?? transactionLevel) >= transactionLevel;
+  }
+
   write(request: WriteRequest, done: Done<WriteResults>): void {
     this.executeWithRetry(request, done, this.attemptWrite);
   }
@@ -184,7 +188,7 @@ export class Dispatch {
       respond(diskFullError(), undefined);
     else {
       route.shard.write(request.writes, request.call, (error, written) => {
-        const result = written && this.toWriteResults(written, request);
+        const result = written && toWriteResults(written, request.call.replyBudget);
         const first = result?.results[0];
         // If the shard serves none of the writes, fail the whole request so that it can be
         // rerouted.
@@ -208,26 +212,6 @@ export class Dispatch {
         if (each.kind === 'failed') this.learnOwner(findHashSlot(writes[n]), each.error.fields);
       respond(error, result);
     });
-  }
-
-  /** Converts apply results to outcomes, turning rejected writes into errors. */
-  private toWriteResults(written: AppliedWrites, { writes, call }: WriteRequest): WriteResults {
-    const { results, logTimeMs, getPositions } = written;
-    const outcomes = results.map((result, n): WriteOutcome => {
-      if (result.kind !== 'refused') return toWriteOutcome(result, call.replyBudget);
-      const { refusal, pin, remembered } = result;
-      const operation = writes[n]?.operation;
-      const error =
-        refusal === 'tooManySlots' && pin !== undefined && operation !== undefined
-          ? crossPinError(
-              pin,
-              listWriteKeys(operation).find((key) => this.findSlot(key) === pin),
-              operation.kind === 'transaction',
-            )
-          : toRejectionError(refusal, pin, remembered);
-      return { kind: 'failed', error };
-    });
-    return { results: outcomes, logTimeMs, getPositions };
   }
 
   /** Reads keys on any replica, or on the leader if the request asks for log time. */

@@ -22,7 +22,7 @@ import type {
 } from '../shard/apply/command.js';
 import type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
 import type { SlotPosition } from '../shard/slot-position.js';
-import type { LeaseContents } from '../shard/values/key-source.js';
+import type { LeaseContents } from '../shard/txn-executor/lease-records.js';
 import { noKey, slotOf } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';
 import type { BlockingControl } from './forwarder.js';
@@ -99,7 +99,7 @@ function buildForwardedWrite(
     },
     decodeReply: (bytes) => {
       const message = reply.decode(bytes);
-      const { logTimeMs, getPositions } = readReplyMetadata(message.header, context);
+      const { logTimeMs, getPositions } = readReplyOfOneWrite(message.header, context);
       // Every reply of a node has a header. An empty message would decode as "not applied".
       const outcome = parseOutcome(message.header ? { [kind]: message } : undefined);
       return { logTimeMs, getPositions, results: [outcome] };
@@ -131,7 +131,7 @@ function buildForwardedLeaseWrite(
     decodeReply: (bytes) => {
       const decoded = reply.decode(bytes);
       const outcome = decoded.header ? parseReply(decoded) : parseOutcome(undefined);
-      return { results: [outcome], ...readReplyMetadata(decoded.header, context) };
+      return { results: [outcome], ...readReplyOfOneWrite(decoded.header, context) };
     },
   });
   if (operation.kind === 'grant') {
@@ -190,7 +190,7 @@ function buildForwardedTransaction(
         revision,
         results: results.map(parseOutcome),
       };
-      return { results: [outcome], ...readReplyMetadata(header, context) };
+      return { results: [outcome], ...readReplyOfOneWrite(header, context) };
     },
   };
 }
@@ -331,6 +331,16 @@ function readReplyMetadata(
     logTimeMs: header?.logTimeMs ?? 0,
     getPositions: (key) => [...filterPositions(positions, slotOf(key)).values()],
   };
+}
+
+/** All positions in the reply belong to its write, which may span slots (rule D175). */
+function readReplyOfOneWrite(
+  header: ReplyHeader | null | undefined,
+  { clusterId, onMapVersion }: ForwardingContext,
+): ReplyMetadata {
+  onMapVersion(header?.mapVersion);
+  const positions = decodeToken(header, clusterId);
+  return { logTimeMs: header?.logTimeMs ?? 0, getPositions: () => [...positions.values()] };
 }
 
 function buildReadResult(

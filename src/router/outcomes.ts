@@ -7,8 +7,10 @@ import type {
   ValueOrigin,
   WriteResult,
 } from '../shard/apply/command.js';
-import type { ReplyBudget } from '../shard/shard.js';
+import { spansSlots } from '../shard/apply/write-slot.js';
+import type { AppliedWrites, ReplyBudget } from '../shard/shard.js';
 import type { SlotPosition } from '../shard/slot-position.js';
+import { toRejectionError } from './rejections.js';
 
 export interface FailedOutcome {
   readonly kind: 'failed';
@@ -37,9 +39,27 @@ export interface WriteResults {
   readonly logTimeMs: number;
   /**
    * Returns the position of a key's slot, for the session token. Call it synchronously in the
-   * write's callback, because a later call may reflect newer writes.
+   * write's callback, because a later call may reflect newer writes. For a write that spans slots,
+   * it returns them all.
    */
   readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
+}
+
+/** The outcome of a write that must run in a round. A client sees its error only below level 5. */
+export const roundNeeded: FailedOutcome = { kind: 'failed', error: toRejectionError('tooManySlots') };
+
+/** Converts apply results to outcomes, turning rejected writes into errors. */
+export function toWriteResults(
+  { results, logTimeMs, getPositions }: AppliedWrites,
+  budget: ReplyBudget | undefined,
+): WriteResults {
+  const outcomes = results.map((result): WriteOutcome => {
+    if (result.kind !== 'refused') return toWriteOutcome(result, budget);
+    if (spansSlots(result)) return roundNeeded;
+    const { refusal, pin, remembered } = result;
+    return { kind: 'failed', error: toRejectionError(refusal, pin, remembered) };
+  });
+  return { results: outcomes, logTimeMs, getPositions };
 }
 
 /**

@@ -1,4 +1,5 @@
 import type { RejectionReason, ResultSummary } from '../shard/apply/command.js';
+import { transactionLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import { leaseKeyBytesMax, leaseKeysMax } from '../shard/apply/leases/lease-codec.js';
 import { resultBytesMax } from '../shard/apply/sessions.js';
@@ -76,9 +77,11 @@ const rejectionErrors: Readonly<
     message: 'this sequence was used for another write: give every write its own number',
   },
   tooManySlots: {
-    code: 'KV_INVALID',
+    code: 'KV_UNIMPLEMENTED',
     outcome: 'notApplied',
-    message: 'the keys of a transaction lie in more than one slot: give them the same {tag}',
+    message:
+      `one of the keys is pinned, and a transaction over several slots needs cluster level ${transactionLevel}: ` +
+      'install this version on all nodes, then run `quorate cluster upgrade`',
   },
 };
 
@@ -116,24 +119,5 @@ function lostResultError({ succeeded, hasWritten, revision }: ResultSummary): Kv
     `the condition of this write did not hold, ${effect}; its result is not stored, because it has over ` +
       `${resultBytesMax} bytes: read the key to see its value`,
     { code, outcome: hasWritten ? outcome : 'notApplied', succeeded, revision },
-  );
-}
-
-/**
- * Builds the error for a transaction that mixes a pinned key, which has its own slot, with keys of
- * another slot. `key` is the pinned key, or undefined if this node does not know the pin yet.
- */
-export function crossPinError(
-  pin: Slot,
-  key: Uint8Array | undefined,
-  isTransaction = true,
-): KvError {
-  const subject = isTransaction ? 'the keys of a transaction' : 'the key and its lease';
-  const which =
-    key === undefined ? 'one of them' : `'${Buffer.from(key.subarray(0, 64)).toString('utf8')}'`;
-  return new KvError(
-    `${subject} lie in more than one slot: ${which} is pinned, and pin ${pin} is a slot of ` +
-      'its own; pin all of them by one prefix, or unpin it (quorate slot unpin)',
-    { code: 'KV_INVALID', outcome: 'notApplied', pinSlot: pin },
   );
 }

@@ -35,9 +35,7 @@ class ScriptedNode {
       const results = [{ kind: 'renew', ttlMs: 1000 } as const];
       done(undefined, { logTimeMs: 1, results, getPositions: () => [] });
     };
-    const contents = { ttlMs: 1000, keys: [bytes('{a}hidden'), bytes('{a}key')] };
-    const executeReadOnly = (_job: unknown): Promise<unknown> => Promise.resolve(contents);
-    const answering = { id: 1, isLeader: true, write, executeReadOnly } as ShardAccess;
+    const answering = { id: 1, isLeader: true, write } as ShardAccess;
     const silent = { ...answering, write: () => undefined };
     const dispatch = new Dispatch({
       clock,
@@ -57,6 +55,12 @@ class ScriptedNode {
       onMapVersion: () => undefined,
       isDiskFull: () => true,
     });
+    const contents = { ttlMs: 1000, keys: [bytes('{a}hidden'), bytes('{a}key')] };
+    const coordinate = dispatch.coordinate.bind(dispatch);
+    dispatch.coordinate = (request, done) => {
+      if (request.isRead) done(undefined, contents as never);
+      else coordinate(request, done);
+    };
     const batches = new BatchService({ dispatch, limits, clock, deadlines: new Deadlines(clock) });
     this.methods = new Map([
       ...new KvService({ dispatch, limits }).unaryMethods,
@@ -104,6 +108,8 @@ describe('lease requests', () => {
     expect(message).to.contain('quorate cluster upgrade');
     const shown = await errorOf(node.call(rpc.showLease, { lease }));
     expect(shown).to.include({ code: 'KV_UNIMPLEMENTED' });
+    const spanning = { then: ['a', 'b'].map((key) => ({ delete: { key: bytes(key) } })) };
+    expect(String(await errorOf(node.call(rpc.txn, spanning)))).to.match(/UNIMPLEMENTED.*several slots.*cluster upgrade/);
     node.level = 0;
     expect(await errorOf(node.call(rpc.put, put))).to.include({ code: 'KV_UNAVAILABLE' });
     expect(node.writes).to.deep.equal([]);
@@ -121,6 +127,8 @@ describe('lease requests', () => {
     expect(results.map(({ error }) => error?.code)).to.deep.equal(['KV_FORBIDDEN', undefined]);
     const foreignKey = node.call(rpc.put, { ...put, key: bytes('{a}other'), lease: own });
     expect(await errorOf(foreignKey)).to.include({ code: 'KV_FORBIDDEN' });
+    const spanning = { then: ['{a}key', 'b'].map((key) => ({ delete: { key: bytes(key) } })) };
+    expect(await errorOf(node.call(rpc.txn, spanning))).to.include({ code: 'KV_FORBIDDEN' });
   });
 
   it('show a lease and its keys only to a user who may read them', async () => {
@@ -147,7 +155,6 @@ describe('lease requests', () => {
       [node.call(rpc.showLease, {}), /INVALID.*that Grant returned/],
       [node.call(rpc.renew, {}), /INVALID.*at least one lease/],
       [node.call(rpc.put, { ...put, ttlMs: 1 }), /INVALID.*lease and ttl_ms/],
-      [node.call(rpc.put, { ...put, key: bytes('b') }), /INVALID.*put the tag \{a\} in the key/],
       [node.call(rpc.txn, { then: puts }), /TOO_LARGE.*leases is 5, the limit is 4/],
     ];
     const errors = await Promise.all(cases.map(([call]) => errorOf(call)));

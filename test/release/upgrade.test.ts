@@ -4,7 +4,8 @@ import { expect } from 'chai';
 import { buildCommit, type CommitBuild } from '../../scripts/build-commit.js';
 import { defaultServerEntryPoint, type LocalCluster } from '../../src/testing/local-cluster.js';
 import * as client from '../../src/client/index.js';
-import { withCluster } from '../processes/support/fixture.js';
+import { rpc } from '../../src/wire/rpc.js';
+import { bytes, withCluster } from '../processes/support/fixture.js';
 import { QuorateCommand } from '../processes/support/quorate-command.js';
 import { SeedNodes } from '../processes/support/seed-nodes.js';
 import { DashboardClient } from '../support/dashboard-client.js';
@@ -54,6 +55,22 @@ async function expectRedisNamesUpgrade(cluster: LocalCluster): Promise<void> {
   ]);
   redis.close();
   for (const reply of replies) expect(reply).to.match(/^-ERR .*quorate cluster upgrade/);
+}
+
+/** Adds 1 to keys of four shards through each node, and returns the new values or the errors. */
+async function addAcrossShards({ endpoints }: LocalCluster): Promise<readonly string[]> {
+  const admin = new client.QuorateClient({ endpoints, timeoutMs: 20_000 });
+  const then = ['a', 'b', 'c', 'd'].map((tag) => ({ increment: { key: bytes(`{${tag}}sum`), delta: 1 } }));
+  const outcomes: string[] = [];
+  for (const endpoint of endpoints)
+    outcomes.push(
+      await admin.at(endpoint, rpc.txn, { then }, {}).then(
+        ({ results = [] }) => results.map(({ increment }) => increment?.value).join(),
+        String,
+      ),
+    );
+  admin.close();
+  return outcomes;
 }
 
 for (const [version, commit] of Object.entries(releases))
@@ -112,6 +129,8 @@ for (const [version, commit] of Object.entries(releases))
         await cluster.waitUntilReady(30_000);
         await counting.goesOn(cluster);
         if (version !== '0.1.0') await expectRedisServes(cluster);
+        for (const outcome of await addAcrossShards(cluster))
+          expect(outcome).to.match(/KV_INVALID.*more than one slot|KV_UNIMPLEMENTED.*cluster upgrade/);
       }
     };
 
@@ -122,6 +141,7 @@ for (const [version, commit] of Object.entries(releases))
         await new QuorateCommand(cluster.endpoints).expect('cluster upgrade', 0, /ok/);
         await counting.goesOn(cluster);
         await expectRedisServes(cluster);
+        expect(await addAcrossShards(cluster)).to.deep.equal(['1,1,1,1', '2,2,2,2', '3,3,3,3']);
         for (const { redisAddress } of cluster.nodes) {
           const redis = new RedisClient(Number(redisAddress?.split(':').at(-1)));
           expect(await redis.ask('PING')).to.equal('PONG');

@@ -167,7 +167,7 @@ export function trimRoundResult(result: WriteResult, hasWritten: boolean): Write
  * Rebuilds the original result of a retried write from its stored form. Returns undefined if values
  * may have been dropped, since a dropped value looks the same as an absent one.
  */
-export function reconstructResult(
+function reconstructResult(
   operation: Write['operation'],
   result: WriteResult,
 ): WriteResult | undefined {
@@ -180,7 +180,7 @@ export function reconstructResult(
  * Builds the reply to a retry whose original result was too large to store. It still reports
  * whether the write's conditions held (D62).
  */
-export function summarizeLostResult(result: WriteResult): WriteResult {
+function summarizeLostResult(result: WriteResult): WriteResult {
   const refusal = { kind: 'refused', refusal: 'resultForgotten' } as const;
   if (result.kind === 'transaction') {
     const { succeeded, revision } = result;

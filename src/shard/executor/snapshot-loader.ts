@@ -9,13 +9,6 @@ import { decodeSlotKey, KeyKind, kindRange, slotKey } from '../../../storage/ind
 import { MiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { keySuccessor } from '../../slots/pins.js';
-import {
-  decodeBucket,
-  decodeLease,
-  encodeBucketKey,
-  isAttached,
-  listUsedBuckets,
-} from '../apply/leases/lease-codec.js';
 import { isExpired } from '../apply/stored-values.js';
 import { decodeValue, type StoredValue } from '../apply/value-codec.js';
 import type { Awaitable } from '../values/awaitable.js';
@@ -24,7 +17,6 @@ import type {
   KeyPage,
   KeyPageRange,
   KeySource,
-  LeaseContents,
 } from '../values/key-source.js';
 import type { ReadBudget } from '../values/keyspace.js';
 import type { ElementReader } from '../values/stored-elements.js';
@@ -110,37 +102,6 @@ export class SnapshotLoader implements KeySource, ReadBudget {
       .filter(({ stored }) => !isExpired(stored, appliedMs))
       .map(({ key, stored }) => ({ key, type: stored.type ?? ('string' as const) }));
     return { keys, last: found.at(-1)?.key };
-  }
-
-  async readLease(key: Uint8Array, grant: number): Promise<LeaseContents | undefined> {
-    const value = await this.readValue(key);
-    const lease = value?.type === 'lease' ? decodeLease(value) : undefined;
-    if (lease?.grant !== grant) return undefined;
-    const keys: Uint8Array[] = [];
-    for (const bucket of listUsedBuckets(lease)) {
-      const stored = await this.readRecord(KeyKind.element, encodeBucketKey(lease, bucket));
-      for (const member of decodeBucket(stored))
-        if (this.isInSlot(member.key) && isAttached(member, await this.readValue(member.key)))
-          keys.push(member.key);
-    }
-    return { ttlMs: lease.ttlMs, keys: keys.sort((a, b) => Buffer.compare(a, b)) };
-  }
-
-  private async readValue(key: Uint8Array): Promise<StoredValue | undefined> {
-    const stored = await this.readRecord(KeyKind.value, key);
-    return stored && decodeValue(stored);
-  }
-
-  /** Reads a record that the job does not keep, and that so does not count toward its limits. */
-  private async readRecord(kind: KeyKind, key: Uint8Array): Promise<Uint8Array | undefined> {
-    const { reader } = this.options;
-    const { prefix, slotInstance, prefetchPage, view } = reader.source;
-    const start = slotKey(prefix, slotInstance, kind, key);
-    await (prefetchPage?.(() => ({ start, end: keySuccessor(start), lengthMax: 1 })) ??
-      reader.yieldIfDue());
-    const stored = view.get(start);
-    reader.countSkipped(1 + (stored?.length ?? 0) / bytesPerEntry);
-    return stored;
   }
 }
 

@@ -38,20 +38,12 @@ export interface KeyPageRange {
   readonly lengthMax: number;
 }
 
-export interface LeaseContents {
-  readonly ttlMs: number;
-  /** The keys that are still attached, in byte order. */
-  readonly keys: readonly Uint8Array[];
-}
-
 /** Reads one slot as it was at one moment. Its methods throw KvError if a job reads too much. */
 export interface KeySource {
   isInSlot(key: Uint8Array): boolean;
   /** Reads a key of the slot. Returns a promise only to wait for a slow disk or to yield. */
   load(key: Uint8Array): Awaitable<FoundKey>;
   scan(range: KeyPageRange): Promise<KeyPage>;
-  /** Returns undefined if the lease has ended. No read set covers this, so the job must not write. */
-  readLease(key: Uint8Array, grant: number): Promise<LeaseContents | undefined>;
 }
 
 /** Thrown when a job asks for a key of another slot. */

@@ -17,7 +17,6 @@ import {
   type KeyPage,
   type KeyPageRange,
   type KeySource,
-  type LeaseContents,
 } from './key-source.js';
 import type { KeyspaceEvent } from './keyspace-events.js';
 import { toMapKey } from './packed.js';
@@ -191,12 +190,6 @@ export class TransactionKeyspace {
       hadValue: false,
       lastJob: notTouched,
     });
-  }
-
-  /** See `KeySource.readLease`. The job must declare the lease's key, and set `loadsKeys`. */
-  readLease(key: Uint8Array, grant: number): Promise<LeaseContents | undefined> {
-    if (this.source === undefined) throw new SlotNeededError(key);
-    return this.source.readLease(key, grant);
   }
 
   /**

@@ -1,4 +1,5 @@
 /** The leader's path for single-slot writes: it checks them, and proposes them in batches. */
+import { transactionLevel } from '../../config/level.js';
 import { KvError } from '../../errors.js';
 import type { Group } from '../../group/group.js';
 import type { Slot } from '../../slots/slot.js';
@@ -6,7 +7,7 @@ import { toKvError } from '../../wire/status.js';
 import { encodeEnableJournalCommand } from '../apply/command-codec.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
-import { resolveWriteSlot } from '../apply/write-slot.js';
+import { resolveWriteSlot, spansSlots } from '../apply/write-slot.js';
 import type { ReadGate } from '../read-gate.js';
 import { fillSessionDeadlines } from '../session-deadlines.js';
 import { notBootstrappedError, writeError } from '../shard-errors.js';
@@ -171,7 +172,8 @@ export class ShardWrites {
       const { slot, rejection } = resolveWriteSlot(write, this.machine.live);
       this.slotLoad.count(slot);
       this.turns.noteWrite(slot);
-      if (rejection === undefined || rejection.refusal === 'tooManySlots') isServed = true;
+      // Without rounds, only `apply` can answer the retry of a write that a pin has split since.
+      if (rejection === undefined || (spansSlots(rejection) && this.options.level() < transactionLevel)) isServed = true;
       else results.push(rejection);
     }
     return isServed ? undefined : results;

@@ -282,15 +282,15 @@ function testTransactions(): void {
     const entry = await store.entry('y');
     expect(entry?.revision).to.equal(committed.revision);
     expect(entry?.expiresAtMs).to.be.a('number');
-    expect(await txn.commit()).to.eql({ succeeded: false, revision: 0 });
+    expect(await txn.commit()).to.eql({ succeeded: false, revision: 0, revisions: new Map() });
     expect(await store.getMany(['x', 'y', 'n'])).to.eql([undefined, '2', '1']);
   });
 
-  it('writes nothing if an increment fails, or if the keys are in different slots', async () => {
+  it('writes nothing if an increment fails, even in another slot', async () => {
     await kv.put('{a}text', 'text');
     const begin = (): ReturnType<typeof kv.txn> => kv.txn().put('{a}new', '1');
     await expectError(() => begin().increment('{a}text').commit(), 'KV_NOT_INTEGER');
-    await expectError(() => begin().put('{b}new', '1').commit(), 'KV_INVALID', 'slot');
+    await expectError(() => kv.txn().put('{b}new', '1').increment('{a}text').commit(), 'KV_NOT_INTEGER');
     await expectError(() => kv.txn().commit(), 'KV_INVALID', 'at least one');
     expect(await kv.getMany(['{a}new', '{b}new'])).to.eql([undefined, undefined]);
   });

@@ -164,8 +164,7 @@ describe('locks, elections and leases of the client', function () {
     expect(await increment(lock, '{broken}count')).to.equal(false);
   });
 
-  it('rejects bad names, TTLs and keys of other slots', async () => {
-    const lock = await kv.lock('good');
+  it('rejects bad names and TTLs', async () => {
     const lease = await kv.lease('{good}.lease');
     const calls = [
       ...['', 'a}b', '{a', 7 as unknown as string].map((name) => () => kv.lock(name)),
@@ -173,8 +172,6 @@ describe('locks, elections and leases of the client', function () {
       () => kv.lock('wait', { waitMs: 2 ** 31 }),
       () => kv.leader(''),
       () => kv.lease('{good}.lease'),
-      () => lock.txn().put('elsewhere', '1').commit(),
-      () => kv.put('elsewhere', '1', { lease: lease.id }),
       () => kv.put('{good}x', '1', { lease: lease.id, ttlMs: 5000 }),
       () => kv.put('{good}x', '1', { lease: lease as never }),
     ];

@@ -195,17 +195,15 @@ describe('leases in a cluster', function () {
     await client.revoke({ lease });
   });
 
-  it('D159: rejects a pin that separates a lease from a key, or divides the queue of a lock', async () => {
+  it('D159: rejects a pin that divides the queue of a lock, but not one that separates a lease from its keys', async () => {
     const lease = await grantWithKeys('d', hourMs, 1);
     const pin = (key: string, isPrefix = false): Promise<unknown> =>
       client.changeCluster({ kind: 'pinKeys', key: btoa(key), isPrefix, shard: 1 });
-    expect((await errorOf(pin('{d}0'))).message).to.contain('"{d}0" from its lease "{d}lease"');
     expect((await errorOf(pin('lock/{d}/1', true))).message).to.contain('pin the prefix lock/{d} ');
-    await quorate.expect(`slot pin {d}pinned --shard ${await findShard('d')} --wait`, 0, /./);
-    const error = await errorOf(client.put({ key: bytes('{d}pinned'), value, lease }));
-    expect(error).to.include({ code: 'KV_INVALID', outcome: 'notApplied' });
-    expect(error.message).to.contain('the key and its lease lie in more than one slot');
+    await quorate.expect(`slot pin {d}lease --shard ${3 - (await findShard('d'))} --wait`, 0, /./);
+    await client.put({ key: bytes('{d}late'), value, lease });
     await client.revoke({ lease });
+    expect(await countKeys(client, 'd')).to.equal(0);
   });
 
   it('L1: ends leases with all their keys, and not early, after a migration, a pin, a restart and a restore', async () => {

@@ -48,6 +48,7 @@ assert counter.value == -7, counter
 transaction = kv_pb2.TxnRequest()
 transaction.compare.add(key=b"k{py}", revision=put.revision)
 transaction.then.add().put.CopyFrom(kv_pb2.PutRequest(key=b"j{py}", value=b"1"))
+transaction.then.add().put.CopyFrom(kv_pb2.PutRequest(key=b"another slot", value=b"1"))
 assert call("Txn", transaction, kv_pb2.TxnReply).succeeded
 transaction.compare[0].revision += 1000
 assert not call("Txn", transaction, kv_pb2.TxnReply).succeeded

@@ -144,15 +144,9 @@ describe('pinned keys (keys that have a slot of their own)', function () {
             answers.every(({ fields }) => fields.pinSlot === pin.slot && fields.shardId === other)
           );
         });
-        const mixed = client.txn({
-          then: [{ get: { key: bytes('busy') } }, { get: { key: bytes('{busy}x') } }],
-        });
-        const refusal = await mixed.then(
-          () => undefined,
-          (error: unknown) => asKvError(error),
-        );
-        expect(refusal).to.include({ code: 'KV_INVALID' });
-        expect(String(refusal)).to.contain("'busy' is pinned");
+        const mixed = ['busy', '{busy}x'].map((key) => ({ get: { key: bytes(key) } }));
+        const { results = [] } = await client.txn({ then: mixed });
+        expect(results.map(({ get }) => get?.found)).to.deep.equal([true, false]);
         const whole = { then: teamKeys.map((key) => ({ get: { key: bytes(key) } })) };
         expect((await client.txn(whole)).results).to.have.length(teamKeys.length);
 

@@ -131,16 +131,12 @@ describe('bad input to a running cluster', function () {
         client.put({ key: bytes('k'), value: bytes('v'), ifAbsent: true, ifRevision: 3 }),
       );
       expect(both.code).to.equal('KV_INVALID');
-      const slots = await errorOf(
-        client.txn({ then: [{ get: { key: bytes('a') } }, { get: { key: bytes('b') } }] }),
-      );
-      expect(slots.message).to.contain('{tag}');
       await client.put({ key: bytes('word'), value: bytes('abc') });
       expect((await errorOf(client.increment({ key: bytes('word'), delta: 1 }))).code).to.equal(
         'KV_NOT_INTEGER',
       );
       expect((await client.get({ key: bytes('k') })).found).to.equal(false);
-      for (const error of [big, longKey, tooMany, both, slots])
+      for (const error of [big, longKey, tooMany, both])
         expect(error.outcome).to.equal('notApplied');
       expect((await cluster.status(1))?.nodeId).to.equal(1);
     });

@@ -1,0 +1,43 @@
+/**
+ * Routes the gRPC writes that span slots to their coordinator. This node's slot map reveals most of
+ * them. The others take the single-slot path first, and come back as `roundNeeded`: only the shard
+ * knows its newest pins, and the keys of a lease.
+ */
+import type { Write } from '../shard/apply/command.js';
+import { findLease, listChangedKeys, listWriteKeys } from '../shard/apply/write-slot.js';
+import { writeInRound } from '../shard/txn-executor/txn-executor.js';
+import { slotOf, type Slot } from '../slots/slot.js';
+import type { Dispatch, Done, RoutedRequest } from './dispatch.js';
+import { buildForwardedWrites } from './forwarded-request.js';
+import { toWriteResults, type WriteResults } from './outcomes.js';
+
+/** Returns whether this node knows that the keys of a write are in several slots. */
+export function isKnownToSpanSlots(dispatch: Dispatch, { operation }: Write): boolean {
+  if (operation.kind !== 'transaction' && findLease(operation) === undefined) return false;
+  // Without rounds, only the shard can answer the retry of a write that a pin has split since.
+  const findSlot: (key: Uint8Array) => Slot = dispatch.hasTransactions
+    ? (key) => dispatch.findSlot(key)
+    : slotOf;
+  const slots = listWriteKeys(operation).map(findSlot);
+  return slots.some((slot) => slot !== slots[0]);
+}
+
+/** Executes one write in a round. The request's destination must be the write's first key. */
+export function coordinateWrite(
+  dispatch: Dispatch,
+  request: RoutedRequest,
+  write: Write,
+  done: Done<WriteResults>,
+): void {
+  const { call } = request;
+  dispatch.coordinate(
+    {
+      ...request,
+      isRead: listChangedKeys(write.operation).length === 0,
+      run: async (runner) =>
+        toWriteResults(await writeInRound(runner, write, call), call.replyBudget),
+      buildForwarded: (context) => buildForwardedWrites([write], context),
+    },
+    done,
+  );
+}
