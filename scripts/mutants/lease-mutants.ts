@@ -1,9 +1,9 @@
-/** Mutants of leases, of the pins that they restrict, and of `quorate recover advance`. */
+/** Mutants of leases and of `quorate recover advance`. */
 import { tests, type Mutant } from './mutant.js';
 
 const applierTests = tests('shard/leases/lease-applier');
 const timerTests = tests('shard/leases/lease-timers');
-const pinTests = tests('shard/leases/pins-and-advance');
+const advanceTests = tests('shard/leases/advance');
 
 export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -47,28 +47,12 @@ export const leaseMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [applierTests],
   },
   {
-    name: 'pin-separates-a-lease',
-    breaks: 'A pin takes a key away from its lease, so that it is never deleted (D159)',
-    file: 'src/shard/leases/stored-leases.ts',
-    find: 'pinCoversKey(rule, key) === pinCoversKey(rule, leaseKey)',
-    replace: '!pinCoversKey(rule, key)',
-    checks: [pinTests],
-  },
-  {
-    name: 'lease-ends-during-the-pin-check',
-    breaks: 'A lease that ends while a pin is being checked leaves its pinned key behind (D159)',
-    file: 'src/shard/apply/command-applier.ts',
-    find: 'readsLeaseMembers(operation) && hasUncheckedPin(this.state, slot)',
-    replace: "operation.kind === 'put' && hasUncheckedPin(this.state, slot)",
-    checks: [pinTests],
-  },
-  {
     name: 'advance-during-a-migration',
     breaks: 'Advancing a migrating slot leaves a gap that its target waits for (D160)',
     file: 'src/shard/apply/apply-advance.ts',
     find: 'slotState.ownership === SlotOwnership.owned',
     replace: 'slotState.ownership !== SlotOwnership.absent',
-    checks: [pinTests],
+    checks: [advanceTests],
   },
   {
     name: 'leased-put-before-the-upgrade',

@@ -25,7 +25,7 @@ import type {
   TopologyReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import type { AdvanceRevisionsRequest, CheckPinRequest } from '../../proto/shard-call-messages.js';
+import type { AdvanceRevisionsRequest } from '../../proto/shard-call-messages.js';
 import type { ShardReplicationRequest } from '../../proto/replication-messages.js';
 import type {
   PreviewChangeReply,
@@ -118,7 +118,6 @@ export function createAdminMethods(options: AdminServiceOptions): AdminMethods {
       leaderCalls.getShardReplication(request as ShardReplicationRequest, forwarded),
     FlushShard: (request, forwarded) =>
       leaderCalls.flushShard(request as FlushShardRequest, forwarded),
-    CheckPin: (request, forwarded) => leaderCalls.checkPin(request as CheckPinRequest, forwarded),
     AdvanceRevisions: (request, forwarded) =>
       leaderCalls.advanceRevisions(request as AdvanceRevisionsRequest, forwarded),
     ReplicaHash: (request) => leaderCalls.replicaHash(request as ReplicaHashRequest),

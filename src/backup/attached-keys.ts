@@ -9,10 +9,7 @@ import { decodeRecords } from './records.js';
 /** Returns whether a lease lists this write of a key. */
 export type IsAttached = (write: Member) => boolean;
 
-/**
- * Reads all blocks before it answers, because a lease's members follow the keys of its slot. While
- * a pin moves a lease, they can even be in another slot.
- */
+/** Reads all blocks before it answers, because a lease may follow its keys. */
 export async function findAttachedKeys(blocks: AsyncIterable<Buffer>): Promise<IsAttached> {
   const leaseIds = new Set<string>();
   const leaseIdsByMember = new Map<string, string>();

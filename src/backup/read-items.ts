@@ -45,12 +45,14 @@ export async function* readDumpItems(
   onLeasedKey: () => void = () => undefined,
 ): AsyncGenerator<DumpItem> {
   const slots = manifest.slots.filter((each) => mayContainPrefix(each, prefix));
-  const openReader = (): SlotReader => new SlotReader(repository.store, manifest.packs, slots);
+  const openReader = (wanted: readonly ManifestSlot[]): SlotReader =>
+    new SlotReader(repository.store, manifest.packs, wanted);
   const mayHaveLeases = manifest.hasStreams === true;
+  // A key's lease can be in any slot.
   const isAttached = mayHaveLeases
-    ? await findAttachedKeys(openReader().readAll(slots))
+    ? await findAttachedKeys(openReader(manifest.slots).readAll(manifest.slots))
     : undefined;
-  const reader = openReader();
+  const reader = openReader(slots);
   for (const slot of slots) {
     const items = new SlotDumpConverter(prefix, slot.logTimeMs, { isAttached, onLeasedKey });
     for await (const block of reader.read(slot))

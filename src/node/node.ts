@@ -85,7 +85,6 @@ export class QuorateNode {
       view,
       link,
       clock,
-      checkPin: (request) => this.leaderCalls.checkPin(request, false),
     });
     this.admission = new ClusterAdmission(components, this.metadataCalls);
     this.seedWatcher = new SeedWatcher(components, this.admission, this.status);

@@ -19,8 +19,6 @@ import type {
 import type {
   AdvanceRevisionsReply,
   AdvanceRevisionsRequest,
-  CheckPinReply,
-  CheckPinRequest,
 } from '../../proto/shard-call-messages.js';
 import type { ShardReplicationReply } from '../../proto/replication-messages.js';
 import type { Group } from '../group/group.js';
@@ -60,7 +58,6 @@ export class ReplicaAdmin {
       stepMigration: (request) => this.stepMigration(request),
       getReplication: () => readReplication(group),
       flush: (request) => this.flush(request),
-      checkPin: (request) => this.checkPin(request),
       advanceRevisions: (request) => this.advanceRevisions(request),
       getShardStats: (request) => this.getShardStats(group.id, request),
     }));
@@ -104,12 +101,6 @@ export class ReplicaAdmin {
     // caller then deletes the keys one by one.
     const emptied = config.redisFlush ? await local.shard.flush(mergeSpans(slots), database) : [];
     return { emptiedSlots: [...emptied] };
-  }
-
-  private async checkPin({ shardId, key, isPrefix }: CheckPinRequest): Promise<CheckPinReply> {
-    const local = this.components.shards.get(groupId(shardId));
-    if (local === undefined) throw invalid('only shards have keys: name one, from 1 up');
-    return { problem: (await local.shard.exports.checkPin({ key, isPrefix })) ?? '' };
   }
 
   private async advanceRevisions({

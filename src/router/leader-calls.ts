@@ -24,8 +24,6 @@ import type {
 import type {
   AdvanceRevisionsReply,
   AdvanceRevisionsRequest,
-  CheckPinReply,
-  CheckPinRequest,
 } from '../../proto/shard-call-messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
 import { KvError, invalid } from '../errors.js';
@@ -73,8 +71,6 @@ export interface AdminGroup {
   getReplication(): Promise<ShardReplicationReply>;
   /** Deletes the keys of the given hash slots. Leader only; rejects with KvError. */
   flush(request: FlushShardRequest): Promise<FlushShardReply>;
-  /** Checks a pin against the shard's leases. Rejects with KvError. */
-  checkPin(request: CheckPinRequest): Promise<CheckPinReply>;
   /** Raises the change numbers of the shard's slots. Leader only; rejects with KvError. */
   advanceRevisions(request: AdvanceRevisionsRequest): Promise<AdvanceRevisionsReply>;
 }
@@ -142,13 +138,6 @@ export class LeaderCalls {
     return this.runAtGroupLeader(request.shardId, forwarded, {
       executeLocally: (group) => group.flush(request),
       forwardTo: (address) => this.options.link.flushShard(address, request),
-    });
-  }
-
-  checkPin(request: CheckPinRequest, forwarded: boolean): Promise<CheckPinReply> {
-    return this.runAtGroupLeader(request.shardId, forwarded, {
-      executeLocally: (group) => group.checkPin(request),
-      forwardTo: (address) => this.options.link.checkPin(address, request),
     });
   }
 

@@ -3,17 +3,12 @@
  * leads the metadata group.
  */
 import type { ChangeClusterReply, ChangeClusterRequest } from '../../proto/messages.js';
-import type { CheckPinReply, CheckPinRequest } from '../../proto/shard-call-messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
 import type { MetadataService } from '../cluster/metadata-service.js';
-import { leaseLevel } from '../config/level.js';
 import { KvError, invalid, messageOf } from '../errors.js';
 import { ZodError } from 'zod';
-import type { CommandOf } from '../meta/commands/schema.js';
 import { parseMetaCommand, type MetaCommand } from '../meta/meta-machine.js';
-import { decodePinKey, findSlotOwner } from '../meta/topology/pins.js';
 import type { Clock } from '../observe/clock.js';
-import { slotOf } from '../slots/slot.js';
 import type { NodeLink } from './node-link.js';
 import { runAtLeader } from './run-at-leader.js';
 
@@ -32,8 +27,6 @@ export interface MetadataCallsOptions {
   /** The client for admin RPCs to other nodes. */
   readonly link: Pick<NodeLink, 'changeCluster'>;
   readonly clock: Clock;
-  /** Asks a shard's leader whether a pin would separate a lease from its keys. */
-  readonly checkPin: (request: CheckPinRequest) => Promise<CheckPinReply>;
 }
 
 export class MetadataCalls {
@@ -55,7 +48,6 @@ export class MetadataCalls {
     ifVersion = 0,
   ): Promise<ChangeClusterReply> {
     const command = parseJsonCommand(text, this.options.clock);
-    if (command.kind === 'pinKeys' && !forwarded) await this.checkPin(command);
     const reply = await this.submitCommand(command, { command: text, ifVersion }, forwarded);
     await this.waitForVersion(reply.version);
     return reply;
@@ -92,16 +84,6 @@ export class MetadataCalls {
       addresses: () => this.listMetadataNodeAddresses(),
       notLeaderError: noLeaderError,
     });
-  }
-
-  /** Tells the operator at once of a pin that its shard would cancel later (rule D159). */
-  private async checkPin(command: CommandOf<'pinKeys'>): Promise<void> {
-    const { topology } = this.options.view;
-    const key = decodePinKey(command);
-    const shardId = findSlotOwner(topology, slotOf(key));
-    if (topology.level < leaseLevel || shardId === undefined) return;
-    const { problem } = await this.options.checkPin({ shardId, key, isPrefix: command.isPrefix });
-    if (problem !== '') throw invalid(problem);
   }
 
   /** Returns the client addresses of the metadata group's nodes, with the known leader first. */

@@ -26,8 +26,6 @@ import type {
 import type {
   AdvanceRevisionsReply,
   AdvanceRevisionsRequest,
-  CheckPinReply,
-  CheckPinRequest,
 } from '../../proto/shard-call-messages.js';
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
@@ -98,10 +96,6 @@ export class NodeLink {
 
   flushShard(address: string, request: FlushShardRequest): Promise<FlushShardReply> {
     return this.call(address, rpc.flushShard, request, { withinMs: flushTimeoutMs });
-  }
-
-  checkPin(address: string, request: CheckPinRequest): Promise<CheckPinReply> {
-    return this.call(address, rpc.checkPin, request);
   }
 
   advanceRevisions(

@@ -54,7 +54,6 @@ const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcP
     // Restoring a backup also uses this RPC.
     StepMigration: 'operate',
     AdvanceRevisions: 'operate',
-    CheckPin: 'node',
     Discover: 'node',
     Join: 'node',
     FlushShard: 'node',

@@ -1,10 +1,9 @@
 /** Reads the records that a migration or a pin moves, from a shard's applied state. */
 import type { Clock } from '../observe/clock.js';
 import { timeSlice, type Pause } from '../observe/time-slice.js';
-import type { PinKeys, PinRule } from '../slots/pins.js';
+import type { PinRule } from '../slots/pins.js';
 import type { Slot } from '../slots/slot.js';
 import type { ShardMachine } from './apply/shard-machine.js';
-import { checkPinKeepsLeases } from './leases/stored-leases.js';
 import type { ChunkPart } from './migration/migration-step.js';
 import { readPackedChunk, type ScanPosition } from './packed-export.js';
 import { readPinTransferPart, type PinTransferPart } from './pin-records.js';
@@ -61,11 +60,6 @@ export class ShardExports {
     room: ChunkLimits,
   ): Promise<PinTransferPart> {
     return readPinTransferPart(this.createSource(slot), rule, cursor, room);
-  }
-
-  /** Returns the reason why the pin must be rejected, if there is one. */
-  checkPin(rule: PinKeys): Promise<string | undefined> {
-    return checkPinKeepsLeases(this.machine, rule, this.createPause());
   }
 
   private createSource(slot: Slot): ExportSource {

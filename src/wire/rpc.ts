@@ -69,7 +69,6 @@ export const rpc = {
   flushShard: lookupRpcMethod<message.FlushShardRequest, message.FlushShardReply>(
     'Admin/FlushShard',
   ),
-  checkPin: lookupRpcMethod<shardCall.CheckPinRequest, shardCall.CheckPinReply>('Admin/CheckPin'),
   advanceRevisions: lookupRpcMethod<
     shardCall.AdvanceRevisionsRequest,
     shardCall.AdvanceRevisionsReply

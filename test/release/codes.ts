@@ -251,7 +251,6 @@ const pinSteps: ByKind<PinStep> = {
   pin: { kind: 'pin', pin, id: 2, isPrefix: true, key },
   pinned: { kind: 'pinned', pin, id: 2 },
   unpin: { kind: 'unpin', pin, hashSlot: home },
-  cancel: { kind: 'cancel', pin, hashSlot: home },
   unpinned: { kind: 'unpinned', pin, hashSlot: home },
   carry: {
     kind: 'carry',
@@ -345,7 +344,6 @@ const metaCommands: { readonly [K in MetaCommand['kind']]: CommandOf<K> } = {
   splitShard: { kind: 'splitShard', shard: 1, into: 2, replication: 3, nowMs },
   pinKeys: { kind: 'pinKeys', key: 'a2V5', isPrefix: false, shard: 1, nowMs },
   unpinKeys: { kind: 'unpinKeys', key: 'a2V5', isPrefix: false, nowMs },
-  pinCancelled: { kind: 'pinCancelled', slot: 16384 },
   pinFilled: { kind: 'pinFilled', slot: 16384, nowMs },
   pinGone: { kind: 'pinGone', slot: 16384 },
   setLeaders: { kind: 'setLeaders', leaders: [{ shard: 3, node: 2 }] },

@@ -47,7 +47,6 @@ const expected: Readonly<Record<string, RpcPermission>> = {
   'Admin/GetRights': 'operate',
   'Admin/StepMigration': 'operate',
   'Admin/AdvanceRevisions': 'operate',
-  'Admin/CheckPin': 'node',
   'Admin/Discover': 'node',
   'Admin/Join': 'node',
   'Admin/FlushShard': 'node',

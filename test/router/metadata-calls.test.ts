@@ -17,7 +17,6 @@ function changeAtNodeOne() {
       leaderNode: nodeId(2),
       run: () => Promise.reject(new Error('not the leader')),
     },
-    checkPin: () => Promise.resolve({ problem: '' }),
     listAddresses: (node) => [`node-${node}:7400`],
     view,
     link: {

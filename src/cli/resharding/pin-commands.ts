@@ -49,8 +49,8 @@ export function addPinCommands(slot: Command): void {
     .addHelpText(
       'after',
       `
-The new slot gets a number from ${slotCount} up and can migrate like any other. A transaction cannot
-include keys of other slots, and a pin cannot separate a lease from its keys or divide a lock's queue.
+The new slot gets a number from ${slotCount} up and can migrate like any other. A pin cannot divide a
+lock's queue.
 With --wait the exit code is 3 if the keys could not be moved.`,
     )
     .action((key: string | undefined, flags: PinFlags) => {
@@ -119,8 +119,7 @@ function describeStalledPin(
   { slots, migrations }: TopologyReply,
   pin: PinInfo | undefined,
 ): string | undefined {
-  if (pin === undefined)
-    return 'the pin no longer exists: it was unpinned meanwhile, or cancelled for a new lease';
+  if (pin === undefined) return 'the pin no longer exists: it was unpinned meanwhile';
   const { slot, state, shardId, hashSlot } = pin;
   const home = slots.find(({ first, last }) => hashSlot >= first && hashSlot <= last);
   // The shard is still moving keys between the hash slot and the pin's slot, so the pin is not

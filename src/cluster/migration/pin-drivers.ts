@@ -16,7 +16,6 @@ import type { PinRecord, Topology } from '../../meta/topology/topology.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
-import { isUncheckedPin } from '../../shard/apply/apply-pin.js';
 import type { Shard } from '../../shard/shard.js';
 import { isServing, SlotOwnership } from '../../shard/migration/slot-state.js';
 
@@ -118,35 +117,11 @@ export class PinDrivers {
     const { slot, migration: id } = pin;
     const { key, isPrefix } = toPinRule(pin);
     await shard.proposePinStep({ kind: 'pin', pin: slot, id, key, isPrefix });
-    if (await this.cancelIfSeparating(pin, shard)) {
-      await this.options.proposeMetaCommand({ kind: 'pinCancelled', slot });
-      return;
-    }
     await this.moveKeys(pin, shard, hashSlotOfPin(pin));
     await shard.proposePinStep({ kind: 'pinned', pin: slot, id });
     if (shard.slotState(slot).lastEndedMigration < id) return;
     const nowMs = Math.floor(this.options.clock.wallMs());
     await this.options.proposeMetaCommand({ kind: 'pinFilled', slot, nowMs });
-  }
-
-  /**
-   * Cancels a pin that would separate a lease from its keys, and returns whether this or an earlier
-   * leader has done so. After the `pin` step no key can be attached across the pin's boundary, so
-   * the result of the check stays valid (rule D159).
-   */
-  private async cancelIfSeparating(pin: PinRecord, shard: PinnedShard): Promise<boolean> {
-    const { slot } = pin;
-    const hashSlot = hashSlotOfPin(pin);
-    const problem = isUncheckedPin(shard.slotState(slot))
-      ? await shard.exports.checkPin(toPinRule(pin))
-      : undefined;
-    if (problem !== undefined) {
-      this.options.log('warn', { pin: slot, problem }, 'pin is cancelled');
-      await shard.proposePinStep({ kind: 'cancel', pin: slot, hashSlot });
-    }
-    // A pin that has served has an epoch, and one that never began has no rule.
-    const { ownership, epoch, pins } = shard.slotState(slot);
-    return ownership === SlotOwnership.absent && epoch === 0 && pins.length > 0;
   }
 
   private async moveKeysOutOfPin(pin: PinRecord, shard: PinnedShard): Promise<void> {

@@ -210,7 +210,6 @@ function applyTopologyCommand(
     case 'pinFilled':
       return applyPinFilled(topology, command);
     case 'pinGone':
-    case 'pinCancelled':
       return applyPinGone(topology, command);
     case 'setLevel':
       return applySetLevel(topology, command.level);

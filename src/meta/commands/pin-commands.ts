@@ -224,13 +224,10 @@ export function applyPinFilled(topology: Topology, command: CommandOf<'pinFilled
 
 /**
  * Removes a pin from the topology, after its shard has reported that the keys are back in their
- * hash slot, or have never left it.
+ * hash slot.
  */
-export function applyPinGone(
-  topology: Topology,
-  { kind, slot }: CommandOf<'pinGone' | 'pinCancelled'>,
-): CommandEffect {
+export function applyPinGone(topology: Topology, { slot }: CommandOf<'pinGone'>): CommandEffect {
   const pin = topology.pins.find((each) => each.slot === slot);
-  if (pin?.state !== (kind === 'pinGone' ? 'unpinning' : 'pinning')) return unchanged();
+  if (pin?.state !== 'unpinning') return unchanged();
   return changed({ ...topology, pins: topology.pins.filter((each) => each !== pin) });
 }

@@ -307,8 +307,6 @@ const pinFilledCommandSchema = z.strictObject({
  * The shard that owns the hash slot sends this command.
  */
 const pinGoneCommandSchema = z.strictObject({ kind: z.literal('pinGone'), slot: numberSchema });
-/** Reports that a shard has cancelled a new pin, which would have separated a lease from its keys. */
-const pinCancelledCommandSchema = pinGoneCommandSchema.extend({ kind: z.literal('pinCancelled') });
 /** Sent by a node that was restarted with different addresses than the topology has for it. */
 const moveNodeCommandSchema = z.strictObject({
   kind: z.literal('moveNode'),
@@ -356,7 +354,6 @@ const commandSchema = z
     unpinKeysCommandSchema,
     pinFilledCommandSchema,
     pinGoneCommandSchema,
-    pinCancelledCommandSchema,
     moveNodeCommandSchema,
     setLevelCommandSchema,
     setLeadersCommandSchema,
@@ -524,7 +521,6 @@ export function requiredCommandVersion(command: MetaCommand): number {
 }
 
 function requiresVersion5(command: MetaCommand): boolean {
-  if (command.kind === 'pinCancelled') return true;
   return command.kind === 'replaceNode' || (command.kind === 'init' && command.admin !== undefined);
 }
 

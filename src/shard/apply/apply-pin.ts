@@ -42,9 +42,6 @@ export function applyPinStep(state: WorkingState, step: PinStep): void {
     case 'unpinned':
       finishUnpin(state, step.pin, step.hashSlot);
       break;
-    case 'cancel':
-      if (isUncheckedPin(state.slot(step.pin))) removePin(state, step.pin, step.hashSlot);
-      break;
     case 'carry':
       transferRecords(state, step);
   }
@@ -61,15 +58,6 @@ function listStepSlots(step: PinStep): readonly Slot[] {
  */
 export function hasPinInTransfer(state: WorkingState, { pins }: SlotState): boolean {
   return pins.some(({ slot }) => isInPinTransfer(state.slot(slot)));
-}
-
-/** Returns whether the slot has a new pin that may still be cancelled, because no key has moved. */
-export function hasUncheckedPin(state: WorkingState, slot: Slot): boolean {
-  return state.slot(slot).pins.some((pin) => isUncheckedPin(state.slot(pin.slot)));
-}
-
-export function isUncheckedPin({ ownership, migration }: SlotState): boolean {
-  return ownership === SlotOwnership.filling && migration?.cursor.length === 0 && !migration.copied;
 }
 
 /** Creates an empty pin (a separate slot for a hot key or prefix) and starts filling it. */
@@ -122,13 +110,8 @@ function beginUnpin(state: WorkingState, pin: Slot, home: Slot): void {
 
 /** Removes an emptied pin, so that the hash slot `home` serves its keys again. */
 function finishUnpin(state: WorkingState, pin: Slot, home: Slot): void {
-  const { ownership, migration } = state.slot(pin);
+  const { ownership, migration, change, pins } = state.slot(pin);
   if (ownership !== SlotOwnership.draining || migration?.copied !== true) return;
-  removePin(state, pin, home);
-}
-
-function removePin(state: WorkingState, pin: Slot, home: Slot): void {
-  const { change, pins } = state.slot(pin);
   const hashSlotState = state.getMutableSlotState(home);
   hashSlotState.pins = hashSlotState.pins.filter(({ slot }) => slot !== pin);
   // Future revisions must exceed every revision that the pin has assigned.

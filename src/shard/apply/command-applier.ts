@@ -7,7 +7,7 @@ import { KeyKind } from '../../../storage/index.js';
 import type { ResultBudget } from '../../group/state-machine.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import { applyAdvance } from './apply-advance.js';
-import { applyPinStep, hasUncheckedPin } from './apply-pin.js';
+import { applyPinStep } from './apply-pin.js';
 import type { ApplySteps } from './apply-steps.js';
 import { applyMigrationStep } from './apply-migration.js';
 import type { Command, DecodedWrite, DueRecord } from './command-codec.js';
@@ -140,8 +140,6 @@ export class CommandApplier {
     if (routingRejection !== undefined && !isAcrossPin) return routingRejection;
     // A prepared round has locked the slot, and has named its next revisions (rule T2).
     if (this.state.locks.has(slot)) return refuseInSlot(slot, 'moving');
-    // The end of a lease would hide from the pin's check that it has a key in the pin (rule D159).
-    if (readsLeaseMembers(operation) && hasUncheckedPin(this.state, slot)) return refused('moving');
     // A write without keys has no slot and was rejected above, so `noKey` is never used.
     const [key = noKey] = listWriteKeys(operation);
     yield key;

@@ -8,7 +8,7 @@
  * No deadline is stored or passed on. For example, a lease of 10 s whose leader fails after 9 s
  * gets another 10 s from the next leader, so its holder has time to reconnect.
  */
-import type { KvError } from '../../errors.js';
+import { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import { keyspaceCounts } from '../../observe/keyspace-counts.js';
 import { timeSlice } from '../../observe/time-slice.js';
@@ -17,8 +17,11 @@ import { slotOf, type Slot } from '../../slots/slot.js';
 import type { CommandResult, Write, WriteResult } from '../apply/command.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import type { LeaseChange } from '../apply/working-state.js';
+import { spansSlots } from '../apply/write-slot.js';
 import { isServing } from '../migration/slot-state.js';
 import { writeError } from '../shard-errors.js';
+import type { RoundRunner } from '../transactions/job.js';
+import { writeInRound } from '../txn-executor/txn-executor.js';
 import { toMapKey } from '../values/packed.js';
 import { readLeases, type StoredLease } from './stored-leases.js';
 
@@ -34,6 +37,7 @@ export interface LeaseTimersOptions {
   readonly machine: ShardMachine;
   readonly clock: Clock;
   readonly shard: {
+    readonly transactions: RoundRunner;
     write(
       writes: readonly Write[],
       call: { readonly deadlineMs: number; mayHaveApplied: boolean },
@@ -220,11 +224,31 @@ export class LeaseTimers {
     const operation = { kind: 'revoke', key, revision: grant, ifRenewal: renewal } as const;
     const call = { deadlineMs: Infinity, mayHaveApplied: false };
     // Any error is transient: a full queue, or a change of leader that will stop this timer.
-    shard.write([{ operation, session: undefined }], call, (_error, applied) => {
+    const write = { operation, session: undefined };
+    shard.write([write], call, (_error, applied) => {
       this.keysInFlight -= keyCount;
-      this.onExpiryAnswered(timer, applied?.results[0]);
+      const result = applied?.results[0];
+      if (spansSlots(result)) this.expireInRound(timer, write);
+      else this.onExpiryAnswered(timer, result);
       this.proposeQueuedExpiries();
     });
+  }
+
+  /**
+   * Ends a lease that has keys in other slots. That waits while one of their shards is unavailable,
+   * so it does not count as in flight, where it would hold up other leases.
+   */
+  private expireInRound(timer: LeaseTimer, write: Write): void {
+    const call = { deadlineMs: Infinity, mayHaveApplied: false };
+    writeInRound(this.options.shard.transactions, write, call).then(
+      ({ results }) => {
+        this.onExpiryAnswered(timer, results[0]);
+      },
+      (error: Error) => {
+        if (error instanceof KvError) this.onExpiryAnswered(timer, undefined);
+        else this.options.onFatal(error);
+      },
+    );
   }
 
   private onExpiryAnswered(timer: LeaseTimer, result: WriteResult | undefined): void {

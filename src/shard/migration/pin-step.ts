@@ -6,7 +6,7 @@
  *   step = kind u8, pin u16, then
  *          pin (1): migration u64, flag u8 (1 prefix), key
  *          pinned (2): migration u64
- *          unpin (3), unpinned (4), cancel (6): hash slot u16
+ *          unpin (3), unpinned (4): hash slot u16
  *          carry (5): hash slot u16, flag u8 (1 unpinning), instance u64, after, next, end u8,
  *                     count u32, then each record: kind u8 (KeyKind), key
  *   after, next, key = length u32, bytes
@@ -39,8 +39,6 @@ export type PinStep =
   | { readonly kind: 'unpin'; readonly pin: Slot; readonly hashSlot: Slot }
   /** Removes the pin once all records have moved back. The hash slot serves these keys again. */
   | { readonly kind: 'unpinned'; readonly pin: Slot; readonly hashSlot: Slot }
-  /** Removes a new pin into which no record has moved yet. Requires cluster level 5. */
-  | { readonly kind: 'cancel'; readonly pin: Slot; readonly hashSlot: Slot }
   | PinTransfer;
 
 /**
@@ -63,7 +61,7 @@ export interface PinTransfer {
   readonly records: readonly TransferredRecord[];
 }
 
-const pinStepCodes = { pin: 1, pinned: 2, unpin: 3, unpinned: 4, carry: 5, cancel: 6 } as const;
+const pinStepCodes = { pin: 1, pinned: 2, unpin: 3, unpinned: 4, carry: 5 } as const;
 
 export function encodePinStep(writer: ByteWriter, step: PinStep): void {
   writer.u8(pinStepCodes[step.kind]);
@@ -79,7 +77,6 @@ export function encodePinStep(writer: ByteWriter, step: PinStep): void {
       break;
     case 'unpin':
     case 'unpinned':
-    case 'cancel':
       writer.u16(step.hashSlot);
       break;
     case 'carry':
@@ -120,8 +117,6 @@ export function decodePinStep(reader: ByteReader): PinStep {
       return { kind: 'unpin', pin, hashSlot: reader.u16() as Slot };
     case pinStepCodes.unpinned:
       return { kind: 'unpinned', pin, hashSlot: reader.u16() as Slot };
-    case pinStepCodes.cancel:
-      return { kind: 'cancel', pin, hashSlot: reader.u16() as Slot };
     case pinStepCodes.carry:
       return decodeTransfer(reader, pin);
     default:
