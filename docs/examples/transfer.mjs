@@ -3,8 +3,7 @@
 import { connect } from 'quorate';
 
 const kv = connect(); // reads QUORATE_ENDPOINTS
-// The hash tag {bank} puts all accounts in one slot, which a transaction requires.
-const accounts = kv.namespace('example:{bank}').json();
+const accounts = kv.namespace('example:bank:').json();
 
 async function transfer(from, to, amount) {
   for (let attempt = 0; attempt < 20; attempt++) {

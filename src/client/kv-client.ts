@@ -130,7 +130,10 @@ export abstract class KvClient extends AdminClient {
     return this.writeOne('increment', withFields(request, { delta: request.delta ?? 1 }), options);
   }
 
-  /** Executes a transaction. All keys must be in one slot, which a common `{tag}` ensures. */
+  /**
+   * Executes a transaction on any keys. Keys of several slots need cluster level 5, and are slower
+   * than keys with a common `{tag}`.
+   */
   async txn(request: Txn, options: OperationOptions = {}): Promise<TxnReply> {
     checkRequest('txn', request);
     const key = checkTxn(request);
@@ -393,8 +396,8 @@ export abstract class KvClient extends AdminClient {
   }
 
   /**
-   * Executes a write exactly once. `key` determines the routing; for a transaction, any of its keys
-   * will do.
+   * Executes a write exactly once. `key` determines the routing; for a transaction, it is the first
+   * key.
    */
   private async write<R extends ReplyWithHeader>(
     key: Uint8Array,

@@ -46,10 +46,7 @@ export function isForAnyReplica(level: number | undefined): boolean {
   return level === ReadLevel.STALE || level === ReadLevel.AT_LEAST;
 }
 
-/**
- * Validates a transaction and returns its first key, by which it is routed. The server rejects a
- * transaction that spans slots. Throws KvError.
- */
+/** Validates a transaction and returns its first key, by which it is routed. Throws KvError. */
 export function checkTxn({
   compare = [],
   then = [],

@@ -8,7 +8,7 @@ const kv = connect(); // reads QUORATE_ENDPOINTS
 const interrupt = new AbortController();
 process.once('SIGINT', () => interrupt.abort());
 
-// The client renews the lease. The tag {services} puts the lease and its key into one slot.
+// The client renews the lease. The tag {services} puts the lease and its key into one slot, which is faster.
 const ttlMs = Number(ttlSeconds) * 1000;
 const lease = await kv.lease(`{services}/leases/${randomUUID()}`, { ttlMs });
 await kv.put(`{services}/web/${id}`, address, { lease: lease.id });

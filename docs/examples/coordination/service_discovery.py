@@ -10,7 +10,7 @@ from cluster import Lease, follow
 instance, address = sys.argv[1].encode(), sys.argv[2].encode()
 ttl_s = float(sys.argv[3]) if len(sys.argv) > 3 else 10
 
-# The tag {services} puts the lease and its key into one slot.
+# The tag {services} puts the lease and its key into one slot, which is faster.
 with suppress(KeyboardInterrupt), Lease(b"{services}/leases/", ttl_s) as lease:
     lease.put(b"{services}/web/" + instance, address)
     for instances in follow(b"{services}/web/", prefix=True):

@@ -18,7 +18,7 @@ import {
 const keepAliveRetryMs = 100;
 
 const leaseHelp = `
-A lease deletes its keys when it ends. It is stored under a key of its own, which must share a {tag} with them:
+A lease deletes its keys when it ends. It is stored under a key of its own. Keys with the same {tag} are faster:
   id=$(quorate lease grant '{web}.lease/1' --ttl 10s)
   quorate put '{web}/1' 10.0.0.1:80 --lease "$id"
   quorate lease keep-alive "$id"`;

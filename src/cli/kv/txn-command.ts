@@ -12,11 +12,13 @@ type Txn = Parameters<QuorateClient['txn']>[0];
 
 const txnHelp = `
 The transaction is JSON, from the argument or from standard input ("-"):
-  {"compare": [{"key": "a{x}", "revision": 3}, {"key": "b{x}", "exists": false}, {"key": "c{x}", "value": "v"}],
-   "then":    [{"put": {"key": "a{x}", "value": "1"}}, {"delete": {"key": "c{x}"}}, {"increment": {"key": "n{x}", "delta": 2}}],
-   "else":    [{"get": {"key": "a{x}"}}]}
+  {"compare": [{"key": "a", "revision": 3}, {"key": "b", "exists": false}, {"key": "c", "value": "v"}],
+   "then":    [{"put": {"key": "a", "value": "1"}}, {"delete": {"key": "c"}}, {"increment": {"key": "n", "delta": 2}}],
+   "else":    [{"get": {"key": "a"}}]}
 "put" also takes ttl_ms, lease, if_absent and if_revision, "delete" if_revision, "increment" ttl_ms.
-For binary data use "key_base64", "value_base64". All keys must be in the same slot: give them the same {tag}.`;
+For binary data use "key_base64", "value_base64".
+Keys of several slots need cluster level 5. Revisions count per slot: each result has its own, and "revision" is
+that of the first key's slot.`;
 
 export function addTxnCommand(kv: Command): void {
   withClientFlags(
@@ -37,11 +39,12 @@ export function addTxnCommand(kv: Command): void {
 }
 
 function formatResultJson(result: OperationResultMessage): Record<string, unknown> {
+  if (result.error) return { error: { code: result.error.code, message: result.error.message } };
   if (result.get) return { get: result.get.kv ? formatKeyValueJson(result.get.kv) : null };
   if (result.put) return { put: { applied: result.put.applied, revision: result.put.revision } };
   if (result.delete)
     return { delete: { applied: result.delete.applied, existed: result.delete.existed } };
-  return { increment: { value: result.increment?.value } };
+  return { increment: { value: result.increment?.value, revision: result.increment?.revision } };
 }
 
 /**

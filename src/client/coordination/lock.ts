@@ -98,12 +98,9 @@ export class Lock<V = string> {
     });
   }
 
-  /**
-   * Starts a transaction that succeeds only while the lock is held (D165). Its keys must be in the lock's slot: those
-   * of the lock 'jobs' need the tag `{jobs}`.
-   */
+  /** Starts a transaction on any keys that succeeds only while the lock is held (D165). */
   txn(...extra: readonly never[]): KvTransaction<V> {
-    checkNoArguments(extra, "lock.txn().put('{name}x', value).commit()");
+    checkNoArguments(extra, "lock.txn().put('key', value).commit()");
     return new KvTransaction(this.scope, [this.guard]);
   }
 

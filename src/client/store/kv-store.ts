@@ -264,7 +264,7 @@ export class KvStore<V> {
 
   /** Starts building a transaction in this namespace. */
   txn(...extra: readonly never[]): KvTransaction<V> {
-    checkNoArguments(extra, "txn().check('{a}x', revision).put('{a}y', value).commit()");
+    checkNoArguments(extra, "txn().check('x', revision).put('y', value).commit()");
     return new KvTransaction(this.scope);
   }
 
@@ -295,7 +295,7 @@ export class KvStore<V> {
 
   /**
    * Grants a lease under a key that does not exist yet, and renews it until it is revoked or the client closes. Keys
-   * that are put with `{ lease: lease.id }` must share its slot, as '{web}/1' does with '{web}.lease/1'.
+   * that are put with `{ lease: lease.id }` are deleted when it ends. Those with the lease's `{tag}` are faster.
    */
   async lease(key: string, options: LeaseOptions = {}): Promise<Lease> {
     const usage = "lease('{web}.lease/1', { ttlMs: 10_000 })";

@@ -62,7 +62,7 @@ export interface DeleteOptions extends RequestOptions {
 }
 
 export interface LifetimeOptions extends ExpiryOptions {
-  /** The `id` of a lease in the key's slot. The key is deleted when the lease ends. Excludes `ttlMs`. */
+  /** The `id` of a lease. The key is deleted when the lease ends. Excludes `ttlMs`. */
   readonly lease?: LeaseId | undefined;
 }
 

@@ -1,10 +1,10 @@
 /**
  * Builds a transaction with optimistic concurrency control: the writes are applied atomically if every checked key still
- * has the expected revision. All keys must be in one slot, which a common hash tag such as `{a}` ensures:
+ * has the expected revision. Keys of several slots need cluster level 5, and are slower than keys with a common hash tag.
  *
- *     await kv.txn().check('{a}x', revision).put('{a}y', '2').commit();
+ *     await kv.txn().check('x', revision).put('y', '2').commit();
  */
-import type { CompareMessage, OperationMessage } from '../../../proto/messages.js';
+import type { CompareMessage, OperationMessage, TxnReply } from '../../../proto/messages.js';
 import {
   checkArgument,
   checkNoArguments,
@@ -23,8 +23,13 @@ import { encodeKey, recoverWriteResult, toOperationOptions, type Scope } from '.
 export interface CommitResult {
   /** False if a check failed. Nothing was written in that case. */
   readonly succeeded: boolean;
-  /** The revision of all keys that the transaction wrote, or 0 if it wrote none. */
+  /** The revision of the keys that it wrote in the slot of its first check or write, or 0 if it wrote none there. */
   readonly revision: number;
+  /**
+   * The new revision of each key that was put or incremented, because revisions count per slot. It is empty if a retry
+   * found that a transaction of several hundred writes had been applied.
+   */
+  readonly revisions: ReadonlyMap<string, number>;
 }
 
 /** Collects checks and writes, and sends nothing until `commit`. The builder methods throw KV_INVALID synchronously. */
@@ -32,6 +37,8 @@ export class KvTransaction<V> {
   private readonly scope: Scope<V>;
   private readonly checks: CompareMessage[];
   private readonly writes: OperationMessage[] = [];
+  /** The key of each write, as the caller named it. */
+  private readonly keys: string[] = [];
 
   constructor(scope: Scope<V>, checks: readonly CompareMessage[] = []) {
     this.checks = [...checks];
@@ -56,15 +63,13 @@ export class KvTransaction<V> {
       ttlMs: options.ttlMs ?? 0,
       lease: options.lease,
     };
-    this.writes.push({ put });
-    return this;
+    return this.addWrite(key, { put });
   }
 
   delete(key: string, ...extra: readonly never[]): this {
     const usage = "txn().check('key', revision).delete('key')";
     checkNoArguments(extra, usage);
-    this.writes.push({ delete: { key: encodeKey(this.scope, key, usage) } });
-    return this;
+    return this.addWrite(key, { delete: { key: encodeKey(this.scope, key, usage) } });
   }
 
   /** Adds to a counter. If the key holds something other than an integer, the whole transaction fails. */
@@ -73,16 +78,28 @@ export class KvTransaction<V> {
     checkArgument('delta', delta, integerRule, usage);
     checkOptions(options, expiryRules, usage);
     const ttlMs = options.ttlMs ?? 0;
-    this.writes.push({ increment: { key: encodeKey(this.scope, key, usage), delta, ttlMs } });
-    return this;
+    return this.addWrite(key, { increment: { key: encodeKey(this.scope, key, usage), delta, ttlMs } });
   }
 
   async commit(options: RequestOptions = {}): Promise<CommitResult> {
     checkOptions(options, requestRules, 'commit({ timeoutMs: 1000 })');
     const request = { compare: [...this.checks], then: [...this.writes] };
-    const { succeeded, revision } = await this.scope.client
+    const reply: Pick<TxnReply, 'succeeded' | 'revision' | 'results'> = await this.scope.client
       .txn(request, toOperationOptions(this.scope, options))
       .catch(recoverWriteResult);
-    return { succeeded, revision };
+    const { succeeded, revision, results = [] } = reply;
+    const revisions = new Map<string, number>();
+    for (const [n, key] of this.keys.entries()) {
+      const written = results[n]?.put ?? results[n]?.increment;
+      if (written) revisions.set(key, written.revision);
+      else if (results[n]?.delete) revisions.delete(key);
+    }
+    return { succeeded, revision, revisions };
+  }
+
+  private addWrite(key: string, write: OperationMessage): this {
+    this.keys.push(key);
+    this.writes.push(write);
+    return this;
   }
 }
