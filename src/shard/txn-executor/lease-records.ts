@@ -42,6 +42,10 @@ export async function loadLeases(
   }
 }
 
+export function countMembers(records: RoundRecords, { key, revision }: LeaseId): number {
+  return findLeaseIn(records.read(key), revision)?.memberCount ?? 0;
+}
+
 /** Returns undefined if the lease has ended. */
 export async function readLeaseContents(
   records: RoundRecords,

@@ -11,7 +11,7 @@ import { ByteWriter } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { noKey } from '../../slots/slot.js';
 import { encodeOperation } from '../apply/command-codec.js';
-import type { LeaseId, Session, Write, WriteResult } from '../apply/command.js';
+import type { LeaseId, Write, WriteResult } from '../apply/command.js';
 import { encodeResult } from '../apply/result-codec.js';
 import {
   answerRetry,
@@ -28,7 +28,7 @@ import { fillSessionDeadlines } from '../session-deadlines.js';
 import { diskFullError } from '../shard-errors.js';
 import type { AppliedWrites, ShardCall } from '../shard.js';
 import type { RoundExecutor, RoundJob, RoundPosition, RoundRunner } from '../transactions/job.js';
-import { loadLeases, readLeaseContents, type LeaseContents } from './lease-records.js';
+import { countMembers, loadLeases, readLeaseContents, type LeaseContents } from './lease-records.js';
 import { RoundRecords } from './round-records.js';
 import { RoundStore } from './round-store.js';
 
@@ -36,28 +36,33 @@ import { RoundStore } from './round-store.js';
 type Deliver = (position: RoundPosition | undefined) => void;
 
 interface TxnJob extends RoundJob {
-  /** Set if the job may write, and has a session. */
-  readonly session: Session | undefined;
+  /** The lease whose members the job reads, if it revokes or shows one. */
+  readonly lease: LeaseId | undefined;
+  /** Loads what the job needs besides its declared keys, unless that is loaded already. */
+  readonly load: (records: RoundRecords) => Promise<unknown>;
   readonly execute: (records: RoundRecords) => Promise<Deliver>;
 }
 
+/** A round takes no further job once it ends or shows leases with this many keys. */
+const leaseMembersMax = 10_000;
+
 const txnExecutor: RoundExecutor<TxnJob> = {
-  async execute(jobs, reader) {
+  async execute(queued, reader) {
     const records = new RoundRecords(reader);
-    await Promise.all(jobs.map((job) => loadSession(records, job)));
-    const finished = new Map<TxnJob, Deliver>();
-    for (const job of jobs) {
-      if (finished.size > 0 && reader.isFull) break;
-      finished.set(job, await job.execute(records));
+    const jobs: TxnJob[] = [];
+    let members = 0;
+    for (const job of queued) {
+      if (members >= leaseMembersMax) break;
+      members += job.lease === undefined ? 0 : countMembers(records, job.lease);
+      jobs.push(job);
     }
+    // The jobs share their calls, and all learn together that a shard is unavailable.
+    await Promise.all(jobs.map((job) => job.load(records)));
+    const finished = new Map<TxnJob, Deliver>();
+    for (const job of jobs) finished.set(job, await job.execute(records));
     return { parts: records.listParts(), finished };
   },
 };
-
-async function loadSession(records: RoundRecords, { keys, session }: TxnJob): Promise<void> {
-  if (session !== undefined)
-    await records.loadRecord(keys[0] ?? noKey, KeyKind.session, session.clientId);
-}
 
 /**
  * Runs a write in a round, and rejects with KvError. `getPositions` returns the positions of all its
@@ -73,7 +78,13 @@ export function writeInRound(
   // A read can simply be repeated.
   const session = isReadOnly ? undefined : given;
   return new Promise((resolve, reject) => {
+    const load = (records: RoundRecords): Promise<unknown> =>
+      Promise.all([
+        session && records.loadRecord(keys[0] ?? noKey, KeyKind.session, session.clientId),
+        loadLeases(records, operation, job),
+      ]);
     const execute = async (records: RoundRecords): Promise<Deliver> => {
+      // An earlier job of the round may have filled a lease.
       await loadLeases(records, operation, job);
       // Only the last execution may use up the reply's budget.
       const budget = call.replyBudget && { ...call.replyBudget };
@@ -95,7 +106,8 @@ export function writeInRound(
         });
       };
     };
-    const job: TxnJob = { keys, call, isReadOnly, session, execute, reject };
+    const lease = operation.kind === 'revoke' ? operation : undefined;
+    const job: TxnJob = { keys, call, isReadOnly, lease, load, execute, reject };
     runner.submit(job, txnExecutor);
   });
 }
@@ -107,14 +119,16 @@ export function readLeaseInRound(
   call: ShardCall,
 ): Promise<LeaseContents | undefined> {
   return new Promise((resolve, reject) => {
+    const load = (records: RoundRecords): Promise<LeaseContents | undefined> =>
+      readLeaseContents(records, lease, job);
     const execute = async (records: RoundRecords): Promise<Deliver> => {
-      const contents = await readLeaseContents(records, lease, job);
+      const contents = await load(records);
       return () => {
         resolve(contents);
       };
     };
     const keys = [lease.key];
-    const job: TxnJob = { keys, call, isReadOnly: true, session: undefined, execute, reject };
+    const job: TxnJob = { keys, call, isReadOnly: true, lease, load, execute, reject };
     runner.submit(job, txnExecutor);
   });
 }
