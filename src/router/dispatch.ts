@@ -9,7 +9,6 @@ import { checkClusterLevel, leaseLevel, transactionLevel } from '../config/level
 import { KvError, type ErrorCode } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
 import { growsData, listWriteKeys } from '../shard/apply/write-slot.js';
-import { diskFullError } from '../shard/shard-errors.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
 import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
 import type { ReadResult, ScanPage } from '../shard/shard.js';

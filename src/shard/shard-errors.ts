@@ -197,11 +197,3 @@ export function sessionTokenAheadError(): KvError {
     { code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' },
   );
 }
-
-export function diskFullError(): KvError {
-  return new KvError(
-    'the disks of most replicas of the shard are nearly full: writes are refused, reads and deletes still work; ' +
-      'free space in the data directories of their nodes, or lower --disk-reserve-mib',
-    { code: 'KV_DISK_FULL', outcome: 'notApplied', retryAfterMs: 1000 },
-  );
-}

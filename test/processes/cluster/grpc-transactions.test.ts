@@ -189,7 +189,7 @@ describe('gRPC over any keys', function () {
   before(async () => {
     running = await startCluster({ nodes: 3, shards: 4, flags: { 'election-ticks': '100' } });
     ({ client } = running);
-    kv = connect(running.cluster.endpoints.join());
+    kv = connect({ endpoints: running.cluster.endpoints });
     quorate = new QuorateCommand(running.cluster.endpoints);
   });
 
