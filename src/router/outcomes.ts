@@ -46,7 +46,10 @@ export interface WriteResults {
 }
 
 /** The outcome of a write that must run in a round. A client sees its error only below level 5. */
-export const roundNeeded: FailedOutcome = { kind: 'failed', error: toRejectionError('tooManySlots') };
+export const roundNeeded: FailedOutcome = {
+  kind: 'failed',
+  error: toRejectionError('tooManySlots'),
+};
 
 /** Converts apply results to outcomes, turning rejected writes into errors. */
 export function toWriteResults(

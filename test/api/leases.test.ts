@@ -109,7 +109,9 @@ describe('lease requests', () => {
     const shown = await errorOf(node.call(rpc.showLease, { lease }));
     expect(shown).to.include({ code: 'KV_UNIMPLEMENTED' });
     const spanning = { then: ['a', 'b'].map((key) => ({ delete: { key: bytes(key) } })) };
-    expect(String(await errorOf(node.call(rpc.txn, spanning)))).to.match(/UNIMPLEMENTED.*several slots.*cluster upgrade/);
+    expect(String(await errorOf(node.call(rpc.txn, spanning)))).to.match(
+      /UNIMPLEMENTED.*several slots.*cluster upgrade/,
+    );
     node.level = 0;
     expect(await errorOf(node.call(rpc.put, put))).to.include({ code: 'KV_UNAVAILABLE' });
     expect(node.writes).to.deep.equal([]);

@@ -413,7 +413,13 @@ export function codesNow(): Codes {
     ),
     ...named('shard command pin:', pinSteps, (each) => codec.encodePinCommand(each, timeMs)),
     ...named('result', results, encodeResult),
-    'result summary': hex(encodeResult({ kind: 'refused', refusal: 'resultForgotten', remembered: { succeeded: false, hasWritten: true, revision: 5 } })),
+    'result summary': hex(
+      encodeResult({
+        kind: 'refused',
+        refusal: 'resultForgotten',
+        remembered: { succeeded: false, hasWritten: true, revision: 5 },
+      }),
+    ),
     ...named('result refused:', Object.fromEntries(Object.keys(refusals).map((r) => [r, r])), (r) =>
       encodeResult({ kind: 'refused', refusal: r as RejectionReason }),
     ),

@@ -60,14 +60,18 @@ async function expectRedisNamesUpgrade(cluster: LocalCluster): Promise<void> {
 /** Adds 1 to keys of four shards through each node, and returns the new values or the errors. */
 async function addAcrossShards({ endpoints }: LocalCluster): Promise<readonly string[]> {
   const admin = new client.QuorateClient({ endpoints, timeoutMs: 20_000 });
-  const then = ['a', 'b', 'c', 'd'].map((tag) => ({ increment: { key: bytes(`{${tag}}sum`), delta: 1 } }));
+  const then = ['a', 'b', 'c', 'd'].map((tag) => ({
+    increment: { key: bytes(`{${tag}}sum`), delta: 1 },
+  }));
   const outcomes: string[] = [];
   for (const endpoint of endpoints)
     outcomes.push(
-      await admin.at(endpoint, rpc.txn, { then }, {}).then(
-        ({ results = [] }) => results.map(({ increment }) => increment?.value).join(),
-        String,
-      ),
+      await admin
+        .at(endpoint, rpc.txn, { then }, {})
+        .then(
+          ({ results = [] }) => results.map(({ increment }) => increment?.value).join(),
+          String,
+        ),
     );
   admin.close();
   return outcomes;
@@ -130,7 +134,9 @@ for (const [version, commit] of Object.entries(releases))
         await counting.goesOn(cluster);
         if (version !== '0.1.0') await expectRedisServes(cluster);
         for (const outcome of await addAcrossShards(cluster))
-          expect(outcome).to.match(/KV_INVALID.*more than one slot|KV_UNIMPLEMENTED.*cluster upgrade/);
+          expect(outcome).to.match(
+            /KV_INVALID.*more than one slot|KV_UNIMPLEMENTED.*cluster upgrade/,
+          );
       }
     };
 

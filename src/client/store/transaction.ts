@@ -78,7 +78,9 @@ export class KvTransaction<V> {
     checkArgument('delta', delta, integerRule, usage);
     checkOptions(options, expiryRules, usage);
     const ttlMs = options.ttlMs ?? 0;
-    return this.addWrite(key, { increment: { key: encodeKey(this.scope, key, usage), delta, ttlMs } });
+    return this.addWrite(key, {
+      increment: { key: encodeKey(this.scope, key, usage), delta, ttlMs },
+    });
   }
 
   async commit(options: RequestOptions = {}): Promise<CommitResult> {

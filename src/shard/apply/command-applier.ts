@@ -17,15 +17,15 @@ import type { CommandResult, CommitResult, WriteOperation, WriteResult } from '.
 import { collectionIdBytes } from '../values/element-codec.js';
 import { buildSessionExpiry } from './expiry-index.js';
 import { isSettled, storeReceipt } from './receipts.js';
-import {
-  computeFingerprint,
-  answerRetry,
-  classifyWrite,
-  rememberResult,
-} from './sessions.js';
+import { computeFingerprint, answerRetry, classifyWrite, rememberResult } from './sessions.js';
 import { isServing } from '../migration/slot-state.js';
 import { getCollectionId, decodeSessionRecord, encodeSessionRecord } from './value-codec.js';
-import { evaluateOperation, evaluateWrite, omitIfOverBudget, type ReserveBytes } from './slot-write-applier.js';
+import {
+  evaluateOperation,
+  evaluateWrite,
+  omitIfOverBudget,
+  type ReserveBytes,
+} from './slot-write-applier.js';
 import { isTransient, listCollectionIds, StoredValues } from './stored-values.js';
 import { applyRoundCommand } from './transactions/round-applier.js';
 import type { WorkingState } from './working-state.js';
@@ -147,21 +147,14 @@ export class CommandApplier {
     if (session === undefined)
       return (
         routingRejection ??
-        omitIfOverBudget(
-          yield* evaluateWrite(store,
-            operation,
-            reserveBytes,
-          ),
-          reserveBytes,
-        )
+        omitIfOverBudget(yield* evaluateWrite(store, operation, reserveBytes), reserveBytes)
       );
     const stored = this.state.get(slot, KeyKind.session, session.clientId);
     const record = stored === undefined ? undefined : decodeSessionRecord(stored);
     const operationFingerprint = computeFingerprint(write.operationBytes);
     const verdict = classifyWrite(record, session, operationFingerprint, this.state.logTimeMs);
     if (verdict.kind === 'refused') return refused(verdict.refusal);
-    if (verdict.kind === 'repeated')
-      return answerRetry(operation, verdict.result);
+    if (verdict.kind === 'repeated') return answerRetry(operation, verdict.result);
     // Reject only after the session check: this may be the retry of a write that was applied before
     // its keys were split across slots.
     if (routingRejection !== undefined) return routingRejection;

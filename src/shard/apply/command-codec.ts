@@ -395,7 +395,10 @@ export function decodeDueKind(code: number): DueRecord['kind'] {
   return kind;
 }
 
-export function encodeOperation(writer: ByteWriter, operation: Operation | Write['operation']): void {
+export function encodeOperation(
+  writer: ByteWriter,
+  operation: Operation | Write['operation'],
+): void {
   const lease = operation.kind === 'put' ? operation.lease : undefined;
   writer.u8(lease === undefined ? operationKind[operation.kind] : operationKind.leasedPut);
   if (lease !== undefined) encodeLeaseId(writer, lease);

@@ -102,7 +102,8 @@ function* evaluateTransaction(
  * Checks whether any operation would be rejected, without writing. Several increments of one key
  * add up.
  */
-function* findRejection(store: WriteStore, 
+function* findRejection(
+  store: WriteStore,
   operations: readonly Operation[],
 ): ApplySteps<RejectionReason | undefined> {
   const pendingValues = new Map<string, CounterValue | undefined>();
@@ -110,9 +111,7 @@ function* findRejection(store: WriteStore,
     operations.filter(({ kind }) => kind === 'increment').map(({ key }) => toMapKey(key)),
   );
   const readCounter = (key: Uint8Array): CounterValue | undefined =>
-    pendingValues.has(toMapKey(key))
-      ? pendingValues.get(toMapKey(key))
-      : store.read(key);
+    pendingValues.has(toMapKey(key)) ? pendingValues.get(toMapKey(key)) : store.read(key);
   for (const operation of operations) {
     if (operation.kind === 'get') continue;
     yield operation.key;
@@ -174,7 +173,10 @@ function applyToKey(store: WriteStore, operation: KeyOperation): ResultOrRejecti
   }
 }
 
-function put(store: WriteStore, operation: Extract<WriteOperation, { kind: 'put' }>): OperationResult {
+function put(
+  store: WriteStore,
+  operation: Extract<WriteOperation, { kind: 'put' }>,
+): OperationResult {
   const { key, value: bytes, ttlMs, condition, returnPrevious } = operation;
   const needsOld = returnPrevious || condition.kind !== 'none';
   const old = needsOld ? store.read(key) : undefined;
@@ -194,7 +196,10 @@ function put(store: WriteStore, operation: Extract<WriteOperation, { kind: 'put'
   };
 }
 
-function remove(store: WriteStore, operation: Extract<WriteOperation, { kind: 'delete' }>): OperationResult {
+function remove(
+  store: WriteStore,
+  operation: Extract<WriteOperation, { kind: 'delete' }>,
+): OperationResult {
   const { key, condition, returnPrevious } = operation;
   const old = store.read(key);
   const existed = old !== undefined;
@@ -216,7 +221,10 @@ function remove(store: WriteStore, operation: Extract<WriteOperation, { kind: 'd
   };
 }
 
-function increment(store: WriteStore, operation: Extract<WriteOperation, { kind: 'increment' }>): ResultOrRejection {
+function increment(
+  store: WriteStore,
+  operation: Extract<WriteOperation, { kind: 'increment' }>,
+): ResultOrRejection {
   const { key, delta, ttlMs } = operation;
   const old = store.read(key);
   const sum = addToCounter(old, delta);

@@ -12,12 +12,7 @@ import { keySuccessor } from '../../slots/pins.js';
 import { isExpired } from '../apply/stored-values.js';
 import { decodeValue, type StoredValue } from '../apply/value-codec.js';
 import type { Awaitable } from '../values/awaitable.js';
-import type {
-  FoundKey,
-  KeyPage,
-  KeyPageRange,
-  KeySource,
-} from '../values/key-source.js';
+import type { FoundKey, KeyPage, KeyPageRange, KeySource } from '../values/key-source.js';
 import type { ReadBudget } from '../values/keyspace.js';
 import type { ElementReader } from '../values/stored-elements.js';
 

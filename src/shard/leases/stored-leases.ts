@@ -2,10 +2,7 @@
 import type { Pause } from '../../observe/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import { decodeExpiryKey, getLeaseIndexRange } from '../apply/expiry-index.js';
-import {
-  decodeLease,
-  type Lease,
-} from '../apply/leases/lease-codec.js';
+import { decodeLease, type Lease } from '../apply/leases/lease-codec.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { decodeValue, type StoredValue } from '../apply/value-codec.js';
 import { iterateRanges } from '../slot-export.js';

@@ -32,7 +32,8 @@ export async function loadLeases(
     return;
   }
   if (operation.kind !== 'transaction' && operation.kind !== 'put') return;
-  const operations = operation.kind === 'put' ? [operation] : [...operation.then, ...operation.else];
+  const operations =
+    operation.kind === 'put' ? [operation] : [...operation.then, ...operation.else];
   for (const { id, keys } of groupKeysByLease(operations)) {
     const lease = findLeaseIn(records.read(id.key), id.revision);
     if (lease === undefined) continue;

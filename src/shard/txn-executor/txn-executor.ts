@@ -26,9 +26,14 @@ import { growsData, listChangedKeys, listWriteKeys, refused } from '../apply/wri
 import { tryReserve } from '../reply-budget.js';
 import { fillSessionDeadlines } from '../session-deadlines.js';
 import { diskFullError } from '../shard-errors.js';
-import type { AppliedWrites, ShardCall } from '../shard.js';
+import type { AppliedWrites, ShardCall } from '../writes/write-request.js';
 import type { RoundExecutor, RoundJob, RoundPosition, RoundRunner } from '../transactions/job.js';
-import { countMembers, loadLeases, readLeaseContents, type LeaseContents } from './lease-records.js';
+import {
+  countMembers,
+  loadLeases,
+  readLeaseContents,
+  type LeaseContents,
+} from './lease-records.js';
 import { RoundRecords } from './round-records.js';
 import { RoundStore } from './round-store.js';
 
@@ -172,7 +177,10 @@ function executeWrite(context: WriteContext, write: Write): WriteResult | KvErro
 }
 
 /** Runs all steps at once, because every record is in memory. */
-function evaluate({ store, reserveBytes }: WriteContext, operation: Write['operation']): WriteResult {
+function evaluate(
+  { store, reserveBytes }: WriteContext,
+  operation: Write['operation'],
+): WriteResult {
   const steps = evaluateWrite(store, operation, reserveBytes);
   for (;;) {
     const step = steps.next();

@@ -173,7 +173,11 @@ export class ShardWrites {
       this.slotLoad.count(slot);
       this.turns.noteWrite(slot);
       // Without rounds, only `apply` can answer the retry of a write that a pin has split since.
-      if (rejection === undefined || (spansSlots(rejection) && this.options.level() < transactionLevel)) isServed = true;
+      if (
+        rejection === undefined ||
+        (spansSlots(rejection) && this.options.level() < transactionLevel)
+      )
+        isServed = true;
       else results.push(rejection);
     }
     return isServed ? undefined : results;

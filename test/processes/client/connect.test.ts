@@ -290,7 +290,10 @@ function testTransactions(): void {
     await kv.put('{a}text', 'text');
     const begin = (): ReturnType<typeof kv.txn> => kv.txn().put('{a}new', '1');
     await expectError(() => begin().increment('{a}text').commit(), 'KV_NOT_INTEGER');
-    await expectError(() => kv.txn().put('{b}new', '1').increment('{a}text').commit(), 'KV_NOT_INTEGER');
+    await expectError(
+      () => kv.txn().put('{b}new', '1').increment('{a}text').commit(),
+      'KV_NOT_INTEGER',
+    );
     await expectError(() => kv.txn().commit(), 'KV_INVALID', 'at least one');
     expect(await kv.getMany(['{a}new', '{b}new'])).to.eql([undefined, undefined]);
   });

@@ -3,7 +3,12 @@ import { randomBytes } from 'node:crypto';
 import { join } from 'node:path';
 import { Client, credentials } from '@grpc/grpc-js';
 import { expect } from 'chai';
-import { ReadLevel, type OperationMessage, type TxnReply, type TxnRequest } from '../../../proto/messages.js';
+import {
+  ReadLevel,
+  type OperationMessage,
+  type TxnReply,
+  type TxnRequest,
+} from '../../../proto/messages.js';
 import { MiB } from '../../../src/bytes.js';
 import { connect, SessionToken, type QuorateClient } from '../../../src/client/index.js';
 import { decodeToken } from '../../../src/router/session-token.js';
@@ -18,7 +23,9 @@ import { argv, QuorateCommand } from '../support/quorate-command.js';
 const tags = ['a', 'b', 'c', 'd'];
 const spread = (name: string): string[] => tags.map((tag) => `{${tag}}${name}`);
 const get = (key: string): OperationMessage => ({ get: { key: bytes(key) } });
-const add = (key: string, delta = 1): OperationMessage => ({ increment: { key: bytes(key), delta } });
+const add = (key: string, delta = 1): OperationMessage => ({
+  increment: { key: bytes(key), delta },
+});
 const listValues = ({ results = [] }: TxnReply): (string | undefined)[] =>
   results.map((result) => text(result.get?.kv?.value));
 
@@ -49,22 +56,36 @@ function testTransactions(): void {
   it('T7: counts a retry of a plain gRPC client once, through every node and after a migration', async () => {
     const keys = spread('once');
     expect(new Set(await Promise.all(keys.map(findShard))).size).to.equal(4);
-    const request = { session: { clientId: randomBytes(16), sequence: 1 }, then: keys.map((key) => add(key)) };
+    const request = {
+      session: { clientId: randomBytes(16), sequence: 1 },
+      then: keys.map((key) => add(key)),
+    };
     const { endpoints } = running.cluster;
     const replies = await Promise.all(endpoints.map((endpoint) => callTxn(endpoint, request)));
     const [slot, source] = [slotOf(bytes('a')), await findShard('a')];
-    await ended(running, await migrate(client, { source, target: await findShard('b'), first: slot, last: slot }));
+    await ended(
+      running,
+      await migrate(client, { source, target: await findShard('b'), first: slot, last: slot }),
+    );
     for (const endpoint of endpoints) replies.push(await callTxn(endpoint, request));
     for (const { results } of replies) expect(results).to.deep.equal(replies[0]?.results);
     for (const endpoint of endpoints)
-      expect(listValues(await callTxn(endpoint, { then: keys.map(get) }))).to.deep.equal(['1', '1', '1', '1']);
+      expect(listValues(await callTxn(endpoint, { then: keys.map(get) }))).to.deep.equal([
+        '1',
+        '1',
+        '1',
+        '1',
+      ]);
   });
 
   it("redirects a client that asks for it to the leader of the first key's shard", async () => {
     const { cluster } = running;
     const leader = await cluster.leader(await findShard('c'));
     const follower = cluster.node(leader === 1 ? 2 : 1).clientAddress;
-    const request = { header: { redirect: true }, then: [add('{c}redirected'), add('{d}redirected')] };
+    const request = {
+      header: { redirect: true },
+      then: [add('{c}redirected'), add('{d}redirected')],
+    };
     const { code, fields } = await errorOf(client.at(follower, rpc.txn, request, {}));
     expect([code, fields.leaderNode]).to.deep.equal(['KV_NOT_LEADER', leader]);
     expect(await read(['{c}redirected', '{d}redirected'])).to.deep.equal([undefined, undefined]);
@@ -76,7 +97,9 @@ function testTransactions(): void {
       for (let step = 1; step <= 10; step++) {
         const [from = '', to = ''] = [accounts[n % 4], accounts[(n + 1 + (step % 3)) % 4]];
         await client.txn({ then: [add(from, -step), add(to, step)] });
-        expect((await read(accounts)).reduce((sum, value) => sum + Number(value ?? 0), 0)).to.equal(0);
+        expect((await read(accounts)).reduce((sum, value) => sum + Number(value ?? 0), 0)).to.equal(
+          0,
+        );
       }
     };
     await Promise.all(Array.from({ length: 12 }, (_, n) => work(n)));
@@ -93,7 +116,9 @@ function testTransactions(): void {
       const positions = decodeToken(header, clusterId);
       expect(positions.size).to.equal(5);
       for (const [at, tag] of tags.entries())
-        expect(positions.get(slotOf(bytes(tag)))?.revision).to.equal(results[at + 1]?.increment?.revision);
+        expect(positions.get(slotOf(bytes(tag)))?.revision).to.equal(
+          results[at + 1]?.increment?.revision,
+        );
       const token = new SessionToken();
       token.learn(header);
       for (const key of keys) {
@@ -102,8 +127,12 @@ function testTransactions(): void {
       }
     }
     // These keys share a hash slot, but the pin is on another shard.
-    for (const pair of [['{c}pinned', '{c}token'], ['{c}token', '{c}pinned']])
-      for (const endpoint of endpoints) await callTxn(endpoint, { then: pair.map((key) => add(key)) });
+    for (const pair of [
+      ['{c}pinned', '{c}token'],
+      ['{c}token', '{c}pinned'],
+    ])
+      for (const endpoint of endpoints)
+        await callTxn(endpoint, { then: pair.map((key) => add(key)) });
     expect(await read(['{c}pinned', '{c}token'])).to.deep.equal(['9', '9']);
   });
 
@@ -111,7 +140,9 @@ function testTransactions(): void {
     const keys = [...spread('large'), ...spread('larger')];
     for (const key of keys) await client.put({ key: bytes(key), value: Buffer.alloc(MiB) });
     for (const [n, endpoint] of running.cluster.endpoints.entries()) {
-      const { results = [] } = await callTxn(endpoint, { then: [...keys.map(get), add('written')] });
+      const { results = [] } = await callTxn(endpoint, {
+        then: [...keys.map(get), add('written')],
+      });
       expect(results[0]?.get?.kv?.value).to.have.length(MiB);
       expect(results[7]?.error?.code).to.equal('KV_TOO_LARGE');
       expect(results[8]?.increment?.value).to.equal(n + 1);
@@ -129,7 +160,10 @@ function testTransactions(): void {
     const { revisions } = await kv.txn().put('x', '1').increment('y').delete('z').commit();
     expect([...revisions.keys()]).to.deep.equal(['x', 'y']);
     const compare = [...revisions].map(([key, revision]) => ({ key, revision }));
-    const txn = JSON.stringify({ compare, then: [{ increment: { key: 'y' } }, { get: { key: 'x' } }] });
+    const txn = JSON.stringify({
+      compare,
+      then: [{ increment: { key: 'y' } }, { get: { key: 'x' } }],
+    });
     await quorate.expect(argv`kv txn ${txn}`, 0, /"succeeded":true.*"value":2,"revision":\d/);
     await quorate.expect(argv`kv txn ${txn}`, 1, /"succeeded":false/);
   });
@@ -150,16 +184,28 @@ function testLeases(): void {
     for (const [n, endpoint] of running.cluster.endpoints.entries()) {
       const { lease } = await client.grant({ key: bytes(`lease${n}`), ttlMs: 600_000 });
       const keys = Array.from({ length: 30 }, (_, at) => `leased${n}/${at}`).sort();
-      const [first, ...puts] = keys.map((key) => ({ put: { key: bytes(key), value: bytes('v'), lease } }));
+      const [first, ...puts] = keys.map((key) => ({
+        put: { key: bytes(key), value: bytes('v'), lease },
+      }));
       if (first) await client.at(endpoint, rpc.put, first.put, {});
       await callTxn(endpoint, { then: puts.slice(0, 10) });
-      await client.at(endpoint, rpc.batch, { operations: [...puts.slice(10), add(`plain${n}`)] }, {});
+      await client.at(
+        endpoint,
+        rpc.batch,
+        { operations: [...puts.slice(10), add(`plain${n}`)] },
+        {},
+      );
       const shown = await client.at(endpoint, rpc.showLease, { lease }, {});
       expect(shown.keys?.map(text)).to.deep.equal(keys);
       const token = new SessionToken();
-      token.learn((await client.at(endpoint, rpc.revoke, { header: { returnToken: true }, lease }, {})).header);
+      token.learn(
+        (await client.at(endpoint, rpc.revoke, { header: { returnToken: true }, lease }, {}))
+          .header,
+      );
       for (const key of keys)
-        expect((await client.get({ key: bytes(key), level: ReadLevel.AT_LEAST }, { token })).found).to.equal(false);
+        expect(
+          (await client.get({ key: bytes(key), level: ReadLevel.AT_LEAST }, { token })).found,
+        ).to.equal(false);
       const [late] = await client.batch(puts.slice(0, 1));
       expect(late?.error?.code).to.equal('KV_LEASE_GONE');
     }
@@ -167,9 +213,15 @@ function testLeases(): void {
 
   it('L1: ends a lease with 100 keys of all shards at one instant, after a pin and a backup', async () => {
     const lease = await kv.lease('service', { ttlMs: 3000 });
-    const keys = Array.from({ length: 100 }, (_, n) => (n < 2 ? `{service}${n}` : `{instance}${n}`.replace('}', `${n % 50}}`)));
+    const keys = Array.from({ length: 100 }, (_, n) =>
+      n < 2 ? `{service}${n}` : `{instance}${n}`.replace('}', `${n % 50}}`),
+    );
     await Promise.all(keys.map((key) => kv.put(key, 'v', { lease: lease.id })));
-    await quorate.expect(`slot pin {service}0 --shard ${1 + ((await findShard('service')) % 4)} --wait`, 0, /./);
+    await quorate.expect(
+      `slot pin {service}0 --shard ${1 + ((await findShard('service')) % 4)} --wait`,
+      0,
+      /./,
+    );
     const backups = join(running.directory, 'backups');
     await quorate.expect(argv`backup create ${backups}`, 0, /is complete/);
     const { err } = await quorate.expect(argv`backup cat ${backups} --prefix {instance7}`, 0, /^/);

@@ -8,7 +8,16 @@ import { listWriteKeys } from '../../../src/shard/apply/write-slot.js';
 import type { AppliedWrites } from '../../../src/shard/shard.js';
 import { readLeaseInRound, writeInRound } from '../../../src/shard/txn-executor/txn-executor.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { bytes, get, increment, put, session, text, transaction, write } from '../support/command-texts.js';
+import {
+  bytes,
+  get,
+  increment,
+  put,
+  session,
+  text,
+  transaction,
+  write,
+} from '../support/command-texts.js';
 import { attach, grant, numberKeys, renew, revoke, toLeaseId } from '../support/leases.js';
 import { keyOn, World } from '../transactions/world.js';
 
@@ -37,7 +46,11 @@ async function onSlot(shard: number, each: Write): Promise<WriteResult | undefin
 }
 
 /** Grants a lease on shard 1, and attaches the keys. */
-async function grantWithKeys(name: string, keys: readonly string[], ttlMs = 1000): Promise<LeaseId> {
+async function grantWithKeys(
+  name: string,
+  keys: readonly string[],
+  ttlMs = 1000,
+): Promise<LeaseId> {
   const key = keyOn(1, name);
   const lease = toLeaseId(key, await onSlot(1, grant(key, ttlMs)));
   const puts = keys.map((each) => put(each, 'v', { lease }));
@@ -84,7 +97,9 @@ describe('gRPC transactions across shards', () => {
 
   it('D175: return a position for every slot, which its own shard has reached', async () => {
     await onSlot(3, write(put(c, 'v')));
-    const { getPositions } = await world.resolve(start(write(transaction([], [put(a, 'v'), put(b, 'v'), get(c)]))));
+    const { getPositions } = await world.resolve(
+      start(write(transaction([], [put(a, 'v'), put(b, 'v'), get(c)]))),
+    );
     expect(getPositions(bytes(a))).to.deep.equal(
       [a, b, c].map((key) => ({ slot: slotOf(bytes(key)), epoch: 1, revision: 1, logTimeMs: 0 })),
     );
@@ -142,7 +157,8 @@ describe('leases with keys on several shards', () => {
   });
 
   it('wait for an unavailable shard, without holding up other leases or transactions', async () => {
-    for (const name of numberKeys('stuck', 5)) await grantWithKeys(name, [keyOn(2, name), keyOn(3, name)], 2000);
+    for (const name of numberKeys('stuck', 5))
+      await grantWithKeys(name, [keyOn(2, name), keyOn(3, name)], 2000);
     await grantWithKeys('free', [b], 3000);
     await world.finalValues([]);
     const calls = world.link.hold('any', 3);
@@ -172,7 +188,11 @@ describe('leases with keys on several shards', () => {
 
   it('leave no key behind that is attached while they end', async () => {
     const lease = await grantWithKeys('lease', [b], 60_000);
-    const racing = [start(attach(c, lease)), start(revoke(lease)), start(attach(keyOn(2, 'late'), lease))];
+    const racing = [
+      start(attach(c, lease)),
+      start(revoke(lease)),
+      start(attach(keyOn(2, 'late'), lease)),
+    ];
     await world.resolve(Promise.all(racing));
     await world.finalValues([]);
     expect(countKeys()).to.equal(0);
@@ -185,16 +205,21 @@ describe('leases with keys on several shards', () => {
     expect(await inRound(attach(local, lease))).to.include({ refusal: 'leaseFull' });
     await onSlot(2, write(put(b, 'detached')));
     expect(await inRound(attach(local, lease))).to.include({ applied: true });
-    const shown = await world.resolve(readLeaseInRound(world.leader(1).shard.transactions, lease, createCall()));
+    const shown = await world.resolve(
+      readLeaseInRound(world.leader(1).shard.transactions, lease, createCall()),
+    );
     expect(shown?.keys.map(text)).to.have.length(1000).and.include(local).and.not.include(b);
   });
 
   it('end although their values exceed what a transaction may read', async () => {
     const lease = await grantWithKeys('lease', [b], 60_000);
     const value = Buffer.alloc(0.75 * MiB);
-    for (const key of numberKeys(`{${b}}`, 55)) await inRound(write(put(key, '', { value, lease })));
+    for (const key of numberKeys(`{${b}}`, 55))
+      await inRound(write(put(key, '', { value, lease })));
     const reads = numberKeys(`{${b}}`, 55).map(get);
-    const error: unknown = await inRound(write(transaction([], [get(a), ...reads]))).catch((cause: unknown) => cause);
+    const error: unknown = await inRound(write(transaction([], [get(a), ...reads]))).catch(
+      (cause: unknown) => cause,
+    );
     expect(error).to.be.instanceOf(KvError).and.include({ code: 'KV_TOO_LARGE' });
     expect(await inRound(revoke(lease))).to.deep.equal({ kind: 'revoke' });
     await world.until('the keys are gone', () => countKeys() === 0);

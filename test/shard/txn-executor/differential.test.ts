@@ -13,7 +13,16 @@ import type {
 import { HistoryRing } from '../../../src/shard/watch/history-ring.js';
 import { isKeyChange } from '../../../src/shard/watch/shard-event.js';
 import { cases, isFullSize } from '../../support/cases.js';
-import { bytes, get, increment, put, remove, session, text, transaction } from '../support/command-texts.js';
+import {
+  bytes,
+  get,
+  increment,
+  put,
+  remove,
+  session,
+  text,
+  transaction,
+} from '../support/command-texts.js';
 import { grant } from '../support/leases.js';
 import { Replica, WholeShard } from '../support/replica.js';
 import { ReplicaRounds } from './replica-rounds.js';
@@ -34,7 +43,11 @@ class Side {
   constructor(prefix: string, inRounds: boolean) {
     this.prefix = prefix;
     this.inRounds = inRounds;
-    this.replica = Replica.fresh(undefined, 1, (...at) => new WholeShard(...at, undefined, this.ring));
+    this.replica = Replica.fresh(
+      undefined,
+      1,
+      (...at) => new WholeShard(...at, undefined, this.ring),
+    );
   }
 
   key(name: string): string {
@@ -58,7 +71,8 @@ class Side {
       const isRead =
         operation.kind === 'transaction' &&
         [...operation.then, ...operation.else].every(({ kind }) => kind === 'get');
-      const under = hasSession && !isRead ? session(1, this.sent.length + 1, { notAfterMs: 9000 }) : undefined;
+      const under =
+        hasSession && !isRead ? session(1, this.sent.length + 1, { notAfterMs: 9000 }) : undefined;
       this.sent.push(earlier ?? { operation, session: under });
       return earlier ?? { operation, session: under };
     });
@@ -79,7 +93,9 @@ class Side {
     const events = page.kind === 'gap' ? [] : page.entries.flatMap((each) => each.events);
     return events
       .filter(isKeyChange)
-      .map(({ kind, key, cause, revision, isNew }) => [kind, text(key), cause, revision, isNew].join());
+      .map(({ kind, key, cause, revision, isNew }) =>
+        [kind, text(key), cause, revision, isNew].join(),
+      );
   }
 
   private name(
@@ -89,7 +105,10 @@ class Side {
   ): unknown {
     if (result?.kind === 'transaction' && operation.kind === 'transaction') {
       const operations = result.succeeded ? operation.then : operation.else;
-      return [result.succeeded, operations.map((each, n) => this.name(each, result.results[n], at))];
+      return [
+        result.succeeded,
+        operations.map((each, n) => this.name(each, result.results[n], at)),
+      ];
     }
     if (result === undefined || operation.kind === 'transaction') return result;
     const key = text(operation.key);
@@ -100,7 +119,8 @@ class Side {
     }
     const isSlotRevision = result.kind === 'delete' && result.applied;
     return JSON.stringify(result, function (this: unknown, field, value: unknown) {
-      if (field === 'key' || (field === 'revision' && this === result && isSlotRevision)) return undefined;
+      if (field === 'key' || (field === 'revision' && this === result && isSlotRevision))
+        return undefined;
       return field === 'revision' ? `${key} ${String(value)}` : value;
     }).replace(/"revision":"([^"]*)"/g, (_, id: string) => this.revisionNames.get(id) ?? 'none');
   }
@@ -115,7 +135,10 @@ interface Step {
   readonly repeats: number | undefined;
 }
 
-const name = fc.oneof({ weight: 12, arbitrary: fc.constantFrom('a', 'b', 'c', 'd') }, fc.constant('L'));
+const name = fc.oneof(
+  { weight: 12, arbitrary: fc.constantFrom('a', 'b', 'c', 'd') },
+  fc.constant('L'),
+);
 const leaseName = fc.constantFrom('L', 'M');
 const value = fc.constantFrom('1', '7', '', 'text', String(Number.MAX_SAFE_INTEGER));
 const ttlMs = fc.constantFrom(0, 0, 50, 300);
@@ -130,24 +153,33 @@ const keyOperation: fc.Arbitrary<Build<KeyOperation>> = fc.oneof(
     weight: 3,
     arbitrary: fc
       .tuple(name, value, ttlMs, conditionKind, fc.boolean(), fc.option(leaseName, { freq: 2 }))
-      .map(([key, content, ttl, kind, returnPrevious, lease]) => (side: Side) =>
-        put(side.key(key), content, {
-          ...(lease === null ? { ttlMs: ttl } : { lease: side.lease(lease) }),
-          condition: toCondition(kind, side, key),
-          returnPrevious,
-        }),
+      .map(
+        ([key, content, ttl, kind, returnPrevious, lease]) =>
+          (side: Side) =>
+            put(side.key(key), content, {
+              ...(lease === null ? { ttlMs: ttl } : { lease: side.lease(lease) }),
+              condition: toCondition(kind, side, key),
+              returnPrevious,
+            }),
       ),
   },
-  fc
-    .tuple(name, conditionKind, fc.boolean())
-    .map(([key, kind, returnPrevious]) => (side: Side) =>
-      remove(side.key(key), { condition: toCondition(kind, side, key), returnPrevious }),
-    ),
-  fc.tuple(name, ttlMs).map(([key, ttl]) => (side: Side) => increment(side.key(key), 2, ttl)),
+  fc.tuple(name, conditionKind, fc.boolean()).map(
+    ([key, kind, returnPrevious]) =>
+      (side: Side) =>
+        remove(side.key(key), { condition: toCondition(kind, side, key), returnPrevious }),
+  ),
+  fc.tuple(name, ttlMs).map(
+    ([key, ttl]) =>
+      (side: Side) =>
+        increment(side.key(key), 2, ttl),
+  ),
 );
 
 const operations: fc.Arbitrary<readonly Build<Operation>[]> = fc.array(
-  fc.oneof({ weight: 2, arbitrary: keyOperation }, name.map((key) => (side: Side) => get(side.key(key)))),
+  fc.oneof(
+    { weight: 2, arbitrary: keyOperation },
+    name.map((key) => (side: Side) => get(side.key(key))),
+  ),
   { maxLength: 4 },
 );
 
@@ -169,7 +201,9 @@ const txn = fc
     return transaction(build(compares), build(then), build(otherwise));
   });
 
-const revoke = leaseName.map((lease) => (side: Side) => ({ kind: 'revoke', ...side.lease(lease), ifRenewal: 0 }) as const);
+const revoke = leaseName.map(
+  (lease) => (side: Side) => ({ kind: 'revoke', ...side.lease(lease), ifRenewal: 0 }) as const,
+);
 
 const step: fc.Arbitrary<Step> = fc.record({
   build: fc.oneof({ weight: 8, arbitrary: txn }, { weight: 2, arbitrary: keyOperation }, revoke),
@@ -180,11 +214,22 @@ const step: fc.Arbitrary<Step> = fc.record({
 describe('gRPC writes in rounds', () => {
   it('D174: have the same results, values and events as on one slot', async () => {
     let seen = '';
-    const batches = fc.array(fc.array(step, { minLength: 1, maxLength: 5 }), { minLength: 4, maxLength: 10 });
+    const batches = fc.array(fc.array(step, { minLength: 1, maxLength: 5 }), {
+      minLength: 4,
+      maxLength: 10,
+    });
     const property = fc.asyncProperty(batches, async (all) => {
-      const [direct, joined, spread] = [new Side('{t}', false), new Side('{t}', true), new Side('', true)];
+      const [direct, joined, spread] = [
+        new Side('{t}', false),
+        new Side('{t}', true),
+        new Side('', true),
+      ];
       const readAll: Step = {
-        build: (side) => transaction([], names.map((each) => get(side.key(each)))),
+        build: (side) =>
+          transaction(
+            [],
+            names.map((each) => get(side.key(each))),
+          ),
         hasSession: false,
         repeats: undefined,
       };
@@ -201,7 +246,14 @@ describe('gRPC writes in rounds', () => {
     });
     await fc.assert(property, { numRuns: cases(200) });
     if (isFullSize)
-      for (const word of ['notInteger', 'outOfRange', 'holdsLease', 'leaseGone', '"revoke"', '"succeeded":false'])
+      for (const word of [
+        'notInteger',
+        'outOfRange',
+        'holdsLease',
+        'leaseGone',
+        '"revoke"',
+        '"succeeded":false',
+      ])
         expect(seen.includes(word), word).to.equal(true);
   });
 });

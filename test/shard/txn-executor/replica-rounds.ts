@@ -83,6 +83,9 @@ export class ReplicaRounds implements RoundRunner {
     };
     const [record] = await engine.getMany([machine.valueKey(slot, key)]);
     const state = { slot, epoch, change, time, isTimeCurrent: true, isDiskFull: false };
-    return { record, slot: { ...state, historyPosition: '', query: query as SlotSnapshot['query'] } };
+    return {
+      record,
+      slot: { ...state, historyPosition: '', query: query as SlotSnapshot['query'] },
+    };
   }
 }

@@ -2,7 +2,16 @@
 import { expect } from 'chai';
 import type { Write, WriteResult } from '../../../src/shard/apply/command.js';
 import { slotOf, toSlotOrPin } from '../../../src/slots/slot.js';
-import { bytes, get, increment, put, session, text, transaction, write } from '../support/command-texts.js';
+import {
+  bytes,
+  get,
+  increment,
+  put,
+  session,
+  text,
+  transaction,
+  write,
+} from '../support/command-texts.js';
 import { numberKeys } from '../support/leases.js';
 import { pinAt, unpinAt } from '../support/pinning.js';
 import { Replica } from '../support/replica.js';
@@ -82,7 +91,9 @@ describe('retries of transactions over several slots', () => {
     const replica = Replica.fresh();
     await replica.write([write(put('b', '1')), write(put('b', '2'))]);
     const both = write(transaction([], [put('a', 'v'), put('b', 'v'), put('{b}2', 'v')]));
-    const guarded = write(transaction([{ kind: 'exists', key: bytes('c'), exists: false }], [put('a', 'v')]));
+    const guarded = write(
+      transaction([{ kind: 'exists', key: bytes('c'), exists: false }], [put('a', 'v')]),
+    );
     const results = await new ReplicaRounds(replica).write([both, both, guarded]);
     expect(results.map(listRevisions)).to.deep.equal([
       [1, 1, 3, 3],
@@ -113,6 +124,8 @@ describe('retries of transactions over several slots', () => {
     const txn = write(transaction([compare], [], [get('large'), put('b', 'v')]), once);
     const [first, retry] = await new ReplicaRounds(replica).write([txn, txn]);
     expect(first).to.have.nested.property('results[0].kv.value').with.length(5000);
-    expect(retry).to.deep.include({ remembered: { succeeded: false, hasWritten: true, revision: 0 } });
+    expect(retry).to.deep.include({
+      remembered: { succeeded: false, hasWritten: true, revision: 0 },
+    });
   });
 });

@@ -8,7 +8,13 @@
  */
 import { toMapKey } from '../../values/packed.js';
 import type { ApplySteps } from '../apply-steps.js';
-import type { LeaseId, LeaseOperation, Operation, RejectionReason, WriteResult } from '../command.js';
+import type {
+  LeaseId,
+  LeaseOperation,
+  Operation,
+  RejectionReason,
+  WriteResult,
+} from '../command.js';
 import type { StoredValue } from '../value-codec.js';
 import { refused } from '../write-slot.js';
 import type { WriteStore } from '../write-store.js';
