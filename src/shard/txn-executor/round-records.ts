@@ -2,7 +2,7 @@
  * The records that the gRPC writes of one round read and write. Each write sees those before it, and
  * the round's parts describe them all.
  */
-import { KeyKind } from '../../../storage/index.js';
+import type { KeyKind } from '../../../storage/index.js';
 import type { Slot } from '../../slots/slot.js';
 import { isExpired } from '../apply/stored-values.js';
 import type { Part, PartMutation, SessionResult } from '../apply/transactions/part.js';
