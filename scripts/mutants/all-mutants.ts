@@ -14,6 +14,7 @@ import { lockGateMutants } from './lock-gate-mutants.js';
 import { membershipMutants } from './membership-mutants.js';
 import type { Mutant } from './mutant.js';
 import { notificationMutants } from './notification-mutants.js';
+import { participantMutants } from './participant-mutants.js';
 import { raftMutants } from './raft-mutants.js';
 import { rangeMutants } from './range-mutants.js';
 import { roundLogMutants } from './round-log-mutants.js';
@@ -59,5 +60,6 @@ export const allMutants: readonly Mutant[] = [
   ...watchServiceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...eventMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
+  ...participantMutants,
   ...largeShardMutants,
 ];

@@ -23,6 +23,7 @@ import { writeError } from '../shard-errors.js';
 import type { RoundRunner } from '../transactions/job.js';
 import { writeInRound } from '../txn-executor/txn-executor.js';
 import { toMapKey } from '../values/packed.js';
+import type { SlotTurns } from '../writes/slot-turns.js';
 import { readLeases, type StoredLease } from './stored-leases.js';
 
 /** The delay before an expiry is proposed again, for example after a full queue. */
@@ -35,6 +36,7 @@ const keysInFlightMax = 2000;
 
 export interface LeaseTimersOptions {
   readonly machine: ShardMachine;
+  readonly turns: SlotTurns;
   readonly clock: Clock;
   readonly shard: {
     readonly transactions: RoundRunner;
@@ -66,6 +68,8 @@ export class LeaseTimers {
   private readonly unreadSlots = new Set<Slot>();
   /** The timers that have run out and wait for their turn, oldest first. */
   private readonly overdue = new Set<LeaseTimer>();
+  /** The slots whose overdue timers wait for the end of a round. */
+  private readonly waitingSlots = new Set<Slot>();
   private keysInFlight = 0;
   private isProposing = false;
   private isReading = false;
@@ -211,10 +215,27 @@ export class LeaseTimers {
     this.isProposing = true;
     for (const timer of this.overdue) {
       if (this.keysInFlight >= keysInFlightMax) break;
+      if (this.waitIfBlocked(timer.slot)) continue;
       this.overdue.delete(timer);
       this.proposeExpiry(timer);
     }
     this.isProposing = false;
+  }
+
+  /** An expiry waits for a round here, because in flight it would hold up those of other slots. */
+  private waitIfBlocked(slot: Slot): boolean {
+    const { turns } = this.options;
+    if (turns.findCoordinator(slot) === undefined) return false;
+    if (this.waitingSlots.has(slot)) return true;
+    this.waitingSlots.add(slot);
+    let isWaiting = true;
+    turns.waitForTurn(slot, Infinity, () => {
+      isWaiting = false;
+      this.waitingSlots.delete(slot);
+      this.proposeQueuedExpiries();
+    });
+    // If the wait was refused at once, the expiry fails too, and is retried after a delay.
+    return isWaiting;
   }
 
   private proposeExpiry(timer: LeaseTimer): void {

@@ -2,14 +2,15 @@
  * Decides on the leader when single-slot work may change a slot. Writes, jobs and expiry wait while
  * a round has reserved or locked it. Writes also wait while a batch of jobs needs it to itself.
  *
- * Invariant: whatever waits for a slot gets one turn between two rounds. For example, when a
+ * Invariant (D171): whatever waits for a slot gets one turn between two rounds. For example, when a
  * round finishes, the waiting puts are proposed at once. The next round reserves the slot behind
  * them, and reads it when they are applied.
  */
 import type { GroupId } from '../../../raft/index.js';
 import type { KvError } from '../../errors.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
-import { slotCount, type Slot } from '../../slots/slot.js';
+import type { Slot } from '../../slots/slot.js';
+import { SlotTable } from '../../slots/slot-table.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { slotLockedError, writeError } from '../shard-errors.js';
 
@@ -49,9 +50,9 @@ export class SlotTurns {
   private readonly workCounts = new Map<Slot, number>();
   /**
    * The number of each slot's latest write request. Requests are answered in order, so that no write
-   * needs a record of its own. A pin shares the element of some hash slot, which only adds a wait.
+   * needs a record of its own.
    */
-  private readonly lastWrites = new Float64Array(slotCount);
+  private readonly lastWrites = new SlotTable<number>();
   private proposedWrites = 0;
   private answeredWrites = 0;
 
@@ -105,7 +106,7 @@ export class SlotTurns {
 
   /** Notes a slot of the write request that is about to be proposed. */
   noteWrite(slot: Slot): void {
-    this.lastWrites[slot % slotCount] = this.proposedWrites + 1;
+    this.lastWrites.set(slot, this.proposedWrites + 1);
   }
 
   onWriteProposed(): void {
@@ -119,7 +120,7 @@ export class SlotTurns {
 
   // ---- Jobs and expiry
 
-  /** Keeps rounds from reading the slot until `endWork`. No round may have it now. */
+  /** Keeps rounds from reading the slot until `endWork` (D170). No round may have it now. */
   beginWork(slot: Slot): void {
     this.workCounts.set(slot, (this.workCounts.get(slot) ?? 0) + 1);
   }
@@ -167,7 +168,7 @@ export class SlotTurns {
 
   private hasWritesInFlight(slot: Slot): boolean {
     // A request that was noted may have been rejected before it was proposed.
-    const last = Math.min(this.lastWrites[slot % slotCount] ?? 0, this.proposedWrites);
+    const last = Math.min(this.lastWrites.get(slot) ?? 0, this.proposedWrites);
     return last > this.answeredWrites;
   }
 

@@ -8,7 +8,7 @@
  */
 import type { GroupId } from '../../../../raft/index.js';
 import type { KvError } from '../../../errors.js';
-import type { Cancel, Clock } from '../../../observe/clock.js';
+import { runAsMicrotask, type Cancel, type Clock } from '../../../observe/clock.js';
 import type { Slot } from '../../../slots/slot.js';
 import type { ShardMachine } from '../../apply/shard-machine.js';
 import type { RoundId } from '../../apply/transactions/part.js';
@@ -74,13 +74,20 @@ export class Reservations {
   /** The waiting requests, oldest round first. */
   private requests: readonly Request[] = [];
   private readonly exclusions = new Set<ActiveExclusion>();
+  private isAdvanceScheduled = false;
   private cancelExpiryTimer: Cancel | undefined;
 
   constructor(options: ReservationsOptions) {
     this.options = options;
     const { machine, turns } = options;
     turns.onIdle = () => {
-      this.advance();
+      // One entry answers many writes, and one pass is enough for all of them.
+      if (this.isAdvanceScheduled || this.requests.length === 0) return;
+      this.isAdvanceScheduled = true;
+      runAsMicrotask(() => {
+        this.isAdvanceScheduled = false;
+        this.advance();
+      });
     };
     machine.onRoundEvent((event) => {
       if (event.kind !== 'finished') return;
@@ -118,7 +125,7 @@ export class Reservations {
    */
   holdForProposal(round: RoundId, slots: readonly Slot[]): (() => void) | undefined {
     const reservation = this.findOpen(round);
-    if (reservation === undefined || !slots.every((slot) => reservation.slots.has(slot)))
+    if (reservation === undefined || !slots.every((slot) => this.isReady(reservation, slot)))
       return undefined;
     reservation.state = 'proposed';
     return () => {
@@ -241,7 +248,6 @@ export class Reservations {
       const busy = new Set(slots.filter((slot) => !this.isReady(reservation, slot)));
       this.answer(request, { kind: 'busy', slots: busy });
       if (reservation?.state !== 'open') return;
-      // Another call of the round may wait for the same slots, and then takes them again.
       for (const slot of slots) if (reservation.slots.has(slot)) this.free(reservation, slot);
       this.advance();
     };
